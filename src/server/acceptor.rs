@@ -229,7 +229,7 @@ impl Acceptor {
         let worker = self.least_loaded();
         server.workers[worker].load_up();
         let accepted = AcceptInfo {
-            peer,
+            peer: peer.map(|peer| (peer.ip(), peer.port())),
             local: local.map(|local| local.ip()),
             listener,
             worker: u16::try_from(worker).unwrap_or(u16::MAX),

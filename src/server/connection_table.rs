@@ -108,8 +108,8 @@ fn name_of<N: Copy>(all: &[N], number: u8) -> N {
 /// Facts of a connection that are known when it is accepted.
 #[derive(Debug)]
 pub(super) struct AcceptInfo {
-    /// `None` for unix sockets.
-    pub(super) peer: Option<SocketAddr>,
+    /// Address and port, which take 12 bytes less than a `SocketAddr`. `None` for unix sockets.
+    pub(super) peer: Option<(IpAddr, u16)>,
     /// The local address, if the listener accepts on all addresses.
     pub(super) local: Option<IpAddr>,
     pub(super) listener: Arc<ListenerInfo>,
@@ -279,7 +279,7 @@ impl ConnectionInfo {
     }
 
     pub(super) fn address(&self) -> String {
-        match (self.kind, self.accepted.peer) {
+        match (self.kind, self.accepted.peer.map(SocketAddr::from)) {
             (SocketKind::Client, Some(peer)) => BoundAddress::Tcp(peer).text(),
             // The client side of a unix socket has no address.
             (SocketKind::Client, None) => "unix:".to_owned(),
@@ -358,7 +358,7 @@ impl CloseTarget {
     }
 
     fn matches(self, info: &ConnectionInfo) -> bool {
-        let peer = info.accepted.peer;
+        let peer = info.accepted.peer.map(SocketAddr::from);
         match self {
             Self::Id(id) => info.id == id,
             Self::From(address) => peer == Some(address),
@@ -519,7 +519,7 @@ impl ConnectionTable {
                 let gained = requests - info.measured_requests.get();
                 info.measured_requests.set(requests);
                 load.requests += gained;
-                let peer = info.accepted.peer.map(|peer| peer.ip());
+                let peer = info.accepted.peer.map(|(ip, _)| ip);
                 let host = hosts.entry(peer).or_default();
                 *host = (host.0 + gained, host.1 + 1);
                 if gained > busiest.0 {
@@ -570,9 +570,9 @@ impl ConnectionTable {
 }
 
 /// Address and port for logs. Clients of unix sockets have none.
-pub(super) fn ip_and_port(address: Option<SocketAddr>) -> (String, u16) {
+pub(super) fn ip_and_port(address: Option<(IpAddr, u16)>) -> (String, u16) {
     match address {
-        Some(address) => (address.ip().to_string(), address.port()),
+        Some((ip, port)) => (ip.to_string(), port),
         None => ("unix".to_owned(), 0),
     }
 }
@@ -583,7 +583,9 @@ mod tests {
 
     fn accepted(peer: Option<&str>, local: Option<&str>, place: BoundAddress) -> AcceptInfo {
         AcceptInfo {
-            peer: peer.map(|peer| peer.parse().unwrap()),
+            peer: peer
+                .map(|peer| peer.parse::<SocketAddr>().unwrap())
+                .map(|peer| (peer.ip(), peer.port())),
             local: local.map(|local| local.parse().unwrap()),
             listener: ListenerInfo::new(place, Dialect::Auto, None),
             worker: 1,

@@ -32,7 +32,7 @@ impl HashRequest {
 
     /// The address of the client. For IPv6 its /64 network, in which a client can use any address.
     fn network(&self) -> Option<IpAddr> {
-        self.info.accepted.peer.map(|peer| match peer.ip() {
+        self.info.accepted.peer.map(|(ip, _)| match ip {
             IpAddr::V4(ip) => IpAddr::V4(ip),
             IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
         })

@@ -9,7 +9,9 @@ use larder::limits::{COPY_SIZE_MAX, OUTPUT_SIZE_HIGH};
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use crate::support::large_pages::run_with_large_pages;
-use crate::support::process::{descriptor_limit, resident_size, settled_size, skip};
+use crate::support::process::{
+    anonymous_size, descriptor_limit, resident_size, settled_size, skip,
+};
 use crate::support::random::SeededRandom;
 use crate::support::{Client, Server};
 
@@ -191,7 +193,8 @@ fn an_idle_connection_uses_at_most_512_bytes() {
     let server = Server::start(&["-c", "11000"]);
     let mut witness = server.connect();
     witness.sync();
-    let before = settled_size(server.pid());
+    settled_size(server.pid());
+    let before = anonymous_size(server.pid());
     let mut clients = Vec::new();
     for n in 0..COUNT {
         let mut client = server.connect();
@@ -201,7 +204,7 @@ fn an_idle_connection_uses_at_most_512_bytes() {
         clients.push(client);
     }
     witness.await_stat("curr_connections", |now| now > COUNT);
-    let growth = resident_size(server.pid()).saturating_sub(before);
+    let growth = anonymous_size(server.pid()).saturating_sub(before);
     println!("{} bytes each", growth / COUNT);
     assert!(growth < COUNT * IDLE_CONNECTION_SIZE_MAX, "{growth} bytes");
 }

@@ -145,3 +145,8 @@ fn field_kib(pid: u32, name: &str) -> u64 {
     let digits = value.and_then(|value| value.split_whitespace().next());
     digits.and_then(|digits| digits.parse().ok()).unwrap_or(0)
 }
+
+/// The part of [`resident_size`] without code, of which the kernel reads more at any time.
+pub(crate) fn anonymous_size(pid: u32) -> u64 {
+    field_kib(pid, "RssAnon:") * 1024
+}
