@@ -62,23 +62,23 @@ const LINE_COUNT_MAX: usize = 1500;
 /// Most lines of code of each folder of `src`, without tests, comments and blank lines. A change that adds code removes as much
 /// elsewhere in the folder, or raises the number in the same commit, with the reason.
 const BUDGETS: &[(&str, usize)] = &[
-    ("src", 58_230),
-    ("src/admin", 2800),
-    ("src/advice", 1300),
+    ("src", 58_300),
+    ("src/admin", 2750),
+    ("src/advice", 1310),
     ("src/auth", 1710),
     ("src/bin", 10),
-    ("src/client", 10_150),
+    ("src/client", 10_100),
     ("src/client/moving", 2260),
-    ("src/cluster", 1660),
+    ("src/cluster", 1650),
     ("src/config", 3530),
-    ("src/daemon", 1175),
+    ("src/daemon", 1190),
     ("src/net", 1400),
     ("src/protocol", 3760),
     ("src/report", 780),
     ("src/server", 8113),
     ("src/session", 7240),
     ("src/stats", 1470),
-    ("src/store", 12_260),
+    ("src/store", 12_290),
 ];
 
 /// Largest file of the project, in bytes. Each clone and each source package contains all of them.

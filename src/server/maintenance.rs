@@ -62,8 +62,10 @@ pub(super) fn run(
             let process = ProcessFacts::of_daemon(std::process::id().into());
             health_log.update(shared, process, now);
         }
-        // Pause as long as the step took: maintenance uses half a core at most.
-        pause = if more {
+        // Pause as long as the step took: maintenance uses half a core at most, and an eighth to compress.
+        pause = if shared.store.is_compressing() {
+            7 * step.clamp(STEP_PAUSE_MIN, 2 * PAUSE_MIN)
+        } else if more {
             step.clamp(STEP_PAUSE_MIN, PAUSE_MIN)
         } else {
             (pause * 2).clamp(PAUSE_MIN, PAUSE_MAX)

@@ -1,4 +1,4 @@
-//! Compression of cold items while free memory is short (`-o compress`).
+//! Compression of cold items while free memory is short.
 //!
 //! Requests store values as they are, so they take no longer. Maintenance walks through the COLD queue of each chunk class, from
 //! its tail, and writes the items again with a compressed value:
@@ -9,7 +9,7 @@
 //!                                           ^ ColdWalk::checked
 //! ```
 //!
-//! If it is too slow alone, `put` compresses too. Start reading at [`Store::compress_cold_items`].
+//! If it is too slow, `put` compresses a short value instead of evicting another one for it: see [`Store::put_packing`]. Start reading at [`Store::compress_cold_items`].
 //!
 //! **Invariant:** an expired or flushed item is freed, never moved. In a page that the sweep has passed, it would return.
 
@@ -33,9 +33,6 @@ const VISITED_MAX: usize = 256;
 /// Shards visited per call of maintenance.
 const STEPS: usize = 16;
 
-/// Items, compressed or evicted, after which is decided if requests compress, too. At the latest after a second.
-const JUDGED_COUNT: u64 = 1000;
-
 /// An item that is compressed without the lock of its shard.
 #[derive(Debug)]
 struct ColdItem {
@@ -53,23 +50,18 @@ impl Store {
         let mut progress = packing.cold.lock();
         let pages = self.common.pool.state();
         // Two limits, so that it does not begin and end all the time.
-        let wanted = pages.limit / if progress.is_short { 3 } else { 4 };
-        let is_on = packing.size_max.load(Ordering::Relaxed) > 0;
-        progress.is_short = is_on && pages.limit.saturating_sub(pages.lent) < wanted;
-        if !progress.is_short {
-            packing.in_put.store(false, Ordering::Relaxed);
-            return false;
-        }
-        let has_more = self.compress_step(&mut progress, now);
-        let ColdProgress {
-            compressed, lost, ..
-        } = *progress;
-        if progress.since_s != now.uptime_s || compressed + lost >= JUDGED_COUNT {
-            packing.in_put.store(lost > compressed, Ordering::Relaxed);
-            (progress.compressed, progress.lost) = (0, 0);
-            progress.since_s = now.uptime_s;
-        }
-        has_more
+        let was_short = packing.in_put.load(Ordering::Relaxed);
+        let wanted = pages.limit / if was_short { 3 } else { 4 };
+        let is_short = self.compresses() && pages.limit.saturating_sub(pages.lent) < wanted;
+        packing.in_put.store(is_short, Ordering::Relaxed);
+        packing.is_eager.store(false, Ordering::Relaxed);
+        progress.has_more = is_short && self.compress_step(&mut progress, now);
+        progress.has_more
+    }
+
+    /// The last call of maintenance has left cold items to compress.
+    pub fn is_compressing(&self) -> bool {
+        self.packing.cold.lock().has_more
     }
 
     /// [`Self::compress_cold_items`] regardless of free memory.
@@ -82,8 +74,7 @@ impl Store {
         for _ in 0..STEPS {
             let slot = &self.slots[progress.shard];
             progress.shard = (progress.shard + 1) % self.slots.len();
-            let (items, lost) = slot.shard.lock().next_cold_items(size_max, now);
-            progress.lost += lost;
+            let items = slot.shard.lock().next_cold_items(size_max, now);
             let Some(mut items) = items else {
                 finished += 1;
                 if finished == self.slots.len() {
@@ -101,17 +92,16 @@ impl Store {
                 }
             });
             items.retain(|item| !item.packed.is_empty());
-            progress.compressed += slot.shard.lock().compress_items(&items, &dictionary, now);
+            slot.shard.lock().compress_items(&items, &dictionary, now);
         }
         true
     }
 }
 
 impl Shard {
-    /// The next items that may shrink, or `None` if all were visited. Also returns the number of items that were evicted before.
-    fn next_cold_items(&mut self, size_max: u32, now: Now) -> (Option<Vec<ColdItem>>, u64) {
+    /// The next items that may shrink, or `None` if all were visited.
+    fn next_cold_items(&mut self, size_max: u32, now: Now) -> Option<Vec<ColdItem>> {
         self.apply_due_flush(now);
-        let lost = std::mem::take(&mut self.cold.lost);
         let (mut items, mut visited) = (Vec::new(), 0);
         let chunk_classes = u16::try_from(self.queues.len()).unwrap_or(u16::MAX);
         for _ in 0..chunk_classes {
@@ -119,7 +109,7 @@ impl Shard {
             self.cold.chunk_class = (chunk_class + 1) % chunk_classes;
             while let Some(handle) = self.next_unchecked(chunk_class) {
                 if visited == VISITED_MAX || items.len() == ITEMS_MAX {
-                    return (Some(items), lost);
+                    return Some(items);
                 }
                 visited += 1;
                 self.cold.checked[usize::from(chunk_class)] = handle;
@@ -141,21 +131,13 @@ impl Shard {
                 }
             }
         }
-        ((visited > 0).then_some(items), lost)
+        (visited > 0).then_some(items)
     }
 
-    /// Counts an evicted item if maintenance should have compressed it instead.
-    pub(super) fn count_uncompressed(
-        &mut self,
-        chunk_class: u16,
-        handle: ItemHandle,
-        header: &ItemHeader,
-    ) {
+    /// Call it before an item is evicted: a new item in its chunk would look like the last one that was visited.
+    pub(super) fn forget_visit(&mut self, chunk_class: u16, handle: ItemHandle) {
         let checked = &mut self.cold.checked[usize::from(chunk_class)];
-        if checked.is_none() {
-            let could_shrink = header.is_replaceable() && SIZES.contains(&header.inline_size());
-            self.cold.lost += u64::from(could_shrink);
-        } else if *checked == handle {
+        if *checked == handle {
             *checked = ItemHandle::NONE;
         }
     }
@@ -187,15 +169,13 @@ impl Shard {
             && ItemHeader::read(self.memory.at(handle)).queue() == queue
     }
 
-    /// Returns the number of items that are compressed now.
     fn compress_items(
         &mut self,
         items: &[ColdItem],
         dictionary: &Arc<NumberedDictionary>,
         now: Now,
-    ) -> u64 {
+    ) {
         self.apply_due_flush(now);
-        let mut count = 0;
         for item in items {
             let chunk_class = usize::from(item.chunk_class);
             if !self.dictionaries.has(dictionary)
@@ -208,14 +188,12 @@ impl Shard {
                 continue;
             }
             let older = ItemHeader::read(self.memory.at(item.handle)).next;
-            if self.compress_item(item, now).is_some() {
-                count += 1;
-                if self.cold.checked[chunk_class] == item.handle {
-                    self.cold.checked[chunk_class] = older;
-                }
+            if self.compress_item(item, now).is_some()
+                && self.cold.checked[chunk_class] == item.handle
+            {
+                self.cold.checked[chunk_class] = older;
             }
         }
-        count
     }
 
     /// Writes an item again with its compressed value, in the same queue. `None` if it has changed since, or if there is no memory.

@@ -1,7 +1,5 @@
 //! Compressed values (`-o compress`) that the model test does not cover.
 
-use std::sync::atomic::Ordering;
-
 use super::packing::DICTIONARY_COUNT;
 use super::slab::Slabs;
 use super::testing::{self, NOW};
@@ -48,7 +46,7 @@ fn no_size_shows_if_a_guess_is_the_text_of_another_value() {
         );
     }
     let now = await_dictionary(&store);
-    store.packing.in_put.store(true, Ordering::Relaxed);
+    store.packing.compress_all(true);
     let probe = store.key(b"probe");
     let filler = format!("HIJKLMNOPQRSTUVWXYZ{:-<80}", "");
     for user in 0..50 {
@@ -147,6 +145,22 @@ fn cold_values_are_compressed_once_free_memory_is_short() {
 }
 
 #[test]
+fn a_burst_of_sets_evicts_no_new_item() {
+    let store = compressing(8);
+    fill(&store, 0..100_000);
+    // Half of what fits without compression, and no maintenance meanwhile.
+    let numbers = 100_000..108_000;
+    let key = |number| format!("page:{number}").into_bytes();
+    for number in numbers.clone() {
+        set(&store, &key(number), &page(number), later(100));
+    }
+    let lost =
+        numbers.filter(|number| value(&store, &key(*number), later(100)) != Ok(page(*number)));
+    assert_eq!(lost.count(), 0);
+    store.check();
+}
+
+#[test]
 fn maintenance_rests_when_all_cold_values_were_tried() {
     let store = compressing(4);
     for number in 0..20_000_usize {
@@ -213,7 +227,7 @@ fn new_values_are_compressed_after_any_number_of_changes() {
         assert!(is_compressed, "change {change}: {:?}", store.totals());
         // One compressed value of each time stays.
         let value = [&text[..], &change.to_le_bytes()].concat();
-        store.packing.in_put.store(true, Ordering::Relaxed);
+        store.packing.compress_all(true);
         set(
             &store,
             format!("kept {change}").as_bytes(),

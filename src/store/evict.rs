@@ -75,6 +75,8 @@ impl Shard {
         for attempt in 0..ATTEMPTS_MAX {
             if let Some(page) = self.ready_page() {
                 self.slabs.add_page(&mut self.memory, chunk_class, page);
+            } else if self.cold.is_sparing {
+                return Err(OutOfMemory);
             } else {
                 match self.reclaim(chunk_class, now, attempt == 0) {
                     Reclaimed::Made => {}
@@ -473,6 +475,10 @@ impl Shard {
                 self.move_to_queue(chunk_class, handle, Queue::Warm);
             } else {
                 self.evict(chunk_class, handle, now);
+                if !ahead.is_none() {
+                    // The next eviction need not wait for it.
+                    self.index.prefetch_line(self.hash_at(ahead));
+                }
                 return true;
             }
             handle = ahead;
@@ -530,7 +536,7 @@ impl Shard {
         if header.is(Flag::ACTIVE) {
             stats.evicted_active += 1;
         }
-        self.count_uncompressed(chunk_class, handle, &header);
+        self.forget_visit(chunk_class, handle);
         self.record_departure(handle, None, now);
         let hash = self.hash_at(handle);
         if let Some(slot) = self.slot_of(hash, handle) {

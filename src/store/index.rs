@@ -218,6 +218,10 @@ impl Index {
         Arc::clone(&self.root)
     }
 
+    pub(super) fn prefetch_line(&self, hash: u64) {
+        self.root.prefetch_line(hash);
+    }
+
     pub(super) fn len(&self) -> usize {
         self.items
     }

@@ -175,7 +175,8 @@ impl Model {
         if self.compress {
             // Requests and maintenance compress at any time, not only while memory is short.
             let packing = &self.store.packing;
-            packing.in_put.store(d & 1 == 1, Ordering::Relaxed);
+            packing.compress_all(d & 1 == 1);
+            packing.in_put.store(d & 3 != 0, Ordering::Relaxed);
             if self.pause == 0 {
                 self.store.compress_step(&mut packing.cold.lock(), self.now);
             }

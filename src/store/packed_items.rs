@@ -20,6 +20,9 @@ use super::slab::Slabs;
 use super::{KeyHash, ShardSlot, Store};
 use crate::time::Now;
 
+/// Longest value that a request compresses. A longer one takes too much of the time of its set.
+const PUT_SIZE_MAX: usize = 1 << 10;
+
 /// Bytes of values whose shared text becomes a dictionary.
 const SAMPLED_SIZE: usize = 384 << 10;
 
@@ -58,6 +61,11 @@ impl Store {
         }
     }
 
+    /// Values are compressed when memory is short.
+    pub fn compresses(&self) -> bool {
+        self.packing.size_max.load(Ordering::Relaxed) > 0
+    }
+
     /// Items that would fit into the same memory if values were compressed, in percent of today's. `None` if some are, or if
     /// there are too few.
     pub fn compression_gain(&self) -> Option<u64> {
@@ -66,7 +74,8 @@ impl Store {
         gain.filter(|_| !self.slots.iter().any(is_compressed))
     }
 
-    /// [`Self::put`] while new values are compressed.
+    /// [`Self::put`] while memory is short. A value without a free chunk is compressed: the item that would be evicted for it is
+    /// a new one, which maintenance has not reached yet.
     #[inline(never)]
     pub(super) fn put_packing(
         &self,
@@ -76,6 +85,7 @@ impl Store {
         now: Now,
     ) -> PutReply {
         let size_max = self.packing.size_max.load(Ordering::Relaxed);
+        let is_eager = self.packing.is_eager.load(Ordering::Relaxed);
         let may_shrink = SIZES.contains(&value.len())
             && super::value_size(value) <= size_max
             && !put.mode.appends();
@@ -86,7 +96,16 @@ impl Store {
             });
         };
         PACKER.with_borrow_mut(|packer| {
-            let packed = packer.pack(value, put.client_flags, dictionary);
+            let is_wanted = is_eager || packer.earn_credit() && value.len() <= PUT_SIZE_MAX;
+            if is_wanted && !is_eager {
+                let mut shard = self.slot(key.hash).shard.lock();
+                if let Ok(reply) = shard.put_in_free_chunk(key, put, value, now) {
+                    return reply;
+                }
+            }
+            let packed = is_wanted
+                .then(|| packer.pack(value, put.client_flags, dictionary))
+                .flatten();
             self.put_by(key, put, value, now, |shard| {
                 shard.put_packed(key, put, value, packed.as_ref(), now)
             })
@@ -148,11 +167,10 @@ impl Store {
                 self.try_dictionary(text.dictionary(), &mut renewal, now)
             }
         };
-        let is_off = self.packing.size_max.load(Ordering::Relaxed) == 0;
         renewal.pause_s = match is_tried {
             Some(true) => RENEWAL_S,
             Some(false) => (renewal.pause_s * 2).clamp(1, PAUSE_MAX_S),
-            None if is_off => (renewal.pause_s * 2).clamp(2, RENEWAL_S),
+            None if !self.compresses() => (renewal.pause_s * 2).clamp(2, RENEWAL_S),
             None => (renewal.pause_s * 2).clamp(1, FIRST_PAUSE_MAX_S),
         };
         renewal.next_s = now.uptime_s + renewal.pause_s;
@@ -168,7 +186,7 @@ impl Store {
         now: Now,
     ) -> Option<bool> {
         renewal.gain = self.estimate_gain(&dictionary, &mut renewal.random, now);
-        if self.packing.size_max.load(Ordering::Relaxed) == 0 {
+        if !self.compresses() {
             return renewal.gain.map(|_| true);
         }
         let trials = self.random_values(TRIAL_COUNT, usize::MAX, &mut renewal.random, now)?;
@@ -240,9 +258,8 @@ impl Store {
 
     /// Compresses new values if restored ones with this many bytes may not fit. Maintenance ends it.
     pub fn compress_restored(&self, size: u64) {
-        let is_on = self.packing.size_max.load(Ordering::Relaxed) > 0;
-        let is_needed = is_on && size > self.memory_limit() / 2;
-        self.packing.in_put.store(is_needed, Ordering::Relaxed);
+        let is_needed = self.compresses() && size > self.memory_limit() / 2;
+        self.packing.compress_all(is_needed);
     }
 
     /// Makes the first dictionary while a snapshot is loaded.
@@ -374,6 +391,20 @@ impl Store {
 }
 
 impl Shard {
+    /// [`Self::put`] without an eviction.
+    fn put_in_free_chunk(
+        &mut self,
+        key: &HashedKey<'_>,
+        put: &Put,
+        value: &[u8],
+        now: Now,
+    ) -> Result<PutReply, OutOfMemory> {
+        self.cold.is_sparing = true;
+        let stored = self.put(key, put, value, now);
+        self.cold.is_sparing = false;
+        stored.inspect(|reply| self.note_store(key, reply, now))
+    }
+
     #[inline(never)]
     fn put_packed(
         &mut self,

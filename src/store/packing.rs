@@ -1,4 +1,4 @@
-//! Compressed values and their dictionaries (`-o compress`).
+//! Compressed values and their dictionaries.
 //!
 //! A value is compressed while its shard is not locked, and decompressed into the reply. Most of what it saves is text that it
 //! shares with other values: a dictionary has it, see `shared_text.rs`.
@@ -17,7 +17,7 @@ use std::cell::RefCell;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
@@ -40,6 +40,11 @@ pub(super) const DICTIONARY_COUNT: usize = 16;
 
 /// Failures in a row after which only one in as many similar values is tried.
 const FAILURES_MAX: u8 = 32;
+
+/// Compressed bytes that a thread may write for each set, on average, and for a burst. Each takes nearly 3 ns, whatever the size of
+/// its value: so a set stays faster than in memcached (`make compare`).
+const CREDIT_PER_SET: usize = 128;
+const DEBT_MAX: usize = 1 << 20;
 
 const _: () = assert!(*SIZES.end() < 1 << 12, "sizes have 12 bits");
 
@@ -158,6 +163,8 @@ pub(super) struct Packer {
     packed: Vec<u8>,
     /// Failures in a row, by client flags and first bytes: clients mark their own compression there.
     failures: Vec<u8>,
+    /// Compressed bytes that were written, less [`CREDIT_PER_SET`] for each set.
+    debt: usize,
 }
 
 thread_local! {
@@ -165,6 +172,12 @@ thread_local! {
 }
 
 impl Packer {
+    /// Call it for each set. False if requests have compressed enough for now.
+    pub(super) fn earn_credit(&mut self) -> bool {
+        self.debt = self.debt.saturating_sub(CREDIT_PER_SET);
+        self.debt < DEBT_MAX
+    }
+
     /// `None` if that saves too little.
     pub(super) fn pack<'v>(
         &'v mut self,
@@ -186,6 +199,7 @@ impl Packer {
         let is_smaller = dictionary
             .dictionary
             .compress(value, limit, &mut self.packed);
+        self.debt = self.debt.min(DEBT_MAX) + if is_smaller { self.packed.len() } else { limit };
         *failures = match is_smaller {
             true => 0,
             false => failures.checked_add(1).unwrap_or(FAILURES_MAX),
@@ -202,25 +216,30 @@ impl Packer {
 pub(super) struct Packing {
     /// Larger values are stored as they are. Zero is off.
     pub(super) size_max: AtomicU32,
-    /// New values are compressed, too: maintenance is too slow alone.
+    /// Memory is short: a request compresses its value if that has no free chunk.
     pub(super) in_put: AtomicBool,
+    /// It does so with any value, because maintenance does not run yet.
+    pub(super) is_eager: AtomicBool,
     /// Compresses values.
     pub(super) current: ArcSwapOption<NumberedDictionary>,
     pub(super) renewal: Mutex<Renewal>,
     pub(super) cold: Mutex<ColdProgress>,
 }
 
+impl Packing {
+    /// Requests compress each value, until the next call of maintenance.
+    pub(super) fn compress_all(&self, is_on: bool) {
+        self.in_put.store(is_on, Ordering::Relaxed);
+        self.is_eager.store(is_on, Ordering::Relaxed);
+    }
+}
+
 /// Progress of the compression of cold items, see `cold_items.rs`.
 #[derive(Debug, Default)]
 pub(super) struct ColdProgress {
-    /// Free memory is short.
-    pub(super) is_short: bool,
+    pub(super) has_more: bool,
     /// The next shard.
     pub(super) shard: usize,
-    /// Items that were compressed, and those that were evicted before. Counted since this second.
-    pub(super) compressed: u64,
-    pub(super) lost: u64,
-    pub(super) since_s: u32,
 }
 
 /// The same in a shard.
@@ -230,8 +249,8 @@ pub(super) struct ColdWalk {
     pub(super) chunk_class: u16,
     /// By chunk class: this item and all towards the tail were visited. It may have left its queue.
     pub(super) checked: Vec<ItemHandle>,
-    /// Items that were evicted before they were visited.
-    pub(super) lost: u64,
+    /// Nothing is evicted for the value that is being stored: it can be compressed instead.
+    pub(super) is_sparing: bool,
 }
 
 impl ColdWalk {
@@ -239,7 +258,7 @@ impl ColdWalk {
         Self {
             chunk_class: 0,
             checked: vec![ItemHandle::NONE; chunk_classes],
-            lost: 0,
+            is_sparing: false,
         }
     }
 }
