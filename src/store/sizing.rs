@@ -41,6 +41,8 @@ impl Store {
             if self.common.pool.is_nearly_full() {
                 let used = self.slots.iter().map(|slot| slot.shard.lock().used_size());
                 sizing.density = used.sum::<u64>() as f64 / memory_limit as f64;
+            } else if let Some(percent) = self.compression_gain().filter(|_| self.compresses()) {
+                sizing.density = percent as f64 / 100.0;
             }
             sizing.tidy(memory_limit, now);
         }
@@ -59,13 +61,15 @@ impl Store {
 }
 
 impl Shard {
-    /// Bytes of all items, as the simulation counts them.
+    /// Bytes of all items, as the simulation counts them: without compression, which it would not see happen.
     fn used_size(&self) -> u64 {
         let chunks = self.chunk_class_ids().map(|chunk_class| {
             let size = self.common.classes.chunk_class(chunk_class).chunk_size;
             self.slabs.chunk_class(chunk_class).used * size as u64
         });
-        chunks.sum::<u64>() + self.index.len() as u64 * u64::from(INDEX_SIZE)
+        chunks.sum::<u64>()
+            + self.dictionaries.saves
+            + self.index.len() as u64 * u64::from(INDEX_SIZE)
     }
 
     #[inline(always)]
@@ -103,9 +107,12 @@ impl Shard {
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
         let expiry_s = header.expiry_s(chunk);
+        let saved = header.plain_size(chunk) - header.stored_size(chunk);
         self.sampling.note(AccessNote {
             hash,
-            size: self.memory_size(handle, &header).saturating_add(INDEX_SIZE),
+            size: self
+                .memory_size(handle, &header)
+                .saturating_add(saved + INDEX_SIZE),
             expiry_s,
             kind,
         });
@@ -170,7 +177,13 @@ mod tests {
             let key = store.key(name.as_bytes());
             let is_hit = testing::fetch(store, name.as_bytes(), now, |_| ()).is_ok();
             if !is_hit {
-                let value = vec![b'v'; 100 + name.len() * 40];
+                // Shrinks to less than half.
+                let mut value = vec![b'v'; name.len() * 40];
+                value.extend(
+                    (0..100).map(|at| {
+                        (key.hash.0.wrapping_mul(2 * at * at + 1) >> 32).to_le_bytes()[0]
+                    }),
+                );
                 store.put(&key, &Put::SET, &value, now);
             }
             (gets, hits) = (gets + 1, hits + u64::from(is_hit));
@@ -216,6 +229,22 @@ mod tests {
                 "this size makes no difference"
             );
         }
+    }
+
+    #[test]
+    fn estimates_include_compression() {
+        let store = |mebibytes| {
+            let mut config = testing::config(mebibytes);
+            (config.workers, config.compress) = (1, true);
+            Store::new(&config).unwrap()
+        };
+        let today = store(3);
+        today.sizing.lock().shift_min = 2;
+        let hit_ratio = run(&today);
+        let estimate = today.sizing().unwrap().sizes[3].hit_ratio;
+        let real = run(&store(6));
+        assert!((estimate - real).abs() < 0.04, "{estimate}, {real}");
+        assert!(real - hit_ratio > 0.08, "this size makes no difference");
     }
 
     #[test]
