@@ -48,6 +48,8 @@ SEGCACHE = target/segcache/release/segcache_trace
 # Requests to a cache of Twitter, for `make hit-ratio TRACE=twitter`.
 TWITTER_TRACE = target/traces/twitter_cluster52.csv
 TRACE_FILE = $(if $(filter twitter,$(TRACE)),$(TWITTER_TRACE),$(TRACE))
+# Values of web applications, for `make compare`.
+VALUES = target/values
 # Test suites of the Python clients.
 FOREIGN_SUITES = target/foreign/.ready
 FUZZ_TARGETS ?= $(basename $(notdir $(wildcard tests/fuzz/targets/*.rs)))
@@ -139,7 +141,7 @@ check-instructions: ## Compare instructions per request with benches/instruction
 	@command -v valgrind > /dev/null || { $(call install,valgrind); }
 	$(CARGO) bench --locked --bench instructions
 
-compare: deps ## Compare speed and memory with memcached; PEER=FILE selects its binary
+compare: deps $(VALUES)/.ready ## Compare speed and memory with memcached; PEER=FILE selects its binary
 	PEER="$(PEER)" $(CARGO) bench --locked --bench compare -- $(ARGS)
 
 hit-ratio: $(if $(TRACE),$(SEGCACHE) $(filter $(TWITTER_TRACE),$(TRACE_FILE)))
@@ -236,6 +238,11 @@ $(FOREIGN_SUITES): tests/clients/requirements.txt $(VENV)/.ready
 		folder=$${file%%-*} && mkdir $$folder && \
 		tar -xzf $$file -C $$folder --strip-components=1 && rm $$file || exit 1; \
 	done
+	@touch $@
+
+$(VALUES)/.ready: benches/compare/values.py $(VENV)/.ready
+	mkdir -p $(@D)
+	$(VENV)/bin/python $< $(@D)
 	@touch $@
 
 # Node.js clients.

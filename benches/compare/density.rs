@@ -83,7 +83,7 @@ fn fill(
     const STEP: u64 = 20_000;
     const KEY_COUNT_MAX: u64 = 100_000_000;
     let limit = limit_mib.to_string();
-    let server = Server::start(program, &["-m", &limit, "-t", "1"], &cores[..1])?;
+    let server = Server::start_uncompressed(program, &["-m", &limit, "-t", "1"], &cores[..1])?;
     let mut spec = LoadSpec {
         cores: cores[cores.len() - 1..].to_vec(),
         ..server.load()

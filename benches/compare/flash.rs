@@ -119,7 +119,7 @@ fn start(
     let flash = format!("ext_path={}:{file_mib}m", file.display());
     let memory = memory_mib.to_string();
     let flags = ["-m", &memory, "-t", "1", "-o", &flash];
-    Server::start(program, &flags, &cores[..1])
+    Server::start_uncompressed(program, &flags, &cores[..1])
 }
 
 fn load(server: &Server, key_count: u64, cores: &[usize]) -> LoadSpec {

@@ -1,5 +1,5 @@
 //! Comparison of memcached and larderd: processor time per request, latency at a fixed rate, items per
-//! memory, and memory per connection. `make compare` prints tables for `docs/performance.md`.
+//! memory, memory per connection, and real values in a full cache. `make compare` prints tables for `docs/performance.md`.
 //!
 //! Both servers run at the same time and get load alternately (A B B A), so that a slow phase of the
 //! machine affects both. Each pair of runs gives one ratio; the table has the median with its confidence
@@ -18,6 +18,7 @@ mod load;
 mod options;
 mod statistics;
 mod tails;
+mod values;
 
 use load::{floor, report};
 use options::{HELP, Options};
@@ -49,6 +50,9 @@ fn compare(arguments: &[String]) -> io::Result<()> {
     if options.density {
         density::compare(&options, &cores)?;
         idle::compare(&options, &cores)?;
+    }
+    if let Some(path) = &options.values {
+        values::compare(&options, path, &cores)?;
     }
     Ok(())
 }

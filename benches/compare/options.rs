@@ -14,13 +14,19 @@ usage: make compare [PEER=FILE] [ARGS='OPTION...']
   --keys N        keys in the store (default 1000000)
   --memory N      -m of the full servers, in MiB (default 256)
   --only WORDS    only rows whose name contains WORDS
+  --values FILE   values for the rows of a full cache: an archive of `larder dump`, or a folder
+                  of such files (default: those that benches/compare/values.py makes)
   --no-cpu        leave out processor time
   --no-flash      leave out values on flash
   --no-tails      leave out latency at a fixed rate
   --no-density    leave out items per memory, and idle connections
+  --no-values     leave out real values in a full cache
 environment:
   PEER            the memcached to compare with (default memcached, from PATH)
   LARDERD         the larderd to compare (default: this build)";
+
+/// `make compare` writes this folder.
+const VALUES: &str = "target/values";
 
 pub(crate) struct Options {
     pub(crate) quick: bool,
@@ -33,6 +39,7 @@ pub(crate) struct Options {
     pub(crate) flash: bool,
     pub(crate) tails: bool,
     pub(crate) density: bool,
+    pub(crate) values: Option<PathBuf>,
     pub(crate) peer: PathBuf,
     pub(crate) larderd: PathBuf,
 }
@@ -52,6 +59,7 @@ impl Options {
             flash: true,
             tails: true,
             density: true,
+            values: Some(PathBuf::from(VALUES)).filter(|folder| folder.exists()),
             peer: program("PEER", "memcached"),
             larderd: program("LARDERD", env!("CARGO_BIN_EXE_larderd")),
         };
@@ -68,6 +76,8 @@ impl Options {
                 "--no-flash" => options.flash = false,
                 "--no-tails" => options.tails = false,
                 "--no-density" => options.density = false,
+                "--values" => options.values = Some(value(&mut words)?),
+                "--no-values" => options.values = None,
                 _ => return Err(unknown(word, HELP)),
             }
         }

@@ -9,7 +9,7 @@ use larder::protocol::client::{ClientDialect, ClientReply};
 use larder::store::{Fetch, Fetched, Put, Store};
 use larder::time::{Expiry, FIRST_UPTIME_S, Now};
 
-use crate::load_tools::server::Server;
+use crate::load_tools::server::{Server, UNCOMPRESSED};
 use crate::replay::{Cache, Item};
 
 /// A server with a stopped clock, moved by `debugtime`.
@@ -29,7 +29,7 @@ impl Daemon {
             "127.0.0.1",
             program,
             flags,
-            &[("LARDER_DEBUG_COMMANDS", "1")],
+            &[("LARDER_DEBUG_COMMANDS", "1"), UNCOMPRESSED],
         )?;
         let stream = TcpStream::connect(server.address)?;
         stream.set_nodelay(true)?;
@@ -217,7 +217,8 @@ impl InProcess {
             return Err(io::Error::other("these flags do not start a server"));
         };
         let mut config = loaded.config.store;
-        config.workers = 1;
+        // See `UNCOMPRESSED`.
+        (config.workers, config.compress) = (1, false);
         config.hash_seed = Some(1);
         Ok(Self {
             store: Store::new(&config)?,

@@ -18,6 +18,9 @@ use super::cores;
 /// Default number of connections.
 pub(crate) const CONNECTION_COUNT: usize = 50;
 
+/// The values of the load generator repeat one letter. Compressed, they would take no memory.
+pub(crate) const UNCOMPRESSED: (&str, &str) = ("LARDER_COMPRESS", "no");
+
 /// A running server, killed on drop.
 #[derive(Debug)]
 pub(crate) struct Server {
@@ -30,6 +33,17 @@ impl Server {
     /// connections.
     pub(crate) fn start(program: &Path, flags: &[&str], on: &[usize]) -> io::Result<Self> {
         cores::with(on, || Self::start_at("127.0.0.1", program, flags))
+    }
+
+    /// [`Self::start`] for a cache that gets full.
+    pub(crate) fn start_uncompressed(
+        program: &Path,
+        flags: &[&str],
+        on: &[usize],
+    ) -> io::Result<Self> {
+        cores::with(on, || {
+            Self::start_with("127.0.0.1", program, flags, &[UNCOMPRESSED])
+        })
     }
 
     /// [`Self::start`] on all cores. `listen` is the value of `-l`.

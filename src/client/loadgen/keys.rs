@@ -22,6 +22,8 @@ pub enum KeySizes {
     Uniform(u32, u32),
     /// Keys and values as in a public trace, see `twitter.rs`.
     Twitter,
+    /// These values, in turn. At least one.
+    Samples(&'static [Vec<u8>]),
 }
 
 impl FromStr for KeySizes {
@@ -81,6 +83,7 @@ impl KeySpace {
                 (self.key_size, random.between(low, high) as usize)
             }
             KeySizes::Twitter => twitter::size(&mut Random::new(mix(number ^ self.seed))),
+            KeySizes::Samples(values) => (self.key_size, sample(values, number).len()),
         }
     }
 
@@ -93,6 +96,9 @@ impl KeySpace {
 
     /// Appends the value of a key: the last digits of its number, then a filler. A reply so shows its key.
     pub fn write_value(&self, number: u64, out: &mut Vec<u8>) {
+        if let KeySizes::Samples(values) = self.sizes {
+            return out.extend_from_slice(sample(values, number));
+        }
         let size = self.size(number).1;
         let shown = size.min(KEY_DIGITS);
         out.extend_from_slice(&digits(number)[KEY_DIGITS - shown..]);
@@ -101,11 +107,18 @@ impl KeySpace {
 
     /// Checks size and both ends of a value only: this runs for each reply, and the load must cost less than the server.
     pub fn is_value(&self, number: u64, bytes: &[u8]) -> bool {
+        if let KeySizes::Samples(values) = self.sizes {
+            return bytes == sample(values, number);
+        }
         let shown = bytes.len().min(KEY_DIGITS);
         bytes.len() == self.size(number).1
             && bytes[..shown] == digits(number)[KEY_DIGITS - shown..]
             && (bytes.len() == shown || bytes.ends_with(b"v"))
     }
+}
+
+fn sample(values: &[Vec<u8>], number: u64) -> &[u8] {
+    &values[usize::try_from(number).unwrap_or(0) % values.len()]
 }
 
 /// The number of a key, see [`KeySpace::write_key`].

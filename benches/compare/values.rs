@@ -1,0 +1,264 @@
+//! Real values in a full cache: items, hit ratio and processor time of memcached, and of larderd with and without compression.
+//!
+//! The servers are filled with new keys at a fixed rate, until the memory has been written eight times. The rows
+//! follow in the same servers, as fast as they answer. CPU time includes that of their background threads.
+
+use std::fs;
+use std::io::{self, BufRead, Write};
+use std::path::Path;
+
+use larder::client::loadgen::keys::{KeySizes, Popularity};
+use larder::client::loadgen::{self, Arrivals, Limit, LoadOutcome, LoadSpec, Wait};
+use larder::process_facts::{CpuTime, resident_size};
+use larder::protocol::client::archive;
+
+use crate::load::server::Server;
+use crate::options::Options;
+use crate::statistics::median;
+
+const MEMORY_MIB: u64 = 64;
+
+/// Bytes and sets per second that fill the servers.
+const FILL_RATE: u64 = 50 << 20;
+const FILL_SETS_MAX: u64 = 200_000;
+
+/// Bytes of an item in addition to its value, about.
+const ITEM_SIZE: u64 = 80;
+
+#[derive(Clone, Copy)]
+enum Row {
+    /// Sets of keys that are never read: the worst case, since each value is compressed in vain.
+    NewKeys,
+    /// A set after each miss, of four times as many keys as memcached holds.
+    CacheAside,
+    /// Keys that all servers have.
+    Get,
+    Multiget,
+    Set,
+}
+
+const ROWS: [(Row, &str); 5] = [
+    (Row::NewKeys, "set of new keys"),
+    (Row::Get, "get"),
+    (Row::Multiget, "multiget of 50"),
+    (Row::Set, "set"),
+    (Row::CacheAside, "get by Zipf 0.9, with a set after a miss"),
+];
+
+/// A full server and its load.
+struct FullServer {
+    server: Server,
+    load: LoadSpec,
+    /// Items without compression, about.
+    capacity: u64,
+    /// Number of the next new key.
+    next_key: u64,
+}
+
+impl FullServer {
+    fn start(
+        program: &Path,
+        option: &[&str],
+        values: &'static [Vec<u8>],
+        cores: &[usize],
+    ) -> io::Result<Self> {
+        let memory = MEMORY_MIB.to_string();
+        let flags = [&["-m", &memory, "-t", "1"], option].concat();
+        let server = Server::start(program, &flags, &cores[..1])?;
+        let mut load = LoadSpec {
+            depth: 16,
+            cores: cores[cores.len() - 1..].to_vec(),
+            wait: Wait::Spin,
+            ..server.load()
+        };
+        load.keys.sizes = KeySizes::Samples(values);
+        let capacity = (MEMORY_MIB << 20) / (mean_size(values) + ITEM_SIZE);
+        let rate = FILL_RATE / (mean_size(values) + ITEM_SIZE);
+        let mut fill = LoadSpec {
+            arrivals: Arrivals::Open {
+                rate: rate.min(FILL_SETS_MAX) as f64,
+                poisson: false,
+            },
+            fresh_share: 1.0,
+            limit: Limit::Requests(8 * capacity),
+            ..loadgen::fill_spec(&load, 0..0)
+        };
+        // New keys have numbers above those of the rows.
+        fill.keys.count = 4 * capacity;
+        run(&fill)?;
+        Ok(Self {
+            server,
+            load,
+            capacity,
+            next_key: 13 * capacity,
+        })
+    }
+
+    fn store_new_keys(&mut self, count: u64) -> io::Result<LoadOutcome> {
+        self.next_key += count;
+        run(&LoadSpec {
+            set_share: 1.0,
+            limit: Limit::Fill(self.next_key - count..self.next_key),
+            ..self.load.clone()
+        })
+    }
+
+    fn items_per_byte(&self) -> io::Result<f64> {
+        Ok(self.server.stat("curr_items")? as f64 / resident_size(self.server.pid())? as f64)
+    }
+
+    /// Brings the server into the state of a row.
+    fn prepare(&mut self, row: Row) -> io::Result<()> {
+        match row {
+            Row::NewKeys => {}
+            // They are cold, and compressed, when they are read.
+            Row::Get | Row::Multiget | Row::Set => {
+                self.store_new_keys(self.capacity)?;
+                loadgen::fill(&self.load, 0..self.capacity / 4).map_err(io::Error::other)?;
+                self.store_new_keys(self.capacity / 3)?;
+            }
+            Row::CacheAside => drop(self.measure(row, 20 * self.capacity)?),
+        }
+        Ok(())
+    }
+
+    fn measure(&mut self, row: Row, count: u64) -> io::Result<LoadOutcome> {
+        let mut load = LoadSpec {
+            limit: Limit::Requests(count),
+            ..self.load.clone()
+        };
+        load.keys.count = self.capacity / 4;
+        match row {
+            Row::NewKeys => return self.store_new_keys(count),
+            Row::Get => {}
+            Row::Multiget => {
+                (load.multiget, load.depth) = (50, 1);
+                load.limit = Limit::Requests(count / 25);
+            }
+            Row::Set => load.set_share = 1.0,
+            Row::CacheAside => {
+                // Other requests each time.
+                self.load.keys.seed += 1;
+                (load.popularity, load.cache_aside) = (Popularity::Zipf(0.9), true);
+                load.keys.count = 4 * self.capacity;
+            }
+        }
+        run(&load)
+    }
+}
+
+fn run(load: &LoadSpec) -> io::Result<LoadOutcome> {
+    loadgen::run(load).map_err(io::Error::other)
+}
+
+fn mean_size(values: &[Vec<u8>]) -> u64 {
+    (values.iter().map(Vec::len).sum::<usize>() / values.len()) as u64
+}
+
+/// The values of an archive. They stay until the end of the program.
+fn read_values(path: &Path) -> io::Result<&'static [Vec<u8>]> {
+    let mut input = io::BufReader::new(fs::File::open(path)?);
+    let (mut values, mut line) = (Vec::new(), Vec::new());
+    while input.read_until(b'\n', &mut line)? > 0 {
+        if let Some(record) = archive::record(line.trim_ascii_end()) {
+            let mut value = vec![0; record.size];
+            io::Read::read_exact(&mut input, &mut value)?;
+            values.push(value);
+        }
+        line.clear();
+    }
+    if values.is_empty() {
+        let path = path.display();
+        return Err(io::Error::other(format!(
+            "{path} is no archive of `larder dump` with items"
+        )));
+    }
+    Ok(values.leak())
+}
+
+pub(crate) fn compare(options: &Options, path: &Path, cores: &[usize]) -> io::Result<()> {
+    let mut files = vec![path.to_owned()];
+    if path.is_dir() {
+        let entries = fs::read_dir(path)?.map(|entry| Ok(entry?.path()));
+        files = entries.collect::<io::Result<_>>()?;
+        files.retain(|file| file.extension().is_some_and(|it| it == "dump"));
+        files.sort();
+    }
+    let mut out = io::stdout();
+    for file in files {
+        let name = file.file_stem().unwrap_or_default().display();
+        let rows = ROWS.iter();
+        let rows = rows.filter(|(_, row)| format!("values {name}: {row}").contains(&options.only));
+        let rows: Vec<_> = rows.collect();
+        if rows.is_empty() {
+            continue;
+        }
+        let values = read_values(&file)?;
+        let start = |program, option| FullServer::start(program, option, values, cores);
+        let mut servers = [
+            start(&options.peer, &[])?,
+            start(&options.larderd, &[])?,
+            start(&options.larderd, &["-o", "no_compress"])?,
+        ];
+        let [peer, compressing, plain] = servers.each_ref().map(FullServer::items_per_byte);
+        let peer = peer?;
+        writeln!(
+            out,
+            "\n{name}, {} bytes on average, in full servers with `-m {MEMORY_MIB}` and one worker. Items in the same resident memory: \
+             **{:.2}** times memcached's, {:.2} with `-o no_compress`. Server CPU us per request, in pipelines of 16:\n\n\
+             | request | memcached | larderd | ratio (95 % confidence) | `-o no_compress` | hits of the three |\n|---|---|---|---|---|---|",
+            mean_size(values),
+            compressing? / peer,
+            plain? / peer,
+        )?;
+        for (row, name) in rows {
+            writeln!(
+                out,
+                "| {name} {}",
+                compare_row(options, *row, &mut servers)?
+            )?;
+        }
+    }
+    Ok(())
+}
+
+/// The cells of a row after its name.
+fn compare_row(options: &Options, row: Row, servers: &mut [FullServer; 3]) -> io::Result<String> {
+    #[expect(clippy::cast_possible_truncation, reason = "a count of requests")]
+    let count = (options.seconds * 500_000.0) as u64;
+    let (mut times, mut hits) = ([const { Vec::new() }; 3], [f64::NAN; 3]);
+    for server in &mut *servers {
+        server.prepare(row)?;
+    }
+    for pair in 0..options.pairs {
+        for turn in 0..3 {
+            let number = if pair % 2 == 0 { turn } else { 2 - turn };
+            let outcome = servers[number].measure(row, count)?;
+            // memcached refuses a few sets while it moves a page.
+            if number > 0 && outcome.counts.errors > 0 {
+                return Err(io::Error::other("larderd has refused a request"));
+            }
+            let time_s = outcome.server_cpu.map_or(f64::NAN, CpuTime::total_s);
+            // The set after a miss is a part of the get.
+            let counts = outcome.counts;
+            let requests = if counts.gets > 0 {
+                counts.gets
+            } else {
+                counts.sets
+            };
+            times[number].push(time_s * 1e6 / requests as f64);
+            hits[number] = outcome.hit_share() * 100.0;
+        }
+    }
+    let ratios = times[0].iter().zip(&times[1]).map(|(a, b)| a / b);
+    let ratio = median(&ratios.collect::<Vec<_>>());
+    let [peer, compressing, plain] = times.map(|times| median(&times).value);
+    let hits = match hits {
+        [first, ..] if first.is_nan() => String::new(),
+        [a, b, c] => format!("{a:.1}, {b:.1}, {c:.1} %"),
+    };
+    Ok(format!(
+        "| {peer:.2} | {compressing:.2} | **{:.2}** ({:.2} to {:.2}) | {plain:.2} | {hits} |",
+        ratio.value, ratio.low, ratio.high
+    ))
+}
