@@ -149,7 +149,7 @@ pub(crate) struct Facts {
     pub(crate) classes: Vec<ClassFacts>,
     /// Estimates for other memory limits.
     pub(crate) sizes: Vec<SizeFacts>,
-    /// Items that would fit with compression, in percent of today's. Zero is unknown.
+    /// Items that would fit if compression were switched on, in percent of today's. Zero is unknown.
     pub(crate) compressed_items_percent: u64,
     pub(crate) cluster: Option<ClusterFacts>,
     /// Known only on the host of the daemon.
@@ -312,7 +312,10 @@ impl Facts {
             settings: (!settings.0.is_empty()).then(|| setting_facts(&settings, &larder)),
             classes,
             sizes: sizing.rows("").iter().map(size_facts).collect(),
-            compressed_items_percent: sizing.number("compressed_items_percent"),
+            compressed_items_percent: match sizing.word("compresses") {
+                "yes" => 0,
+                _ => sizing.number("compressed_items_percent"),
+            },
             cluster: (!cluster.0.is_empty()).then(|| cluster_facts(&cluster)),
             process: None,
         })

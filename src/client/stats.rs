@@ -163,11 +163,12 @@ pub(super) fn size(context: &CliContext, options: &SizeArgs) -> ClientResult<()>
     // Memory and misses by percentage, summed over the servers.
     let mut sizes: BTreeMap<u64, (f64, f64)> = BTreeMap::new();
     let (mut gets_per_s, mut sum) = (0.0, Report::default());
-    let mut compressed = Vec::new();
+    let (mut compressed, mut all_compress) = (Vec::new(), true);
     for node in &nodes {
         let mut connection = context.connect_to(node)?;
         let report = larderd_report(&mut connection, "sizing").map_err(|error| error.at(node))?;
         gets_per_s += report.word("gets_per_s").parse().unwrap_or(0.0);
+        all_compress &= report.word("compresses") == "yes";
         if report.get("compressed_items_percent").is_some() {
             compressed.push(report.number("compressed_items_percent"));
         }
@@ -194,6 +195,9 @@ pub(super) fn size(context: &CliContext, options: &SizeArgs) -> ClientResult<()>
     if let Some(gain) = gain {
         let name = "compressed_items_percent".to_owned();
         sum.0.push((name, gain.to_string()));
+    }
+    if all_compress {
+        sum.0.push(("compresses".to_owned(), "yes".to_owned()));
     }
     let rows = sum.rows("");
     let objects = objects_with_id(&rows, lists::SIZES.row);

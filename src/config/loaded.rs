@@ -19,7 +19,7 @@ impl LoadedConfig {
         &self.sources[index]
     }
 
-    pub(super) fn is_given(&self, name: &str) -> bool {
+    pub fn is_given(&self, name: &str) -> bool {
         flags::by_name(name).is_some_and(|(index, _)| self.sources[index] != SettingSource::Default)
     }
 

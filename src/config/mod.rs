@@ -89,6 +89,7 @@ with_defaults! {
         // Memory.
         pub store: StoreConfig = StoreConfig {
             workers: usable_cores(),
+            compress: true,
             ..StoreConfig::default()
         },
         pub memory_file: Option<PathBuf>,

@@ -193,10 +193,12 @@ fn serve(
     let shared = Arc::clone(&opening.server().shared);
     let reload = Reload {
         arguments,
+        is_compress_given: loaded.is_given("compress"),
         config: loaded.config,
         shared: Arc::clone(&shared),
         admin: admin.as_ref().map(AdminServer::handle),
     };
+    reload.log_compression();
     let notify = Arc::clone(&sd_notify);
     Builder::new()
         .name("larder-signals".to_owned())

@@ -3,6 +3,8 @@
 use std::ffi::OsString;
 use std::sync::Arc;
 
+use log::Level;
+
 use super::logging;
 use crate::admin::AdminHandle;
 use crate::config::Config;
@@ -17,6 +19,8 @@ pub(super) struct Reload {
     pub(super) config: Config,
     pub(super) shared: Arc<Shared>,
     pub(super) admin: Option<AdminHandle>,
+    /// Compression is not only the default.
+    pub(super) is_compress_given: bool,
 }
 
 impl Reload {
@@ -73,8 +77,25 @@ impl Reload {
             Ok(()) => {
                 log::info!("users reloaded");
                 self.shared.allow_compression();
+                self.log_compression();
             }
             Err(error) => log::error!("users not reloaded, keeping the old ones: {error}"),
+        }
+    }
+
+    /// Logs if the users prevent compression.
+    pub(super) fn log_compression(&self) {
+        let users = self.shared.authenticator.users();
+        if self.config.store.compress && users.is_some_and(|users| users.are_separated()) {
+            log::log!(
+                if self.is_compress_given {
+                    Level::Warn
+                } else {
+                    Level::Info
+                },
+                "new values are not compressed: users are limited to key prefixes, and the size of a compressed value \
+                 shows if others have stored a similar one"
+            );
         }
     }
 

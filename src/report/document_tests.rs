@@ -72,8 +72,12 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
         "sizing",
         &[
             (
+                "compresses",
+                "`yes`: cold values are compressed while memory is short",
+            ),
+            (
                 "compressed_items_percent",
-                "items that the same memory would hold with `-o compress`; absent while some are compressed",
+                "items that the same memory holds with compression, in percent; absent while some are compressed",
             ),
             ("sampled_one_in", "keys of which one is followed"),
             ("sampled_keys", "number of these"),

@@ -249,14 +249,17 @@ pub(crate) const SIZES: List = List {
                 count(one_in)
             ),
         };
-        let compressed = match report.number("compressed_items_percent") {
-            // As in the health rule: not worth its time.
-            ..130 => String::new(),
-            percent => format!(
-                "With `-o compress`, the same memory would hold {}.{} times as many items.",
-                percent / 100,
-                percent / 10 % 10
+        let percent = report.number("compressed_items_percent");
+        let times = format!("{}.{} times as many", percent / 100, percent / 10 % 10);
+        // As in the health rule: less is not worth a word.
+        let compressed = match (report.word("compresses") == "yes", percent >= 130) {
+            (true, true) => format!(
+                "Once less than a quarter of the memory is free, cold values are compressed: {times} of these items fit."
             ),
+            (true, false) => "Cold values of 48 bytes to 3 KiB are compressed while memory is short, unless they do not shrink."
+                .to_owned(),
+            (false, true) => format!("With `-o compress`, the same memory would hold {times} items."),
+            (false, false) => String::new(),
         };
         let sentences = [sampled, compressed].into_iter();
         let sentences: Vec<String> = sentences.filter(|it| !it.is_empty()).collect();

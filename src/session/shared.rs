@@ -90,12 +90,6 @@ impl Shared {
         let is_refused = size_max > 0 && users.is_some_and(|users| users.are_separated());
         self.store
             .set_packing(if is_refused { 0 } else { size_max });
-        if is_refused {
-            log::warn!(
-                "new values are not compressed: users are limited to key prefixes, and the size of a compressed value \
-                 shows if others have stored a similar one"
-            );
-        }
     }
 
     /// The settings at the start with the changes by commands.

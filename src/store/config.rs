@@ -30,7 +30,7 @@ pub struct StoreConfig {
     pub balance: BalanceConfig,
     /// Keeps some expired items until their new value is stored (`--grace`).
     pub grace: GraceConfig,
-    /// Compress small values (`-o compress`).
+    /// Compress small values while memory is short (`-o compress`). larderd's default is yes.
     pub compress: bool,
     /// Free expired items in the background.
     pub crawler: bool,

@@ -1,4 +1,4 @@
-//! `-o compress`: more items fit, and clients notice nothing else.
+//! Compression: more items fit, and clients notice nothing else.
 
 use rustix::process::Signal;
 
@@ -9,7 +9,7 @@ use crate::support::{Client, Server, path_text, text_file};
 const PAGE_COUNT: usize = 1000;
 
 /// Values are compressed while less than a quarter of the memory is free. Large values fill it.
-const MEMORY: [&str; 4] = ["-m", "6", "-o", "compress"];
+const MEMORY: [&str; 2] = ["-m", "6"];
 const FILLER_COUNT: usize = 140;
 
 /// A part of a web page. Every one is different, and has much in common with the others.
@@ -103,7 +103,7 @@ fn compressed_values_outlive_restarts_with_and_without_the_option() {
     let saved = ["--snapshot", path_text(&snapshot)];
     for files in [kept, saved] {
         let compressing = [&files[..], &MEMORY].concat();
-        let plain = [&files[..], &MEMORY[..2]].concat();
+        let plain = [&compressing[..], &["-o", "no_compress"]].concat();
         let mut server = Server::start(&compressing);
         store_compressed(&mut server.connect());
         for flags in [&compressing, &plain, &compressing] {
@@ -139,24 +139,33 @@ fn nothing_is_compressed_while_users_are_limited_to_prefixes() {
 }
 
 #[test]
-fn the_estimate_stays_while_memory_is_free() {
-    let server = Server::start(&["-o", "compress"]);
-    store(&mut server.connect());
-    assert!(wait_until(|| {
-        larder_json(&server.address().to_string(), &["size"])["compressed_items_percent"].as_u64()
-            > Some(150)
-    }));
+fn only_the_option_warns_about_users_with_prefixes() {
+    let users = text_file("guest:word\nuser guest +@read ~guest:*\n");
+    let flags = ["-Y", path_text(users.path())];
+    let explicit = Server::start(&[&flags[..], &["-o", "compress"]].concat());
+    assert!(wait_until(|| explicit.log().contains("are not compressed")));
+    let server = Server::start(&flags);
+    // Settings are applied before the first reply.
+    server.connect().command("version");
+    assert!(!server.log().contains("compressed"), "{}", server.log());
 }
 
 #[test]
-fn without_the_option_its_effect_is_estimated() {
-    let server = Server::start(&[]);
-    let address = server.address().to_string();
-    store(&mut server.connect());
-    assert!(wait_until(|| {
-        larder_json(&address, &["size"])["compressed_items_percent"].as_u64() > Some(150)
-    }));
-    let text = larder_ok(&address, &["size"]);
-    let sentence = "With `-o compress`, the same memory would hold";
-    assert!(text.contains(sentence), "{text}");
+fn the_effect_is_estimated_while_memory_is_free() {
+    for (flags, sentence) in [
+        (&[][..], "Once less than a quarter of the memory is free"),
+        (
+            &["-o", "no_compress"],
+            "With `-o compress`, the same memory",
+        ),
+    ] {
+        let server = Server::start(flags);
+        let address = server.address().to_string();
+        store(&mut server.connect());
+        assert!(wait_until(|| {
+            larder_json(&address, &["size"])["compressed_items_percent"].as_u64() > Some(150)
+        }));
+        let text = larder_ok(&address, &["size"]);
+        assert!(text.contains(sentence), "{text}");
+    }
 }

@@ -19,8 +19,6 @@ const ITEM_COUNT: usize = 200_000;
 /// Requests in one pipeline.
 const BATCH: usize = 200;
 
-const COMPRESS: &[&str] = &["-o", "compress"];
-
 /// A day from now: the first expiry.
 const FIRST_TTL_S: u64 = 86_400;
 
@@ -111,10 +109,10 @@ fn stop(mut server: Server) {
     assert!(server.await_exit().success(), "{}", server.log());
 }
 
-/// Runs the release, this version with `new_flags`, and the release again.
-fn upgrade_and_go_back(new_flags: &[&str], start: impl Fn(&[&str]) -> Server) {
+/// Runs the release, this version, and the release again. With `is_full`, this version compresses.
+fn upgrade_and_go_back(is_full: bool, start: impl Fn() -> Server) {
     use_program(Some(release()));
-    let server = start(&[]);
+    let server = start();
     let mut client = server.connect();
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let first_date = now.expect("a time after 1970").as_secs() + FIRST_TTL_S;
@@ -131,9 +129,9 @@ fn upgrade_and_go_back(new_flags: &[&str], start: impl Fn(&[&str]) -> Server) {
     stop(server);
 
     use_program(None);
-    let server = start(new_flags);
+    let server = start();
     let mut client = server.connect();
-    if new_flags == COMPRESS {
+    if is_full {
         let has_begun = || client.find_stat("stats larder", "compressed_items") > Some("0".into());
         assert!(wait_until(has_begun), "{}", server.log());
     }
@@ -167,7 +165,7 @@ fn upgrade_and_go_back(new_flags: &[&str], start: impl Fn(&[&str]) -> Server) {
     stop(server);
 
     use_program(Some(release()));
-    let server = start(&[]);
+    let server = start();
     let wrong = wrong_items(&mut server.connect(), version, true);
     assert_eq!(wrong, [0; 0], "{}", server.log());
     println!(
@@ -182,7 +180,7 @@ fn upgrade_and_go_back(new_flags: &[&str], start: impl Fn(&[&str]) -> Server) {
 fn a_memory_file_keeps_all_items() {
     let folder = tempfile::tempdir_in("/dev/shm").expect("a folder");
     let file = folder.path().join("memory");
-    upgrade_and_go_back(&[], |_| {
+    upgrade_and_go_back(false, || {
         Server::start(&["-v", "-m", "1024", "-e", path_text(&file)])
     });
 }
@@ -193,8 +191,8 @@ fn a_memory_file_keeps_all_items() {
 fn a_nearly_full_memory_file_keeps_all_items_while_they_are_compressed() {
     let folder = tempfile::tempdir_in("/dev/shm").expect("a folder");
     let file = folder.path().join("memory");
-    upgrade_and_go_back(COMPRESS, |flags| {
-        Server::start(&[&["-v", "-m", "460", "-e", path_text(&file)], flags].concat())
+    upgrade_and_go_back(true, || {
+        Server::start(&["-v", "-m", "460", "-e", path_text(&file)])
     });
 }
 
@@ -203,7 +201,7 @@ fn a_nearly_full_memory_file_keeps_all_items_while_they_are_compressed() {
 fn memory_of_the_service_manager_keeps_all_items() {
     let manager = Supervisor::new();
     let flags = ["-l", "127.0.0.1", "-p", "-1", "-m", "1024", "--keep-memory"];
-    upgrade_and_go_back(&[], |_| manager.start(&flags, Vec::new()));
+    upgrade_and_go_back(false, || manager.start(&flags, Vec::new()));
 }
 
 #[test]
@@ -211,7 +209,7 @@ fn memory_of_the_service_manager_keeps_all_items() {
 fn a_snapshot_keeps_all_items() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("snapshot");
-    upgrade_and_go_back(&[], |_| {
+    upgrade_and_go_back(false, || {
         Server::start(&["-v", "-m", "1024", "--snapshot", path_text(&file)])
     });
 }

@@ -5,7 +5,11 @@ use crate::session::stats::writer::{Figure, StatsWriter};
 
 /// `stats sizing`. Has no sizes before there were enough requests.
 pub(crate) fn sizing(shared: &Shared, out: &mut StatsWriter<'_>) {
-    if let Some(percent) = shared.store.compression_gain() {
+    let compresses = shared.store.compresses();
+    out.add("compresses", if compresses { "yes" } else { "no" });
+    // Users with key prefixes prevent it, and no option would help.
+    let is_possible = compresses || !shared.start_config.store.compress;
+    if let Some(percent) = shared.store.compression_gain().filter(|_| is_possible) {
         out.add("compressed_items_percent", percent);
     }
     let Some(report) = shared.store.sizing() else {

@@ -89,15 +89,10 @@ const SETTINGS: &[Setting] = &[
     setting(
         2,
         1,
-        "compress",
-        "-m 24 -e FOLDER/memory --snapshot FOLDER/snapshot -o compress,snapshot_interval=1",
+        "both-files",
+        "-m 24 -e FOLDER/memory --snapshot FOLDER/snapshot -o snapshot_interval=1",
     ),
-    setting(
-        1,
-        1,
-        "compress-flash",
-        "-m 24 -o compress,ext_page_size=2,ext_item_age=0,ext_path=FOLDER/flash:32m",
-    ),
+    setting(1, 1, "no-compress", "-m 24 -o no_compress"),
     setting(1, 1, "s3fifo", "-m 32 --lru-policy s3fifo"),
     setting(1, 1, "volatile-ttl", "-m 32 --lru-policy volatile-ttl"),
     setting(1, 1, "flat", "-m 32 -o no_lru_maintainer,no_lru_crawler"),

@@ -200,8 +200,12 @@ fn run_process(
     let opened = run.opened.into_inner() - first_client;
     let answered = run.answered.into_inner();
     let mut failure = run.failure.into_inner().expect("no panic");
+    let mut compressed = String::new();
     if failure.is_none() {
-        server.connect().sync();
+        compressed = server
+            .connect()
+            .find_stat("stats larder", "compressed_items")
+            .unwrap_or_default();
         server.signal(Signal::TERM);
         let status = server.await_exit();
         failure = match (status.success(), has_panicked(&server)) {
@@ -211,7 +215,9 @@ fn run_process(
         };
     }
     match failure {
-        None => Ok(format!("{opened} clients, {answered} replies, {size} MiB")),
+        None => Ok(format!(
+            "{opened} clients, {answered} replies, {size} MiB, {compressed} compressed items"
+        )),
         Some(cause) => {
             // An abort takes a moment.
             std::thread::sleep(Duration::from_millis(200));
