@@ -33,7 +33,7 @@ impl Load {
         let sizes = match self.sizes {
             KeySizes::Fixed(size) => format!("{size} B"),
             KeySizes::Uniform(low, high) => format!("{low} to {high} B"),
-            KeySizes::Twitter => "mixed".to_owned(),
+            KeySizes::Twitter | KeySizes::Samples(_) => "mixed".to_owned(),
         };
         format!(
             "zipf {}, {:.0} % once, {sizes}, {}{}",

@@ -1,0 +1,45 @@
+//! Starts and joins threads.
+
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use crate::start_error::StartError;
+
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+pub(super) fn spawn(
+    name: String,
+    body: impl FnOnce() + Send + 'static,
+) -> Result<JoinHandle<()>, StartError> {
+    let thread = thread::Builder::new().name(name).spawn(body);
+    thread.map_err(StartError::system)
+}
+
+pub(super) fn name_of(thread: &JoinHandle<()>) -> String {
+    thread.thread().name().unwrap_or("?").to_owned()
+}
+
+pub(super) fn log_hang(name: &str) {
+    log::error!("a read or write hangs, stopping without its thread  thread={name}");
+}
+
+pub(super) fn join(threads: impl IntoIterator<Item = JoinHandle<()>>) {
+    for thread in threads {
+        let name = name_of(&thread);
+        if thread.join().is_err() {
+            log::error!("thread {name} has panicked");
+        }
+    }
+}
+
+/// Joins a thread unless it runs longer than `time_max`.
+pub(super) fn join_within(thread: JoinHandle<()>, time_max: Duration) {
+    let begun = Instant::now();
+    while !thread.is_finished() && begun.elapsed() < time_max {
+        thread::sleep(POLL_INTERVAL);
+    }
+    let name = name_of(&thread);
+    if !thread.is_finished() || thread.join().is_err() {
+        log_hang(&name);
+    }
+}
