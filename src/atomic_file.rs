@@ -127,6 +127,18 @@ pub(crate) fn open_locked(path: &Path, options: &OpenOptions) -> io::Result<File
     })
 }
 
+/// Opens or creates a file for items, which only this process can use then. `check_contents` refuses that of another program.
+pub(crate) fn open_own(
+    path: &Path,
+    check_contents: impl FnOnce(&File) -> io::Result<()>,
+) -> io::Result<File> {
+    let file = open_locked(path, &create_options(0o600, libc::O_NOFOLLOW))?;
+    check_owner(&file)?;
+    check_contents(&file)?;
+    hide(&file)?;
+    Ok(file)
+}
+
 /// Allows other processes to use a file, although a thread that hangs may keep it open.
 pub(crate) fn unlock(file: &File) {
     let _ = flock(file, FlockOperation::Unlock);

@@ -62,7 +62,7 @@ const LINE_COUNT_MAX: usize = 1500;
 /// Most lines of code of each folder of `src`, without tests, comments and blank lines. A change that adds code removes as much
 /// elsewhere in the folder, or raises the number in the same commit, with the reason.
 const BUDGETS: &[(&str, usize)] = &[
-    ("src", 58_300),
+    ("src", 58_390),
     ("src/admin", 2750),
     ("src/advice", 1310),
     ("src/auth", 1710),
@@ -75,8 +75,8 @@ const BUDGETS: &[(&str, usize)] = &[
     ("src/net", 1400),
     ("src/protocol", 3760),
     ("src/report", 780),
-    ("src/server", 8113),
-    ("src/session", 7240),
+    ("src/server", 8180),
+    ("src/session", 7250),
     ("src/stats", 1470),
     ("src/store", 12_290),
 ];

@@ -11,7 +11,7 @@ use nix::sys::time::{TimeVal, TimeValLike};
 use super::cluster::ClusterMessage;
 use super::connection_limit::ConnectionLimit;
 use super::connection_table::{ConnectionInfo, ConnectionSlot, ConnectionTable, ip_and_port};
-use super::flash::FlashStorage;
+use super::flash::FlashReader;
 use super::hash_thread::HashRequest;
 use super::mailbox::{Mailbox, WakeConnection, WorkerMessage};
 use super::snapshot::Snapshots;
@@ -52,7 +52,7 @@ pub struct RunningServer {
     /// Certificates of the admin listener.
     pub(super) certificates: Option<Arc<ServerTls>>,
     pub(super) snapshots: Option<Arc<Snapshots>>,
-    pub(super) flash: Option<Arc<FlashStorage>>,
+    pub(super) flash: Option<Arc<FlashReader>>,
 }
 
 impl RunningServer {

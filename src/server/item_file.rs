@@ -15,7 +15,12 @@ use crate::time::Clock;
 pub(super) trait ItemFile: Send + Sync {
     /// Stores its items before clients are served. The store has those of a warm restart if they were saved at `kept_unix_s`.
     /// Returns false when `may_continue` does.
-    fn load(&self, _: &Shared, _kept_unix_s: Option<i64>, _may_continue: &dyn Fn() -> bool) -> bool {
+    fn load(
+        &self,
+        _: &Shared,
+        _kept_unix_s: Option<i64>,
+        _may_continue: &dyn Fn() -> bool,
+    ) -> bool {
         true
     }
 

@@ -18,6 +18,7 @@ mod control;
 mod encryption;
 mod flash;
 mod hash_thread;
+mod item_file;
 mod latency_sampler;
 mod listener;
 mod mailbox;
@@ -26,8 +27,10 @@ mod operator_access;
 mod snapshot;
 mod socket_activation;
 mod startup;
+mod storage;
 mod store_lease;
 mod thread_context;
+mod threads;
 mod tls_handshake;
 mod turn;
 mod udp;
@@ -42,7 +45,6 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender};
-use parking_lot::Mutex;
 use rustix::process::{Resource, Rlimit};
 
 pub use control::{RunningServer, Stop};
@@ -50,17 +52,14 @@ pub use listener::{check_addresses, endpoints};
 pub use startup::StartingServer;
 pub use watchdog::Watchdog;
 
-use crate::stats::Counter;
 use cluster::{ClusterThread, ListUpdater};
 use connection_limit::ConnectionLimit;
 use connection_table::{ConnectionInfo, ConnectionTable};
 use encryption::StorageSecret;
-use flash::FlashStorage;
 use listener::Sockets;
 use mailbox::{Inbox, Mailbox, WorkerMessage};
-use snapshot::{ProgressReporter, Snapshots};
-use store_lease::{join, join_within};
-use warm_restart::MemoryFile;
+use storage::Storage;
+use threads::join;
 use watchdog::Watched;
 
 use crate::cluster::{Advertise, ConfigEndpoint, Node};
@@ -69,13 +68,11 @@ use crate::limits::SPARE_DESCRIPTORS;
 use crate::net::fd_store::{FdStore, StoredSocket};
 use crate::net::tls::ServerTls;
 use crate::net::unix_socket::SocketFile;
-use crate::session::watch::Hub;
-use crate::session::{Authenticator, CommandLog, DelayedFlushes, RuntimeConfig, Shared};
+use crate::session::{Authenticator, Shared};
 use crate::start_error::StartError;
-use crate::stats::Registry;
-use crate::stats::recent::RecentCounts;
-use crate::store::{PrefixTimes, Store};
-use crate::time::{Clock, FIRST_UPTIME_S};
+use crate::stats::{Counter, Registry};
+use crate::store::PrefixTimes;
+use crate::time::FIRST_UPTIME_S;
 
 /// A server with bound sockets and without threads.
 pub struct BoundServer {
@@ -109,17 +106,10 @@ pub struct Server {
     helpers: Vec<JoinHandle<()>>,
     stop_helpers: Option<Sender<()>>,
     maintenance_beat: Arc<Counter>,
-    /// Saves the state of its files when it ends.
-    flash_writer: Option<JoinHandle<()>>,
-    /// Ends after its last write. Its disk may be slow.
-    snapshot_thread: Option<JoinHandle<()>>,
     unix_file: Option<SocketFile>,
     cluster: Option<ClusterThread>,
-    memory_file: Option<MemoryFile>,
+    storage: Storage,
 }
-
-/// Time to save the state of the flash tier at a stop. Values that were written last must reach the disk before.
-const FLASH_SAVE_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Workers for each TLS handshake thread. One thread makes about 1000 RSA or 3000 ECDSA handshakes a second.
 const WORKERS_PER_HANDSHAKER: usize = 4;
@@ -230,25 +220,19 @@ impl Server {
     fn halt(&mut self, graceful: bool) {
         let control = &self.control;
         self.cluster = None;
-        if let Some(snapshots) = &control.snapshots {
-            snapshots.stop();
-        }
+        self.storage.interrupt();
         let acceptor = std::slice::from_ref(&control.connection_limit.acceptor);
         stop_threads(acceptor, &mut self.acceptor, Instant::now());
         let timeout_s = self.shared.start_config.drain_timeout_s;
         let timeout_s = if graceful { timeout_s } else { 0 };
         let until = Instant::now() + Duration::from_secs(timeout_s.into());
-        // Before the workers, to which they send connections.
         // No client can store the values that others wait for.
         self.shared.set_wait(&PrefixTimes::default());
+        // Before the workers, to which they send connections.
         stop_threads(&control.handshakers, &mut self.handshakers, until);
         stop_threads(&control.workers, &mut self.workers, until);
         self.stop_helpers = None;
         join(self.helpers.drain(..));
-        if let Some(flash) = &control.flash {
-            let has_ended = |thread: &JoinHandle<()>| flash.lease.end(thread, &mut || ());
-            self.flash_writer = self.flash_writer.take().filter(has_ended);
-        }
         self.unix_file = None;
     }
 }
@@ -256,29 +240,11 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.halt(false);
-        if let Some(flash) = &self.control.flash
-            && self.flash_writer.is_none()
-            && !flash.lease.is_revoked()
-        {
-            flash.save();
-        }
-        let (store, clock) = (&self.shared.store, &self.shared.clock);
-        save_again(self.memory_file.as_ref(), store, clock);
-        let threads = [self.flash_writer.take(), self.snapshot_thread.take()];
-        for thread in threads.into_iter().flatten() {
-            join_within(thread, FLASH_SAVE_TIME_MAX);
-        }
-        // A process with a thread that hangs may not end, but must not block the next one.
-        if let Some(snapshots) = &self.control.snapshots {
-            snapshots.unlock();
-        }
-        if let Some(flash) = &self.control.flash {
-            flash.files.unlock();
-        }
+        self.storage.close(&self.shared.store, &self.shared.clock);
     }
 }
 
-/// A server whose threads do not use the store any more, except to write a snapshot. Its items can be saved for the next
+/// A server whose threads do not use the store any more, except those of its files. Its items can be saved for the next
 /// start. Dropping it unlocks its files.
 pub struct StoppedServer {
     server: Server,
@@ -288,21 +254,10 @@ impl StoppedServer {
     /// Saves the items for the next start, if the settings say so. Calls `progress` every few seconds while a
     /// snapshot is written. Nothing else may use the store: end the admin threads before.
     pub fn keep(mut self, progress: &dyn Fn()) {
-        let server = &mut self.server;
-        let (shared, snapshots) = (&server.shared, &server.control.snapshots);
-        if let Some(snapshots) = snapshots {
-            let mut reporter = ProgressReporter::new(progress);
-            let mut report = || reporter.update(Instant::now());
-            let has_ended = |thread: &JoinHandle<()>| snapshots.lease.end(thread, &mut report);
-            server.snapshot_thread = server.snapshot_thread.take().filter(has_ended);
-            snapshots.take_last(&shared.store, &shared.clock, progress);
-        }
-        if let Some(memory_file) = server.memory_file.take() {
-            memory_file.save(&shared.store, &shared.clock);
-        }
-        if let Some(snapshots) = snapshots {
-            snapshots.remove_after_hang();
-        }
+        let Server {
+            storage, shared, ..
+        } = &mut self.server;
+        storage.save(&shared.store, &shared.clock, progress);
     }
 }
 
@@ -326,7 +281,6 @@ impl BoundServer {
         let udp_addresses = sockets.udp_addresses();
         let count = config.store.workers;
         fit_connection_limit(&mut config)?;
-        let (snapshots, orders) = Snapshots::open(&config, storage_secret.clone())?.unzip();
         let authenticator = open_authenticator(&config)?;
         let handshaker_count = tls.iter().len() * count.div_ceil(WORKERS_PER_HANDSHAKER);
         let registry = Registry::new(count + handshaker_count, config.sampling());
@@ -334,13 +288,7 @@ impl BoundServer {
             Mailbox::new(ACCEPTOR.to_owned()).map_err(StartError::system)?;
         let (workers, worker_inboxes) = create_mailboxes(WORKER, count)?;
         let (handshakers, handshaker_inboxes) = create_mailboxes(HANDSHAKER, handshaker_count)?;
-
-        // After everything else that can fail, because it uses up what the last process has saved.
-        let (store, clock, memory_file) = open_memory(&config, memory)?;
-        let secret = storage_secret.as_deref();
-        let flash = open_flash(&config, secret, &store, snapshots.as_deref())
-            .inspect_err(|_| save_again(memory_file.as_ref(), &store, &clock))?;
-        let flash = flash.map(Arc::new);
+        let (storage, store, clock) = Storage::open(&config, memory, storage_secret)?;
         let (stops, requests) = crossbeam_channel::bounded(1);
         let (login_sender, logins) = crossbeam_channel::unbounded();
         let control = Arc::new(RunningServer {
@@ -354,34 +302,23 @@ impl BoundServer {
             counters: registry.workers().to_vec(),
             tls,
             certificates,
-            snapshots,
-            flash: flash.clone(),
+            snapshots: storage.snapshots.clone(),
+            flash: storage.flash.clone(),
         });
         for listener in &sockets.listeners {
             let (descriptor, info) = (listener.descriptor(), Arc::clone(&listener.info));
             let row = ConnectionInfo::of_listener(descriptor, info, clock.now().uptime_s);
             control.connection_table.insert(Arc::new(row));
         }
-        let endpoint = ConfigEndpoint::new(advertised(&config.advertise, &tcp_addresses));
-        if let Some(cluster) = &mut cluster {
-            cluster.publish_first(&endpoint);
-        }
         let shared = Arc::new(Shared {
-            flash: flash.map(|flash| Arc::clone(&flash.tier)),
-            endpoint,
-            hub: Hub::default(),
-            runtime_config: RuntimeConfig::new(&config),
-            command_log: CommandLog::default(),
-            delayed_flushes: DelayedFlushes::default(),
-            authenticator,
-            store,
-            start_config: config,
-            history: Mutex::default(),
-            recent: Mutex::new(RecentCounts::new(clock.now().uptime_s)),
-            clock,
-            registry,
+            flash: storage.flash.as_ref().map(|flash| Arc::clone(&flash.tier)),
+            endpoint: ConfigEndpoint::new(advertised(&config.advertise, &tcp_addresses)),
             server: Box::new(Arc::clone(&control)),
+            ..Shared::new(config, store, clock, registry, authenticator)
         });
+        if let Some(cluster) = &mut cluster {
+            cluster.publish_first(&shared.endpoint);
+        }
         shared.apply_settings();
         let (stop_helpers, stopped) = crossbeam_channel::bounded(0);
         // From here on, dropping the server ends its threads.
@@ -397,11 +334,9 @@ impl BoundServer {
             helpers: Vec::new(),
             stop_helpers: Some(stop_helpers),
             maintenance_beat: Arc::default(),
-            flash_writer: None,
-            snapshot_thread: None,
             unix_file: sockets.unix_file,
             cluster: None,
-            memory_file,
+            storage,
         };
         let mut starting = StartingServer {
             server,
@@ -412,52 +347,10 @@ impl BoundServer {
             stopped,
             logins,
             cluster,
-            orders,
         };
         starting.start_maintenance()?;
         Ok(starting)
     }
-}
-
-/// After a failed start: saves the items of a warm restart for the next one.
-fn save_again(memory_file: Option<&MemoryFile>, store: &Store, clock: &Clock) {
-    if let Some(memory_file) = memory_file.filter(|file| file.kept_unix_s.is_some()) {
-        memory_file.save(store, clock);
-    }
-}
-
-/// The store and its clock. With a memory file they continue those of the last process.
-fn open_memory(
-    config: &Config,
-    unnamed: Option<File>,
-) -> Result<(Store, Clock, Option<MemoryFile>), StartError> {
-    let wanted = &config.store;
-    let memory = match (unnamed, &config.memory_file) {
-        (Some(file), _) => MemoryFile::unnamed(file),
-        (None, Some(path)) => MemoryFile::open(path)?,
-        (None, None) => {
-            let store = Store::new(wanted).map_err(warm_restart::no_memory)?;
-            return Ok((store, Clock::start(), None));
-        }
-    };
-    let (store, clock, memory_file) = memory.store(wanted)?;
-    Ok((store, clock, Some(memory_file)))
-}
-
-/// Opens the flash tier. Without one, items of a warm restart are lost if their values are there.
-fn open_flash(
-    config: &Config,
-    secret: Option<&StorageSecret>,
-    store: &Store,
-    snapshots: Option<&Snapshots>,
-) -> Result<Option<FlashStorage>, StartError> {
-    let item_count = store.totals().curr_items;
-    let flash = FlashStorage::open(config, secret, store)?;
-    let lost = item_count - store.totals().curr_items;
-    if flash.is_none() && lost > 0 {
-        snapshot::warn_of_flash(snapshots, lost);
-    }
-    Ok(flash)
 }
 
 fn open_authenticator(config: &Config) -> Result<Authenticator, StartError> {

@@ -15,9 +15,9 @@ use super::connection_table::BoundAddress;
 use super::hash_thread::{self, HashRequest};
 use super::listener::Listener;
 use super::mailbox::Inbox;
-use super::snapshot::{ProgressReporter, SnapshotOrder};
-use super::store_lease::spawn;
+use super::snapshot::ProgressReporter;
 use super::thread_context::ThreadContext;
+use super::threads::spawn;
 use super::tls_handshake::HandshakeThread;
 use super::udp::UdpServer;
 use super::worker::Worker;
@@ -35,7 +35,6 @@ pub struct StartingServer {
     pub(super) stopped: Receiver<()>,
     pub(super) logins: Receiver<HashRequest>,
     pub(super) cluster: Option<ListUpdater>,
-    pub(super) orders: Option<Receiver<SnapshotOrder>>,
 }
 
 impl StartingServer {
@@ -57,23 +56,12 @@ impl StartingServer {
     /// then drop this. A core loads a few million items a second.
     pub fn load(&mut self, progress: &dyn Fn()) -> bool {
         let server = &mut self.server;
-        let Some(snapshots) = &server.control.snapshots else {
-            return true;
-        };
         let progress = RefCell::new(ProgressReporter::new(progress));
         let may_continue = || {
             progress.borrow_mut().update(Instant::now());
             server.requests.is_empty()
         };
-        let shared = &server.shared;
-        let memory_file = server.memory_file.as_ref();
-        let kept_unix_s = memory_file.and_then(|file| file.kept_unix_s);
-        let is_loaded = snapshots.load(&shared.store, &shared.clock, kept_unix_s, &may_continue);
-        if !is_loaded && let Some(memory_file) = &mut server.memory_file {
-            // A newer snapshot has replaced its items, and is incomplete.
-            memory_file.kept_unix_s = None;
-        }
-        is_loaded
+        server.storage.load(&server.shared, &may_continue)
     }
 
     /// Waits for the node list if it comes from etcd and is not known yet. Calls `progress` a few times a second. False
@@ -129,15 +117,7 @@ impl StartingServer {
             let thread = spawn("larder-logins".to_owned(), serve)?;
             server.helpers.push(thread);
         }
-        if let Some(flash) = &control.flash {
-            let writer = flash.start(&shared, &self.stopped)?;
-            server.flash_writer = Some(writer);
-        }
-        if let (Some(snapshots), Some(orders)) = (control.snapshots.clone(), self.orders) {
-            let shared = Arc::clone(&shared);
-            let take = move || snapshots.run(&shared, &orders);
-            server.snapshot_thread = Some(spawn("larder-snapshot".to_owned(), take)?);
-        }
+        server.storage.start(&shared, &self.stopped)?;
         let acceptor = Acceptor::new(
             self.acceptor_inbox,
             listeners,

@@ -75,7 +75,9 @@ impl Storage {
         };
         let item_count = store.totals().curr_items;
         let flash = FlashReader::open(config, secret.as_deref(), &store);
-        storage.flash = flash.inspect_err(|_| storage.close(&store, &clock))?.map(Arc::new);
+        storage.flash = flash
+            .inspect_err(|_| storage.close(&store, &clock))?
+            .map(Arc::new);
         let lost = item_count - store.totals().curr_items;
         if storage.flash.is_none() && lost > 0 {
             snapshot::warn_of_flash(storage.snapshots.as_deref(), lost);

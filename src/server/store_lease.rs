@@ -9,9 +9,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::start_error::StartError;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(1);
+use super::threads::{POLL_INTERVAL, log_hang, name_of};
 
 /// The right of one thread to use the store.
 #[derive(Debug)]
@@ -89,42 +87,5 @@ impl StoreLease {
 
     pub(super) fn is_revoked(&self) -> bool {
         *self.state.lock() == LeaseState::Revoked
-    }
-}
-
-pub(super) fn spawn(
-    name: String,
-    body: impl FnOnce() + Send + 'static,
-) -> Result<JoinHandle<()>, StartError> {
-    let thread = thread::Builder::new().name(name).spawn(body);
-    thread.map_err(StartError::system)
-}
-
-fn name_of(thread: &JoinHandle<()>) -> String {
-    thread.thread().name().unwrap_or("?").to_owned()
-}
-
-fn log_hang(name: &str) {
-    log::error!("a read or write hangs, stopping without its thread  thread={name}");
-}
-
-pub(super) fn join(threads: impl IntoIterator<Item = JoinHandle<()>>) {
-    for thread in threads {
-        let name = name_of(&thread);
-        if thread.join().is_err() {
-            log::error!("thread {name} has panicked");
-        }
-    }
-}
-
-/// Joins a thread unless it runs longer than `time_max`.
-pub(super) fn join_within(thread: JoinHandle<()>, time_max: Duration) {
-    let begun = Instant::now();
-    while !thread.is_finished() && begun.elapsed() < time_max {
-        thread::sleep(POLL_INTERVAL);
-    }
-    let name = name_of(&thread);
-    if !thread.is_finished() || thread.join().is_err() {
-        log_hang(&name);
     }
 }

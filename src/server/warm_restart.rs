@@ -24,11 +24,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use nix::libc;
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
+use super::item_file::ItemFile;
 use crate::atomic_file;
 use crate::start_error::StartError;
 use crate::store::{
@@ -142,20 +142,11 @@ impl MemoryFile {
             path: path.to_owned(),
             meta: meta.clone(),
         };
-        let options = atomic_file::create_options(MODE, libc::O_NOFOLLOW);
-        let file =
-            atomic_file::open_locked(path, &options).map_err(|error| location.fail(error))?;
-        let memory = Self {
-            header: read_header(&file),
-            location,
-            file,
-            kept_unix_s: None,
-        };
-        memory
-            .check_owner(&meta)
-            .and_then(|()| atomic_file::hide(&memory.file))
-            .map_err(|error| memory.location.fail(error))?;
-        Ok(memory)
+        let file = atomic_file::open_own(path, |file| check_contents(file, &meta));
+        Ok(Self {
+            location: location.clone(),
+            ..Self::unnamed(file.map_err(|error| location.fail(error))?)
+        })
     }
 
     /// Takes a file without a name: a new one, or that of the service manager.
@@ -168,25 +159,7 @@ impl MemoryFile {
         }
     }
 
-    /// Fails if another program has written the files.
-    fn check_owner(&self, meta: &Path) -> io::Result<()> {
-        atomic_file::check_owner(&self.file)?;
-        if self.header.is_some() || is_meta_ours(meta) {
-            return Ok(());
-        }
-        if self.file.metadata()?.len() != 0 {
-            return Err(io::Error::other(atomic_file::FOREIGN));
-        }
-        if meta.exists() {
-            return Err(io::Error::other(format!(
-                "larderd has not written {} and would replace it; remove it or use another name",
-                meta.display()
-            )));
-        }
-        Ok(())
-    }
-
-    /// Opens the store with the items of the last process, or an empty one, and its clock. Then only [`Self::save`] may
+    /// Opens the store with the items of the last process, or an empty one, and its clock. Then only [`ItemFile::save`] may
     /// follow.
     pub(super) fn store(
         mut self,
@@ -242,7 +215,7 @@ impl MemoryFile {
         // Truncated, so that all pages read as zeros.
         let truncated = self.file.set_len(0);
         truncated.map_err(|error| self.location.fail(error))?;
-        // Before the file grows: `check_owner` rejects a file with contents and without the magic.
+        // Before the file grows: `check_contents` rejects a file with contents and without the magic.
         self.new_generation()?;
         let store = Store::on_file(config, &self.file, Contents::Empty(keys));
         store.map_err(|error| match error {
@@ -339,8 +312,21 @@ impl MemoryFile {
         Ok(bytes)
     }
 
-    /// Writes FILE.meta. The store must not be used any more.
-    pub(super) fn save(&self, store: &Store, clock: &Clock) {
+    fn write(&self, meta: &[u8]) -> io::Result<()> {
+        match &self.location {
+            MetaLocation::Beside { meta: path, .. } => atomic_file::replace(path, meta, MODE),
+            MetaLocation::Within => {
+                let at = self.file.metadata()?.len();
+                self.file.write_all_at(meta, at)?;
+                self.file.write_all_at(&at.to_le_bytes(), META_AT)
+            }
+        }
+    }
+}
+
+impl ItemFile for MemoryFile {
+    /// Writes FILE.meta.
+    fn save(&self, store: &Store, clock: &Clock, _progress: &dyn Fn()) {
         let began = Instant::now();
         clock.tick();
         let last = clock.last();
@@ -369,20 +355,32 @@ impl MemoryFile {
                 log::error!("items not saved, the next start is empty  file={file} error={error}");
             }
         }
-        // A process with a thread that hangs may not end, but must not block the next one.
+        // At once: the stop can still wait for the flash tier.
         atomic_file::unlock(&self.file);
     }
 
-    fn write(&self, meta: &[u8]) -> io::Result<()> {
-        match &self.location {
-            MetaLocation::Beside { meta: path, .. } => atomic_file::replace(path, meta, MODE),
-            MetaLocation::Within => {
-                let at = self.file.metadata()?.len();
-                self.file.write_all_at(meta, at)?;
-                self.file.write_all_at(&at.to_le_bytes(), META_AT)
-            }
+    fn put_back(&self, store: &Store, clock: &Clock, is_kept: bool) {
+        if is_kept {
+            self.save(store, clock, &|| ());
         }
     }
+}
+
+/// Fails if another program has written the files.
+fn check_contents(file: &File, meta: &Path) -> io::Result<()> {
+    if read_header(file).is_some() || is_meta_ours(meta) {
+        return Ok(());
+    }
+    if file.metadata()?.len() != 0 {
+        return Err(io::Error::other(atomic_file::FOREIGN));
+    }
+    if meta.exists() {
+        return Err(io::Error::other(format!(
+            "larderd has not written {} and would replace it; remove it or use another name",
+            meta.display()
+        )));
+    }
+    Ok(())
 }
 
 pub(super) fn no_memory(error: io::Error) -> StartError {
@@ -528,7 +526,7 @@ mod tests {
                 now,
             );
         }
-        memory_file.save(&store, &clock);
+        memory_file.save(&store, &clock, &|| ());
         (folder, path, now.uptime_s)
     }
 
@@ -584,11 +582,11 @@ mod tests {
         let (store, clock, memory_file) = open();
         let key = store.key(b"key7");
         store.put(&key, &Put::SET, b"7", clock.now());
-        memory_file.save(&store, &clock);
+        memory_file.save(&store, &clock, &|| ());
         drop((store, memory_file));
         let (store, clock, memory_file) = open();
         assert_eq!(alive(&store, clock.now()), 1);
-        memory_file.save(&store, &clock);
+        memory_file.save(&store, &clock, &|| ());
         drop((store, memory_file));
         let (store, clock, memory_file) = open();
         assert_eq!(alive(&store, clock.now()), 1);

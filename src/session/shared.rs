@@ -46,26 +46,39 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// The state of a server without threads and sockets, for tests and benchmarks that call sessions directly.
-    pub fn in_process(config: Config) -> Result<Self, StartError> {
-        let clock = Clock::start();
-        let shared = Self {
-            store: Store::new(&config.store).map_err(StartError::system)?,
+    /// A server without threads, sockets and flash. A real one replaces these fields.
+    pub fn new(
+        config: Config,
+        store: Store,
+        clock: Clock,
+        registry: Registry,
+        authenticator: Authenticator,
+    ) -> Self {
+        Self {
+            store,
             history: Mutex::default(),
             recent: Mutex::new(RecentCounts::new(clock.now().uptime_s)),
             clock,
-            registry: Registry::new(1, config.sampling()),
+            registry,
             hub: Hub::default(),
             runtime_config: RuntimeConfig::new(&config),
             command_log: CommandLog::default(),
             delayed_flushes: DelayedFlushes::default(),
-            authenticator: Authenticator::open(&config).map_err(StartError::new)?,
+            authenticator,
             endpoint: ConfigEndpoint::new(config.advertise.node(&[], None)),
             server: Box::new(InProcess(Waker::noop().clone())),
             flash: None,
             start_config: config,
-        };
-        shared.set_wait(&shared.start_config.wait);
+        }
+    }
+
+    /// For tests and benchmarks that call sessions directly.
+    pub fn in_process(config: Config) -> Result<Self, StartError> {
+        let store = Store::new(&config.store).map_err(StartError::system)?;
+        let registry = Registry::new(1, config.sampling());
+        let authenticator = Authenticator::open(&config).map_err(StartError::new)?;
+        let shared = Self::new(config, store, Clock::start(), registry, authenticator);
+        shared.apply_settings();
         Ok(shared)
     }
 

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 
-use super::store_lease::{join, spawn};
+use super::threads::{join, spawn};
 use crate::cluster::{ClusterEditor, ConfigEndpoint, ListChange, ListSource};
 use crate::config::Config;
 use crate::config::cluster::ClusterSource;

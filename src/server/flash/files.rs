@@ -251,7 +251,7 @@ impl FlashFiles {
     }
 
     /// Allows the next process to use the files, even if this one does not end because a read hangs.
-    pub(in crate::server) fn unlock(&self) {
+    pub(super) fn unlock(&self) {
         for OpenFlashFile { file, .. } in &self.files {
             atomic_file::unlock(file);
         }

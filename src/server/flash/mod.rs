@@ -23,12 +23,15 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, select_biased};
 
 use super::encryption::StorageSecret;
-use super::store_lease::{StoreLease, spawn};
+use super::item_file::ItemFile;
+use super::store_lease::StoreLease;
+use super::threads::spawn;
 use crate::config::Config;
 use crate::session::Shared;
 use crate::session::flash_tier::{FlashCounts, FlashRead, FlashTier};
 use crate::start_error::StartError;
 use crate::store::Store;
+use crate::time::Clock;
 use files::FlashFiles;
 use writer::FlashWriter;
 
@@ -45,17 +48,17 @@ const CACHED_SIZE_MAX: u32 = 128 << 10;
 type ReadRequest = Vec<Arc<FlashRead>>;
 
 /// The open files, and the requests to read them.
-pub(super) struct FlashStorage {
-    pub(super) files: Arc<FlashFiles>,
+pub(super) struct FlashReader {
+    files: Arc<FlashFiles>,
     pub(super) tier: Arc<FlashTier>,
     /// Of the thread that writes.
-    pub(super) lease: Arc<StoreLease>,
+    lease: Arc<StoreLease>,
     sender: Sender<ReadRequest>,
     requests: Receiver<ReadRequest>,
     thread_count: usize,
 }
 
-impl FlashStorage {
+impl FlashReader {
     /// Opens the files, and enables the tier in the store. `None` without `ext_path`.
     pub(super) fn open(
         config: &Config,
@@ -87,14 +90,6 @@ impl FlashStorage {
         }))
     }
 
-    /// Saves the pages as they were found, before any thread has used them.
-    pub(super) fn save(&self) {
-        if let Some(saved) = &self.files.saved {
-            self.files
-                .save(saved.last_version, &self.files.saved_fills());
-        }
-    }
-
     /// Reads a value that is in the page cache. A thread would take several times the processor time.
     pub(super) fn read_now(&self, read: &FlashRead) -> bool {
         if read.place.size > CACHED_SIZE_MAX {
@@ -116,27 +111,6 @@ impl FlashStorage {
             // The threads end after the workers.
             let _ = self.sender.send(part.to_vec());
         }
-    }
-
-    /// Starts the threads. Returns the one that writes. A stop does not wait for the others: a read may hang.
-    pub(super) fn start(
-        self: &Arc<Self>,
-        shared: &Arc<Shared>,
-        stopped: &Receiver<()>,
-    ) -> Result<JoinHandle<()>, StartError> {
-        for index in 0..self.thread_count {
-            let (flash, stopped) = (Arc::clone(self), stopped.clone());
-            let read = move || flash.serve_reads(&stopped);
-            spawn(format!("larder-read-{index}"), read)?;
-        }
-        let writer = FlashWriter::new(
-            Arc::clone(shared),
-            Arc::clone(&self.tier),
-            Arc::clone(&self.files),
-            Arc::clone(&self.lease),
-        );
-        let stopped = stopped.clone();
-        spawn("larder-flash".to_owned(), move || writer.run(&stopped))
     }
 
     /// Reads values until `stopped` is disconnected.
@@ -177,5 +151,43 @@ impl FlashStorage {
                 None
             }
         }
+    }
+}
+
+impl ItemFile for FlashReader {
+    /// The thread that writes saves the pages when it ends. A stop does not wait for the others: a read may hang.
+    fn start(
+        self: Arc<Self>,
+        shared: &Arc<Shared>,
+        stopped: &Receiver<()>,
+    ) -> Result<Option<JoinHandle<()>>, StartError> {
+        for index in 0..self.thread_count {
+            let (flash, stopped) = (Arc::clone(&self), stopped.clone());
+            let read = move || flash.serve_reads(&stopped);
+            spawn(format!("larder-read-{index}"), read)?;
+        }
+        let writer = FlashWriter::new(
+            Arc::clone(shared),
+            Arc::clone(&self.tier),
+            Arc::clone(&self.files),
+            Arc::clone(&self.lease),
+        );
+        let stopped = stopped.clone();
+        spawn("larder-flash".to_owned(), move || writer.run(&stopped)).map(Some)
+    }
+
+    fn lease(&self) -> Option<&StoreLease> {
+        Some(&self.lease)
+    }
+
+    fn put_back(&self, _: &Store, _: &Clock, _is_kept: bool) {
+        if let Some(saved) = &self.files.saved {
+            self.files
+                .save(saved.last_version, &self.files.saved_fills());
+        }
+    }
+
+    fn close(&self) {
+        self.files.unlock();
     }
 }

@@ -20,7 +20,7 @@ fn the_oldest_values_go_first_when_the_file_is_full() {
     config.flash.files = vec![FlashFile::parse(&file).unwrap()];
     let shared = Arc::new(Shared::in_process(config).unwrap());
     let store = &shared.store;
-    let parts = FlashStorage::open(&shared.start_config, None, store);
+    let parts = FlashReader::open(&shared.start_config, None, store);
     let parts = parts.unwrap().unwrap();
     let (tier, files) = (parts.tier, parts.files);
     let mut writer = FlashWriter::new(Arc::clone(&shared), tier, files, parts.lease);

@@ -1,9 +1,9 @@
 //! Snapshots on disk: the thread that writes them, and their state for `stats`.
 //!
 //! ```text
-//!   start     Snapshots::open, load.rs     before clients are served
-//!   serving   Snapshots::run, save.rs      one thread, at the rate of -o snapshot_rate
-//!   stop      Snapshots::take_last         after the last client, at full speed
+//!   start     ItemFile::load, load.rs      before clients are served
+//!   serving   ItemFile::start, save.rs     one thread, at the rate of -o snapshot_rate
+//!   stop      ItemFile::save               after the last client, at full speed
 //! ```
 //!
 //! A new snapshot replaces the old one when it is complete and synced. After an error the old one stays. It is loaded
@@ -21,6 +21,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
@@ -28,7 +29,9 @@ use nix::libc;
 use parking_lot::Mutex;
 
 use super::encryption::{StorageSecret, cipher_of};
+use super::item_file::ItemFile;
 use super::store_lease::StoreLease;
+use super::threads::spawn;
 use crate::atomic_file::{self, AtomicFile};
 use crate::config::Config;
 use crate::session::{Shared, SnapshotFacts, SnapshotReply};
@@ -37,14 +40,12 @@ use crate::store::Store;
 use crate::store::snapshot::{MARK_SIZE, is_snapshot};
 use crate::time::Clock;
 use load::{LoadedSnapshot, kept_path};
-use save::{MODE, Pace, SaveError, SnapshotOutput};
+use save::{MODE, Pace, SaveError, SnapshotOrder, SnapshotOutput};
 
-pub(super) use save::{ProgressReporter, SnapshotOrder};
+pub(super) use save::ProgressReporter;
 
 /// Longest wait for a write at a stop. To sync a file can take minutes on a busy disk.
 const IO_TIME_MAX: Duration = Duration::from_secs(300);
-
-pub(super) type Opened = (Arc<Snapshots>, Receiver<SnapshotOrder>);
 
 pub(super) struct Snapshots {
     path: PathBuf,
@@ -53,13 +54,15 @@ pub(super) struct Snapshots {
     /// Bytes a second.
     rate: Option<u64>,
     orders: Sender<SnapshotOrder>,
+    received_orders: Receiver<SnapshotOrder>,
     facts: Mutex<SnapshotFacts>,
     /// The store has the items of the file, or newer ones. Before that no snapshot may be written.
     loaded: AtomicBool,
     /// Another start can load more of the file than this one.
     needed: AtomicBool,
+    is_stopping: AtomicBool,
     /// Of the thread that writes.
-    pub(super) lease: Arc<StoreLease>,
+    lease: Arc<StoreLease>,
     /// The current file, locked: a process that starts now would load values that change here.
     locked: Mutex<Option<File>>,
 }
@@ -69,7 +72,7 @@ impl Snapshots {
     pub(super) fn open(
         config: &Config,
         secret: Option<Arc<StorageSecret>>,
-    ) -> Result<Option<Opened>, StartError> {
+    ) -> Result<Option<Self>, StartError> {
         let Some(path) = &config.snapshot_file else {
             return Ok(None);
         };
@@ -81,92 +84,41 @@ impl Snapshots {
                 "{error}; larderd writes FILE.new next to it, so its user needs write access to that folder"
             ))
         })?;
-        let (sender, orders) = crossbeam_channel::unbounded();
+        let (orders, received_orders) = crossbeam_channel::unbounded();
         let interval_s = config.snapshot_interval_s;
-        let snapshots = Self {
+        Ok(Some(Self {
             path: path.clone(),
             secret,
             interval: (interval_s != 0).then(|| Duration::from_secs(interval_s.into())),
             rate: (config.snapshot_rate != 0).then_some(config.snapshot_rate),
-            orders: sender,
+            orders,
+            received_orders,
             facts: Mutex::default(),
             loaded: AtomicBool::new(false),
             needed: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
             lease: Arc::new(StoreLease::new(IO_TIME_MAX)),
             locked: Mutex::new(locked),
-        };
-        Ok(Some((Arc::new(snapshots), orders)))
+        }))
     }
 
-    /// Loads the file, unless a warm restart has restored items that were saved later, at `kept_unix_s`. Stops when
-    /// `may_continue` returns false, and then returns false, too.
-    pub(super) fn load(
-        &self,
-        store: &Store,
-        clock: &Clock,
-        kept_unix_s: Option<i64>,
-        may_continue: &dyn Fn() -> bool,
-    ) -> bool {
-        let secret = self.secret.as_deref();
-        let current = self.locked.lock();
-        let current = current.as_ref();
-        let newer = kept_unix_s.map(|kept_unix_s| {
-            let written_unix_s = load::written_unix_s(current, secret)?;
-            let written_unix_s = written_unix_s.and_then(|time| i64::try_from(time).ok());
-            Ok(written_unix_s.is_some_and(|time| time > kept_unix_s))
-        });
-        let file = self.path.display();
-        let loaded = match newer {
-            Some(Err(error)) => Some(load::not_loaded(&self.path, &error)),
-            Some(Ok(false)) => {
-                log::info!("snapshot not loaded: the warm restart has newer items  file={file}");
-                Some(LoadedSnapshot::default())
-            }
-            None | Some(Ok(true)) => {
-                if newer.is_some() {
-                    log::warn!(
-                        "the snapshot is newer than the items of the warm restart  file={file}"
-                    );
-                    store.clear(clock.now());
-                }
-                load::load(&self.path, current, secret, store, clock, may_continue)
-            }
-        };
-        if let Some(LoadedSnapshot { items, needed }) = loaded {
-            self.facts.lock().restored_items = items;
-            self.needed.fetch_or(needed, Ordering::Relaxed);
-            self.loaded.store(true, Ordering::Release);
-        }
-        loaded.is_some()
-    }
-
-    pub(super) fn is_loaded(&self) -> bool {
+    fn is_loaded(&self) -> bool {
         self.loaded.load(Ordering::Acquire)
     }
 
     /// Requests a snapshot.
     pub(super) fn ask(&self) -> SnapshotReply {
-        if !self.is_loaded() || std::mem::replace(&mut self.facts.lock().taking, true) {
+        let is_serving = self.is_loaded() && !self.is_stopping.load(Ordering::Relaxed);
+        if !is_serving || std::mem::replace(&mut self.facts.lock().taking, true) {
             return SnapshotReply::Busy;
         }
-        match self.orders.send(SnapshotOrder::Take) {
-            Ok(()) => SnapshotReply::Begun,
-            // The thread has ended, because the daemon stops.
-            Err(_) => SnapshotReply::Busy,
-        }
-    }
-
-    /// Stops the thread. A snapshot in progress is discarded.
-    pub(super) fn stop(&self) {
-        let _ = self.orders.send(SnapshotOrder::Stop);
+        let _ = self.orders.send(SnapshotOrder::Take);
+        SnapshotReply::Begun
     }
 
     /// The snapshot thread: writes snapshots at the interval and on request.
-    pub(super) fn run(&self, shared: &Shared, orders: &Receiver<SnapshotOrder>) {
-        self.lease.hold(|| self.serve(shared, orders));
-    }
-
-    fn serve(&self, shared: &Shared, orders: &Receiver<SnapshotOrder>) {
+    fn serve(&self, shared: &Shared) {
+        let orders = &self.received_orders;
         let mut due = self.due(Instant::now());
         loop {
             let order = match due {
@@ -196,32 +148,6 @@ impl Snapshots {
 
     fn due(&self, now: Instant) -> Option<Instant> {
         now.checked_add(self.interval?)
-    }
-
-    /// Writes the last snapshot, after the last client. Does nothing if the file has not been loaded. Calls
-    /// `progress` at intervals.
-    pub(super) fn take_last(&self, store: &Store, clock: &Clock, progress: &dyn Fn()) {
-        if self.is_loaded() && !self.lease.is_revoked() {
-            clock.tick();
-            let pace = || Pace::Unbounded(ProgressReporter::new(progress));
-            let take = || self.take(store, clock, pace());
-            let result = match take() {
-                Err(SaveError::System(error)) if is_full(&error) && self.remove_kept() => take(),
-                result => result,
-            };
-            if let Err(SaveError::System(error)) = result {
-                let file = self.path.display();
-                log::error!("snapshot not written  file={file} error={error}");
-                self.remove_outdated();
-            }
-        }
-    }
-
-    /// After the rest of the stop, because it uses the disk again: removes the last snapshot if its thread hangs.
-    pub(super) fn remove_after_hang(&self) {
-        if self.lease.is_revoked() {
-            self.remove_outdated();
-        }
     }
 
     /// The next start would restore values that clients have changed or deleted since.
@@ -281,11 +207,6 @@ impl Snapshots {
         is_removed
     }
 
-    /// Allows the next process to use the file, even if this one does not end.
-    pub(super) fn unlock(&self) {
-        *self.locked.lock() = None;
-    }
-
     fn take(&self, store: &Store, clock: &Clock, pace: Pace<'_>) -> Result<(), SaveError> {
         let file = self.path.display();
         let output = SnapshotOutput::new(&self.path, self.secret.as_deref(), &self.lease);
@@ -314,6 +235,95 @@ impl Snapshots {
 
     pub(super) fn facts(&self) -> SnapshotFacts {
         *self.facts.lock()
+    }
+}
+
+impl ItemFile for Snapshots {
+    /// Unless a warm restart has restored items that were saved later.
+    fn load(
+        &self,
+        shared: &Shared,
+        kept_unix_s: Option<i64>,
+        may_continue: &dyn Fn() -> bool,
+    ) -> bool {
+        let Shared { store, clock, .. } = shared;
+        let secret = self.secret.as_deref();
+        let current = self.locked.lock();
+        let current = current.as_ref();
+        let newer = kept_unix_s.map(|kept_unix_s| {
+            let written_unix_s = load::written_unix_s(current, secret)?;
+            let written_unix_s = written_unix_s.and_then(|time| i64::try_from(time).ok());
+            Ok(written_unix_s.is_some_and(|time| time > kept_unix_s))
+        });
+        let file = self.path.display();
+        let loaded = match newer {
+            Some(Err(error)) => Some(load::not_loaded(&self.path, &error)),
+            Some(Ok(false)) => {
+                log::info!("snapshot not loaded: the warm restart has newer items  file={file}");
+                Some(LoadedSnapshot::default())
+            }
+            None | Some(Ok(true)) => {
+                if newer.is_some() {
+                    log::warn!(
+                        "the snapshot is newer than the items of the warm restart  file={file}"
+                    );
+                    store.clear(clock.now());
+                }
+                load::load(&self.path, current, secret, store, clock, may_continue)
+            }
+        };
+        if let Some(LoadedSnapshot { items, needed }) = loaded {
+            self.facts.lock().restored_items = items;
+            self.needed.fetch_or(needed, Ordering::Relaxed);
+            self.loaded.store(true, Ordering::Release);
+        }
+        loaded.is_some()
+    }
+
+    fn start(
+        self: Arc<Self>,
+        shared: &Arc<Shared>,
+        _stopped: &Receiver<()>,
+    ) -> Result<Option<JoinHandle<()>>, StartError> {
+        let shared = Arc::clone(shared);
+        let run = move || self.lease.hold(|| self.serve(&shared));
+        spawn("larder-snapshot".to_owned(), run).map(Some)
+    }
+
+    fn lease(&self) -> Option<&StoreLease> {
+        Some(&self.lease)
+    }
+
+    /// A snapshot in progress is discarded, and requests for another one are answered with busy.
+    fn interrupt(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+        let _ = self.orders.send(SnapshotOrder::Stop);
+    }
+
+    /// Does nothing if the file has not been loaded.
+    fn save(&self, store: &Store, clock: &Clock, progress: &dyn Fn()) {
+        if self.is_loaded() && !self.lease.is_revoked() {
+            clock.tick();
+            let pace = || Pace::Unbounded(ProgressReporter::new(progress));
+            let take = || self.take(store, clock, pace());
+            let result = match take() {
+                Err(SaveError::System(error)) if is_full(&error) && self.remove_kept() => take(),
+                result => result,
+            };
+            if let Err(SaveError::System(error)) = result {
+                let file = self.path.display();
+                log::error!("snapshot not written  file={file} error={error}");
+                self.remove_outdated();
+            }
+        }
+    }
+
+    /// Removes the last snapshot if its thread hangs. Not earlier, because that uses the disk again.
+    fn close(&self) {
+        if self.lease.is_revoked() {
+            self.remove_outdated();
+        }
+        *self.locked.lock() = None;
     }
 }
 
@@ -376,7 +386,7 @@ mod tests {
             ..Config::default()
         };
         std::fs::write(&path, "").unwrap();
-        let (snapshots, _orders) = Snapshots::open(&config, None).unwrap().unwrap();
+        let snapshots = Snapshots::open(&config, None).unwrap().unwrap();
         std::fs::write(&path, "old").unwrap();
         // A folder in its place cannot be removed like a file.
         let moved = folder.path().join("moved");
@@ -393,18 +403,18 @@ mod tests {
             snapshot_file: Some(folder.path().join("snapshot")),
             ..Config::default()
         };
-        let (mut snapshots, _orders) = Snapshots::open(&config, None).unwrap().unwrap();
+        let mut snapshots = Snapshots::open(&config, None).unwrap().unwrap();
         let lease = StoreLease::new(Duration::ZERO);
-        Arc::get_mut(&mut snapshots).unwrap().lease = Arc::new(lease);
+        snapshots.lease = Arc::new(lease);
         std::fs::write(&snapshots.path, "old").unwrap();
-        snapshots.remove_after_hang();
+        snapshots.close();
         assert!(snapshots.path.exists());
         let (_open, hang) = crossbeam_channel::bounded::<()>(0);
         let thread = std::thread::spawn(move || {
             let _ = hang.recv();
         });
         assert!(!snapshots.lease.end(&thread, &mut || ()));
-        snapshots.remove_after_hang();
+        snapshots.close();
         assert!(!snapshots.path.exists());
     }
 }
