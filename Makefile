@@ -56,7 +56,7 @@ FUZZ_TARGETS ?= $(basename $(notdir $(wildcard tests/fuzz/targets/*.rs)))
 # Duration of each fuzz target, in seconds.
 FUZZ_SECONDS ?= 60
 
-.PHONY: help rust run test test-frameworks test-upgrade check check-instructions bench compare hit-ratio probe fuzz package package-test soak clean deps
+.PHONY: help rust run test test-frameworks test-upgrade test-sanitizer check check-instructions bench compare hit-ratio probe fuzz package package-test soak clean deps
 
 help:
 	@awk -F ':.*## ' '/^##@ / { print "\n" substr($$0, 5) } \
@@ -136,6 +136,10 @@ test-frameworks: $(VENV)/.ready $(NODE_CLIENTS) ## Install Django, Flask, Rails,
 
 bench: ## Benchmark store, protocols and sessions in process
 	$(CARGO) bench --locked --bench store --bench protocol --bench session
+
+test-sanitizer: ## Run the tests of the store with AddressSanitizer; needs a nightly Rust
+	RUSTFLAGS=-Zsanitizer=address $(CARGO) +nightly test --locked --lib --target $$(rustc --print host-tuple) \
+		--target-dir target/sanitizer store::
 
 check-instructions: ## Compare instructions per request with benches/instructions.txt (valgrind)
 	@command -v valgrind > /dev/null || { $(call install,valgrind); }

@@ -5,7 +5,7 @@ on:
     branches: [main]
   pull_request:
   schedule:
-    # Mondays: new advisories on dependencies.
+    # Mondays: new advisories on dependencies, and the sanitizer.
     - cron: "0 5 * * 1"
 
 permissions:
@@ -41,10 +41,24 @@ jobs:
           rustup toolchain install --profile minimal "$version"
           cargo "+$version" check --locked --bins
 
-  advisories:
+  instructions:
+    runs-on: ubuntu-latest
+    # The numbers are those of this compiler.
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v4
+      - run: make check-instructions
+
+  sanitizer:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install --profile minimal nightly
+      - run: make test-sanitizer
+
+  dependencies:
     runs-on: ubuntu-latest
     steps:
       - uses: actions/checkout@v4
       - uses: EmbarkStudios/cargo-deny-action@v2
-        with:
-          command: check advisories

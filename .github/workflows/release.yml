@@ -16,7 +16,7 @@ jobs:
       # debootstrap mounts file systems.
       options: --privileged
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
         with:
           # `make test-upgrade` builds the earlier releases.
           fetch-depth: 0
@@ -41,7 +41,7 @@ jobs:
           - { runner: ubuntu-24.04-arm, architecture: aarch64 }
     runs-on: ${{ matrix.runner }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
       # The packages need the oldest glibc that they should run with, that of Debian 12.
       - run: >
           docker run --rm -v "$PWD:/larder" -w /larder rust:1-bookworm
@@ -61,7 +61,7 @@ jobs:
           docker build -f packaging/docker/Dockerfile -t "larder:${GITHUB_REF_NAME#v}" .
           docker save "larder:${GITHUB_REF_NAME#v}" \
             | gzip > "release/larder-image-${GITHUB_REF_NAME#v}-${{ matrix.architecture }}.tar.gz"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
         with:
           name: release-${{ matrix.architecture }}
           path: release
@@ -72,9 +72,9 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
       - run: helm package packaging/kubernetes/larder --destination release
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@d3f86a106a0bac45b974a628896c90dbdf5c8093 # v4.3.0
         with:
           path: release
           merge-multiple: true
