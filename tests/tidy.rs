@@ -62,7 +62,7 @@ const LINE_COUNT_MAX: usize = 1500;
 /// Most lines of code of each folder of `src`, without tests, comments and blank lines. A change that adds code removes as much
 /// elsewhere in the folder, or raises the number in the same commit, with the reason.
 const BUDGETS: &[(&str, usize)] = &[
-    ("src", 58_390),
+    ("src", 58_410),
     ("src/admin", 2750),
     ("src/advice", 1310),
     ("src/auth", 1710),
@@ -76,9 +76,9 @@ const BUDGETS: &[(&str, usize)] = &[
     ("src/protocol", 3760),
     ("src/report", 780),
     ("src/server", 8180),
-    ("src/session", 7250),
-    ("src/stats", 1470),
-    ("src/store", 12_290),
+    ("src/session", 7260),
+    ("src/stats", 1480),
+    ("src/store", 12_300),
 ];
 
 /// Largest file of the project, in bytes. Each clone and each source package contains all of them.

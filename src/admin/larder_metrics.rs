@@ -1,6 +1,6 @@
 //! Metrics that memcached's exporter does not have, named `larder_*`, and those of the process. No label contains a key.
 
-use super::prometheus_text::MetricType::Histogram;
+use super::prometheus_text::MetricType::{Counter, Histogram};
 use super::prometheus_text::{Page, series, series_of_each};
 use super::state::{AdminState, Phase};
 use crate::VERSION;
@@ -48,6 +48,10 @@ pub(super) fn write(
         };
     }
     requests(page, &daemon.totals);
+    for (name, meaning, value) in daemon.described() {
+        page.family(&format!("larder_{name}_total"), Counter, meaning)
+            .add(&[], value);
+    }
     tls(page, daemon);
     if let Some(snapshot) = &daemon.server.snapshot {
         snapshots(page, snapshot);
@@ -132,7 +136,6 @@ fn evictions(page: &mut Page, daemon: &DaemonReport, slabs: &SlabsReport) {
         };
         Gauge "larder_waiting_clients" "Clients that wait for a missing value." = locks.waiting_clients;
         Counter "larder_expired_unfetched_total" "Expired items that were never fetched." = store.expired_unfetched;
-        Counter "larder_store_expired_total" "Values whose expiry was a date in the past, such as a TTL above 30 days in seconds, which is a date in 1970." = store.general.store_expired;
     }
     let evicting = slabs.slabs.iter().filter(|slab| slab.stats.evicted > 0);
     if let Some(idle_s) = evicting.map(|slab| slab.stats.evicted_time_s).min() {
@@ -184,7 +187,6 @@ fn requests(page: &mut Page, totals: &Totals) {
             reason = "denied" => totals.denied_requests, reason = "limited" => totals.limited_requests,
             reason = "read_buffers" => totals.read_buf_oom, reason = "reply_memory" => totals.response_obj_oom,
         };
-        Counter "larder_limited_connections_total" "Logins refused at the connection limit of a user (conns=)." = totals.limited_connections;
         Counter "larder_logins_total" "Login attempts." = totals.auth_cmds;
         Counter "larder_login_failures_total" "Failed logins." = totals.auth_errors;
         Counter "larder_connections_closed_total" "Connections closed at a time limit: idle, not logged in, or slow to read replies." {

@@ -7,6 +7,9 @@ use std::fmt::Write;
 use std::fs;
 
 use super::{List, lists};
+use crate::config::Config;
+use crate::session::stats::daemon::DaemonReport;
+use crate::session::testing::TestServer;
 
 /// Lists that a group of `stats` has, each with the begin of its lines.
 const LISTS: [(&str, &List, &str); 10] = [
@@ -24,6 +27,79 @@ const LISTS: [(&str, &List, &str); 10] = [
 
 /// Other lines of a group, which no table of larder shows.
 const LINES: &[(&str, &[(&str, &str)])] = &[
+    (
+        "larder",
+        &[
+            ("version", "version of larderd"),
+            (
+                "slow_client_closed",
+                "connections closed because the client did not read its replies",
+            ),
+            (
+                "login_timeouts",
+                "connections closed because the client did not log in",
+            ),
+            ("denied_requests", "requests without the permission"),
+            (
+                "limited_requests",
+                "requests above the rate limit of a user",
+            ),
+            ("page_size", "size of a page, in bytes"),
+            ("free_pages", "pages without a slab class"),
+            ("malloced_bytes", "memory of all pages"),
+            ("index_bytes", "memory of the index"),
+            (
+                "reassign_evictions",
+                "items evicted because their page moved",
+            ),
+            (
+                "grace_hits`, `grace_misses",
+                "gets in a grace period that got the old value, and those that compute the new one",
+            ),
+            (
+                "flushed_prefixes",
+                "prefixes whose flushed items are not freed yet",
+            ),
+            (
+                "compressed_items`, `compression_saves",
+                "items with a compressed value, and the bytes that this saves, in steps of 1 MiB",
+            ),
+            (
+                "wait_hits`, `wait_misses`, `wait_refused",
+                "gets that waited for a value and got it, waited in vain, or could not wait",
+            ),
+            ("waiting_clients", "clients that wait for a value now"),
+            (
+                "wait_futile_prefixes",
+                "prefixes of `--wait` whose values are seldom stored in time",
+            ),
+            ("slab_sizes", "`yes` with `-o slab_sizes`"),
+            (
+                "snapshots`, `snapshot_failures`, `snapshot_in_progress",
+                "snapshots that were written, have failed, or are being written",
+            ),
+            (
+                "snapshot_restored_items",
+                "items from a snapshot at the start",
+            ),
+            (
+                "snapshot_last_time`, `snapshot_last_ms`, `snapshot_last_items`, `snapshot_last_bytes",
+                "Unix time, duration, items and size of the last snapshot",
+            ),
+            (
+                "tls_certificate_ends`, `tls_certificate_days_left",
+                "expiry of the certificate, in Unix time and in days",
+            ),
+            (
+                "tls_refresh_failures",
+                "failed attempts to reload the certificates",
+            ),
+            (
+                "worker:<n>:cmd_get`, `cmd_set`, `bytes_read`, `bytes_written`, `conn_yields`, `curr_connections`, `total_connections",
+                "as in `stats`, for each worker",
+            ),
+        ],
+    ),
     (
         "slow",
         &[
@@ -158,6 +234,11 @@ fn the_generated_fields_of_stats_are_current() {
         for (field, meaning) in *lines {
             add(group, field, meaning);
         }
+    }
+    let server = TestServer::new(Config::default());
+    for (name, meaning, _) in DaemonReport::take(&server.shared, server.context().now).described() {
+        let (first, rest) = meaning.trim_end_matches('.').split_at(1);
+        add("larder", name, &(first.to_lowercase() + rest));
     }
     for (group, list, line) in LISTS {
         let columns = list.columns.iter();

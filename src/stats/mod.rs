@@ -52,7 +52,7 @@ impl Counter {
 }
 
 macro_rules! counters {
-    ($($(#[$doc:meta])* $name:ident: $kind:ident,)*) => {
+    ($($(#[$doc:meta])* $name:ident: $kind:ident $($meaning:literal)?,)*) => {
         /// The counters of one worker.
         #[derive(Debug, Default)]
         #[repr(align(128))]
@@ -72,6 +72,13 @@ macro_rules! counters {
             pub classes: Vec<ClassTotals>,
             pub latency: LatencyTotals,
             pub ttl: TtlTotals,
+        }
+
+        impl Totals {
+            /// Name, meaning and value of each counter that has a meaning.
+            pub fn described(&self) -> Vec<(&'static str, &'static str, u64)> {
+                vec![$($((stringify!($name), $meaning, self.$name),)?)*]
+            }
         }
 
         impl Counters {
@@ -99,6 +106,7 @@ macro_rules! counters {
     (@reset gauge $counter:expr) => { () };
 }
 
+// A counter with a meaning is in `stats larder`, in JSON, in Prometheus as `larder_NAME_total`, and in their documents.
 counters! {
     /// Keys requested by `get`, `gets`, `mg` and the binary gets.
     cmd_get: count,
@@ -136,8 +144,7 @@ counters! {
     denied_requests: count,
     /// Requests refused by the rate limit of a user.
     limited_requests: count,
-    /// Logins refused by the connection limit of a user.
-    limited_connections: count,
+    limited_connections: count "Logins refused at the connection limit of a user (conns=).",
     /// Connections closed because the client did not log in in time.
     login_timeouts: count,
     /// Connections closed by the idle timeout.

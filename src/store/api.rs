@@ -386,9 +386,9 @@ pub struct DumpCursor {
     pub(super) bits: u32,
 }
 
-/// Counters that are added up, then numbers of which the highest counts.
+/// Counters that are added up, then numbers of which the highest counts. A meaning works as in `stats/mod.rs`.
 macro_rules! counters {
-    ($(#[$about:meta])* $type:ident; $($(#[$doc:meta])* $sum:ident,)*; $($(#[$max_doc:meta])* $max:ident,)*) => {
+    ($(#[$about:meta])* $type:ident; $($(#[$doc:meta])* $sum:ident $($meaning:literal)?,)*; $($(#[$max_doc:meta])* $max:ident,)*) => {
         $(#[$about])*
         #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
         pub struct $type {
@@ -397,6 +397,10 @@ macro_rules! counters {
         }
 
         impl $type {
+            fn described(&self) -> Vec<(&'static str, &'static str, u64)> {
+                vec![$($((stringify!($sum), $meaning, self.$sum),)?)*]
+            }
+
             pub(super) fn add(&mut self, other: &Self) {
                 $(self.$sum += other.$sum;)*
                 $(self.$max = self.$max.max(other.$max);)*
@@ -441,8 +445,7 @@ counters! {
     /// Counters that belong to no slab class.
     StoreCounters;
     total_items,
-    /// Freed items whose expiry was a date in the past when it arrived.
-    store_expired,
+    store_expired "Values whose expiry was a date in the past, such as a TTL above 30 days in seconds, which is a date in 1970.",
     malloc_fails,
     /// Rounds of queue balancing.
     maintainer_juggles,
@@ -485,6 +488,13 @@ pub struct StoreTotals {
     /// Prefixes whose items are flushed but not freed yet, or will be flushed later.
     pub flushed_prefixes: u64,
     pub memory_limit: u64,
+}
+
+impl StoreTotals {
+    /// Name, meaning and value of each counter that has a meaning.
+    pub fn described(&self) -> Vec<(&'static str, &'static str, u64)> {
+        [self.general.described(), self.counters.described()].concat()
+    }
 }
 
 impl Deref for StoreTotals {

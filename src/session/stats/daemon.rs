@@ -185,16 +185,23 @@ impl DaemonReport {
         }
     }
 
+    /// Counters that need no line of their own in [`Self::larder`] or in Prometheus: name, meaning and value.
+    pub(crate) fn described(&self) -> Vec<(&'static str, &'static str, u64)> {
+        [self.totals.described(), self.store.described()].concat()
+    }
+
     /// `stats larder`: what memcached does not have.
     pub(crate) fn larder(&self, out: &mut StatsWriter<'_>) {
         out.add("version", VERSION);
-        add_fields! { out, self.totals;
-            slow_client_closed login_timeouts denied_requests limited_requests limited_connections
+        add_fields! { out, self.totals; slow_client_closed login_timeouts denied_requests limited_requests }
+        for (name, _, value) in self.totals.described() {
+            out.add(name, value);
         }
-        add_fields! { out, self.store;
-            page_size free_pages malloced_bytes index_bytes
+        add_fields! { out, self.store; page_size free_pages malloced_bytes index_bytes }
+        add_fields! { out, self.store.general; reassign_evictions grace_hits grace_misses }
+        for (name, _, value) in self.store.described() {
+            out.add(name, value);
         }
-        add_fields! { out, self.store.general; reassign_evictions grace_hits grace_misses store_expired }
         add_fields! { out, self.store; flushed_prefixes compressed_items compression_saves }
         add_fields! { out, self.miss_locks; wait_hits wait_misses wait_refused waiting_clients wait_futile_prefixes }
         out.add(
