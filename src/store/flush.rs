@@ -17,7 +17,7 @@ use std::ops::Range;
 
 use super::api::PrefixLimit;
 use super::item::ItemHeader;
-use super::prefixes::FlushTurn;
+use super::prefix_flushes::FlushTurn;
 use super::shard::Shard;
 use super::{ShardSlot, Store};
 use crate::time::Now;

@@ -54,7 +54,7 @@ mod packed_items;
 mod packing;
 mod page_mover;
 mod page_pool;
-mod prefixes;
+mod prefix_flushes;
 mod put;
 mod scan;
 mod shard;
@@ -100,7 +100,7 @@ use geometry::{Geometry, shard_count};
 use index::Root;
 use packing::Packing;
 use page_pool::Pool;
-use prefixes::PrefixFlushes;
+use prefix_flushes::PrefixFlushes;
 use shard::{Common, DrainStep, OutOfMemory, Shard};
 use simulation::Sizing;
 

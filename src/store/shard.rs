@@ -21,7 +21,7 @@ use super::item::{self, ChunkKind, Flag, ItemHeader, Mark};
 use super::lru::{EntryQueue, Ghosts, Queues};
 use super::packing::{ColdWalk, Dictionaries};
 use super::page_pool::Pool;
-use super::prefixes::PrefixFlushes;
+use super::prefix_flushes::PrefixFlushes;
 use super::simulation::AccessSample;
 use super::slab::{ChunksOf, Slabs};
 use super::upload_state::Uploads;

@@ -4,7 +4,7 @@ use super::super::Store;
 use super::super::api::{HashedKey, Put, PutMode, PutStatus, Upload};
 use super::super::flash::{FlashPages, FlashRef};
 use super::super::item::ItemHeader;
-use super::super::prefixes::PrefixSet;
+use super::super::prefix_flushes::PrefixSet;
 use super::super::shard::Shard;
 use super::SERIALS_PER_S;
 use super::format::{Block, ItemFlags, RecordKind, SnapshotError, SnapshotHeader, Trailer};
