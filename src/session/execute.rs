@@ -264,7 +264,7 @@ fn adjust(
         },
         client,
         flash_value: match (how.flash_value, read) {
-            (FlashValue::NotRead, Some(read)) => FlashValue::Read(read.place.place()),
+            (FlashValue::NotRead, Some(read)) => FlashValue::Read(read.place.number()),
             (value, _) => value,
         },
         ..*how

@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-use super::flash_tier::{FlashContext, FlashRead, FlashReads, FlashTier};
+use super::flash_tier::{FlashContext, FlashRead, FlashTier, SessionReads};
 use super::request_context::RequestContext;
 use super::shared::Context;
 use crate::auth::{Permission, UserQuota};
@@ -19,7 +19,7 @@ use crate::limits::{
     FLASH_READ_AHEAD_MAX, FLASH_READ_COUNT_MAX, FLASH_READ_MAX_S, FLASH_READ_SIZE_MAX,
 };
 use crate::protocol::request::{KeyRequest, Operation};
-use crate::store::flash::FlashRef;
+use crate::store::flash::FlashPlace;
 use crate::store::{FlashValue, HashedKey, KeyHash};
 
 /// Answers that are discarded because the value went to flash meanwhile. The next one stays.
@@ -120,7 +120,7 @@ impl<'a> RequestContext<'a> {
             return false;
         };
         // Also frees a lost item.
-        let is_on_flash = store.flash_ref(key, hash, false, now).is_some();
+        let is_on_flash = store.flash_place(key, hash, false, now).is_some();
         // Limited: with full memory the value cannot return, and the request would repeat forever.
         flash.must_repeat = flash.repeated < REPEATED_MAX && (is_on_flash || creates);
         flash.must_repeat
@@ -169,7 +169,7 @@ impl<'a> RequestContext<'a> {
         let Some(FlashContext { tier, reads, .. }) = &mut self.flash else {
             return true;
         };
-        let Some(place) = store.flash_ref(&query.key, hash, query.changes, now) else {
+        let Some(place) = store.flash_place(&query.key, hash, query.changes, now) else {
             return true;
         };
         let all = reads.get_or_insert_default();
@@ -224,10 +224,10 @@ impl<'a> RequestContext<'a> {
 fn begin_read(
     context: &Context<'_>,
     tier: &FlashTier,
-    all: &mut FlashReads,
+    all: &mut SessionReads,
     query: &FlashQuery<'_>,
     is_first: bool,
-    place: FlashRef,
+    place: FlashPlace,
 ) -> Option<Arc<FlashRead>> {
     // The value had another place before.
     all.reads.retain(|read| read.hash != query.hash);

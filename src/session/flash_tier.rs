@@ -8,19 +8,19 @@ use parking_lot::Mutex;
 
 use crate::config::flash::FlashTuning;
 use crate::store::KeyHash;
-use crate::store::flash::{FlashPages, FlashRef};
+use crate::store::flash::{FlashPages, FlashPlace};
 
-macro_rules! flash_counts {
+macro_rules! flash_counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
         /// Counters of the flash tier, with the names of memcached.
         #[derive(Debug, Default)]
-        pub struct FlashCounts { $($(#[$doc])* pub $name: AtomicU64,)* }
+        pub struct FlashCounters { $($(#[$doc])* pub $name: AtomicU64,)* }
 
-        /// [`FlashCounts`] at one moment.
+        /// [`FlashCounters`] at one moment.
         #[derive(Clone, Copy, Debug, Default)]
         pub(crate) struct FlashTotals { $(pub(crate) $name: u64,)* }
 
-        impl FlashCounts {
+        impl FlashCounters {
             pub(crate) fn totals(&self) -> FlashTotals {
                 FlashTotals { $($name: self.$name.load(Ordering::Relaxed),)* }
             }
@@ -32,7 +32,7 @@ macro_rules! flash_counts {
     };
 }
 
-flash_counts! {
+flash_counters! {
     page_allocs,
     /// Pages dropped with live values.
     page_evictions,
@@ -59,7 +59,7 @@ flash_counts! {
     write_errors,
 }
 
-impl FlashCounts {
+impl FlashCounters {
     pub fn add(counter: &AtomicU64, count: u64) {
         counter.fetch_add(count, Ordering::Relaxed);
     }
@@ -71,7 +71,7 @@ pub struct FlashTier {
     pub pages: Arc<FlashPages>,
     /// Changed by `extstore`.
     pub tuning: Mutex<FlashTuning>,
-    pub counts: FlashCounts,
+    pub counts: FlashCounters,
     /// Requests that could have been recached, see `ext_recache_rate`.
     recache_turns: AtomicU64,
     /// Reads that wait for a thread.
@@ -87,7 +87,7 @@ impl FlashTier {
         Self {
             pages,
             tuning: Mutex::new(tuning),
-            counts: FlashCounts::default(),
+            counts: FlashCounters::default(),
             recache_turns: AtomicU64::new(0),
             queued: AtomicUsize::new(0),
             unanswered_bytes: Arc::default(),
@@ -112,7 +112,7 @@ impl FlashTier {
 #[derive(Debug)]
 pub struct FlashRead {
     pub key: Box<[u8]>,
-    pub place: FlashRef,
+    pub place: FlashPlace,
     pub(super) hash: KeyHash,
     pub(super) began_s: u32,
     /// Ends with the value. `None` if it cannot be read.
@@ -153,7 +153,7 @@ impl FlashRead {
 
 /// Values that a session is waiting for, or has received.
 #[derive(Debug, Default)]
-pub(super) struct FlashReads {
+pub(super) struct SessionReads {
     pub(super) reads: Vec<Arc<FlashRead>>,
     pub(super) unfinished: Arc<AtomicUsize>,
 }
@@ -161,7 +161,7 @@ pub(super) struct FlashReads {
 /// The part of `RequestContext` for the flash tier.
 pub(super) struct FlashContext<'a> {
     pub(super) tier: &'a FlashTier,
-    pub(super) reads: Option<Box<FlashReads>>,
+    pub(super) reads: Option<Box<SessionReads>>,
     /// The value went to flash after `RequestContext::await_flash`: discard the reply and answer the request again.
     pub(super) must_repeat: bool,
     /// Answers to the current request that were discarded.
@@ -169,7 +169,7 @@ pub(super) struct FlashContext<'a> {
 }
 
 impl<'a> FlashContext<'a> {
-    pub(super) fn new(tier: &'a FlashTier, reads: Option<Box<FlashReads>>) -> Self {
+    pub(super) fn new(tier: &'a FlashTier, reads: Option<Box<SessionReads>>) -> Self {
         Self {
             tier,
             reads,
@@ -179,7 +179,7 @@ impl<'a> FlashContext<'a> {
     }
 }
 
-impl FlashReads {
+impl SessionReads {
     /// The value of a key, if it has arrived.
     #[cold]
     pub(super) fn find(&self, hash: KeyHash) -> Option<&FlashRead> {

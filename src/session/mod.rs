@@ -64,7 +64,7 @@ pub(crate) use stats::clients::SocketKind;
 pub use wait::WaitLimit;
 
 use auth::identity::{AuthState, PeerCredentials};
-use flash_tier::FlashReads;
+use flash_tier::SessionReads;
 use request_context::RequestContext;
 
 use crate::protocol::binary::MAGIC_REQUEST;
@@ -131,7 +131,7 @@ pub struct Session {
     /// Incremented when the user changes. 0 until the first login.
     user_version: u8,
     /// Boxed because it is rare.
-    flash_reads: Option<Box<FlashReads>>,
+    flash_reads: Option<Box<SessionReads>>,
     /// How often the get at the front of the input has waited for other clients.
     waits: u8,
     /// Size of the incomplete list of gets for whose rest the session waits.

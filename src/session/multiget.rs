@@ -8,7 +8,7 @@ use memchr::memchr2;
 
 use super::execute;
 use super::flash::FlashQuery;
-use super::flash_tier::FlashCounts;
+use super::flash_tier::FlashCounters;
 use super::request_context::RequestContext;
 use super::{Next, Session, SessionState, SessionStep, WaitLimit};
 use crate::limits::{BATCH_COUNT_MAX, KEY_SIZE_MAX, OUTPUT_SIZE_HIGH};
@@ -54,7 +54,7 @@ impl Session {
             if ready < group.len() {
                 if let (KeyListEnd::TooLong, Some(flash)) = (tail, &ctx.flash) {
                     // The error ends the reply.
-                    FlashCounts::add(&flash.tier.counts.aborted, (group.len() - ready) as u64);
+                    FlashCounters::add(&flash.tier.counts.aborted, (group.len() - ready) as u64);
                     ctx.write(ProtocolError::BadFormat.reply());
                     return SessionStep::leave(0, Next::Abort);
                 }

@@ -1,6 +1,6 @@
 //! Flash tier, the part in memory: references to values in a file, and the table of the file's pages.
 //!
-//! An item whose value is on flash is an ordinary item with the mark `ON_FLASH` and a [`FlashRef`] as its value:
+//! An item whose value is on flash is an ordinary item with the mark `ON_FLASH` and a [`FlashPlace`] as its value:
 //!
 //! ```text
 //!   item in memory   header | key | version 4 | location 4 | size 4
@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use crossbeam_channel::{Receiver, Sender};
 
-use super::api::{KeyHash, Pin};
+use super::api::KeyHash;
 use super::arena::word;
 use crate::named_enum::named_enum;
 use crate::time::Now;
@@ -54,7 +54,7 @@ impl FlashBucket {
 
 /// Place of a value in the file.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct FlashRef {
+pub struct FlashPlace {
     /// Version of the page. Never zero.
     pub version: u32,
     /// Number of the unit at which its record begins.
@@ -63,7 +63,7 @@ pub struct FlashRef {
     pub size: u32,
 }
 
-impl FlashRef {
+impl FlashPlace {
     /// Bytes of a reference in an item.
     pub(super) const SIZE: u32 = 12;
 
@@ -87,14 +87,14 @@ impl FlashRef {
         }
     }
 
-    /// The reference as one number, for [`Fetch::flash_place`](super::Fetch).
-    pub fn place(&self) -> u64 {
+    /// Version and location as one number, for [`FlashValue::Read`](super::FlashValue::Read).
+    pub fn number(&self) -> u64 {
         u64::from(self.version) << 32 | u64::from(self.location)
     }
 }
 
 #[derive(Debug, Default)]
-struct FlashPage {
+struct AtomicPageState {
     /// Zero while the page is free.
     version: AtomicU32,
     bucket: AtomicU32,
@@ -118,7 +118,7 @@ pub struct FlashPageState {
 /// Pages of all files of the flash tier.
 #[derive(Debug)]
 pub struct FlashPages {
-    pages: Box<[FlashPage]>,
+    pages: Box<[AtomicPageState]>,
     reserved: Box<[FlashBucket]>,
     page_size: u64,
     unit_size: u64,
@@ -139,7 +139,10 @@ impl FlashPages {
     pub fn new(reserved: Vec<FlashBucket>, page_size: u64) -> Self {
         let total = page_size * reserved.len() as u64;
         Self {
-            pages: reserved.iter().map(|_| FlashPage::default()).collect(),
+            pages: reserved
+                .iter()
+                .map(|_| AtomicPageState::default())
+                .collect(),
             reserved: reserved.into(),
             page_size,
             // A location has 32 bits.
@@ -212,32 +215,32 @@ impl FlashPages {
         size.next_multiple_of(self.unit_size)
     }
 
-    pub fn reference(&self, page: usize, offset: u64, size: u32) -> FlashRef {
+    pub fn reference(&self, page: usize, offset: u64, size: u32) -> FlashPlace {
         let unit = (page as u64 * self.page_size + offset) / self.unit_size;
-        FlashRef {
+        FlashPlace {
             version: self.pages[page].version.load(Ordering::Acquire),
             location: u32::try_from(unit).unwrap_or(u32::MAX),
             size,
         }
     }
 
-    /// Page and offset of a reference.
-    pub fn position(&self, reference: &FlashRef) -> (usize, u64) {
-        let at = u64::from(reference.location) * self.unit_size;
+    /// Page and offset of a place.
+    pub fn position(&self, place: &FlashPlace) -> (usize, u64) {
+        let at = u64::from(place.location) * self.unit_size;
         let page = usize::try_from(at / self.page_size).unwrap_or(usize::MAX);
         (page, at % self.page_size)
     }
 
-    pub(super) fn bucket(&self, reference: &FlashRef) -> FlashBucket {
-        let page = self.pages.get(self.position(reference).0);
+    pub(super) fn bucket(&self, place: &FlashPlace) -> FlashBucket {
+        let page = self.pages.get(self.position(place).0);
         let bucket = page.map_or(0, |page| page.bucket.load(Ordering::Relaxed));
         FlashBucket::from_number(bucket)
     }
 
     /// False if the page was written again since.
-    pub fn is_current(&self, reference: &FlashRef) -> bool {
-        let page = self.pages.get(self.position(reference).0);
-        page.is_some_and(|page| page.version.load(Ordering::Acquire) == reference.version)
+    pub fn is_current(&self, place: &FlashPlace) -> bool {
+        let page = self.pages.get(self.position(place).0);
+        page.is_some_and(|page| page.version.load(Ordering::Acquire) == place.version)
     }
 
     /// Begins a new use of a free page.
@@ -275,12 +278,12 @@ impl FlashPages {
     }
 
     /// Counts a value that an item refers to, or no longer does.
-    pub(super) fn count_value(&self, reference: &FlashRef, is_added: bool) {
-        if !self.is_current(reference) {
+    pub(super) fn count_value(&self, place: &FlashPlace, is_added: bool) {
+        if !self.is_current(place) {
             return;
         }
-        let page = &self.pages[self.position(reference).0];
-        let size = u64::from(reference.size);
+        let page = &self.pages[self.position(place).0];
+        let size = u64::from(place.size);
         if is_added {
             page.objects.fetch_add(1, Ordering::Relaxed);
             page.bytes.fetch_add(size, Ordering::Relaxed);
@@ -300,33 +303,26 @@ impl FlashPages {
 
 /// Values that belong on flash.
 #[derive(Clone, Copy, Debug)]
-pub struct FlashPolicy {
+pub struct PickRule {
     /// Smallest logical size of an item.
     pub item_size: u32,
     /// Seconds since the last access. While memory is short, values go to flash regardless of their age.
     pub idle_min_s: u32,
 }
 
-/// An item that was picked for flash.
+/// An item whose value is being written to flash.
 #[derive(Debug)]
 pub struct PickedItem {
     pub key: Box<[u8]>,
+    /// Second of uptime; zero is never.
+    pub expiry_s: u32,
     pub(super) hash: KeyHash,
     pub(super) serial: u64,
 }
 
-/// An item whose value is being written to flash.
-#[derive(Debug)]
-pub struct FlashCandidate {
-    pub item: PickedItem,
-    /// Second of uptime; zero is never.
-    pub expiry_s: u32,
-    pub pin: Pin,
-}
-
 /// Use of an item whose value is on flash.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct FlashUse {
+pub struct ItemUse {
     /// Never requested.
     pub unread: bool,
     /// Requested more than once.
@@ -343,7 +339,7 @@ mod tests {
         pages.open(1, 7, FlashBucket::Compact);
         let place = pages.reference(1, 128, 5000);
         assert_eq!(pages.position(&place), (1, 128));
-        assert_eq!(FlashRef::read(&place.to_bytes()), place);
+        assert_eq!(FlashPlace::read(&place.to_bytes()), place);
         pages.count_value(&place, true);
         pages.count_value(&place, true);
         pages.count_value(&place, false);

@@ -11,9 +11,9 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use super::Store;
-use super::api::{HashedKey, KeyHash};
+use super::api::{HashedKey, KeyHash, Pin};
 use super::arena::ItemHandle;
-use super::flash::{FlashCandidate, FlashPages, FlashPolicy, FlashRef, FlashUse, PickedItem};
+use super::flash::{FlashPages, FlashPlace, ItemUse, PickRule, PickedItem};
 use super::item::{self, ChunkKind, Flag, ItemHeader, ItemSpec, Mark, Queue, ValueForm};
 use super::shard::{DrainPurpose, DrainStep, FoundItem, OutOfMemory, PageTarget, Shard};
 use super::slab::Slabs;
@@ -37,9 +37,15 @@ impl Store {
     /// The place of an item's value on flash. `None` if it is in memory, or if there is no item. Does not count as an
     /// access. Removes an item whose page was written again since. `keeps` a value that is in memory there, for a request
     /// that follows at once.
-    pub fn flash_ref(&self, key: &[u8], hash: KeyHash, keeps: bool, now: Now) -> Option<FlashRef> {
+    pub fn flash_place(
+        &self,
+        key: &[u8],
+        hash: KeyHash,
+        keeps: bool,
+        now: Now,
+    ) -> Option<FlashPlace> {
         let mut shard = self.slot(hash).shard.lock();
-        shard.flash_ref(key, hash.0, keeps, now)
+        shard.flash_place(key, hash.0, keeps, now)
     }
 
     /// Picks values of one shard for the flash tier, up to about `size_max` bytes. They stay unchanged until
@@ -47,13 +53,13 @@ impl Store {
     pub fn pick_for_flash(
         &self,
         shard: usize,
-        policy: &FlashPolicy,
+        rule: &PickRule,
         size_max: u64,
         now: Now,
-    ) -> Vec<FlashCandidate> {
+    ) -> Vec<(PickedItem, Pin)> {
         let mut picked = Vec::new();
         let mut shard = self.lock(shard);
-        shard.pick_for_flash(policy, size_max, PICKED_COUNT_MAX, now, &mut picked);
+        shard.pick_for_flash(rule, size_max, PICKED_COUNT_MAX, now, &mut picked);
         picked
     }
 
@@ -89,7 +95,7 @@ impl Store {
 
     /// Replaces the value of an item by its place on flash. False if the item has changed since it was picked. No value
     /// may be pinned for flash: that would keep its page from being emptied for references.
-    pub fn move_to_flash(&self, item: &PickedItem, place: FlashRef, now: Now) -> bool {
+    pub fn move_to_flash(&self, item: &PickedItem, place: FlashPlace, now: Now) -> bool {
         self.with_memory(self.shard_number(item.hash), now, |shard| {
             shard.move_to_flash(&item.key, item.hash.0, item.serial, place, now)
         })
@@ -101,7 +107,7 @@ impl Store {
         &self,
         key: &[u8],
         hash: KeyHash,
-        place: FlashRef,
+        place: FlashPlace,
         value: &[u8],
         now: Now,
     ) -> bool {
@@ -113,7 +119,7 @@ impl Store {
     }
 
     /// Use of an item whose value is at this place. `None` if no item refers to it.
-    pub fn flash_use(&self, key: &[u8], place: &FlashRef, now: Now) -> Option<FlashUse> {
+    pub fn flash_use(&self, key: &[u8], place: &FlashPlace, now: Now) -> Option<ItemUse> {
         let hash = self.hash(key);
         self.lock(self.shard_number(hash))
             .flash_use(key, hash.0, place, now)
@@ -124,8 +130,8 @@ impl Store {
     pub fn relocate_on_flash(
         &self,
         key: &[u8],
-        from: &FlashRef,
-        to: Option<FlashRef>,
+        from: &FlashPlace,
+        to: Option<FlashPlace>,
         now: Now,
     ) -> bool {
         let hash = self.hash(key);
@@ -151,8 +157,8 @@ impl Shard {
         self.common.flash.get().map(AsRef::as_ref)
     }
 
-    pub(super) fn place_at(&self, handle: ItemHandle, header: &ItemHeader) -> FlashRef {
-        FlashRef::read(header.inline_value(self.memory.at(handle)))
+    pub(super) fn place_at(&self, handle: ItemHandle, header: &ItemHeader) -> FlashPlace {
+        FlashPlace::read(header.inline_value(self.memory.at(handle)))
     }
 
     /// Counts a value on flash that a linked item refers to, or no longer does.
@@ -223,19 +229,24 @@ impl Shard {
         }
     }
 
-    fn find_on_flash(&mut self, key: &[u8], hash: u64, now: Now) -> Option<(FoundItem, FlashRef)> {
+    fn find_on_flash(
+        &mut self,
+        key: &[u8],
+        hash: u64,
+        now: Now,
+    ) -> Option<(FoundItem, FlashPlace)> {
         let found = self.find_any(key, hash, now)?;
         let is_on_flash = found.header.has(Mark::ON_FLASH);
         is_on_flash.then(|| (found, self.place_at(found.handle, &found.header)))
     }
 
-    pub(super) fn flash_ref(
+    pub(super) fn flash_place(
         &mut self,
         key: &[u8],
         hash: u64,
         keeps: bool,
         now: Now,
-    ) -> Option<FlashRef> {
+    ) -> Option<FlashPlace> {
         let found = self.find_any(key, hash, now)?;
         if !found.header.has(Mark::ON_FLASH) {
             if keeps {
@@ -274,12 +285,12 @@ impl Shard {
         &mut self,
         key: &[u8],
         hash: u64,
-        place: &FlashRef,
+        place: &FlashPlace,
         now: Now,
-    ) -> Option<FlashUse> {
+    ) -> Option<ItemUse> {
         let (found, current) = self.find_on_flash(key, hash, now)?;
         let header = &found.header;
-        (current == *place).then(|| FlashUse {
+        (current == *place).then(|| ItemUse {
             unread: !header.is(Flag::FETCHED),
             repeated: header.is(Flag::FETCHED) && header.is(Flag::ACTIVE),
         })
@@ -287,11 +298,11 @@ impl Shard {
 
     pub(super) fn pick_for_flash(
         &mut self,
-        policy: &FlashPolicy,
+        rule: &PickRule,
         size_max: u64,
         count_max: usize,
         now: Now,
-        picked: &mut Vec<FlashCandidate>,
+        picked: &mut Vec<(PickedItem, Pin)>,
     ) {
         let short = self.common.pool.is_short() && !self.is_full_of_references();
         if let Some(pages) = self.flash_pages() {
@@ -303,13 +314,13 @@ impl Shard {
             .chunk_class_ids()
             .filter(|chunk_class| {
                 let class = self.common.classes.chunk_class(*chunk_class).class;
-                self.common.classes.wire_size(class) > policy.item_size
+                self.common.classes.wire_size(class) > rule.item_size
             })
             .collect();
         chunk_classes.sort_by_key(|chunk_class| Reverse(self.tail_idle_s(*chunk_class, now)));
         for chunk_class in chunk_classes {
             let full = short && !self.has_page_to_give(chunk_class);
-            let idle_min_s = if full { 0 } else { policy.idle_min_s };
+            let idle_min_s = if full { 0 } else { rule.idle_min_s };
             if !self.evicts() && !self.has_room_to_refer(chunk_class) {
                 if full && picked.is_empty() && !self.has_references(chunk_class) {
                     self.pick_page(chunk_class, now, picked);
@@ -343,7 +354,7 @@ impl Shard {
                         && self.expired_or_flushed(&header, chunk, now).is_none()
                     {
                         size += u64::from(header.stored_size(chunk));
-                        picked.push(self.candidate(handle, &header));
+                        picked.push(self.pick(handle));
                     }
                     handle = header.prev;
                 }
@@ -367,7 +378,7 @@ impl Shard {
     }
 
     /// Picks all values of a page, preferably the one with the oldest item.
-    fn pick_page(&mut self, chunk_class: u16, now: Now, picked: &mut Vec<FlashCandidate>) {
+    fn pick_page(&mut self, chunk_class: u16, now: Now, picked: &mut Vec<(PickedItem, Pin)>) {
         let tail = self.queues[usize::from(chunk_class)].tail(Queue::Cold);
         let mut page = match tail.is_none() {
             true => self.slabs.oldest_page(chunk_class),
@@ -378,10 +389,7 @@ impl Shard {
                 if let Some(pages) = self.flash_pages() {
                     pages.set_vacated_page(page);
                 }
-                for handle in items {
-                    let header = ItemHeader::read(self.memory.at(handle));
-                    picked.push(self.candidate(handle, &header));
-                }
+                picked.extend(items.into_iter().map(|handle| self.pick(handle)));
                 return;
             }
             page = Slabs::newer_page(&self.memory, page);
@@ -416,18 +424,16 @@ impl Shard {
         Some(items)
     }
 
-    fn candidate(&mut self, handle: ItemHandle, header: &ItemHeader) -> FlashCandidate {
+    fn pick(&mut self, handle: ItemHandle) -> (PickedItem, Pin) {
         let chunk = self.memory.at(handle);
-        let key: Box<[u8]> = header.key(chunk).into();
-        FlashCandidate {
+        let header = ItemHeader::read(chunk);
+        let item = PickedItem {
+            key: header.key(chunk).into(),
             expiry_s: header.expiry_s(chunk),
-            item: PickedItem {
-                hash: KeyHash(self.common.hash(&key)),
-                serial: self.serial_of(header.serial),
-                key,
-            },
-            pin: self.pin_at(handle),
-        }
+            hash: KeyHash(self.hash_at(handle)),
+            serial: self.serial_of(header.serial),
+        };
+        (item, self.pin_at(handle))
     }
 
     /// [`OutOfMemory`] has changed nothing.
@@ -436,7 +442,7 @@ impl Shard {
         key: &[u8],
         hash: u64,
         serial: u64,
-        place: FlashRef,
+        place: FlashPlace,
         now: Now,
     ) -> Result<bool, OutOfMemory> {
         self.apply_due_flush(now);
@@ -472,7 +478,7 @@ impl Shard {
         &mut self,
         key: &[u8],
         hash: u64,
-        place: FlashRef,
+        place: FlashPlace,
         value: &[u8],
         now: Now,
     ) -> Result<bool, OutOfMemory> {
@@ -568,7 +574,7 @@ impl Shard {
     /// The item with the place of its value.
     fn reference_spec(&self, header: &ItemHeader, chunk: &[u8]) -> ItemSpec {
         let mut spec = header.spec(chunk);
-        spec.value_size = FlashRef::SIZE;
+        spec.value_size = FlashPlace::SIZE;
         spec.with_expiry = spec.expiry_s != 0 || !self.common.evict;
         spec
     }
@@ -579,7 +585,7 @@ impl Shard {
         &mut self,
         old: &FoundItem,
         key: &[u8],
-        place: FlashRef,
+        place: FlashPlace,
         bucket: Option<u8>,
         page: u32,
         now: Now,
@@ -684,7 +690,7 @@ impl Shard {
         {
             let bucket = self
                 .flash_pages()
-                .map(|pages| pages.bucket(&FlashRef::read(&value)) as u8);
+                .map(|pages| pages.bucket(&FlashPlace::read(&value)) as u8);
             // Fails only without memory, which is reserved.
             let _ = self.replace_value(
                 found.handle,
@@ -739,8 +745,8 @@ impl Shard {
         &mut self,
         key: &[u8],
         hash: u64,
-        from: &FlashRef,
-        to: Option<FlashRef>,
+        from: &FlashPlace,
+        to: Option<FlashPlace>,
         now: Now,
     ) -> bool {
         let Some((found, _)) = self
@@ -756,7 +762,7 @@ impl Shard {
         self.count_on_flash(found.handle, &found.header, false);
         let at = found.header.value_at();
         let chunk = self.memory.at_mut(found.handle);
-        chunk[at..at + FlashRef::SIZE as usize].copy_from_slice(&to.to_bytes());
+        chunk[at..at + FlashPlace::SIZE as usize].copy_from_slice(&to.to_bytes());
         self.count_on_flash(found.handle, &found.header, true);
         true
     }
@@ -771,18 +777,18 @@ mod tests {
     use crate::store::testing::{self, NOW};
     use crate::store::{Put, PutStatus, Store};
 
-    const POLICY: FlashPolicy = FlashPolicy {
+    const RULE: PickRule = PickRule {
         item_size: 512,
         idle_min_s: u32::MAX,
     };
 
     /// Replaces picked values by places on flash, as the thread that writes does. Returns the number of values moved.
     fn write(store: &Store, pages: &FlashPages, written: &mut u64) -> usize {
-        let picked = store.pick_for_flash(0, &POLICY, 4 << 20, NOW);
-        let unpinned = picked.into_iter().map(|candidate| {
-            let size = candidate.pin.remaining;
-            store.unpin(candidate.pin);
-            (candidate.item, size)
+        let picked = store.pick_for_flash(0, &RULE, 4 << 20, NOW);
+        let unpinned = picked.into_iter().map(|(item, pin)| {
+            let size = pin.remaining;
+            store.unpin(pin);
+            (item, size)
         });
         let unpinned: Vec<_> = unpinned.collect();
         let moved = unpinned.iter().filter(|(item, size)| {
@@ -835,7 +841,7 @@ mod tests {
     #[test]
     fn small_values_are_compressed_while_others_move_to_flash() {
         let (store, pages) = store_with_flash();
-        store.set_packing(POLICY.item_size);
+        store.set_packing(RULE.item_size);
         store.compress_with(b"text that all of these values have in common ".repeat(10));
         let value = |number: usize| {
             let text = "text that all of these values have in common ".repeat(1 + number % 20);
@@ -878,15 +884,15 @@ mod tests {
                 break;
             }
         }
-        let picked = store.pick_for_flash(0, &POLICY, 4 << 20, NOW);
+        let picked = store.pick_for_flash(0, &RULE, 4 << 20, NOW);
         assert!(!picked.is_empty());
         for number in 0..store.shard_count() {
             store.lock(number).flush(None, NOW);
         }
-        for candidate in picked {
-            let place = pages.reference(0, 0, candidate.pin.remaining);
-            store.unpin(candidate.pin);
-            assert!(!store.move_to_flash(&candidate.item, place, NOW));
+        for (item, pin) in picked {
+            let place = pages.reference(0, 0, pin.remaining);
+            store.unpin(pin);
+            assert!(!store.move_to_flash(&item, place, NOW));
         }
         store.check();
         assert_eq!(store.totals().curr_items, 0);

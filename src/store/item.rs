@@ -36,7 +36,7 @@
 
 pub(super) use super::api::LruQueue as Queue;
 use super::arena::{CHUNK_HEADER_SIZE, ITEM_HEADER_SIZE, ItemHandle, set_word, word};
-use super::flash::FlashRef;
+use super::flash::FlashPlace;
 use super::packing;
 
 /// Bytes before the optional fields.
@@ -93,7 +93,7 @@ impl Mark {
     pub(super) const TOKEN_SENT: Self = Self(1 << 28);
     /// Being sent or copied: the item must not change or move.
     pub(super) const PINNED: Self = Self(1 << 29);
-    /// The value is a [`FlashRef`].
+    /// The value is a [`FlashPlace`].
     pub(super) const ON_FLASH: Self = Self(1 << 30);
     /// The value is compressed, see `packing.rs`.
     pub(super) const PACKED: Self = Self(1 << 31);
@@ -564,7 +564,7 @@ impl ItemHeader {
     /// Size of the value that the client has stored.
     pub(super) fn value_size(&self, chunk: &[u8]) -> u32 {
         if self.has(Mark::ON_FLASH) {
-            FlashRef::read(self.inline_value(chunk)).size
+            FlashPlace::read(self.inline_value(chunk)).size
         } else {
             self.plain_size(chunk)
         }

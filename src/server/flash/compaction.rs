@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering;
 
 use super::files::FoundRecord;
 use super::writer::{Compaction, FlashWriter};
-use crate::session::flash_tier::FlashCounts;
-use crate::store::flash::{FlashBucket, FlashPageState, FlashRef};
+use crate::session::flash_tier::FlashCounters;
+use crate::store::flash::{FlashBucket, FlashPageState, FlashPlace};
 use crate::time::Now;
 
 /// Buckets whose pages are compacted.
@@ -148,11 +148,11 @@ impl FlashWriter {
     fn free(&mut self, page: usize) -> u64 {
         let (objects, bytes) = self.files.pages.free(page);
         let counts = &self.tier.counts;
-        FlashCounts::add(&counts.page_reclaims, 1);
+        FlashCounters::add(&counts.page_reclaims, 1);
         if objects > 0 {
-            FlashCounts::add(&counts.page_evictions, 1);
-            FlashCounts::add(&counts.objects_evicted, objects.into());
-            FlashCounts::add(&counts.bytes_evicted, bytes);
+            FlashCounters::add(&counts.page_evictions, 1);
+            FlashCounters::add(&counts.objects_evicted, objects.into());
+            FlashCounters::add(&counts.bytes_evicted, bytes);
         }
         objects.into()
     }
@@ -319,8 +319,8 @@ impl FlashWriter {
             running.rescues += 1;
             let counts = &self.tier.counts;
             match bucket {
-                FlashBucket::ColdCompact => FlashCounts::add(&counts.compact_resc_cold, 1),
-                FlashBucket::Old => FlashCounts::add(&counts.compact_resc_old, 1),
+                FlashBucket::ColdCompact => FlashCounters::add(&counts.compact_resc_cold, 1),
+                FlashBucket::Old => FlashCounters::add(&counts.compact_resc_old, 1),
                 _ => {}
             }
         }
@@ -332,9 +332,9 @@ impl FlashWriter {
         self.compaction = None;
         let lost = self.free(ended.page).saturating_sub(ended.skipped);
         let counts = &self.tier.counts;
-        FlashCounts::add(&counts.compact_rescues, ended.rescues);
-        FlashCounts::add(&counts.compact_lost, lost);
-        FlashCounts::add(&counts.compact_skipped, ended.skipped);
+        FlashCounters::add(&counts.compact_rescues, ended.rescues);
+        FlashCounters::add(&counts.compact_lost, lost);
+        FlashCounters::add(&counts.compact_skipped, ended.skipped);
         // The fields of memcached. Two of them count what cannot happen here.
         self.log(
             "compact_read_end",
@@ -352,7 +352,11 @@ impl FlashWriter {
     }
 
     /// Writes a record again. `None` if there is no free page.
-    fn copy(&mut self, record: &FoundRecord, bucket: FlashBucket) -> io::Result<Option<FlashRef>> {
+    fn copy(
+        &mut self,
+        record: &FoundRecord,
+        bucket: FlashBucket,
+    ) -> io::Result<Option<FlashPlace>> {
         let (key, value) = (record.key(), record.value());
         let files = Arc::clone(&self.files);
         let size = files.record_size(key, value.len());

@@ -34,7 +34,7 @@ use super::super::encryption::{Cipher, KeyId, NONCE_SIZE, StorageSecret, TAG_SIZ
 use crate::atomic_file;
 use crate::config::flash::FlashConfig;
 use crate::start_error::StartError;
-use crate::store::flash::{FlashBucket, FlashPages, FlashRef};
+use crate::store::flash::{FlashBucket, FlashPages, FlashPlace};
 
 /// Begins the saved state. The number is the version of the format of pages and state.
 const MARK: &[u8; 16] = b"larder flash 01\n";
@@ -106,7 +106,7 @@ pub(in crate::server) struct FlashFiles {
 
 /// A record in a page that is being compacted.
 pub(super) struct FoundRecord {
-    pub(super) place: FlashRef,
+    pub(super) place: FlashPlace,
     key_size: usize,
     /// Header, key and value.
     record: Vec<u8>,
@@ -320,7 +320,7 @@ impl FlashFiles {
     }
 
     /// The file and position of a record, and a buffer for it.
-    fn find(&self, place: &FlashRef, key: &[u8]) -> (&File, u64, Vec<u8>) {
+    fn find(&self, place: &FlashPlace, key: &[u8]) -> (&File, u64, Vec<u8>) {
         let (page, offset) = self.pages.position(place);
         let (file, at) = self.position(page, offset);
         let record = vec![0; self.record_size(key, place.size as usize)];
@@ -328,21 +328,25 @@ impl FlashFiles {
     }
 
     /// Reads a record, which ends with the value. An error if it is not exactly that of the reference.
-    pub(super) fn read(&self, place: &FlashRef, key: &[u8]) -> io::Result<Vec<u8>> {
+    pub(super) fn read(&self, place: &FlashPlace, key: &[u8]) -> io::Result<Vec<u8>> {
         let (file, at, mut record) = self.find(place, key);
         file.read_exact_at(&mut record, at)?;
         self.checked(record, place, key)
     }
 
     /// [`Self::read`] if the record is in the page cache. `None` if the SSD would have to be read.
-    pub(super) fn read_cached(&self, place: &FlashRef, key: &[u8]) -> Option<io::Result<Vec<u8>>> {
+    pub(super) fn read_cached(
+        &self,
+        place: &FlashPlace,
+        key: &[u8],
+    ) -> Option<io::Result<Vec<u8>>> {
         let (file, at, mut record) = self.find(place, key);
         let mut all = [IoSliceMut::new(&mut record)];
         let size = preadv2(file, &mut all, at, ReadWriteFlags::NOWAIT).ok()?;
         (size == record.len()).then(|| self.checked(record, place, key))
     }
 
-    fn checked(&self, mut record: Vec<u8>, place: &FlashRef, key: &[u8]) -> io::Result<Vec<u8>> {
+    fn checked(&self, mut record: Vec<u8>, place: &FlashPlace, key: &[u8]) -> io::Result<Vec<u8>> {
         let is_expected = Header::read(&record) == Header::of(place, key);
         let size = self.open_record(&mut record, place);
         record.truncate(size.unwrap_or(0));
@@ -357,7 +361,7 @@ impl FlashFiles {
     }
 
     /// Decrypts a record. Returns its size without a tag, or `None` if it is damaged.
-    fn open_record(&self, record: &mut [u8], place: &FlashRef) -> Option<usize> {
+    fn open_record(&self, record: &mut [u8], place: &FlashPlace) -> Option<usize> {
         let (header, content) = record.split_at_mut(RECORD_HEADER_SIZE);
         match &self.cipher {
             Some(cipher) => {
@@ -407,7 +411,7 @@ impl FlashFiles {
     pub(super) fn push_record(
         &self,
         out: &mut Vec<u8>,
-        place: &FlashRef,
+        place: &FlashPlace,
         key: &[u8],
         fill: impl FnOnce(&mut Vec<u8>),
     ) {
@@ -427,7 +431,7 @@ impl FlashFiles {
 }
 
 /// Each place is written once for each version of its page.
-fn nonce(place: &FlashRef) -> [u8; NONCE_SIZE] {
+fn nonce(place: &FlashPlace) -> [u8; NONCE_SIZE] {
     let mut nonce = [0; NONCE_SIZE];
     nonce[..4].copy_from_slice(&place.version.to_le_bytes());
     nonce[4..8].copy_from_slice(&place.location.to_le_bytes());
@@ -540,7 +544,7 @@ struct Header {
 }
 
 impl Header {
-    fn of(place: &FlashRef, key: &[u8]) -> Self {
+    fn of(place: &FlashPlace, key: &[u8]) -> Self {
         Self {
             version: place.version,
             value_size: place.size,

@@ -28,7 +28,7 @@ use super::store_lease::StoreLease;
 use super::threads::spawn;
 use crate::config::Config;
 use crate::session::Shared;
-use crate::session::flash_tier::{FlashCounts, FlashRead, FlashTier};
+use crate::session::flash_tier::{FlashCounters, FlashRead, FlashTier};
 use crate::start_error::StartError;
 use crate::store::Store;
 use crate::time::Clock;
@@ -137,8 +137,8 @@ impl FlashReader {
         let (files, counts) = (&self.files, &self.tier.counts);
         match record {
             Ok(record) => {
-                FlashCounts::add(&counts.objects_read, 1);
-                FlashCounts::add(&counts.bytes_read, record.len() as u64);
+                FlashCounters::add(&counts.objects_read, 1);
+                FlashCounters::add(&counts.bytes_read, record.len() as u64);
                 Some(record)
             }
             Err(error) => {

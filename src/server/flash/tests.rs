@@ -49,7 +49,9 @@ fn the_oldest_values_go_first_when_the_file_is_full() {
     for number in &keys[KEY_COUNT / 2..] {
         let key = format!("{number}");
         let hash = store.hash(key.as_bytes());
-        let is_on_flash = store.flash_ref(key.as_bytes(), hash, false, NOW).is_some();
+        let is_on_flash = store
+            .flash_place(key.as_bytes(), hash, false, NOW)
+            .is_some();
         let is_there = is_on_flash || fetch(store, key.as_bytes(), NOW, |_| ()).is_ok();
         assert!(is_there, "written at {}", written_at[*number]);
     }

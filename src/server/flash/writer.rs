@@ -16,8 +16,9 @@ use super::super::store_lease::StoreLease;
 use super::files::{FlashFiles, PageFill};
 use crate::limits::COPY_SIZE_MAX;
 use crate::session::Shared;
-use crate::session::flash_tier::{FlashCounts, FlashTier};
-use crate::store::flash::{FlashBucket, FlashCandidate, FlashPolicy, FlashRef};
+use crate::session::flash_tier::{FlashCounters, FlashTier};
+use crate::store::Pin;
+use crate::store::flash::{FlashBucket, FlashPlace, PickRule, PickedItem};
 use crate::time::{Expiry, Now};
 
 /// First pause when no value is cold. Doubles up to `ext_max_sleep`.
@@ -184,7 +185,7 @@ impl FlashWriter {
             return false;
         }
         let tuning = *self.tier.tuning.lock();
-        let policy = FlashPolicy {
+        let rule = PickRule {
             item_size: tuning.item_size,
             idle_min_s: tuning.item_age_s,
         };
@@ -196,9 +197,9 @@ impl FlashWriter {
             let picked = self
                 .shared
                 .store
-                .pick_for_flash(shard, &policy, size_max, now);
-            let is_short_lived = |candidate: &FlashCandidate| {
-                let ttl_s = Expiry::at(candidate.expiry_s).ttl_s(now);
+                .pick_for_flash(shard, &rule, size_max, now);
+            let is_short_lived = |(item, _): &(PickedItem, Pin)| {
+                let ttl_s = Expiry::at(item.expiry_s).ttl_s(now);
                 ttl_s.is_some_and(|ttl_s| ttl_s < tuning.low_ttl_s)
             };
             if !picked.is_empty() {
@@ -213,15 +214,13 @@ impl FlashWriter {
     }
 
     /// Writes values of one bucket, and replaces them in memory. True if any was moved.
-    fn write(&mut self, bucket: FlashBucket, candidates: Vec<FlashCandidate>, now: Now) -> bool {
+    fn write(&mut self, bucket: FlashBucket, picked: Vec<(PickedItem, Pin)>, now: Now) -> bool {
         let mut has_moved = false;
-        let mut batch: Vec<(FlashCandidate, FlashRef)> = Vec::new();
+        let mut batch: Vec<(PickedItem, Pin, FlashPlace)> = Vec::new();
         let mut begin = None;
         let mut is_full = false;
-        for mut candidate in candidates {
-            let size = self
-                .files
-                .record_size(&candidate.item.key, candidate.pin.remaining as usize);
+        for (item, mut pin) in picked {
+            let size = self.files.record_size(&item.key, pin.remaining as usize);
             let size = self.files.pages.padded(size as u64);
             let full = self.buffer.len() as u64 >= self.shared.start_config.flash.write_buffer_size;
             if full || !self.has_room(bucket, size) {
@@ -231,22 +230,22 @@ impl FlashWriter {
             let open = (!is_full).then(|| self.reserve(bucket, size)).flatten();
             let Some(open) = open else {
                 is_full = true;
-                self.shared.store.unpin(candidate.pin);
+                self.shared.store.unpin(pin);
                 continue;
             };
             begin.get_or_insert(open);
             let pages = &self.files.pages;
-            let place = pages.reference(open.page, open.offset, candidate.pin.remaining);
-            let (store, pin) = (&self.shared.store, &mut candidate.pin);
+            let place = pages.reference(open.page, open.offset, pin.remaining);
+            let store = &self.shared.store;
             self.files
-                .push_record(&mut self.buffer, &place, &candidate.item.key, |out| {
+                .push_record(&mut self.buffer, &place, &item.key, |out| {
                     while pin.remaining > 0 {
-                        store.read_pin(pin, COPY_SIZE_MAX, out);
+                        store.read_pin(&mut pin, COPY_SIZE_MAX, out);
                     }
                 });
             let end = pages.padded(self.buffer.len() as u64);
             self.buffer.resize(usize::try_from(end).unwrap_or(0), 0);
-            batch.push((candidate, place));
+            batch.push((item, pin, place));
         }
         self.flush(begin, &mut batch, now) || has_moved
     }
@@ -255,7 +254,7 @@ impl FlashWriter {
     fn flush(
         &mut self,
         begin: Option<OpenPage>,
-        batch: &mut Vec<(FlashCandidate, FlashRef)>,
+        batch: &mut Vec<(PickedItem, Pin, FlashPlace)>,
         now: Now,
     ) -> bool {
         let Some(begin) = begin else {
@@ -268,9 +267,9 @@ impl FlashWriter {
         let counts = &self.tier.counts;
         let mut has_moved = false;
         let store = &self.shared.store;
-        let unpin = |(candidate, place): (FlashCandidate, FlashRef)| {
-            store.unpin(candidate.pin);
-            (candidate.item, place)
+        let unpin = |(item, pin, place)| {
+            store.unpin(pin);
+            (item, place)
         };
         let items: Vec<_> = batch.drain(..).map(unpin).collect();
         if written.is_err() {
@@ -280,9 +279,9 @@ impl FlashWriter {
             self.fills[begin.page].values += u64::from(place.size);
             if store.move_to_flash(&item, place, now) {
                 has_moved = true;
-                FlashCounts::add(&counts.objects_written, 1);
+                FlashCounters::add(&counts.objects_written, 1);
                 let size = self.files.record_size(&item.key, place.size as usize);
-                FlashCounts::add(&counts.bytes_written, size as u64);
+                FlashCounters::add(&counts.bytes_written, size as u64);
             }
         }
         has_moved
@@ -294,7 +293,7 @@ impl FlashWriter {
         let files = &self.files;
         let written = self.lease.during_io(|| files.write(page, offset, bytes));
         if let Err(error) = &written {
-            FlashCounts::add(&self.tier.counts.write_errors, 1);
+            FlashCounters::add(&self.tier.counts.write_errors, 1);
             self.files.warn_unwritable(page, error);
             if matches!(
                 error.kind(),
@@ -342,7 +341,7 @@ impl FlashWriter {
             // Zero is for free pages.
             self.last_version = self.last_version.wrapping_add(1).max(1);
             self.files.pages.open(page, self.last_version, bucket);
-            FlashCounts::add(&self.tier.counts.page_allocs, 1);
+            FlashCounters::add(&self.tier.counts.page_allocs, 1);
             self.open[bucket as usize] = Some(OpenPage { page, offset: 0 });
             self.space[page] = true;
             self.fills[page] = PageFill::default();

@@ -2,7 +2,7 @@
 
 use super::super::Store;
 use super::super::api::{HashedKey, Put, PutMode, PutStatus, Upload};
-use super::super::flash::{FlashPages, FlashRef};
+use super::super::flash::{FlashPages, FlashPlace};
 use super::super::item::ItemHeader;
 use super::super::prefix_flushes::PrefixSet;
 use super::super::shard::Shard;
@@ -223,8 +223,8 @@ impl<'s> Restorer<'s> {
 
     /// Checks the reference of an item, and counts the item if its value is gone. `None` if it is no reference.
     fn is_on_flash(&mut self, value: &[u8]) -> Option<bool> {
-        let is_reference = value.len() == FlashRef::SIZE as usize;
-        let place = is_reference.then(|| FlashRef::read(value))?;
+        let is_reference = value.len() == FlashPlace::SIZE as usize;
+        let place = is_reference.then(|| FlashPlace::read(value))?;
         let Some(pages) = self.flash else {
             self.restored.lost += 1;
             return Some(false);
