@@ -23,6 +23,10 @@ use crate::store::{
 };
 use crate::time::Now;
 
+/// Callers of [`fetch`]: a request of a batch, and a key of a list.
+const BATCHED: u8 = 0;
+const LISTED: u8 = 1;
+
 /// Hashes the key of a request, in decoded form. A key in base64 keeps its encoded bytes until it is used.
 #[inline(always)]
 pub(super) fn hashed_key<'i>(store: &Store, request: &KeyRequest<'i>) -> HashedKey<'i> {
@@ -73,7 +77,7 @@ pub(super) fn execute(
         ctx.counters().cmd_meta.add(1);
     }
     if let Operation::Fetch(how) = &request.operation {
-        return fetch::<0>(ctx, request, key, how);
+        return fetch::<BATCHED>(ctx, request, key, how);
     }
     execute_other(ctx, request, key, block)
 }
@@ -110,7 +114,10 @@ fn execute_other(
                 flash_value: FlashValue::Unneeded,
                 ..Fetch::default()
             };
-            return fetch::<2>(ctx, request, key, &how);
+            if ctx.counters().sampler.is_due() {
+                sample_ahead(ctx, key);
+            }
+            return fetch_and_change(ctx, request, key, &how);
         }
         Operation::Put(put) => store_block(ctx, request, key, put, block),
         Operation::Delete(how) => {
@@ -136,7 +143,7 @@ pub(super) fn get(
     key: &HashedKey<'_>,
 ) -> Option<Pin> {
     match &request.operation {
-        Operation::Fetch(how) => fetch::<1>(ctx, request, key, how),
+        Operation::Fetch(how) => fetch::<LISTED>(ctx, request, key, how),
         _ => None,
     }
 }
