@@ -35,40 +35,8 @@ pub(super) enum PutDecision {
         /// Mark it stale, and keep the old item's expiry and token (`I` with an older cas).
         stale: bool,
     },
-    /// Append or prepend to the old value.
-    Append,
-}
-
-/// Checks the conditions of a put. They are the same for uploads.
-pub(super) fn check_condition(put: &Put, old_cas: Option<u64>) -> PutDecision {
-    use PutDecision::{Append, Refuse, Store};
-    let appends = put.mode.appends();
-    match (put.mode, old_cas) {
-        (PutMode::Add, Some(_)) => Refuse(PutStatus::NotStored),
-        (PutMode::Add, None) => Store { stale: false },
-        (PutMode::Append | PutMode::Prepend, None) => {
-            if put.vivify.is_some() {
-                Store { stale: false }
-            } else {
-                Refuse(PutStatus::NotStored)
-            }
-        }
-        (PutMode::Set | PutMode::Replace, None) if put.compare.is_some() => {
-            Refuse(PutStatus::NotFound)
-        }
-        (PutMode::Replace, None) => Refuse(PutStatus::NotStored),
-        (PutMode::Set, None) => Store { stale: false },
-        (_, Some(old_cas)) => match put.compare {
-            // No item has cas 0. With `-C` all items report 0, so no comparison succeeds.
-            Some(cas) if appends && (cas == 0 || old_cas == 0) => Append,
-            Some(cas) if cas != 0 && cas < old_cas && !appends && put.invalidate => {
-                Store { stale: true }
-            }
-            Some(cas) if cas != old_cas || cas == 0 => Refuse(PutStatus::Exists),
-            _ if appends => Append,
-            _ => Store { stale: false },
-        },
-    }
+    /// Append or prepend to the value of this item.
+    Append(FoundItem),
 }
 
 impl Store {
@@ -187,21 +155,14 @@ impl Shard {
         };
         let class = self.common.classes.chunk_class(chunk_class).class;
         let old = self.find_for_put(key, put, now);
-        // Only compared if the request has one.
-        let old_cas = old.map(|old| match put.compare {
-            Some(_) => self.cas_of(&old.header, self.memory.at(old.handle)),
-            None => 0,
-        });
-        let stale = match check_condition(put, old_cas) {
+        let stale = match self.check_condition(put, old) {
             PutDecision::Refuse(status) => {
                 if let (PutMode::Add, Some(old)) = (put.mode, old) {
                     self.promote(old.handle, now);
                 }
                 return Ok(PutReply::rejected(status, spec.value_size, class));
             }
-            PutDecision::Append => {
-                // `Append` is only for an item that exists.
-                let old = old.ok_or(OutOfMemory)?;
+            PutDecision::Append(old) => {
                 return self.append(key, put, &old, AppendedPart::Bytes(value), now);
             }
             PutDecision::Store { stale } => stale,
@@ -238,6 +199,41 @@ impl Shard {
             value_size: spec.value_size,
             class,
         })
+    }
+
+    /// Checks the conditions of a put. They are the same for uploads.
+    #[inline(always)]
+    pub(super) fn check_condition(&self, put: &Put, old: Option<FoundItem>) -> PutDecision {
+        use PutDecision::{Append, Refuse, Store};
+        let appends = put.mode.appends();
+        let Some(old) = old else {
+            return match put.mode {
+                PutMode::Set | PutMode::Replace if put.compare.is_some() => {
+                    Refuse(PutStatus::NotFound)
+                }
+                PutMode::Set | PutMode::Add => Store { stale: false },
+                PutMode::Append | PutMode::Prepend if put.vivify.is_some() => {
+                    Store { stale: false }
+                }
+                PutMode::Append | PutMode::Prepend | PutMode::Replace => {
+                    Refuse(PutStatus::NotStored)
+                }
+            };
+        };
+        if put.mode == PutMode::Add {
+            return Refuse(PutStatus::NotStored);
+        }
+        let with_old_cas = |cas| (cas, self.cas_of(&old.header, self.memory.at(old.handle)));
+        match put.compare.map(with_old_cas) {
+            // No item has cas 0. With `-C` all items report 0, so no comparison succeeds.
+            Some((0, _) | (_, 0)) if appends => Append(old),
+            Some((cas, old_cas)) if cas != 0 && cas < old_cas && !appends && put.invalidate => {
+                Store { stale: true }
+            }
+            Some((cas, old_cas)) if cas != old_cas || cas == 0 => Refuse(PutStatus::Exists),
+            _ if appends => Append(old),
+            _ => Store { stale: false },
+        }
     }
 
     /// Reply to a failed put. Deletes the old item if the client believes that it was overwritten.

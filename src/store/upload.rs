@@ -25,7 +25,7 @@ use super::Store;
 use super::api::{HashedKey, Pin, Put, PutReply, PutStatus, Upload};
 use super::arena::ItemHandle;
 use super::item::{self, ItemHeader, Mark, PIECE_HEADER_SIZE};
-use super::put::{AppendedPart, PutDecision, check_condition};
+use super::put::{AppendedPart, PutDecision};
 use super::shard::{OutOfMemory, Shard};
 use super::slab::Slabs;
 use super::upload_state::{PutTail, UploadState};
@@ -444,15 +444,12 @@ impl Shard {
         let size = self.logical_size(&header, chunk);
         let class = self.common.classes.class_of(size);
         let old = self.find_for_put(key, &put, now);
-        let old_cas = old.map(|old| self.cas_of(&old.header, self.memory.at(old.handle)));
-        match check_condition(&put, old_cas) {
+        match self.check_condition(&put, old) {
             PutDecision::Refuse(status) => {
                 self.abort_upload(id);
                 Ok(PutReply::rejected(status, value_size, class))
             }
-            PutDecision::Append => {
-                // `Append` is only for an item that exists.
-                let old = old.ok_or(OutOfMemory)?;
+            PutDecision::Append(old) => {
                 let reply = self.append(key, &put, &old, AppendedPart::Uploaded(id), now)?;
                 self.abort_upload(id);
                 Ok(reply)
