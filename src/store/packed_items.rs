@@ -439,44 +439,22 @@ impl Shard {
             && old.header.is_replaceable_by_packed()
             && self.has_place_for(old, &spec, chunk_class, now)
         {
-            self.overwrite_packed(old, &spec, chunk_class, key.bytes, packed.bytes, now);
+            let saves_before = self.dictionaries.saves;
+            if old.header.has(Mark::PACKED) {
+                self.count_packed(old.handle, &old.header, false);
+            }
+            self.overwrite(old, &spec, chunk_class, key.bytes, packed.bytes, now);
+            item::set_mark(self.memory.item_header_mut(old.handle), Mark::PACKED, true);
+            self.dictionaries.count(packed.bytes, true);
+            // `overwrite` has counted the stored sizes, clients see those without compression.
+            let stats = &mut self.stats[usize::from(chunk_class)];
+            stats.mem_requested = stats.mem_requested + self.dictionaries.saves - saves_before;
             return Ok(old.handle);
         }
         let handle = self.build(&spec, key.bytes, packed.bytes, now)?;
         item::set_mark(self.memory.item_header_mut(handle), Mark::PACKED, true);
         self.link_over(handle, key.bytes, key.hash.0, now)?;
         Ok(handle)
-    }
-
-    /// [`Self::overwrite`] with a compressed value.
-    fn overwrite_packed(
-        &mut self,
-        old: &FoundItem,
-        spec: &ItemSpec,
-        chunk_class: u16,
-        key: &[u8],
-        packed: &[u8],
-        now: Now,
-    ) {
-        let chunk = self.memory.at(old.handle);
-        let old_size = self.logical_size(&old.header, chunk);
-        if old.header.has(Mark::PACKED) {
-            self.dictionaries
-                .count(old.header.inline_value(chunk), false);
-        }
-        let serial = self.next_serial();
-        let chunk = self.memory.at_mut(old.handle);
-        spec.write_over(chunk, key, old.header.queue(), now.uptime_s, serial);
-        let at = spec.prefix_size(false);
-        chunk[at..at + packed.len()].copy_from_slice(packed);
-        item::set_mark(chunk, Mark::PACKED, true);
-        self.dictionaries.count(packed, true);
-        let chunk = self.memory.at(old.handle);
-        let size = self.logical_size(&ItemHeader::read(chunk), chunk);
-        let stats = &mut self.stats[usize::from(chunk_class)];
-        stats.mem_requested = stats.mem_requested + size - old_size;
-        Slabs::note_expiry(&mut self.memory, old.handle, spec.expiry_s);
-        self.totals.total_items += 1;
     }
 
     /// Counts a compressed item that is linked, or no longer is.
