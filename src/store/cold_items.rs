@@ -203,7 +203,7 @@ impl Shard {
         if !header.is_replaceable() || header.inline_value(chunk) != item.value {
             return None;
         }
-        if self.expired_or_flushed(&header, chunk, now).is_some() {
+        if self.is_dead(&header, chunk, now) {
             self.free_expired_at(item.handle, header);
             return None;
         }

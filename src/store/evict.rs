@@ -287,9 +287,7 @@ impl Shard {
                 }
                 let chunk = self.memory.at(handle);
                 let header = ItemHeader::read(chunk);
-                if self.expired_or_flushed(&header, chunk, now).is_some()
-                    && !header.has(Mark::PINNED)
-                {
+                if self.is_dead(&header, chunk, now) && !header.has(Mark::PINNED) {
                     self.free_expired_at(handle, header);
                     return true;
                 }
@@ -348,7 +346,7 @@ impl Shard {
             let chunk = self.memory.at(tail);
             let header = ItemHeader::read(chunk);
             let hit = header.is(Flag::ACTIVE) || queue == Queue::Hot && header.is(Flag::FETCHED);
-            if self.expired_or_flushed(&header, chunk, now).is_some() && !header.has(Mark::PINNED) {
+            if self.is_dead(&header, chunk, now) && !header.has(Mark::PINNED) {
                 self.free_expired_at(tail, header);
                 return true;
             } else if hit || header.has(Mark::PINNED) {
@@ -467,7 +465,7 @@ impl Shard {
             let ahead = header.prev;
             if header.has(Mark::PINNED) {
                 self.stats[usize::from(chunk_class)].lru_tail_pinned += 1;
-            } else if self.expired_or_flushed(&header, chunk, now).is_some() {
+            } else if self.is_dead(&header, chunk, now) {
                 self.free_expired_at(handle, header);
                 return true;
             } else if header.is(Flag::ACTIVE) && self.lru.segmented && checked + 1 < TAIL_ITEMS_MAX

@@ -351,7 +351,7 @@ impl Shard {
                         && !header.has(Mark::PINNED)
                         && !header.has(Mark::ON_FLASH)
                         && !header.has(Mark::PACKED)
-                        && self.expired_or_flushed(&header, chunk, now).is_none()
+                        && !self.is_dead(&header, chunk, now)
                     {
                         size += u64::from(header.stored_size(chunk));
                         picked.push(self.pick(handle));

@@ -345,18 +345,10 @@ impl Store {
 }
 
 impl Shard {
-    /// `None` if the item is alive or in its grace period.
+    /// The item was flushed, or has expired and is not in its grace period.
     #[inline]
-    pub(super) fn expired_or_flushed(
-        &self,
-        header: &ItemHeader,
-        chunk: &[u8],
-        now: Now,
-    ) -> Option<Miss> {
-        if Expiry::at(self.end_s(header, chunk)).is_past(now) {
-            return Some(Miss::Expired);
-        }
-        self.is_flushed(chunk).then_some(Miss::Flushed)
+    pub(super) fn is_dead(&self, header: &ItemHeader, chunk: &[u8], now: Now) -> bool {
+        Expiry::at(self.end_s(header, chunk)).is_past(now) || self.is_flushed(chunk)
     }
 
     /// Second of uptime; zero is never. Reads the chunk only if the item has an expiry.

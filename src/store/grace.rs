@@ -51,7 +51,7 @@ impl Shard {
 
     pub(super) fn free_unless_in_grace(&mut self, hash: u64, found: FoundItem, now: Now) {
         let chunk = self.memory.at(found.handle);
-        if self.expired_or_flushed(&found.header, chunk, now).is_some() {
+        if self.is_dead(&found.header, chunk, now) {
             self.free_expired(hash, found);
         }
     }

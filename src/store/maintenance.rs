@@ -406,9 +406,7 @@ impl Shard {
             self.stats[chunk_class].crawler_items_checked += 1;
             self.sweep.forced_checked += 1;
             let end_s = self.end_s(&header, chunk);
-            if self.expired_or_flushed(&header, chunk, now).is_some()
-                || self.is_lost(handle, &header)
-            {
+            if self.is_dead(&header, chunk, now) || self.is_lost(handle, &header) {
                 *work += FREE_WORK + header.stored_size(chunk) as usize / FREE_SIZE;
                 self.stats[chunk_class].crawler_reclaimed += 1;
                 self.sweep.forced_reclaimed += 1;
@@ -542,7 +540,7 @@ impl Shard {
             }
             let chunk = self.memory.at(tail);
             let header = ItemHeader::read(chunk);
-            if self.expired_or_flushed(&header, chunk, now).is_none() {
+            if !self.is_dead(&header, chunk, now) {
                 break;
             }
             self.free_expired_at(tail, header);

@@ -512,10 +512,7 @@ impl Shard {
             let Some(old) = self.find(&key, hash) else {
                 continue;
             };
-            if self
-                .expired_or_flushed(&old.header, self.memory.at(old.handle), now)
-                .is_some()
-            {
+            if self.is_dead(&old.header, self.memory.at(old.handle), now) {
                 self.free_expired(hash, old);
                 continue;
             }
@@ -557,7 +554,7 @@ impl Shard {
         self.index.for_each_in(bucket, 31, |handle| {
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);
-            let is_live = self.expired_or_flushed(&header, chunk, now).is_none();
+            let is_live = !self.is_dead(&header, chunk, now);
             if is_live && is_wanted(header.plain_size(chunk) as usize) {
                 found = Some((handle, header));
             }

@@ -300,7 +300,7 @@ impl Shard {
         let header = ItemHeader::read(chunk);
         let pieces = self.count_pieces(header.first_piece(chunk));
         let work = MOVE_WORK + pieces + header.inline_size() / LOOK_SIZE;
-        if self.expired_or_flushed(&header, chunk, now).is_some() {
+        if self.is_dead(&header, chunk, now) {
             self.free_expired_at(handle, header);
             return Some(work);
         }

@@ -132,10 +132,7 @@ impl Shard {
         self.apply_due_flush(now);
         self.index.for_each_in(low, bits, |handle| {
             let chunk = self.memory.at(handle);
-            if self
-                .expired_or_flushed(&ItemHeader::read(chunk), chunk, now)
-                .is_some()
-            {
+            if self.is_dead(&ItemHeader::read(chunk), chunk, now) {
                 return;
             }
             let info = self.info(handle, now);
@@ -257,7 +254,7 @@ impl Shard {
         }
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
-        self.expired_or_flushed(&header, chunk, now).is_none() && !self.is_lost(handle, &header)
+        !self.is_dead(&header, chunk, now) && !self.is_lost(handle, &header)
     }
 
     /// Gauges stay.

@@ -286,7 +286,7 @@ impl Shard {
         for handle in handles.drain(..) {
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);
-            if self.expired_or_flushed(&header, chunk, now).is_some() {
+            if self.is_dead(&header, chunk, now) {
                 continue;
             }
             let head = self.head_of(&header, chunk, now);
