@@ -5,7 +5,7 @@ use super::api::{HashedKey, StoreEvent};
 use super::arena::ItemHandle;
 use super::config::LruPolicy;
 use super::item::{self, Flag, ItemHeader, Mark, Queue};
-use super::shard::{DrainPurpose, DrainStep, FoundItem, OutOfMemory, Shard};
+use super::shard::{DrainPurpose, DrainStep, OutOfMemory, Shard};
 use super::slab::Slabs;
 use crate::time::{Expiry, Now};
 
@@ -299,16 +299,8 @@ impl Shard {
 
     /// Frees an expired or flushed item by its handle.
     pub(super) fn free_expired_at(&mut self, handle: ItemHandle, header: ItemHeader) {
-        let hash = self.hash_at(handle);
-        if let Some(slot) = self.slot_of(hash, handle) {
-            self.free_expired(
-                hash,
-                FoundItem {
-                    slot,
-                    handle,
-                    header,
-                },
-            );
+        if let Some((hash, found)) = self.find_at(handle, header) {
+            self.free_expired(hash, found);
         }
     }
 
@@ -536,16 +528,8 @@ impl Shard {
         }
         self.forget_visit(chunk_class, handle);
         self.record_departure(handle, None, now);
-        let hash = self.hash_at(handle);
-        if let Some(slot) = self.slot_of(hash, handle) {
-            self.remove(
-                hash,
-                FoundItem {
-                    slot,
-                    handle,
-                    header,
-                },
-            );
+        if let Some((hash, found)) = self.find_at(handle, header) {
+            self.remove(hash, found);
         }
     }
 

@@ -170,16 +170,11 @@ impl Shard {
     }
 
     /// Counts a restored item whose value is on flash, or removes it if the value is gone.
-    pub(super) fn adopt_on_flash(&mut self, hash: u64, handle: ItemHandle) {
+    pub(super) fn adopt_on_flash(&mut self, handle: ItemHandle) {
         let header = ItemHeader::read(self.memory.at(handle));
         if !self.is_lost(handle, &header) {
             self.count_on_flash(handle, &header, true);
-        } else if let Some(slot) = self.slot_of(hash, handle) {
-            let found = FoundItem {
-                slot,
-                handle,
-                header,
-            };
+        } else if let Some((hash, found)) = self.find_at(handle, header) {
             self.remove(hash, found);
         }
     }
@@ -214,8 +209,7 @@ impl Shard {
         self.index.for_each_in(0, 0, |handle| handles.push(handle));
         for handle in handles {
             if ItemHeader::read(self.memory.at(handle)).has(Mark::ON_FLASH) {
-                let hash = self.hash_at(handle);
-                self.adopt_on_flash(hash, handle);
+                self.adopt_on_flash(handle);
             }
         }
     }

@@ -345,6 +345,25 @@ impl Shard {
             .map(|(slot, _)| slot)
     }
 
+    /// Finds a linked item in the index. Returns it with the hash of its key.
+    #[inline(always)]
+    pub(super) fn find_at(
+        &self,
+        handle: ItemHandle,
+        header: ItemHeader,
+    ) -> Option<(u64, FoundItem)> {
+        let hash = self.hash_at(handle);
+        let slot = self.slot_of(hash, handle)?;
+        Some((
+            hash,
+            FoundItem {
+                slot,
+                handle,
+                header,
+            },
+        ))
+    }
+
     pub(super) fn hash_at(&self, handle: ItemHandle) -> u64 {
         let chunk = self.memory.at(handle);
         self.common.hash(ItemHeader::read(chunk).key(chunk))

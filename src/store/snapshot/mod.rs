@@ -383,7 +383,7 @@ impl Shard {
         );
         if head.marks.has(ItemFlags::ON_FLASH) {
             item::set_mark(chunk, Mark::ON_FLASH, true);
-            self.adopt_on_flash(hash, handle);
+            self.adopt_on_flash(handle);
         }
     }
 
