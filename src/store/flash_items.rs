@@ -45,7 +45,18 @@ impl Store {
         now: Now,
     ) -> Option<FlashPlace> {
         let mut shard = self.slot(hash).shard.lock();
-        shard.flash_place(key, hash.0, keeps, now)
+        let found = shard.find_any(key, hash, now)?;
+        if !found.header.has(Mark::ON_FLASH) {
+            if keeps {
+                shard.promote(found.handle, now);
+            }
+            return None;
+        }
+        if shard.is_lost(found.handle, &found.header) {
+            shard.remove_lost(hash.0, found);
+            return None;
+        }
+        Some(shard.place_at(found.handle, &found.header))
     }
 
     /// Picks values of one shard for the flash tier, up to about `size_max` bytes. They stay unchanged until
@@ -57,10 +68,7 @@ impl Store {
         size_max: u64,
         now: Now,
     ) -> Vec<(PickedItem, Pin)> {
-        let mut picked = Vec::new();
-        let mut shard = self.lock(shard);
-        shard.pick_for_flash(rule, size_max, PICKED_COUNT_MAX, now, &mut picked);
-        picked
+        self.lock(shard).pick_for_flash(rule, size_max, now)
     }
 
     /// Returns pages to the pool that flash has emptied. True if there was one.
@@ -97,7 +105,7 @@ impl Store {
     /// may be pinned for flash: that would keep its page from being emptied for references.
     pub fn move_to_flash(&self, item: &PickedItem, place: FlashPlace, now: Now) -> bool {
         self.with_memory(self.shard_number(item.hash), now, |shard| {
-            shard.move_to_flash(&item.key, item.hash.0, item.serial, place, now)
+            shard.move_to_flash(item, place, now)
         })
         .unwrap_or(false)
     }
@@ -113,7 +121,15 @@ impl Store {
     ) -> bool {
         let number = self.shard_number(hash);
         self.with_memory(number, now, |shard| {
-            shard.return_from_flash(key, hash.0, place, value, now)
+            let Some(old) = shard.find_on_flash(key, hash, &place, now) else {
+                return Ok(false);
+            };
+            let form = ValueForm::Plain;
+            let replaced = shard.replace_value(old.handle, key, hash.0, value, form, now)?;
+            if let Some(handle) = replaced {
+                shard.promote(handle, now);
+            }
+            Ok(replaced.is_some())
         })
         .unwrap_or(false)
     }
@@ -121,8 +137,12 @@ impl Store {
     /// Use of an item whose value is at this place. `None` if no item refers to it.
     pub fn flash_use(&self, key: &[u8], place: &FlashPlace, now: Now) -> Option<ItemUse> {
         let hash = self.hash(key);
-        self.lock(self.shard_number(hash))
-            .flash_use(key, hash.0, place, now)
+        let mut shard = self.slot(hash).shard.lock();
+        let header = shard.find_on_flash(key, hash, place, now)?.header;
+        Some(ItemUse {
+            unread: !header.is(Flag::FETCHED),
+            repeated: header.is(Flag::FETCHED) && header.is(Flag::ACTIVE),
+        })
     }
 
     /// Sets a new place for a value that was copied on flash, or removes the item if there is none. False if no item
@@ -135,8 +155,20 @@ impl Store {
         now: Now,
     ) -> bool {
         let hash = self.hash(key);
-        self.lock(self.shard_number(hash))
-            .relocate_on_flash(key, hash.0, from, to, now)
+        let mut shard = self.slot(hash).shard.lock();
+        let Some(found) = shard.find_on_flash(key, hash, from, now) else {
+            return false;
+        };
+        let Some(to) = to else {
+            shard.remove(hash.0, found);
+            return true;
+        };
+        shard.count_on_flash(found.handle, &found.header, false);
+        let at = found.header.value_at();
+        let chunk = shard.memory.at_mut(found.handle);
+        chunk[at..at + FlashPlace::SIZE as usize].copy_from_slice(&to.to_bytes());
+        shard.count_on_flash(found.handle, &found.header, true);
+        true
     }
 }
 
@@ -215,45 +247,25 @@ impl Shard {
     }
 
     /// Finds a live item, or one in its grace period.
-    fn find_any(&mut self, key: &[u8], hash: u64, now: Now) -> Option<FoundItem> {
+    fn find_any(&mut self, key: &[u8], hash: KeyHash, now: Now) -> Option<FoundItem> {
         self.apply_due_flush(now);
-        match self.find_live(&HashedKey::new(key, KeyHash(hash)), now) {
+        match self.find_live(&HashedKey::new(key, hash), now) {
             Ok(found) => Some(found),
-            Err(_) => self.find_in_grace(key, hash),
+            Err(_) => self.find_in_grace(key, hash.0),
         }
     }
 
+    /// Finds an item whose value is at this place.
     fn find_on_flash(
         &mut self,
         key: &[u8],
-        hash: u64,
+        hash: KeyHash,
+        place: &FlashPlace,
         now: Now,
-    ) -> Option<(FoundItem, FlashPlace)> {
+    ) -> Option<FoundItem> {
         let found = self.find_any(key, hash, now)?;
         let is_on_flash = found.header.has(Mark::ON_FLASH);
-        is_on_flash.then(|| (found, self.place_at(found.handle, &found.header)))
-    }
-
-    pub(super) fn flash_place(
-        &mut self,
-        key: &[u8],
-        hash: u64,
-        keeps: bool,
-        now: Now,
-    ) -> Option<FlashPlace> {
-        let found = self.find_any(key, hash, now)?;
-        if !found.header.has(Mark::ON_FLASH) {
-            if keeps {
-                self.keep(found.handle, now);
-            }
-            return None;
-        }
-        let place = self.place_at(found.handle, &found.header);
-        if !self.is_lost(found.handle, &found.header) {
-            return Some(place);
-        }
-        self.remove_lost(hash, found);
-        None
+        (is_on_flash && self.place_at(found.handle, &found.header) == *place).then_some(found)
     }
 
     /// Removes an item whose value is lost, see [`Self::is_lost`].
@@ -263,47 +275,24 @@ impl Shard {
         self.remove(hash, found);
     }
 
-    /// Keeps a value in memory for about a second, see [`Self::is_kept`].
-    fn keep(&mut self, handle: ItemHandle, now: Now) {
-        let chunk = self.memory.item_header_mut(handle);
-        item::set_flag(chunk, Flag::ACTIVE, true);
-        item::set_access(chunk, now.uptime_s);
-    }
-
+    /// [`Self::promote`] keeps a value in memory for about a second.
     fn is_kept(header: &ItemHeader, now: Now) -> bool {
         // The clock of the request may be a second behind.
         header.is(Flag::ACTIVE) && header.idle_s(now.uptime_s) <= 1
     }
 
-    pub(super) fn flash_use(
-        &mut self,
-        key: &[u8],
-        hash: u64,
-        place: &FlashPlace,
-        now: Now,
-    ) -> Option<ItemUse> {
-        let (found, current) = self.find_on_flash(key, hash, now)?;
-        let header = &found.header;
-        (current == *place).then(|| ItemUse {
-            unread: !header.is(Flag::FETCHED),
-            repeated: header.is(Flag::FETCHED) && header.is(Flag::ACTIVE),
-        })
-    }
-
-    pub(super) fn pick_for_flash(
+    fn pick_for_flash(
         &mut self,
         rule: &PickRule,
         size_max: u64,
-        count_max: usize,
         now: Now,
-        picked: &mut Vec<(PickedItem, Pin)>,
-    ) {
+    ) -> Vec<(PickedItem, Pin)> {
         let short = self.common.pool.is_short() && !self.is_full_of_references();
         if let Some(pages) = self.flash_pages() {
             pages.set_vacated_page(0);
             pages.set_short(short);
         }
-        let mut size = 0;
+        let (mut picked, mut size) = (Vec::new(), 0);
         let mut chunk_classes: Vec<u16> = self
             .chunk_class_ids()
             .filter(|chunk_class| {
@@ -317,9 +306,9 @@ impl Shard {
             let idle_min_s = if full { 0 } else { rule.idle_min_s };
             if !self.evicts() && !self.has_room_to_refer(chunk_class) {
                 if full && picked.is_empty() && !self.has_references(chunk_class) {
-                    self.pick_page(chunk_class, now, picked);
+                    self.pick_page(chunk_class, now, &mut picked);
                     if !picked.is_empty() {
-                        return;
+                        return picked;
                     }
                 }
                 continue;
@@ -331,7 +320,7 @@ impl Shard {
                 }
                 let mut handle = self.queues[usize::from(chunk_class)].tail(queue);
                 for _ in 0..TAIL_ITEMS_MAX {
-                    if handle.is_none() || size >= size_max || picked.len() >= count_max {
+                    if handle.is_none() || size >= size_max || picked.len() >= PICKED_COUNT_MAX {
                         break;
                     }
                     let chunk = self.memory.at(handle);
@@ -354,6 +343,7 @@ impl Shard {
                 }
             }
         }
+        picked
     }
 
     /// The oldest items of a chunk class can become references without evicting anything.
@@ -431,19 +421,18 @@ impl Shard {
     }
 
     /// [`OutOfMemory`] has changed nothing.
-    pub(super) fn move_to_flash(
+    fn move_to_flash(
         &mut self,
-        key: &[u8],
-        hash: u64,
-        serial: u64,
+        item: &PickedItem,
         place: FlashPlace,
         now: Now,
     ) -> Result<bool, OutOfMemory> {
+        let (key, hash) = (&*item.key, item.hash.0);
         self.apply_due_flush(now);
         let Some(old) = self.find(key, hash) else {
             return Ok(false);
         };
-        let is_same = self.serial_of(old.header.serial) == serial;
+        let is_same = self.serial_of(old.header.serial) == item.serial;
         let must_stay = [Mark::ON_FLASH, Mark::PINNED]
             .iter()
             .any(|mark| old.header.has(*mark));
@@ -465,28 +454,6 @@ impl Shard {
             self.requeue(handle, now);
         }
         Ok(replaced.is_some())
-    }
-
-    /// [`OutOfMemory`] has changed nothing.
-    pub(super) fn return_from_flash(
-        &mut self,
-        key: &[u8],
-        hash: u64,
-        place: FlashPlace,
-        value: &[u8],
-        now: Now,
-    ) -> Result<bool, OutOfMemory> {
-        match self.find_on_flash(key, hash, now) {
-            Some((old, current)) if current == place => {
-                let replaced =
-                    self.replace_value(old.handle, key, hash, value, ValueForm::Plain, now)?;
-                if let Some(handle) = replaced {
-                    self.keep(handle, now);
-                }
-                Ok(replaced.is_some())
-            }
-            _ => Ok(false),
-        }
     }
 
     /// Items of this size may have their value on flash.
@@ -733,32 +700,6 @@ impl Shard {
         self.replace(&current, handle, now);
         self.totals.total_items -= 1;
         Ok(Some(handle))
-    }
-
-    pub(super) fn relocate_on_flash(
-        &mut self,
-        key: &[u8],
-        hash: u64,
-        from: &FlashPlace,
-        to: Option<FlashPlace>,
-        now: Now,
-    ) -> bool {
-        let Some((found, _)) = self
-            .find_on_flash(key, hash, now)
-            .filter(|(_, current)| current == from)
-        else {
-            return false;
-        };
-        let Some(to) = to else {
-            self.remove(hash, found);
-            return true;
-        };
-        self.count_on_flash(found.handle, &found.header, false);
-        let at = found.header.value_at();
-        let chunk = self.memory.at_mut(found.handle);
-        chunk[at..at + FlashPlace::SIZE as usize].copy_from_slice(&to.to_bytes());
-        self.count_on_flash(found.handle, &found.header, true);
-        true
     }
 }
 

@@ -800,7 +800,7 @@ impl Shard {
     }
 
     /// Records an access that is no fetch: the item moves ahead instead of being evicted.
-    fn promote(&mut self, handle: ItemHandle, now: Now) {
+    pub(super) fn promote(&mut self, handle: ItemHandle, now: Now) {
         let chunk = self.memory.item_header_mut(handle);
         item::set_flag(chunk, Flag::ACTIVE, true);
         item::set_access(chunk, now.uptime_s);
