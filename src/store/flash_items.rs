@@ -329,7 +329,7 @@ impl Shard {
                         break;
                     }
                     if header.has(Mark::ON_FLASH) && !self.has_references(chunk_class) {
-                        self.shrink(handle, now);
+                        self.shrink(handle, &header, now);
                     } else if !Self::is_kept(&header, now)
                         && !header.has(Mark::PINNED)
                         && !header.has(Mark::ON_FLASH)
@@ -442,7 +442,7 @@ impl Shard {
             return Ok(false);
         }
         let bucket = self.flash_pages().map(|pages| pages.bucket(&place) as u8);
-        if !self.evicts() && !self.reserve_losslessly(&old) {
+        if !self.evicts() && !self.reserve_losslessly(old.handle, &old.header) {
             let page = self.flash_pages().map_or(0, FlashPages::vacated_page);
             return Ok(page != 0 && self.refer_in_place(&old, key, place, bucket, page, now));
         }
@@ -503,11 +503,7 @@ impl Shard {
     /// Gets a chunk for a reference, if necessary with a page of `values`. To evict other references instead would gain
     /// nothing. [`OutOfMemory`] while such a page is being emptied.
     fn reserve_chunk(&mut self, chunk_class: u16, values: u16) -> Result<(), OutOfMemory> {
-        if self.slabs.free_chunks(chunk_class) > 0 || chunk_class == values {
-            return Ok(());
-        }
-        if let Some(page) = self.ready_page() {
-            self.slabs.add_page(&mut self.memory, chunk_class, page);
+        if chunk_class == values || self.reserve_free_chunk(chunk_class) {
             return Ok(());
         }
         // New values need the last one.
@@ -518,11 +514,14 @@ impl Shard {
     }
 
     /// Gets a free chunk for a reference to the value of an item, without evicting anything.
-    fn reserve_losslessly(&mut self, item: &FoundItem) -> bool {
-        let spec = self.reference_spec(&item.header, self.memory.at(item.handle));
-        let Some(chunk_class) = self.common.classes.chunk_class_for(&spec) else {
-            return false;
-        };
+    fn reserve_losslessly(&mut self, handle: ItemHandle, header: &ItemHeader) -> bool {
+        let spec = self.reference_spec(header, self.memory.at(handle));
+        let chunk_class = self.common.classes.chunk_class_for(&spec);
+        chunk_class.is_some_and(|chunk_class| self.reserve_free_chunk(chunk_class))
+    }
+
+    /// Adds a free page to a chunk class without a free chunk. False if there is none.
+    fn reserve_free_chunk(&mut self, chunk_class: u16) -> bool {
         if self.slabs.free_chunks(chunk_class) == 0 {
             let Some(page) = self.ready_page() else {
                 return false;
@@ -638,30 +637,15 @@ impl Shard {
     }
 
     /// Moves a reference that has kept the chunk of its value to a smaller one, if one is free.
-    fn shrink(&mut self, handle: ItemHandle, now: Now) {
-        let chunk = self.memory.at(handle);
-        let header = ItemHeader::read(chunk);
-        let (key, value) = (
-            header.key(chunk).to_vec(),
-            header.inline_value(chunk).to_vec(),
-        );
-        let hash = self.common.hash(&key);
-        if let Some(found) = self.find(&key, hash)
-            && self.reserve_losslessly(&found)
-        {
-            let bucket = self
-                .flash_pages()
-                .map(|pages| pages.bucket(&FlashPlace::read(&value)) as u8);
-            // Fails only without memory, which is reserved.
-            let _ = self.replace_value(
-                found.handle,
-                &key,
-                hash,
-                &value,
-                ValueForm::OnFlash(bucket),
-                now,
-            );
+    fn shrink(&mut self, handle: ItemHandle, header: &ItemHeader, now: Now) {
+        if !self.reserve_losslessly(handle, header) {
+            return;
         }
+        let key = header.key(self.memory.at(handle)).to_vec();
+        let (hash, place) = (self.common.hash(&key), self.place_at(handle, header));
+        let form = ValueForm::OnFlash(self.flash_pages().map(|pages| pages.bucket(&place) as u8));
+        // Fails only without memory, which is reserved.
+        let _ = self.replace_value(handle, &key, hash, &place.to_bytes(), form, now);
     }
 
     /// Writes an item again with its value in another form.
