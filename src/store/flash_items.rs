@@ -386,14 +386,7 @@ impl Shard {
     /// Items with a value in this page. `None` if one must stay.
     fn values_of(&self, page: u32, now: Now) -> Option<Vec<ItemHandle>> {
         let mut items = Vec::new();
-        let mut chunks = self.slabs.chunks_of(&self.memory, page);
-        while let Some(handle) = chunks.next(&self.memory) {
-            let header = self.memory.chunk_header(handle);
-            let head = match item::kind_of(header) {
-                ChunkKind::Free => continue,
-                ChunkKind::Piece => item::piece_owner(header),
-                ChunkKind::Linked | ChunkKind::Detached => handle,
-            };
+        for head in self.used_chunks(page).map(|chunk| self.owner_of(chunk)) {
             let chunk = self.memory.at(head);
             let header = ItemHeader::read(chunk);
             let is_linked = item::kind_of(chunk) == ChunkKind::Linked;
@@ -572,12 +565,16 @@ impl Shard {
 
     /// Gives a page to the chunk class of references if it has nothing else.
     fn use_for_references(&mut self, page: u32, now: Now) {
-        let Some(references) = self.references_of(page).filter(|_| !self.is_draining()) else {
+        if self.is_draining()
+            || !self
+                .used_chunks(page)
+                .all(|chunk| self.is_movable_reference(chunk))
+        {
             return;
-        };
+        }
         let mut items = Vec::new();
         let mut largest = None;
-        for handle in references {
+        for handle in self.used_chunks(page) {
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);
             let size = header.value_at() + header.inline_size();
@@ -616,24 +613,13 @@ impl Shard {
         }
     }
 
-    /// The items of a page. `None` if it has anything but references.
-    fn references_of(&self, page: u32) -> Option<Vec<ItemHandle>> {
-        let mut references = Vec::new();
-        let mut chunks = self.slabs.chunks_of(&self.memory, page);
-        while let Some(handle) = chunks.next(&self.memory) {
-            let chunk = self.memory.at(handle);
-            let kind = item::kind_of(chunk);
-            if kind == ChunkKind::Free {
-                continue;
-            }
-            let header = ItemHeader::read(chunk);
-            let is_linked = kind == ChunkKind::Linked;
-            if !is_linked || !header.has(Mark::ON_FLASH) || header.has(Mark::PINNED) {
-                return None;
-            }
-            references.push(handle);
-        }
-        Some(references)
+    /// The chunk has an item whose value is on flash, and which may move.
+    fn is_movable_reference(&self, handle: ItemHandle) -> bool {
+        let chunk = self.memory.at(handle);
+        let header = ItemHeader::read(chunk);
+        item::kind_of(chunk) == ChunkKind::Linked
+            && header.has(Mark::ON_FLASH)
+            && !header.has(Mark::PINNED)
     }
 
     /// Moves a reference that has kept the chunk of its value to a smaller one, if one is free.

@@ -84,7 +84,7 @@ impl Shard {
         debug_assert!(self.drain.is_none(), "one page at a time");
         let is_searched = self.slabs.chunk_class(chunk_class).capacity <= SEARCHED_CHUNKS_MAX;
         let is_busy = match is_searched {
-            true => self.is_busy(page),
+            true => self.used_chunks(page).any(|chunk| self.must_stay(chunk)),
             false => self.has_busy_item(page),
         };
         if page == self.stuck_page || is_busy {
@@ -258,20 +258,23 @@ impl Shard {
         self.stuck_page = 0;
     }
 
-    /// A chunk of the page belongs to a value that is being uploaded or sent.
-    fn is_busy(&self, page: u32) -> bool {
+    /// The chunks of a page that are in use.
+    pub(super) fn used_chunks(&self, page: u32) -> impl Iterator<Item = ItemHandle> {
         let mut chunks = self.slabs.chunks_of(&self.memory, page);
-        while let Some(handle) = chunks.next(&self.memory) {
-            if item::kind_of(self.memory.chunk_header(handle)) != ChunkKind::Free
-                && self.must_stay(handle)
-            {
-                return true;
-            }
-        }
-        false
+        std::iter::from_fn(move || chunks.next(&self.memory))
+            .filter(|handle| item::kind_of(self.memory.chunk_header(*handle)) != ChunkKind::Free)
     }
 
-    /// Like [`Self::is_busy`], but checks only the first chunk of each such value.
+    /// The item that a chunk belongs to.
+    pub(super) fn owner_of(&self, handle: ItemHandle) -> ItemHandle {
+        let header = self.memory.chunk_header(handle);
+        match item::kind_of(header) {
+            ChunkKind::Piece => item::piece_owner(header),
+            _ => handle,
+        }
+    }
+
+    /// The page has the first chunk of a value that is being uploaded or sent.
     fn has_busy_item(&self, page: u32) -> bool {
         let sent = self.pins.iter().map(|(_, pin)| pin.head());
         let uploaded = self.uploads.iter().map(|(_, upload)| upload.head);
@@ -281,11 +284,7 @@ impl Shard {
 
     /// The chunk belongs to a value that is being uploaded or sent.
     fn must_stay(&self, handle: ItemHandle) -> bool {
-        let header = self.memory.chunk_header(handle);
-        let head = match item::kind_of(header) {
-            ChunkKind::Piece => item::piece_owner(header),
-            _ => handle,
-        };
+        let head = self.owner_of(handle);
         match item::kind_of(self.memory.chunk_header(head)) {
             // Its value may be lent.
             ChunkKind::Detached => true,
