@@ -577,24 +577,15 @@ impl Shard {
         }
         if !self.is_draining() {
             let has_begun = self.chunk_class_ids().any(|chunk_class| {
-                self.has_page_to_give(chunk_class) && {
-                    let purpose = DrainPurpose {
-                        to: PageTarget::Pool,
-                        lossless: true,
-                    };
-                    let page = self.emptiest_page(chunk_class);
-                    page != 0 && self.begin_drain(page, chunk_class, purpose)
-                }
+                self.has_page_to_give(chunk_class)
+                    && self.begin_lossless(chunk_class, PageTarget::Pool)
             });
             if !has_begun {
                 return DrainStep::Idle;
             }
         }
         let step = self.drain_step(now);
-        if let DrainStep::Emptied(page) = step {
-            self.common.pool.give(&mut self.memory, page);
-        }
-        step
+        self.give_emptied(step)
     }
 
     /// The chunk class has more free chunks than it needs for new items.

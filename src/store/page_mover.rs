@@ -105,14 +105,9 @@ impl Shard {
         let Some(chunk_class) = self.spare_chunk_class else {
             return false;
         };
-        let has_begun = Some(chunk_class) != wanting && self.has_spare(chunk_class) && {
-            let page = self.emptiest_page(chunk_class);
-            let purpose = DrainPurpose {
-                lossless: true,
-                ..DrainPurpose::NEED
-            };
-            page != 0 && self.begin_drain(page, chunk_class, purpose)
-        };
+        let has_begun = Some(chunk_class) != wanting
+            && self.has_spare(chunk_class)
+            && self.begin_lossless(chunk_class, PageTarget::Request);
         if !has_begun {
             self.spare_chunk_class = None;
         }
@@ -168,8 +163,14 @@ impl Shard {
         false
     }
 
+    /// Begins to drain the emptiest page of a chunk class. Evicts nothing.
+    pub(super) fn begin_lossless(&mut self, chunk_class: u16, to: PageTarget) -> bool {
+        let page = self.emptiest_page(chunk_class);
+        page != 0 && self.begin_drain(page, chunk_class, DrainPurpose { to, lossless: true })
+    }
+
     /// The page with the fewest items, among the first [`PAGES_COMPARED_MAX`].
-    pub(super) fn emptiest_page(&self, chunk_class: u16) -> u32 {
+    fn emptiest_page(&self, chunk_class: u16) -> u32 {
         let mut page = self.slabs.newest_page(chunk_class);
         let (mut best, mut best_used) = (0, u32::MAX);
         for _ in 0..PAGES_COMPARED_MAX {
@@ -457,6 +458,11 @@ impl Shard {
             Some(page) => DrainStep::Emptied(page),
             None => self.drain_any_page(true, now),
         };
+        self.give_emptied(step)
+    }
+
+    /// Gives the page to the pool if this step has emptied it.
+    pub(super) fn give_emptied(&mut self, step: DrainStep) -> DrainStep {
         if let DrainStep::Emptied(page) = step {
             self.common.pool.give(&mut self.memory, page);
         }
@@ -480,9 +486,6 @@ impl Shard {
             self.common.pool.give(&mut self.memory, page);
         }
         let step = self.drain_step(now);
-        if let DrainStep::Emptied(page) = step {
-            self.common.pool.give(&mut self.memory, page);
-        }
-        step == DrainStep::Unfinished
+        self.give_emptied(step) == DrainStep::Unfinished
     }
 }
