@@ -13,18 +13,14 @@ use super::upload_state::PutTail;
 use crate::limits::COPY_SIZE_MAX;
 use crate::time::Now;
 
-/// The rest of a value that cannot change.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Part {
-    at: PinState,
-    left: u32,
-}
-
 impl Shard {
     fn added_size(&self, added: AppendedPart<'_>) -> u32 {
         match added {
             AppendedPart::Bytes(bytes) => super::value_size(bytes),
-            AppendedPart::Uploaded(id) => self.uploaded_part(id).left,
+            AppendedPart::Uploaded(id) => {
+                let chunk = self.memory.at(self.upload_head(id));
+                ItemHeader::read(chunk).stored_size(chunk)
+            }
         }
     }
 
@@ -58,14 +54,14 @@ impl Shard {
         }
         let mut joined = Vec::with_capacity(spec.value_size as usize);
         if put.mode == PutMode::Append {
-            self.copy_value(old.handle, &mut joined);
+            self.read_at(old.handle, &mut joined);
         }
         match added {
             AppendedPart::Bytes(bytes) => joined.extend_from_slice(bytes),
-            AppendedPart::Uploaded(id) => self.copy_value(self.upload_head(id), &mut joined),
+            AppendedPart::Uploaded(id) => self.read_at(self.upload_head(id), &mut joined),
         }
         if put.mode == PutMode::Prepend {
-            self.copy_value(old.handle, &mut joined);
+            self.read_at(old.handle, &mut joined);
         }
         if self.fits_in_place(old, &spec, chunk_class, now) {
             self.overwrite(old, &spec, chunk_class, key.bytes, &joined, now);
@@ -85,26 +81,6 @@ impl Shard {
         let header = self.memory.item_header_mut(old.handle);
         item::set_mark(header, Mark::PINNED, was_pinned);
         result
-    }
-
-    fn copy_value(&self, handle: ItemHandle, out: &mut Vec<u8>) {
-        let header = ItemHeader::read(self.memory.at(handle));
-        self.read_value(handle, &header, out);
-    }
-
-    fn uploaded_part(&self, id: usize) -> Part {
-        let head = self.upload_head(id);
-        let chunk = self.memory.at(head);
-        let header = ItemHeader::read(chunk);
-        Part {
-            at: PinState::at_start(head, &header),
-            left: header.stored_size(chunk),
-        }
-    }
-
-    /// Appends up to `max` bytes of a part to `out`, and removes them from the part.
-    fn read_part(&self, part: &mut Part, max: usize, out: &mut Vec<u8>) {
-        part.left = self.read_on(&mut part.at, part.left, max, out);
     }
 
     /// The added bytes can be written behind the old value, which stays in its place.
@@ -144,11 +120,14 @@ impl Shard {
         upload: usize,
         now: Now,
     ) -> Result<(), OutOfMemory> {
-        let mut rest = self.uploaded_part(upload);
+        let source = self.upload_head(upload);
+        let header = ItemHeader::read(self.memory.at(source));
+        let mut at = PinState::at_start(source, &header);
+        let mut left = header.stored_size(self.memory.at(source));
         let mut bytes = Vec::new();
-        while rest.left > 0 {
+        while left > 0 {
             bytes.clear();
-            self.read_part(&mut rest, COPY_SIZE_MAX, &mut bytes);
+            left = self.read_on(&mut at, left, COPY_SIZE_MAX, &mut bytes);
             self.fill(head, tail, &bytes, now).1?;
         }
         Ok(())

@@ -25,10 +25,6 @@ impl PinState {
             left: header.inline_size(),
         }
     }
-
-    pub(super) fn head(&self) -> ItemHandle {
-        self.head
-    }
 }
 
 #[derive(Debug)]
@@ -434,7 +430,7 @@ impl Shard {
 
     /// [`Self::read_value`] for a caller whose header is in registers.
     #[inline(never)]
-    fn read_at(&self, handle: ItemHandle, out: &mut Vec<u8>) {
+    pub(super) fn read_at(&self, handle: ItemHandle, out: &mut Vec<u8>) {
         self.read_value(handle, &ItemHeader::read(self.memory.at(handle)), out);
     }
 
@@ -677,33 +673,15 @@ impl Shard {
         }
     }
 
+    /// Returns the id of the pin.
     fn pin_value(&mut self, handle: ItemHandle) -> usize {
         let header = ItemHeader::read(self.memory.at(handle));
         assert!(!header.has(Mark::PACKED), "compressed values are copied");
-        self.pin(PinState::at_start(handle, &header))
+        item::set_mark(self.memory.item_header_mut(handle), Mark::PINNED, true);
+        self.pins.insert(PinState::at_start(handle, &header))
     }
 
-    /// Like [`Self::pin_at`]. Returns the id of the pin.
-    pub(super) fn pin(&mut self, state: PinState) -> usize {
-        item::set_mark(self.memory.item_header_mut(state.head), Mark::PINNED, true);
-        self.pins.insert(state)
-    }
-
-    /// Appends up to `max` bytes of a pinned value to `out`. Returns the number of bytes left.
-    pub(super) fn read_pin(
-        &mut self,
-        id: usize,
-        remaining: u32,
-        max: usize,
-        out: &mut Vec<u8>,
-    ) -> u32 {
-        let mut state = self.pins[id];
-        let remaining = self.read_on(&mut state, remaining, max, out);
-        self.pins[id] = state;
-        remaining
-    }
-
-    /// Like [`Self::read_pin`], for a value that stays unchanged for another reason.
+    /// Appends up to `max` bytes of a value that cannot change to `out`. Returns the number of bytes left.
     pub(super) fn read_on(
         &self,
         state: &mut PinState,

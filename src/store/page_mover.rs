@@ -277,7 +277,7 @@ impl Shard {
 
     /// The page has the first chunk of a value that is being uploaded or sent.
     fn has_busy_item(&self, page: u32) -> bool {
-        let sent = self.pins.iter().map(|(_, pin)| pin.head());
+        let sent = self.pins.iter().map(|(_, pin)| pin.head);
         let uploaded = self.uploads.iter().map(|(_, upload)| upload.head);
         let mut heads = sent.chain(uploaded);
         heads.any(|head| self.memory.arena().page_of(head) == page)

@@ -117,7 +117,9 @@ impl Store {
     pub fn read_pin(&self, pin: &mut Pin, max: usize, out: &mut Vec<u8>) {
         out.reserve(max.min(pin.remaining as usize));
         let mut shard = self.lock(pin.shard as usize);
-        pin.remaining = shard.read_pin(pin.id as usize, pin.remaining, max, out);
+        let mut state = shard.pins[pin.id as usize];
+        pin.remaining = shard.read_on(&mut state, pin.remaining, max, out);
+        shard.pins[pin.id as usize] = state;
     }
 
     pub fn unpin(&self, pin: Pin) {
