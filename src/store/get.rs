@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use super::api::{Fetch, FlashValue, GraceRole, HashedKey, ItemInfo, Miss, Pin};
 use super::arena::ItemHandle;
-use super::item::{self, ChunkKind, Flag, ItemHeader, ItemSpec, Mark, PIECE_HEADER_SIZE, Queue};
+use super::item::{self, ChunkKind, Flag, ItemHeader, Mark, PIECE_HEADER_SIZE, Queue};
 use super::shard::{FoundItem, OutOfMemory, PinState, Shard};
 use super::simulation::AccessKind;
 use super::slab::Slabs;
@@ -605,16 +605,7 @@ impl Shard {
         fetch: &Fetch,
         expiry: Expiry,
     ) -> Result<Fetched<'_>, OutOfMemory> {
-        let spec = ItemSpec {
-            key_size: key.bytes.len(),
-            value_size: 0,
-            client_flags: 0,
-            expiry_s: expiry.uptime_s(),
-            with_expiry: !self.common.evict || expiry != Expiry::NEVER,
-            assigned_cas: fetch.assign_cas.filter(|cas| *cas != 0),
-            binary_key: key.binary,
-        };
-        let handle = self.store_new(&spec, key.bytes, key.hash.0, &[], now)?;
+        let handle = self.create(key, expiry, fetch.assign_cas, &[], now)?;
         let chunk = self.memory.at_mut(handle);
         item::set_mark(chunk, Mark::TOKEN_SENT, true);
         // The client that creates an item also fetches it.

@@ -343,8 +343,26 @@ impl Shard {
         self.totals.total_items += 1;
     }
 
+    /// Stores the item that a fetch or an increment creates on a miss.
+    pub(super) fn create(
+        &mut self,
+        key: &HashedKey<'_>,
+        expiry: Expiry,
+        assign_cas: Option<u64>,
+        value: &[u8],
+        now: Now,
+    ) -> Result<ItemHandle, OutOfMemory> {
+        let put = Put {
+            expiry,
+            assign_cas,
+            ..Put::SET
+        };
+        let spec = self.put_spec(key, &put, value_size(value));
+        self.store_new(&spec, key.bytes, key.hash.0, value, now)
+    }
+
     /// Stores an item whose key has no live item.
-    pub(super) fn store_new(
+    fn store_new(
         &mut self,
         spec: &ItemSpec,
         key: &[u8],
@@ -690,12 +708,13 @@ impl Shard {
     ) -> Result<Result<Counted, ArithmeticError>, OutOfMemory> {
         self.apply_due_flush(now);
         let Ok(old) = self.find_live(key, now) else {
-            return match request.vivify {
-                Some((expiry, initial)) => self
-                    .first_number(key, request, expiry, initial, now)
-                    .map(Ok),
-                None => Ok(Err(ArithmeticError::NotFound)),
+            let Some((expiry, initial)) = request.vivify else {
+                return Ok(Err(ArithmeticError::NotFound));
             };
+            let mut digits = itoa::Buffer::new();
+            let text = digits.format(initial).as_bytes();
+            let handle = self.create(key, expiry, request.assign_cas, text, now)?;
+            return Ok(Ok(self.counted(handle, initial, true)));
         };
         let chunk = self.memory.at(old.handle);
         let cas = self.cas_of(&old.header, chunk);
@@ -722,29 +741,6 @@ impl Shard {
         };
         let handle = self.write_number(key, request, &old, value, now)?;
         Ok(Ok(self.counted(handle, value, false)))
-    }
-
-    fn first_number(
-        &mut self,
-        key: &HashedKey<'_>,
-        request: &Arithmetic,
-        expiry: Expiry,
-        initial: u64,
-        now: Now,
-    ) -> Result<Counted, OutOfMemory> {
-        let mut digits = itoa::Buffer::new();
-        let text = digits.format(initial).as_bytes();
-        let spec = ItemSpec {
-            key_size: key.bytes.len(),
-            value_size: u32::try_from(text.len()).unwrap_or(0),
-            client_flags: 0,
-            expiry_s: expiry.uptime_s(),
-            with_expiry: !self.common.evict || expiry != Expiry::NEVER,
-            assigned_cas: request.assign_cas.filter(|cas| *cas != 0),
-            binary_key: key.binary,
-        };
-        let handle = self.store_new(&spec, key.bytes, key.hash.0, text, now)?;
-        Ok(self.counted(handle, initial, true))
     }
 
     /// Writes a number over the old value, padded with spaces to its size as in memcached.
