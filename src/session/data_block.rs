@@ -15,7 +15,7 @@ use crate::protocol::request::{
     KeyRequest, Operation, Refusal, RefusalError, ReplyProtocol, Request,
 };
 use crate::protocol::tokens::CRLF;
-use crate::store::{HashedKey, Put, PutStatus, Store, Upload};
+use crate::store::{HashedKey, Put, PutReply, PutStatus, Store, Upload};
 
 /// Data blocks up to this many bytes are buffered until they are complete. Larger ones are written to the store as
 /// they arrive, so that no connection needs a larger buffer.
@@ -122,7 +122,7 @@ impl Session {
                     PutStatus::TooLarge => 0,
                     _ => ctx.store().class_of(key.bytes.len(), size, 0),
                 };
-                let stored = execute::rejected(status, size, class);
+                let stored = PutReply::rejected(status, size, class);
                 self.skip(ctx, block_size as u64, |ctx| {
                     execute::finish_put(ctx, request, key, put, stored);
                 });
@@ -313,7 +313,7 @@ fn fail_partial(
     status: PutStatus,
     size: u32,
 ) {
-    let stored = execute::rejected(status, size, 0);
+    let stored = PutReply::rejected(status, size, 0);
     execute::count_put(ctx, request.name, key.bytes, put, &stored);
     let error = if size > ctx.shared().start_config.store.slab_chunk_max {
         ProtocolError::OutOfMemoryRead

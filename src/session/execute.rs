@@ -495,7 +495,7 @@ fn store_block(
     lookup_for_put(ctx, key);
     let stored = if is_reserved_key(key.bytes) {
         let value_size = u32::try_from(value.len()).unwrap_or(u32::MAX);
-        rejected(PutStatus::NotStored, value_size, 0)
+        PutReply::rejected(PutStatus::NotStored, value_size, 0)
     } else {
         ctx.store().put(key, put, value, ctx.now())
     };
@@ -507,16 +507,6 @@ fn store_block(
         return;
     }
     finish_put(ctx, request, key, put, stored);
-}
-
-/// The result for a value that did not get into the store.
-pub(super) const fn rejected(status: PutStatus, value_size: u32, class: u8) -> PutReply {
-    PutReply {
-        status,
-        cas: 0,
-        value_size,
-        class,
-    }
 }
 
 /// Answers a data block without its line end.

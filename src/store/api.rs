@@ -195,7 +195,7 @@ pub struct PutReply {
 }
 
 impl PutReply {
-    pub(super) const fn rejected(status: PutStatus, value_size: u32, class: u8) -> Self {
+    pub const fn rejected(status: PutStatus, value_size: u32, class: u8) -> Self {
         Self {
             status,
             cas: 0,

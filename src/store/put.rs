@@ -83,21 +83,11 @@ impl Store {
         let number = self.shard_number(key.hash);
         let stored = self.with_memory(number, now, step);
         let reply = stored.unwrap_or_else(|OutOfMemory| {
-            self.put_failed(key, put, value_size(value), PutStatus::NoMemory)
+            self.lock(number)
+                .put_failed(key, put, value_size(value), PutStatus::NoMemory)
         });
         self.lock(number).note_store(key, &reply, now);
         reply
-    }
-
-    pub(super) fn put_failed(
-        &self,
-        key: &HashedKey<'_>,
-        put: &Put,
-        value_size: u32,
-        status: PutStatus,
-    ) -> PutReply {
-        let mut shard = self.slot(key.hash).shard.lock();
-        shard.put_failed(key, put, value_size, status)
     }
 
     /// Deletes an item, empties it, or marks it stale.

@@ -48,21 +48,17 @@ impl Store {
         let classes = &self.common.classes;
         let logical =
             item::logical_size(key.bytes.len(), size, put.client_flags, classes.has_cas());
+        let refuse = |status| self.lock(number).put_failed(key, put, size, status).status;
         if logical > u64::from(self.item_size_max) {
-            let status = PutStatus::TooLarge;
-            return Err(self.put_failed(key, put, size, status).status);
+            return Err(refuse(PutStatus::TooLarge));
         }
-        match self.with_memory(number, now, |shard| shard.begin_upload(key, put, size, now)) {
-            Ok(id) => Ok(Upload {
-                shard: u32::try_from(number).unwrap_or(u32::MAX),
-                id: u32::try_from(id).unwrap_or(u32::MAX),
-                hash: key.hash,
-            }),
-            Err(OutOfMemory) => {
-                let status = PutStatus::NoMemory;
-                Err(self.put_failed(key, put, size, status).status)
-            }
-        }
+        let begun = self.with_memory(number, now, |shard| shard.begin_upload(key, put, size, now));
+        let id = begun.map_err(|OutOfMemory| refuse(PutStatus::NoMemory))?;
+        Ok(Upload {
+            shard: u32::try_from(number).unwrap_or(u32::MAX),
+            id: u32::try_from(id).unwrap_or(u32::MAX),
+            hash: key.hash,
+        })
     }
 
     /// Adds bytes to an upload. Ignores bytes beyond the announced size.
