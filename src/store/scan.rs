@@ -7,6 +7,10 @@ use std::collections::BTreeMap;
 
 use super::Store;
 use super::api::{DumpCursor, ItemInfo};
+use super::arena::ItemHandle;
+use super::item::{self, ChunkKind, ItemHeader};
+use super::shard::Shard;
+use super::slab::Slabs;
 use crate::time::{Expiry, Now};
 
 /// Chunks visited under one lock: some tens of microseconds.
@@ -53,24 +57,18 @@ impl LargeItem {
     }
 }
 
-/// Position in the chunks of a slab class in one shard.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ClassCursor {
-    /// Counted from the first chunk class of the slab class.
-    pub(super) chunk_class: u16,
-    /// The next page; zero is the start of the chunk class.
-    pub(super) page: u32,
-    /// Chunks of that page that were visited.
-    pub(super) chunk: usize,
-}
-
 /// A walk through the live items of a slab class. An item may appear twice or not at all if it
 /// moves, or if its page changes its class, between two steps.
 #[derive(Clone, Copy, Debug)]
 pub struct ClassWalk {
     class: u8,
     shard: usize,
-    cursor: ClassCursor,
+    /// Counted from the first chunk class of the slab class.
+    chunk_class: u16,
+    /// The next page; zero is the start of the chunk class.
+    page: u32,
+    /// Chunks of that page that were visited.
+    chunk: usize,
 }
 
 impl ClassWalk {
@@ -78,11 +76,9 @@ impl ClassWalk {
         Self {
             class,
             shard: 0,
-            cursor: ClassCursor {
-                chunk_class: 0,
-                page: 0,
-                chunk: 0,
-            },
+            chunk_class: 0,
+            page: 0,
+            chunk: 0,
         }
     }
 }
@@ -211,11 +207,41 @@ impl Store {
         visit: &mut dyn FnMut(&ItemInfo<'_>),
     ) -> (usize, bool) {
         let mut shard = self.lock(walk.shard);
-        let (looked, is_done) = shard.walk_class(walk.class, &mut walk.cursor, budget, now, visit);
-        drop(shard);
-        if is_done {
-            walk.cursor = ClassCursor::default();
-            walk.shard += 1;
+        shard.apply_due_flush(now);
+        let chunk_classes = self.common.classes.chunk_classes_of(walk.class);
+        let mut looked = 0;
+        while looked < budget {
+            let chunk_class = chunk_classes.start + walk.chunk_class;
+            if !chunk_classes.contains(&chunk_class) {
+                (walk.shard, walk.chunk_class) = (walk.shard + 1, 0);
+                break;
+            }
+            // The page may have been moved since the last step: then the chunk class begins again.
+            if walk.page == 0 || !shard.owns(walk.page, chunk_class) {
+                walk.page = shard.slabs.newest_page(chunk_class);
+                walk.chunk = 0;
+            }
+            if walk.page == 0 {
+                walk.chunk_class += 1;
+                continue;
+            }
+            let mut chunks = shard.slabs.chunks_of(&shard.memory, walk.page);
+            chunks.skip(walk.chunk);
+            while looked < budget {
+                looked += 1;
+                let Some(handle) = chunks.next(&shard.memory) else {
+                    walk.page = Slabs::older_page(&shard.memory, walk.page);
+                    walk.chunk = 0;
+                    if walk.page == 0 {
+                        walk.chunk_class += 1;
+                    }
+                    break;
+                };
+                walk.chunk += 1;
+                if shard.is_live(handle, now) {
+                    visit(&shard.info(handle, now));
+                }
+            }
         }
         (looked, walk.shard == self.slots.len())
     }
@@ -288,6 +314,17 @@ impl Store {
                 return;
             }
         }
+    }
+}
+
+impl Shard {
+    fn is_live(&self, handle: ItemHandle, now: Now) -> bool {
+        if item::kind_of(self.memory.chunk_header(handle)) != ChunkKind::Linked {
+            return false;
+        }
+        let chunk = self.memory.at(handle);
+        let header = ItemHeader::read(chunk);
+        !self.is_dead(&header, chunk, now) && !self.is_lost(handle, &header)
     }
 }
 

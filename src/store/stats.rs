@@ -1,11 +1,8 @@
 //! Reports of a shard: listings of items, counters and gauges.
 
 use super::api::{ClassStats, DumpCursor, ItemInfo, SlabCounters, StoreCounters, StoreTotals};
-use super::arena::ItemHandle;
-use super::item::{self, ChunkKind, ItemHeader, Queue};
-use super::scan::ClassCursor;
+use super::item::{ItemHeader, Queue};
 use super::shard::Shard;
-use super::slab::Slabs;
 use super::{Store, index};
 use crate::time::Now;
 
@@ -142,55 +139,6 @@ impl Shard {
         });
     }
 
-    /// Visits live items of a slab class from `cursor` on, in `budget` chunks or a few more.
-    /// Returns the number of chunks, and true at the end.
-    pub(super) fn walk_class(
-        &mut self,
-        class: u8,
-        cursor: &mut ClassCursor,
-        budget: usize,
-        now: Now,
-        visit: &mut dyn FnMut(&ItemInfo<'_>),
-    ) -> (usize, bool) {
-        self.apply_due_flush(now);
-        let chunk_classes = self.common.classes.chunk_classes_of(class);
-        let mut looked = 0;
-        while looked < budget {
-            let chunk_class = chunk_classes.start + cursor.chunk_class;
-            if !chunk_classes.contains(&chunk_class) {
-                return (looked, true);
-            }
-            // The page may have been moved since the last step: then the chunk class begins again.
-            if cursor.page == 0 || !self.owns(cursor.page, chunk_class) {
-                cursor.page = self.slabs.newest_page(chunk_class);
-                cursor.chunk = 0;
-            }
-            if cursor.page == 0 {
-                cursor.chunk_class += 1;
-                continue;
-            }
-            let mut chunks = self.slabs.chunks_of(&self.memory, cursor.page);
-            chunks.skip(cursor.chunk);
-            while looked < budget {
-                let Some(handle) = chunks.next(&self.memory) else {
-                    cursor.page = Slabs::older_page(&self.memory, cursor.page);
-                    cursor.chunk = 0;
-                    if cursor.page == 0 {
-                        cursor.chunk_class += 1;
-                    }
-                    looked += 1;
-                    break;
-                };
-                looked += 1;
-                cursor.chunk += 1;
-                if self.is_live(handle, now) {
-                    visit(&self.info(handle, now));
-                }
-            }
-        }
-        (looked, false)
-    }
-
     pub(super) fn add_totals(&self, totals: &mut StoreTotals) {
         let (flushed_items, flushed_bytes) = self.flushes.left();
         totals.curr_items += self.index.len() as u64 - flushed_items;
@@ -246,15 +194,6 @@ impl Shard {
             .max(age_s(Queue::Warm))
             .max(age_s(Queue::Cold));
         class.age_s = class.age_s.max(age_s);
-    }
-
-    fn is_live(&self, handle: ItemHandle, now: Now) -> bool {
-        if item::kind_of(self.memory.chunk_header(handle)) != ChunkKind::Linked {
-            return false;
-        }
-        let chunk = self.memory.at(handle);
-        let header = ItemHeader::read(chunk);
-        !self.is_dead(&header, chunk, now) && !self.is_lost(handle, &header)
     }
 
     /// Gauges stay.
