@@ -29,7 +29,7 @@ pub(super) use format::{ItemFlags, SnapshotHeader};
 pub use restore::{Restored, Restorer, TimeShift};
 
 use super::Store;
-use super::api::{DumpCursor, Pin};
+use super::api::{DumpCursor, HashedKey, Pin};
 use super::arena::ItemHandle;
 use super::flash::FlashPages;
 use super::item::{self, Flag, ItemHeader, Mark, Queue};
@@ -75,18 +75,6 @@ pub(super) struct Pinned {
     begun: bool,
     /// Number of its own blocks so far.
     blocks: u32,
-}
-
-impl Pinned {
-    pub(super) fn new(head: SnapshotHeader, key: Box<[u8]>, pin: Pin) -> Self {
-        Self {
-            head,
-            key,
-            pin,
-            begun: false,
-            blocks: 0,
-        }
-    }
 }
 
 /// Items collected under one lock.
@@ -240,11 +228,12 @@ impl Store {
             ..Trailer::default()
         };
         for slot in &self.slots {
-            let flushes = slot.shard.lock().flushes(now);
-            end.serial = end.serial.max(flushes.serial);
-            end.flushed.push(flushes.flushed);
-            if flushes.at_uptime_s != 0 {
-                let at = now.unix_of(flushes.at_uptime_s);
+            let mut shard = slot.shard.lock();
+            shard.apply_due_flush(now);
+            end.serial = end.serial.max(shard.serial);
+            end.flushed.push(shard.flushes.all());
+            if shard.flushes.at_s() != 0 {
+                let at = now.unix_of(shard.flushes.at_s());
                 end.flush_at_unix_s = u64::try_from(at).unwrap_or(0);
             }
         }
@@ -265,16 +254,6 @@ impl Store {
 
 /// Longest idle time of a restored item, in seconds: half the range of the header.
 const IDLE_MAX_S: u32 = 1 << 23;
-
-/// Flushes of a shard, for the end of a snapshot.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Flushes {
-    pub(super) serial: u64,
-    /// Items up to this serial number are flushed.
-    pub(super) flushed: u64,
-    /// Second of uptime of a pending flush; zero is none.
-    pub(super) at_uptime_s: u32,
-}
 
 impl Shard {
     /// Copies the live items whose hash ends in `low`, and pins larger ones.
@@ -299,9 +278,13 @@ impl Shard {
                 self.read_value(handle, &header, contents);
                 gathered.items += 1;
             } else {
-                let key: Box<[u8]> = header.key(chunk).into();
-                let pin = self.pin_at(handle);
-                gathered.pinned.push(Pinned::new(head, key, pin));
+                gathered.pinned.push(Pinned {
+                    head,
+                    key: header.key(chunk).into(),
+                    pin: self.pin_at(handle),
+                    begun: false,
+                    blocks: 0,
+                });
             }
         }
         gathered.handles = handles;
@@ -332,31 +315,10 @@ impl Shard {
         }
     }
 
-    pub(super) fn flushes(&mut self, now: Now) -> Flushes {
-        self.apply_due_flush(now);
-        Flushes {
-            serial: self.serial,
-            flushed: self.flushes.all(),
-            at_uptime_s: self.flushes.at_s(),
-        }
-    }
-
-    /// The next serial numbers are above this one.
-    pub(super) fn skip_serials(&mut self, serial: u64) {
-        self.serial = self.serial.max(serial);
-    }
-
     /// Restores the state of an item that was just stored from a snapshot taken `gone_s` ago:
     /// serial number if possible, marks and queue.
-    pub(super) fn settle(
-        &mut self,
-        head: &SnapshotHeader,
-        key: &[u8],
-        hash: u64,
-        gone_s: u64,
-        now: Now,
-    ) {
-        let Some(found) = self.find(key, hash) else {
+    fn settle(&mut self, head: &SnapshotHeader, key: &HashedKey<'_>, gone_s: u64, now: Now) {
+        let Some(found) = self.find(key.bytes, key.hash.0) else {
             // It was evicted meanwhile.
             return;
         };

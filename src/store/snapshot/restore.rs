@@ -178,7 +178,7 @@ impl<'s> Restorer<'s> {
                 continue;
             }
             let status = self.store.put(&key, &put, value, now).status;
-            self.stored(status, &head, key.bytes, now);
+            self.stored(status, &head, &key, now);
         }
         if self.restored.items >= self.dictionary_at {
             self.store.begin_dictionary(now);
@@ -237,11 +237,12 @@ impl<'s> Restorer<'s> {
         Some(is_current)
     }
 
-    fn stored(&mut self, status: PutStatus, head: &SnapshotHeader, key: &[u8], now: Now) {
+    fn stored(&mut self, status: PutStatus, head: &SnapshotHeader, key: &HashedKey<'_>, now: Now) {
         if status == PutStatus::Stored {
             self.restored.items += 1;
             let gone_s = u64::try_from(self.shift.gone_s).unwrap_or(0);
-            self.store.settle(head, key, gone_s, now);
+            let mut shard = self.store.slot(key.hash).shard.lock();
+            shard.settle(head, key, gone_s, now);
         } else {
             self.restored.refused += 1;
         }
@@ -286,7 +287,7 @@ impl<'s> Restorer<'s> {
             self.large = Some(large);
         } else if let Some(upload) = large.upload {
             let status = self.store.finish_upload(upload, now).status;
-            self.stored(status, &large.head, &large.key, now);
+            self.stored(status, &large.head, &self.store.key(&large.key), now);
         }
         Some(())
     }
@@ -304,7 +305,8 @@ impl Store {
         let since = since + u64::from(second_us);
         let serial = shift.end.serial.saturating_add(since);
         for slot in &self.slots {
-            slot.shard.lock().skip_serials(serial);
+            let mut shard = slot.shard.lock();
+            shard.serial = shard.serial.max(serial);
         }
     }
 
@@ -330,13 +332,6 @@ impl Store {
                 slot.shard.lock().expire_earlier(bucket, bits, by_s, now);
             }
         }
-    }
-
-    /// Restores state that a request cannot set.
-    fn settle(&self, head: &SnapshotHeader, key: &[u8], gone_s: u64, now: Now) {
-        let hash = self.hash(key);
-        let mut shard = self.slot(hash).shard.lock();
-        shard.settle(head, key, hash.0, gone_s, now);
     }
 }
 
