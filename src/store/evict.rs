@@ -109,10 +109,6 @@ impl Shard {
         page
     }
 
-    pub(super) fn note_refusal(&mut self, chunk_class: u16) {
-        self.stats[usize::from(chunk_class)].out_of_memory += 1;
-    }
-
     /// Frees a chunk of a chunk class, or adds a page to it. Each call continues the current page
     /// drain; until that is finished, items of the chunk class itself are evicted.
     fn reclaim(&mut self, chunk_class: u16, now: Now, first: bool) -> Reclaimed {

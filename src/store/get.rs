@@ -336,7 +336,9 @@ impl Store {
         visit: impl FnOnce(Option<ItemInfo<'_>>) -> R,
     ) -> R {
         let mut shard = self.slot(key.hash).shard.lock();
-        shard.peek(key, now, visit)
+        shard.apply_due_flush(now);
+        let found = shard.find_live(key, now).ok();
+        visit(found.map(|found| shard.info(found.handle, now)))
     }
 }
 
@@ -438,7 +440,7 @@ impl Shard {
     pub(super) fn read_value(&self, handle: ItemHandle, header: &ItemHeader, out: &mut Vec<u8>) {
         let value = header.inline_value(self.memory.at(handle));
         if header.has(Mark::PACKED) {
-            self.unpack(value, out);
+            self.dictionaries.unpack(value, out);
             return;
         }
         out.extend_from_slice(value);
@@ -616,20 +618,6 @@ impl Shard {
             won: true,
             ..Hit::new(self, handle, now)
         }))
-    }
-
-    /// Does not count as an access.
-    pub(super) fn peek<R>(
-        &mut self,
-        key: &HashedKey<'_>,
-        now: Now,
-        visit: impl FnOnce(Option<ItemInfo<'_>>) -> R,
-    ) -> R {
-        self.apply_due_flush(now);
-        match self.find_live(key, now) {
-            Ok(found) => visit(Some(self.info(found.handle, now))),
-            Err(_) => visit(None),
-        }
     }
 
     pub(super) fn info(&self, handle: ItemHandle, now: Now) -> ItemInfo<'_> {

@@ -69,7 +69,7 @@ impl Store {
             .map(|slot| {
                 let mut shard = slot.shard.lock();
                 shard.force_sweep(classes);
-                shard.passes() + 1
+                shard.sweep.passes + 1
             })
             .collect();
         maintenance.crawler_starts += 1;
@@ -245,7 +245,7 @@ impl Store {
                 .slots
                 .iter()
                 .zip(&crawl.until)
-                .all(|(slot, until)| slot.shard.lock().passes() >= *until);
+                .all(|(slot, until)| slot.shard.lock().sweep.passes >= *until);
             if done {
                 self.end_crawl(&mut maintenance, &crawl);
             }
@@ -427,11 +427,7 @@ impl Shard {
     }
 
     pub(super) fn owns(&self, page: u32, chunk_class: u16) -> bool {
-        self.memory.owns(page) && Slabs::is_page_of(&self.memory, page, chunk_class)
-    }
-
-    pub(super) fn passes(&self) -> u64 {
-        self.sweep.passes
+        self.memory.owns(page) && self.memory.chunk_class(page) == chunk_class
     }
 
     /// The next passes visit every item of these slab classes.
@@ -565,7 +561,8 @@ impl Shard {
             0
         };
         self.ghosts.resize(remembered as usize);
-        self.forget_stuck_page();
+        // The page that could not be drained last may be tried again.
+        self.stuck_page = 0;
         self.stalest_chunk_class = None;
     }
 
@@ -593,13 +590,6 @@ impl Shard {
         let pages = self.slabs.chunk_class(chunk_class);
         let spare = u64::from(pages.capacity) * SPARE_PAGES + u64::from(pages.capacity) / 2;
         pages.pages > 2 && self.slabs.free_chunks(chunk_class) > spare
-    }
-
-    pub(super) fn note_page_move(&mut self, from: u16, to: u8) {
-        self.record(|shard| StoreEvent::PageMoved {
-            from: shard.common.classes.chunk_class(from).class,
-            to,
-        });
     }
 
     /// The chunk class with the most pages of a slab class, and their number.

@@ -322,7 +322,7 @@ impl Store {
             .map(|(memory, number)| {
                 let shard = Shard::new(number, &common, memory, config.lru, config.balance)?;
                 Some(ShardSlot {
-                    root: shard.root(),
+                    root: shard.index.root(),
                     shard: Mutex::new(shard),
                 })
             })

@@ -417,10 +417,6 @@ impl Shard {
         self.put_as(key, put, value, packed, now)
     }
 
-    pub(super) fn has_dictionary(&self, packed: &Packed<'_>) -> bool {
-        self.dictionaries.has(packed.dictionary)
-    }
-
     /// Stores a compressed value. `spec` describes the item without compression.
     pub(super) fn store_packed(
         &mut self,
@@ -462,12 +458,6 @@ impl Shard {
     pub(super) fn count_packed(&mut self, handle: ItemHandle, header: &ItemHeader, is_added: bool) {
         let packed = header.inline_value(self.memory.at(handle));
         self.dictionaries.count(packed, is_added);
-    }
-
-    /// Appends a compressed value as its client has stored it.
-    #[inline(never)]
-    pub(super) fn unpack(&self, packed: &[u8], out: &mut Vec<u8>) {
-        self.dictionaries.unpack(packed, out);
     }
 
     /// Stores a compressed value as it is, because it is about to change.

@@ -137,6 +137,7 @@ impl Dictionaries {
     }
 
     /// Panics if the value is damaged: its client must not get other bytes.
+    #[inline(never)]
     pub(super) fn unpack(&self, packed: &[u8], out: &mut Vec<u8>) {
         let slot = self.slots[number_of(packed)].as_ref();
         let (block, size) = (&packed[PREFIX_SIZE..], size_of(packed) as usize);

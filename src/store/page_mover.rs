@@ -15,6 +15,7 @@
 //! chunk class: its items are found, changed and freed as usual, no items are added, and all visited
 //! chunks are free.
 
+use super::api::StoreEvent;
 use super::arena::ItemHandle;
 use super::item::{self, ChunkKind, ItemHeader, Mark, Queue};
 use super::shard::{DrainPurpose, DrainStep, PageDrain, PageTarget, Shard};
@@ -242,7 +243,8 @@ impl Shard {
                 class
             }
         };
-        self.note_page_move(drain.chunk_class, class);
+        let from = self.common.classes.chunk_class(drain.chunk_class).class;
+        self.record(|_| StoreEvent::PageMoved { from, to: class });
         DrainStep::Moved
     }
 
@@ -252,11 +254,6 @@ impl Shard {
             self.stuck_page = drain.chunks.page();
             self.slabs.reopen_page(&mut self.memory, self.stuck_page);
         }
-    }
-
-    /// Allows to drain the page again that could not be drained last.
-    pub(super) fn forget_stuck_page(&mut self) {
-        self.stuck_page = 0;
     }
 
     /// The chunks of a page that are in use.

@@ -161,7 +161,7 @@ impl Shard {
         if let (true, Some(old)) = (stale, old) {
             spec.set_expiry(old.header.expiry_s(self.memory.at(old.handle)));
         }
-        let packed = packed.filter(|packed| self.has_dictionary(packed));
+        let packed = packed.filter(|packed| self.dictionaries.has(packed.dictionary));
         let handle = match old {
             _ if let Some(packed) = packed => {
                 self.store_packed(&spec, key, packed, old.as_ref(), now)?
@@ -239,7 +239,7 @@ impl Shard {
         if status == PutStatus::NoMemory
             && let Some(chunk_class) = classes.chunk_class_for(&self.put_spec(key, put, value_size))
         {
-            self.note_refusal(chunk_class);
+            self.stats[usize::from(chunk_class)].out_of_memory += 1;
         }
         if put.drop_on_failure
             && let Some(old) = self.find(key.bytes, key.hash.0)

@@ -16,7 +16,7 @@ use super::computing_clients::ComputingClients;
 use super::config::{BalanceConfig, GraceConfig, LruConfig, LruPolicy};
 use super::flash::FlashPages;
 use super::flush_marks::FlushMarks;
-use super::index::{Index, Root, Slot};
+use super::index::{Index, Slot};
 use super::item::{self, ChunkKind, Flag, ItemHeader, Mark};
 use super::lru::{EntryQueue, Ghosts, Queues};
 use super::packing::{ColdWalk, Dictionaries};
@@ -272,10 +272,6 @@ impl Shard {
         };
         shard.set_balance(balance);
         Some(shard)
-    }
-
-    pub(super) fn root(&self) -> Arc<Root> {
-        self.index.root()
     }
 
     pub(super) fn set_lru(&mut self, lru: LruConfig) {

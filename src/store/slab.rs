@@ -394,10 +394,6 @@ impl Slabs {
         self.chunk_class(chunk_class).first
     }
 
-    pub(super) fn is_page_of(memory: &ShardMemory, page: u32, chunk_class: u16) -> bool {
-        memory.chunk_class(page) == chunk_class
-    }
-
     /// The next older page of the same chunk class; zero at the end.
     pub(super) fn older_page(memory: &ShardMemory, page: u32) -> u32 {
         field(memory, page, PAGE_NEXT)

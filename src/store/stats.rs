@@ -60,7 +60,7 @@ impl Store {
         for slot in &self.slots {
             let shard = slot.shard.lock();
             shard.add_totals(&mut totals);
-            buckets += shard.buckets();
+            buckets += u64::from(shard.index.buckets());
         }
         let pool = self.common.pool.state();
         totals.page_size = self.common.pool.page_size();
@@ -151,10 +151,6 @@ impl Shard {
             totals.counters.add(stats);
         }
         totals.counters.mem_requested -= flushed_bytes;
-    }
-
-    pub(super) fn buckets(&self) -> u64 {
-        u64::from(self.index.buckets())
     }
 
     pub(super) fn add_class_stats(&self, classes: &mut [ClassStats], now: Now) {

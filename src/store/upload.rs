@@ -245,11 +245,6 @@ impl Shard {
         self.uploads.get(id).head
     }
 
-    /// Ends an upload. The caller owns its item.
-    pub(super) fn take_upload(&mut self, id: usize) -> ItemHandle {
-        self.uploads.remove(id).head
-    }
-
     /// Prevents that an upload is dropped while it is stored. False if it was dropped before.
     pub(super) fn hold_upload(&mut self, id: usize) -> bool {
         let state = self.uploads.get_mut(id);
@@ -406,7 +401,7 @@ impl Shard {
     }
 
     pub(super) fn abort_upload(&mut self, id: usize) {
-        let head = self.take_upload(id);
+        let head = self.uploads.remove(id).head;
         if !head.is_none() {
             self.free_chunks(head);
         }
@@ -470,7 +465,7 @@ impl Shard {
                     let token_sent = old.header.has(Mark::TOKEN_SENT);
                     item::set_mark(chunk, Mark::TOKEN_SENT, token_sent);
                 }
-                self.take_upload(id);
+                self.uploads.remove(id);
                 match self.link_over(state.head, key.bytes, key.hash.0, now) {
                     Ok(()) => Ok(self.stored(state.head, class)),
                     Err(OutOfMemory) => {

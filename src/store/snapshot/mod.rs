@@ -31,7 +31,6 @@ pub use restore::{Restored, Restorer, TimeShift};
 use super::Store;
 use super::api::{DumpCursor, HashedKey, Pin};
 use super::arena::ItemHandle;
-use super::flash::FlashPages;
 use super::item::{self, Flag, ItemHeader, Mark, Queue};
 use super::shard::Shard;
 use super::slab::Slabs;
@@ -124,12 +123,8 @@ impl SnapshotWalk {
 }
 
 impl Store {
-    fn flash(&self) -> Option<&FlashPages> {
-        self.common.flash.get().map(AsRef::as_ref)
-    }
-
     pub fn has_flash(&self) -> bool {
-        self.flash().is_some()
+        self.common.flash.get().is_some()
     }
 
     pub fn begin_snapshot(&self, now: Now) -> SnapshotWalk {

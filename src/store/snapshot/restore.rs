@@ -1,5 +1,7 @@
 //! Restores the items of a snapshot.
 
+use std::sync::Arc;
+
 use super::super::Store;
 use super::super::api::{HashedKey, Put, PutMode, PutStatus, Upload};
 use super::super::flash::{FlashPages, FlashPlace};
@@ -119,7 +121,7 @@ pub struct Restorer<'s> {
     shift: &'s TimeShift,
     grace: GraceConfig,
     /// The flash tier, if it has values of an earlier run.
-    flash: Option<&'s FlashPages>,
+    flash: Option<&'s Arc<FlashPages>>,
     large: Option<Large>,
     restored: Restored,
     /// Number of items for the next attempt to make a dictionary.
@@ -132,7 +134,7 @@ impl<'s> Restorer<'s> {
             store,
             shift,
             grace: store.grace(),
-            flash: store.flash().filter(|pages| pages.has_values()),
+            flash: store.common.flash.get().filter(|pages| pages.has_values()),
             large: None,
             restored: Restored::default(),
             dictionary_at: 500,
