@@ -85,12 +85,7 @@ impl Shard {
         {
             return self.note_item(key.hash, found.handle, kind);
         }
-        self.sampling.note(AccessNote {
-            hash: key.hash,
-            size: 0,
-            expiry_s: 0,
-            kind,
-        });
+        self.note_without_item(key.hash, kind);
     }
 
     /// Notes a read of the item that a prefetch has seen.
@@ -101,6 +96,15 @@ impl Shard {
             let handle = self.index.at(key.seen_at);
             self.note_item(key.hash, handle, AccessKind::Read);
         }
+    }
+
+    fn note_without_item(&mut self, hash: KeyHash, kind: AccessKind) {
+        self.sampling.note(AccessNote {
+            hash,
+            size: 0,
+            expiry_s: 0,
+            kind,
+        });
     }
 
     fn note_item(&mut self, hash: KeyHash, handle: ItemHandle, kind: AccessKind) {
@@ -132,24 +136,14 @@ impl Shard {
             && self.flushes.may_cover_prefix(self.serial_of(header.serial))
             && self.is_sampled(KeyHash(hash))
         {
-            self.sampling.note(AccessNote {
-                hash: KeyHash(hash),
-                size: 0,
-                expiry_s: 0,
-                kind: AccessKind::Delete,
-            });
+            self.note_without_item(KeyHash(hash), AccessKind::Delete);
         }
     }
 
     /// Notes a flush of all items. One shard is enough.
     pub(super) fn note_flush(&mut self) {
         if self.number == 0 {
-            self.sampling.note(AccessNote {
-                hash: KeyHash(0),
-                size: 0,
-                expiry_s: 0,
-                kind: AccessKind::FlushAll,
-            });
+            self.note_without_item(KeyHash(0), AccessKind::FlushAll);
         }
     }
 }
