@@ -148,27 +148,44 @@ impl Options {
     }
 
     #[inline(always)]
-    fn request<'a>(
-        &self,
-        name: CommandName,
-        key: &'a [u8],
-        flags: &'a [u8],
-        operation: Operation,
-        head_size: u32,
-    ) -> KeyRequest<'a> {
-        KeyRequest {
-            name,
-            key,
-            base64: self.has(b'b'),
-            operation,
-            reply: ReplyStyle {
-                quiet: self.has(b'q'),
-                with_value: self.has(b'v'),
-                unless_cas: self.has(b'C'),
-                ..ReplyStyle::new(ReplyProtocol::Meta(flags))
+    fn fetch(&self, now: Now) -> Fetch {
+        let changes_nothing = self.has(b'p');
+        Fetch {
+            touch: self.expiry,
+            vivify: self.vivify,
+            assign_cas: self.assign_cas,
+            // No TTL is below zero.
+            recache_below_s: self.recache.map(|recache| recache.ttl_s(now).unwrap_or(0)),
+            no_bump: changes_nothing || self.has(b'u'),
+            recache: !changes_nothing,
+            in_grace: if changes_nothing {
+                GraceRole::None
+            } else if self.vivify.is_some() || self.recache.is_some() {
+                GraceRole::Recacher
+            } else {
+                GraceRole::Getter
             },
-            head_size,
-            block_size: 0,
+            client: 0,
+            flash_value: if self.has(b'v') {
+                FlashValue::NotRead
+            } else {
+                FlashValue::Unneeded
+            },
+        }
+    }
+
+    #[inline(always)]
+    fn put(&self, mode: PutMode) -> Put {
+        Put {
+            mode,
+            client_flags: self.client_flags.unwrap_or(0),
+            expiry: self.expiry.unwrap_or(Expiry::NEVER),
+            // `add` stores only if there is no item, so there is no cas to compare.
+            compare: self.compare.filter(|_| mode != PutMode::Add),
+            assign_cas: self.assign_cas,
+            invalidate: self.has(b'I'),
+            vivify: self.vivify.filter(|_| mode.appends()),
+            drop_on_failure: true,
         }
     }
 }
@@ -205,137 +222,64 @@ impl<'a> Iterator for FlagTokens<'a> {
     }
 }
 
-/// Decodes an `mg`.
+/// Decodes a meta command. The flags of an `ms` follow the size of its value.
+///
+/// Inlined: `name` is a constant, so each caller gets only the code of its command.
 #[inline(always)]
-pub(super) fn get<'a>(
+pub(super) fn decode<'a>(
+    name: CommandName,
     key: &'a [u8],
     flags: &'a [u8],
     head_size: u32,
     now: Now,
 ) -> Result<KeyRequest<'a>, ProtocolError> {
-    let options = Options::parse(key, flags, 2, now)?;
-    let changes_nothing = options.has(b'p');
-    if changes_nothing && options.flags & CHANGING_FLAGS != 0 {
-        return Err(ProtocolError::ChangingFlag);
-    }
-    let fetch = Fetch {
-        touch: options.expiry,
-        vivify: options.vivify,
-        assign_cas: options.assign_cas,
-        // No TTL is below zero.
-        recache_below_s: options
-            .recache
-            .map(|recache| recache.ttl_s(now).unwrap_or(0)),
-        no_bump: changes_nothing || options.has(b'u'),
-        recache: !changes_nothing,
-        in_grace: if changes_nothing {
-            GraceRole::None
-        } else if options.vivify.is_some() || options.recache.is_some() {
-            GraceRole::Recacher
-        } else {
-            GraceRole::Getter
-        },
-        client: 0,
-        flash_value: if options.has(b'v') {
-            FlashValue::NotRead
-        } else {
-            FlashValue::Unneeded
-        },
-    };
-    let operation = Operation::Fetch(fetch);
-    Ok(options.request(CommandName::MetaGet, key, flags, operation, head_size))
-}
-
-/// Decodes an `ms`, after the size of its value.
-#[inline(always)]
-pub(super) fn set<'a>(
-    key: &'a [u8],
-    flags: &'a [u8],
-    head_size: u32,
-    now: Now,
-) -> Result<KeyRequest<'a>, ProtocolError> {
-    let options = Options::parse(key, flags, 3, now)?;
-    let mode = options.put_mode()?;
-    let put = Put {
-        mode,
-        client_flags: options.client_flags.unwrap_or(0),
-        expiry: options.expiry.unwrap_or(Expiry::NEVER),
-        // `add` stores only if there is no item, so there is no cas to compare.
-        compare: options.compare.filter(|_| mode != PutMode::Add),
-        assign_cas: options.assign_cas,
-        invalidate: options.has(b'I'),
-        vivify: options.vivify.filter(|_| mode.appends()),
-        drop_on_failure: true,
-    };
-    let operation = Operation::Put(put);
-    Ok(options.request(CommandName::MetaSet, key, flags, operation, head_size))
-}
-
-/// Decodes an `md`.
-pub(super) fn delete<'a>(
-    key: &'a [u8],
-    flags: &'a [u8],
-    head_size: u32,
-    now: Now,
-) -> Result<KeyRequest<'a>, ProtocolError> {
-    let options = Options::parse(key, flags, 2, now)?;
-    let delete = Delete {
-        compare: options.compare,
-        invalidate: options.has(b'I'),
-        drop_value: options.has(b'x'),
-        touch: options.expiry,
-        assign_cas: options.assign_cas,
-        client_flags: options.client_flags,
-    };
-    let operation = Operation::Delete(delete);
-    Ok(options.request(CommandName::MetaDelete, key, flags, operation, head_size))
-}
-
-/// Decodes an `ma`.
-pub(super) fn arithmetic<'a>(
-    key: &'a [u8],
-    flags: &'a [u8],
-    head_size: u32,
-    now: Now,
-) -> Result<KeyRequest<'a>, ProtocolError> {
-    let options = Options::parse(key, flags, 2, now).map_err(|error| match error {
+    let others = if name == CommandName::MetaSet { 3 } else { 2 };
+    let options = Options::parse(key, flags, others, now).map_err(|error| match name {
         // memcached checks the opaque later than the other flags, with its own error.
-        ProtocolError::OpaqueTooLong => error,
-        _ => ProtocolError::InvalidOrDuplicateFlag,
+        CommandName::MetaArithmetic if error != ProtocolError::OpaqueTooLong => {
+            ProtocolError::InvalidOrDuplicateFlag
+        }
+        _ => error,
     })?;
-    let arithmetic = Arithmetic {
-        delta: options.delta.unwrap_or(1),
-        decrement: options.decrement()?,
-        compare: options.compare,
-        assign_cas: options.assign_cas,
-        touch: options.expiry,
-        vivify: options.vivify.map(|expiry| (expiry, options.initial)),
+    let operation = match name {
+        CommandName::MetaGet if options.has(b'p') && options.flags & CHANGING_FLAGS != 0 => {
+            return Err(ProtocolError::ChangingFlag);
+        }
+        CommandName::MetaGet => Operation::Fetch(options.fetch(now)),
+        CommandName::MetaSet => Operation::Put(options.put(options.put_mode()?)),
+        CommandName::MetaDelete => Operation::Delete(Delete {
+            compare: options.compare,
+            invalidate: options.has(b'I'),
+            drop_value: options.has(b'x'),
+            touch: options.expiry,
+            assign_cas: options.assign_cas,
+            client_flags: options.client_flags,
+        }),
+        CommandName::MetaArithmetic => Operation::Arithmetic(Arithmetic {
+            delta: options.delta.unwrap_or(1),
+            decrement: options.decrement()?,
+            compare: options.compare,
+            assign_cas: options.assign_cas,
+            touch: options.expiry,
+            vivify: options.vivify.map(|expiry| (expiry, options.initial)),
+        }),
+        // `me`
+        _ => Operation::Debug,
     };
-    let operation = Operation::Arithmetic(arithmetic);
-    Ok(options.request(
-        CommandName::MetaArithmetic,
+    Ok(KeyRequest {
+        name,
         key,
-        flags,
+        base64: options.has(b'b'),
         operation,
+        reply: ReplyStyle {
+            quiet: options.has(b'q'),
+            with_value: options.has(b'v'),
+            unless_cas: options.has(b'C'),
+            ..ReplyStyle::new(ReplyProtocol::Meta(flags))
+        },
         head_size,
-    ))
-}
-
-/// Decodes an `me`.
-pub(super) fn debug<'a>(
-    key: &'a [u8],
-    flags: &'a [u8],
-    head_size: u32,
-    now: Now,
-) -> Result<KeyRequest<'a>, ProtocolError> {
-    let options = Options::parse(key, flags, 2, now)?;
-    Ok(options.request(
-        CommandName::MetaDebug,
-        key,
-        flags,
-        Operation::Debug,
-        head_size,
-    ))
+        block_size: 0,
+    })
 }
 
 /// Reply line to an `mg` that found an item.
@@ -512,7 +456,14 @@ mod tests {
                 continue;
             }
             assert_eq!(
-                arithmetic(b"Zm9v", flags.as_bytes(), 0, NOW).err(),
+                decode(
+                    CommandName::MetaArithmetic,
+                    b"Zm9v",
+                    flags.as_bytes(),
+                    0,
+                    NOW
+                )
+                .err(),
                 Some(ProtocolError::InvalidOrDuplicateFlag),
                 "{flags}"
             );
@@ -528,16 +479,16 @@ mod tests {
     #[test]
     fn a_read_that_changes_nothing_has_no_flag_that_does() {
         for flags in ["p T1", "N1 p", "p R1", "v p E1"] {
-            let error = get(b"k", flags.as_bytes(), 0, NOW).err();
+            let error = decode(CommandName::MetaGet, b"k", flags.as_bytes(), 0, NOW).err();
             assert_eq!(error, Some(ProtocolError::ChangingFlag), "{flags}");
         }
-        assert!(get(b"k", b"p v f t k c s O1 q C1", 0, NOW).is_ok());
+        assert!(decode(CommandName::MetaGet, b"k", b"p v f t k c s O1 q C1", 0, NOW).is_ok());
     }
 
     #[test]
     fn base64_keys_are_decoded_and_limited_by_their_encoded_size() {
         assert!(options("b").expect("base64").has(b'b'));
-        let error = |key| get(key, b"b", 0, NOW).err();
+        let error = |key| decode(CommandName::MetaGet, key, b"b", 0, NOW).err();
         assert_eq!(error(b"Zm9"), Some(ProtocolError::KeyDecode));
         assert_eq!(error(&[b'A'; 252]), Some(ProtocolError::BadFormat));
     }

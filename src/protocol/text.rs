@@ -130,10 +130,12 @@ pub fn first(input: &[u8], now: Now) -> Result<Request<'_>, Undecoded> {
     }
     if let Some(line) = ShortMeta::parse(input) {
         return match line.value_size {
-            None => match meta::get(line.key, line.flags, line.size, now) {
-                Ok(request) => Ok(Request::Key(request)),
-                Err(error) => Err(plain(error)),
-            },
+            None => {
+                match meta::decode(CommandName::MetaGet, line.key, line.flags, line.size, now) {
+                    Ok(request) => Ok(Request::Key(request)),
+                    Err(error) => Err(plain(error)),
+                }
+            }
             Some(size) => set_with_flags(line.key, size, line.flags, line.size, now),
         };
     }
@@ -200,14 +202,14 @@ pub fn decode(line: &[u8], now: Now) -> Result<Request<'_>, Undecoded> {
     match verb {
         b"get" => get(CommandName::Get, tokens, None, line),
         b"gets" => get(CommandName::Gets, tokens, None, line),
-        b"mg" => meta_line(tokens, meta::get, size, now),
+        b"mg" => meta_line(CommandName::MetaGet, tokens, size, now),
         b"set" => store(CommandName::Set, PutMode::Set, tokens, size, now),
         b"ms" => meta_store(tokens, size, now),
         b"delete" => delete(tokens, size),
-        b"md" => meta_line(tokens, meta::delete, size, now),
+        b"md" => meta_line(CommandName::MetaDelete, tokens, size, now),
         b"incr" => arithmetic(CommandName::Incr, tokens, size),
         b"decr" => arithmetic(CommandName::Decr, tokens, size),
-        b"ma" => meta_line(tokens, meta::arithmetic, size, now),
+        b"ma" => meta_line(CommandName::MetaArithmetic, tokens, size, now),
         b"add" => store(CommandName::Add, PutMode::Add, tokens, size, now),
         b"replace" => store(CommandName::Replace, PutMode::Replace, tokens, size, now),
         b"append" => store(CommandName::Append, PutMode::Append, tokens, size, now),
@@ -216,7 +218,7 @@ pub fn decode(line: &[u8], now: Now) -> Result<Request<'_>, Undecoded> {
         b"gat" => get_and_touch(CommandName::Gat, tokens, line, now),
         b"gats" => get_and_touch(CommandName::Gats, tokens, line, now),
         b"touch" => touch(tokens, size, now),
-        b"me" => meta_line(tokens, meta::debug, size, now),
+        b"me" => meta_line(CommandName::MetaDebug, tokens, size, now),
         b"mn" => other(CommandName::MetaNoop, OtherCommand::Noop, false, line),
         b"version" => other(CommandName::Version, OtherCommand::Version, false, line),
         b"quit" => other(CommandName::Quit, OtherCommand::Quit, false, line),
@@ -420,18 +422,15 @@ fn store(
     with_block(size, key_request(name, key, operation, quiet, head_size))
 }
 
-/// Decodes the flags of a meta command. Gets key, flags and the size of the line.
-type MetaDecoder<'a> = fn(&'a [u8], &'a [u8], u32, Now) -> Result<KeyRequest<'a>, ProtocolError>;
-
 #[inline(always)]
-fn meta_line<'a>(
-    mut tokens: Tokens<'a>,
-    decode: MetaDecoder<'a>,
+fn meta_line(
+    name: CommandName,
+    mut tokens: Tokens<'_>,
     head_size: u32,
     now: Now,
-) -> Result<Request<'a>, Undecoded> {
+) -> Result<Request<'_>, Undecoded> {
     let key = next_word(&mut tokens)?;
-    let request = decode(key, tokens.rest(), head_size, now);
+    let request = meta::decode(name, key, tokens.rest(), head_size, now);
     request.map(Request::Key).map_err(plain)
 }
 
@@ -451,7 +450,7 @@ fn set_with_flags<'a>(
     head_size: u32,
     now: Now,
 ) -> Result<Request<'a>, Undecoded> {
-    match meta::set(key, flags, head_size, now) {
+    match meta::decode(CommandName::MetaSet, key, flags, head_size, now) {
         Ok(request) => with_block(size, request),
         Err(error) => Err(Undecoded::Line(LineRefusal {
             then: AfterRefusal::SkipBlock(size),
