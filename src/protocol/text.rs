@@ -207,8 +207,8 @@ pub fn decode(line: &[u8], now: Now) -> Result<Request<'_>, Undecoded> {
         b"ms" => meta_store(tokens, size, now),
         b"delete" => delete(tokens, size),
         b"md" => meta_line(CommandName::MetaDelete, tokens, size, now),
-        b"incr" => arithmetic(CommandName::Incr, tokens, size),
-        b"decr" => arithmetic(CommandName::Decr, tokens, size),
+        b"incr" => key_and_number(CommandName::Incr, tokens, size, now),
+        b"decr" => key_and_number(CommandName::Decr, tokens, size, now),
         b"ma" => meta_line(CommandName::MetaArithmetic, tokens, size, now),
         b"add" => store(CommandName::Add, PutMode::Add, tokens, size, now),
         b"replace" => store(CommandName::Replace, PutMode::Replace, tokens, size, now),
@@ -217,7 +217,7 @@ pub fn decode(line: &[u8], now: Now) -> Result<Request<'_>, Undecoded> {
         b"cas" => store(CommandName::Cas, PutMode::Set, tokens, size, now),
         b"gat" => get_and_touch(CommandName::Gat, tokens, line, now),
         b"gats" => get_and_touch(CommandName::Gats, tokens, line, now),
-        b"touch" => touch(tokens, size, now),
+        b"touch" => key_and_number(CommandName::Touch, tokens, size, now),
         b"me" => meta_line(CommandName::MetaDebug, tokens, size, now),
         b"mn" => other(CommandName::MetaNoop, OtherCommand::Noop, false, line),
         b"version" => other(CommandName::Version, OtherCommand::Version, false, line),
@@ -476,38 +476,27 @@ fn delete(mut tokens: Tokens<'_>, head_size: u32) -> Result<Request<'_>, Undecod
     Ok(Request::Key(request))
 }
 
-fn arithmetic(
+/// `incr`, `decr` and `touch`: a key and a number.
+fn key_and_number(
     name: CommandName,
     mut tokens: Tokens<'_>,
     head_size: u32,
+    now: Now,
 ) -> Result<Request<'_>, Undecoded> {
-    let key = next_word(&mut tokens)?;
-    let delta = tokens.next().ok_or(LineRefusal::BAD_FORMAT)?;
+    let (key, word) = (next_word(&mut tokens)?, next_word(&mut tokens)?);
     let noreply = tokens.noreply(3);
+    let refused = |error| LineRefusal::quiet(error, noreply);
     if !key::is_size(key.len()) {
-        return Err(LineRefusal::quiet(ProtocolError::BadFormat, noreply).into());
+        return Err(refused(ProtocolError::BadFormat).into());
     }
-    let Some(delta) = number::delta(delta) else {
-        let error = ProtocolError::InvalidDeltaArgument;
-        return Err(LineRefusal::quiet(error, noreply).into());
+    let operation = if name == CommandName::Touch {
+        let exptime = number::exptime(word).ok_or(refused(ProtocolError::InvalidExptime))?;
+        Operation::Touch(Expiry::from_wire(exptime, now))
+    } else {
+        let delta = number::delta(word).ok_or(refused(ProtocolError::InvalidDeltaArgument))?;
+        Operation::Arithmetic(Arithmetic::new(delta, name == CommandName::Decr))
     };
-    let operation = Operation::Arithmetic(Arithmetic::new(delta, name == CommandName::Decr));
     let request = key_request(name, key, operation, noreply, head_size);
-    Ok(Request::Key(request))
-}
-
-fn touch(mut tokens: Tokens<'_>, head_size: u32, now: Now) -> Result<Request<'_>, Undecoded> {
-    let key = next_word(&mut tokens)?;
-    let exptime = tokens.next().ok_or(LineRefusal::BAD_FORMAT)?;
-    let noreply = tokens.noreply(3);
-    if !key::is_size(key.len()) {
-        return Err(LineRefusal::quiet(ProtocolError::BadFormat, noreply).into());
-    }
-    let Some(exptime) = number::exptime(exptime) else {
-        return Err(LineRefusal::quiet(ProtocolError::InvalidExptime, noreply).into());
-    };
-    let operation = Operation::Touch(Expiry::from_wire(exptime, now));
-    let request = key_request(CommandName::Touch, key, operation, noreply, head_size);
     Ok(Request::Key(request))
 }
 
