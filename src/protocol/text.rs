@@ -27,7 +27,7 @@ use super::request::{
     Undecoded,
 };
 use super::tokens::ShortLine;
-pub use super::tokens::{Tokens, space_at, without_line_end};
+pub use super::tokens::{Tokens, without_line_end};
 
 /// Shorter lines cannot contain a command. Includes the line end.
 const LINE_SIZE_MIN: usize = 4;

@@ -43,16 +43,6 @@ pub(super) struct Shape {
 }
 
 impl BinaryVerb {
-    /// True for commands on one item.
-    pub const fn is_keyed(self) -> bool {
-        !self.is_login()
-            && !self.is_config()
-            && !matches!(
-                self,
-                Self::Flush | Self::Noop | Self::Quit | Self::Stat | Self::Version
-            )
-    }
-
     /// True for the `config` commands of ElastiCache.
     pub const fn is_config(self) -> bool {
         matches!(
