@@ -5,7 +5,7 @@ use std::fmt::Write;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use super::keys::{Key, shown};
+use super::key::{Key, shown};
 use super::moving::{self, MoveArgs};
 use super::node_lists::{self, node_list};
 use super::report::{align, help, list_text, number_or_text};

@@ -28,11 +28,13 @@ use rustix::fs::{Access, access};
 use serde_json::json;
 
 use super::connection::error_text;
+use super::key::{is_nameable, key_prefix, shown};
 use super::key_file::{Fingerprint, FingerprintFile, KeyFile};
-use super::keys::{NODE_CHANGE, ServerClock, is_nameable, is_own_key, key_prefix, shown};
 use super::known_clients::{Certainty, KnownClients};
 use super::load::{Archive, named_file};
+use super::moving::own_keys::{NODE_CHANGE, is_own_key};
 use super::progress::CopyProgress;
+use super::server_clock::ServerClock;
 use super::{
     Address, CliContext, ClientConnection, ClientError, ClientResult, KeyRouter, node_lists,
 };

@@ -11,8 +11,9 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use serde_json::json;
 
-use super::keys::{Key, key_prefix, shown, unix_now, with_bytes};
+use super::key::{Key, key_prefix, shown, with_bytes};
 use super::requests::FetchedItem;
+use super::server_clock::unix_now;
 use super::{CliContext, ClientConnection, ClientError, ClientResult, node_lists};
 use crate::protocol::client::{Storage, is_key};
 use crate::report::units::parse_duration;

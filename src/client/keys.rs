@@ -1,27 +1,20 @@
 //! `larder keys` and `inspect`: lists the keys of a server, prints the metadata of an item.
 
-use std::ffi::OsString;
 use std::fmt::Write;
-use std::ops::Deref;
-use std::os::unix::ffi::OsStrExt;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use base64ct::{Base64, Encoding};
 use clap::Args;
-use clap::builder::{OsStringValueParser, TypedValueParser, ValueParser, ValueParserFactory};
 use serde_json::{Value, json};
 
 use super::connection::{reply_error, text};
+use super::key::{Key, key_prefix, shown, with_bytes};
+use super::server_clock::unix_now;
 use super::{Address, CliContext, ClientConnection, ClientError, ClientResult};
-use crate::key_text::{BASE64_MARK, key_word};
-use crate::limits::KEY_SIZE_MAX;
 use crate::protocol::client::archive::{ListedItem, listed};
 use crate::protocol::client::{Fields, Reply, is_key};
-use crate::protocol::key::DecodedKey;
 use crate::report::figures::FigureKind;
 use crate::report::units;
-use crate::time::unix_us;
 
 /// Pause before the next attempt while the server runs another crawl.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -74,88 +67,6 @@ impl KeyListing {
         let item = listed(&line).ok_or_else(|| ClientError::unexpected(&line))?;
         Ok(Some(item))
     }
-}
-
-/// Longest key that fits a request as base64, in bytes.
-const BASE64_SIZE_MAX: usize = KEY_SIZE_MAX / 4 * 3;
-
-/// False for long binary keys: only the binary protocol can name them.
-pub(super) fn is_nameable(key: &[u8]) -> bool {
-    key.len() <= BASE64_SIZE_MAX || is_key(key)
-}
-
-/// Refuses a star at the end, which other caches need.
-pub(super) fn key_prefix(text: &str) -> Result<String, String> {
-    match text.strip_suffix('*') {
-        Some(prefix) => Err(format!("no star is needed: use `--prefix {prefix}`")),
-        None => Ok(text.to_owned()),
-    }
-}
-
-/// Name of the record of a node change, for `config get`. The keys of its items, such as the lock, begin with it.
-pub(super) const NODE_CHANGE: &[u8] = b"larder:node-change";
-
-/// The item belongs to a node change, and not to an application.
-pub(super) fn is_own_key(key: &[u8]) -> bool {
-    key.starts_with(NODE_CHANGE)
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct Key(Vec<u8>);
-
-impl Deref for Key {
-    type Target = [u8];
-
-    fn deref(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl ValueParserFactory for Key {
-    type Parser = ValueParser;
-
-    fn value_parser() -> ValueParser {
-        let parse = |text: OsString| Self::parse(text.as_bytes());
-        OsStringValueParser::new().try_map(parse).into()
-    }
-}
-
-impl Key {
-    /// Parses a key in the form of [`shown`].
-    pub(super) fn parse(text: &[u8]) -> Result<Self, String> {
-        if let Some(text) = text.strip_prefix(BASE64_MARK.as_bytes()) {
-            let key = DecodedKey::decode(text).map(|key| Self(key.as_bytes().to_vec()));
-            return key.ok_or_else(|| {
-                format!(
-                    "expected 1 to {BASE64_SIZE_MAX} bytes in padded base64 after {BASE64_MARK}"
-                )
-            });
-        }
-        if is_key(text) {
-            return Ok(Self(text.to_vec()));
-        }
-        let hint = match text.len() {
-            1..=BASE64_SIZE_MAX => format!("; use {}", shown(text)),
-            _ => String::new(),
-        };
-        Err(format!(
-            "a key has 1 to 250 bytes, without blanks and control characters{hint}"
-        ))
-    }
-}
-
-/// A key as text that [`Key::parse`] accepts.
-pub(super) fn shown(key: &[u8]) -> String {
-    key_word(key).into_owned()
-}
-
-/// Adds a key or a value to a JSON object, in base64 if it is not UTF-8.
-pub(super) fn with_bytes(name: &str, bytes: &[u8], mut object: Value) -> Value {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => object[name] = json!(text),
-        Err(_) => object[format!("{name}_base64")] = json!(Base64::encode_string(bytes)),
-    }
-    object
 }
 
 #[derive(Args)]
@@ -248,34 +159,6 @@ fn object(item: &ListedItem) -> Value {
     with_bytes("key", &item.key, object)
 }
 
-/// Seconds since 1970.
-pub(super) fn unix_now() -> u64 {
-    unix_us() / 1_000_000
-}
-
-/// The clock of a server, on which the expiries of its items depend.
-pub(super) struct ServerClock {
-    /// Seconds since 1970 when it was read.
-    unix_s: u64,
-    read: Instant,
-}
-
-impl ServerClock {
-    /// Uses the clock of this host if the server does not return its own.
-    pub(super) fn read(connection: &mut ClientConnection) -> Self {
-        let time_s = connection.stats(&[]).unwrap_or_default().number("time");
-        Self {
-            unix_s: if time_s > 0 { time_s } else { unix_now() },
-            read: Instant::now(),
-        }
-    }
-
-    /// Seconds since 1970.
-    pub(super) fn now(&self) -> u64 {
-        self.unix_s + self.read.elapsed().as_secs()
-    }
-}
-
 /// Fields of `inspect`: name in JSON, title.
 const FIELDS: [(&str, &str); 9] = [
     ("size", "size"),
@@ -349,35 +232,4 @@ fn facts(connection: &mut ClientConnection, key: &[u8]) -> ClientResult<Value> {
         facts["memory"] = json!(Fields(&line).number("size"));
     }
     Ok(facts)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn printed_keys_can_be_parsed() {
-        for key in [
-            &b"user:1"[..],
-            b"a%20b",
-            b"a b\r\n\0",
-            b"base64:YQ==",
-            b"\xff",
-            "\u{9b}31m".as_bytes(),
-            "\u{e9}".as_bytes(),
-        ] {
-            let text = shown(key);
-            assert!(
-                !text.contains(char::is_control) && !text.contains(' '),
-                "{text}"
-            );
-            assert_eq!(Key::parse(text.as_bytes()).as_deref(), Ok(key), "{text}");
-        }
-        assert_eq!(shown("\u{e9}".as_bytes()), "\u{e9}");
-        assert_eq!(shown(b"a b"), "base64:YSBi");
-        let long = [b'x'; 251];
-        for wrong in [&b""[..], b"a b", b"base64:", b"base64:x", &long] {
-            assert!(Key::parse(wrong).is_err(), "{wrong:?}");
-        }
-    }
 }

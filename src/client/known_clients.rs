@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::connection::reply_error;
-use super::keys::{Key, shown};
+use super::key::{Key, shown};
 use super::monitor::can_watch_mutations;
 use super::{CliContext, ClientError, ClientResult, node_lists};
 use crate::cluster::Node;

@@ -17,6 +17,7 @@ mod history;
 mod info;
 pub mod interrupt;
 mod items;
+mod key;
 mod key_file;
 mod keys;
 mod known_clients;
@@ -37,6 +38,7 @@ pub mod requests;
 #[cfg(test)]
 mod requests_tests;
 pub(crate) mod scram;
+mod server_clock;
 mod snapshot;
 mod stats;
 pub mod stream;

@@ -7,7 +7,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::connection::{reply_error, text};
-use super::keys::{shown, with_bytes};
+use super::key::{shown, with_bytes};
 use super::{CliContext, ClientConnection, ClientError, ClientResult, Colour, seconds};
 use crate::protocol::client::Fields;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::keys::shown;
+use super::key::shown;
 use super::known_clients::{Certainty, KnownClients};
 use super::node_lists::Published;
 use super::{ClientResult, CommandOutput};

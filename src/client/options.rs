@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 
 use super::address::{Address, port};
 use super::connection::{ConnectOptions, Login};
-use super::keys::Key;
+use super::key::Key;
 use super::tls::{ClientTls, ClientTlsSettings};
 use super::{CliContext, ClientError, ClientResult, cluster, has_colours, seconds};
 use crate::cluster::placement::Client;

@@ -4,7 +4,8 @@ use std::io;
 
 use serde_json::{Value, json};
 
-use super::keys::{unix_now, with_bytes};
+use super::key::with_bytes;
+use super::server_clock::unix_now;
 use super::wrap::{terminal_width, wrap_at};
 use crate::protocol::client::archive::decoded;
 use crate::report::figures::{FigureKind, Report, ReportRow};

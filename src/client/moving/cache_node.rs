@@ -7,9 +7,10 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::super::connection::{error_text, reply_error};
 use super::super::key_file::KeyFile;
-use super::super::keys::{ServerClock, is_own_key};
+use super::super::server_clock::ServerClock;
 use super::super::{Address, CliContext, ClientConnection, ClientError, ClientResult};
 use super::lock::COPY_AGE_MAX;
+use super::own_keys::is_own_key;
 use super::port::{CacheNodeFacts, Copied, ItemCopy, ListFrom, StoreOver};
 use crate::protocol::client::archive::{
     LINE_END, ListedItem, Record, push_record, push_stale_mark,

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use super::super::keys::NODE_CHANGE;
 use super::super::{ClientError, ClientResult};
+use super::own_keys::NODE_CHANGE;
 use super::port::{Place, Port, StoreOver};
 
 /// Entry of `config set`: the last owner of the lock. It shows whether a missing lock was flushed, or has ended.

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::change_feed::Effect;
-use super::super::keys::is_nameable;
+use super::super::key::is_nameable;
 use super::super::known_clients::Certainty;
 use super::super::node_change_report::MoveCounts;
 use super::super::{ClientError, ClientResult};

@@ -3,8 +3,8 @@
 //! It is an item, which survives restarts like the copies that it describes, and an entry of `config set`, which is not evicted.
 
 use super::super::connection::text;
-use super::super::keys::NODE_CHANGE;
 use super::copy_numbers::CopyNumbers;
+use super::own_keys::NODE_CHANGE;
 use super::port::{Place, Port, StoreOver};
 use crate::named_enum::named_enum;
 

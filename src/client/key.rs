@@ -1,0 +1,119 @@
+//! Keys on the command line and in the output: as text, or in base64 if they have other bytes.
+
+use std::ffi::OsString;
+use std::ops::Deref;
+use std::os::unix::ffi::OsStrExt;
+
+use base64ct::{Base64, Encoding};
+use clap::builder::{OsStringValueParser, TypedValueParser, ValueParser, ValueParserFactory};
+use serde_json::{Value, json};
+
+use crate::key_text::{BASE64_MARK, key_word};
+use crate::limits::KEY_SIZE_MAX;
+use crate::protocol::client::is_key;
+use crate::protocol::key::DecodedKey;
+
+/// Longest key that fits a request as base64, in bytes.
+const BASE64_SIZE_MAX: usize = KEY_SIZE_MAX / 4 * 3;
+
+#[derive(Clone, Debug)]
+pub(super) struct Key(Vec<u8>);
+
+impl Deref for Key {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl ValueParserFactory for Key {
+    type Parser = ValueParser;
+
+    fn value_parser() -> ValueParser {
+        let parse = |text: OsString| Self::parse(text.as_bytes());
+        OsStringValueParser::new().try_map(parse).into()
+    }
+}
+
+impl Key {
+    /// Parses a key in the form of [`shown`].
+    pub(super) fn parse(text: &[u8]) -> Result<Self, String> {
+        if let Some(text) = text.strip_prefix(BASE64_MARK.as_bytes()) {
+            let key = DecodedKey::decode(text).map(|key| Self(key.as_bytes().to_vec()));
+            return key.ok_or_else(|| {
+                format!(
+                    "expected 1 to {BASE64_SIZE_MAX} bytes in padded base64 after {BASE64_MARK}"
+                )
+            });
+        }
+        if is_key(text) {
+            return Ok(Self(text.to_vec()));
+        }
+        let hint = match text.len() {
+            1..=BASE64_SIZE_MAX => format!("; use {}", shown(text)),
+            _ => String::new(),
+        };
+        Err(format!(
+            "a key has 1 to 250 bytes, without blanks and control characters{hint}"
+        ))
+    }
+}
+
+/// A key as text that [`Key::parse`] accepts.
+pub(super) fn shown(key: &[u8]) -> String {
+    key_word(key).into_owned()
+}
+
+/// Adds a key or a value to a JSON object, in base64 if it is not UTF-8.
+pub(super) fn with_bytes(name: &str, bytes: &[u8], mut object: Value) -> Value {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => object[name] = json!(text),
+        Err(_) => object[format!("{name}_base64")] = json!(Base64::encode_string(bytes)),
+    }
+    object
+}
+
+/// False for long binary keys: only the binary protocol can name them.
+pub(super) fn is_nameable(key: &[u8]) -> bool {
+    key.len() <= BASE64_SIZE_MAX || is_key(key)
+}
+
+/// Refuses a star at the end, which other caches need.
+pub(super) fn key_prefix(text: &str) -> Result<String, String> {
+    match text.strip_suffix('*') {
+        Some(prefix) => Err(format!("no star is needed: use `--prefix {prefix}`")),
+        None => Ok(text.to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn printed_keys_can_be_parsed() {
+        for key in [
+            &b"user:1"[..],
+            b"a%20b",
+            b"a b\r\n\0",
+            b"base64:YQ==",
+            b"\xff",
+            "\u{9b}31m".as_bytes(),
+            "\u{e9}".as_bytes(),
+        ] {
+            let text = shown(key);
+            assert!(
+                !text.contains(char::is_control) && !text.contains(' '),
+                "{text}"
+            );
+            assert_eq!(Key::parse(text.as_bytes()).as_deref(), Ok(key), "{text}");
+        }
+        assert_eq!(shown("\u{e9}".as_bytes()), "\u{e9}");
+        assert_eq!(shown(b"a b"), "base64:YSBi");
+        let long = [b'x'; 251];
+        for wrong in [&b""[..], b"a b", b"base64:", b"base64:x", &long] {
+            assert!(Key::parse(wrong).is_err(), "{wrong:?}");
+        }
+    }
+}
