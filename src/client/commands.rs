@@ -11,8 +11,8 @@ use clap::{Arg, ArgAction, CommandFactory, FromArgMatches, Subcommand};
 use super::options::GlobalOptions;
 use super::report::help;
 use super::{
-    CliContext, ClientError, ClientResult, bench, cluster, doctor, dump, info, items, keys,
-    latency, load, monitor, snapshot, stats, top, usage,
+    CliContext, ClientError, ClientResult, bench, clients, cluster, doctor, dump, info, items,
+    keys, latency, load, monitor, size, snapshot, stats, top, usage,
 };
 use crate::VERSION;
 use crate::protocol::client::Storage;
@@ -246,7 +246,7 @@ Examples:
   larder size
   larder size --by-prefix
   larder size --json"))))]
-    Size(stats::SizeArgs),
+    Size(size::SizeArgs),
     /// Write all items to a file, or to `larder load`
     #[command(after_help = "\
 An archive is a list of meta commands. Its expiry times are absolute.
@@ -328,7 +328,7 @@ It counts requests for a second. For memcached it shows `stats conns`, and canno
 Examples:
   larder clients
   larder clients --limit 10 --json"))]
-    Clients(stats::Clients),
+    Clients(clients::Clients),
     /// Show requests, evictions and connections as they happen
     #[command(after_help = "\
 When it cannot keep up, the server drops lines and reports how many.
@@ -403,8 +403,8 @@ impl CliCommand {
             Self::Doctor => doctor::run(context),
             Self::Hotkeys(hotkeys) => stats::hotkeys(context, &hotkeys),
             Self::Bigkeys => stats::bigkeys(context),
-            Self::Size(options) => stats::size(context, &options),
-            Self::Clients(clients) => stats::clients(context, &clients),
+            Self::Size(options) => size::run(context, &options),
+            Self::Clients(clients) => clients::run(context, &clients),
             Self::Slow => stats::slow(context),
             Self::Threads => stats::threads(context),
             Self::Snapshot => snapshot::run(context),

@@ -6,6 +6,7 @@
 mod address;
 mod bench;
 mod change_feed;
+mod clients;
 mod cluster;
 mod commands;
 pub mod connection;
@@ -39,6 +40,7 @@ pub mod requests;
 mod requests_tests;
 pub(crate) mod scram;
 mod server_clock;
+mod size;
 mod snapshot;
 mod stats;
 pub mod stream;

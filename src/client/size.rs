@@ -1,0 +1,81 @@
+//! `larder size`: the hit ratio with less or more memory, summed over the servers, or the memory of each key prefix.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use serde_json::json;
+
+use super::report::{list_text, objects, objects_with_id};
+use super::stats::{larderd_report, show_lists};
+use super::{CliContext, ClientResult};
+use crate::report::figures::Report;
+use crate::report::lists;
+
+#[derive(Args)]
+pub(super) struct SizeArgs {
+    /// Show which key prefixes use the memory
+    #[arg(long)]
+    by_prefix: bool,
+}
+
+pub(super) fn run(context: &CliContext, options: &SizeArgs) -> ClientResult<()> {
+    if options.by_prefix {
+        return show_lists(
+            context,
+            "prefixes",
+            &[(&lists::PREFIX_MEMORY, "prefix")],
+            |report| {
+                json!({
+                    "items": report.number("items"), "memory_bytes": report.number("memory_bytes"),
+                    "prefixes": objects(&report.rows("prefix")),
+                })
+            },
+        );
+    }
+    let nodes = context.nodes()?;
+    // Memory and misses by percentage, summed over the servers.
+    let mut sizes: BTreeMap<u64, (f64, f64)> = BTreeMap::new();
+    let (mut gets_per_s, mut sum) = (0.0, Report::default());
+    let (mut compressed, mut all_compress) = (Vec::new(), true);
+    for node in &nodes {
+        let mut connection = context.connect_to(node)?;
+        let report = larderd_report(&mut connection, "sizing").map_err(|error| error.at(node))?;
+        gets_per_s += report.word("gets_per_s").parse().unwrap_or(0.0);
+        all_compress &= report.word("compresses") == "yes";
+        if report.get("compressed_items_percent").is_some() {
+            compressed.push(report.number("compressed_items_percent"));
+        }
+        for row in report.rows("") {
+            let (memory, misses) = sizes.entry(row.id.parse().unwrap_or(0)).or_default();
+            *memory += row.number("memory_bytes");
+            *misses += row.number("misses_per_s");
+        }
+    }
+    for (percent, (memory, misses)) in sizes {
+        let hits = 100.0 * (1.0 - misses / f64::max(gets_per_s, 0.1)).max(0.0);
+        for (name, value) in [
+            ("memory_bytes", format!("{memory:.0}")),
+            ("hit_percent", format!("{hits:.1}")),
+            ("misses_per_s", format!("{misses:.1}")),
+        ] {
+            sum.0.push((format!("{percent}:{name}"), value));
+        }
+    }
+    let gain = compressed
+        .iter()
+        .sum::<u64>()
+        .checked_div(compressed.len() as u64);
+    if let Some(gain) = gain {
+        let name = "compressed_items_percent".to_owned();
+        sum.0.push((name, gain.to_string()));
+    }
+    if all_compress {
+        sum.0.push(("compresses".to_owned(), "yes".to_owned()));
+    }
+    let rows = sum.rows("");
+    let objects = objects_with_id(&rows, lists::SIZES.row);
+    let json = json!({
+        "servers": nodes.len(), "gets_per_s": gets_per_s, "compressed_items_percent": gain, "sizes": objects,
+    });
+    context.show((list_text(&lists::SIZES, &sum, &rows), json))
+}
