@@ -12,7 +12,7 @@ use super::options::GlobalOptions;
 use super::report::help;
 use super::{
     CliContext, ClientError, ClientResult, bench, clients, cluster, doctor, dump, info, items,
-    keys, latency, load, monitor, size, snapshot, stats, top, usage,
+    keys, latency, load, monitor, size, snapshot, stats, top, unknown_words,
 };
 use crate::VERSION;
 use crate::protocol::client::Storage;
@@ -50,7 +50,7 @@ impl CommandLine {
         command: &mut clap::Command,
         words: Vec<OsString>,
     ) -> ClientResult<Self> {
-        let matches = usage::matches(command, help_instead_of_h(words))?;
+        let matches = unknown_words::matches(command, help_instead_of_h(words))?;
         let line = Self::from_arg_matches(&matches);
         line.map_err(|error| ClientError::CommandLine(error.format(command)))
     }

@@ -46,7 +46,7 @@ mod stats;
 pub mod stream;
 pub mod tls;
 mod top;
-mod usage;
+mod unknown_words;
 mod wrap;
 
 use std::ffi::OsString;
