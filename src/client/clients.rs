@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::connection::reply_error;
-use super::report::{list_text, objects_with_id};
+use super::report::list_output;
 use super::{CliContext, ClientConnection, ClientError, ClientResult};
 use crate::protocol::client::{Reply, is_key};
 use crate::report::figures::Report;
@@ -52,9 +52,7 @@ pub(super) fn run(context: &CliContext, options: &Clients) -> ClientResult<()> {
     context.each(|_, connection| {
         let limit = limit.and_then(|limit| usize::try_from(limit).ok());
         let (list, report) = busiest_clients(connection, limit.unwrap_or(usize::MAX))?;
-        let clients = report.rows("");
-        let json = objects_with_id(&clients, list.row);
-        Ok((list_text(list, &report, &clients), json))
+        Ok(list_output(list, &report, &report.rows("")))
     })
 }
 

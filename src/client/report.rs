@@ -4,6 +4,7 @@ use std::io;
 
 use serde_json::{Value, json};
 
+use super::CommandOutput;
 use super::key::with_bytes;
 use super::server_clock::unix_now;
 use super::wrap::{terminal_width, wrap_at};
@@ -13,6 +14,18 @@ use crate::report::{List, Table};
 
 /// Columns that a key has at least; a longer one continues on the next line.
 const KEY_WIDTH: usize = 20;
+
+/// A list as text, and as an array of objects. They have the ID of their row if the list has a name for it.
+pub(super) fn list_output(list: &List, report: &Report, rows: &[ReportRow<'_>]) -> CommandOutput {
+    let objects = rows.iter().map(|row| {
+        let mut object = row_object(row);
+        if !list.row.is_empty() {
+            object[list.row] = number_or_text(row.id);
+        }
+        object
+    });
+    (list_text(list, report, rows), objects.collect())
+}
 
 /// A list with the line above it.
 pub(super) fn list_text(list: &List, report: &Report, rows: &[ReportRow<'_>]) -> String {
@@ -121,20 +134,6 @@ pub(super) fn row_object(row: &ReportRow<'_>) -> Value {
     object
 }
 
-pub(super) fn objects(rows: &[ReportRow<'_>]) -> Value {
-    rows.iter().map(row_object).collect()
-}
-
-/// As [`objects`], each with its ID under this name.
-pub(super) fn objects_with_id(rows: &[ReportRow<'_>], name: &str) -> Value {
-    let with_id = |row: &ReportRow<'_>| {
-        let mut object = row_object(row);
-        object[name] = number_or_text(row.id);
-        object
-    };
-    rows.iter().map(with_id).collect()
-}
-
 /// A whole number as such. Other values stay text: versions, and fractions, which would lose digits.
 pub(super) fn number_or_text(value: &str) -> Value {
     let positive = value.parse::<u64>().map(|number| json!(number));
@@ -226,7 +225,8 @@ mod tests {
         ]);
         let expected =
             json!([{ "number": 7, "time": 90, "key": "", "user": "17", "share_percent": 9.5 }]);
-        assert_eq!(objects_with_id(&report.rows(""), "number"), expected);
+        let (_, json) = list_output(&lists::SLOW_LOG, &report, &report.rows(""));
+        assert_eq!(json, expected);
     }
 
     #[test]

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use clap::Args;
 use serde_json::json;
 
-use super::report::{list_text, objects, objects_with_id};
-use super::stats::{larderd_report, show_lists};
+use super::report::list_output;
+use super::stats::{larderd_report, show_list};
 use super::{CliContext, ClientResult};
 use crate::report::figures::Report;
 use crate::report::lists;
@@ -20,17 +20,13 @@ pub(super) struct SizeArgs {
 
 pub(super) fn run(context: &CliContext, options: &SizeArgs) -> ClientResult<()> {
     if options.by_prefix {
-        return show_lists(
-            context,
-            "prefixes",
-            &[(&lists::PREFIX_MEMORY, "prefix")],
-            |report| {
-                json!({
-                    "items": report.number("items"), "memory_bytes": report.number("memory_bytes"),
-                    "prefixes": objects(&report.rows("prefix")),
-                })
-            },
-        );
+        let list = (&lists::PREFIX_MEMORY, "prefix");
+        return show_list(context, "prefixes", list, |report, prefixes| {
+            json!({
+                "items": report.number("items"), "memory_bytes": report.number("memory_bytes"),
+                "prefixes": prefixes,
+            })
+        });
     }
     let nodes = context.nodes()?;
     // Memory and misses by percentage, summed over the servers.
@@ -72,10 +68,9 @@ pub(super) fn run(context: &CliContext, options: &SizeArgs) -> ClientResult<()> 
     if all_compress {
         sum.0.push(("compresses".to_owned(), "yes".to_owned()));
     }
-    let rows = sum.rows("");
-    let objects = objects_with_id(&rows, lists::SIZES.row);
+    let (text, sizes) = list_output(&lists::SIZES, &sum, &sum.rows(""));
     let json = json!({
-        "servers": nodes.len(), "gets_per_s": gets_per_s, "compressed_items_percent": gain, "sizes": objects,
+        "servers": nodes.len(), "gets_per_s": gets_per_s, "compressed_items_percent": gain, "sizes": sizes,
     });
-    context.show((list_text(&lists::SIZES, &sum, &rows), json))
+    context.show((text, json))
 }

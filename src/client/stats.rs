@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::report::{align, list_text, object, objects, objects_with_id};
+use super::report::{align, list_output, object};
 use super::{CliContext, ClientConnection, ClientError, ClientResult};
 use crate::protocol::client::is_key;
 use crate::report::figures::{FigureKind, Report};
@@ -68,19 +68,17 @@ pub(super) fn larderd_report(
     report.map_err(|error| error.if_unsupported(missing))
 }
 
-/// Shows lists that only larderd has. Each is given with its name in the report.
-pub(super) fn show_lists(
+/// Shows a list that only larderd has, with its name in the report. `json` gets the report, and the array of the rows.
+pub(super) fn show_list(
     context: &CliContext,
     group: &str,
-    lists: &[(&List, &str)],
-    json: fn(&Report) -> Value,
+    (list, name): (&List, &str),
+    json: fn(&Report, Value) -> Value,
 ) -> ClientResult<()> {
     context.each(|_, connection| {
         let report = larderd_report(connection, group)?;
-        let texts = lists
-            .iter()
-            .map(|(list, name)| list_text(list, &report, &report.rows(name)));
-        Ok((texts.collect::<Vec<_>>().join("\n"), json(&report)))
+        let (text, rows) = list_output(list, &report, &report.rows(name));
+        Ok((text, json(&report, rows)))
     })
 }
 
@@ -94,41 +92,39 @@ pub(super) struct HotKeysArgs {
 pub(super) fn hotkeys(context: &CliContext, options: &HotKeysArgs) -> ClientResult<()> {
     context.each(|_, connection| {
         let report = larderd_report(connection, "hotkeys")?;
-        let [keys, prefixes] = ["key", "prefix"].map(|name| {
+        let output = |list, name| {
             let mut rows = report.rows(name);
             rows.truncate(options.limit.map_or(usize::MAX, usize::from));
-            rows
-        });
+            list_output(list, &report, &rows)
+        };
+        let (keys_text, keys) = output(&lists::HOT_KEYS, "key");
+        let (prefixes_text, prefixes) = output(&lists::HOT_PREFIXES, "prefix");
         let json = json!({
             "samples": report.number("samples"), "window_s": report.number("window_s"),
-            "keys": objects(&keys), "prefixes": objects(&prefixes),
+            "keys": keys, "prefixes": prefixes,
         });
-        let keys = list_text(&lists::HOT_KEYS, &report, &keys);
-        let prefixes = list_text(&lists::HOT_PREFIXES, &report, &prefixes);
-        Ok((format!("{keys}\n{prefixes}"), json))
+        Ok((format!("{keys_text}\n{prefixes_text}"), json))
     })
 }
 
 pub(super) fn bigkeys(context: &CliContext) -> ClientResult<()> {
-    show_lists(
+    show_list(
         context,
         "bigkeys",
-        &[(&lists::BIG_KEYS, "key")],
-        |report| json!({ "complete": report.word("complete") != "no", "keys": objects(&report.rows("key")) }),
+        (&lists::BIG_KEYS, "key"),
+        |report, keys| json!({ "complete": report.word("complete") != "no", "keys": keys }),
     )
 }
 
 pub(super) fn slow(context: &CliContext) -> ClientResult<()> {
-    show_lists(context, "slow", &[(&lists::SLOW_LOG, "")], |report| {
+    show_list(context, "slow", (&lists::SLOW_LOG, ""), |report, turns| {
         json!({
             "threshold_us": report.number("threshold_us"), "slow_turns": report.number("slow_turns"),
-            "slow": objects_with_id(&report.rows(""), lists::SLOW_LOG.row),
+            "slow": turns,
         })
     })
 }
 
 pub(super) fn threads(context: &CliContext) -> ClientResult<()> {
-    show_lists(context, "threads", &[(&lists::WORKERS, "")], |report| {
-        objects_with_id(&report.rows(""), lists::WORKERS.row)
-    })
+    show_list(context, "threads", (&lists::WORKERS, ""), |_, rows| rows)
 }
