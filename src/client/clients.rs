@@ -102,7 +102,7 @@ fn busiest_clients(
     })?;
     keep_busiest(&mut clients, limit);
     let mut report = Report(clients.into_iter().flat_map(|(_, lines)| lines).collect());
-    report.0.push(("connected".to_owned(), count.to_string()));
+    report.add("connected", count);
     Ok((list, report))
 }
 

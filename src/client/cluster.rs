@@ -195,13 +195,12 @@ fn nodes(context: &CliContext) -> ClientResult<()> {
     let mut report = context.connect()?.stats(&[b"cluster"]).unwrap_or_default();
     // ElastiCache and memcached do not have this report.
     if report.0.is_empty() {
-        let mut add = |name: String, value: String| report.0.push((name, value));
-        add("config_version".to_owned(), node_list.version().to_string());
+        report.add("config_version", node_list.version());
         for (index, node) in node_list.nodes().iter().enumerate() {
             let ip = node.ip().map(|ip| ip.to_string());
-            add(format!("node:{index}:name"), node.name().to_owned());
-            add(format!("node:{index}:ip"), ip.unwrap_or_default());
-            add(format!("node:{index}:port"), node.port().to_string());
+            report.add(format!("node:{index}:name"), node.name());
+            report.add(format!("node:{index}:ip"), ip.unwrap_or_default());
+            report.add(format!("node:{index}:port"), node.port());
         }
     }
     let rows = report.rows("node");

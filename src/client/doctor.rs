@@ -86,15 +86,15 @@ fn recent(connection: &mut ClientConnection) -> ClientResult<Report> {
 
 /// The group `recent` for a server without it: what its counters gained between two readings of `stats`.
 fn difference(before: &Report, now: &Report) -> Report {
-    let lines = now.0.iter().filter_map(|(name, value)| {
-        let gained = value
-            .parse::<u64>()
-            .ok()?
-            .checked_sub(before.number(name))?;
-        Some((name.clone(), gained.to_string()))
-    });
-    let period = ("period_s".to_owned(), "1".to_owned());
-    Report(lines.chain([period]).collect())
+    let mut recent = Report::default();
+    for (name, value) in &now.0 {
+        let value = value.parse::<u64>().ok();
+        if let Some(gained) = value.and_then(|value| value.checked_sub(before.number(name))) {
+            recent.add(name, gained);
+        }
+    }
+    recent.add("period_s", 1);
+    recent
 }
 
 fn facts(

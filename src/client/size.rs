@@ -49,24 +49,19 @@ pub(super) fn run(context: &CliContext, options: &SizeArgs) -> ClientResult<()> 
     }
     for (percent, (memory, misses)) in sizes {
         let hits = 100.0 * (1.0 - misses / f64::max(gets_per_s, 0.1)).max(0.0);
-        for (name, value) in [
-            ("memory_bytes", format!("{memory:.0}")),
-            ("hit_percent", format!("{hits:.1}")),
-            ("misses_per_s", format!("{misses:.1}")),
-        ] {
-            sum.0.push((format!("{percent}:{name}"), value));
-        }
+        sum.add(format!("{percent}:memory_bytes"), format!("{memory:.0}"));
+        sum.add(format!("{percent}:hit_percent"), format!("{hits:.1}"));
+        sum.add(format!("{percent}:misses_per_s"), format!("{misses:.1}"));
     }
     let gain = compressed
         .iter()
         .sum::<u64>()
         .checked_div(compressed.len() as u64);
     if let Some(gain) = gain {
-        let name = "compressed_items_percent".to_owned();
-        sum.0.push((name, gain.to_string()));
+        sum.add("compressed_items_percent", gain);
     }
     if all_compress {
-        sum.0.push(("compresses".to_owned(), "yes".to_owned()));
+        sum.add("compresses", "yes");
     }
     let (text, sizes) = list_output(&lists::SIZES, &sum, &sum.rows(""));
     let json = json!({

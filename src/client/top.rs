@@ -152,9 +152,9 @@ fn read_all(context: &CliContext, nodes: &mut [TopNode]) -> (Report, ClientResul
             row.push(("error", error.to_string()));
         }
         first = first.and(result);
-        let row = row.into_iter();
-        let lines = row.map(|(name, value)| (format!("{index}:{name}"), value));
-        report.0.extend(lines);
+        for (name, value) in row {
+            report.add(format!("{index}:{name}"), value);
+        }
     }
     (report, first)
 }

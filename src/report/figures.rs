@@ -11,6 +11,10 @@ use crate::key_text::{key_word, percent_decode};
 pub struct Report(pub Vec<(String, String)>);
 
 impl Report {
+    pub fn add(&mut self, name: impl Into<String>, value: impl ToString) {
+        self.0.push((name.into(), value.to_string()));
+    }
+
     pub fn get(&self, name: &str) -> Option<&str> {
         let found = self.0.iter().find(|(other, _)| other == name);
         found.map(|(_, value)| value.as_str())
