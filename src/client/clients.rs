@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use super::connection::reply_error;
+use super::connection::expect_done;
 use super::report::list_output;
 use super::{CliContext, ClientConnection, ClientError, ClientResult};
-use crate::protocol::client::{Reply, is_key};
+use crate::protocol::client::is_key;
 use crate::report::figures::Report;
 use crate::report::{List, lists};
 
@@ -119,8 +119,6 @@ fn kill(context: &CliContext, client: &[u8]) -> ClientResult<()> {
     }
     let mut connection = context.connect()?;
     let line = connection.ask("client kill KEY", client)?;
-    match Reply::parse(&line) {
-        Reply::Done => context.show_done("closed", json!({ "killed": true })),
-        _ => Err(reply_error(&line).if_unsupported("`client kill` needs larderd")),
-    }
+    expect_done(&line, "`client kill` needs larderd")?;
+    context.show_done("closed", json!({ "killed": true }))
 }

@@ -355,6 +355,14 @@ pub(super) fn reply_error(line: &[u8]) -> ClientError {
     }
 }
 
+/// Fails unless the reply is a success. `missing` is the error of a server that does not have the command.
+pub(super) fn expect_done(line: &[u8], missing: &str) -> ClientResult<()> {
+    match Reply::parse(line) {
+        Reply::Done => Ok(()),
+        _ => Err(reply_error(line).if_unsupported(missing)),
+    }
+}
+
 /// An error reply as text, which may be shortened.
 pub(super) fn error_text(line: &[u8]) -> String {
     text(&line[..line.len().min(ERROR_SIZE)])

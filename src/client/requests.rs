@@ -3,7 +3,7 @@
 //! `ClientConnection::call` gets each request in three forms: for the binary protocol, for the text protocol, and as a meta command for
 //! keys that the text protocol does not allow. Their replies become the same [`FetchedItem`].
 
-use super::connection::{ClientConnection, reply_error, text};
+use super::connection::{ClientConnection, expect_done, reply_error, text};
 use super::{ClientError, ClientResult};
 use crate::protocol::binary::{Opcode, Status};
 use crate::protocol::client::archive::LINE_END;
@@ -187,11 +187,8 @@ impl ClientConnection {
     /// Deletes all items whose key begins with `prefix`, now or after this many seconds.
     pub fn flush_prefix(&mut self, prefix: &[u8], delay_s: u32) -> ClientResult<()> {
         let line = self.ask(&format!("flush_prefix KEY {delay_s}"), prefix)?;
-        match Reply::parse(&line) {
-            Reply::Done => Ok(()),
-            _ => Err(reply_error(&line)
-                .if_unsupported("this server has no `flush_prefix`: it needs a newer larderd")),
-        }
+        let missing = "this server has no `flush_prefix`: it needs a newer larderd";
+        expect_done(&line, missing)
     }
 
     /// `config get`; `None` if the key does not exist.

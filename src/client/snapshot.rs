@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::connection::reply_error;
+use super::connection::expect_done;
 use super::{CliContext, ClientError, ClientResult};
-use crate::protocol::client::Reply;
 use crate::report::units;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -18,9 +17,7 @@ pub(super) fn run(context: &CliContext) -> ClientResult<()> {
         if line.starts_with(b"BUSY") {
             return Err(ClientError::refused("a snapshot is already in progress"));
         }
-        if Reply::parse(&line) != Reply::Done {
-            return Err(reply_error(&line).if_unsupported("snapshots need larderd"));
-        }
+        expect_done(&line, "snapshots need larderd")?;
         let report = loop {
             let report = connection.stats(&[b"larder"])?;
             if report.number("snapshot_in_progress") == 0 {
