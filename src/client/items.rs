@@ -230,17 +230,19 @@ pub(super) fn store(context: &CliContext, how: Storage, item: &NewItem) -> Clien
     };
     let mut connection = context.connect_for(key)?;
     connection.store(how, key, item.flags, item.ttl, value)?;
-    context.show_done("stored", with_bytes("key", key, json!({ "stored": true })))
+    show_changed(context, key, "stored")
+}
+
+/// `word` is the text on a terminal, and a member of the JSON object.
+fn show_changed(context: &CliContext, key: &Key, word: &str) -> ClientResult<()> {
+    context.show_done(word, with_bytes("key", key, json!({ word: true })))
 }
 
 pub(super) fn delete(context: &CliContext, options: &ItemKeys) -> ClientResult<()> {
     for_each_key(context, &options.keys, |connection, key| {
         let is_found = connection.delete(key)?;
         if is_found {
-            context.show_done(
-                "deleted",
-                with_bytes("key", key, json!({ "deleted": true })),
-            )?;
+            show_changed(context, key, "deleted")?;
         }
         Ok(is_found)
     })
@@ -251,10 +253,7 @@ pub(super) fn touch(context: &CliContext, options: &Touch) -> ClientResult<()> {
     if !context.connect_for(key)?.touch(key, options.ttl)? {
         return Err(ClientError::NotFound);
     }
-    context.show_done(
-        "touched",
-        with_bytes("key", key, json!({ "touched": true })),
-    )
+    show_changed(context, key, "touched")
 }
 
 pub(super) fn count(context: &CliContext, options: &Count, is_down: bool) -> ClientResult<()> {
