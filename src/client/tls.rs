@@ -9,6 +9,7 @@ use std::sync::Arc;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{CertificateError, ClientConfig, ClientConnection};
+use socket2::Socket;
 
 use super::{ClientError, ClientResult};
 use crate::limits::CERTIFICATE_FILE_SIZE_MAX;
@@ -67,11 +68,7 @@ impl ClientTls {
     }
 
     /// Performs the handshake on a blocking socket.
-    pub(super) fn begin(
-        &self,
-        host: &str,
-        socket: &mut (impl Read + Write),
-    ) -> io::Result<ClientTlsStream> {
+    pub(super) fn begin(&self, host: &str, socket: &mut Socket) -> io::Result<ClientTlsStream> {
         let name = match &self.server_name {
             Some(name) => name.clone(),
             None => name(host).map_err(io::Error::other)?,
@@ -140,11 +137,7 @@ pub(super) struct ClientTlsStream(ClientConnection);
 impl ClientTlsStream {
     /// Reads decrypted bytes; 0 is the end. It reads even while sending blocks: the server may not read requests before its replies are
     /// taken.
-    pub(super) fn read(
-        &mut self,
-        socket: &mut (impl Read + Write),
-        into: &mut [u8],
-    ) -> io::Result<usize> {
+    pub(super) fn read(&mut self, socket: &mut Socket, into: &mut [u8]) -> io::Result<usize> {
         loop {
             match self.0.reader().read(into) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -162,11 +155,7 @@ impl ClientTlsStream {
     }
 
     /// Encrypts bytes and sends what the socket accepts; returns how many bytes were encrypted. Earlier bytes are sent first.
-    pub(super) fn write(
-        &mut self,
-        socket: &mut (impl Read + Write),
-        bytes: &[u8],
-    ) -> io::Result<usize> {
+    pub(super) fn write(&mut self, socket: &mut Socket, bytes: &[u8]) -> io::Result<usize> {
         self.flush(socket)?;
         let taken = self.0.writer().write(bytes)?;
         // The bytes count as written. An error is returned by the next call.
@@ -175,7 +164,7 @@ impl ClientTlsStream {
     }
 
     /// Sends encrypted bytes.
-    pub(super) fn flush(&mut self, socket: &mut (impl Read + Write)) -> io::Result<()> {
+    pub(super) fn flush(&mut self, socket: &mut Socket) -> io::Result<()> {
         while self.0.wants_write() {
             if self.0.write_tls(socket)? == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
