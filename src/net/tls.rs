@@ -562,11 +562,11 @@ impl TlsStream {
                 ),
             });
             // Sends the alert, if the client still reads.
-            let _ = self.flush(socket);
+            self.flush(socket, &mut false);
             self.ended = Some(Received::Broken);
             return false;
         }
-        if self.connection.wants_write() && self.flush(socket).result == Sent::Broken {
+        if self.connection.wants_write() && self.flush(socket, &mut false) == Sent::Broken {
             self.ended = Some(Received::Broken);
         }
         in_handshake && !self.connection.is_handshaking()
@@ -604,15 +604,10 @@ impl TlsStream {
         let mut moved = false;
         // Removes empty parts at the front.
         IoSlice::advance_slices(&mut parts, 0);
-        loop {
-            let flushed = self.flush(socket);
-            moved |= flushed.moved;
-            if flushed.result != Sent::All || parts.is_empty() {
-                return Sending {
-                    result: flushed.result,
-                    count,
-                    moved,
-                };
+        let result = loop {
+            let result = self.flush(socket, &mut moved);
+            if result != Sent::All || parts.is_empty() {
+                break result;
             }
             match self.connection.writer().write_vectored(parts) {
                 Ok(taken) if taken > 0 => {
@@ -620,38 +615,26 @@ impl TlsStream {
                     IoSlice::advance_slices(&mut parts, taken);
                 }
                 // Impossible: after a flush the buffer has room.
-                Ok(_) | Err(_) => {
-                    return Sending {
-                        result: Sent::Broken,
-                        count,
-                        moved,
-                    };
-                }
+                Ok(_) | Err(_) => break Sent::Broken,
             }
+        };
+        Sending {
+            result,
+            count,
+            moved,
         }
     }
 
-    fn flush(&mut self, socket: BorrowedFd<'_>) -> Sending {
-        let mut moved = false;
-        let mut result = Sent::All;
+    /// Sends encrypted output. Sets `moved` if the client takes something.
+    fn flush(&mut self, socket: BorrowedFd<'_>, moved: &mut bool) -> Sent {
         while self.connection.wants_write() {
             match self.connection.write_tls(&mut Pipe::new(socket)) {
-                Ok(_) => moved = true,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    result = Sent::Part;
-                    break;
-                }
-                Err(_) => {
-                    result = Sent::Broken;
-                    break;
-                }
+                Ok(_) => *moved = true,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Sent::Part,
+                Err(_) => return Sent::Broken,
             }
         }
-        Sending {
-            result,
-            count: 0,
-            moved,
-        }
+        Sent::All
     }
 
     /// Sends `close_notify`.
@@ -659,7 +642,7 @@ impl TlsStream {
         if self.failure.is_none() && !self.connection.is_handshaking() && !self.is_blocked() {
             self.connection.send_close_notify();
             // If that fails, the client sees the end of the connection.
-            let _ = self.flush(socket);
+            self.flush(socket, &mut false);
         }
     }
 }
