@@ -33,6 +33,14 @@ pub(crate) fn split(text: &str) -> Result<(&str, Option<u16>), &'static str> {
     }
 }
 
+/// The text that [`split`] reads as this host and port.
+pub(crate) fn join(host: &str, port: u16) -> String {
+    match host.contains(':') {
+        true => format!("[{host}]:{port}"),
+        false => format!("{host}:{port}"),
+    }
+}
+
 /// `host` is this host: a loopback address or `localhost`.
 pub(crate) fn is_local(host: &str) -> bool {
     host.parse()

@@ -78,15 +78,9 @@ impl AdminListen {
         if self.is_local() || *port == 0 {
             return None;
         }
-        let host = if is_any {
-            ip?.to_string()
-        } else {
-            host.clone()
-        };
-        let place = Self::Tcp {
-            host,
-            port: *port,
-            optional: false,
+        let place = match is_any {
+            true => host_port::join(&ip?.to_string(), *port),
+            false => host_port::join(host, *port),
         };
         let scheme = if is_tls { "https" } else { "http" };
         Some(format!("{scheme}://{place}/"))
@@ -103,21 +97,17 @@ impl AdminListen {
 
 impl fmt::Display for AdminListen {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (host, port) = match self {
-            Self::Off => return f.write_str("off"),
-            Self::Unix(path) => return write!(f, "{}", path.display()),
+        match self {
+            Self::Off => f.write_str("off"),
+            Self::Unix(path) => write!(f, "{}", path.display()),
             Self::Tcp {
                 host,
                 port,
                 optional,
             } => {
-                f.write_str(if *optional { "-" } else { "" })?;
-                (host, port)
+                let mark = if *optional { "-" } else { "" };
+                write!(f, "{mark}{}", host_port::join(host, *port))
             }
-        };
-        match host.contains(':') {
-            true => write!(f, "[{host}]:{port}"),
-            false => write!(f, "{host}:{port}"),
         }
     }
 }
