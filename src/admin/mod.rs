@@ -33,8 +33,8 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{Builder, JoinHandle};
+use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
 
 use mio::Waker;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -44,7 +44,6 @@ pub use state::{Phase, StuckThreads};
 
 use auth::AdminAuth;
 use state::AdminState;
-use thread::AdminThread;
 
 use crate::config::Config;
 use crate::config::admin::AdminListen;
@@ -74,7 +73,6 @@ pub struct AdminServer {
     state: Arc<AdminState>,
     auth: AdminAuth,
     address: String,
-    stopping: Arc<AtomicBool>,
     waker: Waker,
     thread: Option<JoinHandle<()>>,
     /// Removes the unix socket when dropped.
@@ -143,27 +141,14 @@ impl BoundAdmin {
         find_stuck: StuckThreads,
     ) -> Result<AdminServer, StartError> {
         let state = Arc::new(AdminState::new(shared, sources, find_stuck));
-        let stopping = Arc::new(AtomicBool::new(false));
-        let no_thread =
-            |error| StartError::new(format!("cannot start the admin listener: {error}"));
-        let thread = AdminThread::new(
-            self.socket,
-            Arc::clone(&state),
-            self.auth.clone(),
-            self.tls,
-            Arc::clone(&stopping),
-        )
-        .map_err(no_thread)?;
-        let waker = thread.waker().map_err(no_thread)?;
-        let thread = Builder::new()
-            .name("larder-admin".to_owned())
-            .spawn(move || thread.run())
-            .map_err(no_thread)?;
+        let started = thread::spawn(self.socket, Arc::clone(&state), self.auth.clone(), self.tls);
+        let (thread, waker) = started.map_err(|error| {
+            StartError::new(format!("cannot start the admin listener: {error}"))
+        })?;
         Ok(AdminServer {
             state,
             auth: self.auth,
             address: self.address,
-            stopping,
             waker,
             thread: Some(thread),
             _file: self.file,
@@ -223,7 +208,7 @@ impl AdminServer {
 
 impl Drop for AdminServer {
     fn drop(&mut self) {
-        self.stopping.store(true, Ordering::Release);
+        self.state.stopping.store(true, Ordering::Release);
         // The thread also checks once a second.
         let _ = self.waker.wake();
         if let Some(thread) = self.thread.take()

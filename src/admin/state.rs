@@ -1,5 +1,6 @@
 //! State of the admin listener: phase, sources of settings, request counters.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -36,6 +37,8 @@ pub(super) struct AdminState {
     pub(super) requests: Counter,
     /// Requests rejected for a missing token, a wrong host or a wrong origin.
     pub(super) denied: Counter,
+    /// Ends the thread.
+    pub(super) stopping: AtomicBool,
 }
 
 impl AdminState {
@@ -49,6 +52,7 @@ impl AdminState {
             find_stuck: Mutex::new(find_stuck),
             requests: Counter::default(),
             denied: Counter::default(),
+            stopping: AtomicBool::new(false),
         }
     }
 

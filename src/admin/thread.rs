@@ -4,8 +4,10 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
+use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
 use log::Level;
@@ -33,51 +35,47 @@ const ACCEPT_COUNT: usize = ADMIN_CONNECTION_COUNT_MAX / 4;
 /// Interval of the periodic work.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) struct AdminThread {
+/// Starts the thread. The waker makes it look at [`AdminState::stopping`].
+pub(super) fn spawn(
+    listener: Socket,
+    state: Arc<AdminState>,
+    auth: AdminAuth,
+    tls: Option<Arc<ServerTls>>,
+) -> io::Result<(JoinHandle<()>, Waker)> {
+    let poll = Poll::new()?;
+    let registry = poll.registry();
+    let descriptor = listener.as_raw_fd();
+    registry.register(&mut SourceFd(&descriptor), ANY, Interest::READABLE)?;
+    let waker = Waker::new(registry, ANY)?;
+    let thread = AdminThread {
+        poll,
+        listener,
+        state,
+        auth,
+        tls,
+        connections: Vec::new(),
+        ticked_at: Instant::now(),
+    };
+    let builder = Builder::new().name("larder-admin".to_owned());
+    Ok((builder.spawn(move || thread.run())?, waker))
+}
+
+struct AdminThread {
     poll: Poll,
     listener: Socket,
     state: Arc<AdminState>,
     auth: AdminAuth,
     tls: Option<Arc<ServerTls>>,
-    stopping: Arc<AtomicBool>,
     /// In the order of accepting.
     connections: Vec<AdminConnection>,
     ticked_at: Instant,
 }
 
 impl AdminThread {
-    pub(super) fn new(
-        listener: Socket,
-        state: Arc<AdminState>,
-        auth: AdminAuth,
-        tls: Option<Arc<ServerTls>>,
-        stopping: Arc<AtomicBool>,
-    ) -> io::Result<Self> {
-        let poll = Poll::new()?;
-        let descriptor = std::os::fd::AsRawFd::as_raw_fd(&listener);
-        let registry = poll.registry();
-        registry.register(&mut SourceFd(&descriptor), ANY, Interest::READABLE)?;
-        Ok(Self {
-            poll,
-            listener,
-            state,
-            auth,
-            tls,
-            stopping,
-            connections: Vec::new(),
-            ticked_at: Instant::now(),
-        })
-    }
-
-    /// Makes the thread look at `stopping`.
-    pub(super) fn waker(&self) -> io::Result<Waker> {
-        Waker::new(self.poll.registry(), ANY)
-    }
-
-    pub(super) fn run(mut self) {
+    fn run(mut self) {
         let mut events = Events::with_capacity(2 * ADMIN_CONNECTION_COUNT_MAX);
         let mut has_work = true;
-        while !self.stopping.load(Ordering::Acquire) {
+        while !self.state.stopping.load(Ordering::Acquire) {
             let timeout = if has_work {
                 Duration::ZERO
             } else {
