@@ -87,44 +87,41 @@ impl BoundAdmin {
         fd_store: &mut FdStore,
     ) -> Result<Option<Self>, StartError> {
         let listen = &config.admin;
-        let token = config.admin_token_file.as_deref();
-        let bound = match listen {
+        let failed = |error| StartError::listen(listen, "--admin", &error);
+        let (socket, address, path, file) = match listen {
             AdminListen::Off => return Ok(None),
-            AdminListen::Tcp { host, port, .. } => {
-                let scheme = if tls.is_some() { "https" } else { "http" };
-                bind_tcp(host, *port, fd_store)
-                    .map(|(socket, address)| (socket, format!("{scheme}://{address}/"), None))
-            }
+            AdminListen::Tcp {
+                host,
+                port,
+                optional,
+            } => match bind_tcp(host, *port, fd_store) {
+                Ok((socket, address)) => {
+                    let scheme = if tls.is_some() { "https" } else { "http" };
+                    (socket, format!("{scheme}://{address}/"), None, None)
+                }
+                Err(error) if *optional && error.kind() == io::ErrorKind::AddrInUse => {
+                    log::warn!(
+                        "no metrics and health checks, another process uses the port  admin={listen}"
+                    );
+                    return Ok(None);
+                }
+                Err(error) => return Err(failed(error)),
+            },
             AdminListen::Unix(path) => {
                 let bound = fd_store.unix(path, config.unix_mode(), BACKLOG);
-                bound.map(|(socket, file)| (socket, path.display().to_string(), file))
+                let (socket, file) = bound.map_err(failed)?;
+                (socket, path.display().to_string(), Some(path.clone()), file)
             }
         };
-        if let AdminListen::Tcp { optional, .. } = listen
-            && let Err(error) = &bound
-            && error.kind() == io::ErrorKind::AddrInUse
-            && *optional
-        {
-            log::warn!(
-                "no metrics and health checks, another process uses the port  admin={listen}"
-            );
-            return Ok(None);
-        }
-        let auth = AdminAuth::new(listen, token).map_err(StartError::new);
-        let (socket, address, file) =
-            bound.map_err(|error| StartError::listen(listen, "--admin", &error))?;
-        let path = match listen {
-            AdminListen::Unix(path) => Some(path.clone()),
-            AdminListen::Off | AdminListen::Tcp { .. } => None,
-        };
+        let auth = AdminAuth::new(listen, config.admin_token_file.as_deref());
         Ok(Some(Self {
             socket,
             address,
+            // A unix socket is reachable only from this host.
+            tls: tls.filter(|_| path.is_none()),
             path,
             file,
-            auth: auth?,
-            // A unix socket is reachable only from this host.
-            tls: tls.filter(|_| matches!(listen, AdminListen::Tcp { .. })),
+            auth: auth.map_err(StartError::new)?,
         }))
     }
 
