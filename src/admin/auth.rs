@@ -76,16 +76,8 @@ impl AccessRefusal {
     }
 }
 
-/// Error of the token file.
-#[derive(Debug, thiserror::Error)]
-#[error("--admin-token-file {}: {reason}", path.display())]
-pub struct TokenError {
-    path: PathBuf,
-    reason: String,
-}
-
 impl AdminAuth {
-    pub(super) fn new(listen: &AdminListen, file: Option<&Path>) -> Result<Self, TokenError> {
+    pub(super) fn new(listen: &AdminListen, file: Option<&Path>) -> Result<Self, String> {
         let token = match file {
             None => None,
             Some(path) => Some(Arc::new(Token {
@@ -106,7 +98,7 @@ impl AdminAuth {
     }
 
     /// Reads the token file again. After an error the old token stays valid.
-    pub fn reload(&self) -> Result<(), TokenError> {
+    pub fn reload(&self) -> Result<(), String> {
         if let Some(token) = &self.token {
             token.hash.store(load(&token.path)?.into());
         }
@@ -207,11 +199,8 @@ fn credentials(authorization: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
 }
 
 /// Reads the token, the first line of the file.
-fn load(path: &Path) -> Result<TokenHash, TokenError> {
-    let wrong = |reason: String| TokenError {
-        path: path.to_owned(),
-        reason,
-    };
+fn load(path: &Path) -> Result<TokenHash, String> {
+    let wrong = |reason: String| format!("--admin-token-file {}: {reason}", path.display());
     let line = text_file::read_secret(path, FILE_SIZE_MAX)
         .map_err(|error| wrong(format!("cannot be read: {error}")))?;
     let token = line.trim_ascii();
@@ -444,7 +433,7 @@ mod tests {
     fn invalid_token_files_are_errors_that_do_not_show_the_content() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("token");
-        let missing = load(&path).unwrap_err().to_string();
+        let missing = load(&path).unwrap_err();
         assert!(missing.contains("--admin-token-file"), "{missing}");
         for text in [
             "",
@@ -453,7 +442,7 @@ mod tests {
             "0123456789 abcdef",
         ] {
             std::fs::write(&path, text).unwrap();
-            let error = load(&path).unwrap_err().to_string();
+            let error = load(&path).unwrap_err();
             assert!(text.trim().is_empty() || !error.contains(text), "{error}");
         }
         std::fs::write(&path, "x".repeat(1024)).unwrap();

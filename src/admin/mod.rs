@@ -39,7 +39,7 @@ use std::thread::JoinHandle;
 use mio::Waker;
 use socket2::{Domain, Protocol, Socket, Type};
 
-pub use auth::{AdminAuth as AdminHandle, TokenError};
+pub use auth::AdminAuth as AdminHandle;
 pub use state::{Phase, StuckThreads};
 
 use auth::AdminAuth;
