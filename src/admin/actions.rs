@@ -32,9 +32,7 @@ type ActionResult = Result<String, (HttpStatus, &'static str)>;
 pub(super) type AdminAction = fn(&AdminState, &HttpRequest<'_>) -> ActionResult;
 
 pub(super) fn cache_memlimit(state: &AdminState, request: &HttpRequest<'_>) -> ActionResult {
-    let megabytes = request
-        .parameter("megabytes")
-        .and_then(|text| text.parse().ok());
+    let megabytes = request.number("megabytes", None);
     let megabytes = megabytes.ok_or((HttpStatus::BadRequest, "?megabytes= must be a number"))?;
     match state.shared.change_memory_limit(megabytes) {
         Ok(()) => Ok(format!("the memory limit is {megabytes} MiB")),
@@ -114,9 +112,7 @@ pub(super) fn snapshot(state: &AdminState, _: &HttpRequest<'_>) -> ActionResult 
 }
 
 pub(super) fn verbosity(state: &AdminState, request: &HttpRequest<'_>) -> ActionResult {
-    let level = request
-        .parameter("level")
-        .and_then(|text| text.parse().ok());
+    let level = request.number("level", None);
     let level = level.filter(|level| *level <= VERBOSITY_MAX);
     let level = level.ok_or((HttpStatus::BadRequest, "?level= must be 0, 1 or 2"))?;
     state.shared.change_verbosity(level);

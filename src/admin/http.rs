@@ -2,6 +2,8 @@
 //!
 //! Pure: no socket, no clock. Requests with a body are rejected; parameters are in the query.
 
+use std::str::FromStr;
+
 use crate::limits::{ADMIN_HEAD_SIZE_MAX, ADMIN_HEADER_COUNT_MAX};
 use crate::named_enum::named_enum;
 
@@ -38,6 +40,12 @@ impl<'a> HttpRequest<'a> {
     pub(super) fn parameter(&self, name: &str) -> Option<&'a str> {
         let mut pairs = self.query.split('&');
         pairs.find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+    }
+
+    /// A numeric query parameter: `default` if it is missing, `None` if it is invalid.
+    pub(super) fn number<N: FromStr>(&self, name: &str, default: Option<N>) -> Option<N> {
+        self.parameter(name)
+            .map_or(default, |text| text.parse().ok())
     }
 }
 

@@ -1,6 +1,5 @@
 //! Routes of the admin listener: one table row for each path.
 
-use std::str::FromStr;
 use std::time::Instant;
 
 use serde_json::Value;
@@ -148,28 +147,18 @@ fn history(state: &AdminState, request: &HttpRequest<'_>) -> Response {
     let span = request
         .parameter("span")
         .map_or(Some(Span::default()), Span::parse);
-    match (span, number(request, "since")) {
+    match (span, request.number("since", Some(0))) {
         (Some(span), Some(since)) => json(&page::history(state, span, since)),
         _ => Response::refusal(HttpStatus::BadRequest),
     }
 }
 
 fn clients(state: &AdminState, now: Now, request: &HttpRequest<'_>) -> Response {
-    let limit = request
-        .parameter("limit")
-        .map_or(Some(api::CLIENT_COUNT_DEFAULT), |text| text.parse().ok())
-        .filter(|limit| (1..=api::CLIENT_COUNT_MAX).contains(limit));
-    match (limit, number(request, "after")) {
+    let limit = request.number("limit", Some(api::CLIENT_COUNT_DEFAULT));
+    let limit = limit.filter(|limit| (1..=api::CLIENT_COUNT_MAX).contains(limit));
+    match (limit, request.number("after", Some(0))) {
         (Some(limit), Some(after)) => json(&api::clients(state, now, after, limit)),
         _ => Response::refusal(HttpStatus::BadRequest),
-    }
-}
-
-/// A numeric query parameter: 0 if missing, `None` if invalid.
-fn number<N: FromStr + Default>(request: &HttpRequest<'_>, name: &str) -> Option<N> {
-    match request.parameter(name) {
-        None => Some(N::default()),
-        Some(text) => text.parse().ok(),
     }
 }
 
