@@ -29,30 +29,20 @@ impl Display for Escaped<'_> {
 }
 
 /// A sentence of larder, in which `backquotes` enclose code.
-struct Prose<'t>(&'t str);
-
-impl Display for Prose<'_> {
-    fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
-        for (index, part) in self.0.split('`').enumerate() {
-            let is_code = index % 2 == 1;
-            let (begin, end) = if is_code {
-                ("<code>", "</code>")
-            } else {
-                ("", "")
-            };
-            write!(out, "{begin}{}{end}", Escaped(part))?;
-        }
-        Ok(())
-    }
+fn prose(text: &str) -> String {
+    let parts = text.split('`').enumerate();
+    let parts = parts.map(|(index, part)| match index % 2 {
+        1 => format!("<code>{}</code>", Escaped(part)),
+        _ => Escaped(part).to_string(),
+    });
+    parts.collect()
 }
 
 /// Advice with links to the form that changes the setting.
 fn advice(text: &str) -> String {
     let link =
         |html: String, words| html.replace(words, &format!(r##"<a href="#changes">{words}</a>"##));
-    ["raise -m", "lower -m"]
-        .into_iter()
-        .fold(Prose(text).to_string(), link)
+    ["raise -m", "lower -m"].into_iter().fold(prose(text), link)
 }
 
 /// A list with its heading.
@@ -88,7 +78,7 @@ impl Section {
 
 impl Display for Section {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
-        let (id, title, note) = (self.list.id, self.list.title, Prose(self.note.trim()));
+        let (id, title, note) = (self.list.id, self.list.title, prose(self.note.trim()));
         write!(
             out,
             r#"<section id="{id}"><h2 id="{id}-title">{title}</h2><p class="note">{note}</p>{}"#,
@@ -128,12 +118,9 @@ impl Display for Section {
                 } else {
                     ["td", "td"]
                 };
-                write!(
-                    out,
-                    "<{begin} class=\"{}\"{}</{end}>",
-                    class(column),
-                    CellContent(column, cell)
-                )?;
+                write!(out, r#"<{begin} class="{}""#, class(column))?;
+                write_content(out, column, cell)?;
+                write!(out, "</{end}>")?;
             }
             if self.can_close {
                 let id = &row.id;
@@ -159,32 +146,28 @@ const fn class(column: &TableColumn) -> &'static str {
 }
 
 /// The end of the tag, and the content.
-struct CellContent<'c>(&'c TableColumn, &'c Cell);
-
-impl Display for CellContent<'_> {
-    fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
-        let (Self(column, cell), words) = (self, Escaped(self.1.text()));
-        if let Some(number) = cell.number {
-            write!(out, r#" data-number="{number}""#)?;
+fn write_content(out: &mut Formatter<'_>, column: &TableColumn, cell: &Cell) -> fmt::Result {
+    let words = Escaped(cell.text());
+    if let Some(number) = cell.number {
+        write!(out, r#" data-number="{number}""#)?;
+    }
+    match (column.kind, cell.number) {
+        _ if column.definition.figure == "advice" => write!(out, ">{}", advice(cell.text())),
+        _ if column.definition.figure == "finding" => write!(out, ">{}", prose(cell.text())),
+        // The script looks up the key.
+        (FigureKind::Key, _) if cell.text.is_some() => {
+            write!(out, r##"><a class="look" href="#keys">{words}</a>"##)
         }
-        match (column.kind, cell.number) {
-            _ if column.definition.figure == "advice" => write!(out, ">{}", advice(cell.text())),
-            _ if column.definition.figure == "finding" => write!(out, ">{}", Prose(cell.text())),
-            // The script looks up the key.
-            (FigureKind::Key, _) if cell.text.is_some() => {
-                write!(out, r##"><a class="look" href="#keys">{words}</a>"##)
-            }
-            (FigureKind::Link, _) if cell.text().starts_with("http") => {
-                write!(out, r#"><a href="{words}">open</a>"#)
-            }
-            (FigureKind::Percent, Some(percent)) => {
-                write!(
-                    out,
-                    r#"><svg aria-hidden="true"><rect width="{percent}%" height="100%"/></svg>{words}"#
-                )
-            }
-            _ => write!(out, ">{words}"),
+        (FigureKind::Link, _) if cell.text().starts_with("http") => {
+            write!(out, r#"><a href="{words}">open</a>"#)
         }
+        (FigureKind::Percent, Some(percent)) => {
+            write!(
+                out,
+                r#"><svg aria-hidden="true"><rect width="{percent}%" height="100%"/></svg>{words}"#
+            )
+        }
+        _ => write!(out, ">{words}"),
     }
 }
 

@@ -29,35 +29,22 @@ pub(super) fn look_up(state: &AdminState, now: Now, key: Option<&[u8]>, has_toke
     let key = key.filter(|_| are_keys_shown);
     let found = key.and_then(|key| {
         store.fetch(&store.key(key), now, &fetch, |fetched| match fetched {
-            Fetched::Hit(hit) if hit.is_on_flash() => {
-                let note = "The value is on flash. `larder get` shows it.";
-                Some((item(hit, now), Err(note)))
-            }
-            Fetched::Hit(hit) if !has_token => {
-                let note = "The value is shown only with a token (--admin-token-file).";
-                Some((item(hit, now), Err(note)))
-            }
-            Fetched::Hit(hit) => Some((item(hit, now), Ok(ShownValue::of(hit)))),
+            Fetched::Hit(hit) => Some((item(hit, now), ShownValue::of(hit, has_token))),
             Fetched::Miss(_) => None,
         })
     });
-    let (report, note, value) = match found {
-        None if !are_keys_shown => (Report::default(), KEYS_NOT_SHOWN, String::new()),
-        None => (Report::default(), "No item has this key.", String::new()),
-        Some((item, Err(note))) => (item, note, String::new()),
-        Some((item, Ok(value))) => {
-            let (value, is_cut) = match value {
-                ShownValue::Copied(value) => (value, false),
-                ShownValue::Pinned(pin) => read(state, pin),
-            };
-            let note = if is_cut {
-                "The first 16 KiB of the value:"
-            } else {
-                ""
-            };
-            let value = format!("<pre id=\"value\">\n{}</pre>", Escaped(&value_text(&value)));
-            (item, note, value)
-        }
+    let (report, value) = found.unwrap_or_else(|| match are_keys_shown {
+        true => (Report::default(), ShownValue::Note("No item has this key.")),
+        false => (Report::default(), ShownValue::Note(KEYS_NOT_SHOWN)),
+    });
+    let html = |value: &[u8]| format!("<pre id=\"value\">\n{}</pre>", Escaped(&value_text(value)));
+    let (note, value) = match value {
+        ShownValue::Note(note) => (note, String::new()),
+        ShownValue::Copied(value) => ("", html(&value)),
+        ShownValue::Pinned(pin) => match read(state, pin) {
+            (value, true) => ("The first 16 KiB of the value:", html(&value)),
+            (value, false) => ("", html(&value)),
+        },
     };
     let section = Section::new(&lists::ITEM, &report, &report.rows(""), now.unix_s);
     format!(r#"<div id="found"><p class="note" role="status">{note}</p>{section}{value}</div>"#)
@@ -67,10 +54,18 @@ pub(super) fn look_up(state: &AdminState, now: Now, key: Option<&[u8]>, has_toke
 enum ShownValue {
     Copied(Vec<u8>),
     Pinned(Pin),
+    /// The reason why there is none.
+    Note(&'static str),
 }
 
 impl ShownValue {
-    fn of(hit: &Hit<'_>) -> Self {
+    fn of(hit: &Hit<'_>, has_token: bool) -> Self {
+        if hit.is_on_flash() {
+            return Self::Note("The value is on flash. `larder get` shows it.");
+        }
+        if !has_token {
+            return Self::Note("The value is shown only with a token (--admin-token-file).");
+        }
         if hit.value_size() as usize > COPY_ALONE_MAX {
             return Self::Pinned(hit.pin());
         }
