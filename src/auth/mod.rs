@@ -55,7 +55,8 @@ enum Secret {
 
 struct PlainPassword {
     password: Zeroizing<Vec<u8>>,
-    keys: OnceLock<(ScramParams, ScramKeys)>,
+    /// Computed at the first login with SCRAM.
+    credential: OnceLock<ScramCredential>,
 }
 
 #[derive(Clone)]
@@ -175,7 +176,8 @@ impl HashTask {
                 let user = self.user.as_ref().filter(|_| fits)?;
                 let signature = Some(proof.signature(&keys));
                 if let Some(known) = user.plain_password() {
-                    let _ = known.keys.set((proof.params, keys));
+                    let params = proof.params;
+                    let _ = known.credential.set(ScramCredential { params, keys });
                 }
                 Some(LoginSuccess {
                     identity: user.identity.clone(),
@@ -216,19 +218,18 @@ impl User {
         }
     }
 
+    /// The SCRAM entry of the users file.
+    fn credential(&self) -> Option<&ScramCredential> {
+        match self.hashed()? {
+            Hashed::Scram(credential) => Some(credential),
+            Hashed::Argon2(_) => None,
+        }
+    }
+
     fn keys(&self, params: &ScramParams) -> Option<&ScramKeys> {
-        let (made, keys) = match &self.secret {
-            Secret::Plain(_, known) => {
-                let (made, keys) = known.as_ref()?.keys.get()?;
-                (made, keys)
-            }
-            Secret::Hashed(hashed, _) => match &**hashed {
-                Hashed::Argon2(_) => return None,
-                Hashed::Scram(entry) => (&entry.params, &entry.keys),
-            },
-            Secret::Unsupported => return None,
-        };
-        (made == params).then_some(keys)
+        let computed = || self.plain_password()?.credential.get();
+        let credential = self.credential().or_else(computed)?;
+        (credential.params == *params).then_some(&credential.keys)
     }
 }
 
@@ -355,13 +356,8 @@ impl Users {
         };
         // `NAME@OTHER` gets the salt of `NAME@HOST`, as with the salts of unknown names.
         let (found, found_bare) = (self.find(name), self.find(bare));
-        match found.or(found_bare).map(|user| &user.secret) {
-            Some(Secret::Hashed(hashed, _)) => match &**hashed {
-                Hashed::Scram(entry) => entry.params.clone(),
-                Hashed::Argon2(_) => fake,
-            },
-            Some(Secret::Plain(..) | Secret::Unsupported) | None => fake,
-        }
+        let credential = found.or(found_bare).and_then(|user| user.credential());
+        credential.map_or(fake, |credential| credential.params.clone())
     }
 
     fn check_scram(&self, proof: ClientFinal) -> Result<LoginSuccess, LoginResult> {

@@ -313,7 +313,7 @@ fn secret(users: &Users, name: &str, password: &str) -> Result<Secret, &'static 
     let digest = users.digest(HashPurpose::Password, &password);
     let known = PlainPassword {
         password: Zeroizing::new(password.into_owned()),
-        keys: OnceLock::new(),
+        credential: OnceLock::new(),
     };
     Ok(Secret::Plain(digest, Some(Box::new(known))))
 }
