@@ -23,7 +23,6 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
-use ring::digest::{SHA256, digest};
 use rustix::fs::{Access, access};
 use serde_json::json;
 
@@ -42,6 +41,7 @@ use crate::atomic_file::{AtomicFile, folder, unfinished};
 use crate::protocol::client::archive::{ARCHIVE_END, LINE_END, ListedItem, Record, push_record};
 use crate::protocol::client::{Reply, command, push_fetch};
 use crate::report::units;
+use crate::scram::sha256;
 
 const BATCH_COUNT: usize = 500;
 
@@ -469,10 +469,8 @@ fn have_changed(before: &[Option<NodeFacts>], after: &[Option<NodeFacts>]) -> bo
 
 /// Short hash of a key: millions of them must fit into memory.
 fn fingerprint(key: &[u8]) -> Fingerprint {
-    let digest = digest(&SHA256, key);
-    let mut short = [0; 16];
-    short.copy_from_slice(&digest.as_ref()[..16]);
-    short
+    let digest = sha256(key);
+    std::array::from_fn(|at| digest[at])
 }
 
 /// Collects the keys of an archive, complete or interrupted, and returns the offset after its last record.

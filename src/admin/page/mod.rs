@@ -18,13 +18,13 @@ mod tiles;
 use std::sync::LazyLock;
 
 use base64ct::{Base64, Encoding};
-use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
 use super::state::{AdminState, Phase};
 use crate::VERSION;
 use crate::key_text::{parse_key_text, percent_decode};
 use crate::report::units;
+use crate::scram::sha256;
 use crate::stats::history::{HistoryFigure, Span};
 use crate::time::Now;
 use html::{Escaped, Section};
@@ -37,7 +37,7 @@ const SCRIPT: &str = include_str!("page.js");
 
 /// Content security policy: only this script and this style, requests only to this daemon, and no frames.
 pub(super) static POLICY: LazyLock<String> = LazyLock::new(|| {
-    let hash = |text: &str| Base64::encode_string(digest(&SHA256, text.as_bytes()).as_ref());
+    let hash = |text: &str| Base64::encode_string(&sha256(text.as_bytes()));
     format!(
         "default-src 'none'; script-src 'sha256-{}'; style-src 'sha256-{}'; connect-src 'self'; \
          img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
