@@ -197,7 +197,7 @@ impl ServerControl for Arc<RunningServer> {
         snapshots.map_or(SnapshotReply::Off, |snapshots| snapshots.ask())
     }
 
-    fn facts(&self) -> ServerStats {
+    fn stats(&self) -> ServerStats {
         let (user_us, system_us) = cpu_us();
         let (listen_disabled_num, time_in_listen_disabled_us, paused) =
             self.connection_limit.pauses();

@@ -222,7 +222,7 @@ fn fetch_and_change(
         log_fetch(ctx, key.bytes, seen);
     }
     if ctx.detail {
-        let prefixes = &ctx.shared().runtime_config.prefixes;
+        let prefixes = &ctx.shared().prefix_stats;
         prefixes.get(key.bytes, found.is_ok());
     }
     found.ok().flatten()
@@ -390,7 +390,7 @@ fn delete(
         sample(ctx, key.bytes, KeyAccess::Delete);
     }
     if ctx.detail {
-        ctx.shared().runtime_config.prefixes.delete(key.bytes);
+        ctx.shared().prefix_stats.delete(key.bytes);
     }
     ctx.log_lookup(key);
     let status = ctx.store().delete(key, how, ctx.now());
@@ -520,7 +520,7 @@ pub(super) fn refuse_block_end(ctx: &mut RequestContext<'_>, request: &KeyReques
 #[inline]
 pub(super) fn lookup_for_put(ctx: &RequestContext<'_>, key: &HashedKey<'_>) {
     if ctx.detail {
-        ctx.shared().runtime_config.prefixes.set(key.bytes);
+        ctx.shared().prefix_stats.set(key.bytes);
     }
     ctx.log_lookup(key);
 }

@@ -111,7 +111,7 @@ pub(crate) struct MissLockCounts {
 
 /// The locks of all clients.
 #[derive(Debug, Default)]
-pub(super) struct MissWait {
+pub struct MissWait {
     pub(super) locks: Mutex<MissLocks>,
     /// Those of `locks`, for requests that need no lock.
     pub(super) rules: ArcSwap<PrefixTimes>,

@@ -24,15 +24,12 @@ impl Shared {
     /// Applies `--wait`.
     pub fn set_wait(&self, rules: &PrefixTimes) {
         self.with_miss_locks(|locks| locks.set_rules(rules.clone(), self.start_config.conn_limit));
-        self.runtime_config
-            .miss_wait
-            .rules
-            .store(Arc::new(rules.clone()));
+        self.miss_wait.rules.store(Arc::new(rules.clone()));
         self.hub.set_miss_locks(!rules.rules().is_empty());
     }
 
     pub(crate) fn wait(&self) -> Arc<PrefixTimes> {
-        self.runtime_config.miss_wait.rules.load_full()
+        self.miss_wait.rules.load_full()
     }
 
     /// Ends miss locks whose time is over. True if clients wait: then call it every few milliseconds.
@@ -52,11 +49,11 @@ impl Shared {
     }
 
     pub(crate) fn miss_lock_counts(&self) -> MissLockCounts {
-        self.runtime_config.miss_wait.locks.lock().counts()
+        self.miss_wait.locks.lock().counts()
     }
 
     fn with_miss_locks<R>(&self, change: impl FnOnce(&mut MissLocks) -> R) -> R {
-        let mut locks = self.runtime_config.miss_wait.locks.lock();
+        let mut locks = self.miss_wait.locks.lock();
         let result = change(&mut locks);
         let woken = locks.take_woken();
         drop(locks);
@@ -78,7 +75,7 @@ impl Session {
         binary: bool,
     ) -> Option<WaitLimit> {
         let (shared, now) = (ctx.shared(), ctx.now());
-        let rules = shared.runtime_config.miss_wait.rules.load();
+        let rules = shared.miss_wait.rules.load();
         let RequestedKeys { keys, end } = requested_keys(ctx, input, binary, &rules);
         let missing = || -> Vec<(KeyHash, usize)> {
             let keys = keys

@@ -66,7 +66,7 @@ impl<'a> RequestContext<'a> {
             getter_role: getter_role(rights.as_deref()),
             rights,
             watched: context.shared.hub.watched(),
-            detail: context.shared.runtime_config.prefixes.is_on(),
+            detail: context.shared.prefix_stats.is_on(),
             copy_size_max: COPY_SIZE_MAX,
             copy_alone_max: COPY_SIZE_MAX,
             first: None,

@@ -2,15 +2,10 @@
 
 use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 
-use super::miss_locks::MissWait;
-use super::stats::prefix_stats::Prefixes;
 use crate::config::Config;
 
 #[derive(Debug)]
 pub struct RuntimeConfig {
-    pub(super) prefixes: Prefixes,
-    /// Change its rules with `Shared::set_wait`.
-    pub(super) miss_wait: MissWait,
     verbosity: AtomicU8,
     conn_limit: AtomicU32,
     crawler_sleep_us: AtomicU32,
@@ -20,8 +15,6 @@ pub struct RuntimeConfig {
 impl RuntimeConfig {
     pub fn new(config: &Config) -> Self {
         Self {
-            prefixes: Prefixes::new(config.stat_prefix_delimiter, config.stats_detail),
-            miss_wait: MissWait::default(),
             verbosity: AtomicU8::new(config.verbosity),
             conn_limit: AtomicU32::new(config.conn_limit),
             crawler_sleep_us: AtomicU32::new(config.lru_crawler_sleep_us),
@@ -51,6 +44,5 @@ impl RuntimeConfig {
         config.conn_limit = self.conn_limit.load(Ordering::Relaxed);
         config.lru_crawler_sleep_us = self.crawler_sleep_us.load(Ordering::Relaxed);
         config.lru_crawler_tocrawl = self.crawler_tocrawl.load(Ordering::Relaxed);
-        config.stats_detail = self.prefixes.is_on();
     }
 }

@@ -10,8 +10,10 @@ use super::command_log::CommandLog;
 use super::conn_state::{CloseReason, Peer};
 use super::delayed_flushes::DelayedFlushes;
 use super::flash_tier::{FlashRead, FlashTier};
+use super::miss_locks::MissWait;
 use super::runtime_config::RuntimeConfig;
 use super::stats::clients::ClientReport;
+use super::stats::prefix_stats::Prefixes;
 use super::watch::Hub;
 use crate::cluster::ConfigEndpoint;
 use crate::config::Config;
@@ -36,6 +38,10 @@ pub struct Shared {
     pub recent: Mutex<RecentCounts>,
     pub hub: Hub,
     pub runtime_config: RuntimeConfig,
+    /// Counters of `stats detail`.
+    pub prefix_stats: Prefixes,
+    /// Change its rules with [`Self::set_wait`].
+    pub miss_wait: MissWait,
     pub command_log: CommandLog,
     pub delayed_flushes: DelayedFlushes,
     pub authenticator: Authenticator,
@@ -62,6 +68,8 @@ impl Shared {
             registry,
             hub: Hub::default(),
             runtime_config: RuntimeConfig::new(&config),
+            prefix_stats: Prefixes::new(config.stat_prefix_delimiter, config.stats_detail),
+            miss_wait: MissWait::default(),
             command_log: CommandLog::default(),
             delayed_flushes: DelayedFlushes::default(),
             authenticator,
@@ -109,6 +117,7 @@ impl Shared {
     pub fn current_config(&self) -> Config {
         let mut config = self.start_config.clone();
         self.runtime_config.apply(&mut config);
+        config.stats_detail = self.prefix_stats.is_on();
         config.store.lru = self.store.lru();
         config.store.balance = self.store.balance();
         config.store.grace = self.store.grace();
@@ -200,7 +209,7 @@ pub trait ServerControl: Send + Sync {
     fn snapshot(&self) -> SnapshotReply {
         SnapshotReply::Off
     }
-    fn facts(&self) -> ServerStats;
+    fn stats(&self) -> ServerStats;
 }
 
 /// See [`Shared::in_process`]. Has the waker of all sessions.
@@ -212,7 +221,7 @@ impl ServerControl for InProcess {
     fn waker(&self, _worker: usize, _connection: usize) -> Waker {
         self.0.clone()
     }
-    fn facts(&self) -> ServerStats {
+    fn stats(&self) -> ServerStats {
         ServerStats {
             accepting: true,
             curr_connections: 1,

@@ -58,7 +58,7 @@ pub(super) fn tiles(history: &History, shared: &Shared) -> String {
             format!("{} stores since start", short(store.general.total_items as f64)), |point: &Point| point.of(Items);
         "memory" "Memory" = units::size(used as f64),
             format!("of {}", units::size(store.memory_limit as f64)), |point: &Point| point.of(Used);
-        "connections" "Connections" = units::count(shared.server.facts().curr_connections),
+        "connections" "Connections" = units::count(shared.server.stats().curr_connections),
             format!("of {}", units::count(shared.start_config.conn_limit.into())), |point: &Point| point.of(Connections);
         "evictions" "Evictions" = per_s(now(Evictions)),
             format!("{} since start", short(store.evicted as f64)), |point: &Point| point.of(Evictions);

@@ -43,7 +43,7 @@ impl DaemonReport {
         Self {
             now,
             config: shared.current_config(),
-            server: shared.server.facts(),
+            server: shared.server.stats(),
             totals: shared.registry.totals(),
             store: shared.store.totals(),
             workers: workers(shared).to_vec(),

@@ -61,7 +61,7 @@ pub(in crate::session) fn prefixes(session: &mut Session, format: ReplyFormat) {
     let mut last = Box::default();
     start(session, format, move |ctx| {
         let mut lines = Vec::new();
-        let next = ctx.shared().runtime_config.prefixes.list(&last, &mut lines);
+        let next = ctx.shared().prefix_stats.list(&last, &mut lines);
         match format {
             ReplyFormat::Text => ctx.out.extend_from_slice(&lines),
             // A packet has the lines as one value, with their end.

@@ -19,7 +19,7 @@ type PrefixCounts = [u64; 4];
 
 /// Counters by prefix. A single lock is enough, because `stats detail` is a debugging aid.
 #[derive(Debug)]
-pub(crate) struct Prefixes {
+pub struct Prefixes {
     on: AtomicBool,
     delimiter: u8,
     /// In order, so that a list can go on after any of them.

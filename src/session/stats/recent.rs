@@ -28,7 +28,7 @@ impl ServerReading {
         Self {
             totals: shared.registry.totals(),
             store: shared.store.totals(),
-            server: shared.server.facts(),
+            server: shared.server.stats(),
             flushes: shared.command_log.flushes().0,
             flash: shared
                 .flash

@@ -54,7 +54,7 @@ pub(in crate::session) fn stats(
             if let Some(tier) = &shared.flash {
                 tier.counts.reset();
             }
-            shared.runtime_config.prefixes.clear();
+            shared.prefix_stats.clear();
             format.done(ctx.out, reply::RESET);
         }
         Stats::Cachedump { class, limit } => match format {
@@ -66,12 +66,12 @@ pub(in crate::session) fn stats(
         },
         Stats::Detail(Detail::Dump) => incremental::prefixes(session, format),
         Stats::Detail(Detail::On) => {
-            ctx.shared().runtime_config.prefixes.turn(true);
+            ctx.shared().prefix_stats.turn(true);
             ctx.detail = true;
             format.done(ctx.out, reply::OK);
         }
         Stats::Detail(Detail::Off) => {
-            ctx.shared().runtime_config.prefixes.turn(false);
+            ctx.shared().prefix_stats.turn(false);
             ctx.detail = false;
             format.done(ctx.out, reply::OK);
         }
