@@ -72,6 +72,10 @@ impl Shard {
         if let Some(handle) = self.slabs.allocate(&mut self.memory, chunk_class) {
             return Ok(handle);
         }
+        if self.held_page.is_some() && self.evicts() {
+            // First, because the next page could be drained from this chunk class, whose items would fill this one again.
+            self.reserve_index(now)?;
+        }
         for attempt in 0..ATTEMPTS_MAX {
             if let Some(page) = self.ready_page() {
                 self.slabs.add_page(&mut self.memory, chunk_class, page);

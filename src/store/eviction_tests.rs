@@ -361,3 +361,25 @@ fn without_eviction_a_reassigned_page_keeps_its_items() {
     assert_eq!(keys.iter().filter(is_there).count(), keys.len());
     store.check();
 }
+
+#[test]
+fn a_new_item_is_stored_if_its_class_and_the_index_both_need_a_page() {
+    let store = store(&testing::config(4));
+    let set_new = |number: u32| {
+        let reply = set(&store, &number.to_le_bytes(), b"a small value", NOW);
+        assert_eq!(reply.status, PutStatus::Stored);
+    };
+    (0..100_000).for_each(set_new);
+    assert!(store.totals().evicted > 0);
+    let pages = store.lock(0).index.pages();
+    for number in 100_000.. {
+        let mut shard = store.lock(0);
+        if shard.index.pages() > pages + 3 {
+            break;
+        }
+        // No line is left for a bucket that is full.
+        while shard.index.take_line().is_some() {}
+        drop(shard);
+        set_new(number);
+    }
+}

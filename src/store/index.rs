@@ -367,7 +367,7 @@ impl Index {
         line[handle_word(slot.position)].store(handle.0, Ordering::Relaxed);
     }
 
-    fn take_line(&mut self) -> Option<u32> {
+    pub(super) fn take_line(&mut self) -> Option<u32> {
         let line = if self.free_lines != 0 {
             let line = self.free_lines;
             self.free_lines = self.line(line)[OVERFLOW_WORD].load(Ordering::Relaxed);
