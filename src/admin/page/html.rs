@@ -151,6 +151,12 @@ fn write_content(out: &mut Formatter<'_>, column: &TableColumn, cell: &Cell) -> 
     if let Some(number) = cell.number {
         write!(out, r#" data-number="{number}""#)?;
     }
+    if cell.text().starts_with(['`', '-'])
+        && matches!(column.definition.figure, "advice" | "finding")
+    {
+        // A key or an option, which must not get a capital letter.
+        write!(out, " data-verbatim")?;
+    }
     match (column.kind, cell.number) {
         _ if column.definition.figure == "advice" => write!(out, ">{}", advice(cell.text())),
         _ if column.definition.figure == "finding" => write!(out, ">{}", prose(cell.text())),
