@@ -68,6 +68,8 @@ impl Session {
                         shared.clock.shift(by_s);
                         // What is due must happen before the next request, as without this command.
                         shared.store.maintenance(shared.clock.now());
+                        shared.record_history();
+                        shared.record_clients();
                     }
                 }
                 Ok(reply::OK)

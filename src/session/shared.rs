@@ -36,6 +36,7 @@ pub struct Shared {
     /// Both are recorded once a second by the maintenance thread.
     pub history: Mutex<History>,
     pub recent: Mutex<RecentCounts>,
+    pub measuring_clients: Mutex<()>,
     pub hub: Hub,
     pub runtime_config: RuntimeConfig,
     /// Counters of `stats detail`.
@@ -66,6 +67,7 @@ impl Shared {
             recent: Mutex::new(RecentCounts::new(clock.now().uptime_s)),
             clock,
             registry,
+            measuring_clients: Mutex::default(),
             hub: Hub::default(),
             runtime_config: RuntimeConfig::new(&config),
             prefix_stats: Prefixes::new(config.stat_prefix_delimiter, config.stats_detail),

@@ -151,6 +151,7 @@ impl Shared {
 
     /// Finds the busiest clients. Call it once a second, but not from a worker: it examines all clients.
     pub fn record_clients(&self) {
+        let _alone = self.measuring_clients.lock();
         if self.recent.lock().needs_clients() {
             let load = self.server.client_load();
             self.recent.lock().record_clients(load);

@@ -21,14 +21,14 @@ fn the_connection_limit() {
         "larder clients kill 127.0.0.1",
         "-c",
     ];
-    site.expect_cause(&words, |_| ());
+    site.expect_cause(&words, Site::pass_ten_seconds);
     drop(crowd);
     let words = [
         "connections above the limit of 30: ",
         "most from 127.0.0.1",
         "-c",
     ];
-    site.expect_cause(&words, |_| ());
+    site.expect_cause(&words, Site::pass_ten_seconds);
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn a_connection_for_each_request() {
     let mut site = Site::start_with_good_past(&[]);
     let words = ["connections were opened for", "persistent connections"];
     site.expect_cause(&words, |site| {
-        for _ in 0..200 {
+        for _ in 0..700 {
             site.server.connect().ask("mg page:1\r\n", "HD\r\n");
         }
         site.pass_ten_seconds();

@@ -89,9 +89,9 @@ impl Site {
     }
 
     fn pass_ten_seconds(&mut self) {
-        self.client.ask("debugtime +10\r\n", "OK\r\n");
-        // A report adds a point to the history.
-        self.client.list("stats recent");
+        // Only the test moves the clock, however slow the machine is.
+        self.client
+            .ask("debugtime p\r\ndebugtime +10\r\n", "OK\r\nOK\r\n");
     }
 
     fn doctor(&self, flags: &[&str]) -> Output {
@@ -118,7 +118,7 @@ impl Site {
         })
     }
 
-    /// Fails unless the incident is in each first finding, with all these words, before a minute has passed. `incident` runs for ten
+    /// Fails unless the incident is in each first finding, with all these words, after 50 seconds. `incident` runs for ten
     /// seconds of the server.
     #[track_caller]
     fn expect_cause(&mut self, words: &[&str], mut incident: impl FnMut(&mut Self)) -> String {
@@ -131,11 +131,7 @@ impl Site {
             let has_all = |finding: &String| words.iter().all(|word| finding.contains(word));
             let is_found = findings.iter().all(has_all);
             seen.push(findings);
-            // The machine may be slower than the clock of the server.
-            is_found || {
-                incident(self);
-                false
-            }
+            is_found
         });
         assert!(is_found, "{words:?}: {:#?}", [seen.first(), seen.last()]);
         let [text, ..] = seen.pop().expect("findings");
