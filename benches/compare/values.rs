@@ -51,6 +51,8 @@ struct FullServer {
     load: LoadSpec,
     /// Items without compression, about.
     capacity: u64,
+    /// Sets per second.
+    fill_rate: f64,
     /// Number of the next new key.
     next_key: u64,
 }
@@ -74,24 +76,32 @@ impl FullServer {
         load.keys.sizes = KeySizes::Samples(values);
         let capacity = (MEMORY_MIB << 20) / (mean_size(values) + ITEM_SIZE);
         let rate = FILL_RATE / (mean_size(values) + ITEM_SIZE);
-        let mut fill = LoadSpec {
-            arrivals: Arrivals::Open {
-                rate: rate.min(FILL_SETS_MAX) as f64,
-                poisson: false,
-            },
-            fresh_share: 1.0,
-            limit: Limit::Requests(8 * capacity),
-            ..loadgen::fill_spec(&load, 0..0)
-        };
-        // New keys have numbers above those of the rows.
-        fill.keys.count = 4 * capacity;
-        run(&fill)?;
-        Ok(Self {
+        let mut full = Self {
             server,
             load,
             capacity,
-            next_key: 13 * capacity,
-        })
+            fill_rate: rate.min(FILL_SETS_MAX) as f64,
+            // Above the numbers of the rows.
+            next_key: 4 * capacity,
+        };
+        full.fill(8 * capacity)?;
+        Ok(full)
+    }
+
+    /// Stores new keys at a rate at which larderd compresses all of them.
+    fn fill(&mut self, count: u64) -> io::Result<()> {
+        let mut fill = LoadSpec {
+            arrivals: Arrivals::Open {
+                rate: self.fill_rate,
+                poisson: false,
+            },
+            fresh_share: 1.0,
+            limit: Limit::Requests(count),
+            ..loadgen::fill_spec(&self.load, 0..0)
+        };
+        fill.keys.count = self.next_key;
+        self.next_key += count + 1;
+        run(&fill).map(drop)
     }
 
     fn store_new_keys(&mut self, count: u64) -> io::Result<LoadOutcome> {
@@ -113,9 +123,9 @@ impl FullServer {
             Row::NewKeys => {}
             // They are cold, and compressed, when they are read.
             Row::Get | Row::Multiget | Row::Set => {
-                self.store_new_keys(self.capacity)?;
+                self.fill(self.capacity)?;
                 loadgen::fill(&self.load, 0..self.capacity / 4).map_err(io::Error::other)?;
-                self.store_new_keys(self.capacity / 3)?;
+                self.fill(self.capacity / 3)?;
             }
             Row::CacheAside => drop(self.measure(row, 20 * self.capacity)?),
         }
