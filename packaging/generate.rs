@@ -1,7 +1,7 @@
 //! Generates the manual pages and shell completions of the packages into `target/package/share`.
 //!
-//! `packaging/man` has the pages. In them `@OPTIONS@` stands for the options and commands of the program, `@RELOADED@` for the options
-//! that SIGHUP applies. Run by `make package`, and by the test of the package.
+//! `packaging/man` has the pages. In them `@OPTIONS@` stands for the options and commands of the program, `@RELOADED@`
+//! for the options that SIGHUP applies. Run by `make package`, and by the test of the package.
 
 use std::fmt::Write;
 use std::fs;

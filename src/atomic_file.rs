@@ -1,4 +1,5 @@
-//! Atomic file replacement: write to a temporary file, sync, rename. Also opens files for one process, and reads small ones.
+//! Atomic file replacement: write to a temporary file, sync, rename. Also opens files for one process, and reads small
+//! ones.
 
 use std::fs::{File, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
@@ -55,8 +56,8 @@ pub(crate) struct AtomicFile {
 }
 
 impl AtomicFile {
-    /// Creates [`unfinished`] next to the old file. The rest of an earlier attempt is overwritten. Removed if it is dropped before it
-    /// is finished.
+    /// Creates [`unfinished`] next to the old file. The rest of an earlier attempt is overwritten. Removed if it is
+    /// dropped before it is finished.
     pub(crate) fn begin(path: &Path, mode: u32) -> io::Result<Self> {
         let mut new = Self::resume(path, mode)?;
         new.kept = false;
@@ -97,7 +98,8 @@ impl Drop for AtomicFile {
     }
 }
 
-/// For [`open_locked`]: opens or creates a file. With the flag `O_NOFOLLOW` it follows no symlink created by another user.
+/// For [`open_locked`]: opens or creates a file. With the flag `O_NOFOLLOW` it follows no symlink created by another
+/// user.
 pub(crate) fn create_options(mode: u32, flags: i32) -> OpenOptions {
     let mut options = File::options();
     options.read(true).write(true).create(true).truncate(false);
@@ -127,7 +129,8 @@ pub(crate) fn open_locked(path: &Path, options: &OpenOptions) -> io::Result<File
     })
 }
 
-/// Opens or creates a file for items, which only this process can use then. `check_contents` refuses that of another program.
+/// Opens or creates a file for items, which only this process can use then. `check_contents` refuses that of another
+/// program.
 pub(crate) fn open_own(
     path: &Path,
     check_contents: impl FnOnce(&File) -> io::Result<()>,

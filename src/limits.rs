@@ -31,8 +31,8 @@ pub const FLASH_READ_COUNT_MAX: usize = 16;
 /// Size of these values, in bytes. A larger one is read alone.
 pub const FLASH_READ_SIZE_MAX: u64 = 4 << 20;
 
-/// Size of the values that all connections together read before the requests for them are next, in bytes. Each connection
-/// may always read one value.
+/// Size of the values that all connections together read before the requests for them are next, in bytes. Each
+/// connection may always read one value.
 pub const FLASH_READ_AHEAD_MAX: u64 = 32 << 20;
 
 /// A request whose value does not arrive from flash for this time, in seconds, is a miss.
@@ -45,8 +45,8 @@ pub const BATCH_COUNT_MAX: usize = 16;
 /// Bytes of a value that are copied at once under the lock of a shard.
 pub const COPY_SIZE_MAX: usize = 32 << 10;
 
-/// [`COPY_SIZE_MAX`] for a value that is the whole reply to a client. A longer one is sent from the store: that needs no extra
-/// system call, and one copy less.
+/// [`COPY_SIZE_MAX`] for a value that is the whole reply to a client. A longer one is sent from the store: that needs
+/// no extra system call, and one copy less.
 pub const COPY_ALONE_MAX: usize = 3 << 10;
 
 /// Reply size at which a session stops and waits for a flush, in bytes.
@@ -62,7 +62,8 @@ pub const READ_BATCH_MAX: usize = 8;
 /// Read buffer of a worker, in bytes.
 pub const SCRATCH_SIZE: usize = 64 << 10;
 
-/// A request for many keys that is larger than this is answered in parts, and does not wait for values of other clients.
+/// A request for many keys that is larger than this is answered in parts, and does not wait for values of other
+/// clients.
 pub const WAITING_LIST_SIZE_MAX: usize = SCRATCH_SIZE / 2;
 
 /// Flushes of one connection per turn if no other connection waits. Otherwise a turn ends after the first.
@@ -179,7 +180,8 @@ pub const ADMIN_TOKEN_SIZE: std::ops::RangeInclusive<usize> = 16..=1024;
 /// Keys and key prefixes in a hot key report.
 pub const HOT_KEY_COUNT: usize = 32;
 
-/// Key prefixes in a report of their memory, and those that are counted to find them. A scan takes some megabytes at most.
+/// Key prefixes in a report of their memory, and those that are counted to find them. A scan takes some megabytes at
+/// most.
 pub const MEMORY_PREFIX_COUNT: usize = 100;
 pub const MEMORY_PREFIX_COUNT_MAX: usize = 10_000;
 

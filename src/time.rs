@@ -35,7 +35,8 @@ impl Expiry {
     pub const NEVER: Self = Self(0);
     /// In the past: the uptime is never below [`FIRST_UPTIME_S`].
     pub const AT_ONCE: Self = Self(1);
-    /// In the past, too: a date that had passed when the request arrived, such as a time to live above 30 days in seconds.
+    /// In the past, too: a date that had passed when the request arrived, such as a time to live above 30 days in
+    /// seconds.
     pub const PAST_DATE: Self = Self(2);
 
     /// 0 means never.
@@ -80,16 +81,16 @@ impl Expiry {
 
 /// Accepted difference between the Unix clock of the system and ours.
 ///
-/// Linux slews the monotonic clock together with the Unix clock, so their difference changes only when the Unix clock is
-/// set. Emulated clocks may be less exact.
+/// Linux slews the monotonic clock together with the Unix clock, so their difference changes only when the Unix clock
+/// is set. Emulated clocks may be less exact.
 const CLOCK_MARGIN_US: i64 = 1000;
 
 const SECOND_US: i64 = 1_000_000;
 
 /// Cached time of the process, updated by [`Clock::tick`] a few times per second.
 ///
-/// Uptime follows the monotonic clock, so that a change of the system time expires no items. Unix time is uptime plus an
-/// offset that changes only with the system time. So a date is always the same moment of uptime, also after a warm
+/// Uptime follows the monotonic clock, so that a change of the system time expires no items. Unix time is uptime plus
+/// an offset that changes only with the system time. So a date is always the same moment of uptime, also after a warm
 /// restart, which keeps the offset. The seconds of both begin together.
 ///
 /// **Invariant:** Unix time is never ahead of the system, so no item ends before its date.
@@ -127,8 +128,8 @@ impl Clock {
 
     /// Notes the Unix time at uptime 0 by which the expiry of restored items was computed.
     ///
-    /// The system clock can be behind the date of the items: on a host without a battery for it, until it is set over the
-    /// network. The time since that date is unknown and counts as none, so that clients are served at once.
+    /// The system clock can be behind the date of the items: on a host without a battery for it, until it is set over
+    /// the network. The time since that date is unknown and counts as none, so that clients are served at once.
     pub fn note_restored(&self, offset_s: i64) {
         self.restored_offset_s.store(offset_s, Ordering::Relaxed);
     }

@@ -1,4 +1,5 @@
-//! Verification of TLS certificates: they are signed by a trusted authority, or are in the file of the authorities themselves.
+//! Verification of TLS certificates: they are signed by a trusted authority, or are in the file of the authorities
+//! themselves.
 //!
 //! OpenSSL, curl and Go accept both. rustls accepts only the former, but `openssl req -x509` makes the latter.
 

@@ -59,26 +59,29 @@ const IMPURE_WORDS: &[&str] = &[
 /// Lines of a source file. A longer one holds more than one idea.
 const LINE_COUNT_MAX: usize = 1500;
 
-/// Most lines of code of each folder of `src`, without tests, comments and blank lines. A change that adds code removes as much
-/// elsewhere in the folder, or raises the number in the same commit, with the reason.
+/// Columns of a comment. rustfmt breaks code at 100, and leaves comments alone.
+const COMMENT_WIDTH_MAX: usize = 120;
+
+/// Most lines of code of each folder of `src`, without tests, comments and blank lines. A change that adds code removes
+/// as much elsewhere in the folder, or raises the number in the same commit, with the reason.
 const BUDGETS: &[(&str, usize)] = &[
-    ("src", 58_410),
-    ("src/admin", 2750),
+    ("src", 57_970),
+    ("src/admin", 2700),
     ("src/advice", 1310),
-    ("src/auth", 1710),
+    ("src/auth", 1700),
     ("src/bin", 10),
     ("src/client", 10_100),
-    ("src/client/moving", 2260),
+    ("src/client/moving", 2270),
     ("src/cluster", 1650),
-    ("src/config", 3530),
+    ("src/config", 3520),
     ("src/daemon", 1190),
-    ("src/net", 1400),
-    ("src/protocol", 3760),
-    ("src/report", 780),
-    ("src/server", 8180),
+    ("src/net", 1390),
+    ("src/protocol", 3690),
+    ("src/report", 790),
+    ("src/server", 8190),
     ("src/session", 7260),
     ("src/stats", 1480),
-    ("src/store", 12_300),
+    ("src/store", 12_000),
 ];
 
 /// Largest file of the project, in bytes. Each clone and each source package contains all of them.
@@ -408,6 +411,14 @@ fn a_source_file_is_short_ascii_and_says_what_it_is() {
         }
         if let Some(at) = text.lines().position(|line| !line.is_ascii()) {
             broken.push(format!("{name}:{}: not ASCII", at + 1));
+        }
+        let is_wide =
+            |line: &str| line.len() > COMMENT_WIDTH_MAX && line.trim_start().starts_with("//");
+        if let Some(at) = text.lines().position(is_wide) {
+            broken.push(format!(
+                "{name}:{}: a comment of more than {COMMENT_WIDTH_MAX} columns",
+                at + 1
+            ));
         }
         if !text.starts_with("//! ") {
             broken.push(format!("{name}: does not begin with a `//!` header"));

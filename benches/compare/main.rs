@@ -1,5 +1,6 @@
 //! Comparison of memcached and larderd: processor time per request, latency at a fixed rate, items per
-//! memory, memory per connection, and real values in a full cache. `make compare` prints tables for `docs/performance.md`.
+//! memory, memory per connection, and real values in a full cache. `make compare` prints tables for
+//! `docs/performance.md`.
 //!
 //! Both servers run at the same time and get load alternately (A B B A), so that a slow phase of the
 //! machine affects both. Each pair of runs gives one ratio; the table has the median with its confidence

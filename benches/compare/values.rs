@@ -1,4 +1,5 @@
-//! Real values in a full cache: items, hit ratio and processor time of memcached, and of larderd with and without compression.
+//! Real values in a full cache: items, hit ratio and processor time of memcached, and of larderd with and without
+//! compression.
 //!
 //! The servers are filled with new keys at a fixed rate, until the memory has been written eight times. The rows
 //! follow in the same servers, as fast as they answer. CPU time includes that of their background threads.

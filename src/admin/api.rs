@@ -23,8 +23,8 @@ pub(super) const CLIENT_COUNT_MAX: usize = 1000;
 
 pub(super) const CONTENT_TYPE: &str = "application/json";
 
-/// Converts a report to a JSON object. Each of `lists` has the name of a list in the report, the name of its array, and the member for the ID
-/// of a row, empty for none.
+/// Converts a report to a JSON object. Each of `lists` has the name of a list in the report, the name of its array, and
+/// the member for the ID of a row, empty for none.
 fn object(lists: &[(&str, &str, &str)], write: impl FnOnce(&mut StatsWriter<'_>)) -> Value {
     let mut all = json!({});
     for (_, array, _) in lists {
@@ -200,7 +200,8 @@ pub(super) fn group(
     object(lists, |out| write_group(&state.shared, now, group, out))
 }
 
-/// `/api/v1/clients`: up to `limit` clients of `stats clients` with IDs above `after`. `next` is the `after` of the next request.
+/// `/api/v1/clients`: up to `limit` clients of `stats clients` with IDs above `after`. `next` is the `after` of the
+/// next request.
 pub(super) fn clients(state: &AdminState, now: Now, after: u64, limit: usize) -> Value {
     let chosen = state
         .shared

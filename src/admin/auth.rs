@@ -1,9 +1,11 @@
 //! Authorization of the admin listener: token, `Host` and origin of a request.
 //!
-//! With a token every request must send it, except health checks and, with `--public-metrics`, metrics. Without a token the listener only serves its own host, and the `Host`
-//! header must name that host: this stops DNS rebinding, where a foreign page reaches 127.0.0.1 under its own name.
+//! With a token every request must send it, except health checks and, with `--public-metrics`, metrics. Without a token
+//! the listener only serves its own host, and the `Host` header must name that host: this stops DNS rebinding, where a
+//! foreign page reaches 127.0.0.1 under its own name.
 //!
-//! Changes always need the token. Browsers add a saved token to requests of any page, so the origin must also be the admin page itself.
+//! Changes always need the token. Browsers add a saved token to requests of any page, so the origin must also be the
+//! admin page itself.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};

@@ -31,8 +31,8 @@ pub(super) struct AdminConnection {
     pub(super) moved_at: Instant,
     /// The connection closes after this response.
     closing: bool,
-    /// The last response was sent. Input is read and discarded: closing a socket with unread input would reset the connection, and the
-    /// client could lose the response.
+    /// The last response was sent. Input is read and discarded: closing a socket with unread input would reset the
+    /// connection, and the client could lose the response.
     draining: bool,
 }
 

@@ -136,8 +136,8 @@ impl Response {
     }
 }
 
-/// Parses the first request in a buffer. Returns it with its size, or `None` if it is incomplete. After an error response the connection must
-/// be closed.
+/// Parses the first request in a buffer. Returns it with its size, or `None` if it is incomplete. After an error
+/// response the connection must be closed.
 pub(super) fn parse(input: &[u8]) -> Result<Option<(HttpRequest<'_>, usize)>, HttpStatus> {
     let mut headers = [httparse::EMPTY_HEADER; ADMIN_HEADER_COUNT_MAX];
     let mut head = httparse::Request::new(&mut headers);

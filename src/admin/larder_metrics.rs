@@ -1,4 +1,5 @@
-//! Metrics that memcached's exporter does not have, named `larder_*`, and those of the process. No label contains a key.
+//! Metrics that memcached's exporter does not have, named `larder_*`, and those of the process. No label contains a
+//! key.
 
 use super::prometheus_text::MetricType::{Counter, Histogram};
 use super::prometheus_text::{Page, series, series_of_each};

@@ -1,7 +1,7 @@
 //! Series with the names, types and labels of memcached's exporter for Prometheus.
 //!
-//! Dashboards and alerts use these names, so they are kept even where they break the naming rules of Prometheus. Series of disabled
-//! features are left out, as in the exporter.
+//! Dashboards and alerts use these names, so they are kept even where they break the naming rules of Prometheus. Series
+//! of disabled features are left out, as in the exporter.
 
 use super::prometheus_text::{Page, series, series_of_each};
 use crate::session::stats::daemon::{DaemonReport, VERSION_COMPATIBLE};

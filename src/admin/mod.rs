@@ -80,7 +80,8 @@ pub struct AdminServer {
 }
 
 impl BoundAdmin {
-    /// Reads the token and binds the socket of `--admin`, or takes it from `fd_store`. With `tls`, TCP clients must use TLS.
+    /// Reads the token and binds the socket of `--admin`, or takes it from `fd_store`. With `tls`, TCP clients must use
+    /// TLS.
     pub fn bind(
         config: &Config,
         tls: Option<Arc<ServerTls>>,
@@ -129,8 +130,8 @@ impl BoundAdmin {
         self.path.as_deref()
     }
 
-    /// Starts the thread. `sources` are the sources of all settings, in the order of the flags; `find_stuck` returns the threads that
-    /// stopped responding.
+    /// Starts the thread. `sources` are the sources of all settings, in the order of the flags; `find_stuck` returns
+    /// the threads that stopped responding.
     pub fn start(
         self,
         shared: Arc<Shared>,

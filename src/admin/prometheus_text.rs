@@ -1,6 +1,7 @@
 //! Prometheus text format, version 0.0.4.
 //!
-//! Written here, since libraries enforce their own naming rules, such as the suffix `_total`, which the names of memcached's exporter break.
+//! Written here, since libraries enforce their own naming rules, such as the suffix `_total`, which the names of
+//! memcached's exporter break.
 
 use std::fmt::{Display, Write};
 
@@ -78,8 +79,8 @@ impl Family<'_> {
     }
 }
 
-/// Writes one family on each line: `Gauge "name" "help" = value;` has one series, `Gauge "name" "help" { label = "a" => 1, label = "b" => 2 };`
-/// one for each label value.
+/// Writes one family on each line: `Gauge "name" "help" = value;` has one series,
+/// `Gauge "name" "help" { label = "a" => 1, label = "b" => 2 };` one for each label value.
 macro_rules! series {
     ($page:expr; $($kind:ident $name:literal $help:literal
         $({ $($($label:ident = $text:expr),+ => $part:expr),* $(,)? })? $(= $value:expr)?;)*) => {

@@ -29,7 +29,8 @@ use crate::time::FIRST_UPTIME_S;
 /// Of every event: each wake-up serves all connections, since they are few.
 const ANY: Token = Token(0);
 
-/// Most connections accepted before existing ones are served, so that new ones cannot displace a connection before its first turn.
+/// Most connections accepted before existing ones are served, so that new ones cannot displace a connection before its
+/// first turn.
 const ACCEPT_COUNT: usize = ADMIN_CONNECTION_COUNT_MAX / 4;
 
 /// Interval of the periodic work.
@@ -142,7 +143,8 @@ impl AdminThread {
         }
     }
 
-    /// Serves each connection once, and closes those at their time limit. Returns true if one can go on without an event.
+    /// Serves each connection once, and closes those at their time limit. Returns true if one can go on without an
+    /// event.
     fn serve(&mut self, now: Instant) -> bool {
         let (state, auth) = (&self.state, &self.auth);
         let mut has_work = false;

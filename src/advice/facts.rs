@@ -89,7 +89,8 @@ pub(crate) struct Facts {
     /// Not a memcached.
     pub(crate) is_larderd: bool,
     pub(crate) uptime_s: u64,
-    /// Seconds that recent events and `get_p99_us` are about: some minutes, less after the start, and one for a memcached.
+    /// Seconds that recent events and `get_p99_us` are about: some minutes, less after the start, and one for a
+    /// memcached.
     pub(crate) period_s: u64,
     pub(crate) pid: u64,
     pub(crate) threads: u64,
@@ -226,7 +227,8 @@ pub(crate) struct ClusterFacts {
 }
 
 impl Facts {
-    /// `stats` returns the report of a group: empty if it is missing, or not allowed for this user. Its facts stay unknown.
+    /// `stats` returns the report of a group: empty if it is missing, or not allowed for this user. Its facts stay
+    /// unknown.
     pub(crate) fn read<E>(mut stats: impl FnMut(&str) -> Result<Report, E>) -> Result<Self, E> {
         let (report, settings, larder) = (stats("")?, stats("settings")?, stats("larder")?);
         let (recent, sizing, cluster) = (stats("recent")?, stats("sizing")?, stats("cluster")?);
@@ -336,7 +338,8 @@ fn keys(hot: &Report) -> impl Iterator<Item = KeyFacts> {
     })
 }
 
-/// Misses and writes per second of one key that only several clients cause: one client misses it once before it stores it.
+/// Misses and writes per second of one key that only several clients cause: one client misses it once before it stores
+/// it.
 const STAMPEDE_RATE_MIN: f64 = 2.0;
 
 /// Sampled misses and writes that are no chance.
@@ -430,7 +433,8 @@ fn is_loopback(inter: &str) -> bool {
     })
 }
 
-/// Classes with pages. larderd reports their sizes in `stats waste`; for memcached they are computed from numbers of chunks.
+/// Classes with pages. larderd reports their sizes in `stats waste`; for memcached they are computed from numbers of
+/// chunks.
 fn classes(slabs: &Report, items: &Report, waste: &Report) -> Vec<ClassFacts> {
     let ids = slabs
         .0

@@ -1,9 +1,9 @@
 //! Health rules: find problems of a daemon, and advise a solution.
 //!
 //! [`Facts`] describes a larderd or a memcached, [`examine`] applies the [`RULES`] to it and returns [`Finding`]s.
-//! The facts come from the reports of `stats`, so `larder doctor` and the admin page say the same. The rules are pure: no socket, file or
-//! clock. A rule whose facts are unknown reports nothing.
-//! Alerts in `packaging/prometheus` name their rule; a test there compares the thresholds. Start reading at [`RULES`].
+//! The facts come from the reports of `stats`, so `larder doctor` and the admin page say the same. The rules are pure:
+//! no socket, file or clock. A rule whose facts are unknown reports nothing. Alerts in `packaging/prometheus` name
+//! their rule; a test there compares the thresholds. Start reading at [`RULES`].
 
 #[cfg(test)]
 mod alert_tests;

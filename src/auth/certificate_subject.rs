@@ -1,4 +1,5 @@
-//! Subjects of certificates, in the notation of `openssl x509 -noout -subject`: `C = DE, O = "Example, Inc.", CN = app1 + UID = 7`.
+//! Subjects of certificates, in the notation of `openssl x509 -noout -subject`:
+//! `C = DE, O = "Example, Inc.", CN = app1 + UID = 7`.
 
 use std::fmt::{self, Write};
 

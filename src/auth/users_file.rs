@@ -175,7 +175,8 @@ fn parse_lines(text: &[u8]) -> Result<UsersFileLines<'_>, UsersFileError> {
     Ok(lines)
 }
 
-/// Removes empty fields after a password of `MEMCACHED_SASL_PWDB`. Other colons stay: memcached accepts `a:b` for `a:b:::`.
+/// Removes empty fields after a password of `MEMCACHED_SASL_PWDB`. Other colons stay: memcached accepts `a:b` for
+/// `a:b:::`.
 fn without_empty_fields(entry: &str) -> &str {
     let password = entry.trim_end_matches(':');
     // A copy of `/etc/shadow`, perhaps with locked accounts: no password.
@@ -340,8 +341,8 @@ fn password_warning(secret: &Secret, password: &str) -> Option<&'static str> {
     }
 }
 
-/// True if a line looks like a mistyped `user` or `cert` line, such as `user:app1 +@read ~app1:*`. As a password line it
-/// would allow everything.
+/// True if a line looks like a mistyped `user` or `cert` line, such as `user:app1 +@read ~app1:*`. As a password line
+/// it would allow everything.
 fn may_be_rule(name: &str, password: &str) -> bool {
     let has_space = |text: &str| text.contains(char::is_whitespace);
     let is_rule_word = |word: &str| {

@@ -1,7 +1,7 @@
 //! Changes of items on several servers: reads `watch changes` of each.
 //!
-//! A thread for each server keeps the wanted keys, each once, until they are taken. If lines were lost, or the keys are too many,
-//! [`Changes::incomplete`] reports it, and the caller compares all items.
+//! A thread for each server keeps the wanted keys, each once, until they are taken. If lines were lost, or the keys are
+//! too many, [`Changes::incomplete`] reports it, and the caller compares all items.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;

@@ -56,7 +56,8 @@ pub(super) fn run(context: &CliContext, options: &Clients) -> ClientResult<()> {
     })
 }
 
-/// Reads the `limit` busiest clients and counts the others. A memcached has no counters of clients: the first ones are shown.
+/// Reads the `limit` busiest clients and counts the others. A memcached has no counters of clients: the first ones are
+/// shown.
 fn busiest_clients(
     connection: &mut ClientConnection,
     limit: usize,

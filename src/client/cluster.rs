@@ -164,8 +164,8 @@ pub(super) fn run(context: &CliContext, command: &ClusterCommand) -> ClientResul
     }
 }
 
-/// Finishes an interrupted change, then lets `edit` change the nodes of the list. It returns true if the interrupted change was this one.
-/// Repeated if another client changes the list first.
+/// Finishes an interrupted change, then lets `edit` change the nodes of the list. It returns true if the interrupted
+/// change was this one. Repeated if another client changes the list first.
 fn change(
     context: &CliContext,
     options: &MoveArgs,

@@ -1,7 +1,7 @@
 //! A blocking connection to a server: sends bytes, reads lines, data blocks and binary packets.
 //!
-//! [`ClientConnection::open`] connects and logs in (`login.rs`); `requests.rs` has the commands. Each wait is limited by the timeout in
-//! [`ConnectOptions`], and memory by the bytes that the server has sent.
+//! [`ClientConnection::open`] connects and logs in (`login.rs`); `requests.rs` has the commands. Each wait is limited
+//! by the timeout in [`ConnectOptions`], and memory by the bytes that the server has sent.
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
@@ -48,8 +48,8 @@ impl Login {
     }
 }
 
-/// Sent by larderd and memcached to a client above the connection limit. memcached closes the connection then, larderd at the first
-/// request that is not a command of operators.
+/// Sent by larderd and memcached to a client above the connection limit. memcached closes the connection then, larderd
+/// at the first request that is not a command of operators.
 const AT_LIMIT: &[u8] = b"ERROR Too many open connections";
 
 /// Advice if there was no reply at all.
@@ -101,8 +101,8 @@ pub struct ClientConnection {
 }
 
 impl ClientConnection {
-    /// Connects to the first address of the host that answers, and logs in if required: with the text protocol, or with the binary one if
-    /// the server supports no other.
+    /// Connects to the first address of the host that answers, and logs in if required: with the text protocol, or with
+    /// the binary one if the server supports no other.
     pub fn open(address: &Address, access: &ConnectOptions) -> ClientResult<Self> {
         let mut connection = Self::connect(address, access, access.binary)?;
         let Some(login) = &access.login else {

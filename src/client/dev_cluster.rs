@@ -1,7 +1,7 @@
 //! `larder cluster dev`: a cluster on this host, for developing and testing applications.
 //!
-//! Each node is a larderd process on its own loopback address, so that clients can distinguish nodes by address as in production. All get
-//! the same node list once they answer.
+//! Each node is a larderd process on its own loopback address, so that clients can distinguish nodes by address as in
+//! production. All get the same node list once they answer.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -144,7 +144,8 @@ fn larderd() -> PathBuf {
     }
 }
 
-/// Sends the node list to a node as soon as it answers. `pid` is that of its process: another server may use the address.
+/// Sends the node list to a node as soon as it answers. `pid` is that of its process: another server may use the
+/// address.
 fn send_list(
     context: &CliContext,
     nodes: &mut Nodes,

@@ -5,14 +5,17 @@
 //!  connection 2: requests batch n+1 while the values of batch n are written
 //! ```
 //!
-//! Reads change nothing: neither the LRU order, nor the right of an application to renew a stale item. memcached can only do the first.
+//! Reads change nothing: neither the LRU order, nor the right of an application to renew a stale item. memcached can
+//! only do the first.
 //!
-//! The list is complete before the first value is read: memcached's crawler skips items that are in use, such as those being fetched. Memory
-//! is two batches of keys and one value. Items that are deleted meanwhile are missing; changed ones are consistent.
+//! The list is complete before the first value is read: memcached's crawler skips items that are in use, such as those
+//! being fetched. Memory is two batches of keys and one value. Items that are deleted meanwhile are missing; changed
+//! ones are consistent.
 //!
 //! Node changes move items during the dump, see `write_all`.
 //!
-//! **Invariant:** a file or backup is replaced or removed only after the new one is complete on disk, see [`open_archive`].
+//! **Invariant:** a file or backup is replaced or removed only after the new one is complete on disk, see
+//! [`open_archive`].
 
 use std::collections::HashSet;
 use std::fs::{self, File};
@@ -45,22 +48,22 @@ use crate::scram::sha256;
 
 const BATCH_COUNT: usize = 500;
 
-/// Approximate size of a batch of requests, in bytes. Two of them fit into socket buffers, so that client and server cannot wait for each
-/// other.
+/// Approximate size of a batch of requests, in bytes. Two of them fit into socket buffers, so that client and server
+/// cannot wait for each other.
 const BATCH_SIZE: usize = 16 << 10;
 
 /// Tolerance between the expiry in the list and the time to live of the item, in seconds: both are rounded.
 const SLACK_S: u64 = 2;
 
-/// How often the nodes of a cluster are read at most. Up to three times for one node change: it publishes a list, and deletes its record at the
-/// end.
+/// How often the nodes of a cluster are read at most. Up to three times for one node change: it publishes a list, and
+/// deletes its record at the end.
 const PASS_COUNT_MAX: usize = 10;
 
 /// Only the owner can read an archive.
 const ARCHIVE_MODE: u32 = 0o600;
 
-/// Name of a backup until it is complete, without the `.new` of [`unfinished`]. One name for all, so that the next backup overwrites an
-/// interrupted one.
+/// Name of a backup until it is complete, without the `.new` of [`unfinished`]. One name for all, so that the next
+/// backup overwrites an interrupted one.
 const BACKUP_UNDATED: &str = "backup.larder";
 
 /// Form of the names of backups, in UTC. A `0` stands for any digit.
@@ -185,7 +188,8 @@ pub(super) fn run(context: &CliContext, options: &Dump) -> ClientResult<()> {
     }
 }
 
-/// Opens the file that a complete dump replaces, or a new backup if `path` is a folder. Returns `None` for pipes and devices.
+/// Opens the file that a complete dump replaces, or a new backup if `path` is a folder. Returns `None` for pipes and
+/// devices.
 fn open_archive(
     path: &Path,
     options: &Dump,
@@ -232,8 +236,9 @@ fn open_archive(
     Ok(Some(archive))
 }
 
-/// The regular file that a dump to `path` replaces, which need not exist. `None` if it is written in place: pipes, devices, open files such
-/// as `/dev/stdout`, and files in a container that are mounted alone or whose folder is read-only.
+/// The regular file that a dump to `path` replaces, which need not exist. `None` if it is written in place: pipes,
+/// devices, open files such as `/dev/stdout`, and files in a container that are mounted alone or whose folder is
+/// read-only.
 fn replaced_file(path: &Path) -> io::Result<Option<PathBuf>> {
     match fs::metadata(path) {
         Ok(facts) if !facts.is_file() => return Ok(None),
@@ -280,7 +285,8 @@ fn is_backup_name(name: &str) -> bool {
     name.replace(|letter: char| letter.is_ascii_digit(), "0") == BACKUP_NAME
 }
 
-/// Removes all but `count` backups from the folder of the newest one, which stays even if its date is wrong. Other files are ignored.
+/// Removes all but `count` backups from the folder of the newest one, which stays even if its date is wrong. Other
+/// files are ignored.
 fn remove_old_backups(newest: &Path, count: usize) -> ClientResult<()> {
     let folder = folder(newest);
     let mut old = Vec::new();
@@ -299,8 +305,8 @@ fn remove_old_backups(newest: &Path, count: usize) -> ClientResult<()> {
     Ok(())
 }
 
-/// Where each kind of client looks for a key. An item on another node is left by an earlier change of the node list, and could replace the
-/// current one in a load. Empty if it is unknown.
+/// Where each kind of client looks for a key. An item on another node is left by an earlier change of the node list,
+/// and could replace the current one in a load. Empty if it is unknown.
 fn owners(context: &CliContext) -> ClientResult<Vec<KeyRouter>> {
     if !context.placements.is_empty() {
         return Ok(vec![context.key_router()?]);
@@ -346,8 +352,8 @@ impl ArchiveWriter<'_> {
         Ok(missing)
     }
 
-    /// A node change can move items from a node that was not read yet to one that was. Then the nodes are read again, for the items that are
-    /// not in the archive, until no node has changed during a pass.
+    /// A node change can move items from a node that was not read yet to one that was. Then the nodes are read again,
+    /// for the items that are not in the archive, until no node has changed during a pass.
     fn write_cluster(&mut self) -> ClientResult<Option<ClientError>> {
         let context = self.context;
         for _ in 0..PASS_COUNT_MAX {
@@ -374,8 +380,8 @@ impl ArchiveWriter<'_> {
         ))
     }
 
-    /// Writes the wanted items of all servers. One that fails is reported, and the others are written; the result is an error that counts the
-    /// failed ones. Without any server left, the dump fails.
+    /// Writes the wanted items of all servers. One that fails is reported, and the others are written; the result is an
+    /// error that counts the failed ones. Without any server left, the dump fails.
     fn write_servers(&mut self) -> ClientResult<Option<ClientError>> {
         let context = self.context;
         let owners = owners(context)?;
@@ -460,7 +466,8 @@ fn node_facts(context: &CliContext, nodes: &[Address]) -> Vec<Option<NodeFacts>>
     nodes.iter().map(state).collect()
 }
 
-/// True also if no node answers any more. A single one may have stopped after it was read, and says nothing about the others.
+/// True also if no node answers any more. A single one may have stopped after it was read, and says nothing about the
+/// others.
 fn have_changed(before: &[Option<NodeFacts>], after: &[Option<NodeFacts>]) -> bool {
     let mut both = before.iter().zip(after);
     after.iter().all(Option::is_none)

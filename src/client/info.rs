@@ -93,8 +93,8 @@ pub(super) fn info(context: &CliContext) -> ClientResult<()> {
     })
 }
 
-/// Memory that is not free for new items, as on the web page: items with their unused ends, and the index. memcached reports only the size
-/// of the items.
+/// Memory that is not free for new items, as on the web page: items with their unused ends, and the index. memcached
+/// reports only the size of the items.
 pub(super) fn memory_in_use(general: &Report, larder: &Report) -> u64 {
     let free = larder.number("free_pages") * larder.number("page_size");
     let pages = larder

@@ -1,6 +1,7 @@
 //! Ctrl-C at the prompt: stops the running command instead of the program.
 //!
-//! A signal ends the wait for a reply, because reads with a timeout are not restarted. `ClientConnection` then checks [`Interrupt`].
+//! A signal ends the wait for a reply, because reads with a timeout are not restarted. `ClientConnection` then checks
+//! [`Interrupt`].
 
 use std::io;
 use std::sync::Arc;

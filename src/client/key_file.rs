@@ -12,14 +12,15 @@ use super::keys::KeyListing;
 use super::{Address, CliContext, ClientError, ClientResult};
 use crate::protocol::client::archive::ListedItem;
 
-/// Folders for temporary files after `TMPDIR`. The first that is writable is used: `/tmp` is memory on many systems, and containers with a
-/// read-only file system have only `/dev/shm`.
+/// Folders for temporary files after `TMPDIR`. The first that is writable is used: `/tmp` is memory on many systems,
+/// and containers with a read-only file system have only `/dev/shm`.
 const FOLDERS: [&str; 3] = ["/var/tmp", "/tmp", "/dev/shm"];
 
 pub(super) struct KeyFile(BufReader<File>);
 
 impl KeyFile {
-    /// The wanted items of a server. Reads them all at once, because a server does not wait for long until its list is read.
+    /// The wanted items of a server. Reads them all at once, because a server does not wait for long until its list is
+    /// read.
     pub(super) fn create(
         context: &CliContext,
         server: &Address,

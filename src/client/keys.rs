@@ -33,8 +33,9 @@ pub(super) struct KeyListing {
 }
 
 impl KeyListing {
-    /// Requests the list, and repeats the request while the server is busy with another crawl. `all` walks the LRU queues: during a
-    /// walk of the hash table (`hash`) memcached holds a lock while it waits for the client, which blocks requests.
+    /// Requests the list, and repeats the request while the server is busy with another crawl. `all` walks the LRU
+    /// queues: during a walk of the hash table (`hash`) memcached holds a lock while it waits for the client, which
+    /// blocks requests.
     pub(super) fn begin(context: &CliContext, server: &Address) -> ClientResult<Self> {
         let mut connection = context.connect_to(server)?;
         let until = Instant::now() + context.access.timeout;

@@ -48,8 +48,8 @@ impl KnownClients {
         Self { rules, certainty }
     }
 
-    /// Samples the requests to `nodes`, which are in the order of the list. `others` are not in the list. The rules that the operator
-    /// names count unless the requests contradict them.
+    /// Samples the requests to `nodes`, which are in the order of the list. `others` are not in the list. The rules
+    /// that the operator names count unless the requests contradict them.
     pub(super) fn find(
         context: &CliContext,
         nodes: &[Node],
@@ -146,7 +146,8 @@ impl KnownClients {
             .to_owned()
     }
 
-    /// Keeps only the rules that are also in `now`. False if there are none, or keys with other prefixes were copied elsewhere.
+    /// Keeps only the rules that are also in `now`. False if there are none, or keys with other prefixes were copied
+    /// elsewhere.
     pub(super) fn restrict(&mut self, now: &Self) -> bool {
         let rules = &mut self.rules;
         rules

@@ -1,7 +1,7 @@
 //! `larder load`: stores the items of an archive.
 //!
-//! Requests are quiet and sent in batches. The next batch is read while the server works on the last. Memory is two batches for each
-//! server, or the largest value. Archives that gzip has compressed are decompressed on the way.
+//! Requests are quiet and sent in batches. The next batch is read while the server works on the last. Memory is two
+//! batches for each server, or the largest value. Archives that gzip has compressed are decompressed on the way.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read};
@@ -41,7 +41,8 @@ const LINE_SIZE_MAX: u64 = 1024;
 /// Size of the input buffer, in bytes.
 const INPUT_SIZE: usize = 256 << 10;
 
-/// Largest value in bytes, that of `-I`. A small file in gzip's format can claim much larger ones, and they would take memory.
+/// Largest value in bytes, that of `-I`. A small file in gzip's format can claim much larger ones, and they would take
+/// memory.
 const VALUE_SIZE_MAX: usize = 1 << 30;
 
 /// First byte of files of gzip (RFC 1952). No archive begins with it.
@@ -64,8 +65,8 @@ impl<R: BufRead> Archive<R> {
         }
     }
 
-    /// Reads the next record and its value; `None` at the end of a complete archive. An interrupted archive ends with an error of the
-    /// kind `UnexpectedEof`.
+    /// Reads the next record and its value; `None` at the end of a complete archive. An interrupted archive ends with
+    /// an error of the kind `UnexpectedEof`.
     pub(super) fn next(&mut self, value: &mut Vec<u8>) -> ClientResult<Option<Record>> {
         let mut line = Vec::new();
         let mut limited = (&mut self.input).take(LINE_SIZE_MAX);
@@ -245,8 +246,8 @@ pub(super) fn run(context: &CliContext, options: &LoadArgs) -> ClientResult<()> 
     Ok(())
 }
 
-/// Ctrl-C and SIGTERM end the program from now on with the text of [`continuation`]. A thread waits for them, because the load may wait for
-/// its input.
+/// Ctrl-C and SIGTERM end the program from now on with the text of [`continuation`]. A thread waits for them, because
+/// the load may wait for its input.
 fn report_interrupt(context: &CliContext, stored: &LastStored) -> ClientResult<()> {
     if context.access.interrupt.is_caught() {
         // At the prompt, the load ends with an error.
@@ -309,8 +310,8 @@ fn store_all(
 /// Last key of the last batch with replies.
 type LastStored = Arc<Mutex<Option<Vec<u8>>>>;
 
-/// Stores records in batches, one ahead of the replies. A batch goes to all servers at once, so that a load can continue after its last
-/// key.
+/// Stores records in batches, one ahead of the replies. A batch goes to all servers at once, so that a load can
+/// continue after its last key.
 struct ArchiveLoader {
     owners: KeyRouter,
     /// By index of `owners.servers`.

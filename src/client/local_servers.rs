@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// Such as `larderd at 127.0.0.1:11311`: one address for each port. Only root and its own user can see the sockets of a process.
+/// Such as `larderd at 127.0.0.1:11311`: one address for each port. Only root and its own user can see the sockets of a
+/// process.
 pub(super) fn local_servers() -> Vec<String> {
     let tables = ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/net/{name}")));
     let tables = tables.map(Result::unwrap_or_default).concat();

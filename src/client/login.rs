@@ -1,7 +1,7 @@
 //! Login: with the text protocol (`-Y`), or with SASL in the binary protocol (`-S`).
 //!
-//! **Invariant:** a password is sent only to servers that require a login: memcached without `-Y` would store it as an item. It is sent
-//! over a network only with TLS, or if the user allows it. SCRAM does not send it.
+//! **Invariant:** a password is sent only to servers that require a login: memcached without `-Y` would store it as an
+//! item. It is sent over a network only with TLS, or if the user allows it. SCRAM does not send it.
 
 use std::io;
 
@@ -24,8 +24,8 @@ const PLAIN: &str = "PLAIN";
 const NONCE_SIZE: usize = 18;
 
 impl ClientConnection {
-    /// Logs in with a `set` whose value is user name and password. False if the server serves this client without a login: it would store
-    /// the password as an item.
+    /// Logs in with a `set` whose value is user name and password. False if the server serves this client without a
+    /// login: it would store the password as an item.
     pub(super) fn login_text(&mut self, login: &Login) -> ClientResult<bool> {
         let line = self.ask("version", b"")?;
         if matches!(Reply::parse(&line), Reply::Version(_)) {

@@ -1,7 +1,8 @@
 //! `larder`, the command-line client for larderd and memcached.
 //!
-//! `commands.rs` has one variant for each command: start there. `CliContext` is what all commands get: servers, login, output.
-//! `connection.rs` and `requests.rs` speak the protocol. The client reads only what any client can read from a server.
+//! `commands.rs` has one variant for each command: start there. `CliContext` is what all commands get: servers, login,
+//! output. `connection.rs` and `requests.rs` speak the protocol. The client reads only what any client can read from a
+//! server.
 
 mod address;
 mod bench;
@@ -154,8 +155,8 @@ impl CliContext {
         Ok(addresses)
     }
 
-    /// Runs a command on each server. With several servers each output is printed under its server's name, and errors do not stop the
-    /// others: the first one is returned.
+    /// Runs a command on each server. With several servers each output is printed under its server's name, and errors
+    /// do not stop the others: the first one is returned.
     fn each(
         &self,
         mut run: impl FnMut(&Address, &mut ClientConnection) -> ClientResult<CommandOutput>,
@@ -178,7 +179,8 @@ impl CliContext {
         ClientError::partial(failed, nodes.len(), "servers")
     }
 
-    /// Reports the error of one of several servers, which does not stop the others. Returns it if there are no others, or if it is local.
+    /// Reports the error of one of several servers, which does not stop the others. Returns it if there are no others,
+    /// or if it is local.
     fn note_failure(
         &self,
         servers: &[Address],

@@ -107,8 +107,8 @@ impl Published {
     }
 }
 
-/// Replaces the list. With etcd one node stores it for all. Without a source every node gets the new list, with the same version. Nodes
-/// that do not answer keep the old list until the command is repeated.
+/// Replaces the list. With etcd one node stores it for all. Without a source every node gets the new list, with the
+/// same version. Nodes that do not answer keep the old list until the command is repeated.
 pub(super) fn publish(
     context: &CliContext,
     old: &NodeList,
@@ -171,7 +171,8 @@ pub(super) fn replace(context: &CliContext, old: &NodeList, new: &NodeList) -> C
     context.show(publish(context, old, new.nodes().to_vec())?.output())
 }
 
-/// Prints what to write to the source of the list, and waits until all running nodes of both lists serve it. Ends when `ended` is closed.
+/// Prints what to write to the source of the list, and waits until all running nodes of both lists serve it. Ends when
+/// `ended` is closed.
 pub(super) fn wait_until_declared(
     context: &CliContext,
     source: &str,

@@ -1,6 +1,7 @@
 //! Global options of `larder`: servers, login, TLS and output.
 //!
-//! Environment variables are read here, not by clap: there a variable would override an option that stands before the command.
+//! Environment variables are read here, not by clap: there a variable would override an option that stands before the
+//! command.
 
 use std::ffi::OsString;
 use std::path::PathBuf;

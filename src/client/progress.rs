@@ -1,7 +1,7 @@
 //! Progress line: appears on the terminal while a command takes longer than two seconds.
 //!
-//! Commands set its text as often as they like. A thread draws it on standard error, so that the line also appears while a command waits
-//! for the server.
+//! Commands set its text as often as they like. A thread draws it on standard error, so that the line also appears
+//! while a command waits for the server.
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::{Arc, Weak};

@@ -1,6 +1,7 @@
 //! `larder` without a command: a prompt on a terminal, otherwise the commands in standard input.
 //!
-//! A line is a command with its options, quoted as in a shell. It runs as from the shell, with the servers and the login of the session.
+//! A line is a command with its options, quoted as in a shell. It runs as from the shell, with the servers and the
+//! login of the session.
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, IsTerminal};
@@ -113,7 +114,8 @@ struct Prompt {
     editor: Editor<LineCompleter, MemHistory>,
     parser: clap::Command,
     history: Option<PromptHistory>,
-    /// SIGTERM and SIGHUP end the program: true unless a command handles them. Handlers of earlier commands stay registered.
+    /// SIGTERM and SIGHUP end the program: true unless a command handles them. Handlers of earlier commands stay
+    /// registered.
     dies_on_signal: Arc<AtomicBool>,
 }
 

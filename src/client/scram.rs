@@ -15,7 +15,8 @@ use crate::scram::{
     Digest, ITERATIONS_MAX, ITERATIONS_MIN, client_key, keyed, salted, server_key, sha256, xor,
 };
 
-/// A password after the slow hash, with its parameters. A server uses the same ones for every login, so only the first is slow.
+/// A password after the slow hash, with its parameters. A server uses the same ones for every login, so only the first
+/// is slow.
 #[derive(Default)]
 pub(crate) struct Salted {
     salt: Vec<u8>,
@@ -44,8 +45,8 @@ impl ScramClient {
         format!("n,,{}", self.bare)
     }
 
-    /// Answers the server-first-message; also returns the signature that the server must send. Takes milliseconds or more if `known` has
-    /// another salt.
+    /// Answers the server-first-message; also returns the signature that the server must send. Takes milliseconds or
+    /// more if `known` has another salt.
     pub(crate) fn answer(
         &self,
         server_first: &[u8],

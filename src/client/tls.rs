@@ -1,6 +1,7 @@
 //! TLS: trusted CAs, client certificate, and encrypted connections.
 //!
-//! The only file of the client that uses rustls. Certificates are always verified, with the CAs of the system or of one file.
+//! The only file of the client that uses rustls. Certificates are always verified, with the CAs of the system or of one
+//! file.
 
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -135,8 +136,8 @@ fn system_authorities() -> ClientResult<Certificates> {
 pub(super) struct ClientTlsStream(ClientConnection);
 
 impl ClientTlsStream {
-    /// Reads decrypted bytes; 0 is the end. It reads even while sending blocks: the server may not read requests before its replies are
-    /// taken.
+    /// Reads decrypted bytes; 0 is the end. It reads even while sending blocks: the server may not read requests before
+    /// its replies are taken.
     pub(super) fn read(&mut self, socket: &mut Socket, into: &mut [u8]) -> io::Result<usize> {
         loop {
             match self.0.reader().read(into) {
@@ -154,7 +155,8 @@ impl ClientTlsStream {
         }
     }
 
-    /// Encrypts bytes and sends what the socket accepts; returns how many bytes were encrypted. Earlier bytes are sent first.
+    /// Encrypts bytes and sends what the socket accepts; returns how many bytes were encrypted. Earlier bytes are sent
+    /// first.
     pub(super) fn write(&mut self, socket: &mut Socket, bytes: &[u8]) -> io::Result<usize> {
         self.flush(socket)?;
         let taken = self.0.writer().write(bytes)?;

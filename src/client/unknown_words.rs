@@ -1,7 +1,7 @@
 //! Errors for words that are no command or option, at the command line and the prompt, with the next step.
 //!
-//! The step is from `retired.rs` or [`FOREIGN_WORDS`], or it is a name that differs by one typing error. No other similar
-//! name is suggested: it would lead to a command that does something else.
+//! The step is from `retired.rs` or [`FOREIGN_WORDS`], or it is a name that differs by one typing error. No other
+//! similar name is suggested: it would lead to a command that does something else.
 
 use std::ffi::OsString;
 
@@ -10,8 +10,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use super::{ClientError, ClientResult};
 use crate::retired;
 
-/// Words of redis-cli, memcached-tool, nginx and psql, with what larder has instead. A star stands for a word that is one
-/// too many.
+/// Words of redis-cli, memcached-tool, nginx and psql, with what larder has instead. A star stands for a word that is
+/// one too many.
 const FOREIGN_WORDS: &str = "\
 exists, ttl, pttl, expiretime, object, memory, me: use `larder inspect KEY`
 expire, pexpire, expireat: use `larder touch KEY SECONDS`
@@ -131,8 +131,8 @@ fn similar(command: &clap::Command, typed: &str) -> Option<String> {
     names.find(|name| is_typing_error(typed, name))
 }
 
-/// One letter is missing, added or wrong, or two are swapped. The first letter must be right, and in short names a wrong
-/// letter makes another word.
+/// One letter is missing, added or wrong, or two are swapped. The first letter must be right, and in short names a
+/// wrong letter makes another word.
 fn is_typing_error(typed: &str, name: &str) -> bool {
     if typed.starts_with("--") != name.starts_with("--") {
         return false;

@@ -200,8 +200,8 @@ pub struct Placement {
     /// Longest first.
     unhashed: Vec<Vec<u8>>,
     labels: Vec<String>,
-    /// Ring points, sorted, each with the index of its node. Empty for algorithms without a ring. Jump hash has one point for each node,
-    /// in natural order.
+    /// Ring points, sorted, each with the index of its node. Empty for algorithms without a ring. Jump hash has one
+    /// point for each node, in natural order.
     points: Vec<(u32, usize)>,
 }
 

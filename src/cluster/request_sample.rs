@@ -3,8 +3,8 @@
 //! Items prove nothing: after a change of the list, old copies remain where no client looks for them. Requests show
 //! where clients look. A wrong rule would delete good items, so the answer is "unknown" unless the requests are clear.
 //!
-//! If no rules explain the requests, the clients may add key prefixes that they do not hash. Each common beginning of the
-//! keys is then tried as such a prefix, see `unhashed_prefixes`.
+//! If no rules explain the requests, the clients may add key prefixes that they do not hash. Each common beginning of
+//! the keys is then tried as such a prefix, see `unhashed_prefixes`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,8 +22,8 @@ const EXPLAINED_PERCENT: usize = 99;
 /// it would be half of them at most.
 const FURTHER_PERCENT: usize = 90;
 
-/// Fewest requests with a prefix that is not hashed. On two nodes a wrong prefix explains each request with a chance of one half, and
-/// all 40 with a chance of 2^-40. A sample has fewer than 2^20 common beginnings.
+/// Fewest requests with a prefix that is not hashed. On two nodes a wrong prefix explains each request with a chance of
+/// one half, and all 40 with a chance of 2^-40. A sample has fewer than 2^20 common beginnings.
 const PREFIX_COUNT_MIN: usize = 40;
 
 /// Smaller parts of the requests are not searched for prefixes, which limits the time.
@@ -86,7 +86,8 @@ impl RequestSample {
         self.clients_with(nodes, &[unhashed, &further].concat())
     }
 
-    /// Share of the requested keys that the rules explain, in percent, if the others contradict them. Few requests are enough.
+    /// Share of the requested keys that the rules explain, in percent, if the others contradict them. Few requests are
+    /// enough.
     pub fn contradiction(&self, nodes: &[Node], rules: &PlacementRules) -> Option<usize> {
         let clients = rules.clients.iter();
         let placements: Vec<_> = clients
@@ -125,8 +126,8 @@ impl RequestSample {
         FoundClients::Unknown { best, percent }
     }
 
-    /// Finds prefixes without which one client explains the requests. A longer prefix is tried first, and its requests do not count
-    /// for a shorter one.
+    /// Finds prefixes without which one client explains the requests. A longer prefix is tried first, and its requests
+    /// do not count for a shorter one.
     fn unhashed_prefixes(&self, nodes: &[Node], known: &[Vec<u8>]) -> Vec<Vec<u8>> {
         let clients = Client::ALL.iter().filter(|it| it.has_unhashed_prefixes());
         let placements: Vec<_> = clients

@@ -28,8 +28,8 @@ pub enum AdminListen {
 }
 
 impl AdminListen {
-    /// Parses `off`, `HOST[:PORT]`, `[IPV6][:PORT]`, `PORT` on loopback, or a path, which contains a slash. A `-` before
-    /// an address makes it optional, as for files in systemd units.
+    /// Parses `off`, `HOST[:PORT]`, `[IPV6][:PORT]`, `PORT` on loopback, or a path, which contains a slash. A `-`
+    /// before an address makes it optional, as for files in systemd units.
     pub fn parse(text: &str) -> Result<Self> {
         let wrong = || {
             let forms = "HOST, HOST:PORT, PORT, the path of a Unix socket, or off";

@@ -32,8 +32,8 @@ const FILE_SIZE_MAX: u64 = 16 << 20;
 /// Lines for the start scripts of memcached. The service manager or the shell decides about the log.
 const SCRIPT_DIRECTIVES: [&str; 4] = ["logfile", "maxcon", "syslog", "verbosity"];
 
-/// Variables of memcached's file on systems with RPM, `/etc/sysconfig/memcached`, and the setting of each. The last one has
-/// options as on the command line.
+/// Variables of memcached's file on systems with RPM, `/etc/sysconfig/memcached`, and the setting of each. The last one
+/// has options as on the command line.
 const RPM_VARIABLES: [(&str, &str); 5] = [
     ("PORT", "port"),
     ("USER", "user"),
@@ -691,8 +691,8 @@ fn written(matches: &ArgMatches, name: &str) -> impl Iterator<Item = (usize, Str
     written.collect::<Vec<_>>().into_iter()
 }
 
-/// A line with short options, or with several options, as in memcached's file for systems with RPM. Other lines have one
-/// long name and its value, which can contain blanks.
+/// A line with short options, or with several options, as in memcached's file for systems with RPM. Other lines have
+/// one long name and its value, which can contain blanks.
 fn is_command_line(line: &str) -> bool {
     // `-m`, `-m64`, `-vv` or `--threads`. Other words with a dash can be a part of a path.
     let is_option = |word: &str| {

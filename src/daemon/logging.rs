@@ -42,7 +42,8 @@ pub(super) fn error_priority() -> &'static str {
     if is_journal() { "<3>" } else { "" }
 }
 
-/// True if `JOURNAL_STREAM` of systemd names standard error, by device and inode. A child of a service can have another one.
+/// True if `JOURNAL_STREAM` of systemd names standard error, by device and inode. A child of a service can have another
+/// one.
 fn is_journal() -> bool {
     let stream = std::env::var("JOURNAL_STREAM");
     let stat = fstat(io::stderr());

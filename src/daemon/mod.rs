@@ -392,8 +392,8 @@ fn lasting_memory(
 /// Signals that the signal thread handles. SIGXFSZ is ignored: a write above the file size limit then returns an error.
 const SIGNALS: [i32; 6] = [SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2, SIGXFSZ];
 
-/// Signals within this time after the first belong to it: `timeout` sends one to its command, and then one to the group of
-/// both.
+/// Signals within this time after the first belong to it: `timeout` sends one to its command, and then one to the group
+/// of both.
 const REPEATED_SIGNAL_TIME: Duration = Duration::from_secs(1);
 
 /// Signal thread.

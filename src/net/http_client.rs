@@ -136,7 +136,8 @@ impl HttpClient {
     }
 }
 
-/// Connects to the first address that answers. Each gets a fair part of the time, so that a dead one does not hide the others.
+/// Connects to the first address that answers. Each gets a fair part of the time, so that a dead one does not hide the
+/// others.
 fn connect_any(addresses: &[SocketAddr], until: Instant) -> io::Result<TcpStream> {
     let mut error = io::Error::new(ErrorKind::NotFound, "the host has no address");
     for (left, address) in (1..=addresses.len()).rev().zip(addresses) {

@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::net::{RecvFlags, SendAncillaryBuffer, SendFlags};
 
-/// Longest wait for an address in use. A process that is stopped has its port for some milliseconds more, and a killed one
-/// until its memory is freed: 20 ms per GiB.
+/// Longest wait for an address in use. A process that is stopped has its port for some milliseconds more, and a killed
+/// one until its memory is freed: 20 ms per GiB.
 const IN_USE_TIME_MAX: Duration = Duration::from_millis(500);
 
 const IN_USE_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Binds a socket with `bind`. Repeats the call for a moment if the address is in use, because its process may be ending.
+/// Binds a socket with `bind`. Repeats the call for a moment if the address is in use, because its process may be
+/// ending.
 pub(crate) fn bind_when_free<T>(bind: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let until = Instant::now() + IN_USE_TIME_MAX;
     loop {

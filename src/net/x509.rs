@@ -1,4 +1,5 @@
-//! Fields of X.509 certificates: expiry, public key and subject (RFC 5280). rustls verifies certificates, this only reads them.
+//! Fields of X.509 certificates: expiry, public key and subject (RFC 5280). rustls verifies certificates, this only
+//! reads them.
 
 use der::asn1::{AnyRef, GeneralizedTime, ObjectIdentifier, UtcTime};
 use der::{Decode, Encode, Error, Reader, Result, SliceReader, Tag, Tagged};

@@ -343,8 +343,8 @@ pub enum ReplyField {
     Ttl(Option<u32>),
 }
 
-/// Appends the flags that the reply returns, in the order of the request. `fields` gets each flag, and true after a `T`:
-/// a `t` before it is the TTL before the request.
+/// Appends the flags that the reply returns, in the order of the request. `fields` gets each flag, and true after a
+/// `T`: a `t` before it is the TTL before the request.
 #[inline]
 pub fn push_flags(
     out: &mut Vec<u8>,

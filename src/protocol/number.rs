@@ -77,7 +77,8 @@ pub fn push(out: &mut Vec<u8>, value: u64) {
     out.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
 }
 
-/// Appends a number and a line end. Most are the size of a small value: four digits at most need one copy of eight bytes.
+/// Appends a number and a line end. Most are the size of a small value: four digits at most need one copy of eight
+/// bytes.
 #[inline(always)]
 pub fn push_line(out: &mut Vec<u8>, value: u32) {
     if value >= 10_000 {

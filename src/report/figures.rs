@@ -1,7 +1,8 @@
 //! Figures of a daemon under their names in `stats`: looked up by name, or as the rows of a list.
 //!
-//! Lists are lines `[LIST:]ID:FIGURE VALUE`, such as `key:3:value_size 20` or `0:curr_connections 7`. larder reads them from a server,
-//! and the daemon writes them for its own page. So a figure has one name, and one unit that follows from it.
+//! Lists are lines `[LIST:]ID:FIGURE VALUE`, such as `key:3:value_size 20` or `0:curr_connections 7`. larder reads them
+//! from a server, and the daemon writes them for its own page. So a figure has one name, and one unit that follows from
+//! it.
 
 use super::units;
 use crate::key_text::{key_word, percent_decode};

@@ -5,7 +5,8 @@
 //!            (figures.rs)   (lists.rs)           -> src/admin/page/html.rs   a section of the page
 //! ```
 //!
-//! To add a column, report its value in `src/session/stats`, and add a line to the list. Its unit follows from the name of the figure.
+//! To add a column, report its value in `src/session/stats`, and add a line to the list. Its unit follows from the name
+//! of the figure.
 
 pub mod figures;
 pub(crate) mod lists;

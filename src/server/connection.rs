@@ -159,7 +159,8 @@ impl Connection {
         !has_work && self.session.is_idle()
     }
 
-    /// The session waits, and must get no input. Without more input, the end of the connection must not come before the reply.
+    /// The session waits, and must get no input. Without more input, the end of the connection must not come before the
+    /// reply.
     pub(super) fn is_held(&self) -> bool {
         self.wait.is_some_and(|wait| !wait.reads || self.ended)
     }

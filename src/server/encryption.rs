@@ -124,7 +124,8 @@ impl StorageSecret {
 }
 
 impl Cipher {
-    /// Encrypts `content` from `begin` on, and appends the tag. `head` is authenticated. A nonce must not be used twice.
+    /// Encrypts `content` from `begin` on, and appends the tag. `head` is authenticated. A nonce must not be used
+    /// twice.
     pub(super) fn seal(
         &self,
         nonce: [u8; NONCE_SIZE],

@@ -13,8 +13,8 @@ use crate::time::Clock;
 
 /// A file without a thread needs only [`Self::load`] and [`Self::save`].
 pub(super) trait ItemFile: Send + Sync {
-    /// Stores its items before clients are served. The store has those of a warm restart if they were saved at `kept_unix_s`.
-    /// Returns false when `may_continue` does.
+    /// Stores its items before clients are served. The store has those of a warm restart if they were saved at
+    /// `kept_unix_s`. Returns false when `may_continue` does.
     fn load(
         &self,
         _: &Shared,
@@ -43,7 +43,8 @@ pub(super) trait ItemFile: Send + Sync {
     /// No thread uses the store any more.
     fn save(&self, _: &Store, _: &Clock, _progress: &dyn Fn()) {}
 
-    /// After a start that has failed: saves again what the start has used up. `is_kept`: the store has the items of a warm restart.
+    /// After a start that has failed: saves again what the start has used up. `is_kept`: the store has the items of a
+    /// warm restart.
     fn put_back(&self, _: &Store, _: &Clock, _is_kept: bool) {}
 
     /// Unlocks the file: a process with a thread that hangs may not end, but must not block the next one.

@@ -131,8 +131,8 @@ pub fn endpoints(config: &Config) -> Vec<Endpoint> {
     tcp.chain(udp).chain(unix).collect()
 }
 
-/// Checks that the addresses of the settings exist on this host. Uses free ports: those of the settings can be in use by
-/// the larderd that a restart will replace.
+/// Checks that the addresses of the settings exist on this host. Uses free ports: those of the settings can be in use
+/// by the larderd that a restart will replace.
 pub fn check_addresses(config: &Config) -> Result<(), StartError> {
     let explicit = config.listen_is_explicit();
     let probe = |address: SocketAddr, _: &Listen| {
@@ -149,8 +149,8 @@ pub fn check_addresses(config: &Config) -> Result<(), StartError> {
 ///
 /// An address in use is an error. Only among the default addresses `::1` is optional once `127.0.0.1` is bound. An
 /// address that this host does not have is an error, except if it has a substitute: another address of the same `-l`,
-/// because names such as localhost have addresses of both families, or any address with the same port for `::1` and `::`,
-/// because many hosts have no IPv6.
+/// because names such as localhost have addresses of both families, or any address with the same port for `::1` and
+/// `::`, because many hosts have no IPv6.
 fn bind_each(
     all: &[Listen],
     explicit: bool,

@@ -90,8 +90,8 @@ impl Wake for WakeConnection {
 impl Mailbox {
     pub(super) fn new(name: String) -> io::Result<(Arc<Self>, Inbox)> {
         let poll = Poll::new()?;
-        // Limited by the connection limit: one message for each new connection, for each that another thread closes, and for
-        // each wake-up of one that waits, and one to stop.
+        // Limited by the connection limit: one message for each new connection, for each that another thread closes,
+        // and for each wake-up of one that waits, and one to stop.
         let (sender, messages) = crossbeam_channel::unbounded();
         let mailbox = Self {
             name,

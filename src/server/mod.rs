@@ -82,15 +82,15 @@ pub struct BoundServer {
     tls: Option<Arc<ServerTls>>,
     /// Certificates of the admin listener, refreshed together with `tls`: all are replaced, or none.
     pub certificates: Option<Arc<ServerTls>>,
-    /// Stores items in this unnamed file (`--keep-memory`), which may have those of an earlier process. No other process
-    /// may use it while the server runs.
+    /// Stores items in this unnamed file (`--keep-memory`), which may have those of an earlier process. No other
+    /// process may use it while the server runs.
     pub memory: Option<File>,
     /// Encrypts files with items.
     storage_secret: Option<Arc<StorageSecret>>,
 }
 
-/// A running server. Dropping it stops it at once. After a start that has failed, what the last process has saved is there
-/// again for the next one.
+/// A running server. Dropping it stops it at once. After a start that has failed, what the last process has saved is
+/// there again for the next one.
 pub struct Server {
     pub shared: Arc<Shared>,
     pub control: Arc<RunningServer>,
@@ -210,8 +210,8 @@ impl Server {
         has_left
     }
 
-    /// Stops accepting, finishes requests, closes all connections and ends all threads that change items. A graceful stop
-    /// waits up to `drain_timeout_s` for requests in progress and for clients to take their output.
+    /// Stops accepting, finishes requests, closes all connections and ends all threads that change items. A graceful
+    /// stop waits up to `drain_timeout_s` for requests in progress and for clients to take their output.
     pub fn stop(mut self, graceful: bool) -> StoppedServer {
         self.halt(graceful);
         StoppedServer { server: self }

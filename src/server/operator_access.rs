@@ -1,8 +1,8 @@
 //! Operator access: lets operators in while the connection limit (`-c`) is reached.
 //!
-//! Each client above the limit gets an error. A few of these connections stay open for a moment, and take only commands of
-//! operators, see `Session::serve_operators_only`. A new one replaces a silent one, so that clients that try again and again
-//! do not lock operators out.
+//! Each client above the limit gets an error. A few of these connections stay open for a moment, and take only commands
+//! of operators, see `Session::serve_operators_only`. A new one replaces a silent one, so that clients that try again
+//! and again do not lock operators out.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,12 +1,13 @@
-//! Files with items: the memory file, the flash tier and the snapshot. Only this file knows the order of their start and stop.
+//! Files with items: the memory file, the flash tier and the snapshot. Only this file knows the order of their start
+//! and stop.
 //!
 //! ```text
 //!   open -> load -> start -> (clients are served) -> interrupt -> save -> close
 //!             \________\______ a start that fails _____________________/
 //! ```
 //!
-//! Files are opened and loaded in the order of [`Storage::open`], and saved in the opposite one: the memory file is the store
-//! itself, so it comes first and goes last.
+//! Files are opened and loaded in the order of [`Storage::open`], and saved in the opposite one: the memory file is the
+//! store itself, so it comes first and goes last.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -49,8 +50,8 @@ struct OpenItemFile {
 }
 
 impl Storage {
-    /// Opens the files of the settings, and the store. Call it after everything else that can fail: it uses up what the last
-    /// process has saved. `unnamed` is the memory of `--keep-memory`.
+    /// Opens the files of the settings, and the store. Call it after everything else that can fail: it uses up what the
+    /// last process has saved. `unnamed` is the memory of `--keep-memory`.
     pub(super) fn open(
         config: &Config,
         unnamed: Option<File>,

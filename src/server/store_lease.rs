@@ -1,8 +1,8 @@
 //! Lets the server stop while a thread hangs in a read or write, for example of a failing SSD.
 //!
-//! A thread that uses both the store and files holds a [`StoreLease`], except during its I/O. A stop waits for the end of
-//! the lease, then saves the items. If I/O hangs, the stop revokes the lease: even if the I/O ends later, the thread never
-//! returns to the store.
+//! A thread that uses both the store and files holds a [`StoreLease`], except during its I/O. A stop waits for the end
+//! of the lease, then saves the items. If I/O hangs, the stop revokes the lease: even if the I/O ends later, the thread
+//! never returns to the store.
 
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};

@@ -12,9 +12,9 @@
 //! changed FILE. FILE.meta has a checksum of its own and one for each page. FILE is not synced to disk: after a power
 //! failure the checksums do not match, and the cache starts empty.
 //!
-//! **Invariant:** from [`MemoryFile::open`] until the items are saved, only this process can use FILE: it is locked, has
-//! our owner and mode 0600. The arena depends on that. A file without a name is known only to the service manager, which
-//! passes it to one process at a time. Files that larderd has not written are never overwritten.
+//! **Invariant:** from [`MemoryFile::open`] until the items are saved, only this process can use FILE: it is locked,
+//! has our owner and mode 0600. The arena depends on that. A file without a name is known only to the service manager,
+//! which passes it to one process at a time. Files that larderd has not written are never overwritten.
 
 use std::fmt;
 use std::fs::File;
@@ -159,8 +159,8 @@ impl MemoryFile {
         }
     }
 
-    /// Opens the store with the items of the last process, or an empty one, and its clock. Then only [`ItemFile::save`] may
-    /// follow.
+    /// Opens the store with the items of the last process, or an empty one, and its clock. Then only [`ItemFile::save`]
+    /// may follow.
     pub(super) fn store(
         mut self,
         config: &StoreConfig,

@@ -33,8 +33,8 @@ impl Default for CommandLog {
 }
 
 impl CommandLog {
-    /// Level of the line of a command that has ended. The command that turns these lines off is a warning, which stays in
-    /// the log.
+    /// Level of the line of a command that has ended. The command that turns these lines off is a warning, which stays
+    /// in the log.
     pub fn level(&self) -> Level {
         let is_on = log::log_enabled!(Level::Info);
         let was_on = self.is_on.swap(is_on, Ordering::Relaxed);

@@ -1,7 +1,7 @@
 //! Flushes after a delay, such as `flush_all 2`, by the precise clock.
 //!
-//! The store runs a pending flush with the next full second. This runs it on time, before the next request: a client that has
-//! waited for the delay gets no old item.
+//! The store runs a pending flush with the next full second. This runs it on time, before the next request: a client
+//! that has waited for the delay gets no old item.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};

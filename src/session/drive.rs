@@ -300,8 +300,8 @@ impl Session {
         SessionStep::new(consumed + step.consumed, served + step.served, step.next)
     }
 
-    /// Executes a request that is not about one key, or begins to receive a value. Without `may_serve` only waits for the
-    /// rest of a request.
+    /// Executes a request that is not about one key, or begins to receive a value. Without `may_serve` only waits for
+    /// the rest of a request.
     fn execute_last(
         &mut self,
         ctx: &mut RequestContext<'_>,

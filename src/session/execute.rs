@@ -318,7 +318,8 @@ fn answer_miss(
     true
 }
 
-/// Writes the reply with the item. Pins a value that is too large to copy at once. `read` is the value if it is on flash.
+/// Writes the reply with the item. Pins a value that is too large to copy at once. `read` is the value if it is on
+/// flash.
 #[inline(always)]
 fn answer_hit(
     out: &mut Vec<u8>,

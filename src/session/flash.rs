@@ -1,7 +1,7 @@
 //! Values on flash: a request that needs one waits until another thread has read it.
 //!
-//! [`RequestContext::await_flash`] runs before a batch of requests is answered. It starts a read for each value that is not
-//! in memory, so the reads of one pipeline run in parallel, and returns the number of requests that can be answered
+//! [`RequestContext::await_flash`] runs before a batch of requests is answered. It starts a read for each value that is
+//! not in memory, so the reads of one pipeline run in parallel, and returns the number of requests that can be answered
 //! now. Values in the page cache are read at once. The other requests stay in the input, and are answered when their
 //! values have arrived. So replies keep their order, and each request is counted once.
 //!

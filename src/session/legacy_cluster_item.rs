@@ -1,4 +1,5 @@
-//! The node list as an item, for old clients with ElastiCache auto discovery: they read it with a plain get of a reserved key.
+//! The node list as an item, for old clients with ElastiCache auto discovery: they read it with a plain get of a
+//! reserved key.
 
 use std::sync::Arc;
 

@@ -152,8 +152,8 @@ impl MissLocks {
         &self.rules
     }
 
-    /// True if the client must wait. It repeats the request when its waker is in [`Self::take_woken`], or when it wants to
-    /// go on. Call it also when no key is missing any more.
+    /// True if the client must wait. It repeats the request when its waker is in [`Self::take_woken`], or when it wants
+    /// to go on. Call it also when no key is missing any more.
     pub(super) fn get(&mut self, get: &MissedGet<'_>, now_ms: u64) -> bool {
         self.end_locks(now_ms);
         self.leave(get.client);
@@ -292,8 +292,8 @@ impl MissLocks {
         times.is_some_and(|times| *times >= WAIT_COUNT_MAX)
     }
 
-    /// The client does not wait any more. Its own locks stay until their end, also if it has disconnected: many clients use a
-    /// connection for each request.
+    /// The client does not wait any more. Its own locks stay until their end, also if it has disconnected: many clients
+    /// use a connection for each request.
     pub(super) fn leave(&mut self, client: ClientNumber) -> Option<Waker> {
         let waiter = self.waiters.remove(&client)?;
         for key in &waiter.awaited {

@@ -1,8 +1,8 @@
 //! Gets that wait for a value that another client computes (`--wait`). `miss_locks.rs` has the rules.
 //!
-//! [`Session::await_values`] runs before a get is answered. A get that waits stays in the input, and is decided again when all its
-//! values are stored, when a lock ends, or when the client sends more: threads can share a connection, so the awaited `set` may be
-//! behind the get.
+//! [`Session::await_values`] runs before a get is answered. A get that waits stays in the input, and is decided again
+//! when all its values are stored, when a lock ends, or when the client sends more: threads can share a connection, so
+//! the awaited `set` may be behind the get.
 
 use std::borrow::Cow;
 use std::sync::Arc;

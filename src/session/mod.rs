@@ -2,8 +2,8 @@
 //!
 //! A [`Session`] owns no socket, reads no clock and starts no thread, so tests drive it with byte strings.
 //!
-//! Start reading at [`Session::drive`] in `drive.rs`. `execute.rs` executes requests about one key, `command.rs` all others.
-//! Requests and replies have the types of `protocol`.
+//! Start reading at [`Session::drive`] in `drive.rs`. `execute.rs` executes requests about one key, `command.rs` all
+//! others. Requests and replies have the types of `protocol`.
 //!
 //! **Invariant:** when `drive` returns, `output` answers exactly the consumed part of `input`.
 
@@ -327,7 +327,8 @@ impl Session {
         self.state = SessionState::Long(Box::new(command));
     }
 
-    /// Starts a long reply. `step` does one piece of work, and returns true at the end. Other clients have their turn in between.
+    /// Starts a long reply. `step` does one piece of work, and returns true at the end. Other clients have their turn
+    /// in between.
     fn start_steps(
         &mut self,
         datagram_reply: DatagramReply,

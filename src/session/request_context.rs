@@ -149,8 +149,8 @@ impl<'a> RequestContext<'a> {
         }
     }
 
-    /// `changes` is watched now. Call it after the store has applied a change: a new watcher that gets no line for it can
-    /// read it then.
+    /// `changes` is watched now. Call it after the store has applied a change: a new watcher that gets no line for it
+    /// can read it then.
     #[inline]
     pub(super) fn has_changes_watched(&self) -> bool {
         self.shared().hub.watched() & streams::CHANGES != 0

@@ -1,9 +1,10 @@
-//! How a request waits: for a password hash, a value on flash, memory, a node list that its source must accept, or a value
-//! that another client computes.
+//! How a request waits: for a password hash, a value on flash, memory, a node list that its source must accept, or a
+//! value that another client computes.
 //!
-//! The request stays in the input, or its command in the state of the session, and [`Session::drive`](super::Session::drive)
-//! returns [`Next::Wait`](super::Next::Wait). Whatever it waits for keeps the [`Context::waker`](super::Context::waker) of
-//! its connection. After a wake-up the session is driven again and decides once more, so a wake-up too many does no harm.
+//! The request stays in the input, or its command in the state of the session, and
+//! [`Session::drive`](super::Session::drive) returns [`Next::Wait`](super::Next::Wait). Whatever it waits for keeps the
+//! [`Context::waker`](super::Context::waker) of its connection. After a wake-up the session is driven again and decides
+//! once more, so a wake-up too many does no harm.
 
 use crate::time::Now;
 

@@ -4,8 +4,8 @@
 //! worker --push--> ring of lines --pump--> queue of a watcher --take--> its connection
 //! ```
 //!
-//! The maintenance thread calls [`Hub::pump`]. Rings and queues are bounded. If one is full, lines are dropped, and their
-//! watchers get the number. Workers never wait for a watcher.
+//! The maintenance thread calls [`Hub::pump`]. Rings and queues are bounded. If one is full, lines are dropped, and
+//! their watchers get the number. Workers never wait for a watcher.
 //!
 //! **Invariant:** watchers get the lines of workers in the order of their numbers (`gid`).
 

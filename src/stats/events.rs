@@ -1,6 +1,7 @@
 //! Events that explain the charts of the last day: a start, flushes, another memory limit or node list.
 //!
-//! They are found once a second by comparing values, so that commands do nothing for them. Pure: values and time are arguments.
+//! They are found once a second by comparing values, so that commands do nothing for them. Pure: values and time are
+//! arguments.
 
 use std::collections::VecDeque;
 

@@ -6,8 +6,8 @@
 //! minutes   1440 points of 1 minute       the last day
 //! ```
 //!
-//! Pure: readings and time are arguments. A point holds rates since the previous point, so a late reading is still correct. It has 72
-//! bytes, so the rings take `HISTORY_SIZE`, 190 KiB, from the start on.
+//! Pure: readings and time are arguments. A point holds rates since the previous point, so a late reading is still
+//! correct. It has 72 bytes, so the rings take `HISTORY_SIZE`, 190 KiB, from the start on.
 
 use std::collections::VecDeque;
 
@@ -61,7 +61,8 @@ impl HistoryFigure {
     }
 }
 
-/// Shortest time between two readings. Otherwise the end of a second and the begin of the next have the rate of a moment.
+/// Shortest time between two readings. Otherwise the end of a second and the begin of the next have the rate of a
+/// moment.
 const ELAPSED_MS_MIN: u64 = 500;
 
 /// In the order of [`HistoryFigure::ALL`].
@@ -194,7 +195,8 @@ impl Default for History {
 }
 
 impl History {
-    /// Adds a point with the rates since the last reading. The first reading adds none. Ignores the reading if this second already has a point.
+    /// Adds a point with the rates since the last reading. The first reading adds none. Ignores the reading if this
+    /// second already has a point.
     pub fn record(
         &mut self,
         reading: HistoryReading,
@@ -248,7 +250,8 @@ impl History {
 
     /// The rise of the requests per second that lasts until now.
     pub fn load_rise(&self) -> Option<Change> {
-        // The load falls at night, so it is compared with that of the busiest quarter. A fall of the negative logarithm is a rise.
+        // The load falls at night, so it is compared with that of the busiest quarter. A fall of the negative logarithm
+        // is a rise.
         let fall = self.find_fall(RISE_MIN.log2(), 3, |sums| {
             Some(-(sums.requests / sums.seconds).max(1.0).log2())
         })?;
@@ -259,7 +262,8 @@ impl History {
         })
     }
 
-    /// The shortest span that shows the fall has its exact begin. The level before is that of the best groups: so many quarters.
+    /// The shortest span that shows the fall has its exact begin. The level before is that of the best groups: so many
+    /// quarters.
     fn find_fall(&self, least: f64, quarters: usize, level: Level) -> Option<Change> {
         let mut spans = [Span::Quarter, Span::Hour, Span::Day].into_iter();
         let mut now = None;

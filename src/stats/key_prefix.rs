@@ -1,9 +1,11 @@
 //! Key prefixes: groups keys by the part before the delimiter (`-D`), and splits a group that has most of the total.
 //!
-//! Many applications put one word before all keys, such as `KEY_PREFIX` of Django. `shop` would be the only group, so it is
-//! split into `shop:1:product`, `shop:1:views`, and so on. Below the first delimiter, parts also end at `:`, `.` and `/`.
+//! Many applications put one word before all keys, such as `KEY_PREFIX` of Django. `shop` would be the only group, so
+//! it is split into `shop:1:product`, `shop:1:views`, and so on. Below the first delimiter, parts also end at `:`, `.`
+//! and `/`.
 //!
-//! Further parts are counted only while their group has more than half of the total: other keys cost no more than before.
+//! Further parts are counted only while their group has more than half of the total: other keys cost no more than
+//! before.
 
 use std::collections::HashMap;
 

@@ -1,7 +1,7 @@
 //! Counters of the last minutes, for the health rules: a problem of last week is no incident.
 //!
-//! Keeps a reading for each minute. [`RecentCounts::report`] compares the newest counters with the last reading that is old
-//! enough. `stats reset` changes nothing here. Pure: counters and the uptime are arguments.
+//! Keeps a reading for each minute. [`RecentCounts::report`] compares the newest counters with the last reading that is
+//! old enough. `stats reset` changes nothing here. Pure: counters and the uptime are arguments.
 
 use std::collections::VecDeque;
 
@@ -47,8 +47,8 @@ const INTERVAL_S: u32 = 60;
 /// Gets with a measured latency that a quantile needs.
 const LATENCY_SAMPLES_MIN: u64 = 100;
 
-/// Clients with the most requests since the last reading, and with the most connections. Addresses have a port if a single
-/// connection has most requests of its host.
+/// Clients with the most requests since the last reading, and with the most connections. Addresses have a port if a
+/// single connection has most requests of its host.
 #[derive(Clone, Debug, Default)]
 pub struct ClientLoad {
     pub requests: u64,

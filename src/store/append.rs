@@ -1,7 +1,7 @@
 //! Append and prepend.
 //!
-//! The new value is joined in a buffer and stored like any other. An append to a value of several chunks fills the last of
-//! them and adds new ones instead, so the work depends only on the bytes added.
+//! The new value is joined in a buffer and stored like any other. An append to a value of several chunks fills the last
+//! of them and adds new ones instead, so the work depends only on the bytes added.
 
 use super::api::{HashedKey, Put, PutMode, PutReply, PutStatus};
 use super::arena::ItemHandle;

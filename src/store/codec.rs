@@ -1,8 +1,8 @@
 //! Compression of small values: LZ4 blocks that refer to a dictionary.
 //!
-//! A value of some hundred bytes repeats little of itself. The dictionary consists of other values, so most of a value is
-//! found there. The encoder is written here because `lz4_flex` indexes the dictionary again for each value, which takes ten
-//! times as long as the compression. The decoder is that of `lz4_flex`.
+//! A value of some hundred bytes repeats little of itself. The dictionary consists of other values, so most of a value
+//! is found there. The encoder is written here because `lz4_flex` indexes the dictionary again for each value, which
+//! takes ten times as long as the compression. The decoder is that of `lz4_flex`.
 //!
 //! The encoder seeks only matches of 8 bytes or more, and not at each position: that takes about half the time of the C
 //! library's, and values shrink by an eighth less. Start reading at `Dictionary::write_block`.
@@ -27,7 +27,8 @@ const LITERALS_PER_STEP: usize = 16;
 
 /// Text that compressed values can refer to, prepared once for all threads.
 pub(super) struct Dictionary {
-    /// The dictionary is at the end, so that each position fits into 16 bits. 8 more bytes, so that 8 can be read at each.
+    /// The dictionary is at the end, so that each position fits into 16 bits. 8 more bytes, so that 8 can be read at
+    /// each.
     text: Box<[u8; WINDOW_SIZE + 8]>,
     /// Position of the first byte.
     start: usize,

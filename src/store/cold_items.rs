@@ -1,7 +1,7 @@
 //! Compression of cold items while free memory is short.
 //!
-//! Requests store values as they are, so they take no longer. Maintenance walks through the COLD queue of each chunk class, from
-//! its tail, and writes the items again with a compressed value:
+//! Requests store values as they are, so they take no longer. Maintenance walks through the COLD queue of each chunk
+//! class, from its tail, and writes the items again with a compressed value:
 //!
 //! ```text
 //!   tail: next to be evicted                                  head: new in COLD
@@ -9,9 +9,11 @@
 //!                                           ^ ColdWalk::checked
 //! ```
 //!
-//! If it is too slow, `put` compresses a short value instead of evicting another one for it: see [`Store::put_packing`]. Start reading at [`Store::compress_cold_items`].
+//! If it is too slow, `put` compresses a short value instead of evicting another one for it: see
+//! [`Store::put_packing`]. Start reading at [`Store::compress_cold_items`].
 //!
-//! **Invariant:** an expired or flushed item is freed, never moved. In a page that the sweep has passed, it would return.
+//! **Invariant:** an expired or flushed item is freed, never moved. In a page that the sweep has passed, it would
+//! return.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -44,7 +46,8 @@ struct ColdItem {
 }
 
 impl Store {
-    /// Compresses some cold items if free memory is short. True if there are more. Call it often: a store can fill within a second.
+    /// Compresses some cold items if free memory is short. True if there are more. Call it often: a store can fill
+    /// within a second.
     pub(super) fn compress_cold_items(&self, now: Now) -> bool {
         let packing = &self.packing;
         let mut progress = packing.cold.lock();
@@ -196,7 +199,8 @@ impl Shard {
         }
     }
 
-    /// Writes an item again with its compressed value, in the same queue. `None` if it has changed since, or if there is no memory.
+    /// Writes an item again with its compressed value, in the same queue. `None` if it has changed since, or if there
+    /// is no memory.
     fn compress_item(&mut self, item: &ColdItem, now: Now) -> Option<()> {
         let chunk = self.memory.at(item.handle);
         let header = ItemHeader::read(chunk);

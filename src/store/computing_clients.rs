@@ -2,8 +2,8 @@
 
 use arrayvec::ArrayVec;
 
-/// The clients that compute one value. There are two, because nginx and the application behind it ask for a key one after the other,
-/// over two connections. Client 0 is unknown: each of its requests counts as another client.
+/// The clients that compute one value. There are two, because nginx and the application behind it ask for a key one
+/// after the other, over two connections. Client 0 is unknown: each of its requests counts as another client.
 #[derive(Clone, Debug, Default)]
 pub struct ComputingClients(ArrayVec<u64, 2>);
 

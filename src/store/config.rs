@@ -167,8 +167,8 @@ pub enum PrefixTimeError {
 }
 
 impl PrefixTimes {
-    /// Sets the time for keys with this prefix. Zero removes the rule. A star at the end stands for the rest of the key, as in the
-    /// users file.
+    /// Sets the time for keys with this prefix. Zero removes the rule. A star at the end stands for the rest of the
+    /// key, as in the users file.
     pub fn set(&mut self, prefix: &[u8], time: u32) -> Result<(), PrefixTimeError> {
         let prefix = match prefix {
             [start @ .., b'*'] if !start.is_empty() => start,

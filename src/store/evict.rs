@@ -30,8 +30,8 @@ const STEAL_STORES_RATIO: f64 = 0.5;
 /// most evictions need no search.
 const SEARCH_INTERVAL: u64 = 16;
 
-/// Slab classes with less memory than this lose no page to one with more, in bytes. So sessions stay beside a stream of web
-/// pages. memcached protects twice as much, which costs a cache of many item sizes one more point of its hit ratio.
+/// Slab classes with less memory than this lose no page to one with more, in bytes. So sessions stay beside a stream of
+/// web pages. memcached protects twice as much, which costs a cache of many item sizes one more point of its hit ratio.
 const PROTECTED_SIZE: u64 = 1 << 20;
 
 /// A small cache protects one page in this many.
@@ -73,7 +73,8 @@ impl Shard {
             return Ok(handle);
         }
         if self.held_page.is_some() && self.evicts() {
-            // First, because the next page could be drained from this chunk class, whose items would fill this one again.
+            // First, because the next page could be drained from this chunk class, whose items would fill this one
+            // again.
             self.reserve_index(now)?;
         }
         for attempt in 0..ATTEMPTS_MAX {
@@ -355,8 +356,8 @@ impl Shard {
         false
     }
 
-    /// Evicts an item that expires. If there is none, and no other chunk class can give a page of such items, evicts a permanent
-    /// one. HOT and TEMP have items only after a change of the policy, until maintenance has sorted them.
+    /// Evicts an item that expires. If there is none, and no other chunk class can give a page of such items, evicts a
+    /// permanent one. HOT and TEMP have items only after a change of the policy, until maintenance has sorted them.
     fn evict_volatile_ttl(&mut self, chunk_class: u16, now: Now) -> bool {
         [Queue::Cold, Queue::Temp, Queue::Hot]
             .into_iter()
@@ -404,8 +405,8 @@ impl Shard {
         self.is_volatile_ttl() && pages.pages >= 2 && volatile >= pages.capacity
     }
 
-    /// Another chunk class gives a page, or could. False for a chunk class that is being drained itself: its items have no other
-    /// place.
+    /// Another chunk class gives a page, or could. False for a chunk class that is being drained itself: its items have
+    /// no other place.
     fn can_wait_for_volatile(&self, chunk_class: u16) -> bool {
         match self.drain {
             Some(drain) => drain.chunk_class != chunk_class,

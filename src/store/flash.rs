@@ -129,8 +129,8 @@ pub struct FlashPages {
     /// Has a message when memory has become short: values should go to flash now.
     shortage: (Sender<()>, Receiver<()>),
     short: AtomicBool,
-    /// Second of uptime in which values have last left memory, or had no need to. Zero if they cannot, or if sets need not
-    /// wait for that because items are evicted.
+    /// Second of uptime in which values have last left memory, or had no need to. Zero if they cannot, or if sets need
+    /// not wait for that because items are evicted.
     freed_s: AtomicU32,
 }
 

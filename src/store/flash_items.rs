@@ -2,10 +2,10 @@
 //!
 //! The store picks cold values, and replaces each by a reference to its place.
 //!
-//! **Memory for references.** A reference replaces an item of another chunk class. If memory is full of values, a page of
-//! them is emptied for references. With `-M` no value may be evicted for that. Then all values of one page are written to
-//! flash ([`Shard::pick_page`]), their items keep their chunks at first, and the page changes its chunk class at once
-//! ([`Shard::use_for_references`]).
+//! **Memory for references.** A reference replaces an item of another chunk class. If memory is full of values, a page
+//! of them is emptied for references. With `-M` no value may be evicted for that. Then all values of one page are
+//! written to flash ([`Shard::pick_page`]), their items keep their chunks at first, and the page changes its chunk
+//! class at once ([`Shard::use_for_references`]).
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -19,12 +19,13 @@ use super::shard::{DrainPurpose, DrainStep, FoundItem, OutOfMemory, PageTarget, 
 use super::slab::Slabs;
 use crate::time::Now;
 
-/// Items that one lock picks at most. Eviction checks more items than this at a tail, so it finds one that is not picked.
+/// Items that one lock picks at most. Eviction checks more items than this at a tail, so it finds one that is not
+/// picked.
 const PICKED_COUNT_MAX: usize = 32;
 
 impl Store {
-    /// Enables the flash tier if there is one. Call it once, before the first request. Items of a warm restart with values
-    /// on flash stay if these are still in its pages.
+    /// Enables the flash tier if there is one. Call it once, before the first request. Items of a warm restart with
+    /// values on flash stay if these are still in its pages.
     pub fn set_flash(&self, pages: Option<Arc<FlashPages>>) {
         if let Some(pages) = pages {
             let _ = self.common.flash.set(pages);
@@ -35,8 +36,8 @@ impl Store {
     }
 
     /// The place of an item's value on flash. `None` if it is in memory, or if there is no item. Does not count as an
-    /// access. Removes an item whose page was written again since. `keeps` a value that is in memory there, for a request
-    /// that follows at once.
+    /// access. Removes an item whose page was written again since. `keeps` a value that is in memory there, for a
+    /// request that follows at once.
     pub fn flash_place(
         &self,
         key: &[u8],
@@ -532,8 +533,8 @@ impl Shard {
         spec
     }
 
-    /// Replaces a value by its place. The item keeps its chunk until all items of the page have done the same. False if the
-    /// chunk is too small.
+    /// Replaces a value by its place. The item keeps its chunk until all items of the page have done the same. False if
+    /// the chunk is too small.
     fn refer_in_place(
         &mut self,
         old: &FoundItem,

@@ -1,17 +1,17 @@
 //! Flushes: all items, or those of all keys with a prefix, are gone at once. Maintenance frees them later.
 //!
-//! Every item has the serial number of its store. A flush of all items remembers the newest number in each shard. A flush of
-//! a prefix raises the numbers of all shards to a common one, and remembers only that:
+//! Every item has the serial number of its store. A flush of all items remembers the newest number in each shard. A
+//! flush of a prefix raises the numbers of all shards to a common one, and remembers only that:
 //!
 //! ```text
 //!   prefix    user:42:  ->  items up to 1000 are gone
 //! ```
 //!
-//! Reads look at this table only for items that are older than the newest flush, once for each size of a prefix in it. The
-//! prefixes are forgotten after the sweep has visited all items.
+//! Reads look at this table only for items that are older than the newest flush, once for each size of a prefix in it.
+//! The prefixes are forgotten after the sweep has visited all items.
 //!
-//! **Invariant:** a sweep ends only flushes whose prefix was in the table before the sweep began in any shard. So flushes run
-//! one after the other, and each has a higher serial number.
+//! **Invariant:** a sweep ends only flushes whose prefix was in the table before the sweep began in any shard. So
+//! flushes run one after the other, and each has a higher serial number.
 
 use std::ops::Range;
 
@@ -22,7 +22,8 @@ use super::shard::Shard;
 use super::{ShardSlot, Store};
 use crate::time::Now;
 
-/// Steps of the sweep that a report, or a request without memory, waits for. Each is under one lock; all free some thousand items.
+/// Steps of the sweep that a report, or a request without memory, waits for. Each is under one lock; all free some
+/// thousand items.
 pub(super) const STEPS_MAX: usize = 128;
 
 impl ShardSlot {
@@ -42,8 +43,8 @@ impl Store {
         self.maintenance.lock().sweeping = Some(0);
     }
 
-    /// Removes all items at once, before clients are served. New serial numbers can then be any higher ones: an item has only the
-    /// low half of its own, so an old one could look newer than the flush.
+    /// Removes all items at once, before clients are served. New serial numbers can then be any higher ones: an item
+    /// has only the low half of its own, so an old one could look newer than the flush.
     pub fn clear(&self, now: Now) {
         self.flush(None, now);
         for slot in &self.slots {
@@ -51,8 +52,8 @@ impl Store {
         }
     }
 
-    /// Frees the items of a flush before a report of slab classes, which would show their chunks. Maintenance frees those
-    /// of a large cache.
+    /// Frees the items of a flush before a report of slab classes, which would show their chunks. Maintenance frees
+    /// those of a large cache.
     pub(super) fn free_flushed(&self, now: Now) {
         let mut steps = 0..STEPS_MAX;
         for slot in &self.slots {
@@ -60,7 +61,8 @@ impl Store {
         }
     }
 
-    /// Like [`Self::flush`], for items whose key begins with `prefix`. A later flush of the same prefix replaces a pending one.
+    /// Like [`Self::flush`], for items whose key begins with `prefix`. A later flush of the same prefix replaces a
+    /// pending one.
     pub fn flush_prefix(
         &self,
         prefix: &[u8],

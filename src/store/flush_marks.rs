@@ -1,4 +1,5 @@
-//! Flushes of a shard: the serial numbers up to which items are gone, and what the sweep still has to free. See `flush.rs`.
+//! Flushes of a shard: the serial numbers up to which items are gone, and what the sweep still has to free. See
+//! `flush.rs`.
 
 use crate::time::Now;
 

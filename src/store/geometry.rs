@@ -8,12 +8,12 @@ const SHARD_MEMORY_MIN: u64 = 32 << 20;
 /// Enough that two workers rarely need the same shard.
 const SHARDS_PER_WORKER: usize = 16;
 
-/// Pages for each shard, at least. Each chunk size in use has a page that is partly free: with 512 pages, a tenth of the
-/// memory was free on a real trace.
+/// Pages for each shard, at least. Each chunk size in use has a page that is partly free: with 512 pages, a tenth of
+/// the memory was free on a real trace.
 const SHARD_PAGES_MIN: u64 = 2048;
 
-/// The smallest page has room for two chunks of 8 KiB. It is not smaller than a page of the kernel: only whole ones can be
-/// returned to the system.
+/// The smallest page has room for two chunks of 8 KiB. It is not smaller than a page of the kernel: only whole ones can
+/// be returned to the system.
 const PAGE_SHIFT_MIN: u32 = 14;
 
 const PAGE_SHIFT_MAX: u32 = 20;
@@ -66,8 +66,8 @@ impl Geometry {
         }
     }
 
-    /// The memory of a page can be returned to the system. False for a memory file whose pages are smaller than those of this
-    /// kernel.
+    /// The memory of a page can be returned to the system. False for a memory file whose pages are smaller than those
+    /// of this kernel.
     pub(super) fn can_discard(&self) -> bool {
         1 << self.page_shift >= kernel_page_size()
     }

@@ -46,8 +46,8 @@ impl Fetched<'_> {
 
 /// An item that was found. The shard is locked while it exists.
 ///
-/// Everything is read when it is asked for: most replies need three of these properties. Functions that most replies use
-/// are inlined, so that the fields stay in registers.
+/// Everything is read when it is asked for: most replies need three of these properties. Functions that most replies
+/// use are inlined, so that the fields stay in registers.
 #[derive(Clone, Debug)]
 pub struct Hit<'s> {
     shard: &'s Shard,
@@ -132,7 +132,8 @@ impl Hit<'_> {
         }
     }
 
-    /// Appends the value to `out`. Pin values of more than [`COPY_SIZE_MAX`](crate::limits::COPY_SIZE_MAX) bytes instead.
+    /// Appends the value to `out`. Pin values of more than [`COPY_SIZE_MAX`](crate::limits::COPY_SIZE_MAX) bytes
+    /// instead.
     #[inline(always)]
     pub fn copy_value(&self, out: &mut Vec<u8>) {
         if self.header.is_plain() {
@@ -253,8 +254,8 @@ impl Hit<'_> {
 }
 
 impl Store {
-    /// Reads an item if this changes nothing in it: it was prefetched, is popular, and has no special state. `None` for any
-    /// other: use [`Self::fetch`]. Most reads end here.
+    /// Reads an item if this changes nothing in it: it was prefetched, is popular, and has no special state. `None` for
+    /// any other: use [`Self::fetch`]. Most reads end here.
     #[inline(always)]
     pub fn read<R>(
         &self,
@@ -522,7 +523,8 @@ impl Shard {
         }
     }
 
-    /// The value is on flash, and the caller has not read it from there. For a caller that does not need it: it is lost.
+    /// The value is on flash, and the caller has not read it from there. For a caller that does not need it: it is
+    /// lost.
     #[cold]
     fn is_elsewhere(&self, handle: ItemHandle, read: FlashValue) -> bool {
         let header = ItemHeader::read(self.memory.at(handle));

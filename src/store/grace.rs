@@ -82,7 +82,8 @@ impl Shard {
         }
     }
 
-    /// Another client was chosen first. A client that was chosen gets a miss each time: many look again after they have a lock.
+    /// Another client was chosen first. A client that was chosen gets a miss each time: many look again after they have
+    /// a lock.
     fn joins(&mut self, serial: u32, client: u64) -> bool {
         let mut computed = self.computed.iter_mut();
         let found = computed.find(|(other, _)| *other == serial);

@@ -17,12 +17,12 @@
 //! maintenance runs. The links are handles in the item headers, so removing an item from the middle
 //! is O(1).
 //!
-//! With `volatile-ttl`, COLD has the items that expire and WARM the permanent ones, so that either are found without a search.
-//! Items only change their queue with their expiry.
+//! With `volatile-ttl`, COLD has the items that expire and WARM the permanent ones, so that either are found without a
+//! search. Items only change their queue with their expiry.
 //!
-//! **Ghosts** are recently evicted keys, as a few bits of their hash. A key that returns while it is in the ghost queue was
-//! evicted too early. Each hash has one line of eight tags; a new tag removes the oldest one. One key in eight thousand matches
-//! another key, and its item stays a little longer.
+//! **Ghosts** are recently evicted keys, as a few bits of their hash. A key that returns while it is in the ghost queue
+//! was evicted too early. Each hash has one line of eight tags; a new tag removes the oldest one. One key in eight
+//! thousand matches another key, and its item stays a little longer.
 
 use super::arena::{ItemHandle, ShardMemory};
 use super::config::{LruConfig, LruPolicy};

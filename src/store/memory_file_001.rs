@@ -1,8 +1,8 @@
 //! Metadata of memory files that the releases 0.1.0 and 0.2.0 have written.
 //!
 //! Both wrote the same fields, and the same items into the pages. They differ in the page header and in the pieces of
-//! chunked values. `classes` identifies the release: it is the CRC-32 of the `Debug` output of the chunk classes, whose type
-//! had another name in each.
+//! chunked values. `classes` identifies the release: it is the CRC-32 of the `Debug` output of the chunk classes, whose
+//! type had another name in each.
 
 use serde::{Deserialize, Serialize};
 

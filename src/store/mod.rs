@@ -15,8 +15,8 @@
 //! ```
 //!
 //! A feature is one file, with its part of the store and of a shard: `get`, `put`, `append`, `upload` for requests;
-//! `evict`, `page_mover`, `maintenance`, `flush`, `grace`, `flash_items` for memory; `warm_restart` and `snapshot` for restarts; `scan`,
-//! `stats` and `sizing` for reports. `api` has the requests and replies, `config` the settings.
+//! `evict`, `page_mover`, `maintenance`, `flush`, `grace`, `flash_items` for memory; `warm_restart` and `snapshot` for
+//! restarts; `scan`, `stats` and `sizing` for reports. `api` has the requests and replies, `config` the settings.
 
 mod api;
 mod append;

@@ -1,7 +1,8 @@
-//! LRU caches of five sizes in one list, for a sample of the keys. They have no values. `sizing.rs` describes their use.
+//! LRU caches of five sizes in one list, for a sample of the keys. They have no values. `sizing.rs` describes their
+//! use.
 //!
-//! A larger LRU cache has all items of a smaller one. So one order is enough, and an item belongs to the zone of the smallest cache
-//! that still has it:
+//! A larger LRU cache has all items of a smaller one. So one order is enough, and an item belongs to the zone of the
+//! smallest cache that still has it:
 //!
 //! ```text
 //!   newest | zone 0 | zone 1 | zone 2 | zone 3 | zone 4 | oldest
@@ -28,7 +29,8 @@ pub(super) type BySize<T> = [T; SIZE_COUNT];
 pub(super) struct SampleHash(u32);
 
 impl SampleHash {
-    /// Bits of a hash that select neither shard nor bucket. The first levels depend on them, so that requests need one test.
+    /// Bits of a hash that select neither shard nor bucket. The first levels depend on them, so that requests need one
+    /// test.
     const FIRST_BIT: u32 = 40;
     const FIRST_LEVELS: u32 = 8;
     const LEVEL_SHIFT: u32 = 27;
@@ -83,7 +85,8 @@ pub(super) struct SampledItem {
 
 #[derive(Debug, Default)]
 struct Zone {
-    /// Newest first, with the numbers of their accesses. Older accesses of the same items stay until they are at the end.
+    /// Newest first, with the numbers of their accesses. Older accesses of the same items stay until they are at the
+    /// end.
     order: VecDeque<(SampleHash, u32)>,
     /// Bytes of its items.
     used: u64,
@@ -131,7 +134,8 @@ impl NestedLru {
         self.zones.iter().map(|zone| zone.used).sum()
     }
 
-    /// Reads an item that the real store has with this size and expiry; the size is zero if it has missed it. Returns the hits.
+    /// Reads an item that the real store has with this size and expiry; the size is zero if it has missed it. Returns
+    /// the hits.
     pub(super) fn read(
         &mut self,
         hash: SampleHash,

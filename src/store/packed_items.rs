@@ -66,16 +66,16 @@ impl Store {
         self.packing.size_max.load(Ordering::Relaxed) > 0
     }
 
-    /// Items that would fit into the same memory if values were compressed, in percent of today's. `None` if some are, or if
-    /// there are too few.
+    /// Items that would fit into the same memory if values were compressed, in percent of today's. `None` if some are,
+    /// or if there are too few.
     pub fn compression_gain(&self) -> Option<u64> {
         let is_compressed = |slot: &ShardSlot| slot.shard.lock().dictionaries.items() > 0;
         let gain = self.packing.renewal.lock().gain;
         gain.filter(|_| !self.slots.iter().any(is_compressed))
     }
 
-    /// [`Self::put`] while memory is short. A value without a free chunk is compressed: the item that would be evicted for it is
-    /// a new one, which maintenance has not reached yet.
+    /// [`Self::put`] while memory is short. A value without a free chunk is compressed: the item that would be evicted
+    /// for it is a new one, which maintenance has not reached yet.
     #[inline(never)]
     pub(super) fn put_packing(
         &self,
@@ -112,8 +112,8 @@ impl Store {
         })
     }
 
-    /// Makes a dictionary if that saves enough, or a better one than the current. Call it often: this takes several steps, so
-    /// that the clock goes on. True if there are more.
+    /// Makes a dictionary if that saves enough, or a better one than the current. Call it often: this takes several
+    /// steps, so that the clock goes on. True if there are more.
     ///
     /// After `flush_all` the old one ends, because it has text of flushed values.
     pub(super) fn renew_dictionary(&self, now: Now) -> bool {
@@ -177,8 +177,8 @@ impl Store {
         false
     }
 
-    /// Compresses new values with this dictionary if that saves enough, or estimates its effect while compression is off. False
-    /// if it is not worth its memory, `None` if there are too few values to know.
+    /// Compresses new values with this dictionary if that saves enough, or estimates its effect while compression is
+    /// off. False if it is not worth its memory, `None` if there are too few values to know.
     fn try_dictionary(
         &self,
         dictionary: Dictionary,

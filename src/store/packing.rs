@@ -1,15 +1,15 @@
 //! Compressed values and their dictionaries.
 //!
-//! A value is compressed while its shard is not locked, and decompressed into the reply. Most of what it saves is text that it
-//! shares with other values: a dictionary has it, see `shared_text.rs`.
+//! A value is compressed while its shard is not locked, and decompressed into the reply. Most of what it saves is text
+//! that it shares with other values: a dictionary has it, see `shared_text.rs`.
 //!
 //! ```text
 //!   an item with Mark::PACKED   number of the dictionary 4 bits | size of the value 12 bits | LZ4 block
 //! ```
 //!
-//! **Invariant:** a value is decompressed with the dictionary that compressed it; with another one, LZ4 returns bytes of
-//! other users. Each shard has its own slots for dictionaries and counts the items of each. A slot changes only while it
-//! has no item, and a value whose dictionary is not in its slot any more is stored as it is.
+//! **Invariant:** a value is decompressed with the dictionary that compressed it; with another one, LZ4 returns bytes
+//! of other users. Each shard has its own slots for dictionaries and counts the items of each. A slot changes only
+//! while it has no item, and a value whose dictionary is not in its slot any more is stored as it is.
 //!
 //! `packed_items.rs` stores and reads them, and makes the dictionaries. `cold_items.rs` selects the items.
 
@@ -41,8 +41,8 @@ pub(super) const DICTIONARY_COUNT: usize = 16;
 /// Failures in a row after which only one in as many similar values is tried.
 const FAILURES_MAX: u8 = 32;
 
-/// Compressed bytes that a thread may write for each set, on average, and for a burst. Each takes nearly 3 ns, whatever the size of
-/// its value: so a set stays faster than in memcached (`make compare`).
+/// Compressed bytes that a thread may write for each set, on average, and for a burst. Each takes nearly 3 ns, whatever
+/// the size of its value: so a set stays faster than in memcached (`make compare`).
 const CREDIT_PER_SET: usize = 128;
 const DEBT_MAX: usize = 1 << 20;
 
@@ -85,7 +85,8 @@ fn prefix_of(packed: &[u8]) -> u16 {
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct SavedDictionary {
     pub(super) number: u8,
-    /// For release 0.4.0, which goes on with this dictionary. Later ones make a new one: those of 0.4.0 have text of single values.
+    /// For release 0.4.0, which goes on with this dictionary. Later ones make a new one: those of 0.4.0 have text of
+    /// single values.
     pub(super) is_current: bool,
     pub(super) text: Vec<u8>,
 }

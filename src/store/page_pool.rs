@@ -175,8 +175,8 @@ impl Pool {
         true
     }
 
-    /// Like [`Self::set_limit`], in bytes. False if it exceeds the reserved address space, or if memory above it cannot be
-    /// returned to the system.
+    /// Like [`Self::set_limit`], in bytes. False if it exceeds the reserved address space, or if memory above it cannot
+    /// be returned to the system.
     pub(super) fn set_limit_bytes(&self, bytes: u64) -> bool {
         let geometry = self.arena.geometry();
         let limit = u32::try_from(bytes >> geometry.page_shift).unwrap_or(u32::MAX);

@@ -1,7 +1,8 @@
 //! Text for a dictionary: what many values have in common.
 //!
-//! A dictionary of whole values would reveal them: a value that repeats the secret of another client would shrink by each
-//! byte that is right. So it has only text that [`SHARED_BY`] different values have, which excludes tokens and names.
+//! A dictionary of whole values would reveal them: a value that repeats the secret of another client would shrink by
+//! each byte that is right. So it has only text that [`SHARED_BY`] different values have, which excludes tokens and
+//! names.
 //!
 //! The words of the values are counted in [`PARTS`] steps of a few milliseconds each, which also limits the memory.
 

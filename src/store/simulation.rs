@@ -10,8 +10,8 @@ pub(super) const TODAY: usize = 2;
 /// Items of the largest cache. Their hash table has 8,192 places of 48 bytes.
 pub(super) const ITEM_COUNT_MAX: usize = 7 << 10;
 
-/// R is 2 to this power. Of small items at most one in 64, so that small caches pay less than 1 % for the samples. Requests for
-/// large items take longer.
+/// R is 2 to this power. Of small items at most one in 64, so that small caches pay less than 1 % for the samples.
+/// Requests for large items take longer.
 const SHIFT_START: u32 = 6;
 
 /// Mean size of items from which on more of them are sampled, in bytes.

@@ -1,7 +1,7 @@
 //! Hit ratio at other sizes: what this store would have with less or more memory, for its real requests.
 //!
-//! Miniature simulation (Waldspurger and others, USENIX ATC 2017): one key in R, chosen by hash, is followed in five LRU caches
-//! (`nested_lru.rs`), which have a quarter to four times the memory, divided by R.
+//! Miniature simulation (Waldspurger and others, USENIX ATC 2017): one key in R, chosen by hash, is followed in five
+//! LRU caches (`nested_lru.rs`), which have a quarter to four times the memory, divided by R.
 //!
 //! ```text
 //!   request    a sampled key? -> note it in its shard              under the lock that it has anyway
@@ -9,8 +9,8 @@
 //!   report     misses measured + difference between the simulated misses at a size and at today's size
 //! ```
 //!
-//! The difference cancels what a sample cannot know: whether the hottest key is in it, and what was there before the first
-//! request. R follows the number of items, so that the caches take some hundred kilobytes.
+//! The difference cancels what a sample cannot know: whether the hottest key is in it, and what was there before the
+//! first request. R follows the number of items, so that the caches take some hundred kilobytes.
 
 use super::Store;
 use super::api::{HashedKey, KeyHash, PutReply, PutStatus};

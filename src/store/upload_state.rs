@@ -69,7 +69,8 @@ impl Uploads {
         std::mem::replace(&mut upload.state.head, ItemHandle::NONE)
     }
 
-    /// Counts `size` bytes for an upload, with those that it has. False if all would hold more than `limit`. A single one may.
+    /// Counts `size` bytes for an upload, with those that it has. False if all would hold more than `limit`. A single
+    /// one may.
     pub(super) fn reserve(&mut self, id: usize, size: u32, limit: u64) -> bool {
         let is_alone = self.all.len() == 1;
         let counted = &mut self.all[id].counted;

@@ -26,9 +26,9 @@ curl() {
 /// Longest time for a page while larderd hangs, in seconds. It should be one, and tests run on busy machines.
 const HANGING_PAGE_S: u32 = 4;
 
-/// Runs the `sh` blocks of a page in one shell and compares their output with the `text` blocks after them. Other blocks
-/// are added to the file that the page names. The ports of cache (11211), its admin listener (9150) and application (8000) are replaced.
-/// At the end, larderd hangs: the page must still be there soon.
+/// Runs the `sh` blocks of a page in one shell and compares their output with the `text` blocks after them. Other
+/// blocks are added to the file that the page names. The ports of cache (11211), its admin listener (9150) and
+/// application (8000) are replaced. At the end, larderd hangs: the page must still be there soon.
 #[track_caller]
 fn run_guide(page: &str, preparation: &str) {
     let token = text_file("0123456789abcdef\n");

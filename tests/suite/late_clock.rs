@@ -1,4 +1,5 @@
-//! A system clock that is behind at the start, as on hosts without a battery for it, and is set while clients are served.
+//! A system clock that is behind at the start, as on hosts without a battery for it, and is set while clients are
+//! served.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

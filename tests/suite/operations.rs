@@ -1,5 +1,5 @@
-//! Runs the commands of `docs/security.md`, then those of `docs/operations.md`, which use their variables. Only folders,
-//! hosts, ports and user are replaced.
+//! Runs the commands of `docs/security.md`, then those of `docs/operations.md`, which use their variables. Only
+//! folders, hosts, ports and user are replaced.
 
 use std::path::Path;
 use std::process::Command;

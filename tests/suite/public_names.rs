@@ -1,8 +1,8 @@
 //! Public names: what command lines, scripts, dashboards and users files refer to. None of them may disappear.
 //!
-//! `tests/public-names.txt` has the names of all releases. A name that the programs do not offer any more needs a row in
-//! `src/retired.rs` with the step for its users; its line stays. `UPDATE_GENERATED=1 cargo test --test suite public_names`
-//! adds new names.
+//! `tests/public-names.txt` has the names of all releases. A name that the programs do not offer any more needs a row
+//! in `src/retired.rs` with the step for its users; its line stays.
+//! `UPDATE_GENERATED=1 cargo test --test suite public_names` adds new names.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -36,7 +36,8 @@ impl Names {
         self.0.contains(name) || name.starts_with("json ") && self.has_null(name)
     }
 
-    /// The field of `json PATH FIELD TYPE` exists, and its type is `null` here or there: some values are missing at times.
+    /// The field of `json PATH FIELD TYPE` exists, and its type is `null` here or there: some values are missing at
+    /// times.
     fn has_null(&self, name: &str) -> bool {
         let (field, kind) = name.rsplit_once(' ').expect("a type");
         let mut fields = self.0.iter().filter_map(|name| name.rsplit_once(' '));

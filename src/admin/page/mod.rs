@@ -6,8 +6,8 @@
 //! html.rs  drawings.rs                       lists and drawings as HTML
 //! ```
 //!
-//! The page works without its script. The script requests the parts again (`/api/v1/page`) and copies what changed: some once a second,
-//! the expensive ones every ten seconds. It draws the chart from `/api/v1/history`.
+//! The page works without its script. The script requests the parts again (`/api/v1/page`) and copies what changed:
+//! some once a second, the expensive ones every ten seconds. It draws the chart from `/api/v1/history`.
 
 mod drawings;
 mod html;
@@ -50,7 +50,8 @@ pub(super) static POLICY: LazyLock<String> = LazyLock::new(|| {
 /// An element of the page with the ID.
 type PagePart = (&'static str, String);
 
-/// The page with its current values. `stuck` names threads that stopped responding. `can_change` is true if the request has the token.
+/// The page with its current values. `stuck` names threads that stopped responding. `can_change` is true if the request
+/// has the token.
 pub(super) fn document(state: &AdminState, now: Now, stuck: &[String], can_change: bool) -> String {
     let config = state.shared.current_config();
     let mut parts = live(state, now, stuck);

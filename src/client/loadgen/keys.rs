@@ -105,7 +105,8 @@ impl KeySpace {
         out.resize(out.len() + size - shown, b'v');
     }
 
-    /// Checks size and both ends of a value only: this runs for each reply, and the load must cost less than the server.
+    /// Checks size and both ends of a value only: this runs for each reply, and the load must cost less than the
+    /// server.
     pub fn is_value(&self, number: u64, bytes: &[u8]) -> bool {
         if let KeySizes::Samples(values) = self.sizes {
             return bytes == sample(values, number);
@@ -205,7 +206,8 @@ enum KeyOrder {
 }
 
 impl Pick {
-    /// For thread `index` of `threads`. `fresh_share` of the requests use a new key once; their numbers start at `keys.count`.
+    /// For thread `index` of `threads`. `fresh_share` of the requests use a new key once; their numbers start at
+    /// `keys.count`.
     pub fn new(
         keys: &KeySpace,
         popularity: Popularity,
@@ -270,8 +272,8 @@ impl Pick {
     }
 }
 
-/// Factor that spreads ranks over keys. It is coprime to the count, so that no two ranks share a key, and near the golden section, so
-/// that neighbouring ranks are far apart.
+/// Factor that spreads ranks over keys. It is coprime to the count, so that no two ranks share a key, and near the
+/// golden section, so that neighbouring ranks are far apart.
 fn coprime(count: u64) -> u64 {
     let mut factor = (count / 1000 * 618).max(1);
     while gcd(factor, count) != 1 {

@@ -8,9 +8,9 @@
 //!   KeySpace            keys and values by number               keys.rs, twitter.rs, random.rs
 //! ```
 //!
-//! Closed loop: a connection sends the next request after a reply. This measures the highest throughput, but a stall of the server also
-//! stops the load, so latencies hide it. Open loop: requests are due at fixed or random times and latency counts from then, so a stall
-//! shows in every request that it delays.
+//! Closed loop: a connection sends the next request after a reply. This measures the highest throughput, but a stall of
+//! the server also stops the load, so latencies hide it. Open loop: requests are due at fixed or random times and
+//! latency counts from then, so a stall shows in every request that it delays.
 
 mod connection;
 pub mod keys;

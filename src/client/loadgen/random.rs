@@ -44,7 +44,8 @@ impl Random {
 
 /// Zipf distribution: number n has a probability proportional to 1 / (n + 1)^exponent.
 ///
-/// Rejection-inversion sampling (W. Hoermann and G. Derflinger, 1996): needs no table, and takes the same time for any count.
+/// Rejection-inversion sampling (W. Hoermann and G. Derflinger, 1996): needs no table, and takes the same time for any
+/// count.
 #[derive(Clone, Copy, Debug)]
 pub struct Zipf {
     count: f64,

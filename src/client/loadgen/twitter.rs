@@ -1,11 +1,12 @@
 //! Sizes of keys and values in the caches of Twitter.
 //!
-//! Source: the means of 53 clusters in March 2020, `stat/2020Mar.md` of twitter/cache-trace (Yang, Yue and Rashmi, "A large scale analysis
-//! of hundreds of in-memory cache clusters at Twitter", OSDI 2020), under CC BY 4.0. Only means are public: values are distributed evenly
-//! from half the mean to one and a half of it, keys of a cluster have one size.
+//! Source: the means of 53 clusters in March 2020, `stat/2020Mar.md` of twitter/cache-trace (Yang, Yue and Rashmi, "A
+//! large scale analysis of hundreds of in-memory cache clusters at Twitter", OSDI 2020), under CC BY 4.0. Only means
+//! are public: values are distributed evenly from half the mean to one and a half of it, keys of a cluster have one
+//! size.
 //!
-//! Each cluster gets the same memory, so its share of the items is in inverse proportion to its mean size. With equal shares of items five
-//! clusters would fill nearly all memory.
+//! Each cluster gets the same memory, so its share of the items is in inverse proportion to its mean size. With equal
+//! shares of items five clusters would fill nearly all memory.
 
 use super::random::Random;
 

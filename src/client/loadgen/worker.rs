@@ -34,7 +34,8 @@ pub(super) const WARMING: u8 = 0;
 pub(super) const COUNTING: u8 = 1;
 pub(super) const OVER: u8 = 2;
 
-/// Runs thread `index`. Returns the counters and latencies of the measured time, and when it has ended. `answered` counts its replies.
+/// Runs thread `index`. Returns the counters and latencies of the measured time, and when it has ended. `answered`
+/// counts its replies.
 pub(super) fn run(
     spec: &LoadSpec,
     index: usize,

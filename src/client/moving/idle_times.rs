@@ -1,6 +1,8 @@
-//! Histogram of the items of a node by the time since their last access: finds which copies fit into a node that is nearly full.
+//! Histogram of the items of a node by the time since their last access: finds which copies fit into a node that is
+//! nearly full.
 //!
-//! A copy is new in the LRU, so it pushes out items of the node. This is right only for items that are idle for longer than the copy.
+//! A copy is new in the LRU, so it pushes out items of the node. This is right only for items that are idle for longer
+//! than the copy.
 
 /// Steps for each doubling of the time.
 const STEP_COUNT: usize = 8;

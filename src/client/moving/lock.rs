@@ -1,8 +1,9 @@
 //! One node change at a time: an item on every node, with an expiry.
 //!
-//! A command renews its lock, and checks it before each batch of writes. A command that was suspended finds the lock of another one, or
-//! that another one had it meanwhile, and stops. The lock has the name of a connection: when the node has closed that, the command has
-//! ended, and the next one replaces its lock at once. Other locks are never removed: they expire.
+//! A command renews its lock, and checks it before each batch of writes. A command that was suspended finds the lock of
+//! another one, or that another one had it meanwhile, and stops. The lock has the name of a connection: when the node
+//! has closed that, the command has ended, and the next one replaces its lock at once. Other locks are never removed:
+//! they expire.
 
 use std::time::Duration;
 

@@ -149,7 +149,8 @@ impl<'p> NodeChange<'p> {
         self.look().await?;
         self.remove_leftovers().await?;
         for place in self.places() {
-            // Between two flushes, so that the number is above those of all earlier items, and below those of all later ones.
+            // Between two flushes, so that the number is above those of all earlier items, and below those of all later
+            // ones.
             self.port.flush_prefix(place, UNUSED_PREFIX.to_vec()).await;
             let boundary = self.probe(place).await;
             self.port.flush_prefix(place, UNUSED_PREFIX.to_vec()).await;
@@ -256,7 +257,8 @@ impl<'p> NodeChange<'p> {
         }
         let mut idle_times: BTreeMap<Place, [IdleTimes; 2]> = BTreeMap::new();
         let mut highest = 0;
-        // The keys with the lowest hashes, and whether one of their items is where clients look. Others can be old copies.
+        // The keys with the lowest hashes, and whether one of their items is where clients look. Others can be old
+        // copies.
         let mut sample: BTreeMap<u64, bool> = BTreeMap::new();
         let hashes = BuildHasherDefault::<DefaultHasher>::default();
         for place in self.places() {
@@ -356,7 +358,8 @@ impl<'p> NodeChange<'p> {
         Ok(())
     }
 
-    /// Deletes what earlier changes have left: items where no client looks, and copies of an interrupted command, which would be old.
+    /// Deletes what earlier changes have left: items where no client looks, and copies of an interrupted command, which
+    /// would be old.
     async fn remove_leftovers(&mut self) -> ClientResult<()> {
         for place in self.places() {
             let is_left = |change: &Self, item: &ListedItem| {

@@ -1,8 +1,8 @@
-//! What a node change asks of the cluster. [`NodeChange`](super::node_change::NodeChange) decides, and does no I/O: it is a future that
-//! ends only in [`Port::ask`], and continues when the reply is there.
+//! What a node change asks of the cluster. [`NodeChange`](super::node_change::NodeChange) decides, and does no I/O: it
+//! is a future that ends only in [`Port::ask`], and continues when the reply is there.
 //!
-//! Two things answer: `shell.rs` with real nodes, and the simulation in `tests`, which lets clients, failures and other operators act between
-//! any two requests.
+//! Two things answer: `shell.rs` with real nodes, and the simulation in `tests`, which lets clients, failures and other
+//! operators act between any two requests.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -61,7 +61,8 @@ requests! {
     Delete, delete(node: Place, items: Vec<(Vec<u8>, u64)>) -> u64;
     /// Reads an item: its cas and its value.
     Get, get(node: Place, key: Vec<u8>) -> Option<(u64, Vec<u8>)>;
-    /// Stores an item of larder itself, without an expiry if `ttl_s` is 0. Returns its cas, or `None` if the condition is not met.
+    /// Stores an item of larder itself, without an expiry if `ttl_s` is 0. Returns its cas, or `None` if the condition
+    /// is not met.
     Store, store(node: Place, key: &'static [u8], value: Vec<u8>, over: StoreOver, ttl_s: u32) -> Option<u64>;
     /// Stores an entry of `config set`.
     SetEntry, set_entry(node: Place, name: &'static [u8], bytes: Vec<u8>) -> ();
@@ -74,8 +75,8 @@ requests! {
     FlushPrefix, flush_prefix(node: Place, prefix: Vec<u8>) -> bool;
     /// What clients have changed. Waits this long for the first change; `None` waits for all changes up to now.
     Changes, changes(wait: Option<Duration>) -> Changes;
-    /// Begins to publish the new list before this time, or asks whether it is published: all running nodes have it then. `None` if it is too
-    /// late to begin.
+    /// Begins to publish the new list before this time, or asks whether it is published: all running nodes have it
+    /// then. `None` if it is too late to begin.
     Publish, publish(until: Duration) -> Option<bool>;
     /// Ends the node change if another client has changed the list, or if a node has failed and not returned.
     CheckList, check_list() -> ();

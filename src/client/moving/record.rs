@@ -1,6 +1,8 @@
-//! Record of a node change, on every node: the next command finishes an interrupted one, and knows where old copies are left.
+//! Record of a node change, on every node: the next command finishes an interrupted one, and knows where old copies are
+//! left.
 //!
-//! It is an item, which survives restarts like the copies that it describes, and an entry of `config set`, which is not evicted.
+//! It is an item, which survives restarts like the copies that it describes, and an entry of `config set`, which is not
+//! evicted.
 
 use super::super::connection::text;
 use super::copy_numbers::CopyNumbers;
@@ -35,8 +37,8 @@ named_enum! {
 pub(super) struct ChangeRecord {
     pub(super) stage: ChangeStage,
     pub(super) numbers: CopyNumbers,
-    /// By place: the last cas that the node had counted when the copies were complete. 0 if it has lost its items since, and `None` if it
-    /// did not answer.
+    /// By place: the last cas that the node had counted when the copies were complete. 0 if it has lost its items
+    /// since, and `None` if it did not answer.
     pub(super) boundaries: Vec<Option<u64>>,
     /// Lists and rules: the shell reads them.
     pub(super) lists: Vec<u8>,
@@ -58,7 +60,8 @@ impl ChangeRecord {
         [head.as_bytes(), b"\n", &self.lists].concat()
     }
 
-    /// A record of another form, or of another day, shows only that there can be old copies: nodes can have been away since.
+    /// A record of another form, or of another day, shows only that there can be old copies: nodes can have been away
+    /// since.
     pub(super) fn parse(bytes: &[u8], unix_us: u64) -> Self {
         let record = Self::parse_known(bytes).unwrap_or_default();
         match unix_us > record.numbers.next.saturating_add(AGE_MAX_US) {
@@ -98,8 +101,9 @@ impl ChangeRecord {
         port.store(place, ITEM, bytes, StoreOver::Any, 0).await;
     }
 
-    /// The record that these nodes have. Each stage begins when all have its record, so the earliest one counts. Records that do not belong
-    /// together are left by nodes that were down when the change ended, and so can be old copies.
+    /// The record that these nodes have. Each stage begins when all have its record, so the earliest one counts.
+    /// Records that do not belong together are left by nodes that were down when the change ended, and so can be old
+    /// copies.
     pub(super) async fn find(port: &Port, places: &[Place]) -> Option<Vec<u8>> {
         let mut found: Vec<(Self, Vec<u8>)> = Vec::new();
         let mut is_mixed = false;

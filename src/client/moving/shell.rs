@@ -266,7 +266,8 @@ impl<'c, 's> ChangingCluster<'c, 's> {
         self.feed.follow(context, place, address, own, is_moving)
     }
 
-    /// Answers a request. While clients follow two lists, a node that fails or returns interrupts the rules, which go on with the others.
+    /// Answers a request. While clients follow two lists, a node that fails or returns interrupts the rules, which go
+    /// on with the others.
     pub(super) fn serve(&mut self, port: &Port, request: MoveRequest) -> ClientResult<()> {
         let is_published = self.publication.is_some()
             || self.published.is_some()
@@ -449,7 +450,8 @@ impl<'c, 's> ChangingCluster<'c, 's> {
         Ok(())
     }
 
-    /// What the requests show about the clients under the new list. It can distinguish clients that the old one could not.
+    /// What the requests show about the clients under the new list. It can distinguish clients that the old one could
+    /// not.
     fn rules(&mut self) -> ClientResult<Option<Routes>> {
         let (context, new) = (self.nodes.context, self.operation.new.nodes());
         let now = match KnownClients::find(context, new, &[]) {

@@ -5,10 +5,10 @@
 //!                                     [cas 10^15 + 2]
 //! ```
 //!
-//! A copy and its original both get a number of this node change. So any other number is a change that is not copied yet, also for a
-//! command that continues after this one was killed. If there are two such numbers, or the other item is missing and nothing shows when it
-//! was deleted, the order of the changes is unknown. The key is deleted then: a miss is better than an old value. Only of two numbers the
-//! larger one stays, because they are counters.
+//! A copy and its original both get a number of this node change. So any other number is a change that is not copied
+//! yet, also for a command that continues after this one was killed. If there are two such numbers, or the other item
+//! is missing and nothing shows when it was deleted, the order of the changes is unknown. The key is deleted then: a
+//! miss is better than an old value. Only of two numbers the larger one stays, because they are counters.
 
 use std::collections::BTreeMap;
 
@@ -188,7 +188,8 @@ impl NodeChange<'_> {
         if !is_scan || !is_missing {
             return Decision::Keep;
         }
-        // Before the publication, only the old nodes have the truth, even if they have lost it. Copies can still be missing then.
+        // Before the publication, only the old nodes have the truth, even if they have lost it. Copies can still be
+        // missing then.
         let is_original = |side: &&Side| {
             let is_own = side.cas.is_some_and(|cas| !self.numbers.is_copy(cas));
             is_own && self.routes.is_used_before(key, side.place)

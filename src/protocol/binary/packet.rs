@@ -57,7 +57,8 @@ pub fn short_get(input: &[u8]) -> Option<KeyRequest<'_>> {
     })
 }
 
-/// Decodes the request at the start of the input. Without `with_cas` items have no cas, and that of a request is ignored.
+/// Decodes the request at the start of the input. Without `with_cas` items have no cas, and that of a request is
+/// ignored.
 #[inline]
 pub fn first(input: &[u8], now: Now, with_cas: bool) -> Result<Request<'_>, Undecoded> {
     let header = match decode(input) {

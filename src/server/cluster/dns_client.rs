@@ -89,7 +89,8 @@ pub(super) fn look_up(
     }
 }
 
-/// Looks up the addresses of these hosts, except those that are `known`. Several at a time: a name server that is down delays each of them.
+/// Looks up the addresses of these hosts, except those that are `known`. Several at a time: a name server that is down
+/// delays each of them.
 fn find_hosts(
     hosts: &[DnsHost],
     known: &HashMap<String, Vec<IpAddr>>,
@@ -165,7 +166,8 @@ fn addresses_of(name: &str, servers: &NameServers) -> Result<Vec<IpAddr>, Lookup
     Ok(query(servers, name, RecordType::AAAA)?.addresses)
 }
 
-/// The resolver of the system also reports no data if there is no IPv6 address and the query for the IPv4 address has failed.
+/// The resolver of the system also reports no data if there is no IPv6 address and the query for the IPv4 address has
+/// failed.
 fn after_no_data(
     name: &str,
     servers: &NameServers,

@@ -1,9 +1,9 @@
 //! The list of nodes from DNS: looked up at the start, at an interval, and at SIGHUP. A failed lookup, or one with
 //! too few nodes, changes nothing. `crate::cluster::version` describes how daemons agree on the version.
 //!
-//! The names can be in a file (`--cluster-dns-names`), such as those of the pods of a StatefulSet. A node that is listed
-//! stays until its name is removed from the file, also without an address: clients would move its keys twice. A new name
-//! waits for its address.
+//! The names can be in a file (`--cluster-dns-names`), such as those of the pods of a StatefulSet. A node that is
+//! listed stays until its name is removed from the file, also without an address: clients would move its keys twice. A
+//! new name waits for its address.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -24,7 +24,8 @@ use crate::time::unix_us;
 /// Pause after a lookup that failed or lacked addresses, unless the interval is shorter.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The same while there is no list, or one without the address of a node. Clients with discovery send all keys to this node then.
+/// The same while there is no list, or one without the address of a node. Clients with discovery send all keys to this
+/// node then.
 const FIRST_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct DnsSource {

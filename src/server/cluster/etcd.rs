@@ -37,8 +37,8 @@ const ATTEMPTS_MAX: usize = 20;
 /// Different errors that are logged while etcd does not answer.
 const TROUBLE_COUNT_MAX: usize = 10;
 
-/// Pause between two loads that a node writes, for each node of the cluster, and for at least [`LOAD_NODES_MIN`]. etcd keeps all
-/// writes until it is compacted: with three in a minute, its default quota of 2 GiB lasts for years.
+/// Pause between two loads that a node writes, for each node of the cluster, and for at least [`LOAD_NODES_MIN`]. etcd
+/// keeps all writes until it is compacted: with three in a minute, its default quota of 2 GiB lasts for years.
 const LOAD_PAUSE: Duration = Duration::from_secs(20);
 const LOAD_NODES_MIN: usize = 3;
 
@@ -106,8 +106,8 @@ impl EtcdList {
         };
         // `change` sets it again if the node is no longer on the list.
         self.must_join &= !is_joining;
-        // Each can fail alone: the permissions for leases and for the list differ. While no member answers, the second would
-        // only wait as long as the first.
+        // Each can fail alone: the permissions for leases and for the list differ. While no member answers, the second
+        // would only wait as long as the first.
         let renewed = self.renew_lease();
         let changed = match &renewed {
             Err(error @ EtcdError::Unreachable(_)) if self.is_list_lost => Err(error.clone()),

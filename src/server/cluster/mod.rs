@@ -8,8 +8,8 @@
 //!                                    +------ changes by clients -------+
 //! ```
 //!
-//! A [`NodeSource`] only updates the list. `crate::cluster` makes all decisions; this folder has the sockets, the thread,
-//! timers and files. Without cluster settings there is no such thread.
+//! A [`NodeSource`] only updates the list. `crate::cluster` makes all decisions; this folder has the sockets, the
+//! thread, timers and files. Without cluster settings there is no such thread.
 
 mod dns_client;
 mod dns_source;
@@ -161,7 +161,8 @@ impl ListUpdater {
         let thread = spawn("larder-cluster".to_owned(), run)?;
         Ok(ClusterThread {
             messages: sender,
-            // A stop does not wait for a slow name server. The next start reads files and DNS again, so nothing is lost.
+            // A stop does not wait for a slow name server. The next start reads files and DNS again, so nothing is
+            // lost.
             thread: Some(thread)
                 .filter(|_| matches!(kind, ClusterSource::None | ClusterSource::Etcd)),
         })
@@ -180,8 +181,8 @@ impl ListUpdater {
                 is_requested = false;
             }
             self.source.set_load(shared.load());
-            // After each message: a lease in etcd must not expire while there are messages all the time, and a list that a
-            // client has set before the stop must be saved.
+            // After each message: a lease in etcd must not expire while there are messages all the time, and a list
+            // that a client has set before the stop must be saved.
             pause = self.source.poll(&mut self.list, endpoint);
             match message {
                 Ok(ClusterMessage::Reload) | Err(RecvTimeoutError::Timeout) => {}

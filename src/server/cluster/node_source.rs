@@ -9,8 +9,8 @@ use crate::cluster::{ConfigEndpoint, ListChange, NodeLoad};
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) trait NodeSource: Send {
-    /// Publishes the list of the source. After an error, logs it and keeps the last list. Returns the time until the next
-    /// call, which can come earlier.
+    /// Publishes the list of the source. After an error, logs it and keeps the last list. Returns the time until the
+    /// next call, which can come earlier.
     fn poll(&mut self, list: &mut ServedList, endpoint: &ConfigEndpoint) -> Duration;
 
     /// The load of this node, before each call of [`Self::poll`].

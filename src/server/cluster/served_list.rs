@@ -1,5 +1,5 @@
-//! The list of nodes that this daemon serves, and its state file (`--cluster-state`), from which a restarted node serves
-//! the list before its source answers.
+//! The list of nodes that this daemon serves, and its state file (`--cluster-state`), from which a restarted node
+//! serves the list before its source answers.
 
 use std::io;
 use std::path::PathBuf;

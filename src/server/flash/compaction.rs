@@ -1,7 +1,7 @@
 //! Free pages of the flash tier: fragmented pages are compacted, the oldest are dropped.
 //!
-//! A page is compacted in steps, while memory has room for new items. If memory is full and no page is free, the oldest page
-//! is dropped. Until then, values stay in memory. Copied values keep their age.
+//! A page is compacted in steps, while memory has room for new items. If memory is full and no page is free, the oldest
+//! page is dropped. Until then, values stay in memory. Copied values keep their age.
 
 use std::io;
 use std::sync::Arc;
@@ -99,8 +99,8 @@ impl FlashWriter {
         store.evicts() && !store.has_free_memory()
     }
 
-    /// A free page for a bucket. If there is none, drops the oldest page, or returns `None` while memory has room. The last
-    /// free page is for the values of fragmented pages. A small bucket uses it while no page is fragmented.
+    /// A free page for a bucket. If there is none, drops the oldest page, or returns `None` while memory has room. The
+    /// last free page is for the values of fragmented pages. A small bucket uses it while no page is fragmented.
     pub(super) fn take_page(&mut self, bucket: FlashBucket) -> Option<usize> {
         self.free_empty_pages();
         let buckets = self.buckets();
@@ -251,8 +251,8 @@ impl FlashWriter {
         self.compaction = Some(begun);
     }
 
-    /// Reads the next part of the page that is compacted, or copies the values in it that items still refer to. Frees the page at
-    /// its end. False after an error.
+    /// Reads the next part of the page that is compacted, or copies the values in it that items still refer to. Frees
+    /// the page at its end. False after an error.
     fn compact(&mut self, now: Now) -> bool {
         let Some(mut running) = self.compaction else {
             return false;

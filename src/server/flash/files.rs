@@ -15,8 +15,9 @@
 //!
 //! All integers are little-endian. Only the last page of a bucket has space after its last record.
 //!
-//! After a clean stop, the state of all pages follows the pages of each file: [`MARK`], length, checksum, [`SavedPages`] in
-//! the format of postcard. The next start removes it. So after a crash there is none, and the tier is empty.
+//! After a clean stop, the state of all pages follows the pages of each file: [`MARK`], length, checksum,
+//! [`SavedPages`] in the format of postcard. The next start removes it. So after a crash there is none, and the tier is
+//! empty.
 
 use std::fs::File;
 use std::io::{self, IoSliceMut};
@@ -375,8 +376,8 @@ impl FlashFiles {
         }
     }
 
-    /// The first intact record of a page from `offset` on, and the offset after it. Skips damaged ones, and places where a
-    /// write has failed.
+    /// The first intact record of a page from `offset` on, and the offset after it. Skips damaged ones, and places
+    /// where a write has failed.
     pub(super) fn next_record(
         &self,
         page: usize,
@@ -439,8 +440,8 @@ fn nonce(place: &FlashPlace) -> [u8; NONCE_SIZE] {
 }
 
 impl OpenFlashFile {
-    /// Removes the saved state, and reserves space for the next one of `page_count` pages: it must be saved also when the
-    /// disk is full. Warns if the file system is too small.
+    /// Removes the saved state, and reserves space for the next one of `page_count` pages: it must be saved also when
+    /// the disk is full. Warns if the file system is too small.
     fn prepare(&self, page_count: usize) -> io::Result<()> {
         let Self { file, size, .. } = self;
         atomic_file::hide(file)?;
@@ -485,8 +486,8 @@ fn read_state(file: &File, pages_size: u64) -> SavedState {
     read_pages(file, at).map_or(SavedState::None, SavedState::Pages)
 }
 
-/// Refuses a file of another program. Without a saved state for this size, a file is taken if it is empty or has only zeros, if it has this
-/// size, as after a crash, or if it has the saved state of another size.
+/// Refuses a file of another program. Without a saved state for this size, a file is taken if it is empty or has only
+/// zeros, if it has this size, as after a crash, or if it has the saved state of another size.
 fn check_unsaved(file: &File, size: u64) -> io::Result<()> {
     let length = file.metadata()?.len();
     let is_crashed = length >= size && has_only_zeros(file, size)?;

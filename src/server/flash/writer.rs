@@ -3,8 +3,8 @@
 //! A value stays in memory until its record is written, so a request never waits for the writer. If the writer is too
 //! slow, items are evicted as without flash.
 //!
-//! **Full disk:** pages that were written before can be written again. The others are left out until the file system has
-//! room, so the tier works like one with a smaller file.
+//! **Full disk:** pages that were written before can be written again. The others are left out until the file system
+//! has room, so the tier works like one with a smaller file.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;

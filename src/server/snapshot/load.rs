@@ -46,7 +46,8 @@ impl<E: Into<SnapshotError>> From<E> for LoadError {
     }
 }
 
-/// Loads the file, if there is one. After an error the store is empty, and after a stop of the daemon, which returns `None`.
+/// Loads the file, if there is one. After an error the store is empty, and after a stop of the daemon, which returns
+/// `None`.
 pub(super) fn load(
     path: &Path,
     current: Option<&File>,

@@ -9,8 +9,8 @@
 //! A new snapshot replaces the old one when it is complete and synced. After an error the old one stays. It is loaded
 //! before clients are served: an item that a client deletes must not return from the file.
 //!
-//! A file that could not be read, or whose values are on flash while the tier is off, is not lost: before the next snapshot
-//! takes its place, it becomes `FILE.not-loaded`, unless there is one.
+//! A file that could not be read, or whose values are on flash while the tier is off, is not lost: before the next
+//! snapshot takes its place, it becomes `FILE.not-loaded`, unless there is one.
 
 mod load;
 mod save;
@@ -334,7 +334,8 @@ fn is_full(error: &io::Error) -> bool {
     )
 }
 
-/// For a warm restart without the flash tier: its items with values there are lost, but the last snapshot has them, too.
+/// For a warm restart without the flash tier: its items with values there are lost, but the last snapshot has them,
+/// too.
 pub(super) fn warn_of_flash(snapshots: Option<&Snapshots>, lost: u64) {
     match snapshots.filter(|snapshots| snapshots.locked.lock().is_some()) {
         Some(snapshots) => {

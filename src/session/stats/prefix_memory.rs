@@ -98,7 +98,8 @@ impl PrefixMemory {
         count_prefixes(item.key, self.delimiter, self.all.memory_bytes, count);
     }
 
-    /// The prefixes with the most memory, the largest first. `items` is the number of items that the visited ones stand for.
+    /// The prefixes with the most memory, the largest first. `items` is the number of items that the visited ones stand
+    /// for.
     fn write(&mut self, shared: &Shared, now: Now, items: u64, out: &mut StatsWriter<'_>) {
         let visited = self.all.items.max(1);
         let scaled = |part: u64| {

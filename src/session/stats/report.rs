@@ -88,8 +88,8 @@ pub(crate) fn group_report(shared: &Shared, now: Now, group: Stats<'_>) -> Repor
     report(|out| write_group(shared, now, group, out))
 }
 
-/// Writes the report of a group at once, for the admin listener. Clients get long ones in steps; those of sockets and of all items are only
-/// for them.
+/// Writes the report of a group at once, for the admin listener. Clients get long ones in steps; those of sockets and
+/// of all items are only for them.
 pub(crate) fn write_group(shared: &Shared, now: Now, group: Stats<'_>, out: &mut StatsWriter<'_>) {
     match group {
         Stats::Slow => workers::slow(shared, shared.start_config.admin_shows_keys(), out),

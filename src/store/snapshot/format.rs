@@ -29,8 +29,8 @@ use crate::limits::{FLUSHED_PREFIX_COUNT_MAX, KEY_SIZE_MAX};
 /// First bytes of a snapshot. The number is the version of the format.
 const MARK: &[u8; MARK_SIZE] = b"larder snap 001\n";
 
-/// The mark of a store with a flash tier. Its items can have [`ItemFlags::ON_FLASH`], which the first versions of larderd
-/// do not know: they would return the reference as the value.
+/// The mark of a store with a flash tier. Its items can have [`ItemFlags::ON_FLASH`], which the first versions of
+/// larderd do not know: they would return the reference as the value.
 const FLASH_MARK: &[u8; MARK_SIZE] = b"larder snap 002\n";
 
 pub const MARK_SIZE: usize = 16;

@@ -13,8 +13,8 @@ use super::format::{Block, ItemFlags, RecordKind, SnapshotError, SnapshotHeader,
 use crate::store::GraceConfig;
 use crate::time::{Expiry, FIRST_UPTIME_S, Now};
 
-/// Counts as the time since a snapshot if that is unknown, in seconds: a year. New serial numbers must be above all that were
-/// used since.
+/// Counts as the time since a snapshot if that is unknown, in seconds: a year. New serial numbers must be above all
+/// that were used since.
 const UNKNOWN_TIME_S: i64 = 1 << 25;
 
 /// Converts times and serial numbers of a snapshot to those of this process.
@@ -324,8 +324,8 @@ impl Store {
         }
     }
 
-    /// Restored items expire `by_s` seconds earlier, also those of a warm restart: the clock was behind their date, and is
-    /// set now. Locks a shard for one bucket at a time.
+    /// Restored items expire `by_s` seconds earlier, also those of a warm restart: the clock was behind their date, and
+    /// is set now. Locks a shard for one bucket at a time.
     pub fn expire_restored_earlier(&self, by_s: u32, now: Now) {
         for slot in &self.slots {
             // As in a listing, these bits select the same items while the index grows.

@@ -1,5 +1,5 @@
-//! Node changes keep what clients write meanwhile, and bring back no old values: with two node lists at once, few requests, two
-//! operators, other clocks, wrong names of clients.
+//! Node changes keep what clients write meanwhile, and bring back no old values: with two node lists at once, few
+//! requests, two operators, other clocks, wrong names of clients.
 
 use std::net::SocketAddr;
 

@@ -1,5 +1,5 @@
-//! Incidents on a server with a long good past: the first finding names the cause and the cure. `debugtime` moves the clock of the
-//! server.
+//! Incidents on a server with a long good past: the first finding names the cause and the cure. `debugtime` moves the
+//! clock of the server.
 
 mod background;
 mod clients;
@@ -118,8 +118,8 @@ impl Site {
         })
     }
 
-    /// Fails unless the incident is in each first finding, with all these words, after 50 seconds. `incident` runs for ten
-    /// seconds of the server.
+    /// Fails unless the incident is in each first finding, with all these words, after 50 seconds. `incident` runs for
+    /// ten seconds of the server.
     #[track_caller]
     fn expect_cause(&mut self, words: &[&str], mut incident: impl FnMut(&mut Self)) -> String {
         for _ in 0..INCIDENT_ROUNDS {

@@ -30,8 +30,8 @@ fn start(folder: &Path, flags: &str) -> Server {
     ])
 }
 
-/// Bytes of a flash file that change only with its format: header of the record of `flags`, without checksum and version
-/// of the page, and beginning of the saved state, without its size and checksum.
+/// Bytes of a flash file that change only with its format: header of the record of `flags`, without checksum and
+/// version of the page, and beginning of the saved state, without its size and checksum.
 fn fixed_parts(folder: &Path) -> (Vec<u8>, Vec<u8>) {
     let file = fs::read(folder.join("flash")).expect("a flash file");
     let mut records = file.windows(10);

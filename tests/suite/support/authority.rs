@@ -65,7 +65,8 @@ impl Authority {
         fs::write(self.path(name, "key"), key.serialize_pem()).unwrap();
     }
 
-    /// Writes `NAME.pem` and `NAME.key` with the default of OpenSSL: a certificate that signed itself. Adds it to `ca.pem`.
+    /// Writes `NAME.pem` and `NAME.key` with the default of OpenSSL: a certificate that signed itself. Adds it to
+    /// `ca.pem`.
     pub(crate) fn trust_self_signed(&self, name: &str) {
         let mut command = Command::new(in_path("openssl"));
         command.args(["req", "-x509", "-newkey", "rsa:2048", "-nodes"]);

@@ -1,7 +1,7 @@
 //! Runs tests of this program again as on a kernel with pages of 64 KiB.
 //!
-//! `large_pages.c` is preloaded into the tests and the servers that they start. The unit tests of the store include this
-//! file, too.
+//! `large_pages.c` is preloaded into the tests and the servers that they start. The unit tests of the store include
+//! this file, too.
 
 use std::process::Command;
 

@@ -10,7 +10,8 @@ use super::text::is_shortage;
 /// Longest key that may be sent as base64, in bytes.
 const ENCODED_SIZE_MAX: usize = 180;
 
-/// Writes the operation. A quiet request gets a fence, because its reply may be missing or may be an error without opaque.
+/// Writes the operation. A quiet request gets a fence, because its reply may be missing or may be an error without
+/// opaque.
 pub(super) fn write(
     generator: &mut Generator,
     operation: &Operation,

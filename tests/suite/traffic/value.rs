@@ -1,7 +1,7 @@
 //! Self-describing keys and values.
 //!
-//! A value repeats its key, version and size, and each block starts with its position. So values of other keys, and torn
-//! or shifted values, are detected without knowing the expected value.
+//! A value repeats its key, version and size, and each block starts with its position. So values of other keys, and
+//! torn or shifted values, are detected without knowing the expected value.
 
 /// Distance between two positions in a value, in bytes.
 const BLOCK_SIZE: usize = 2048;

@@ -324,7 +324,8 @@ impl SimulatedCluster {
         Ok(())
     }
 
-    /// A listed node shows the published change to the next command. If the last one loses its items, the running command must not fail, too.
+    /// A listed node shows the published change to the next command. If the last one loses its items, the running
+    /// command must not fail, too.
     fn has_record(&self, without: Option<usize>) -> bool {
         let mut nodes = self.list.iter().filter(|node| Some(**node) != without);
         let is_over = self.now > self.published + REFRESH + DELAY_MAX;

@@ -1,9 +1,11 @@
-//! Simulation of node changes: clients with the old and the new list, commands that are killed, suspended, repeated or run at once, and
-//! nodes that restart, empty or with their items. All of them act between any two requests of a command.
+//! Simulation of node changes: clients with the old and the new list, commands that are killed, suspended, repeated or
+//! run at once, and nodes that restart, empty or with their items. All of them act between any two requests of a
+//! command.
 //!
 //! Afterwards, each key has its last value, or none if nothing shows which change was the last one: see `history.rs`.
 //!
-//! Each run follows a list of bytes, its choices. A failure prints its seed, and the story of the shortest list that fails.
+//! Each run follows a list of bytes, its choices. A failure prints its seed, and the story of the shortest list that
+//! fails.
 
 mod cluster;
 mod command;
