@@ -15,7 +15,7 @@ use super::{
     keys, latency, load, monitor, size, snapshot, stats, top, unknown_words,
 };
 use crate::VERSION;
-use crate::protocol::client::Storage;
+use crate::protocol::client::StorageCommand;
 use crate::report::lists;
 
 /// Command-line client for larderd and memcached
@@ -378,12 +378,12 @@ impl CliCommand {
 
     pub(super) fn run(self, context: &CliContext) -> ClientResult<()> {
         match self {
-            Self::Set(item) => items::store(context, Storage::Set, &item),
-            Self::Add(item) => items::store(context, Storage::Add, &item),
-            Self::Replace(item) => items::store(context, Storage::Replace, &item),
-            Self::Append(value) => items::store(context, Storage::Append, &value.into()),
-            Self::Prepend(value) => items::store(context, Storage::Prepend, &value.into()),
-            Self::Cas(cas) => items::store(context, Storage::Cas(cas.cas), &cas.item),
+            Self::Set(item) => items::store(context, StorageCommand::Set, &item),
+            Self::Add(item) => items::store(context, StorageCommand::Add, &item),
+            Self::Replace(item) => items::store(context, StorageCommand::Replace, &item),
+            Self::Append(value) => items::store(context, StorageCommand::Append, &value.into()),
+            Self::Prepend(value) => items::store(context, StorageCommand::Prepend, &value.into()),
+            Self::Cas(cas) => items::store(context, StorageCommand::Cas(cas.cas), &cas.item),
             Self::Get(keys) => items::get(context, &keys),
             Self::Gat(touch) => items::gat(context, &touch),
             Self::Touch(touch) => items::touch(context, &touch),

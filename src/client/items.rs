@@ -15,7 +15,7 @@ use super::key::{Key, key_prefix, shown, with_bytes};
 use super::requests::FetchedItem;
 use super::server_clock::unix_now;
 use super::{CliContext, ClientConnection, ClientError, ClientResult, node_lists};
-use crate::protocol::client::{Storage, is_key};
+use crate::protocol::client::{StorageCommand, is_key};
 use crate::report::units::parse_duration;
 use crate::time::RELATIVE_EXPIRY_MAX_S;
 
@@ -134,8 +134,8 @@ fn whole_seconds(text: &str) -> Result<u32, String> {
         .ok_or_else(|| "expected whole seconds, such as 90, 5m, 2h or 7d".to_owned())
 }
 
-/// An expiry as the protocol has it. A plain number is passed on: above 30 days it is a Unix time. With a unit it is always a time from now
-/// on.
+/// An expiry as the protocol has it. A plain number is passed on: above 30 days it is a Unix time. With a unit it is
+/// always a time from now on.
 fn ttl(text: &str) -> Result<i64, String> {
     if let Ok(number) = text.parse() {
         return Ok(number);
@@ -148,8 +148,8 @@ fn ttl(text: &str) -> Result<i64, String> {
     })
 }
 
-/// Runs a request for each key, on the server of the key. The request returns false if the key does not exist; these keys are reported at
-/// the end.
+/// Runs a request for each key, on the server of the key. The request returns false if the key does not exist; these
+/// keys are reported at the end.
 fn for_each_key(
     context: &CliContext,
     keys: &[Key],
@@ -180,7 +180,8 @@ pub(super) fn gat(context: &CliContext, options: &Touch) -> ClientResult<()> {
     print(context, key, item)
 }
 
-/// Prints the value unchanged. Adds escapes and a line end on a terminal, and a line end between the results of several commands.
+/// Prints the value unchanged. Adds escapes and a line end on a terminal, and a line end between the results of several
+/// commands.
 fn print(context: &CliContext, key: &Key, item: Option<FetchedItem>) -> ClientResult<()> {
     let item = item.ok_or(ClientError::NotFound)?;
     if context.json {
@@ -218,7 +219,7 @@ fn escaped(value: &[u8], has_lines: bool) -> String {
     text
 }
 
-pub(super) fn store(context: &CliContext, how: Storage, item: &NewItem) -> ClientResult<()> {
+pub(super) fn store(context: &CliContext, how: StorageCommand, item: &NewItem) -> ClientResult<()> {
     let key = &item.value.key;
     let mut input = Vec::new();
     let value = match item.value.value.as_bytes() {

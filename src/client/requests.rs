@@ -1,14 +1,14 @@
 //! Commands of a [`ClientConnection`].
 //!
-//! `ClientConnection::call` gets each request in three forms: for the binary protocol, for the text protocol, and as a meta command for
-//! keys that the text protocol does not allow. Their replies become the same [`FetchedItem`].
+//! `ClientConnection::call` gets each request in three forms: for the binary protocol, for the text protocol, and as a
+//! meta command for keys that the text protocol does not allow. Their replies become the same [`FetchedItem`].
 
 use super::connection::{ClientConnection, expect_done, reply_error, text};
 use super::{ClientError, ClientResult};
 use crate::protocol::binary::{Opcode, Status};
 use crate::protocol::client::archive::LINE_END;
 use crate::protocol::client::binary::{ClientRequest, Packet};
-use crate::protocol::client::{Reply, Storage, is_key, push_request};
+use crate::protocol::client::{Reply, StorageCommand, is_key, push_request};
 use crate::protocol::number::unsigned;
 use crate::report::figures::Report;
 
@@ -33,8 +33,8 @@ const CHANGED: ClientError =
     ClientError::ConditionFailed("the item has another cas: it has changed");
 
 impl ClientConnection {
-    /// Sends a request, and reads the reply: `None` if the item does not exist, and an empty item if the reply has none. `KEY` stands for
-    /// the key in `text` and `meta`.
+    /// Sends a request, and reads the reply: `None` if the item does not exist, and an empty item if the reply has
+    /// none. `KEY` stands for the key in `text` and `meta`.
     fn call(
         &mut self,
         binary: &ClientRequest<'_>,
@@ -97,30 +97,30 @@ impl ClientConnection {
         self.call(&binary, &text, &format!("mg KEY f c v T{exptime}"))
     }
 
-    /// Stores a value. `exptime` is as in the protocol: seconds from now up to 30 days, above that a Unix time, 0 for no expiry. Append and
-    /// prepend ignore it and `flags`.
+    /// Stores a value. `exptime` is as in the protocol: seconds from now up to 30 days, above that a Unix time, 0 for
+    /// no expiry. Append and prepend ignore it and `flags`.
     pub fn store(
         &mut self,
-        how: Storage,
+        how: StorageCommand,
         key: &[u8],
         flags: u32,
         exptime: i64,
         value: &[u8],
     ) -> ClientResult<()> {
         let (opcode, verb, mode) = match how {
-            Storage::Set => (Opcode::Set, "set", "MS"),
-            Storage::Add => (Opcode::Add, "add", "ME"),
-            Storage::Replace => (Opcode::Replace, "replace", "MR"),
-            Storage::Append => (Opcode::Append, "append", "MA"),
-            Storage::Prepend => (Opcode::Prepend, "prepend", "MP"),
-            Storage::Cas(_) => (Opcode::Set, "cas", "MS"),
+            StorageCommand::Set => (Opcode::Set, "set", "MS"),
+            StorageCommand::Add => (Opcode::Add, "add", "ME"),
+            StorageCommand::Replace => (Opcode::Replace, "replace", "MR"),
+            StorageCommand::Append => (Opcode::Append, "append", "MA"),
+            StorageCommand::Prepend => (Opcode::Prepend, "prepend", "MP"),
+            StorageCommand::Cas(_) => (Opcode::Set, "cas", "MS"),
         };
         let (cas, cas_word, cas_flag) = match how {
-            Storage::Cas(cas) => (cas, format!(" {cas}"), format!(" C{cas}")),
+            StorageCommand::Cas(cas) => (cas, format!(" {cas}"), format!(" C{cas}")),
             _ => (0, String::new(), String::new()),
         };
         let extras = [flags.to_be_bytes(), expiry(exptime)].concat();
-        let is_joined = matches!(how, Storage::Append | Storage::Prepend);
+        let is_joined = matches!(how, StorageCommand::Append | StorageCommand::Prepend);
         let binary = ClientRequest {
             value: Some(value),
             cas,
@@ -130,10 +130,10 @@ impl ClientConnection {
         let text = format!("{verb} KEY {flags} {exptime} {size}{cas_word}");
         let meta = format!("ms KEY {size} F{flags} {mode}{cas_flag} T{exptime}");
         match (self.call(&binary, &text, &meta), how) {
-            (Err(ClientError::ConditionFailed(_)), Storage::Add) => {
+            (Err(ClientError::ConditionFailed(_)), StorageCommand::Add) => {
                 Err(ClientError::ConditionFailed("the key exists already"))
             }
-            (Err(error @ ClientError::ConditionFailed(_)), Storage::Cas(_)) => Err(error),
+            (Err(error @ ClientError::ConditionFailed(_)), StorageCommand::Cas(_)) => Err(error),
             (Ok(None) | Err(ClientError::ConditionFailed(_)), _) => Err(ClientError::NotFound),
             (result, _) => result.map(drop),
         }

@@ -9,14 +9,14 @@ use proptest::test_runner::TestRunner;
 
 use super::{Address, ClientConnection, ClientError, ClientResult, ConnectOptions};
 use crate::config::Config;
-use crate::protocol::client::Storage;
+use crate::protocol::client::StorageCommand;
 use crate::server::Server;
 
 #[derive(Clone, Debug)]
 enum Command {
     Get,
     GetAndTouch(i64),
-    Store(Storage, u32, i64, Vec<u8>),
+    Store(StorageCommand, u32, i64, Vec<u8>),
     /// With the cas of the item, or another one.
     Cas(bool, Vec<u8>),
     Delete,
@@ -26,11 +26,11 @@ enum Command {
 
 fn command() -> impl Strategy<Value = Command> {
     let storage = prop_oneof![
-        Just(Storage::Set),
-        Just(Storage::Add),
-        Just(Storage::Replace),
-        Just(Storage::Append),
-        Just(Storage::Prepend),
+        Just(StorageCommand::Set),
+        Just(StorageCommand::Add),
+        Just(StorageCommand::Replace),
+        Just(StorageCommand::Append),
+        Just(StorageCommand::Prepend),
     ];
     let exptime = prop_oneof![Just(0), Just(1000), Just(-1), Just(i64::from(i32::MAX))];
     let value = prop_oneof![
@@ -71,7 +71,7 @@ fn run(connection: &mut ClientConnection, key: &[u8], command: &Command) -> Stri
         Command::Cas(is_current, value) => {
             let item = connection.get(key).ok().flatten();
             let cas = item.map_or(1, |item| item.cas + u64::from(!is_current));
-            show(connection.store(Storage::Cas(cas), key, 0, 0, value))
+            show(connection.store(StorageCommand::Cas(cas), key, 0, 0, value))
         }
         Command::Delete => show(connection.delete(key)),
         Command::Touch(exptime) => show(connection.touch(key, *exptime)),

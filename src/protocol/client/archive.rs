@@ -61,8 +61,8 @@ pub struct Record {
 }
 
 impl Record {
-    /// The item in a reply to `mg` with the flags `f` and `t`, without its expiry. `None` if it has no value yet: an application computes it,
-    /// see `mg` with `N`.
+    /// The item in a reply to `mg` with the flags `f` and `t`, without its expiry. `None` if it has no value yet: an
+    /// application computes it, see `mg` with `N`.
     pub fn fetched(key: Vec<u8>, size: usize, flags: Flags<'_>) -> Option<Self> {
         let stale = flags.has(b'X');
         let is_reserved = size == 0 && flags.has(b'Z') && !stale;
@@ -106,8 +106,8 @@ pub fn push_record(out: &mut Vec<u8>, record: &Record, more: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Writes a request that marks a stored record stale: the `I` of an `ms` only works for an item that exists. `more` is as in
-/// [`push_record`].
+/// Writes a request that marks a stored record stale: the `I` of an `ms` only works for an item that exists. `more` is
+/// as in [`push_record`].
 pub fn push_stale_mark(out: &mut Vec<u8>, record: &Record, more: &[u8]) {
     out.extend_from_slice(b"md ");
     if push_record_key(out, record) {

@@ -33,7 +33,8 @@ impl<'a> ClientRequest<'a> {
         out.extend_from_slice(value);
     }
 
-    /// Appends the request without its value. Sizes that do not fit their field are clamped, and the server refuses the request.
+    /// Appends the request without its value. Sizes that do not fit their field are clamped, and the server refuses the
+    /// request.
     pub(super) fn push_head(&self, out: &mut Vec<u8>, value_size: usize) {
         let (extras, key) = (self.extras.len(), self.key.len());
         let body_size = u32::try_from(extras + key + value_size).unwrap_or(u32::MAX);

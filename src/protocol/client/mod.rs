@@ -12,7 +12,7 @@ use crate::protocol::binary::Opcode;
 use crate::protocol::number::push;
 use binary::ClientRequest;
 pub use text::{
-    ClientReply, Fields, Flags, Malformed, Reply, Storage, block, command, is_key, line,
+    ClientReply, Fields, Flags, Malformed, Reply, StorageCommand, block, command, is_key, line,
     push_fetch, push_request,
 };
 

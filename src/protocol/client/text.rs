@@ -26,8 +26,8 @@ pub fn command(out: &mut Vec<u8>, words: &[&[u8]]) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Appends a request without its value. `KEY` in `line` stands for the key. One that the text protocol does not allow becomes base64 with
-/// the flag `b`, which only meta commands have.
+/// Appends a request without its value. `KEY` in `line` stands for the key. One that the text protocol does not allow
+/// becomes base64 with the flag `b`, which only meta commands have.
 pub fn push_request(out: &mut Vec<u8>, line: &str, key: &[u8]) {
     let (before, after) = line.split_once("KEY").unwrap_or((line, ""));
     let is_text = key.is_empty() || is_key(key);
@@ -43,14 +43,15 @@ pub fn push_request(out: &mut Vec<u8>, line: &str, key: &[u8]) {
 
 /// Appends a quiet `mg` with these flags. Its reply has `index` as opaque.
 pub fn push_fetch(out: &mut Vec<u8>, key: &[u8], flags: &str, index: usize) {
-    // `k` returns the flag `b` of a binary key. Keys in base64 are known to be binary, and some releases would return them raw.
+    // `k` returns the flag `b` of a binary key. Keys in base64 are known to be binary, and some releases would return
+    // them raw.
     let more = if is_key(key) { "k " } else { "" };
     push_request(out, &format!("mg KEY {more}{flags} q O{index}"), key);
 }
 
 /// Storage command.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Storage {
+pub enum StorageCommand {
     Set,
     Add,
     Replace,
