@@ -104,6 +104,9 @@ pub(super) struct Owner {
     /// Use this node list instead of asking the server
     #[arg(long, value_name = "NAME|IP|PORT,...", value_delimiter = ',')]
     nodes: Vec<Node>,
+    /// Print where clients look while this node does not answer, if they fail over
+    #[arg(long, value_name = "NAME[:PORT]")]
+    without: Option<String>,
 }
 
 fn owner_help() -> String {
@@ -116,6 +119,7 @@ fn owner_help() -> String {
 Examples:
   larder cluster owner user:42
   larder cluster owner user:42 user:43 --client dalli
+  larder cluster owner user:42 --client dalli --nodes 'a||11211,b||11211,c||11211' --without b
   larder cluster owner user:42 --client pymemcache --nodes 'a|10.0.0.1|11211,b|10.0.0.2|11211'"
 }
 
@@ -256,13 +260,18 @@ fn owner(context: &CliContext, options: &Owner) -> ClientResult<()> {
     } else {
         &options.client
     };
+    let dead = options.without.as_deref();
+    let dead = dead.map(|name| find(node_list.nodes(), name)?.ok_or_else(|| not_listed(name)));
+    let dead = dead.transpose()?;
     let mut lines = vec![["KEY", "CLIENT", "NODE"].map(str::to_owned).to_vec()];
     for client in clients {
         let placement = Placement::new(*client, node_list.nodes(), &context.unhashed);
         for key in &options.key {
-            let owner = placement
-                .owner(key)
-                .and_then(|index| node_list.nodes().get(index));
+            let owner = match placement.owner(key) {
+                Some(owner) if Some(owner) == dead => placement.next(key, owner),
+                owner => owner,
+            };
+            let owner = owner.and_then(|index| node_list.nodes().get(index));
             let owner = owner.ok_or(ClientError::NotFound)?;
             lines.push(vec![
                 shown(key),

@@ -25,6 +25,11 @@ const CONSISTENT_POINT_COUNT: u32 = 100;
 /// Ring points per node in dalli.
 const DALLI_POINT_COUNT: u32 = 160;
 
+/// Nodes that clients try for one key, the owner among them.
+const DALLI_TRY_COUNT: u32 = 20;
+const JAVA_TRY_COUNT: u32 = 7;
+const PYTHON_TRY_COUNT: u32 = 10;
+
 /// Key prefix of PHP sessions (`memcached.sess_prefix`). libmemcached does not hash it.
 const PHP_SESSION_PREFIX: &[u8] = b"memc.sess.key.";
 
@@ -203,6 +208,8 @@ pub struct Placement {
     /// Ring points, sorted, each with the index of its node. Empty for algorithms without a ring. Jump hash has one
     /// point for each node, in natural order.
     points: Vec<(u32, usize)>,
+    /// Ring points while a node is dead, if the others get more or fewer then.
+    failover_points: Option<Vec<(u32, usize)>>,
 }
 
 impl Placement {
@@ -210,12 +217,19 @@ impl Placement {
     /// `unhashed`: see [`PlacementRules`]. The prefix of PHP sessions is always one of them.
     pub fn new(client: Client, nodes: &[Node], unhashed: &[Vec<u8>]) -> Self {
         let labels: Vec<_> = nodes.iter().map(|node| client.label(node)).collect();
-        let mut points = Vec::new();
-        for (index, label) in labels.iter().enumerate() {
-            let own = client.points(label, nodes.len()).into_iter();
-            points.extend(own.map(|point| (point, index)));
-        }
-        points.sort_by_key(|(point, _)| *point);
+        let ring = |node_count| {
+            let mut points = Vec::new();
+            for (index, label) in labels.iter().enumerate() {
+                let own = client.points(label, node_count).into_iter();
+                points.extend(own.map(|point| (point, index)));
+            }
+            points.sort_by_key(|(point, _)| *point);
+            points
+        };
+        let (mut points, left) = (ring(nodes.len()), nodes.len().max(2) - 1);
+        let has_other_ring = client == Client::KetamaWeighted
+            && weighted_digest_count(left) != weighted_digest_count(left + 1);
+        let failover_points = has_other_ring.then(|| ring(left));
         if client == Client::JumpHash {
             let mut order: Vec<_> = (0..labels.len()).collect();
             order.sort_by_cached_key(|index| natural_order(&labels[*index]));
@@ -232,34 +246,91 @@ impl Placement {
             unhashed: prefixes,
             labels,
             points,
+            failover_points,
         }
     }
 
     /// Index of the node that owns a key. `None` without nodes.
     pub fn owner(&self, key: &[u8]) -> Option<usize> {
-        let count = self.labels.len();
-        if count == 0 {
-            return None;
-        }
         let key = self.hashed_part(key);
-        let modulo = |hash: u32| hash as usize % count;
-        Some(match self.client {
-            Client::Libmemcached => modulo(one_at_a_time(key)),
-            Client::AwsJavaDefault => modulo(java_hash_code(key)),
-            Client::PythonMemcached => modulo(python_memcached_hash(key)),
-            Client::PythonMemcachedNonzero => modulo(python_memcached_hash(key).max(1)),
-            Client::Gomemcache => modulo(crc32fast::hash(key)),
-            Client::Pymemcache => self.rendezvous(&low_bytes(key)),
-            Client::Ketama => self.first_from(one_at_a_time(key)),
+        match self.client {
+            _ if self.labels.is_empty() => None,
+            Client::Pymemcache => self.rendezvous(key, None),
+            Client::JumpHash => {
+                Some(self.points[jump_hash(XxHash64::oneshot(0, key), self.labels.len())].1)
+            }
+            _ => Some(self.node_of(self.hash(key))),
+        }
+    }
+
+    /// Index of the node on which the client looks next when the owner of a key does not answer. For clients that look
+    /// nowhere else it is the following node of the list. `None` without a second node.
+    pub fn next(&self, key: &[u8], owner: usize) -> Option<usize> {
+        let (key, count) = (self.hashed_part(key), self.labels.len());
+        let numbered = |number: u32| self.hash(&[number.to_string().as_bytes(), key].concat());
+        // Each hash follows from the one before and the number of the try.
+        let retry = |try_count: u32, rehash: &dyn Fn(u32, u32) -> u32| {
+            let mut hash = self.hash(key);
+            (0..try_count - 1).find_map(|number| {
+                hash = rehash(hash, number);
+                Some(self.node_of(hash)).filter(|node| *node != owner)
+            })
+        };
+        let next = match self.client {
+            _ if count < 2 => return None,
+            Client::Dalli => retry(DALLI_TRY_COUNT, &|_, number| numbered(number)),
+            Client::Spymemcached | Client::AwsJava | Client::AwsJavaMd5 => {
+                retry(JAVA_TRY_COUNT, &|hash, number| {
+                    hash.wrapping_add(numbered(number))
+                })
+            }
+            Client::PythonMemcached | Client::PythonMemcachedNonzero => {
+                retry(PYTHON_TRY_COUNT, &|hash, number| {
+                    self.hash(format!("{hash}{number}").as_bytes())
+                })
+            }
+            // These leave the node out of their list.
+            Client::Pymemcache => self.rendezvous(key, Some(owner)),
+            Client::Ketama
+            | Client::KetamaWeighted
+            | Client::NodeMemcached
+            | Client::MemcachedProxy => {
+                let points = self.failover_points.as_ref().unwrap_or(&self.points);
+                ring_from(points, self.hash(key)).find(|node| *node != owner)
+            }
+            Client::AwsJavaDefault
+            | Client::Libmemcached
+            | Client::Gomemcache
+            | Client::JumpHash => None,
+        };
+        Some(next.unwrap_or((owner + 1) % count))
+    }
+
+    /// For clients with a ring or a modulus.
+    fn hash(&self, key: &[u8]) -> u32 {
+        match self.client {
+            Client::Libmemcached | Client::Ketama => one_at_a_time(key),
+            Client::AwsJavaDefault => java_hash_code(key),
+            Client::PythonMemcached => python_memcached_hash(key),
+            Client::PythonMemcachedNonzero => python_memcached_hash(key).max(1),
+            Client::Gomemcache | Client::Dalli => crc32fast::hash(key),
             Client::KetamaWeighted
             | Client::NodeMemcached
             | Client::MemcachedProxy
             | Client::Spymemcached
-            | Client::AwsJavaMd5 => self.first_from(little_endian(&md5_bytes(key), 0)),
-            Client::AwsJava => self.first_from(little_endian(digest(&SHA384, key).as_ref(), 0)),
-            Client::Dalli => self.last_up_to(crc32fast::hash(key)),
-            Client::JumpHash => self.points[jump_hash(XxHash64::oneshot(0, key), count)].1,
-        })
+            | Client::AwsJavaMd5 => little_endian(&md5_bytes(key), 0),
+            Client::AwsJava => little_endian(digest(&SHA384, key).as_ref(), 0),
+            Client::Pymemcache | Client::JumpHash => 0,
+        }
+    }
+
+    fn node_of(&self, hash: u32) -> usize {
+        match self.client {
+            Client::Dalli => self.last_up_to(hash),
+            _ => ring_from(&self.points, hash)
+                .next()
+                .unwrap_or(hash as usize % self.labels.len()),
+        }
     }
 
     /// The key without the longest prefix that the client does not hash.
@@ -274,13 +345,6 @@ impl Placement {
         rests.next().unwrap_or(key)
     }
 
-    /// Node of the first ring point at or after this hash.
-    fn first_from(&self, hash: u32) -> usize {
-        let at = self.points.partition_point(|(point, _)| *point < hash);
-        let point = self.points.get(at).or(self.points.first());
-        point.map_or(0, |(_, index)| *index)
-    }
-
     /// Node of the last ring point at or before this hash.
     fn last_up_to(&self, hash: u32) -> usize {
         let at = self.points.partition_point(|(point, _)| *point <= hash);
@@ -292,18 +356,24 @@ impl Placement {
     }
 
     /// Node with the highest score; the greater label wins a tie.
-    fn rendezvous(&self, key: &[u8]) -> usize {
+    fn rendezvous(&self, key: &[u8], without: Option<usize>) -> Option<usize> {
+        let key = low_bytes(key);
         let score = |label: &String| {
             let mut text = label.as_bytes().to_vec();
             text.push(b'-');
-            text.extend_from_slice(key);
+            text.extend_from_slice(&key);
             murmur3_32(&text)
         };
         let nodes = self.labels.iter().enumerate();
-        nodes
-            .max_by_key(|(_, label)| (score(label), *label))
-            .map_or(0, |(index, _)| index)
+        let nodes = nodes.filter(|(index, _)| Some(*index) != without);
+        Some(nodes.max_by_key(|(_, label)| (score(label), *label))?.0)
     }
+}
+
+/// Nodes of all ring points, from the first one at or after this hash.
+fn ring_from(points: &[(u32, usize)], hash: u32) -> impl Iterator<Item = usize> {
+    let (before, after) = points.split_at(points.partition_point(|(point, _)| *point < hash));
+    after.iter().chain(before).map(|(_, node)| *node)
 }
 
 /// Compares the numbers in names by their value: `loki-2` comes before `loki-10`.

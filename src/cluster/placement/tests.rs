@@ -67,6 +67,62 @@ fn keys_have_the_same_owner_as_in_the_real_clients() {
     assert_eq!(count, 160);
 }
 
+/// Each client has stored `key:30` to `key:99` on four nodes, the second of which was down.
+#[test]
+fn keys_of_a_dead_node_are_where_the_real_clients_fail_over() {
+    let node = |port| format!("127.0.0.1|127.0.0.1|{port}").parse().unwrap();
+    let nodes: Vec<Node> = (24101..=24104).map(node).collect();
+    for (client, recorded) in [
+        (
+            Client::Dalli,
+            "4134313111131411334433344414434111311131344134133111131344411143313314",
+        ),
+        (
+            Client::Pymemcache,
+            "3313444434333444414141144113143141433333143141434143434413113341131314",
+        ),
+        (
+            Client::Ketama,
+            "3114144141441344314114443141431143333144343343134341143341413113311114",
+        ),
+        (
+            Client::PythonMemcached,
+            "3314413313414331141414333341411341143333331441133334144113331341143434",
+        ),
+        (
+            Client::KetamaWeighted,
+            "3111344113444144413133313144113113134444433413431144334441111441314434",
+        ),
+        (
+            Client::NodeMemcached,
+            "3111344113444144413133313144113113134444433413431144334441111441314434",
+        ),
+        (
+            Client::Spymemcached,
+            "3114344133443144411113313143111111134444133113431134344441111441414434",
+        ),
+        (
+            Client::AwsJavaDefault,
+            "1334133413413341334134133413343341334133133413341341334133413413341334",
+        ),
+    ] {
+        let placement = Placement::new(client, &nodes, &[]);
+        let place = |number| {
+            let key = format!("key:{number}").into_bytes();
+            let node = match placement.owner(&key).unwrap() {
+                1 => placement.next(&key, 1).unwrap(),
+                owner => owner,
+            };
+            (node + 1).to_string()
+        };
+        assert_eq!(
+            (30..100).map(place).collect::<String>(),
+            recorded,
+            "{client:?}"
+        );
+    }
+}
+
 #[test]
 fn hashes_are_those_of_the_real_clients() {
     for (key, md5, oaat, sha384, crc32, java) in [
