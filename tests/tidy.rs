@@ -510,7 +510,7 @@ fn rustls_is_named_only_where_connections_are_encrypted() {
         .collect();
     let expected = [
         "src/client/tls.rs",
-        "src/net/http_client.rs",
+        "src/net/outgoing.rs",
         "src/net/tls.rs",
         "src/trusted_certificates.rs",
     ]

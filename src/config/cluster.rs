@@ -20,18 +20,52 @@ named_enum! {
     }
 }
 
+/// Login and TLS of a connection that the daemon opens.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct ClientCredentials {
+    pub user: Option<String>,
+    pub password_file: Option<PathBuf>,
+    pub ca_file: Option<PathBuf>,
+    /// Client certificate.
+    pub cert_file: Option<PathBuf>,
+    pub key_file: Option<PathBuf>,
+}
+
+impl ClientCredentials {
+    /// The end of the name of the first option that is given.
+    fn first_given(&self) -> Option<&'static str> {
+        let given = [
+            (self.user.is_some(), "user"),
+            (self.password_file.is_some(), "password-file"),
+            (self.ca_file.is_some(), "ca"),
+            (self.cert_file.is_some(), "cert"),
+            (self.key_file.is_some(), "key"),
+        ];
+        given
+            .into_iter()
+            .find_map(|(is_given, name)| is_given.then_some(name))
+    }
+
+    /// The names of the options begin with `option`.
+    fn check(&self, option: &str) -> Result<(), String> {
+        let (given, needed) = match self {
+            _ if self.user.is_some() && self.password_file.is_none() => ("user", "password-file"),
+            _ if self.password_file.is_some() && self.user.is_none() => ("password-file", "user"),
+            _ if self.cert_file.is_some() && self.key_file.is_none() => ("cert", "key"),
+            _ if self.key_file.is_some() && self.cert_file.is_none() => ("key", "cert"),
+            _ => return Ok(()),
+        };
+        Err(format!("{option}-{given}: needs {option}-{needed}"))
+    }
+}
+
 with_defaults! {
     #[derive(Clone, Debug, Eq, PartialEq)]
     pub struct EtcdConfig {
         /// `http://` or `https://` with host and port; empty if etcd is not used.
         pub urls: Vec<String>,
         pub prefix: String = "/larder".to_owned(),
-        pub user: Option<String>,
-        pub password_file: Option<PathBuf>,
-        pub ca_file: Option<PathBuf>,
-        /// Client certificate.
-        pub cert_file: Option<PathBuf>,
-        pub key_file: Option<PathBuf>,
+        pub credentials: ClientCredentials,
         pub interval_ms: u32 = 1000,
     }
 }
@@ -39,7 +73,7 @@ with_defaults! {
 impl EtcdConfig {
     fn needs_ca(&self) -> bool {
         let is_https = |url: &String| url.starts_with("https://");
-        self.ca_file.is_none() && self.urls.iter().any(is_https)
+        self.credentials.ca_file.is_none() && self.urls.iter().any(is_https)
     }
 }
 
@@ -84,17 +118,11 @@ impl ClusterConfig {
     pub fn check(&self) -> Result<(), String> {
         let source = self.source();
         let (etcd, file, dns) = (ClusterSource::Etcd, ClusterSource::File, ClusterSource::Dns);
+        let credential = self.etcd.credentials.first_given();
+        let credential_option = format!("--cluster-etcd-{}", credential.unwrap_or_default());
         let given = [
             (!self.etcd.urls.is_empty(), etcd, "--cluster-etcd"),
-            (self.etcd.user.is_some(), etcd, "--cluster-etcd-user"),
-            (
-                self.etcd.password_file.is_some(),
-                etcd,
-                "--cluster-etcd-password-file",
-            ),
-            (self.etcd.ca_file.is_some(), etcd, "--cluster-etcd-ca"),
-            (self.etcd.cert_file.is_some(), etcd, "--cluster-etcd-cert"),
-            (self.etcd.key_file.is_some(), etcd, "--cluster-etcd-key"),
+            (credential.is_some(), etcd, &credential_option),
             (self.leave, etcd, "--leave"),
             (self.file.is_some(), file, "--cluster-file"),
             (self.dns.is_some(), dns, "--cluster-dns"),
@@ -121,15 +149,6 @@ impl ClusterConfig {
             ClusterSource::Etcd if settings.urls.is_empty() => {
                 "--cluster-source etcd: needs --cluster-etcd"
             }
-            ClusterSource::Etcd if settings.user.is_some() != settings.password_file.is_some() => {
-                "--cluster-etcd-user: needs --cluster-etcd-password-file"
-            }
-            ClusterSource::Etcd if settings.cert_file.is_some() && settings.key_file.is_none() => {
-                "--cluster-etcd-cert: needs --cluster-etcd-key"
-            }
-            ClusterSource::Etcd if settings.key_file.is_some() && settings.cert_file.is_none() => {
-                "--cluster-etcd-key: needs --cluster-etcd-cert"
-            }
             ClusterSource::Etcd if settings.needs_ca() => {
                 "--cluster-etcd: https:// needs --cluster-etcd-ca"
             }
@@ -142,7 +161,7 @@ impl ClusterConfig {
             ClusterSource::Dns if self.dns.is_none() && self.dns_names.is_none() => {
                 "--cluster-source dns: needs --cluster-dns or --cluster-dns-names"
             }
-            _ => return Ok(()),
+            _ => return settings.credentials.check("--cluster-etcd"),
         };
         Err(wrong.to_owned())
     }
@@ -168,7 +187,7 @@ mod tests {
         assert!(!with(|c| c.nodes_min = 2).1);
         let etcd = with(|c| c.etcd.urls = vec!["http://127.0.0.1:2379".to_owned()]);
         assert_eq!(etcd, (ClusterSource::Etcd, true));
-        assert!(!with(|c| c.etcd.user = Some("larder".to_owned())).1);
+        assert!(!with(|c| c.etcd.credentials.user = Some("larder".to_owned())).1);
         assert!(!with(|c| c.leave = true).1);
         // Images and units can have it everywhere.
         assert!(with(|c| c.standby = true).1);

@@ -1,61 +1,21 @@
 //! HTTP/1.1 client for small JSON requests to a service of the operator, such as etcd. One connection stays open.
 
-use std::io::{self, ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
-use std::sync::{Arc, mpsc};
-use std::thread;
+use std::io::{self, ErrorKind, Read};
 use std::time::{Duration, Instant};
 
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, ClientConnection, Stream};
-
+use super::outgoing::{OutgoingStream, OutgoingTls};
 use crate::host_port;
-use crate::trusted_certificates::{Certificates, client_config};
 
 const HEAD_SIZE_MAX: usize = 16 << 10;
 const HEADER_COUNT_MAX: usize = 64;
 
 pub(crate) struct HttpClient {
-    tls: Arc<ClientConfig>,
+    tls: OutgoingTls,
     /// Time for a request and its response.
     request_max: Duration,
     response_size_max: usize,
     /// Base URL and connection of the last request.
-    open: Option<(String, HttpConnection)>,
-}
-
-/// Certificates of a PEM text. Empty if there is none.
-pub(crate) fn certificates(pem: &[u8]) -> Certificates {
-    CertificateDer::pem_slice_iter(pem).flatten().collect()
-}
-
-/// TLS with services whose certificates are of these authorities. `own` is the certificate of this client, and its key
-/// as a PEM text. The error is about the key.
-pub(crate) fn tls_config(
-    authorities: Certificates,
-    own: Option<(Certificates, &[u8])>,
-) -> Result<Arc<ClientConfig>, String> {
-    let read = |(chain, key)| {
-        let key = PrivateKeyDer::from_pem_slice(key);
-        let key = key.map_err(|_| "no private key in PEM format without a passphrase")?;
-        Ok::<_, &str>((chain, key))
-    };
-    client_config(authorities, own.map(read).transpose()?)
-        .map_err(|error| format!("it does not fit the certificate: {error}"))
-}
-
-/// True if a service has closed the connection. It checks a client certificate after the handshake, so that can be its
-/// refusal: an alert or any other end, by chance.
-pub(crate) fn is_closed_by_service(error: &io::Error) -> bool {
-    let tls_error = error.get_ref().and_then(|cause| cause.downcast_ref());
-    match tls_error {
-        Some(error) => matches!(error, rustls::Error::AlertReceived(_)),
-        None => matches!(
-            error.kind(),
-            ErrorKind::BrokenPipe | ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof
-        ),
-    }
+    open: Option<(String, OutgoingStream)>,
 }
 
 #[derive(Debug, Eq, PartialEq)]
@@ -66,7 +26,7 @@ pub(crate) struct HttpResponse {
 
 impl HttpClient {
     pub(crate) const fn new(
-        tls: Arc<ClientConfig>,
+        tls: OutgoingTls,
         request_max: Duration,
         response_size_max: usize,
     ) -> Self {
@@ -105,137 +65,23 @@ impl HttpClient {
             request += &format!("Authorization: {authorization}\r\n");
         }
         request = request + "\r\n" + json;
-        connection.socket.until = until;
+        connection.set_deadline(until);
         let (response, stays_open) =
-            connection.exchange(request.as_bytes(), self.response_size_max)?;
+            exchange(&mut connection, request.as_bytes(), self.response_size_max)?;
         if stays_open {
             self.open = Some((url.to_owned(), connection));
         }
         Ok(response)
     }
 
-    fn connect(&self, url: &str, until: Instant) -> io::Result<HttpConnection> {
+    fn connect(&self, url: &str, until: Instant) -> io::Result<OutgoingStream> {
         let (scheme, at) = url.split_once("://").unwrap_or_default();
         let tls = scheme == "https";
         let port = if tls { 443 } else { 80 };
         let (host, own_port) = host_port::split(at)
             .map_err(|expected| io::Error::other(format!("expected {expected}")))?;
-        let port = own_port.unwrap_or(port);
-        let socket = connect_any(&resolve(host, port, until)?, until)?;
-        socket.set_nodelay(true)?;
-        let mut session = None;
-        if tls {
-            let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-            let new = ClientConnection::new(Arc::clone(&self.tls), name);
-            session = Some(new.map_err(io::Error::other)?);
-        }
-        Ok(HttpConnection {
-            socket: TimedSocket { socket, until },
-            session,
-        })
-    }
-}
-
-/// Connects to the first address that answers. Each gets a fair part of the time, so that a dead one does not hide the
-/// others.
-fn connect_any(addresses: &[SocketAddr], until: Instant) -> io::Result<TcpStream> {
-    let mut error = io::Error::new(ErrorKind::NotFound, "the host has no address");
-    for (left, address) in (1..=addresses.len()).rev().zip(addresses) {
-        let part = remaining(until)? / u32::try_from(left).unwrap_or(u32::MAX);
-        match TcpStream::connect_timeout(address, part.max(Duration::from_millis(1))) {
-            Ok(socket) => return Ok(socket),
-            Err(cause) => error = cause,
-        }
-    }
-    Err(error)
-}
-
-fn remaining(until: Instant) -> io::Result<Duration> {
-    let left = until.saturating_duration_since(Instant::now());
-    (!left.is_zero())
-        .then_some(left)
-        .ok_or_else(|| io::Error::new(ErrorKind::TimedOut, "no answer in time"))
-}
-
-/// The resolver of the system has no limit of time, so it runs on a thread of its own.
-fn resolve(host: &str, port: u16, until: Instant) -> io::Result<Vec<SocketAddr>> {
-    if let Ok(ip) = host.parse() {
-        return Ok(vec![SocketAddr::new(ip, port)]);
-    }
-    let (sender, found) = mpsc::channel();
-    let host = host.to_owned();
-    thread::Builder::new()
-        .name("larder-resolve".to_owned())
-        .spawn(move || {
-            let found = (host.as_str(), port).to_socket_addrs();
-            // The request may have ended.
-            let _ = sender.send(found.map(Iterator::collect));
-        })?;
-    found.recv_timeout(remaining(until)?).unwrap_or_else(|_| {
-        Err(io::Error::new(
-            ErrorKind::TimedOut,
-            "the name was not resolved in time",
-        ))
-    })
-}
-
-struct HttpConnection {
-    socket: TimedSocket,
-    /// `None` without TLS.
-    session: Option<ClientConnection>,
-}
-
-impl HttpConnection {
-    /// False if the server has closed the connection, or has sent something without a request.
-    fn is_idle(&self) -> bool {
-        let socket = &self.socket.socket;
-        let has_none = |error: io::Error| error.kind() == ErrorKind::WouldBlock;
-        socket.set_nonblocking(true).is_ok()
-            && socket.peek(&mut [0]).is_err_and(has_none)
-            && socket.set_nonblocking(false).is_ok()
-    }
-
-    fn exchange(&mut self, request: &[u8], size_max: usize) -> io::Result<(HttpResponse, bool)> {
-        match &mut self.session {
-            None => exchange(&mut self.socket, request, size_max),
-            Some(session) => {
-                let mut stream = Stream::new(session, &mut self.socket);
-                exchange(&mut stream, request, size_max)
-            }
-        }
-    }
-}
-
-/// A blocking socket whose operations end at one time.
-struct TimedSocket {
-    socket: TcpStream,
-    until: Instant,
-}
-
-impl Read for TimedSocket {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        self.socket.set_read_timeout(Some(remaining(self.until)?))?;
-        self.socket.read(into).map_err(in_time)
-    }
-}
-
-impl Write for TimedSocket {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.socket
-            .set_write_timeout(Some(remaining(self.until)?))?;
-        self.socket.write(bytes).map_err(in_time)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// A timeout of the socket, which the system reports as `WouldBlock`.
-fn in_time(error: io::Error) -> io::Error {
-    match error.kind() {
-        ErrorKind::WouldBlock => io::Error::new(ErrorKind::TimedOut, "no answer in time"),
-        _ => error,
+        let tls = tls.then_some((&self.tls, host));
+        OutgoingStream::connect(host, own_port.unwrap_or(port), tls, until)
     }
 }
 
@@ -248,12 +94,11 @@ enum Body {
 
 /// Sends a request. Returns the response, and whether the connection can be used again.
 fn exchange(
-    stream: &mut (impl Read + Write),
+    stream: &mut OutgoingStream,
     request: &[u8],
     size_max: usize,
 ) -> io::Result<(HttpResponse, bool)> {
-    stream.write_all(request)?;
-    stream.flush()?;
+    stream.send(request)?;
     let mut input = Input {
         from: stream,
         bytes: Vec::new(),
@@ -376,8 +221,11 @@ impl<R: Read> Input<'_, R> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
     use std::net::TcpListener;
+    use std::thread;
 
+    use super::super::outgoing::tls_config;
     use super::*;
 
     const OK: &str = "HTTP/1.1 200 OK\r\n";
@@ -410,27 +258,6 @@ mod tests {
 
     fn client(request_max: Duration) -> HttpClient {
         HttpClient::new(tls_config(Vec::new(), None).unwrap(), request_max, 100)
-    }
-
-    #[test]
-    fn an_address_that_does_not_answer_leaves_time_for_the_next_one() {
-        // The queue of a listener that accepts nothing is soon full, and then it ignores clients.
-        let silent =
-            socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
-        silent
-            .bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into())
-            .unwrap();
-        silent.listen(0).unwrap();
-        let dead = silent.local_addr().unwrap().as_socket().unwrap();
-        let short = Duration::from_millis(200);
-        let mut queue = Vec::new();
-        while let Ok(client) = TcpStream::connect_timeout(&dead, short) {
-            queue.push(client);
-        }
-        let good = TcpListener::bind(("127.0.0.1", 0)).unwrap();
-        let good = good.local_addr().map(|address| (address, good)).unwrap();
-        let found = connect_any(&[dead, good.0], Instant::now() + Duration::from_secs(3));
-        assert_eq!(found.unwrap().peer_addr().unwrap(), good.0);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! TLS: certificates, rustls configuration, and the encrypted stream of one connection.
 //!
-//! Only `http_client.rs` uses rustls, too. [`ServerTls`] has one configuration for each client
+//! Only `outgoing.rs` uses rustls, too. [`ServerTls`] has one configuration for each client
 //! certificate mode. `ServerTls::refresh` replaces all of them in one step; open connections keep the old one.
 //! `TlsStream` is the state of one connection. Handshakes run in threads of their own, see
 //! `server/tls_handshake.rs`.

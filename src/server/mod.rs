@@ -15,6 +15,7 @@ mod connection;
 mod connection_limit;
 mod connection_table;
 mod control;
+mod credentials;
 mod encryption;
 mod flash;
 mod hash_thread;

@@ -48,29 +48,29 @@ pub(super) const ROWS: &[Setting] = &[
     Setting {
         name: "cluster-etcd-user",
         help: "etcd user with read and write access to the keys below the prefix.",
-        ..text!("NAME", cluster.etcd.user)
+        ..text!("NAME", cluster.etcd.credentials.user)
     },
     Setting {
         name: "cluster-etcd-password-file",
         help: "File with the password of the etcd user on its first line.",
-        ..text!("FILE", cluster.etcd.password_file)
+        ..text!("FILE", cluster.etcd.credentials.password_file)
     },
     Setting {
         name: "cluster-etcd-ca",
         help: "PEM file with the CA certificates that etcd's certificate is verified with. \
                Required for https:// URLs.",
-        ..text!("FILE", cluster.etcd.ca_file)
+        ..text!("FILE", cluster.etcd.credentials.ca_file)
     },
     Setting {
         name: "cluster-etcd-cert",
         help: "PEM file with the client certificate for etcd, which requires one with \
                --client-cert-auth. Read again on SIGHUP.",
-        ..text!("FILE", cluster.etcd.cert_file)
+        ..text!("FILE", cluster.etcd.credentials.cert_file)
     },
     Setting {
         name: "cluster-etcd-key",
         help: "PEM file with the private key of this certificate.",
-        ..text!("FILE", cluster.etcd.key_file)
+        ..text!("FILE", cluster.etcd.credentials.key_file)
     },
     Setting {
         name: "cluster-etcd-interval",

@@ -4,7 +4,6 @@
 //! 64-bit numbers are strings.
 
 use std::collections::HashMap;
-use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
@@ -12,12 +11,11 @@ use base64ct::{Base64, Encoding};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use crate::atomic_file;
 use crate::config::cluster::EtcdConfig;
-use crate::net::http_client::{self, HttpClient};
+use crate::net::http_client::HttpClient;
+use crate::net::outgoing;
+use crate::server::credentials::CredentialFiles;
 use crate::start_error::StartError;
-use crate::text_file;
-use crate::trusted_certificates::Certificates;
 
 /// Time for one request to one member.
 const REQUEST_MAX: Duration = Duration::from_millis(1500);
@@ -37,9 +35,6 @@ const ANSWER_SIZE_MAX: usize = 1 << 20;
 
 /// Characters of a refusal that are logged.
 const LINE_SIZE_MAX: usize = 200;
-
-/// Largest password or certificate file, in bytes.
-const FILE_SIZE_MAX: u64 = 1 << 20;
 
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub(super) enum EtcdError {
@@ -97,15 +92,7 @@ impl EtcdClient {
             token: None,
             wrong_login: None,
         };
-        client.password()?;
-        if let Some(path) = &config.password_file
-            && atomic_file::is_world_readable(path)
-        {
-            let path = path.display();
-            log::warn!(
-                "cluster: all users of this host can read the password of etcd, run chmod o=  file={path}"
-            );
-        }
+        credentials(config).password()?;
         Ok(client)
     }
 
@@ -117,18 +104,6 @@ impl EtcdClient {
             Ok(http) => self.http = http,
             Err(error) => log::error!("cluster: keeping the old certificates for etcd: {error}"),
         }
-    }
-
-    fn password(&self) -> Result<Zeroizing<String>, StartError> {
-        let Some(path) = &self.config.password_file else {
-            return Ok(Zeroizing::default());
-        };
-        let option = "--cluster-etcd-password-file";
-        let password = text_file::read_secret(path, FILE_SIZE_MAX)
-            .map_err(|e| StartError::file(option, path, e))?;
-        let text = str::from_utf8(&password)
-            .map_err(|_| StartError::file(option, path, text_file::NOT_UTF_8))?;
-        Ok(Zeroizing::new(text.to_owned()))
     }
 
     /// Reads all keys with a prefix, and their values.
@@ -208,7 +183,7 @@ impl EtcdClient {
     }
 
     fn request_once(&mut self, path: &str, body: &Value) -> Result<Value, EtcdError> {
-        if self.config.user.is_some() && self.token.is_none() {
+        if self.config.credentials.user.is_some() && self.token.is_none() {
             self.log_in()?;
         }
         let (status, answer) = self.post(path, body)?;
@@ -225,9 +200,9 @@ impl EtcdClient {
         {
             return Err(error.clone());
         }
-        let password = self.password();
+        let password = credentials(&self.config).password();
         let password = password.map_err(|error| EtcdError::Refused(error.to_string()))?;
-        let request = json!({ "name": self.config.user, "password": *password });
+        let request = json!({ "name": self.config.credentials.user, "password": *password });
         let (status, answer) = self.post("/v3/auth/authenticate", &request)?;
         let token = match answer["token"].as_str() {
             Some(token) if status == OK => Some(token),
@@ -277,8 +252,8 @@ impl EtcdClient {
     /// Advice if etcd may have refused the client certificate.
     fn certificate_hint(&self, error: &io::Error) -> Option<&'static str> {
         let is_tls = self.config.urls[self.current].starts_with("https://");
-        (is_tls && http_client::is_closed_by_service(error)).then_some(
-            match self.config.cert_file {
+        (is_tls && outgoing::is_closed_by_service(error)).then_some(
+            match self.config.credentials.cert_file {
                 None => {
                     "it closed the connection; if it requires a client certificate, set \
                  --cluster-etcd-cert"
@@ -289,43 +264,18 @@ impl EtcdClient {
     }
 }
 
-fn http_client(config: &EtcdConfig) -> Result<HttpClient, StartError> {
-    let authorities = match &config.ca_file {
-        Some(path) => certificates("--cluster-etcd-ca", path)?,
-        None => Vec::new(),
-    };
-    let tls = match (&config.cert_file, &config.key_file) {
-        (Some(path), Some(key_path)) => {
-            let chain = certificates("--cluster-etcd-cert", path)?;
-            let option = "--cluster-etcd-key";
-            let key = text_file::read(key_path, FILE_SIZE_MAX);
-            let key = key.map_err(|error| StartError::file(option, key_path, error))?;
-            if atomic_file::is_world_readable(key_path) {
-                let path = key_path.display();
-                log::warn!(
-                    "cluster: all users of this host can read the private key for etcd, run chmod o=  file={path}"
-                );
-            }
-            http_client::tls_config(authorities, Some((chain, &key)))
-                .map_err(|error| StartError::file(option, key_path, error))?
-        }
-        _ => http_client::tls_config(authorities, None).map_err(StartError::new)?,
-    };
-    Ok(HttpClient::new(tls, REQUEST_MAX, ANSWER_SIZE_MAX))
+const fn credentials(config: &EtcdConfig) -> CredentialFiles<'_> {
+    CredentialFiles {
+        settings: &config.credentials,
+        option: "--cluster-etcd",
+    }
 }
 
-fn certificates(option: &str, path: &Path) -> Result<Certificates, StartError> {
-    let pem = text_file::read(path, FILE_SIZE_MAX)
-        .map_err(|error| StartError::file(option, path, error))?;
-    let certificates = http_client::certificates(&pem);
-    if certificates.is_empty() {
-        return Err(StartError::file(
-            option,
-            path,
-            "no certificate in PEM format",
-        ));
-    }
-    Ok(certificates)
+fn http_client(config: &EtcdConfig) -> Result<HttpClient, StartError> {
+    let files = credentials(config);
+    let tls = files.tls()?;
+    files.check_modes("etcd");
+    Ok(HttpClient::new(tls, REQUEST_MAX, ANSWER_SIZE_MAX))
 }
 
 fn refusal(status: u16, answer: &Value) -> EtcdError {

@@ -1,0 +1,212 @@
+//! Outgoing connection of the daemon, with or without TLS. It blocks, and all its operations end at one time.
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::sync::{Arc, mpsc};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, ClientConnection, Stream};
+
+use crate::trusted_certificates::{Certificates, client_config};
+
+/// See [`tls_config`].
+pub(crate) type OutgoingTls = Arc<ClientConfig>;
+
+pub(crate) struct OutgoingStream {
+    socket: TimedSocket,
+    /// `None` without TLS.
+    session: Option<ClientConnection>,
+}
+
+impl OutgoingStream {
+    /// `tls` has the name that the certificate of the server must have.
+    pub(crate) fn connect(
+        host: &str,
+        port: u16,
+        tls: Option<(&OutgoingTls, &str)>,
+        until: Instant,
+    ) -> io::Result<Self> {
+        let socket = connect_any(&resolve(host, port, until)?, until)?;
+        socket.set_nodelay(true)?;
+        let session = tls.map(|(tls, name)| {
+            let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
+            ClientConnection::new(Arc::clone(tls), name).map_err(io::Error::other)
+        });
+        Ok(Self {
+            socket: TimedSocket { socket, until },
+            session: session.transpose()?,
+        })
+    }
+
+    pub(crate) const fn set_deadline(&mut self, until: Instant) {
+        self.socket.until = until;
+    }
+
+    /// False if the server has closed the connection, or has sent something without a request.
+    pub(crate) fn is_idle(&self) -> bool {
+        let socket = &self.socket.socket;
+        let has_none = |error: io::Error| error.kind() == ErrorKind::WouldBlock;
+        socket.set_nonblocking(true).is_ok()
+            && socket.peek(&mut [0]).is_err_and(has_none)
+            && socket.set_nonblocking(false).is_ok()
+    }
+
+    pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        match &mut self.session {
+            None => self.socket.write_all(bytes),
+            Some(session) => {
+                let mut stream = Stream::new(session, &mut self.socket);
+                stream.write_all(bytes).and_then(|()| stream.flush())
+            }
+        }
+    }
+}
+
+impl Read for OutgoingStream {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        match &mut self.session {
+            None => self.socket.read(into),
+            Some(session) => Stream::new(session, &mut self.socket).read(into),
+        }
+    }
+}
+
+/// Certificates of a PEM text. Empty if there is none.
+pub(crate) fn certificates(pem: &[u8]) -> Certificates {
+    CertificateDer::pem_slice_iter(pem).flatten().collect()
+}
+
+/// TLS with services whose certificates are of these authorities. `own` is the certificate of this client, and its key
+/// as a PEM text. The error is about the key.
+pub(crate) fn tls_config(
+    authorities: Certificates,
+    own: Option<(Certificates, &[u8])>,
+) -> Result<OutgoingTls, String> {
+    let read = |(chain, key)| {
+        let key = PrivateKeyDer::from_pem_slice(key);
+        let key = key.map_err(|_| "no private key in PEM format without a passphrase")?;
+        Ok::<_, &str>((chain, key))
+    };
+    client_config(authorities, own.map(read).transpose()?)
+        .map_err(|error| format!("it does not fit the certificate: {error}"))
+}
+
+/// True if a service has closed the connection. It checks a client certificate after the handshake, so that can be its
+/// refusal: an alert or any other end, by chance.
+pub(crate) fn is_closed_by_service(error: &io::Error) -> bool {
+    let tls_error = error.get_ref().and_then(|cause| cause.downcast_ref());
+    match tls_error {
+        Some(error) => matches!(error, rustls::Error::AlertReceived(_)),
+        None => matches!(
+            error.kind(),
+            ErrorKind::BrokenPipe | ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof
+        ),
+    }
+}
+
+/// Connects to the first address that answers. Each gets a fair part of the time, so that a dead one does not hide the
+/// others.
+fn connect_any(addresses: &[SocketAddr], until: Instant) -> io::Result<TcpStream> {
+    let mut error = io::Error::new(ErrorKind::NotFound, "the host has no address");
+    for (left, address) in (1..=addresses.len()).rev().zip(addresses) {
+        let part = remaining(until)? / u32::try_from(left).unwrap_or(u32::MAX);
+        match TcpStream::connect_timeout(address, part.max(Duration::from_millis(1))) {
+            Ok(socket) => return Ok(socket),
+            Err(cause) => error = cause,
+        }
+    }
+    Err(error)
+}
+
+fn remaining(until: Instant) -> io::Result<Duration> {
+    let left = until.saturating_duration_since(Instant::now());
+    (!left.is_zero())
+        .then_some(left)
+        .ok_or_else(|| io::Error::new(ErrorKind::TimedOut, "no answer in time"))
+}
+
+/// The resolver of the system has no limit of time, so it runs on a thread of its own.
+fn resolve(host: &str, port: u16, until: Instant) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(ip) = host.parse() {
+        return Ok(vec![SocketAddr::new(ip, port)]);
+    }
+    let (sender, found) = mpsc::channel();
+    let host = host.to_owned();
+    thread::Builder::new()
+        .name("larder-resolve".to_owned())
+        .spawn(move || {
+            let found = (host.as_str(), port).to_socket_addrs();
+            // The request may have ended.
+            let _ = sender.send(found.map(Iterator::collect));
+        })?;
+    found.recv_timeout(remaining(until)?).unwrap_or_else(|_| {
+        Err(io::Error::new(
+            ErrorKind::TimedOut,
+            "the name was not resolved in time",
+        ))
+    })
+}
+
+/// A blocking socket whose operations end at one time.
+struct TimedSocket {
+    socket: TcpStream,
+    until: Instant,
+}
+
+impl Read for TimedSocket {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.socket.set_read_timeout(Some(remaining(self.until)?))?;
+        self.socket.read(into).map_err(in_time)
+    }
+}
+
+impl Write for TimedSocket {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.socket
+            .set_write_timeout(Some(remaining(self.until)?))?;
+        self.socket.write(bytes).map_err(in_time)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// A timeout of the socket, which the system reports as `WouldBlock`.
+fn in_time(error: io::Error) -> io::Error {
+    match error.kind() {
+        ErrorKind::WouldBlock => io::Error::new(ErrorKind::TimedOut, "no answer in time"),
+        _ => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn an_address_that_does_not_answer_leaves_time_for_the_next_one() {
+        // The queue of a listener that accepts nothing is soon full, and then it ignores clients.
+        let silent =
+            socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+        silent
+            .bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into())
+            .unwrap();
+        silent.listen(0).unwrap();
+        let dead = silent.local_addr().unwrap().as_socket().unwrap();
+        let short = Duration::from_millis(200);
+        let mut queue = Vec::new();
+        while let Ok(client) = TcpStream::connect_timeout(&dead, short) {
+            queue.push(client);
+        }
+        let good = TcpListener::bind(("127.0.0.1", 0)).unwrap();
+        let good = good.local_addr().map(|address| (address, good)).unwrap();
+        let found = connect_any(&[dead, good.0], Instant::now() + Duration::from_secs(3));
+        assert_eq!(found.unwrap().peer_addr().unwrap(), good.0);
+    }
+}
