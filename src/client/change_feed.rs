@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 
 use super::connection::{reply_error, text};
-use super::moving::own_keys::{NODE_CHANGE, is_own_key};
 use super::{Address, CliContext, ClientConnection, ClientError, ClientResult};
+use crate::cluster::own_keys::{NODE_CHANGE, is_own_key};
 use crate::protocol::client::Fields;
 use crate::protocol::client::archive::LINE_END;
 

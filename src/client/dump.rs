@@ -34,13 +34,13 @@ use super::key::{is_nameable, key_prefix, shown};
 use super::key_file::{Fingerprint, FingerprintFile, KeyFile};
 use super::known_clients::{Certainty, KnownClients};
 use super::load::{Archive, named_file};
-use super::moving::own_keys::{NODE_CHANGE, is_own_key};
 use super::progress::CopyProgress;
 use super::server_clock::ServerClock;
 use super::{
     Address, CliContext, ClientConnection, ClientError, ClientResult, KeyRouter, node_lists,
 };
 use crate::atomic_file::{AtomicFile, folder, unfinished};
+use crate::cluster::own_keys::{NODE_CHANGE, is_own_key};
 use crate::protocol::client::archive::{ARCHIVE_END, LINE_END, ListedItem, Record, push_record};
 use crate::protocol::client::{Reply, command, push_fetch};
 use crate::report::units;

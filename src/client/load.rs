@@ -19,10 +19,10 @@ use signal_hook::iterator::Signals;
 
 use super::connection::{error_text, text};
 use super::key::{Key, shown};
-use super::moving::own_keys::is_own_key;
 use super::progress::CopyProgress;
 use super::server_clock::ServerClock;
 use super::{Address, CliContext, ClientConnection, ClientError, ClientResult, KeyRouter};
+use crate::cluster::own_keys::is_own_key;
 use crate::protocol::client::archive::{
     ARCHIVE_END, LINE_END, Record, push_record, push_stale_mark, record,
 };

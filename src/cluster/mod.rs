@@ -8,6 +8,7 @@ pub mod dns;
 pub mod etcd;
 pub mod node_list;
 pub mod nodes_file;
+pub mod own_keys;
 pub mod placement;
 pub mod request_sample;
 pub mod version;

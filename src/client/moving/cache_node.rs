@@ -10,8 +10,8 @@ use super::super::key_file::KeyFile;
 use super::super::server_clock::ServerClock;
 use super::super::{Address, CliContext, ClientConnection, ClientError, ClientResult};
 use super::lock::COPY_AGE_MAX;
-use super::own_keys::is_own_key;
 use super::port::{CacheNodeFacts, Copied, ItemCopy, ListFrom, StoreOver};
+use crate::cluster::own_keys::is_own_key;
 use crate::protocol::client::archive::{
     LINE_END, ListedItem, Record, push_record, push_stale_mark,
 };

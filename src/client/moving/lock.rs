@@ -8,11 +8,8 @@
 use std::time::Duration;
 
 use super::super::{ClientError, ClientResult};
-use super::own_keys::NODE_CHANGE;
 use super::port::{Place, Port, StoreOver};
-
-/// Entry of `config set`: the last owner of the lock. It shows whether a missing lock was flushed, or has ended.
-const OWNER: &[u8] = b"larder:node-change-owner";
+use crate::cluster::own_keys::{NODE_CHANGE, NODE_CHANGE_OWNER};
 
 /// Time after which the lock of an interrupted command ends, in seconds.
 const LOCK_S: u32 = 10;
@@ -57,7 +54,9 @@ impl<'p> ChangeLock<'p> {
         for _ in 0..LOCK_S + 2 {
             let Some(other) = self.try_acquire(places).await else {
                 for &place in places {
-                    self.port.set_entry(place, OWNER, self.token.clone()).await;
+                    self.port
+                        .set_entry(place, NODE_CHANGE_OWNER, self.token.clone())
+                        .await;
                 }
                 return Ok(());
             };
@@ -160,7 +159,7 @@ impl<'p> ChangeLock<'p> {
 
     /// No other command has had the lock since, so it was flushed, or has expired.
     async fn was_last(&self, place: Place) -> bool {
-        self.port.entry(place, OWNER).await.as_ref() == Some(&self.token)
+        self.port.entry(place, NODE_CHANGE_OWNER).await.as_ref() == Some(&self.token)
     }
 
     pub(super) async fn release(&mut self, places: &[Place]) {

@@ -3,7 +3,7 @@
 //! ```text
 //!  node_change.rs, sync.rs      the rules, without I/O
 //!    lock.rs, record.rs         one change at a time; how the next command continues
-//!    routes.rs, copy_numbers.rs, idle_times.rs, own_keys.rs
+//!    routes.rs, copy_numbers.rs, idle_times.rs
 //!  port.rs                      their requests
 //!  shell.rs                     answers them with the nodes: cache_node.rs
 //! ```
@@ -15,7 +15,6 @@ mod copy_numbers;
 mod idle_times;
 mod lock;
 mod node_change;
-pub(super) mod own_keys;
 mod port;
 mod record;
 mod routes;

@@ -25,8 +25,9 @@ use super::copy_numbers::{COPY_END, CopyNumbers};
 use super::idle_times::{IdleLimit, IdleTimes};
 use super::lock::ChangeLock;
 use super::port::{ListFrom, Place, Port, StoreOver};
-use super::record::{ChangeRecord, ChangeStage, ITEM};
+use super::record::{ChangeRecord, ChangeStage};
 use super::routes::Routes;
+use crate::cluster::own_keys::NODE_CHANGE_RECORD;
 use crate::protocol::client::archive::ListedItem;
 
 /// Longest wait for a change.
@@ -545,7 +546,7 @@ impl<'p> NodeChange<'p> {
         let places = self.places();
         self.lock.follow(&places).await?;
         for place in places {
-            let item = self.port.get(place, ITEM.to_vec()).await;
+            let item = self.port.get(place, NODE_CHANGE_RECORD.to_vec()).await;
             let record = item.map(|(_, bytes)| ChangeRecord::parse(&bytes, 0));
             let node = self.nodes.entry(place).or_default();
             if record.is_none_or(|record| record.numbers.first != self.numbers.first) {

@@ -6,11 +6,9 @@
 
 use super::super::connection::text;
 use super::copy_numbers::CopyNumbers;
-use super::own_keys::NODE_CHANGE;
 use super::port::{Place, Port, StoreOver};
+use crate::cluster::own_keys::{NODE_CHANGE, NODE_CHANGE_RECORD};
 use crate::named_enum::named_enum;
-
-pub(super) const ITEM: &[u8] = b"larder:node-change-record";
 
 const AGE_MAX_US: u64 = 24 * 60 * 60 * 1_000_000;
 
@@ -98,7 +96,8 @@ impl ChangeRecord {
     pub(super) async fn store(&self, port: &Port, place: Place) {
         let bytes = self.encode();
         port.set_entry(place, NODE_CHANGE, bytes.clone()).await;
-        port.store(place, ITEM, bytes, StoreOver::Any, 0).await;
+        port.store(place, NODE_CHANGE_RECORD, bytes, StoreOver::Any, 0)
+            .await;
     }
 
     /// The record that these nodes have. Each stage begins when all have its record, so the earliest one counts.
@@ -110,7 +109,10 @@ impl ChangeRecord {
         for &place in places {
             // Entries end with the process.
             let bytes = match port.entry(place, NODE_CHANGE).await {
-                None => port.get(place, ITEM.to_vec()).await.map(|(_, value)| value),
+                None => port
+                    .get(place, NODE_CHANGE_RECORD.to_vec())
+                    .await
+                    .map(|(_, value)| value),
                 entry => entry,
             };
             match bytes {
@@ -131,8 +133,9 @@ impl ChangeRecord {
 
     pub(super) async fn remove(port: &Port, place: Place) {
         port.set_entry(place, NODE_CHANGE, Vec::new()).await;
-        if let Some((cas, _)) = port.get(place, ITEM.to_vec()).await {
-            port.delete(place, vec![(ITEM.to_vec(), cas)]).await;
+        if let Some((cas, _)) = port.get(place, NODE_CHANGE_RECORD.to_vec()).await {
+            port.delete(place, vec![(NODE_CHANGE_RECORD.to_vec(), cas)])
+                .await;
         }
     }
 }
@@ -140,6 +143,7 @@ impl ChangeRecord {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::own_keys::is_unfinished_record;
 
     #[test]
     fn records_round_trip_and_unknown_ones_mean_old_copies() {
@@ -154,6 +158,16 @@ mod tests {
             lists: b"old\n\nnew".to_vec(),
         };
         assert_eq!(ChangeRecord::parse(&record.encode(), NOW), record);
+        for stage in ChangeStage::ALL {
+            let record = ChangeRecord {
+                stage,
+                ..record.clone()
+            };
+            assert_eq!(
+                is_unfinished_record(&record.encode()),
+                record.is_unfinished()
+            );
+        }
         let late = ChangeRecord::parse(&record.encode(), NOW + 2 * AGE_MAX_US);
         assert_eq!(late.stage, ChangeStage::OldCopies);
         let released =

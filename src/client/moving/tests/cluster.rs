@@ -5,12 +5,12 @@ use std::fmt::Write;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use super::super::record::ITEM;
 use super::Certainty;
 use super::command::{Ended, SimulatedCommand};
 use super::history::{ClientWrite, DELAY_MAX, KeyHistory, number};
 use crate::client::change_feed::Effect;
 use crate::cluster::Node;
+use crate::cluster::own_keys::NODE_CHANGE_RECORD;
 use crate::cluster::placement::{Client, Placement};
 
 pub(super) const NODE_COUNT: usize = 4;
@@ -329,7 +329,12 @@ impl SimulatedCluster {
     fn has_record(&self, without: Option<usize>) -> bool {
         let mut nodes = self.list.iter().filter(|node| Some(**node) != without);
         let is_over = self.now > self.published + REFRESH + DELAY_MAX;
-        is_over || nodes.any(|node| self.nodes[*node].get(ITEM, self.now).is_some())
+        is_over
+            || nodes.any(|node| {
+                self.nodes[*node]
+                    .get(NODE_CHANGE_RECORD, self.now)
+                    .is_some()
+            })
     }
 
     /// All clients have the new list now.
