@@ -158,7 +158,7 @@ pub(super) const MEMORY: &[Setting] = &[
         name: "compress",
         extended: Some("compress"),
         help: "Compress cold values of 48 to 3072 bytes while less than a quarter of the memory is \
-               free, so that two to four times as many objects of web frameworks, HTML fragments and \
+               free, so that two to three times as many objects of web frameworks, HTML fragments and \
                JSON records fit. Clients get their values unchanged. Values that their client has \
                compressed or encrypted do not shrink. Nothing is compressed while a user is limited \
                to key prefixes.",
