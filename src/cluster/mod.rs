@@ -4,6 +4,7 @@
 
 pub mod advertise;
 pub mod config_endpoint;
+pub mod copies;
 pub mod dns;
 pub mod etcd;
 pub mod node_list;

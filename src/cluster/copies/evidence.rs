@@ -1,0 +1,93 @@
+//! Checks that a rule names the right client: clients then change keys on the nodes that it names.
+//!
+//! With a wrong name, the place of a copy has the only item of its key, which would be dropped as an old copy. So two
+//! nodes begin to share keys only after the name is proven.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+/// Different keys on their owner that prove the name. With two nodes and a wrong name, that happens in one of 400,000
+/// starts.
+pub const PROOF_KEY_COUNT: i8 = 20;
+
+/// A key on another node counts as much as this many on their owner.
+const MISPLACED_WEIGHT: i8 = 4;
+
+/// The score stays within this distance of zero, so that it follows a change of the clients.
+const SCORE_MAX: i8 = 100;
+
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) enum Verdict {
+    Misplaced,
+    Unknown,
+    Proven,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Evidence {
+    score: i8,
+    /// Hashes of the last keys: one that is changed again and again says nothing new.
+    seen: VecDeque<u32>,
+}
+
+impl Evidence {
+    /// Notes the change of a key on this node.
+    pub(super) fn note(&mut self, key: &[u8], is_owner: bool) {
+        let hash = crc32fast::hash(key);
+        if self.seen.contains(&hash) {
+            return;
+        }
+        self.seen
+            .truncate(2 * PROOF_KEY_COUNT.unsigned_abs() as usize);
+        self.seen.push_front(hash);
+        let score = self.score + if is_owner { 1 } else { -MISPLACED_WEIGHT };
+        self.score = score.clamp(-SCORE_MAX, SCORE_MAX);
+    }
+
+    /// Call it if another node has proven the name.
+    pub(super) fn adopt_proof(&mut self) {
+        if self.verdict() == Verdict::Unknown {
+            self.score = self.score.max(PROOF_KEY_COUNT);
+        }
+    }
+
+    pub(super) fn verdict(&self) -> Verdict {
+        if self.score >= PROOF_KEY_COUNT {
+            Verdict::Proven
+        } else if self.score <= -PROOF_KEY_COUNT {
+            Verdict::Misplaced
+        } else {
+            Verdict::Unknown
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::loadgen::random::Random;
+
+    #[test]
+    fn only_different_keys_on_their_owner_prove_the_name() {
+        let mut evidence = Evidence::default();
+        for number in 0..1000_u32 {
+            evidence.note(&(number % 19).to_le_bytes(), true);
+        }
+        assert_eq!(evidence.verdict(), Verdict::Unknown);
+        evidence.note(b"another", true);
+        assert_eq!(evidence.verdict(), Verdict::Proven);
+    }
+
+    #[test]
+    fn a_wrong_name_is_never_proven_although_half_of_the_keys_fit() {
+        for seed in 0..20 {
+            let (mut evidence, mut random) = (Evidence::default(), Random::new(seed));
+            for number in 0..20_000_u32 {
+                evidence.note(&number.to_le_bytes(), random.below(2) == 0);
+                assert_ne!(evidence.verdict(), Verdict::Proven);
+            }
+            assert_eq!(evidence.verdict(), Verdict::Misplaced);
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! A node of the simulation: the real rules, and a map as its store.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::super::{CopiedItem, Copies, CopyLimits, CopyRule, NodeItems, SavedLink};
+use crate::cluster::Node;
+use crate::cluster::placement::Client;
+
+/// The last key of a walk.
+pub(crate) type LastKey = Vec<u8>;
+
+/// The next two keys of a walk through sorted keys.
+pub(crate) fn next_keys<'k>(
+    keys: impl Iterator<Item = &'k Vec<u8>>,
+    prefix: &[u8],
+    last: &mut LastKey,
+) -> Option<Vec<Vec<u8>>> {
+    let next = keys.filter(|key| **key > *last && key.starts_with(prefix));
+    let next: Vec<_> = next.take(2).cloned().collect();
+    last.clone_from(next.last()?);
+    Some(next)
+}
+
+pub(crate) fn item_of(value: &[u8]) -> CopiedItem {
+    CopiedItem {
+        value: value.to_vec(),
+        client_flags: 0,
+        ttl_s: None,
+        binary_key: false,
+    }
+}
+
+/// Rules for gomemcache, whose hash is cheap, with limits that a few keys reach.
+pub(super) fn small_copies(
+    node: &Node,
+    prefixes: &[&str],
+    limits: CopyLimits,
+    random: u64,
+) -> Copies<LastKey> {
+    let rule = |prefix: &&str| CopyRule {
+        prefix: (*prefix).to_owned(),
+        client: Client::Gomemcache,
+    };
+    let limits = CopyLimits {
+        batch_count: 2,
+        pause: Duration::from_millis(300),
+        ..limits
+    };
+    Copies::new(
+        prefixes.iter().map(rule).collect(),
+        Vec::new(),
+        node.clone(),
+        limits,
+        random,
+    )
+}
+
+/// The same for clients with too few keys to prove their name.
+pub(crate) fn proven_copies(
+    node: &Node,
+    prefixes: &[&str],
+    limits: CopyLimits,
+    random: u64,
+) -> Copies<LastKey> {
+    let copies = small_copies(node, prefixes, limits, random);
+    for (evidence, number) in copies
+        .evidence
+        .iter()
+        .flat_map(|it| (0..100_u8).map(move |number| (it, number)))
+    {
+        evidence.lock().note(&[number], true);
+    }
+    copies
+}
+
+/// What a node finds on its disk.
+#[derive(Clone, Default)]
+pub(super) struct SavedNode {
+    pub(super) values: BTreeMap<Vec<u8>, Vec<u8>>,
+    pub(super) links: Vec<SavedLink>,
+}
+
+#[derive(Default)]
+pub(super) struct MapItems {
+    pub(super) values: RefCell<BTreeMap<Vec<u8>, Vec<u8>>>,
+    pub(super) now: Cell<Duration>,
+}
+
+impl NodeItems<LastKey> for MapItems {
+    fn read(&self, key: &[u8]) -> Option<CopiedItem> {
+        self.values.borrow().get(key).map(|value| item_of(value))
+    }
+
+    fn write(&self, key: &[u8], item: Option<&CopiedItem>) {
+        let mut values = self.values.borrow_mut();
+        match item {
+            Some(item) => values.insert(key.to_vec(), item.value.clone()),
+            None => values.remove(key),
+        };
+    }
+
+    fn add(&self, key: &[u8], item: &CopiedItem) {
+        if self.read(key).is_none() {
+            self.write(key, Some(item));
+        }
+    }
+
+    fn list(&self, prefix: &[u8], last: &mut LastKey) -> Option<Vec<Vec<u8>>> {
+        next_keys(self.values.borrow().keys(), prefix, last)
+    }
+
+    fn entry(&self, _: &[u8]) -> Option<Vec<u8>> {
+        None
+    }
+
+    fn delete_entry(&self, _: &[u8]) {}
+
+    fn now(&self) -> Duration {
+        self.now.get()
+    }
+}
