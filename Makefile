@@ -127,6 +127,7 @@ deps: $(VENV)/.ready $(FOREIGN_SUITES) $(NODE_CLIENTS) $(PROMETHEUS)/.ready $(ET
 	done; \
 	ls /usr/lib/*/sasl2/libplain.so > /dev/null 2>&1 || missing="$$missing libsasl2-modules"; \
 	ruby -rdalli -e 0 2> /dev/null || missing="$$missing ruby ruby-dalli"; \
+	php --ri memcached > /dev/null 2>&1 || missing="$$missing php-cli php-memcached"; \
 	if [ -n "$$missing" ]; then $(call install,$$missing); fi; \
 	case " $$missing " in *" memcached "*) $(STOP_MEMCACHED) ;; esac
 
@@ -180,10 +181,12 @@ package-test: package $(PREVIOUS_PACKAGES)/.ready $(DEBIAN_DISK) ## Test the pac
 	done
 	tests/package/boot.sh $(DEBIAN_DISK) $(PACKAGES)/shared $(ARGS)
 
-soak: fuzz ## Long tests: fuzzing, random traffic for an hour, node changes, evictions, restarts under load, etcd clusters
+soak: fuzz ## Long tests: fuzzing, random traffic for an hour, node changes, copies, evictions, restarts under load, etcd clusters
 	seed=$$(date +%s); echo "PROPTEST_RNG_SEED=$$seed"; PROPTEST_RNG_SEED=$$seed PROPTEST_CASES=4000 $(CARGO) test --locked --lib model_tests
 	seed=$$(date +%s); echo "LARDER_SEED=$$seed"; LARDER_SEED=$$seed LARDER_NODE_CHANGES=$(NODE_CHANGES) \
 		$(CARGO) test --locked --release --lib clients_lose_nothing
+	seed=$$(date +%s); echo "LARDER_SEED=$$seed"; LARDER_SEED=$$seed LARDER_COPY_HISTORIES=100000 LARDER_COPY_NODE_CHANGES=10000 \
+		$(CARGO) test --locked --release --lib -- clients_read_no_old_values second_copies_bring
 	LARDER_TRAFFIC_SECONDS=$(TRAFFIC_SECONDS) $(CARGO) test --locked --test suite traffic -- --nocapture
 	LARDER_CHURN_MIB=4096 $(CARGO) test --locked --release --test suite churn -- --nocapture
 	LARDER_KILLS=300 $(CARGO) test --locked --release --test suite warm_restart::restarts_under_load -- --nocapture

@@ -143,6 +143,12 @@ pub const CONFIG_CHANGE_MAX_S: u32 = 4;
 /// Largest node list that clients based on libmemcached can read, in bytes. They silently ignore a larger one.
 pub const DOCUMENT_SIZE_ADVISED: usize = 8196;
 
+/// Largest value that gets a second copy (`--copies`), in bytes. Changes of other shared keys wait while it is read.
+pub const COPIED_VALUE_SIZE_MAX: usize = 1 << 20;
+
+/// Largest message between two nodes, in bytes: a batch, whose last value can be the largest.
+pub const COPY_MESSAGE_SIZE_MAX: usize = COPIED_VALUE_SIZE_MAX + (512 << 10);
+
 /// File descriptors reserved for listeners, polls, logs and files.
 pub const SPARE_DESCRIPTORS: u64 = 64;
 

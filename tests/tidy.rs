@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 /// The folders of `src`, and the folders that each may import.
 const LAYERS: &[(&str, &[&str])] = &[
     ("report", &[]),
-    ("advice", &["config", "report"]),
+    ("advice", &["cluster", "config", "report"]),
     ("auth", &[]),
     ("cluster", &[]),
     ("protocol", &["store"]),
@@ -27,7 +27,9 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     (
         "server",
-        &["cluster", "config", "net", "session", "stats", "store"],
+        &[
+            "cluster", "config", "net", "protocol", "session", "stats", "store",
+        ],
     ),
     (
         "admin",
@@ -65,21 +67,21 @@ const COMMENT_WIDTH_MAX: usize = 120;
 /// Most lines of code of each folder of `src`, without tests, comments and blank lines. A change that adds code removes
 /// as much elsewhere in the folder, or raises the number in the same commit, with the reason.
 const BUDGETS: &[(&str, usize)] = &[
-    ("src", 57_970),
-    ("src/admin", 2700),
-    ("src/advice", 1310),
+    ("src", 60_390),
+    ("src/admin", 2710),
+    ("src/advice", 1410),
     ("src/auth", 1700),
     ("src/bin", 10),
-    ("src/client", 10_100),
-    ("src/client/moving", 2270),
-    ("src/cluster", 1650),
-    ("src/config", 3520),
-    ("src/daemon", 1190),
-    ("src/net", 1390),
-    ("src/protocol", 3690),
-    ("src/report", 790),
-    ("src/server", 8190),
-    ("src/session", 7260),
+    ("src/client", 10_140),
+    ("src/client/moving", 2290),
+    ("src/cluster", 2900),
+    ("src/config", 3650),
+    ("src/daemon", 1200),
+    ("src/net", 1410),
+    ("src/protocol", 3750),
+    ("src/report", 800),
+    ("src/server", 8560),
+    ("src/session", 7680),
     ("src/stats", 1480),
     ("src/store", 12_000),
 ];

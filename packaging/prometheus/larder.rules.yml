@@ -242,3 +242,24 @@ groups:
         annotations:
           summary: "Nodes of {{ $labels.job }} {{ $labels.app_kubernetes_io_instance }} have different node lists"
           description: "Clients disagree about which node has a key. If they still do after a minute, run `larder cluster join` for one of the nodes again."
+
+      # A node change pauses copies for some minutes.
+      - alert: LarderCopiesBehind
+        expr: larder_copies_behind_seconds > 5
+        for: 10m
+        labels:
+          severity: warning
+          rule: copies
+        annotations:
+          summary: "Second copies of {{ $labels.instance }} are {{ $value | humanizeDuration }} behind"
+          description: "If one of the two nodes is lost, its items are misses or old values. `larder cluster nodes` shows the node. If it is down, start it or a new host with its name: it takes its items back."
+
+      - alert: LarderCopiesMisplaced
+        expr: larder_copies_misplaced_rules > 0
+        for: 15m
+        labels:
+          severity: warning
+          rule: copies
+        annotations:
+          summary: "Clients of {{ $labels.instance }} look elsewhere than --copies expects"
+          description: "Clients would not find the copies, so the items of a lost node are misses. `larder cluster clean --dry-run` shows how clients place keys: name them in --copies on all nodes."

@@ -237,6 +237,15 @@ fn cluster(page: &mut Page, cluster: &ClusterReport) {
         Gauge "larder_cluster_config_version" "Version of the node list. It only grows." = cluster.version;
         Counter "larder_cluster_config_requests_total" "Requests for the node list or another entry of `config`." = cluster.gets;
     }
+    if let Some(copies) = &cluster.copies {
+        let each = nodes.iter().filter_map(|node| node.copies);
+        let behind = each.clone().map(|it| it.behind).max().unwrap_or_default();
+        series! { page;
+            Gauge "larder_copies_behind_seconds" "Age of the second copies (--copies) with the node that is furthest behind." = Figure::Micros(u64::try_from(behind.as_micros()).unwrap_or(u64::MAX));
+            Gauge "larder_copies_waiting_changes" "Changed keys that other nodes have not confirmed." = each.map(|it| it.waiting_count).sum::<usize>();
+            Gauge "larder_copies_misplaced_rules" "Rules of --copies whose keys are not where their client would put them." = copies.misplaced.len();
+        }
+    }
 }
 
 /// Metrics that the exporter has when it knows the pid file.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::facts::{ClusterFacts, EventFacts, HitFallFacts};
+use super::facts::{ClusterFacts, CopyFacts, CopyNodeFacts, EventFacts, HitFallFacts};
 use super::tests::find;
 use super::{ClassFacts, Facts, Finding};
 use crate::process_facts::ProcessFacts;
@@ -70,6 +70,17 @@ fn facts(alert: &str, value: f64) -> Facts {
                 nodes: 2,
                 versions,
                 ..ClusterFacts::default()
+            });
+        }
+        "LarderCopiesBehind" | "LarderCopiesMisplaced" => {
+            let is_behind = alert == "LarderCopiesBehind";
+            facts.copies = Some(CopyFacts {
+                misplaced: (!is_behind && value > 0.0).then(String::new),
+                nodes: vec![CopyNodeFacts {
+                    behind_s: if is_behind { count(1.0) } else { 0 },
+                    ..CopyNodeFacts::default()
+                }],
+                ..CopyFacts::default()
             });
         }
         other => panic!("no facts for {other}"),

@@ -1,5 +1,6 @@
 //! Facts for the health rules, from the reports of a larderd or a memcached.
 
+use crate::cluster::copies::CopyState;
 use crate::process_facts::ProcessFacts;
 use crate::report::figures::{FigureKind, Report, ReportRow};
 use crate::report::units::{count, duration_words};
@@ -153,6 +154,8 @@ pub(crate) struct Facts {
     /// Items that would fit if compression were switched on, in percent of today's. Zero is unknown.
     pub(crate) compressed_items_percent: u64,
     pub(crate) cluster: Option<ClusterFacts>,
+    /// `None` without `--copies`.
+    pub(crate) copies: Option<CopyFacts>,
     /// Known only on the host of the daemon.
     pub(crate) process: Option<ProcessFacts>,
 }
@@ -224,6 +227,25 @@ pub(crate) struct ClusterFacts {
     pub(crate) versions: Vec<u32>,
     /// Error of the source of the node list, such as etcd.
     pub(crate) source_error: Option<String>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CopyFacts {
+    /// As in the option: all, and those that name the wrong client.
+    pub(crate) rules: String,
+    pub(crate) misplaced: Option<String>,
+    pub(crate) skipped: u64,
+    /// The other nodes.
+    pub(crate) nodes: Vec<CopyNodeFacts>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CopyNodeFacts {
+    pub(crate) name: String,
+    pub(crate) state: Option<CopyState>,
+    pub(crate) behind_s: u64,
+    pub(crate) waiting: u64,
+    pub(crate) error: Option<String>,
 }
 
 impl Facts {
@@ -319,6 +341,7 @@ impl Facts {
                 _ => sizing.number("compressed_items_percent"),
             },
             cluster: (!cluster.0.is_empty()).then(|| cluster_facts(&cluster)),
+            copies: copy_facts(&cluster),
             process: None,
         })
     }
@@ -379,6 +402,26 @@ fn cluster_facts(report: &Report) -> ClusterFacts {
         source_error: report.get("source_error").map(str::to_owned),
         ..ClusterFacts::default()
     }
+}
+
+fn copy_facts(report: &Report) -> Option<CopyFacts> {
+    let node = |node: &ReportRow<'_>| {
+        let number = |name| node.get(name)?.parse::<u64>().ok();
+        let (name, port, state) = (node.get("name")?, node.get("port")?, node.get("copies")?);
+        Some(CopyNodeFacts {
+            name: format!("{name}:{port}"),
+            state: CopyState::ALL.into_iter().find(|it| it.name() == state),
+            behind_s: number("copies_behind_us")? / 1_000_000,
+            waiting: number("copies_waiting")?,
+            error: node.get("copies_error").map(str::to_owned),
+        })
+    };
+    Some(CopyFacts {
+        rules: report.get("copies")?.to_owned(),
+        misplaced: report.get("copies_misplaced").map(str::to_owned),
+        skipped: report.number("copies_skipped"),
+        nodes: report.rows("node").iter().filter_map(node).collect(),
+    })
 }
 
 fn size_facts(size: &ReportRow<'_>) -> SizeFacts {

@@ -17,6 +17,7 @@ macro_rules! report {
 
 mod background;
 mod clients;
+mod copies;
 mod load;
 mod memory;
 mod misses;
@@ -51,6 +52,7 @@ pub(crate) const RULES: &[(&str, Rule)] = &[
     ("snapshot", background::snapshot),
     ("flash", background::flash),
     ("cluster", background::cluster),
+    ("copies", copies::copies),
 ];
 
 fn percent(part: u64, whole: u64) -> u64 {

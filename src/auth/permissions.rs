@@ -15,6 +15,8 @@ pub enum Permission {
     Admin,
     /// Shows keys of all users.
     List,
+    /// Reads and changes items of all users.
+    All,
 }
 
 /// Allows nothing by default.
@@ -68,6 +70,7 @@ impl Permissions {
             Permission::ReadWrite => self.read && self.write,
             Permission::Admin => self.admin,
             Permission::List => self.admin && self.read && self.prefixes.is_empty(),
+            Permission::All => self.is_all(),
         }
     }
 

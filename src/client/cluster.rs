@@ -211,11 +211,18 @@ fn nodes(context: &CliContext) -> ClientResult<()> {
     let nodes = rows.iter().map(|node| {
         let [name, ip, state] = ["name", "ip", "state"].map(|name| node.get(name).unwrap_or_default());
         let since = node.get("since").and_then(|since| since.parse::<i64>().ok());
-        json!({ "name": name, "ip": ip, "port": number_or_text(node.get("port").unwrap_or_default()), "state": state, "since": since, "admin": node.get("admin") })
+        let mut json = json!({ "name": name, "ip": ip, "port": number_or_text(node.get("port").unwrap_or_default()), "state": state, "since": since, "admin": node.get("admin") });
+        for name in ["copies", "copies_behind_us", "copies_waiting", "copies_error"] {
+            if let Some(value) = node.get(name) {
+                json[name] = number_or_text(value);
+            }
+        }
+        json
     });
     let json = json!({
         "version": report.number("config_version"), "source": report.word("source"),
-        "source_error": report.get("source_error"), "nodes": nodes.collect::<Vec<_>>(),
+        "source_error": report.get("source_error"), "copies_misplaced": report.get("copies_misplaced"),
+        "nodes": nodes.collect::<Vec<_>>(),
     });
     context.show((list_text(&lists::CLUSTER, &report, &rows), json))
 }

@@ -1,9 +1,10 @@
-//! Settings of the cluster: source of the node list, etcd, DNS.
+//! Settings of the cluster: source of the node list, etcd, DNS, copies.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use super::defaults::with_defaults;
+use crate::cluster::copies::CopyRule;
 use crate::cluster::dns::DnsSubject;
 use crate::named_enum::named_enum;
 
@@ -95,6 +96,9 @@ with_defaults! {
         pub standby: bool,
         pub leave: bool,
         pub leave_grace_s: u32 = 90,
+        pub copies: Vec<CopyRule>,
+        pub copies_unhashed: Vec<String>,
+        pub copies_credentials: ClientCredentials,
     }
 }
 
@@ -112,6 +116,27 @@ impl ClusterConfig {
                 ClusterSource::None
             }
         })
+    }
+
+    pub(super) fn check_copies(&self) -> Result<(), String> {
+        let credentials = &self.copies_credentials;
+        let unhashed = (!self.copies_unhashed.is_empty()).then_some("unhashed-prefix");
+        let wrong = match credentials.first_given().or(unhashed) {
+            Some(given) if self.copies.is_empty() => {
+                return Err(format!("--copies-{given}: needs --copies"));
+            }
+            _ if credentials.cert_file.is_some() && credentials.ca_file.is_none() => {
+                "--copies-cert: needs --copies-ca"
+            }
+            _ if !self.copies.is_empty()
+                && self.source() == ClusterSource::None
+                && self.state_file.is_none() =>
+            {
+                "--copies: the node must know the others when it starts; add --cluster-state FILE"
+            }
+            _ => return credentials.check("--copies"),
+        };
+        Err(wrong.to_owned())
     }
 
     /// Rejects settings that contradict each other.

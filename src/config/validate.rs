@@ -12,6 +12,7 @@ pub(super) fn errors(config: &Config) -> Vec<String> {
     let checks = [
         check_login(config),
         check_cluster(config),
+        check_copies(config),
         check_storage(config),
         check_tls(config),
         check_admin(config),
@@ -32,6 +33,21 @@ fn check_cluster(config: &Config) -> Result<(), String> {
         ));
     }
     Ok(())
+}
+
+fn check_copies(config: &Config) -> Result<(), String> {
+    config.cluster.check_copies()?;
+    let wrong = match config.protocol {
+        _ if config.cluster.copies.is_empty() => return Ok(()),
+        _ if config.drop_privileges => {
+            "needs outgoing connections, which -o drop_privileges blocks; remove one of them"
+        }
+        BindingProtocol::Binary => {
+            "nodes use the text protocol with each other; use -B auto, and with -S also -Y FILE"
+        }
+        _ => return Ok(()),
+    };
+    Err(format!("--copies: {wrong}"))
 }
 
 fn check_storage(config: &Config) -> Result<(), String> {
@@ -209,6 +225,12 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
         (
             config.sasl && config.auth_file.is_some() && config.sasl_users.is_some(),
             "MEMCACHED_SASL_PWDB: ignored, the users are those of -Y",
+        ),
+        (
+            !(config.cluster.copies.is_empty()
+                || config.users_file().is_some()
+                || config.dump_enabled && config.flush_enabled),
+            "--copies: any client can list and delete these items as other nodes do, in spite of -X and -F; require a login (-Y)",
         ),
         (
             config.store.workers > 64,

@@ -205,7 +205,8 @@ fn serve(
         .spawn(move || handle(signals, &control, &shared, reload, &notify))
         .map_err(StartError::system)?;
     let is_prepared = opening.load(&|| sd_notify.extend_timeout("Loading the snapshot"))
-        && opening.await_nodes(&|| sd_notify.extend_timeout("Waiting for the node list"));
+        && opening.await_nodes(&|| sd_notify.extend_timeout("Waiting for the node list"))
+        && opening.take_items(&|| sd_notify.extend_timeout("Taking items from other nodes"))?;
     if !is_prepared {
         log::info!("stopped during startup");
         sd_notify.stopping();

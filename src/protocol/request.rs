@@ -24,6 +24,7 @@ named_enum! {
         Cas = "cas",
         Client = "client",
         Config = "config",
+        Copies = "copies",
         DebugTime = "debugtime",
         Decr = "decr",
         Delete = "delete",
@@ -252,8 +253,21 @@ pub struct OtherRequest<'i> {
     pub format: ReplyFormat,
     /// Text: no reply. Binary: no reply to a success.
     pub quiet: bool,
-    /// Bytes before the data block of `config set`, for other commands all of them.
+    /// Bytes before the data block of `config set` and `copies`, for other commands all of them.
     pub head_size: usize,
+}
+
+impl OtherRequest<'_> {
+    /// Size of the data block, with its line end. Zero for commands without one.
+    pub const fn block_size(&self) -> usize {
+        match self.command {
+            OtherCommand::Config(ConfigRequest::Set { size, .. }) => {
+                size as usize + self.format.block_end().len()
+            }
+            OtherCommand::Copies { block_size } => block_size as usize,
+            _ => 0,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -261,6 +275,10 @@ pub enum OtherCommand<'i> {
     /// About the server instead of items.
     Admin(AdminCommand<'i>),
     Config(ConfigRequest<'i>),
+    /// A message of another node.
+    Copies {
+        block_size: u32,
+    },
     Flush {
         /// Only keys that begin with it.
         prefix: Option<&'i [u8]>,

@@ -233,6 +233,15 @@ pub fn decode(line: &[u8], now: Now) -> Result<Request<'_>, Undecoded> {
             let command = OtherCommand::Config(config::decode(tokens)?);
             other(CommandName::Config, command, false, line)
         }
+        b"copies" => {
+            let block_size = copies::decode(tokens)?;
+            other(
+                CommandName::Copies,
+                OtherCommand::Copies { block_size },
+                false,
+                line,
+            )
+        }
         _ => admin_or_unknown(verb, tokens, line),
     }
 }
@@ -548,6 +557,7 @@ fn admin_or_unknown<'a>(
 }
 
 pub mod config;
+pub mod copies;
 pub mod login;
 
 pub mod reply {

@@ -118,6 +118,19 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
             ("config_version", "version of the node list"),
             ("config_bytes", "size of the node list"),
             ("nodes", "number of nodes"),
+            ("copies", "rules of `--copies`"),
+            (
+                "copies_misplaced",
+                "those whose keys clients change on other nodes than expected",
+            ),
+            (
+                "copies_paused",
+                "`yes` while a node change has dropped the copies",
+            ),
+            (
+                "copies_skipped",
+                "times that a value was not copied, because it is above 1 MiB or on flash",
+            ),
             (
                 "cmd_config_get",
                 "requests for the list, or another entry of `config`",

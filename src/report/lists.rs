@@ -301,7 +301,11 @@ pub(crate) const CLUSTER: List = List {
     empty: "The node list is empty.",
     summary: |report, shown| {
         let version = report.number("config_version");
-        match (report.word("source"), report.get("source_error")) {
+        let misplaced = report.get("copies_misplaced");
+        let misplaced = misplaced.map(|rules| {
+            format!(" Clients look elsewhere than --copies {rules} expects: see `larder doctor`.")
+        });
+        let list = match (report.word("source"), report.get("source_error")) {
             (_, Some(error)) => {
                 format!(
                     "Node list version {version}, states may have changed: its source fails: {error}."
@@ -328,7 +332,8 @@ pub(crate) const CLUSTER: List = List {
             (source, _) => format!(
                 "Node list version {version}, source {source}. `larder --cluster top` shows the load of all nodes."
             ),
-        }
+        };
+        list + &misplaced.unwrap_or_default()
     },
     columns: columns! {
         "name" "Node" "name that clients use";
@@ -336,10 +341,14 @@ pub(crate) const CLUSTER: List = List {
         "port" "Port" "its TCP port";
         "state" "State" "as this node sees it";
         "since" "Since" "time in this state; in JSON the Unix time of its begin";
+        "copies" "Copies" "of the keys that it shares with this node (--copies): current, filling, unproven, paused, other-settings or apart";
+        "copies_behind_us" "Behind" "time since both nodes had all changes of the other one";
+        "copies_waiting" "Waiting" "keys that clients have changed here, and that it has not confirmed";
         "requests_per_s" "Requests/s" "gets, stores and others, in the last minute";
         "hit_percent" "Hit ratio" "share of gets that found their key";
         "memory_percent" "Memory" "share of the limit (-m) in use";
         "admin" "Admin page" "its address";
+        "copies_error" "" "why the last request for copies has failed";
     },
     ..LIST
 };

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Token};
+use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
 use rustix::net::{SendFlags, SocketFlags};
 
@@ -41,6 +42,8 @@ pub(super) struct Acceptor {
     /// `-o maxconns_fast`: reject clients above the limit instead of leaving them in the accept queue.
     rejects: bool,
     operators: OperatorAccess,
+    /// See [`Self::accept_backlog`].
+    skips_closed: bool,
 }
 
 /// Why accepting stopped.
@@ -80,13 +83,14 @@ impl Acceptor {
             next_worker: 0,
             warnings: LogLimit::default(),
             operators: OperatorAccess::default(),
+            skips_closed: false,
         })
     }
 
     /// Accepts connections until there is a message, then closes the listeners.
     pub(super) fn run(mut self) {
         let mut events = Events::with_capacity(64);
-        let mut poll_timeout = None;
+        let mut poll_timeout = self.accept_backlog();
         while self.inbox.messages.is_empty() {
             if let Err(error) = self.inbox.poll.poll(&mut events, poll_timeout)
                 && error.kind() != io::ErrorKind::Interrupted
@@ -111,6 +115,19 @@ impl Acceptor {
             let table = &self.server.connection_table;
             table.remove(listener.descriptor());
         }
+    }
+
+    /// With copies, drops the connections that clients have given up during the start. These clients have gone on with
+    /// another node, and their requests would replace newer values. Returns the timeout of the first poll.
+    fn accept_backlog(&mut self) -> Option<Duration> {
+        self.shared.copies.get()?;
+        self.skips_closed = true;
+        self.ready.fill(true);
+        for _ in 0..=self.shared.start_config.backlog as usize / ACCEPT_COUNT_MAX {
+            self.accept_all();
+        }
+        self.skips_closed = false;
+        Some(Duration::ZERO)
     }
 
     /// Accepts from all ready listeners. Returns the timeout of the next poll.
@@ -148,6 +165,7 @@ impl Acceptor {
             let listener = &self.listeners[index].socket;
             let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
             match rustix::net::acceptfrom_with(listener, flags) {
+                Ok((socket, _)) if self.skips_closed && is_closed(&socket) => {}
                 Ok((socket, peer)) => {
                     limit.resume();
                     let peer = peer.and_then(|peer| SocketAddr::try_from(peer).ok());
@@ -265,6 +283,12 @@ impl Acceptor {
             log::warn!("{warning}  open={open} limit={limit}");
         }
     }
+}
+
+/// The client sends nothing more.
+fn is_closed(socket: &OwnedFd) -> bool {
+    let mut sockets = [PollFd::new(socket, PollFlags::RDHUP)];
+    rustix::event::poll(&mut sockets, Some(&Timespec::default())).is_ok_and(|count| count > 0)
 }
 
 fn spare() -> io::Result<File> {

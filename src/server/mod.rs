@@ -15,6 +15,7 @@ mod connection;
 mod connection_limit;
 mod connection_table;
 mod control;
+mod copies;
 mod credentials;
 mod encryption;
 mod flash;
@@ -56,6 +57,7 @@ pub use watchdog::Watchdog;
 use cluster::{ClusterThread, ListUpdater};
 use connection_limit::ConnectionLimit;
 use connection_table::{ConnectionInfo, ConnectionTable};
+use copies::{CopyThreads, NodeAccess};
 use encryption::StorageSecret;
 use listener::Sockets;
 use mailbox::{Inbox, Mailbox, WorkerMessage};
@@ -80,6 +82,7 @@ pub struct BoundServer {
     config: Config,
     sockets: Sockets,
     cluster: Option<ListUpdater>,
+    node_access: NodeAccess,
     tls: Option<Arc<ServerTls>>,
     /// Certificates of the admin listener, refreshed together with `tls`: all are replaced, or none.
     pub certificates: Option<Arc<ServerTls>>,
@@ -109,6 +112,7 @@ pub struct Server {
     maintenance_beat: Arc<Counter>,
     unix_file: Option<SocketFile>,
     cluster: Option<ClusterThread>,
+    copies: Option<CopyThreads>,
     storage: Storage,
 }
 
@@ -145,9 +149,10 @@ impl Server {
     pub fn start(config: Config) -> Result<Self, StartError> {
         let bound = Self::bind(config, Vec::new(), &mut FdStore::default())?;
         let mut starting = bound.prepare()?;
-        // Both return early only after a stop request, which is not possible yet.
+        // These return early only after a stop request, which is not possible yet.
         starting.load(&|| ());
         starting.await_nodes(&|| ());
+        starting.take_items(&|| ())?;
         starting.open()
     }
 
@@ -156,6 +161,7 @@ impl Server {
         ServerTls::load(config, FIRST_UPTIME_S).map_err(StartError::new)?;
         StorageSecret::load(config)?;
         ListUpdater::open(config)?;
+        NodeAccess::load(config)?;
         open_authenticator(config).map(drop)
     }
 
@@ -178,6 +184,7 @@ impl Server {
             cluster: ListUpdater::new(&config)?,
             // Needs privileges, too.
             storage_secret: StorageSecret::load(&config)?,
+            node_access: NodeAccess::load(&config)?,
             config,
             sockets,
             tls: tls.map(Arc::new),
@@ -232,6 +239,9 @@ impl Server {
         // Before the workers, to which they send connections.
         stop_threads(&control.handshakers, &mut self.handshakers, until);
         stop_threads(&control.workers, &mut self.workers, until);
+        if let Some(copies) = self.copies.take() {
+            copies.finish();
+        }
         self.stop_helpers = None;
         join(self.helpers.drain(..));
         self.unix_file = None;
@@ -258,6 +268,7 @@ impl StoppedServer {
         let Server {
             storage, shared, ..
         } = &mut self.server;
+        shared.save_copies();
         storage.save(&shared.store, &shared.clock, progress);
     }
 }
@@ -273,6 +284,7 @@ impl BoundServer {
             mut config,
             sockets,
             mut cluster,
+            node_access,
             tls,
             certificates,
             memory,
@@ -337,6 +349,7 @@ impl BoundServer {
             maintenance_beat: Arc::default(),
             unix_file: sockets.unix_file,
             cluster: None,
+            copies: None,
             storage,
         };
         let mut starting = StartingServer {
@@ -348,6 +361,7 @@ impl BoundServer {
             stopped,
             logins,
             cluster,
+            node_access,
         };
         starting.start_maintenance()?;
         Ok(starting)
@@ -397,7 +411,9 @@ pub fn fit_connection_limit(config: &mut Config) -> Result<(), StartError> {
 /// fit. Fails if the limit is less than half of `-c`.
 pub fn raise_descriptor_limit(config: &Config) -> Result<u32, StartError> {
     let workers = u64::try_from(config.store.workers).unwrap_or(u64::MAX);
-    let spare = workers.saturating_mul(2) + config.admin.descriptors() + SPARE_DESCRIPTORS;
+    // Copies have a connection to each other node.
+    let others = SPARE_DESCRIPTORS << u8::from(!config.cluster.copies.is_empty());
+    let spare = workers.saturating_mul(2) + config.admin.descriptors() + others;
     let wanted = u64::from(config.conn_limit);
     let needed = wanted + spare;
     let limit = rustix::process::getrlimit(Resource::Nofile);

@@ -1,4 +1,5 @@
-//! Startup: loads the snapshot, waits for the cluster's node list, then starts all threads.
+//! Startup: loads the snapshot, waits for the cluster's node list, takes items from other nodes, then starts all
+//! threads.
 //!
 //! The clock and maintenance run already, but clients are not served yet; new connections wait. Serving before the
 //! last item is loaded would be wrong: a value that a client deletes could return from the file.
@@ -12,6 +13,7 @@ use crossbeam_channel::Receiver;
 use super::acceptor::Acceptor;
 use super::cluster::ListUpdater;
 use super::connection_table::BoundAddress;
+use super::copies::{CopyThreads, NodeAccess};
 use super::hash_thread::{self, HashRequest};
 use super::listener::Listener;
 use super::mailbox::Inbox;
@@ -35,6 +37,7 @@ pub struct StartingServer {
     pub(super) stopped: Receiver<()>,
     pub(super) logins: Receiver<HashRequest>,
     pub(super) cluster: Option<ListUpdater>,
+    pub(super) node_access: NodeAccess,
 }
 
 impl StartingServer {
@@ -74,6 +77,21 @@ impl StartingServer {
         };
         let cluster = self.cluster.as_mut();
         cluster.is_none_or(|cluster| cluster.await_list(&server.shared.endpoint, &may_continue))
+    }
+
+    /// Takes the items of `--copies` from the other nodes. Calls `progress` many times a second. False after a stop
+    /// request: then drop this.
+    pub fn take_items(&mut self, progress: &dyn Fn()) -> Result<bool, StartError> {
+        let server = &mut self.server;
+        server.copies = CopyThreads::start(&server.shared, self.node_access.clone())?;
+        let may_continue = || {
+            progress();
+            server.requests.is_empty()
+        };
+        Ok(server
+            .copies
+            .as_ref()
+            .is_none_or(|copies| copies.await_items(&may_continue)))
     }
 
     /// Starts the threads that serve clients.

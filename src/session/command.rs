@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::auth::sasl;
-use super::config_command;
 use super::flush::FlushRequest;
 use super::request_context::RequestContext;
 use super::{Next, Session, SessionState, SessionStep};
+use super::{config_command, copies_command};
 use crate::protocol::ProtocolError;
 use crate::protocol::binary::{self, Status};
 use crate::protocol::meta::NOOP;
@@ -16,7 +16,7 @@ use crate::store::PrefixLimit;
 use crate::time::{Expiry, RELATIVE_EXPIRY_MAX_S};
 
 impl Session {
-    /// Executes the request at the front of the input. Only `config set` has a data block, which may be incomplete.
+    /// Executes the request at the front of the input. Its data block, if any, may be incomplete.
     pub(super) fn execute_alone(
         &mut self,
         ctx: &mut RequestContext<'_>,
@@ -46,6 +46,9 @@ impl Session {
             }
             OtherCommand::Config(command) => {
                 return config_command::answer(self, ctx, request, command, &input[head_size..]);
+            }
+            OtherCommand::Copies { .. } => {
+                return copies_command::answer(self, ctx, request, &input[head_size..]);
             }
             OtherCommand::Flush { prefix, exptime } => match flush(ctx, prefix, exptime) {
                 Ok(()) => reply::OK,
@@ -129,7 +132,7 @@ fn permit(
             ReplyFormat::Text => Some(RefusalError::Line(denied.line())),
             ReplyFormat::Binary(_) => packet(status),
         };
-        refusal(error, config_command::block_size(request) as u64)
+        refusal(error, request.block_size() as u64)
     })
 }
 

@@ -16,7 +16,7 @@ use crate::limits::CONFIG_CHANGE_MAX_S;
 use crate::protocol::ProtocolError;
 use crate::protocol::ReplyFormat;
 use crate::protocol::binary::{self, Status};
-use crate::protocol::request::{ConfigRequest, OtherCommand, OtherRequest};
+use crate::protocol::request::{ConfigRequest, OtherRequest};
 use crate::protocol::text::config;
 use crate::protocol::text::reply;
 
@@ -161,16 +161,6 @@ impl LongCommand for ConfigChange {
 
     fn conn_state(&self) -> ConnState {
         ConnState::Nread
-    }
-}
-
-/// Size of the data block of `config set`. Zero for other commands.
-pub(super) const fn block_size(request: &OtherRequest<'_>) -> usize {
-    match request.command {
-        OtherCommand::Config(ConfigRequest::Set { size, .. }) => {
-            size as usize + request.format.block_end().len()
-        }
-        _ => 0,
     }
 }
 

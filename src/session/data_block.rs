@@ -3,6 +3,7 @@
 use std::io::IoSliceMut;
 
 use super::conn_state::ConnState;
+use super::copies::note_change;
 use super::drive::decode;
 use super::execute::{self, with_decoded_key};
 use super::flash::FlashQuery;
@@ -64,7 +65,10 @@ impl Session {
             return SessionStep::read(0, request.size());
         };
         with_decoded_key(ctx.store(), request, |key| {
-            self.receive_value_of(ctx, request, key, put, input)
+            // A value that is refused deletes the old one.
+            note_change(ctx, key.bytes, |ctx| {
+                self.receive_value_of(ctx, request, key, put, input)
+            })
         })
     }
 
@@ -219,7 +223,9 @@ impl LongCommand for PendingValue {
                 let left = u64::from(self.remaining) + block_end.len() as u64;
                 session.skip(ctx, left, |ctx| {
                     self.head.with_request(ctx, |ctx, request, key, put| {
-                        fail_partial(ctx, request, key, put, status, self.size);
+                        note_change(ctx, key.bytes, |ctx| {
+                            fail_partial(ctx, request, key, put, status, self.size)
+                        });
                     });
                 });
                 ctx.store().abort_upload(self.upload);
@@ -239,10 +245,17 @@ impl LongCommand for PendingValue {
         }
         let Self { upload, head, .. } = *self;
         if end == block_end {
-            let stored = ctx.store().finish_upload(upload, ctx.now());
+            let mut upload = Some(upload);
             head.with_request(ctx, |ctx, request, key, put| {
-                execute::finish_put(ctx, request, key, put, stored);
+                note_change(ctx, key.bytes, |ctx| {
+                    let stored = ctx.store().finish_upload(upload.take()?, ctx.now());
+                    execute::finish_put(ctx, request, key, put, stored);
+                    Some(())
+                })
             });
+            if let Some(upload) = upload {
+                ctx.store().abort_upload(upload);
+            }
         } else {
             ctx.store().abort_upload(upload);
             head.with_request(ctx, |ctx, request, _, _| {

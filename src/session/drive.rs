@@ -63,6 +63,7 @@ fn is_for_operators(request: &Result<Request<'_>, Undecoded>, input: &[u8]) -> b
             | OtherCommand::SaslList
             | OtherCommand::Version => true,
             OtherCommand::Config(ConfigRequest::Set { .. } | ConfigRequest::Delete { .. })
+            | OtherCommand::Copies { .. }
             | OtherCommand::Flush { .. }
             | OtherCommand::Keys(_)
             | OtherCommand::Noop => false,

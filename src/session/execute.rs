@@ -3,11 +3,12 @@
 //!
 //! Start reading at [`execute`]. `data_block.rs` uses the second half for values that are still arriving.
 
+use super::copies::note_change;
 use super::flash_tier::FlashRead;
 use super::legacy_cluster_item::legacy_cluster_item;
 use super::miss_locks::ClientNumber;
 use super::request_context::RequestContext;
-use super::watch::MISS_LOCKS;
+use super::watch::{CHANGE_BITS, COPIES};
 use crate::cluster::config_endpoint::is_reserved_key;
 use crate::protocol::ProtocolError;
 use crate::protocol::admin::streams;
@@ -98,7 +99,7 @@ fn execute_base64(
     execute(ctx, &request, &key.with_bytes(request.key, true), block)
 }
 
-/// Executes anything but a fetch.
+/// Executes anything but a fetch that only reads.
 #[inline(never)]
 fn execute_other(
     ctx: &mut RequestContext<'_>,
@@ -106,6 +107,9 @@ fn execute_other(
     key: &HashedKey<'_>,
     block: &[u8],
 ) -> Option<Pin> {
+    if ctx.watched & COPIES != 0 {
+        return execute_noted(ctx, request, key, block);
+    }
     match &request.operation {
         Operation::Fetch(how) => return fetch_and_change(ctx, request, key, how),
         Operation::Touch(expiry) => {
@@ -135,6 +139,19 @@ fn execute_other(
     None
 }
 
+/// [`execute_other`] with `--copies`.
+#[cold]
+fn execute_noted(
+    ctx: &mut RequestContext<'_>,
+    request: &KeyRequest<'_>,
+    key: &HashedKey<'_>,
+    block: &[u8],
+) -> Option<Pin> {
+    note_change(ctx, key.bytes, |ctx| {
+        execute_other(ctx, request, key, block)
+    })
+}
+
 /// Executes a get of one key of a list, which is permitted.
 #[inline(never)]
 pub(super) fn get(
@@ -160,7 +177,10 @@ fn fetch<const CALLER: u8>(
     if counters.sampler.is_due() {
         sample_ahead(ctx, key);
     }
-    if how.is_read_only() && ctx.watched & streams::FETCHERS == 0 && !ctx.detail {
+    if !how.is_read_only() {
+        return execute_other(ctx, request, key, &[]);
+    }
+    if ctx.watched & streams::FETCHERS == 0 && !ctx.detail {
         let (out, copy_size_max) = (&mut *ctx.out, ctx.copy_size_max);
         let found = store.read(key, now, |hit| {
             count_hit(counters, hit, how.no_bump, false);
@@ -382,7 +402,7 @@ fn log_fetch(ctx: &RequestContext<'_>, key: &[u8], seen: Result<(u8, u32), Miss>
 
 /// Deletes an item, empties it, or marks it stale.
 fn delete(
-    ctx: &RequestContext<'_>,
+    ctx: &mut RequestContext<'_>,
     name: CommandName,
     key: &HashedKey<'_>,
     how: &Delete,
@@ -395,7 +415,7 @@ fn delete(
     }
     ctx.log_lookup(key);
     let status = ctx.store().delete(key, how, ctx.now());
-    if ctx.has_changes_watched() {
+    if ctx.shared().hub.watched() & (streams::CHANGES | COPIES) != 0 {
         log_deletion(ctx, name, key.bytes, status);
     }
     let counters = ctx.counters();
@@ -417,7 +437,7 @@ fn delete(
 }
 
 #[cold]
-fn log_deletion(ctx: &RequestContext<'_>, name: CommandName, key: &[u8], status: DeleteStatus) {
+fn log_deletion(ctx: &mut RequestContext<'_>, name: CommandName, key: &[u8], status: DeleteStatus) {
     let action = match status {
         // A copy of the item may exist elsewhere, or an expired item in its grace period here.
         DeleteStatus::Deleted { .. } | DeleteStatus::NotFound => ItemAction::Deleted,
@@ -542,7 +562,7 @@ pub(super) fn finish_put(
 /// Counts and logs the result of a storage request.
 #[inline]
 pub(super) fn count_put(
-    ctx: &RequestContext<'_>,
+    ctx: &mut RequestContext<'_>,
     name: CommandName,
     key: &[u8],
     put: &Put,
@@ -559,13 +579,19 @@ pub(super) fn count_put(
         count_put_result(counters, put, stored);
     }
     // Not `ctx.watched`: see `RequestContext::log_change`.
-    if ctx.shared().hub.watched() & (streams::MUTATIONS | streams::CHANGES | MISS_LOCKS) != 0 {
+    if ctx.shared().hub.watched() & (streams::MUTATIONS | CHANGE_BITS) != 0 {
         log_put(ctx, name, key, put, stored);
     }
 }
 
 #[cold]
-fn log_put(ctx: &RequestContext<'_>, name: CommandName, key: &[u8], put: &Put, stored: &PutReply) {
+fn log_put(
+    ctx: &mut RequestContext<'_>,
+    name: CommandName,
+    key: &[u8],
+    put: &Put,
+    stored: &PutReply,
+) {
     // A value that does not fit deletes the old one, if any.
     let deleted = put.drop_on_failure.then_some(ItemAction::Deleted);
     let (status, action) = match stored.status {

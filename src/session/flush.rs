@@ -36,9 +36,16 @@ impl Shared {
 
     /// Flushes items, and reports it to clients that watch changes.
     pub fn flush(&self, flush: &FlushRequest<'_>, now: Now) -> Result<(), PrefixLimit> {
+        let (at_s, prefix) = (flush.at_uptime_s, flush.prefix.unwrap_or_default());
+        self.flush_with_copies(prefix, at_s, || match flush.prefix {
+            Some(prefix) => self.store.flush_prefix(prefix, at_s, now),
+            None => {
+                self.store.flush(at_s, now);
+                Ok(())
+            }
+        })?;
         let name = match flush.prefix {
             None => {
-                self.store.flush(flush.at_uptime_s, now);
                 let client = match flush.connection {
                     0 => String::new(),
                     descriptor => self.server.client(descriptor),
@@ -46,8 +53,7 @@ impl Shared {
                 self.command_log.note_flush(client);
                 CommandName::FlushAll
             }
-            Some(prefix) => {
-                self.store.flush_prefix(prefix, flush.at_uptime_s, now)?;
+            Some(_) => {
                 let flushes = &self.command_log.prefix_flushes;
                 flushes.fetch_add(1, Ordering::Relaxed);
                 CommandName::FlushPrefix

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use super::drive::decode;
 use super::miss_locks::{MissLockCounts, MissLocks, MissedGet};
 use super::request_context::RequestContext;
+use super::watch::MISS_LOCKS;
 use super::{Session, Shared, WaitLimit};
 use crate::auth::{Permission, UserQuota};
 use crate::limits::WAITING_LIST_SIZE_MAX;
@@ -25,7 +26,7 @@ impl Shared {
     pub fn set_wait(&self, rules: &PrefixTimes) {
         self.with_miss_locks(|locks| locks.set_rules(rules.clone(), self.start_config.conn_limit));
         self.miss_wait.rules.store(Arc::new(rules.clone()));
-        self.hub.set_miss_locks(!rules.rules().is_empty());
+        self.hub.set_bit(MISS_LOCKS, !rules.rules().is_empty());
     }
 
     pub(crate) fn wait(&self) -> Arc<PrefixTimes> {

@@ -6,7 +6,7 @@ use super::flash_tier::FlashContext;
 use super::miss_locks::ClientNumber;
 use super::prefetch::FirstRequest;
 use super::shared::{Context, Shared};
-use super::watch::MISS_LOCKS;
+use super::watch::{CHANGE_BITS, HAS_CHANGED};
 use crate::auth::{Permission, UserQuota};
 use crate::config::Config;
 use crate::limits::COPY_SIZE_MAX;
@@ -29,7 +29,7 @@ pub(super) struct RequestContext<'a> {
     pub(super) fd: u64,
     /// Number of the connection, never used again. Zero for datagrams.
     pub(super) client: ClientNumber,
-    /// Log streams with watchers, as bits, and `MISS_LOCKS` if the request can wait.
+    /// Log streams with watchers, and the other bits of `watch.rs`; `MISS_LOCKS` only if the request can wait.
     pub(super) watched: u32,
     /// `stats detail` is on.
     pub(super) detail: bool,
@@ -164,16 +164,17 @@ impl<'a> RequestContext<'a> {
         }
     }
 
-    /// Reports a change to watchers, and a stored value to clients that wait for it.
+    /// Reports a change to watchers and to copies, and a stored value to clients that wait for it.
     #[inline]
-    pub(super) fn log_item_change(&self, key: &[u8], name: CommandName, action: ItemAction) {
-        if self.shared().hub.watched() & (streams::CHANGES | MISS_LOCKS) != 0 {
+    pub(super) fn log_item_change(&mut self, key: &[u8], name: CommandName, action: ItemAction) {
+        if self.shared().hub.watched() & CHANGE_BITS != 0 {
             self.report_item_change(key, name, action);
         }
     }
 
     #[cold]
-    fn report_item_change(&self, key: &[u8], name: CommandName, action: ItemAction) {
+    fn report_item_change(&mut self, key: &[u8], name: CommandName, action: ItemAction) {
+        self.watched |= HAS_CHANGED;
         if action == ItemAction::Stored && self.shared().hub.has_miss_locks() {
             self.shared().end_miss_lock(key, self.now());
         }

@@ -1,6 +1,6 @@
 //! State shared by all sessions, and the interface to the server.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
 use parking_lot::Mutex;
@@ -11,6 +11,7 @@ use super::conn_state::{CloseReason, Peer};
 use super::delayed_flushes::DelayedFlushes;
 use super::flash_tier::{FlashRead, FlashTier};
 use super::miss_locks::MissWait;
+use super::node_copies::NodeCopies;
 use super::runtime_config::RuntimeConfig;
 use super::stats::clients::ClientReport;
 use super::stats::prefix_stats::Prefixes;
@@ -48,6 +49,8 @@ pub struct Shared {
     pub authenticator: Authenticator,
     /// The node list for clients with auto discovery.
     pub endpoint: ConfigEndpoint,
+    /// Set by [`Self::start_copies`].
+    pub copies: OnceLock<NodeCopies>,
     pub server: Box<dyn ServerControl>,
     pub flash: Option<Arc<FlashTier>>,
 }
@@ -76,6 +79,7 @@ impl Shared {
             delayed_flushes: DelayedFlushes::default(),
             authenticator,
             endpoint: ConfigEndpoint::new(config.advertise.node(&[], None)),
+            copies: OnceLock::new(),
             server: Box::new(InProcess(Waker::noop().clone())),
             flash: None,
             start_config: config,

@@ -36,9 +36,20 @@ const STORE_STREAMS: u32 = streams::EVICTIONS | streams::SYSEVENTS;
 /// Not a stream: clients wait for values, so stores end miss locks. Requests check it together with the streams.
 pub(super) const MISS_LOCKS: u32 = 1 << 31;
 
+/// Not a stream: changes are noted for second copies.
+pub(super) const COPIES: u32 = 1 << 30;
+
+/// Only in the bits of a request: it has changed an item.
+pub(super) const HAS_CHANGED: u32 = 1 << 29;
+
+/// A change of an item must be reported.
+pub(super) const CHANGE_BITS: u32 = streams::CHANGES | MISS_LOCKS | COPIES;
+
+const OTHER_BITS: u32 = MISS_LOCKS | COPIES;
+
 #[derive(Debug, Default)]
 pub struct Hub {
-    /// Streams with watchers, as bits, and [`MISS_LOCKS`]. Workers check only this if there are none.
+    /// Streams with watchers, as bits, [`MISS_LOCKS`] and [`COPIES`]. Workers check only this if there are none.
     watched: AtomicU32,
     /// Orders the lines of all workers.
     next_gid: AtomicU64,
@@ -85,25 +96,26 @@ pub(super) struct HubCounts {
 }
 
 impl Hub {
-    /// Streams with watchers, as bits, and [`MISS_LOCKS`].
+    /// Streams with watchers, as bits, [`MISS_LOCKS`] and [`COPIES`].
     pub(super) fn watched(&self) -> u32 {
         self.watched.load(Ordering::Relaxed)
     }
 
     pub fn is_watched(&self) -> bool {
-        self.watched() & !MISS_LOCKS != 0
+        self.watched() & !OTHER_BITS != 0
     }
 
     pub(super) fn has_miss_locks(&self) -> bool {
         self.watched() & MISS_LOCKS != 0
     }
 
-    pub(super) fn set_miss_locks(&self, are_used: bool) {
+    /// For bits that are no stream.
+    pub(super) fn set_bit(&self, bit: u32, is_set: bool) {
         // Under its lock, see `update`.
         let _watchers = self.watchers.lock();
-        match are_used {
-            true => self.watched.fetch_or(MISS_LOCKS, Ordering::Relaxed),
-            false => self.watched.fetch_and(!MISS_LOCKS, Ordering::Relaxed),
+        match is_set {
+            true => self.watched.fetch_or(bit, Ordering::Relaxed),
+            false => self.watched.fetch_and(!bit, Ordering::Relaxed),
         };
     }
 
@@ -132,7 +144,7 @@ impl Hub {
     fn update(&self, store: &Store, watchers: &[Watcher]) {
         let watched = watchers
             .iter()
-            .fold(self.watched() & MISS_LOCKS, |bits, watcher| {
+            .fold(self.watched() & OTHER_BITS, |bits, watcher| {
                 bits | watcher.streams
             });
         let was = self.watched.swap(watched, Ordering::Relaxed);

@@ -294,7 +294,8 @@ impl Store {
                 if let Some(handle) = fetched.pinned() {
                     shard.pin_value(handle);
                 }
-                if shard.is_sampled(key.hash) {
+                let is_access = !fetch.no_bump || fetch.flash_value != FlashValue::Unneeded;
+                if shard.is_sampled(key.hash) && is_access {
                     let kind = match fetch.touch {
                         None => AccessKind::Read,
                         Some(_) => AccessKind::Touch,

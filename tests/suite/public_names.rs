@@ -238,6 +238,8 @@ fn running_server(names: &mut Names) {
         "ext_path=FOLDER/flash:64m,ext_item_size=1000000",
         "--snapshot",
         "FOLDER/snapshot",
+        "--copies=s:=dalli",
+        "--cluster-state=FOLDER/nodes",
         "--admin",
         "127.0.0.1:0",
     ]);

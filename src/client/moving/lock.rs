@@ -58,7 +58,7 @@ impl<'p> ChangeLock<'p> {
                         .set_entry(place, NODE_CHANGE_OWNER, self.token.clone())
                         .await;
                 }
-                return Ok(());
+                return self.await_pause(places).await;
             };
             let is_renewed = |(place, cas)| seen.insert(place, cas).is_some_and(|it| it != cas);
             if other.is_some_and(is_renewed) {
@@ -67,6 +67,16 @@ impl<'p> ChangeLock<'p> {
             self.port.wait(Duration::from_secs(1)).await;
         }
         Err(BUSY)
+    }
+
+    /// Waits until the nodes have dropped their second copies, which would be taken for items of clients.
+    async fn await_pause(&mut self, places: &[Place]) -> ClientResult<()> {
+        for &place in places {
+            while self.port.has_copies(place).await {
+                self.keep().await?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the place and cas of another lock if there is one; without them if it has just ended.

@@ -71,6 +71,9 @@ requests! {
     Connection, connection(node: Place) -> Vec<u8>;
     /// False if the connection with this name has been closed: its command has ended.
     IsConnected, is_connected(node: Place, connection: Vec<u8>) -> bool;
+    /// The node has second copies (`--copies`), or makes them. It drops them when it sees the lock. Takes some time if
+    /// true.
+    HasCopies, has_copies(node: Place) -> bool;
     /// False if the node has refused it.
     FlushPrefix, flush_prefix(node: Place, prefix: Vec<u8>) -> bool;
     /// What clients have changed. Waits this long for the first change; `None` waits for all changes up to now.
@@ -100,6 +103,7 @@ impl MoveRequest {
             | Self::Entry(node, ..)
             | Self::Connection(node, _)
             | Self::IsConnected(node, ..)
+            | Self::HasCopies(node, _)
             | Self::FlushPrefix(node, ..) => vec![*node],
             Self::Copy(from, to, ..) => vec![*from, *to],
             Self::Changes(..)

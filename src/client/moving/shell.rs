@@ -21,6 +21,9 @@ use crate::report::units;
 /// Interval at which idle connections are used.
 const ALIVE_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Interval at which a node is asked whether its second copies are gone.
+const PAUSE_INTERVAL: Duration = Duration::from_millis(20);
+
 /// Lost connections after which a command ends.
 const FAILURE_COUNT_MAX: u32 = 20;
 
@@ -161,6 +164,18 @@ impl<'c> CacheNodes<'c> {
                 let node = self.node(place)?;
                 // Without an address, the lock ends when it expires.
                 reply.set(address.map_or(Ok(true), |address| node.is_connected(address))?);
+            }
+            MoveRequest::HasCopies(place, reply) => {
+                let node = self.node(place)?;
+                let report = node.connection.stats_if_any(&[b"cluster"])?;
+                let has_copies = report.word("copies_paused") == "no";
+                if has_copies {
+                    context
+                        .progress
+                        .show(format!("{}: dropping second copies", node.address));
+                    std::thread::sleep(PAUSE_INTERVAL);
+                }
+                reply.set(has_copies);
             }
             MoveRequest::FlushPrefix(place, prefix, reply) => {
                 let flushed = self.node(place)?.connection.flush_prefix(&prefix, 0);

@@ -2,11 +2,15 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::Setting;
+use super::{ROW, Setting, SettingKind};
+use crate::cluster::copies::CopyRule;
 use crate::config::cluster::ClusterSource;
 use crate::config::value::{self, Result, ValueError, expected, show_option};
 
 const DNS_PORT: u16 = 53;
+
+/// Each rule of `--copies` has a request of its own to each node.
+const COPY_RULE_COUNT_MAX: usize = 8;
 
 pub(super) const ROWS: &[Setting] = &[
     Setting {
@@ -148,7 +152,70 @@ pub(super) const ROWS: &[Setting] = &[
                60 seconds.",
         ..integer!("SECONDS", cluster.leave_grace_s, 0..=3600)
     },
+    Setting {
+        name: "copies",
+        kind: SettingKind::Value("PREFIX=CLIENT"),
+        help: "Keep a second copy of the items whose key has this prefix, on the node where this client looks \
+               next, such as session:=dalli. A node that starts takes its items from the others before it serves \
+               clients. `larder cluster owner --help` lists the clients. Can be repeated; the longest matching \
+               prefix applies. Must be the same on all nodes.",
+        apply: |config, text| {
+            text.split(',')
+                .try_for_each(|rule| add_rule(&mut config.cluster.copies, rule))
+        },
+        clear: Some(|config| config.cluster.copies.clear()),
+        show: |config| value::join(&config.cluster.copies, ","),
+        ..ROW
+    },
+    Setting {
+        name: "copies-unhashed-prefix",
+        help: "Key prefixes that the clients of --copies add and do not hash, such as OPT_PREFIX_KEY of PHP. The \
+               prefix in --copies includes them.",
+        ..field! { "PREFIX[,PREFIX...]", cluster.copies_unhashed,
+            |text| value::text(text)?.split(',').map(|prefix| prefix.trim().to_owned()).collect(), |all| all.join(",")
+        }
+    },
+    Setting {
+        name: "copies-user",
+        help: "User with which this node logs in to the others. Needs +@all and no prefix.",
+        ..text!("NAME", cluster.copies_credentials.user)
+    },
+    Setting {
+        name: "copies-password-file",
+        help: "File with the password of this user on its first line. Read again for each new connection.",
+        ..text!("FILE", cluster.copies_credentials.password_file)
+    },
+    Setting {
+        name: "copies-ca",
+        help: "Connect to other nodes with TLS, and verify their certificates with the CA certificates in this \
+               PEM file.",
+        ..text!("FILE", cluster.copies_credentials.ca_file)
+    },
+    Setting {
+        name: "copies-cert",
+        help: "PEM file with the client certificate for other nodes, if they require one.",
+        ..text!("FILE", cluster.copies_credentials.cert_file)
+    },
+    Setting {
+        name: "copies-key",
+        help: "PEM file with the private key of this certificate.",
+        ..text!("FILE", cluster.copies_credentials.key_file)
+    },
 ];
+
+/// Replaces a rule with the same prefix.
+fn add_rule(rules: &mut Vec<CopyRule>, text: &str) -> Result<()> {
+    let rule: CopyRule = text
+        .trim()
+        .parse()
+        .or_else(|what: String| expected(&what))?;
+    rules.retain(|other| other.prefix != rule.prefix);
+    rules.push(rule);
+    match rules.len() > COPY_RULE_COUNT_MAX {
+        true => expected(format!("at most {COPY_RULE_COUNT_MAX} prefixes")),
+        false => Ok(()),
+    }
+}
 
 fn urls(text: &str) -> Result<Vec<String>> {
     let urls = text.split(',').map(|url| url.trim().trim_end_matches('/'));

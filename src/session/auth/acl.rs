@@ -13,7 +13,6 @@ use crate::protocol::admin::{AdminCommand, ClientCommand, Crawler, Detail, Stats
 use crate::protocol::binary::Status;
 use crate::protocol::request::{ConfigRequest, Operation, OtherCommand, OtherRequest};
 use crate::protocol::tokens::Tokens;
-use crate::session::config_command::block_size;
 use crate::session::data_block::is_awaited;
 use crate::session::request_context::RequestContext;
 use crate::store::Fetch;
@@ -141,6 +140,7 @@ pub(crate) fn command_rule(command: &OtherCommand<'_>) -> AccessRule {
         ),
         OtherCommand::Config(ConfigRequest::Get { .. }) => LOOK,
         OtherCommand::Config(ConfigRequest::Set { .. } | ConfigRequest::Delete { .. }) => ADMIN,
+        OtherCommand::Copies { .. } => AccessRule::plain(Permission::All),
         OtherCommand::Admin(command) => of_admin(command),
         OtherCommand::Noop
         | OtherCommand::Quit
@@ -316,7 +316,7 @@ impl RequestContext<'_> {
             _ => (need, None),
         };
         self.permits(need, prefix)?;
-        if is_awaited(block_size(request), received) {
+        if is_awaited(request.block_size(), received) {
             // Charged when the value has arrived.
             return Ok(());
         }

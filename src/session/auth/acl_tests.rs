@@ -225,6 +225,8 @@ const LINES: &[(&str, Expect)] = &[
     ("debugtime p", Denied),
     ("debugtime r", Denied),
     ("extstore item_age 5", Denied),
+    ("copies", Denied),
+    ("copies 2\r\nhi", Denied),
     ("shutdown", Denied),
     ("shutdown graceful", Denied),
     ("quit", Free),
@@ -245,6 +247,7 @@ macro_rules! names {
 }
 
 names! {
+    OtherCommand::Copies { .. } => "copies",
     OtherCommand::Flush { prefix: None, .. } => "flush_all",
     OtherCommand::Flush { prefix: Some(_), .. } => "flush_prefix",
     OtherCommand::Keys(_) => "get of several keys",
@@ -319,9 +322,12 @@ const fn is_about_key(name: CommandName) -> bool {
         | Name::MetaGet
         | Name::MetaSet => true,
         Name::Touch => true,
-        Name::CacheMemlimit | Name::Client | Name::Config | Name::DebugTime | Name::Extstore => {
-            false
-        }
+        Name::CacheMemlimit
+        | Name::Client
+        | Name::Config
+        | Name::Copies
+        | Name::DebugTime
+        | Name::Extstore => false,
         Name::FlushAll
         | Name::FlushPrefix
         | Name::Lru
@@ -823,9 +829,11 @@ fn binary_permissions_match_the_expected_replies() {
         let expect = match need {
             Permission::Nothing | Permission::Look => Free,
             Permission::Read => Read,
-            Permission::Write | Permission::ReadWrite | Permission::Admin | Permission::List => {
-                Denied
-            }
+            Permission::Write
+            | Permission::ReadWrite
+            | Permission::Admin
+            | Permission::List
+            | Permission::All => Denied,
         };
         assert_eq!(request_parts(opcode.verb()).3, expect, "{opcode:?}");
     }

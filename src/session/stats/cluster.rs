@@ -2,8 +2,10 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use crate::cluster::config_endpoint::{ConfigView, NodeHealth, NodeState};
+use crate::cluster::copies::CopyStatus;
 use crate::cluster::{Node, NodeLoad};
 use crate::session::Shared;
 use crate::session::stats::writer::{Figure, StatsWriter};
@@ -18,6 +20,18 @@ pub(crate) struct NodeReport {
     /// `None` if this daemon does not check the node.
     pub(crate) state: Option<NodeState>,
     load: Option<NodeLoad>,
+    /// `None` without `--copies`, and for this node.
+    pub(crate) copies: Option<CopyStatus>,
+    copies_error: Option<String>,
+}
+
+/// State of `--copies` on this node.
+pub(crate) struct CopiesReport {
+    rules: Vec<String>,
+    /// Rules that name the wrong client.
+    pub(crate) misplaced: Vec<String>,
+    is_paused: bool,
+    skipped: u64,
 }
 
 /// The cluster with all or some of its nodes.
@@ -29,6 +43,7 @@ pub(crate) struct ClusterReport {
     /// Requests for the list of nodes or another entry of `config`.
     pub(crate) gets: u64,
     sets: u64,
+    pub(crate) copies: Option<CopiesReport>,
     pub(crate) nodes: Vec<NodeReport>,
 }
 
@@ -42,7 +57,7 @@ impl ClusterReport {
     /// The report with these nodes only.
     pub(crate) fn part(shared: &Shared, view: Arc<ConfigView>, range: Range<usize>) -> Self {
         let endpoint = &shared.endpoint;
-        let states = endpoint.states();
+        let (states, copies) = (endpoint.states(), shared.copies.get());
         let report = |index: usize| {
             let node = &view.nodes()[index];
             let is_same =
@@ -63,6 +78,11 @@ impl ClusterReport {
                 reach,
                 state,
                 load,
+                copies: copies.and_then(|copies| copies.links.status(node, shared.clock.uptime())),
+                copies_error: copies.and_then(|copies| {
+                    let errors = copies.errors.lock();
+                    Some(errors.iter().find(|(other, _)| other == node)?.1.clone())
+                }),
             }
         };
         let totals = shared.registry.totals();
@@ -72,6 +92,22 @@ impl ClusterReport {
             version: view.version(),
             gets: totals.cmd_config_get,
             sets: totals.cmd_config_set,
+            copies: copies.map(|copies| CopiesReport {
+                rules: copies
+                    .links
+                    .rules()
+                    .iter()
+                    .map(ToString::to_string)
+                    .collect(),
+                misplaced: copies
+                    .links
+                    .misplaced_rules()
+                    .iter()
+                    .map(ToString::to_string)
+                    .collect(),
+                is_paused: copies.links.is_paused(),
+                skipped: copies.skipped.load(Ordering::Relaxed),
+            }),
             nodes: range.map(report).collect(),
             view,
         }
@@ -95,6 +131,14 @@ impl ClusterReport {
             out.add("source_error", error.as_str());
         }
         out.add("nodes", self.view.nodes().len());
+        if let Some(copies) = &self.copies {
+            out.add("copies", copies.rules.join(",").as_str());
+            if !copies.misplaced.is_empty() {
+                out.add("copies_misplaced", copies.misplaced.join(",").as_str());
+            }
+            out.add("copies_paused", copies.is_paused);
+            out.add("copies_skipped", copies.skipped);
+        }
     }
 }
 
@@ -137,6 +181,17 @@ impl NodeReport {
         if let Some(state) = &self.state {
             out.add("since", state.since_unix_s);
             out.add("admin", state.admin_url.as_str());
+        }
+        if let Some(copies) = self.copies {
+            out.add("copies", copies.state.name());
+            out.add(
+                "copies_behind_us",
+                u64::try_from(copies.behind.as_micros()).unwrap_or(u64::MAX),
+            );
+            out.add("copies_waiting", copies.waiting_count);
+        }
+        if let Some(error) = &self.copies_error {
+            out.add("copies_error", error.as_str());
         }
     }
 }

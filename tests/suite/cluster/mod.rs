@@ -2,6 +2,7 @@
 
 mod application;
 mod backup;
+mod copies;
 mod etcd;
 mod etcd_access;
 mod file;

@@ -60,6 +60,10 @@ fn is_installed(name: &str) -> bool {
             let probe = Command::new("ruby").args(["-rdalli", "-e", "0"]).output();
             probe.is_ok_and(|output| output.status.success())
         }
+        "PHP client" => {
+            let probe = Command::new("php").args(["--ri", "memcached"]).output();
+            probe.is_ok_and(|output| output.status.success())
+        }
         "Rust client" => has("target/clients/debug/memcache_tls"),
         "SASL modules" => mechanisms().is_some(),
         program => find(program).is_some(),

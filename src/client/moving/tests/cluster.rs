@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use super::Certainty;
 use super::command::{Ended, SimulatedCommand};
+use super::copies::{NodeLinks, is_copied};
 use super::history::{ClientWrite, DELAY_MAX, KeyHistory, number};
 use crate::client::change_feed::Effect;
 use crate::cluster::Node;
+use crate::cluster::copies::CopySafeguard;
 use crate::cluster::own_keys::NODE_CHANGE_RECORD;
 use crate::cluster::placement::{Client, Placement};
 
@@ -26,7 +28,7 @@ const FAULT_COUNT: usize = 4;
 /// Steps of a change. A command that needs more never ends.
 const STEP_COUNT_MAX: usize = 200_000;
 
-const KEYS: [&str; 8] = [
+pub(super) const KEYS: [&str; 8] = [
     "session:1",
     "session:2",
     "session:3",
@@ -62,6 +64,8 @@ pub(super) enum Defect {
     SharedLock,
     UnnoticedRestart,
     UncheckedDelete,
+    /// A rule of second copies is left out.
+    Without(CopySafeguard),
 }
 
 /// Choices of a change. More are zeros, which stand for the usual case.
@@ -201,6 +205,12 @@ pub(super) struct SimulatedCluster {
     command_count: usize,
     value_count: u64,
     story: Option<String>,
+    /// By node; empty without second copies.
+    pub(super) links: Vec<NodeLinks>,
+    /// Last time at which nodes have exchanged copies.
+    pub(super) exchanged: Duration,
+    /// Clients use the next node instead of this one.
+    pub(super) lost: Option<usize>,
 }
 
 pub(super) fn nodes(list: &[usize]) -> Vec<Node> {
@@ -233,6 +243,9 @@ impl SimulatedCluster {
             command_count: 0,
             value_count: 0,
             story: is_narrated.then(String::new),
+            links: Vec::new(),
+            exchanged: Duration::ZERO,
+            lost: None,
         }
     }
 
@@ -253,6 +266,8 @@ impl SimulatedCluster {
             self.client_step()?;
         }
         for changes in 0..change_count {
+            self.choices.end = self.choices.at + CHOICE_COUNT;
+            self.use_copies()?;
             self.choices.end = self.choices.at + CHOICE_COUNT;
             let mut target = self.list.clone();
             while target == self.list {
@@ -426,8 +441,9 @@ impl SimulatedCluster {
         }
     }
 
-    fn pass(&mut self, time: Duration) {
+    pub(super) fn pass(&mut self, time: Duration) {
         self.now += time;
+        self.exchange_until_now();
         if self.now < self.refreshes {
             return;
         }
@@ -523,9 +539,21 @@ impl SimulatedCluster {
         let place = self.choices.below(NODE_COUNT);
         let is_running = self.commands.iter().any(|command| !command.is_suspended);
         let may_lose = is_running || self.has_record(Some(place));
-        let is_empty = self.choices.below(2) == 0 && may_lose;
+        let is_empty = self.choices.below(2) == 0 && may_lose && self.may_lose_items(place);
         let down = Duration::from_millis(1 + self.choices.below(60) as u64);
         self.narrate(|| format!("node {place} is down for {down:?}, empty: {is_empty}"));
+        self.stop_node(place, down, is_empty, |_| true);
+    }
+
+    /// `is_lost` has the keys that can be misses if the node starts empty.
+    pub(super) fn stop_node(
+        &mut self,
+        place: usize,
+        down: Duration,
+        is_empty: bool,
+        is_lost: fn(usize) -> bool,
+    ) {
+        self.stop_links(place, is_empty);
         let node = &mut self.nodes[place];
         node.starts = self.now + down;
         node.entries.clear();
@@ -535,8 +563,8 @@ impl SimulatedCluster {
         }
         let is_changing = self.now < self.published + REFRESH + DELAY_MAX;
         let now = self.now;
-        for history in &mut self.histories {
-            if is_empty {
+        for (key, history) in self.histories.iter_mut().enumerate() {
+            if is_empty && is_lost(key) {
                 history.lose(place, now);
             }
             history.is_unsettled |= is_changing;
@@ -547,10 +575,14 @@ impl SimulatedCluster {
     fn place(&self, client: usize, key: usize) -> usize {
         let list = self.clients[client].list.iter();
         let bits = list.fold(0, |bits, node| bits | 1 << node);
-        OWNERS[bits - 1][key]
+        let (owner, list) = (OWNERS[bits - 1][key], &self.clients[client].list);
+        match self.lost == Some(owner) && is_copied(key) {
+            true => *list.iter().find(|next| **next > owner).unwrap_or(&list[0]),
+            false => owner,
+        }
     }
 
-    fn client_step(&mut self) -> Result<(), String> {
+    pub(super) fn client_step(&mut self) -> Result<(), String> {
         self.pass(Duration::from_micros(300));
         let client = self.choices.below(CLIENT_COUNT);
         let key = self.choices.below(KEYS.len());
@@ -665,6 +697,7 @@ impl SimulatedCluster {
     }
 
     fn log(&mut self, place: usize, key: usize, effect: Effect) {
+        self.note_for_copies(place, KEYS[key].as_bytes());
         self.nodes[place].log.push(LoggedChange {
             at: self.now,
             key: KEYS[key].as_bytes().to_vec(),

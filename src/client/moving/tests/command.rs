@@ -18,6 +18,7 @@ use super::cluster::{
 use crate::client::ClientResult;
 use crate::client::change_feed::{Changes, Effect};
 use crate::client::known_clients::Certainty;
+use crate::cluster::copies::CopySafeguard;
 use crate::cluster::own_keys::is_own_key;
 use crate::cluster::placement::{Client, PlacementRules};
 use crate::protocol::client::archive::ListedItem;
@@ -417,6 +418,12 @@ impl SimulatedCommand {
                 let number = std::str::from_utf8(connection).unwrap().parse().unwrap();
                 reply.set(number != self.number && cluster.is_connected(number));
             }
+            MoveRequest::HasCopies(place, reply) => {
+                let is_pausing = defect != Some(Defect::Without(CopySafeguard::Pause));
+                let has_copies = is_pausing && cluster.has_copies(self.places[*place]);
+                self.wakes = now + LOG_DELAY * u32::from(has_copies);
+                reply.set(has_copies);
+            }
             MoveRequest::FlushPrefix(place, _, reply) => {
                 cluster.nodes[self.places[*place]].raise_counters();
                 reply.set(true);
@@ -474,6 +481,7 @@ impl SimulatedCommand {
     }
 
     fn log(&self, cluster: &mut SimulatedCluster, node: usize, key: &[u8], effect: Effect) {
+        cluster.note_for_copies(node, key);
         let (at, key) = (cluster.now, key.to_vec());
         cluster.narrate(|| {
             let (number, key) = (self.number, String::from_utf8_lossy(&key));

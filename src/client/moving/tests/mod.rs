@@ -9,12 +9,14 @@
 
 mod cluster;
 mod command;
+mod copies;
 mod history;
 
 use std::thread;
 
 use crate::client::known_clients::Certainty;
 use crate::client::loadgen::random::Random;
+use crate::cluster::copies::CopySafeguard;
 use cluster::{Choices, Defect, SimulatedCluster};
 
 /// Most changes of the node list in a run.
@@ -25,9 +27,27 @@ const CHOICE_COUNT_MAX: usize = 4000;
 /// Attempts to find a shorter run that fails.
 const SHORTEN_COUNT: usize = 4000;
 
-/// Changes the list some times. Returns their number, or what goes wrong.
-fn simulate(choices: &[u8], defect: Option<Defect>) -> Result<usize, String> {
-    SimulatedCluster::new(Choices::new(choices), defect, false).run(CHANGE_COUNT)
+/// The nodes of a run.
+#[derive(Clone, Copy)]
+struct Setup {
+    has_copies: bool,
+    defect: Option<Defect>,
+}
+
+impl Setup {
+    fn cluster(self, choices: &[u8], is_narrated: bool) -> SimulatedCluster {
+        let cluster = SimulatedCluster::new(Choices::new(choices), self.defect, is_narrated);
+        if self.has_copies {
+            cluster.with_copies()
+        } else {
+            cluster
+        }
+    }
+
+    /// Changes the list some times. Returns their number, or what goes wrong.
+    fn simulate(self, choices: &[u8]) -> Result<usize, String> {
+        self.cluster(choices, false).run(CHANGE_COUNT)
+    }
 }
 
 /// The choices of a run.
@@ -40,7 +60,7 @@ fn choices(seed: u64) -> Vec<u8> {
 }
 
 /// Removes parts of a run as long as it fails.
-fn shortened(mut choices: Vec<u8>) -> Vec<u8> {
+fn shortened(setup: Setup, mut choices: Vec<u8>) -> Vec<u8> {
     let mut attempts = 0;
     let mut size = choices.len() / 2;
     while size > 0 && attempts < SHORTEN_COUNT {
@@ -49,7 +69,7 @@ fn shortened(mut choices: Vec<u8>) -> Vec<u8> {
             let end = (at + size).min(choices.len());
             let shorter = [&choices[..at], &choices[end..]].concat();
             attempts += 1;
-            match simulate(&shorter, None) {
+            match setup.simulate(&shorter) {
                 Err(_) => choices = shorter,
                 Ok(_) => at = end,
             }
@@ -60,11 +80,11 @@ fn shortened(mut choices: Vec<u8>) -> Vec<u8> {
 }
 
 /// Runs every second seed from this one on, until the list has changed this often. Returns a seed that fails.
-fn failing_seed(first: u64, change_count: u64) -> Option<u64> {
+fn failing_seed(setup: Setup, first: u64, change_count: u64) -> Option<u64> {
     let mut changes = 0;
     let mut seed = first;
     while changes < change_count {
-        match simulate(&choices(seed), None) {
+        match setup.simulate(&choices(seed)) {
             Ok(done) => changes += done as u64,
             Err(_) => return Some(seed),
         }
@@ -73,20 +93,31 @@ fn failing_seed(first: u64, change_count: u64) -> Option<u64> {
     None
 }
 
+fn variable(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |number| number.parse().unwrap())
+}
+
 #[test]
 fn clients_lose_nothing_and_read_no_old_values() {
-    let variable =
-        |name, default: u64| std::env::var(name).map_or(default, |number| number.parse().unwrap());
-    let count = variable("LARDER_NODE_CHANGES", 10_000);
-    let first = variable("LARDER_SEED", 1);
+    change_nodes(false, variable("LARDER_NODE_CHANGES", 10_000));
+}
+
+#[test]
+fn second_copies_bring_no_old_values_and_cost_no_items() {
+    change_nodes(true, variable("LARDER_COPY_NODE_CHANGES", 500));
+}
+
+fn change_nodes(has_copies: bool, count: u64) {
+    let (first, defect) = (variable("LARDER_SEED", 1), None);
+    let setup = Setup { has_copies, defect };
     let failed = thread::scope(|scope| {
-        let others = scope.spawn(|| failing_seed(first + 1, count / 2));
-        let failed = failing_seed(first, count.div_ceil(2));
+        let others = scope.spawn(|| failing_seed(setup, first + 1, count / 2));
+        let failed = failing_seed(setup, first, count.div_ceil(2));
         failed.or(others.join().unwrap())
     });
     if let Some(seed) = failed {
-        let choices = shortened(choices(seed));
-        let mut cluster = SimulatedCluster::new(Choices::new(&choices), None, true);
+        let choices = shortened(setup, choices(seed));
+        let mut cluster = setup.cluster(&choices, true);
         let error = cluster.run(CHANGE_COUNT).unwrap_err();
         panic!("LARDER_SEED={seed}\n{}{error}", cluster.story());
     }
@@ -95,7 +126,11 @@ fn clients_lose_nothing_and_read_no_old_values() {
 /// The simulation is worth its time only if it finds real defects.
 #[track_caller]
 fn finds(defect: Defect) {
-    let is_found = (1..2000).any(|seed| simulate(&choices(seed), Some(defect)).is_err());
+    let setup = Setup {
+        has_copies: matches!(defect, Defect::Without(_)),
+        defect: Some(defect),
+    };
+    let is_found = (1..2000).any(|seed| setup.simulate(&choices(seed)).is_err());
     assert!(is_found, "{defect:?}");
 }
 
@@ -117,4 +152,14 @@ fn the_simulation_finds_a_restart_after_which_nothing_is_compared() {
 #[test]
 fn the_simulation_finds_a_delete_without_a_check() {
     finds(Defect::UncheckedDelete);
+}
+
+#[test]
+fn the_simulation_finds_second_copies_that_go_on_during_a_node_change() {
+    finds(Defect::Without(CopySafeguard::Pause));
+}
+
+#[test]
+fn the_simulation_finds_second_copies_that_stay_over_a_node_change() {
+    finds(Defect::Without(CopySafeguard::Ending));
 }

@@ -1,0 +1,16 @@
+# Sessions with dalli and its default settings. tests/suite/cluster/copies.rs describes arguments, input and output.
+require "dalli"
+require "logger"
+
+Dalli.logger = Logger.new(nil)
+$stdout.sync = true
+count, *servers = ARGV
+# The default of one second is too short for a busy host.
+cache = Dalli::Client.new(servers, socket_timeout: 5)
+keys = Array.new(Integer(count)) { |number| "session:#{number}" }
+$stdin.each_line do |line|
+  command, version = line.split
+  keys.each { |key| cache.set(key, version, 3600) } if command == "write"
+  found = command == "read" ? keys.map { |key| cache.get(key) } : []
+  puts "#{found.count(nil)} #{found.compact.count { |value| value != version }}"
+end
