@@ -81,7 +81,7 @@ const BUDGETS: &[(&str, usize)] = &[
     ("src/protocol", 3750),
     ("src/report", 800),
     ("src/server", 8560),
-    ("src/session", 7680),
+    ("src/session", 7670),
     ("src/stats", 1480),
     ("src/store", 12_000),
 ];

@@ -142,6 +142,7 @@ impl Session {
     }
 
     /// Does one piece of work: a batch of requests, or a part of a long command.
+    #[inline(always)]
     pub(super) fn step(
         &mut self,
         ctx: &mut RequestContext<'_>,
@@ -262,8 +263,7 @@ impl Session {
                 return SessionStep::leave(consumed, Next::Abort);
             }
             let before = ctx.out.len();
-            let block = &input[consumed + request.head_size as usize..consumed + request.size()];
-            let pin = execute::execute(ctx, request, key, block);
+            let pin = execute::execute(ctx, request, key, &input[consumed..]);
             if ctx.must_repeat() {
                 ctx.out.truncate(before);
                 ctx.release_reply();

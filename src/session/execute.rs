@@ -8,7 +8,7 @@ use super::flash_tier::FlashRead;
 use super::legacy_cluster_item::legacy_cluster_item;
 use super::miss_locks::ClientNumber;
 use super::request_context::RequestContext;
-use super::watch::{CHANGE_BITS, COPIES};
+use super::watch::{CHANGE_BITS, COPIES, DETAIL};
 use crate::cluster::config_endpoint::is_reserved_key;
 use crate::protocol::ProtocolError;
 use crate::protocol::admin::streams;
@@ -58,16 +58,16 @@ pub(super) fn with_decoded_key<R>(
     }
 }
 
-/// Executes a request whose data block, if any, has arrived. Returns a value that is too large to copy, with the reply
-/// before it written.
+/// Executes the request at the front of `input`, whose data block, if any, has arrived. Returns a value that is too
+/// large to copy, with the reply before it written.
 pub(super) fn execute(
     ctx: &mut RequestContext<'_>,
     request: &KeyRequest<'_>,
     key: &HashedKey<'_>,
-    block: &[u8],
+    input: &[u8],
 ) -> Option<Pin> {
     if request.base64 {
-        return execute_base64(ctx, request, key, block);
+        return execute_base64(ctx, request, key, input);
     }
     if let Err(denied) = ctx.permits_key(&request.operation, key.bytes, true) {
         let (error, status) = (denied.line(), denied.status());
@@ -80,7 +80,7 @@ pub(super) fn execute(
     if let Operation::Fetch(how) = &request.operation {
         return fetch::<BATCHED>(ctx, request, key, how);
     }
-    execute_other(ctx, request, key, block)
+    execute_other(ctx, request, key, input)
 }
 
 #[cold]
@@ -88,7 +88,7 @@ fn execute_base64(
     ctx: &mut RequestContext<'_>,
     request: &KeyRequest<'_>,
     key: &HashedKey<'_>,
-    block: &[u8],
+    input: &[u8],
 ) -> Option<Pin> {
     let decoded = DecodedKey::decode(request.key)?;
     let request = KeyRequest {
@@ -96,19 +96,19 @@ fn execute_base64(
         base64: false,
         ..*request
     };
-    execute(ctx, &request, &key.with_bytes(request.key, true), block)
+    execute(ctx, &request, &key.with_bytes(request.key, true), input)
 }
 
-/// Executes anything but a fetch that only reads.
+/// Executes anything but a fetch that only reads, and that no client watches.
 #[inline(never)]
 fn execute_other(
     ctx: &mut RequestContext<'_>,
     request: &KeyRequest<'_>,
     key: &HashedKey<'_>,
-    block: &[u8],
+    input: &[u8],
 ) -> Option<Pin> {
     if ctx.watched & COPIES != 0 {
-        return execute_noted(ctx, request, key, block);
+        return execute_noted(ctx, request, key, input);
     }
     match &request.operation {
         Operation::Fetch(how) => return fetch_and_change(ctx, request, key, how),
@@ -123,7 +123,10 @@ fn execute_other(
             }
             return fetch_and_change(ctx, request, key, &how);
         }
-        Operation::Put(put) => store_block(ctx, request, key, put, block),
+        Operation::Put(put) => {
+            let block = &input[request.head_size as usize..request.size()];
+            store_block(ctx, request, key, put, block);
+        }
         Operation::Delete(how) => {
             let status = delete(ctx, request.name, key, how);
             request.reply.deleted(ctx.out, key, status);
@@ -145,10 +148,10 @@ fn execute_noted(
     ctx: &mut RequestContext<'_>,
     request: &KeyRequest<'_>,
     key: &HashedKey<'_>,
-    block: &[u8],
+    input: &[u8],
 ) -> Option<Pin> {
     note_change(ctx, key.bytes, |ctx| {
-        execute_other(ctx, request, key, block)
+        execute_other(ctx, request, key, input)
     })
 }
 
@@ -177,10 +180,7 @@ fn fetch<const CALLER: u8>(
     if counters.sampler.is_due() {
         sample_ahead(ctx, key);
     }
-    if !how.is_read_only() {
-        return execute_other(ctx, request, key, &[]);
-    }
-    if ctx.watched & streams::FETCHERS == 0 && !ctx.detail {
+    if how.is_read_only() && ctx.watched & (streams::FETCHERS | DETAIL) == 0 {
         let (out, copy_size_max) = (&mut *ctx.out, ctx.copy_size_max);
         let found = store.read(key, now, |hit| {
             count_hit(counters, hit, how.no_bump, false);
@@ -189,8 +189,9 @@ fn fetch<const CALLER: u8>(
         if let Some(pin) = found {
             return pin;
         }
+        return fetch_and_change(ctx, request, key, how);
     }
-    fetch_and_change(ctx, request, key, how)
+    execute_other(ctx, request, key, &[])
 }
 
 /// [`fetch`] for misses, for items that the read changes, and for watched clients.
@@ -241,7 +242,7 @@ fn fetch_and_change(
     if ctx.watched & streams::FETCHERS != 0 {
         log_fetch(ctx, key.bytes, seen);
     }
-    if ctx.detail {
+    if ctx.watched & DETAIL != 0 {
         let prefixes = &ctx.shared().prefix_stats;
         prefixes.get(key.bytes, found.is_ok());
     }
@@ -410,7 +411,7 @@ fn delete(
     if ctx.counters().sampler.is_due() {
         sample(ctx, key.bytes, KeyAccess::Delete);
     }
-    if ctx.detail {
+    if ctx.watched & DETAIL != 0 {
         ctx.shared().prefix_stats.delete(key.bytes);
     }
     ctx.log_lookup(key);
@@ -540,7 +541,7 @@ pub(super) fn refuse_block_end(ctx: &mut RequestContext<'_>, request: &KeyReques
 /// Counts and logs a storage request before its value is stored.
 #[inline]
 pub(super) fn lookup_for_put(ctx: &RequestContext<'_>, key: &HashedKey<'_>) {
-    if ctx.detail {
+    if ctx.watched & DETAIL != 0 {
         ctx.shared().prefix_stats.set(key.bytes);
     }
     ctx.log_lookup(key);

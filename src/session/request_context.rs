@@ -31,8 +31,6 @@ pub(super) struct RequestContext<'a> {
     pub(super) client: ClientNumber,
     /// Log streams with watchers, and the other bits of `watch.rs`; `MISS_LOCKS` only if the request can wait.
     pub(super) watched: u32,
-    /// `stats detail` is on.
-    pub(super) detail: bool,
     /// Permissions and rate limit. `None` allows everything. Set it with [`Self::set_rights`].
     pub(super) rights: Option<Arc<UserQuota>>,
     /// See [`GraceRole`]. Every get needs it, so it is computed once.
@@ -66,7 +64,6 @@ impl<'a> RequestContext<'a> {
             getter_role: getter_role(rights.as_deref()),
             rights,
             watched: context.shared.hub.watched(),
-            detail: context.shared.prefix_stats.is_on(),
             copy_size_max: COPY_SIZE_MAX,
             copy_alone_max: COPY_SIZE_MAX,
             first: None,

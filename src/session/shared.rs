@@ -15,7 +15,7 @@ use super::node_copies::NodeCopies;
 use super::runtime_config::RuntimeConfig;
 use super::stats::clients::ClientReport;
 use super::stats::prefix_stats::Prefixes;
-use super::watch::Hub;
+use super::watch::{DETAIL, Hub};
 use crate::cluster::ConfigEndpoint;
 use crate::config::Config;
 use crate::protocol::admin::streams;
@@ -64,6 +64,8 @@ impl Shared {
         registry: Registry,
         authenticator: Authenticator,
     ) -> Self {
+        let hub = Hub::default();
+        hub.set_bit(DETAIL, config.stats_detail);
         Self {
             store,
             history: Mutex::default(),
@@ -71,9 +73,9 @@ impl Shared {
             clock,
             registry,
             measuring_clients: Mutex::default(),
-            hub: Hub::default(),
+            hub,
             runtime_config: RuntimeConfig::new(&config),
-            prefix_stats: Prefixes::new(config.stat_prefix_delimiter, config.stats_detail),
+            prefix_stats: Prefixes::new(config.stat_prefix_delimiter),
             miss_wait: MissWait::default(),
             command_log: CommandLog::default(),
             delayed_flushes: DelayedFlushes::default(),
@@ -123,7 +125,7 @@ impl Shared {
     pub fn current_config(&self) -> Config {
         let mut config = self.start_config.clone();
         self.runtime_config.apply(&mut config);
-        config.stats_detail = self.prefix_stats.is_on();
+        config.stats_detail = self.hub.watched() & DETAIL != 0;
         config.store.lru = self.store.lru();
         config.store.balance = self.store.balance();
         config.store.grace = self.store.grace();

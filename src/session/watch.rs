@@ -39,17 +39,20 @@ pub(super) const MISS_LOCKS: u32 = 1 << 31;
 /// Not a stream: changes are noted for second copies.
 pub(super) const COPIES: u32 = 1 << 30;
 
+/// Not a stream: `stats detail` is on.
+pub(super) const DETAIL: u32 = 1 << 28;
+
 /// Only in the bits of a request: it has changed an item.
 pub(super) const HAS_CHANGED: u32 = 1 << 29;
 
 /// A change of an item must be reported.
 pub(super) const CHANGE_BITS: u32 = streams::CHANGES | MISS_LOCKS | COPIES;
 
-const OTHER_BITS: u32 = MISS_LOCKS | COPIES;
+const OTHER_BITS: u32 = MISS_LOCKS | COPIES | DETAIL;
 
 #[derive(Debug, Default)]
 pub struct Hub {
-    /// Streams with watchers, as bits, [`MISS_LOCKS`] and [`COPIES`]. Workers check only this if there are none.
+    /// Streams with watchers, as bits, and [`OTHER_BITS`]. Workers check only this if there are none.
     watched: AtomicU32,
     /// Orders the lines of all workers.
     next_gid: AtomicU64,
@@ -96,7 +99,7 @@ pub(super) struct HubCounts {
 }
 
 impl Hub {
-    /// Streams with watchers, as bits, [`MISS_LOCKS`] and [`COPIES`].
+    /// Streams with watchers, as bits, and [`OTHER_BITS`].
     pub(super) fn watched(&self) -> u32 {
         self.watched.load(Ordering::Relaxed)
     }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use memchr::memchr;
 use parking_lot::Mutex;
@@ -20,27 +19,17 @@ type PrefixCounts = [u64; 4];
 /// Counters by prefix. A single lock is enough, because `stats detail` is a debugging aid.
 #[derive(Debug)]
 pub struct Prefixes {
-    on: AtomicBool,
     delimiter: u8,
     /// In order, so that a list can go on after any of them.
     counts: Mutex<BTreeMap<Box<[u8]>, PrefixCounts>>,
 }
 
 impl Prefixes {
-    pub(crate) fn new(delimiter: u8, on: bool) -> Self {
+    pub(crate) fn new(delimiter: u8) -> Self {
         Self {
-            on: AtomicBool::new(on),
             delimiter,
             counts: Mutex::default(),
         }
-    }
-
-    pub(crate) fn is_on(&self) -> bool {
-        self.on.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn turn(&self, on: bool) {
-        self.on.store(on, Ordering::Relaxed);
     }
 
     pub(crate) fn get(&self, key: &[u8], hit: bool) {
@@ -101,7 +90,7 @@ mod tests {
 
     #[test]
     fn prefixes_are_counted_up_to_a_bound() {
-        let prefixes = Prefixes::new(b':', true);
+        let prefixes = Prefixes::new(b':');
         for n in 0..PREFIX_COUNT_MAX + 10 {
             prefixes.set(format!("{n}:x").as_bytes());
         }

@@ -22,6 +22,7 @@ use crate::session::stats::slabs::SlabsReport;
 use crate::session::stats::workers;
 use crate::session::stats::writer::{StatsWriter, report};
 use crate::session::stats::{flash, health};
+use crate::session::watch::DETAIL;
 use crate::session::{Session, Shared};
 use crate::time::Now;
 
@@ -66,13 +67,13 @@ pub(in crate::session) fn stats(
         },
         Stats::Detail(Detail::Dump) => incremental::prefixes(session, format),
         Stats::Detail(Detail::On) => {
-            ctx.shared().prefix_stats.turn(true);
-            ctx.detail = true;
+            ctx.shared().hub.set_bit(DETAIL, true);
+            ctx.watched |= DETAIL;
             format.done(ctx.out, reply::OK);
         }
         Stats::Detail(Detail::Off) => {
-            ctx.shared().prefix_stats.turn(false);
-            ctx.detail = false;
+            ctx.shared().hub.set_bit(DETAIL, false);
+            ctx.watched &= !DETAIL;
             format.done(ctx.out, reply::OK);
         }
         Stats::Unknown(_) => format.error(ctx.out, ProtocolError::Unknown, Status::NotFound),
