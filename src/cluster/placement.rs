@@ -129,7 +129,7 @@ impl Client {
     }
 
     /// Text that the client hashes for a node.
-    fn label(self, node: &Node) -> String {
+    pub(super) fn label(self, node: &Node) -> String {
         let (name, port) = (node.name(), node.port());
         let with_port = format!("{name}:{port}");
         match self {

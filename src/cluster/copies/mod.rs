@@ -224,8 +224,7 @@ impl<P: Default> Copies<P> {
         let is_own =
             |node: &Node| node.name() == self.node.name() && node.port() == self.node.port();
         let own = nodes.iter().position(is_own).filter(|_| nodes.len() > 1);
-        let list: String = nodes.iter().map(|node| format!(" {node}")).collect();
-        let list = format!("{list} {}", self.unhashed.join(" "));
+        let list = self.layout(nodes);
         let unhashed: Vec<_> = self
             .unhashed
             .iter()
@@ -274,6 +273,27 @@ impl<P: Default> Copies<P> {
             phase: SharingPhase::Running,
             began: now,
         }
+    }
+
+    /// All that decides where keys are. A node can return with another address, unless a client hashes it.
+    fn layout(&self, nodes: &[Node]) -> String {
+        let mut words = self.unhashed.clone();
+        for node in nodes {
+            let mut labels: Vec<_> = self
+                .rules
+                .iter()
+                .map(|rule| rule.client.label(node))
+                .collect();
+            labels.sort_unstable();
+            labels.dedup();
+            words.push(format!(
+                "{}:{}={}",
+                node.name(),
+                node.port(),
+                labels.join(",")
+            ));
+        }
+        words.join(" ")
     }
 
     fn new_history(&self) -> u64 {
@@ -489,6 +509,12 @@ impl<P: Default> Copies<P> {
     /// Follows the node list and node changes, and does a step of each walk. Call it every few milliseconds, from one
     /// thread. True if there is more to do now.
     pub fn maintain(&self, nodes: &[Node], items: &dyn NodeItems<P>) -> bool {
+        let listed = Some(self.sharing.read())
+            .filter(|sharing| sharing.nodes != nodes)
+            .map(|sharing| self.layout(&sharing.nodes));
+        if listed.is_some_and(|listed| listed == self.layout(nodes)) {
+            self.sharing.write().nodes = nodes.to_vec();
+        }
         let (now, sharing) = (items.now(), self.sharing.read());
         self.is_running(&sharing, items);
         let is_changing = self.saw_node_change.load(Ordering::SeqCst);

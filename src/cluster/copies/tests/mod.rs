@@ -157,6 +157,9 @@ fn no_item_is_lost_with_one_node_or_at_its_return() {
         let values = |pair: &NodePair, at| [0, 1, 2, 3, 4, 5].map(|key| pair.value(at, key));
         let mut expected = [Some(first); KEYS.len()];
         assert_eq!(values(&pair, 1 - dead), expected);
+        if seed % 2 == 1 {
+            pair.list = &pair::MOVED_NODES;
+        }
         pair.pass(200);
         for key in [0, 3, 4] {
             pair.write(1 - dead, key, pair.now, key != 4);

@@ -39,6 +39,10 @@ const WAKE_TIME: u64 = 40;
 static NODES: LazyLock<[Node; 2]> =
     LazyLock::new(|| ["a|10.0.0.1|1", "b|10.0.0.2|1"].map(|node| node.parse().unwrap()));
 
+/// The same with other addresses.
+pub(super) static MOVED_NODES: LazyLock<[Node; 2]> =
+    LazyLock::new(|| ["a|10.0.1.1|1", "b|10.0.1.2|1"].map(|node| node.parse().unwrap()));
+
 pub(super) fn owner_of(key: &str) -> usize {
     let placement = Placement::new(Client::Gomemcache, &*NODES, &[]);
     placement.owner(key.as_bytes()).unwrap()
@@ -112,6 +116,7 @@ pub(super) struct NodePair {
     pub(super) random: Random,
     limits: CopyLimits,
     pub(super) now: u64,
+    pub(super) list: &'static [Node; 2],
     pub(super) nodes: [PairNode; 2],
     /// By time and order; each for a node.
     events: BTreeMap<(u64, u64), (usize, PairEvent)>,
@@ -140,6 +145,7 @@ impl NodePair {
             random,
             limits,
             now: BEGIN,
+            list: &NODES,
             nodes: Default::default(),
             events: BTreeMap::new(),
             counter: 0,
@@ -226,7 +232,7 @@ impl NodePair {
         };
         match event {
             PairEvent::Send if node.asking.is_none() => {
-                let request = copies.request(0, &NODES[other], items).unwrap();
+                let request = copies.request(0, &copies.other_nodes()[0], items).unwrap();
                 let connection = self.counter;
                 node.asking = Some((connection, request.clone()));
                 self.transmit(other, PairEvent::Request(connection, Box::new(request)));
@@ -268,7 +274,7 @@ impl NodePair {
             let status = node
                 .copies
                 .as_ref()
-                .and_then(|it| it.status(&NODES[1 - at], Duration::ZERO));
+                .and_then(|it| it.status(&self.list[1 - at], Duration::ZERO));
             status.is_some_and(|status| status.state == CopyState::Unproven)
         };
         if self.nodes.iter().all(|node| node.started > BEGIN) && is_unproven(&self.nodes[at]) {
@@ -279,7 +285,7 @@ impl NodePair {
         let Some(copies) = node.copies.as_ref().filter(|_| node.frozen.is_none()) else {
             return;
         };
-        copies.maintain(&*NODES, &node.items);
+        copies.maintain(self.list, &node.items);
         let opens = !node.is_open && copies.is_filled();
         let is_together = self.disturbed.iter().all(|time| time + RECOVERY < self.now);
         if opens {
@@ -296,10 +302,15 @@ impl NodePair {
     }
 
     fn start(&mut self, at: usize) {
-        let copies = small_copies(&NODES[at], &["s:"], self.limits, self.random.below(1 << 60));
+        let copies = small_copies(
+            &self.list[at],
+            &["s:"],
+            self.limits,
+            self.random.below(1 << 60),
+        );
         let node = &mut self.nodes[at];
         *node.items.values.borrow_mut() = node.disk.values.clone();
-        copies.start(&*NODES, node.disk.links.clone(), &node.items);
+        copies.start(self.list, node.disk.links.clone(), &node.items);
         (node.copies, node.started) = (Some(copies), self.now);
         // Both at once at the beginning.
         node.is_open = self.now == BEGIN;
