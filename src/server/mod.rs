@@ -250,7 +250,12 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
+        let was_sharing = self.copies.is_some();
         self.halt(false);
+        // The start has ended early, and the items go back into their file.
+        if was_sharing {
+            self.shared.save_copies();
+        }
         self.storage.close(&self.shared.store, &self.shared.clock);
     }
 }

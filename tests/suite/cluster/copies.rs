@@ -144,6 +144,12 @@ fn set(client: &mut Client, key: &str, value: &str) {
     );
 }
 
+fn thread_names(pid: u32) -> String {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("a process");
+    let name = |thread: std::fs::DirEntry| std::fs::read_to_string(thread.path().join("comm")).ok();
+    threads.flatten().filter_map(name).collect()
+}
+
 fn value(server: &Server, key: &str) -> Option<String> {
     server.connect().list(&format!("get {key}")).get(1).cloned()
 }
@@ -293,6 +299,14 @@ fn a_warm_restart_keeps_its_items_and_takes_what_has_changed_meanwhile() {
     cluster.servers[1]
         .connect()
         .ask(format!("delete {}\r\n", keys[1]), "DELETED\r\n");
+    // A start that waits for the other node is interrupted.
+    cluster.servers[1].pause();
+    cluster.start(0);
+    assert!(wait_until(
+        || thread_names(cluster.servers[0].pid()).contains("larder-link")
+    ));
+    cluster.stop(0, Signal::TERM);
+    cluster.servers[1].signal(Signal::CONT);
     // Both are down for a time.
     cluster.stop(1, Signal::TERM);
     cluster.start(0);
