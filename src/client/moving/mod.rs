@@ -224,6 +224,19 @@ fn run(
         }
     }
     nodes.check_settings(&routes)?;
+    match work {
+        Work::Clean if places.len() < routes.nodes.len() && nodes.keep_copies()? => {
+            return Err(ClientError::ConditionFailed(
+                "this would delete the second copies of a node that is down: start it first",
+            ));
+        }
+        Work::Look | Work::LookForUnused if nodes.keep_copies()? => {
+            context.warn(
+                "second copies (--copies) count as unused here; they are made again afterwards",
+            );
+        }
+        _ => {}
+    }
     if matches!(work, Work::Move) {
         context.print_status(known.text().trim_end());
     }

@@ -98,6 +98,21 @@ impl<'c> CacheNodes<'c> {
         }
     }
 
+    /// A node runs with `--copies`.
+    pub(super) fn keep_copies(&mut self) -> ClientResult<bool> {
+        for (_, node) in self.each() {
+            if node
+                .connection
+                .stats_if_any(&[b"cluster"])?
+                .get("copies")
+                .is_some()
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     fn node(&mut self, place: Place) -> ClientResult<&mut CacheNode> {
         let node = self.all.get_mut(place).and_then(Option::as_mut);
         node.ok_or(ClientError::NotFound)

@@ -10,7 +10,7 @@ use super::application::Application;
 use super::moving::{change, connect, name, node, owner};
 use crate::admin::{admin_address, get, scrape};
 use crate::support::authority::Authority;
-use crate::support::cli::{larder, larder_json, larder_ok};
+use crate::support::cli::{larder, larder_fails, larder_json, larder_ok};
 use crate::support::process::{thread_count, wait_until};
 use crate::support::server::free_port;
 use crate::support::third_party::{needs, python, root};
@@ -417,6 +417,14 @@ fn a_lost_node_and_one_without_copies_are_reported() {
     );
     cluster.stop(1, Signal::KILL);
     set(&mut cluster.servers[0].connect(), &keys[0], "2");
+    let clean = ["cluster", "clean", "--placement", "gomemcache"];
+    larder_fails(
+        &name(&cluster.servers[0]),
+        &clean,
+        1,
+        "copies of a node that is down",
+    );
+    assert_eq!(cluster.servers[0].connect().stat("curr_items"), 200);
     let metric = "larder_copies_behind_seconds";
     await_report(&cluster.servers[0], "behind, 1 changes wait", metric, 5.0);
     cluster.flags.clear();
