@@ -49,6 +49,9 @@ pub const COPY_SIZE_MAX: usize = 32 << 10;
 /// no extra system call, and one copy less.
 pub const COPY_ALONE_MAX: usize = 3 << 10;
 
+/// Longest value that is compressed, in bytes. A longer one is sent from where it is stored.
+pub const COMPRESSED_VALUE_SIZE_MAX: usize = COPY_ALONE_MAX;
+
 /// Reply size at which a session stops and waits for a flush, in bytes.
 pub const OUTPUT_SIZE_HIGH: usize = 64 << 10;
 
@@ -205,3 +208,6 @@ pub const ITEM_SAMPLE_COUNT: usize = 1024;
 
 /// A thread without a heartbeat for this time is reported as stuck, in seconds.
 pub const THREAD_STUCK_AFTER_S: u64 = 5;
+
+/// Whole seconds of the clock that pass before a client is read again after a failed login.
+pub const LOGIN_FAILURE_PAUSE_S: u32 = 1;

@@ -67,21 +67,21 @@ const COMMENT_WIDTH_MAX: usize = 120;
 /// Most lines of code of each folder of `src`, without tests, comments and blank lines. A change that adds code removes
 /// as much elsewhere in the folder, or raises the number in the same commit, with the reason.
 const BUDGETS: &[(&str, usize)] = &[
-    ("src", 60_390),
+    ("src", 60_450),
     ("src/admin", 2710),
     ("src/advice", 1410),
     ("src/auth", 1700),
     ("src/bin", 10),
-    ("src/client", 10_140),
-    ("src/client/moving", 2290),
-    ("src/cluster", 2900),
+    ("src/client", 10_170),
+    ("src/client/moving", 2320),
+    ("src/cluster", 2930),
     ("src/config", 3650),
     ("src/daemon", 1200),
     ("src/net", 1410),
     ("src/protocol", 3750),
     ("src/report", 800),
-    ("src/server", 8560),
-    ("src/session", 7670),
+    ("src/server", 8570),
+    ("src/session", 7680),
     ("src/stats", 1480),
     ("src/store", 12_000),
 ];

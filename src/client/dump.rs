@@ -30,9 +30,9 @@ use rustix::fs::{Access, access};
 use serde_json::json;
 
 use super::connection::error_text;
+use super::detect_placement::{Certainty, KnownClients};
 use super::key::{is_nameable, key_prefix, shown};
 use super::key_file::{Fingerprint, FingerprintFile, KeyFile};
-use super::known_clients::{Certainty, KnownClients};
 use super::load::{Archive, named_file};
 use super::progress::CopyProgress;
 use super::server_clock::ServerClock;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use super::detect_placement::{Certainty, KnownClients};
 use super::key::shown;
-use super::known_clients::{Certainty, KnownClients};
 use super::node_lists::Published;
 use super::{ClientResult, CommandOutput};
 use crate::cluster::{Node, NodeList};

@@ -27,10 +27,10 @@ use super::api::DumpCursor;
 use super::arena::ItemHandle;
 use super::codec::Dictionary;
 use super::shared_text::SharedText;
-use crate::limits::COPY_ALONE_MAX;
+use crate::limits::COMPRESSED_VALUE_SIZE_MAX;
 
-/// Sizes of values that are compressed. Shorter ones shrink too little, longer ones are sent from where they are.
-pub(super) const SIZES: RangeInclusive<usize> = 48..=COPY_ALONE_MAX;
+/// Sizes of values that are compressed. Shorter ones shrink too little.
+pub(super) const SIZES: RangeInclusive<usize> = 48..=COMPRESSED_VALUE_SIZE_MAX;
 
 /// Bytes before a compressed value.
 pub(super) const PREFIX_SIZE: usize = 2;

@@ -30,7 +30,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde_json::json;
 
-use super::known_clients::{Certainty, KnownClients};
+use super::detect_placement::{Certainty, KnownClients};
 use super::node_change_report as report;
 use super::node_lists::{self, Published};
 use super::{CliContext, ClientError, ClientResult, seconds};

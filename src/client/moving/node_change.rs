@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::change_feed::Effect;
+use super::super::detect_placement::Certainty;
 use super::super::key::is_nameable;
-use super::super::known_clients::Certainty;
 use super::super::node_change_report::MoveCounts;
 use super::super::{ClientError, ClientResult};
 use super::copy_numbers::{COPY_END, CopyNumbers};

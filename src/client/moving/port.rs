@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::super::ClientResult;
 use super::super::change_feed::Changes;
-use super::super::known_clients::Certainty;
+use super::super::detect_placement::Certainty;
 use super::routes::Routes;
 use crate::protocol::client::archive::ListedItem;
 

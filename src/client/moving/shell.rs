@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::super::change_feed::ChangeFeed;
 use super::super::connection::text;
-use super::super::known_clients::{Certainty, KnownClients};
+use super::super::detect_placement::{Certainty, KnownClients};
 use super::super::node_lists::{self, Published};
 use super::super::{CliContext, ClientError, ClientResult};
 use super::cache_node::{CacheNode, now};

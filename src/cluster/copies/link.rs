@@ -21,7 +21,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::evidence::Verdict;
-use super::items::{CopyLimits, CopySafeguard as Safeguard, NodeItems};
+use super::items::NodeItems;
+use super::limits::{CopyLimits, CopySafeguard as Safeguard};
 use super::message::{CopyReply, CopyRequest, KeyChange, LinkBatch, LinkPosition};
 
 /// Changes on both sides count as simultaneous if each side knew all of the other one up to this long before.
@@ -241,7 +242,7 @@ impl<P: Default> Link<P> {
         items: &dyn NodeItems<P>,
         list: impl Fn(&mut P) -> Option<Vec<Vec<u8>>>,
     ) -> bool {
-        let is_aged = |used: &mut Duration| items.now() > *used + self.limits.aging;
+        let is_aged = |used: &mut Duration| items.now() > *used + self.limits.silence_max;
         if !self.is_owner
             && self.is_established()
             && self.limits.has(Safeguard::Aging)

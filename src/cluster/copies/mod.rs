@@ -5,6 +5,7 @@
 //!    Link       one side of the exchange between an owner and a holder     link.rs, message.rs
 //!    Evidence   whether a rule names the right client                      evidence.rs
 //!   NodeItems   the store and the clock                                    items.rs
+//!   CopyLimits  sizes and times                                            limits.rs
 //! ```
 //!
 //! `session/copies.rs` notes the changes of clients, `server/copies.rs` sends the requests, and
@@ -15,6 +16,7 @@
 
 mod evidence;
 mod items;
+mod limits;
 mod link;
 mod message;
 #[cfg(test)]
@@ -29,8 +31,9 @@ use parking_lot::{Mutex, RwLock};
 use twox_hash::XxHash64;
 
 pub use evidence::PROOF_KEY_COUNT;
-pub(crate) use items::CopySafeguard;
-pub use items::{CopyLimits, NodeItems};
+pub use items::NodeItems;
+pub use limits::CopyLimits;
+pub(crate) use limits::CopySafeguard;
 pub use link::SavedLink;
 pub use message::{CopiedItem, CopyReply, CopyRequest};
 
@@ -44,7 +47,7 @@ use crate::named_enum::named_enum;
 use evidence::{Evidence, Verdict};
 use link::{GAP_TIME, Link};
 
-/// An owner that was heard within this time is alive, so its copies can be dropped.
+/// When links end, the copies of an owner are dropped only if it was heard within this time.
 const ALIVE_TIME: Duration = Duration::from_secs(3);
 
 /// Clients try a node again within this time after its return.

@@ -8,7 +8,7 @@ use std::task::Waker;
 use arc_swap::{ArcSwap, Guard};
 use zeroize::Zeroizing;
 
-use super::failed_logins::FailedLogins;
+use super::failed_login_log::FailedLoginLog;
 use crate::auth::users_file::{self, UsersFormat};
 use crate::auth::{FileError, HashTask, LoginSuccess, Users};
 use crate::config::Config;
@@ -85,7 +85,7 @@ pub struct Authenticator {
     pub(crate) sasl: bool,
     /// Incremented by a reload.
     generation: AtomicU32,
-    pub failed_logins: FailedLogins,
+    pub failed_logins: FailedLoginLog,
 }
 
 impl Authenticator {
@@ -102,7 +102,7 @@ impl Authenticator {
             text: config.auth_file.is_some(),
             sasl: config.sasl,
             generation: AtomicU32::new(0),
-            failed_logins: FailedLogins::default(),
+            failed_logins: FailedLoginLog::default(),
         })
     }
 

@@ -103,7 +103,7 @@ pub(crate) struct Unauthenticated {
     pub(crate) replied_size: usize,
     pub(crate) failures: u8,
     /// After a failed login, no input is read until this uptime.
-    pub(crate) locked_out_until_s: Option<u32>,
+    pub(crate) paused_until_s: Option<u32>,
     pub(crate) pending: Option<PendingHash>,
     pub(crate) exchange: Option<Exchange>,
     /// The user of the last attempt, if it exists.

@@ -149,7 +149,7 @@ impl Session {
         if let Some(pending) = client.pending.take() {
             return resume(ctx, client, pending);
         }
-        if let Some(until_s) = client.locked_out_until_s
+        if let Some(until_s) = client.paused_until_s
             && ctx.now().uptime_s < until_s
         {
             return SessionStep::wait(0, WaitLimit::until(until_s));

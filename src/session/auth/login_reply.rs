@@ -3,6 +3,7 @@
 use super::authenticator::HashJob;
 use super::identity::{PendingHash, Unauthenticated};
 use crate::auth::LoginResult;
+use crate::limits::LOGIN_FAILURE_PAUSE_S;
 use crate::protocol::binary::{AUTHENTICATED, Status, reply};
 use crate::protocol::{ProtocolError, ReplyFormat};
 use crate::session::request_context::RequestContext;
@@ -44,8 +45,8 @@ pub(super) fn answer_login(
             format.error(ctx.out, ProtocolError::LoginFailed, Status::Refused);
             client.exchange = None;
             client.failures += 1;
-            let until_s = ctx.now().uptime_s + 1;
-            client.locked_out_until_s = Some(until_s);
+            let until_s = ctx.now().uptime_s + LOGIN_FAILURE_PAUSE_S;
+            client.paused_until_s = Some(until_s);
             SessionStep::wait(consumed, WaitLimit::until(until_s))
         }
         LoginResult::Slow(task) => {

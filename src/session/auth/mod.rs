@@ -4,7 +4,7 @@ pub(crate) mod acl;
 #[cfg(test)]
 mod acl_tests;
 pub(crate) mod authenticator;
-mod failed_logins;
+mod failed_login_log;
 pub(crate) mod identity;
 #[cfg(test)]
 mod identity_tests;

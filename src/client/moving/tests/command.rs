@@ -17,7 +17,7 @@ use super::cluster::{
 };
 use crate::client::ClientResult;
 use crate::client::change_feed::{Changes, Effect};
-use crate::client::known_clients::Certainty;
+use crate::client::detect_placement::Certainty;
 use crate::cluster::copies::CopySafeguard;
 use crate::cluster::own_keys::is_own_key;
 use crate::cluster::placement::{Client, PlacementRules};

@@ -14,7 +14,7 @@ mod history;
 
 use std::thread;
 
-use crate::client::known_clients::Certainty;
+use crate::client::detect_placement::Certainty;
 use crate::client::loadgen::random::Random;
 use crate::cluster::copies::CopySafeguard;
 use cluster::{Choices, Defect, SimulatedCluster};

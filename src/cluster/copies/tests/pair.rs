@@ -137,7 +137,7 @@ impl NodePair {
         let mut random = Random::new(seed);
         let limits = CopyLimits {
             note_count: [1, 2, 100, 100][usize::try_from(random.below(4)).unwrap()],
-            aging: Duration::from_millis(AGING),
+            silence_max: Duration::from_millis(AGING),
             omitted,
             ..CopyLimits::default()
         };

@@ -14,7 +14,7 @@ const ADDRESS_COUNT_MAX: usize = 20;
 const OTHERS: &str = "others";
 
 #[derive(Default)]
-pub struct FailedLogins {
+pub struct FailedLoginLog {
     /// Since the last lines.
     by_address: Mutex<BTreeMap<String, AddressFailures>>,
     /// Address and user of the last one.
@@ -28,7 +28,7 @@ struct AddressFailures {
     user: Option<Arc<str>>,
 }
 
-impl FailedLogins {
+impl FailedLoginLog {
     /// `user` must exist.
     pub(super) fn add(&self, address: String, user: Option<Arc<str>>) {
         let user_text = user.as_ref().map(|user| format!(" user={user:?}"));
