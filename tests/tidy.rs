@@ -67,7 +67,7 @@ const COMMENT_WIDTH_MAX: usize = 120;
 /// Most lines of code of each folder of `src`, without tests, comments and blank lines. A change that adds code removes
 /// as much elsewhere in the folder, or raises the number in the same commit, with the reason.
 const BUDGETS: &[(&str, usize)] = &[
-    ("src", 60_450),
+    ("src", 60_460),
     ("src/admin", 2710),
     ("src/advice", 1410),
     ("src/auth", 1700),
@@ -81,7 +81,7 @@ const BUDGETS: &[(&str, usize)] = &[
     ("src/protocol", 3750),
     ("src/report", 800),
     ("src/server", 8570),
-    ("src/session", 7680),
+    ("src/session", 7690),
     ("src/stats", 1480),
     ("src/store", 12_000),
 ];

@@ -60,6 +60,7 @@ pub(super) fn with_decoded_key<R>(
 
 /// Executes the request at the front of `input`, whose data block, if any, has arrived. Returns a value that is too
 /// large to copy, with the reply before it written.
+#[inline(always)]
 pub(super) fn execute(
     ctx: &mut RequestContext<'_>,
     request: &KeyRequest<'_>,
@@ -78,9 +79,20 @@ pub(super) fn execute(
         ctx.counters().cmd_meta.add(1);
     }
     if let Operation::Fetch(how) = &request.operation {
-        return fetch::<BATCHED>(ctx, request, key, how);
+        return fetch_batched(ctx, request, key, how);
     }
     execute_other(ctx, request, key, input)
+}
+
+/// Not inlined: other requests would pay for its registers.
+#[inline(never)]
+fn fetch_batched(
+    ctx: &mut RequestContext<'_>,
+    request: &KeyRequest<'_>,
+    key: &HashedKey<'_>,
+    how: &Fetch,
+) -> Option<Pin> {
+    fetch::<BATCHED>(ctx, request, key, how)
 }
 
 #[cold]
