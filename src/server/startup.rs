@@ -4,7 +4,7 @@
 //! The clock and maintenance run already, but clients are not served yet; new connections wait. Serving before the
 //! last item is loaded would be wrong: a value that a client deletes could return from the file.
 
-use std::cell::RefCell;
+use std::cell::{LazyCell, RefCell};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -59,9 +59,10 @@ impl StartingServer {
     /// then drop this. A core loads a few million items a second.
     pub fn load(&mut self, progress: &dyn Fn()) -> bool {
         let server = &mut self.server;
-        let progress = RefCell::new(ProgressReporter::new(progress));
+        // Nothing is reported unless a file has something to load.
+        let reporter = LazyCell::new(|| RefCell::new(ProgressReporter::new(progress)));
         let may_continue = || {
-            progress.borrow_mut().update(Instant::now());
+            reporter.borrow_mut().update(Instant::now());
             server.requests.is_empty()
         };
         server.storage.load(&server.shared, &may_continue)

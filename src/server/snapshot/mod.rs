@@ -246,6 +246,8 @@ impl ItemFile for Snapshots {
         kept_unix_s: Option<i64>,
         may_continue: &dyn Fn() -> bool,
     ) -> bool {
+        // Reports the begin. A stop request is noticed below.
+        may_continue();
         let Shared { store, clock, .. } = shared;
         let secret = self.secret.as_deref();
         let current = self.locked.lock();
