@@ -18,9 +18,9 @@ use crate::support::{Client, Server};
 /// Maximum resident memory of an idle connection, in bytes.
 const IDLE_CONNECTION_SIZE_MAX: u64 = 512;
 
-/// Maximum resident memory of a full server: `-m`, 5 % and 16 MiB.
+/// Maximum resident memory of a full server: `-m`, 5 % and 18 MiB, most of which is the code of a debug build.
 fn bound(limit_mib: u64) -> u64 {
-    (limit_mib << 20) / 100 * 105 + (16 << 20)
+    (limit_mib << 20) / 100 * 105 + (18 << 20)
 }
 
 /// MiB written in the churn test. `make soak` sets more.

@@ -78,6 +78,8 @@ fn start() -> (Server, SocketAddr) {
         "-Z",
         "-o",
         &words,
+        "--copies=s:=dalli",
+        "--cluster-state=FOLDER/nodes",
         "--admin",
         "127.0.0.1:0",
         "--snapshot",

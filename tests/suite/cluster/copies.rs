@@ -45,6 +45,19 @@ impl CopyCluster {
         let cluster = Self::unconnected(count, flags);
         connect(&cluster.servers);
         cluster.await_states("unproven");
+        // A node saves its list a moment after it has got it.
+        let is_saved = |server: &Server| {
+            let file = cluster
+                .folder
+                .path()
+                .join(format!("{}.state", server.address().port()));
+            let text = std::fs::read_to_string(file).unwrap_or_default();
+            cluster
+                .servers
+                .iter()
+                .all(|listed| text.contains(&node(listed)))
+        };
+        assert!(wait_until(|| cluster.servers.iter().all(is_saved)));
         cluster
     }
 
