@@ -111,7 +111,7 @@ fn execute_base64(
     execute(ctx, &request, &key.with_bytes(request.key, true), input)
 }
 
-/// Executes anything but a fetch that only reads, and that no client watches.
+/// Executes all requests except plain reads. A read is not plain if it changes its item, or if it is logged.
 #[inline(never)]
 fn execute_other(
     ctx: &mut RequestContext<'_>,

@@ -262,8 +262,8 @@ impl History {
         })
     }
 
-    /// The shortest span that shows the fall has its exact begin. The level before is that of the best groups: so many
-    /// quarters.
+    /// The shortest span that shows the fall has its exact begin. The level before is quartile number `quarters` of the
+    /// groups, counted from the best.
     fn find_fall(&self, least: f64, quarters: usize, level: Level) -> Option<Change> {
         let mut spans = [Span::Quarter, Span::Hour, Span::Day].into_iter();
         let mut now = None;

@@ -60,7 +60,7 @@ impl Notice {
         if is_due { Self::Due } else { Self::None }
     }
 
-    /// True if it belongs into the next batch.
+    /// True if it belongs in the next batch.
     fn offer(&mut self) -> bool {
         if *self == Self::Due {
             *self = Self::Offered;
