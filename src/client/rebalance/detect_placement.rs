@@ -156,16 +156,20 @@ impl KnownClients {
             .to_owned()
     }
 
-    /// Keeps only the hashing schemes that were also found by `now`, a later detection. Returns false if none remain.
-    /// Also returns false if `now` found an additional prefix that clients do not hash, because the keys with that
-    /// prefix have been migrated to the wrong nodes.
-    pub(in crate::client) fn restrict(&mut self, now: &Self) -> bool {
+    /// Keeps only the hashing schemes that were also found by `later`, a later detection, and returns how certain they
+    /// are. The result is `Unknown` if none remain. It is also `Unknown` if `later` found an additional prefix that
+    /// clients do not hash, because the keys with that prefix have been migrated to the wrong nodes.
+    pub(in crate::client) fn restrict(&mut self, later: &Self) -> Certainty {
         let rules = &mut self.rules;
         rules
             .clients
-            .retain(|client| now.rules.clients.contains(client));
-        let mut unhashed = now.rules.unhashed.iter();
-        !rules.clients.is_empty() && unhashed.all(|prefix| rules.unhashed.contains(prefix))
+            .retain(|client| later.rules.clients.contains(client));
+        let mut unhashed = later.rules.unhashed.iter();
+        if !rules.clients.is_empty() && unhashed.all(|prefix| rules.unhashed.contains(prefix)) {
+            Certainty::Seen
+        } else {
+            Certainty::Unknown
+        }
     }
 
     /// Parses the output of [`Self::names`]. If any name is not recognized, the schemes are treated as unknown.

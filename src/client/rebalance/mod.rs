@@ -44,6 +44,7 @@ use record::RebalanceRecord;
 use rules::node_change::{NodeChange, RebalanceOptions};
 use rules::port::{Place, Port};
 use rules::routes::Routes;
+use summary::Cleanup;
 
 /// The default for the time within which every client polls the node list.
 const REFRESH_DEFAULT: Duration = Duration::from_secs(90);
@@ -93,19 +94,26 @@ pub(super) fn change(
     run(context, options, [old, &new, old], known, work)
 }
 
-/// Finishes a rebalance that was interrupted after its keys had been migrated. Returns false if there is none.
-pub(super) fn resume(context: &CliContext, options: &MoveArgs) -> ClientResult<bool> {
+/// Whether [`resume`] found an interrupted rebalance, and finished it.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum Resumed {
+    Yes,
+    No,
+}
+
+/// Finishes a rebalance that was interrupted after its keys had been migrated, if there is one.
+pub(super) fn resume(context: &CliContext, options: &MoveArgs) -> ClientResult<Resumed> {
     if options.no_move || options.dry_run {
-        return Ok(false);
+        return Ok(Resumed::No);
     }
     let listed = node_lists::node_list(context)?;
     let found = ask_nodes(context, &listed, RebalanceRecord::find)?;
     let Some((record, [old, new], known)) = found.as_deref().and_then(unfinished) else {
-        return Ok(false);
+        return Ok(Resumed::No);
     };
     if ![old.nodes(), new.nodes()].contains(&listed.nodes()) {
         // The list has since been changed by other means.
-        return Ok(false);
+        return Ok(Resumed::No);
     }
     context.print_status("finishing an interrupted rebalance");
     let new = match listed.nodes() == new.nodes() {
@@ -114,7 +122,7 @@ pub(super) fn resume(context: &CliContext, options: &MoveArgs) -> ClientResult<b
     };
     let (lists, work) = ([&old, new, &listed], Work::Resume(record));
     run(context, options, lists, known, work)?;
-    Ok(true)
+    Ok(Resumed::Yes)
 }
 
 /// Deletes orphaned keys: items on nodes where no client looks for them.
@@ -123,7 +131,7 @@ pub(super) fn clean(context: &CliContext, dry_run: bool) -> ClientResult<()> {
         dry_run,
         ..MoveArgs::default()
     };
-    if resume(context, &options)? {
+    if resume(context, &options)? == Resumed::Yes {
         return Ok(());
     }
     let list = node_lists::node_list(context)?;
@@ -316,8 +324,8 @@ fn drive(
         let (known, counts) = (&cluster.known, &change.counts);
         context.show(match operation.work {
             Work::Look => summary::plan(known, counts),
-            Work::DryRunClean => summary::cleaned(known, counts, true),
-            Work::Clean => summary::cleaned(known, counts, false),
+            Work::DryRunClean => summary::cleaned(known, counts, Cleanup::DryRun),
+            Work::Clean => summary::cleaned(known, counts, Cleanup::Done),
             Work::Move | Work::Resume(_) => {
                 // A command that resumed at the cleanup stage has not published a list itself.
                 let published = cluster.published.unwrap_or_else(|| Published {

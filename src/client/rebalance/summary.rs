@@ -65,14 +65,21 @@ pub(in crate::client) fn plan(known: &KnownClients, counts: &MigrationCounts) ->
     (text, json)
 }
 
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(in crate::client) enum Cleanup {
+    DryRun,
+    Done,
+}
+
 pub(in crate::client) fn cleaned(
     known: &KnownClients,
     counts: &MigrationCounts,
-    dry_run: bool,
+    cleanup: Cleanup,
 ) -> CommandOutput {
-    let (unused, what) = match dry_run {
-        true => (counts.unused, "would be deleted"),
-        false => (counts.removed, "deleted"),
+    let dry_run = cleanup == Cleanup::DryRun;
+    let (unused, what) = match cleanup {
+        Cleanup::DryRun => (counts.unused, "would be deleted"),
+        Cleanup::Done => (counts.removed, "deleted"),
     };
     let (unused_text, all_text) = (units::count(unused), units::count(counts.items));
     (

@@ -15,9 +15,9 @@ use serde_json::json;
 use crate::client::key::{Key, shown};
 use crate::client::output::report::{align, help, list_text, number_or_text};
 use crate::client::rebalance;
-use crate::client::rebalance::MoveArgs;
 use crate::client::rebalance::nodes::node_lists;
 use crate::client::rebalance::nodes::node_lists::node_list;
+use crate::client::rebalance::{MoveArgs, Resumed};
 use crate::client::{CliContext, ClientError, ClientResult};
 use crate::cluster::placement::{Client, Placement};
 use crate::cluster::{Node, NodeList};
@@ -144,22 +144,26 @@ pub(in crate::client) fn run(context: &CliContext, command: &ClusterCommand) -> 
         ClusterCommand::Owner(options) => owner(context, options),
         ClusterCommand::Join { node, options } => change(context, options, |_, nodes, resumed| {
             let node = node.entry(nodes)?;
-            let is_done = resumed && nodes.contains(&node);
+            let is_done = resumed == Resumed::Yes && nodes.contains(&node);
             // The node may already be listed under another address.
             nodes.retain(|other| !other.is_same_node(&node));
             nodes.push(node);
-            Ok(is_done)
+            Ok(if is_done {
+                ListEdit::AlreadyApplied
+            } else {
+                ListEdit::Apply
+            })
         }),
         ClusterCommand::Leave { name, options } => {
             change(context, options, |old, nodes, resumed| {
                 match find(nodes, name)? {
                     Some(index) => drop(nodes.remove(index)),
-                    None if resumed => return Ok(true),
+                    None if resumed == Resumed::Yes => return Ok(ListEdit::AlreadyApplied),
                     // The node has already been removed, but some node still serves an older list, so publish it again.
                     None if !node_lists::is_served_by_all(context, old)? => {}
                     None => return Err(not_listed(name)),
                 }
-                Ok(false)
+                Ok(ListEdit::Apply)
             })
         }
         ClusterCommand::Replace {
@@ -170,33 +174,40 @@ pub(in crate::client) fn run(context: &CliContext, command: &ClusterCommand) -> 
             let node = node.entry(nodes)?;
             match find(nodes, name)? {
                 Some(index) => nodes[index] = node,
-                None if resumed && nodes.contains(&node) => return Ok(true),
+                None if resumed == Resumed::Yes && nodes.contains(&node) => {
+                    return Ok(ListEdit::AlreadyApplied);
+                }
                 None => return Err(not_listed(name)),
             }
-            Ok(false)
+            Ok(ListEdit::Apply)
         }),
         ClusterCommand::Clean { dry_run } => rebalance::clean(context, *dry_run),
         ClusterCommand::Dev(options) => dev::run(context, options),
     }
 }
 
+/// What remains to be done after the node list has been edited.
+enum ListEdit {
+    /// Rebalance to the edited list.
+    Apply,
+    /// Nothing: the interrupted rebalance that was just finished has made the requested change.
+    AlreadyApplied,
+}
+
 /// Finishes any interrupted rebalance, then lets `edit` modify the node list and rebalances to the result. Retries if
 /// another client changes the list first.
-///
-/// The last argument of `edit` says whether a rebalance was resumed. `edit` returns true if that rebalance has already
-/// made the requested change.
 fn change(
     context: &CliContext,
     options: &MoveArgs,
-    edit: impl Fn(&NodeList, &mut Vec<Node>, bool) -> ClientResult<bool>,
+    edit: impl Fn(&NodeList, &mut Vec<Node>, Resumed) -> ClientResult<ListEdit>,
 ) -> ClientResult<()> {
     let change = || {
-        let is_resumed = rebalance::resume(context, options)?;
+        let resumed = rebalance::resume(context, options)?;
         let old = node_list(context)?;
         let mut nodes = old.nodes().to_vec();
-        match edit(&old, &mut nodes, is_resumed)? {
-            true => Ok(()),
-            false => rebalance::change(context, options, &old, nodes),
+        match edit(&old, &mut nodes, resumed)? {
+            ListEdit::AlreadyApplied => Ok(()),
+            ListEdit::Apply => rebalance::change(context, options, &old, nodes),
         }
     };
     let stale = ProtocolError::ConfigStale.reply().trim_ascii_end();

@@ -11,7 +11,7 @@ use crate::client::connection::server_clock::ServerClock;
 use crate::client::connection::{error_text, reply_error};
 use crate::client::rebalance::rules::node_memory::NodeMemory;
 use crate::client::rebalance::rules::port::{
-    CacheNodeInfo, Copied, ListFrom, MigrationItem, StoreOver,
+    CacheNodeInfo, CasUpdate, Copied, ListFrom, MigrationItem, StoreOver,
 };
 use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientResult};
 use crate::cluster::own_keys::is_own_key;
@@ -98,10 +98,11 @@ impl CacheNode {
     /// The address of this client as the node sees it; empty if a proxy hides it.
     pub(in crate::client::rebalance) fn own_address(&mut self) -> Vec<u8> {
         if self.own_address.is_none() {
-            let own = self.connection.local_address();
-            let is_seen = own.is_some_and(|own| self.is_connected(own).unwrap_or(false));
-            let name = own.filter(|_| is_seen).map(|own| own.to_string());
-            self.own_address = Some(name.unwrap_or_default().into_bytes());
+            let name = match self.connection.local_address() {
+                Some(own) if self.is_connected(own).unwrap_or(false) => own.to_string(),
+                _ => String::new(),
+            };
+            self.own_address = Some(name.into_bytes());
         }
         self.own_address.clone().unwrap_or_default()
     }
@@ -245,14 +246,11 @@ impl CacheNode {
     }
 
     /// Changes the CAS value of each item that still has the expected one. A zero-length append changes nothing else.
-    pub(in crate::client::rebalance) fn mark(
-        &mut self,
-        marks: &[(Vec<u8>, u64, u64)],
-    ) -> ClientResult<()> {
+    pub(in crate::client::rebalance) fn mark(&mut self, marks: &[CasUpdate]) -> ClientResult<()> {
         let mut request = Vec::with_capacity(marks.len() * 96);
-        for (key, cas, new) in marks {
-            let line = format!("ms KEY 0 MA C{cas} E{new}");
-            push_request(&mut request, &line, key);
+        for mark in marks {
+            let line = format!("ms KEY 0 MA C{} E{}", mark.expected_cas, mark.new_cas);
+            push_request(&mut request, &line, &mark.key);
             request.extend_from_slice(LINE_END);
         }
         self.connection.send(&request)?;

@@ -32,6 +32,14 @@ const LOST: ClientError = ClientError::ConditionFailed(
     "another rebalance of this cluster started while this one was suspended",
 );
 
+/// The reason why a node could not be locked.
+enum LockConflict {
+    /// Another command holds the lock, which has this CAS value.
+    Held { place: Place, cas: u64 },
+    /// Another command held the lock, which has disappeared since.
+    Vanished,
+}
+
 pub(in crate::client::rebalance) struct RebalanceLock<'p> {
     port: &'p Port,
     token: Vec<u8>,
@@ -60,7 +68,7 @@ impl<'p> RebalanceLock<'p> {
         // tracked per node, because the lock expires at a different moment on each.
         let mut seen = std::collections::BTreeMap::new();
         for _ in 0..LOCK_TTL_S + 2 {
-            let Some(other) = self.try_acquire(places).await else {
+            let Err(conflict) = self.try_acquire(places).await else {
                 for &place in places {
                     self.port
                         .set_entry(place, NODE_CHANGE_OWNER, self.token.clone())
@@ -68,8 +76,11 @@ impl<'p> RebalanceLock<'p> {
                 }
                 return self.await_pause(places).await;
             };
-            let is_renewed = |(place, cas)| seen.insert(place, cas).is_some_and(|it| it != cas);
-            if other.is_some_and(is_renewed) {
+            if let LockConflict::Held { place, cas } = conflict
+                && seen
+                    .insert(place, cas)
+                    .is_some_and(|earlier| earlier != cas)
+            {
                 break;
             }
             self.port.wait(Duration::from_secs(1)).await;
@@ -88,24 +99,23 @@ impl<'p> RebalanceLock<'p> {
         Ok(())
     }
 
-    /// Tries to lock all nodes, and returns `None` on success. Otherwise returns the node and CAS value of the
-    /// conflicting lock, or `Some(None)` if that lock has just disappeared.
-    async fn try_acquire(&mut self, places: &[Place]) -> Option<Option<(Place, u64)>> {
+    /// Tries to lock all of these nodes. After a conflict, none of them remains locked.
+    async fn try_acquire(&mut self, places: &[Place]) -> Result<(), LockConflict> {
         self.renewed = self.port.now.get();
         for &place in places {
             match self.take(place).await {
                 Ok(cas) => self.held.push((place, cas)),
-                Err(other) => {
+                Err(conflict) => {
                     self.release(places).await;
-                    return Some(other.map(|cas| (place, cas)));
+                    return Err(conflict);
                 }
             }
         }
-        None
+        Ok(())
     }
 
-    /// Locks one node, and returns the lock's CAS value. The error has the CAS value of another command's lock.
-    async fn take(&self, place: Place) -> Result<u64, Option<u64>> {
+    /// Locks one node, and returns the lock's CAS value.
+    async fn take(&self, place: Place) -> Result<u64, LockConflict> {
         if let Some(cas) = self.store(place, StoreOver::Nothing).await {
             return Ok(cas);
         }
@@ -113,7 +123,7 @@ impl<'p> RebalanceLock<'p> {
             .port
             .get(place, NODE_CHANGE.to_vec())
             .await
-            .ok_or(None)?;
+            .ok_or(LockConflict::Vanished)?;
         let (token, connection) = value.split_at(value.len().min(self.token.len()));
         let has_ended =
             token == self.token || !self.port.is_connected(place, connection.to_vec()).await;
@@ -121,7 +131,7 @@ impl<'p> RebalanceLock<'p> {
             true => self.store(place, StoreOver::Cas(cas)).await,
             false => None,
         };
-        taken.ok_or(Some(cas))
+        taken.ok_or(LockConflict::Held { place, cas })
     }
 
     /// Updates the set of locked nodes after some have failed or come back.

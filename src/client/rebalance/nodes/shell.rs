@@ -15,7 +15,7 @@ use super::node_lists;
 use super::node_lists::Published;
 use crate::client::connection::text;
 use crate::client::rebalance::record::RebalanceRecord;
-use crate::client::rebalance::rules::port::{MoveRequest, Place, Port};
+use crate::client::rebalance::rules::port::{FlushResult, MoveRequest, Place, Port, PublishState};
 use crate::client::rebalance::rules::routes::Routes;
 use crate::client::{CliContext, ClientError, ClientResult};
 use crate::cluster::{Node, NodeList};
@@ -37,7 +37,8 @@ pub(in crate::client::rebalance) struct CacheNodes<'c> {
     /// When the last keepalive was sent.
     kept_alive: Instant,
     /// The number of items and bytes migrated so far, for the progress display.
-    copied: (u64, u64),
+    migrated_count: u64,
+    migrated_size: u64,
 }
 
 impl<'c> CacheNodes<'c> {
@@ -58,7 +59,8 @@ impl<'c> CacheNodes<'c> {
             context,
             all,
             kept_alive: Instant::now(),
-            copied: (0, 0),
+            migrated_count: 0,
+            migrated_size: 0,
         })
     }
 
@@ -161,13 +163,13 @@ impl<'c> CacheNodes<'c> {
                     return Err(ClientError::NotFound);
                 };
                 let (results, size) = source.copy(target, &copies)?;
-                self.copied.0 += copies.len() as u64;
-                self.copied.1 += size;
-                let (count, size) = self.copied;
+                self.migrated_count += copies.len() as u64;
+                self.migrated_size += size;
+
                 context.progress.show(format!(
                     "{} items migrated, {}",
-                    units::count(count),
-                    units::size(size as f64)
+                    units::count(self.migrated_count),
+                    units::size(self.migrated_size as f64)
                 ));
                 reply.set(results);
             }
@@ -213,7 +215,8 @@ impl<'c> CacheNodes<'c> {
                 let flushed = self.node(place)?.connection.flush_prefix(&prefix, 0);
                 match flushed {
                     Err(error) if error.is_connection_lost() => return Err(error),
-                    flushed => reply.set(flushed.is_ok()),
+                    Err(_) => reply.set(FlushResult::Rejected),
+                    Ok(()) => reply.set(FlushResult::Flushed),
                 }
             }
             MoveRequest::Wait(time, reply) => {
@@ -326,7 +329,7 @@ impl<'c, 's> ChangingCluster<'c, 's> {
         if !port.is_interruptible.get() || !is_published {
             return self.answer(port, request);
         }
-        if !self.reconnect() {
+        if self.reconnect().is_empty() {
             let places = request.places();
             match self.answer(port, request) {
                 Err(error) if error.is_connection_lost() => self.disconnect(&places, error)?,
@@ -363,9 +366,9 @@ impl<'c, 's> ChangingCluster<'c, 's> {
         Ok(())
     }
 
-    /// Starts or polls the reconnection of each unreachable node. Returns true if one has come back.
-    fn reconnect(&mut self) -> bool {
-        let mut has_returned = false;
+    /// Starts or polls the reconnection of each unreachable node. Returns the nodes that have come back.
+    fn reconnect(&mut self) -> Vec<Place> {
+        let mut returned = Vec::new();
         for place in 0..self.nodes.all.len() {
             if self.nodes.all[place].is_some() {
                 continue;
@@ -378,14 +381,14 @@ impl<'c, 's> ChangingCluster<'c, 's> {
                 Some((_, thread)) if thread.is_finished() => {
                     self.nodes.all[place] = thread.join().ok().flatten();
                     match self.resubscribe(place) {
-                        Ok(()) => has_returned = true,
+                        Ok(()) => returned.push(place),
                         Err(_) => self.nodes.all[place] = None,
                     }
                 }
                 Some(waiting) => drop(self.reconnections.insert(place, waiting)),
             }
         }
-        has_returned
+        returned
     }
 
     fn spawn_reconnect(&self, place: Place) -> Option<Reconnection<'s>> {
@@ -436,9 +439,12 @@ impl<'c, 's> ChangingCluster<'c, 's> {
                 let has_begun = self.publication.is_some() || self.published.is_some();
                 if has_begun || now() < until {
                     self.publish()?;
-                    reply.set(Some(self.published.is_some()));
+                    reply.set(match self.published {
+                        Some(_) => PublishState::Done,
+                        None => PublishState::InProgress,
+                    });
                 } else {
-                    reply.set(None);
+                    reply.set(PublishState::NotStarted);
                 }
             }
             Some(MoveRequest::CheckList(reply)) => {
@@ -514,8 +520,8 @@ impl<'c, 's> ChangingCluster<'c, 's> {
         };
         self.known.certainty = match now {
             Some(now) if now.certainty != Certainty::Seen => return Ok(None),
-            Some(now) if self.known.restrict(&now) => Certainty::Seen,
-            _ => Certainty::Unknown,
+            Some(now) => self.known.restrict(&now),
+            None => Certainty::Unknown,
         };
         let is_seen = self.known.certainty == Certainty::Seen;
         let old = self.operation.old.nodes();

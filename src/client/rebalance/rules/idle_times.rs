@@ -58,7 +58,7 @@ impl IdleLimit {
 }
 
 fn bucket(idle_s: u64) -> usize {
-    let idle_s = usize::try_from(idle_s.min(u64::from(u32::MAX))).unwrap_or(usize::MAX);
+    let idle_s = u32::try_from(idle_s).unwrap_or(u32::MAX) as usize;
     if idle_s < STEP_COUNT {
         return idle_s;
     }

@@ -20,8 +20,9 @@ use super::super::detect_placement::Certainty;
 use super::copy_numbers::{MIGRATION_CAS_END, MigrationCasRange};
 use super::idle_times::{IdleLimit, IdleTimes};
 use super::node_memory::NodeMemory;
-use super::port::{ListFrom, Place, Port, StoreOver};
+use super::port::{CasUpdate, FlushResult, ListFrom, Place, Port, PublishState, StoreOver};
 use super::routes::Routes;
+use super::sync::KeySource;
 use crate::client::key::is_nameable;
 use crate::client::rebalance::nodes::change_feed::Effect;
 use crate::client::rebalance::nodes::lock::RebalanceLock;
@@ -88,6 +89,16 @@ pub(in crate::client::rebalance) struct ChangedNode {
     idle_limit: IdleLimit,
 }
 
+/// A migrated item that did not replace an existing item. It is unconfirmed because a client may have just deleted the
+/// key on the target, and the change feed reports that with a delay.
+pub(in crate::client::rebalance) struct UnconfirmedItem {
+    pub(in crate::client::rebalance) written_at: Duration,
+    pub(in crate::client::rebalance) place: Place,
+    pub(in crate::client::rebalance) key: Vec<u8>,
+    pub(in crate::client::rebalance) cas: u64,
+}
+
+/// The state machine of one rebalance.
 pub(in crate::client::rebalance) struct NodeChange<'p> {
     pub(in crate::client::rebalance) port: &'p Port,
     options: RebalanceOptions,
@@ -103,9 +114,7 @@ pub(in crate::client::rebalance) struct NodeChange<'p> {
     pub(in crate::client::rebalance) is_listed: bool,
     /// Client writes that have not been migrated yet, by key and node.
     pending: BTreeMap<Vec<u8>, BTreeMap<Place, Effect>>,
-    /// Migrated items that did not replace an existing item, with the time of the write. They are unconfirmed because a
-    /// client may have just deleted the key on the target, and the change feed reports that with a delay.
-    pub(in crate::client::rebalance) unconfirmed: Vec<(Duration, Place, Vec<u8>, u64)>,
+    pub(in crate::client::rebalance) unconfirmed: Vec<UnconfirmedItem>,
     /// The change feed has lost events, so all items must be compared.
     is_incomplete: bool,
     /// The next unused migration CAS value at the time when the latest comparison of all items began. Migrated items
@@ -418,11 +427,16 @@ impl<'p> NodeChange<'p> {
                 self.forward_changes(Some(Duration::ZERO)).await?;
                 let mut keys = Vec::with_capacity(items.len());
                 for item in items {
-                    if is_nameable(&item.key) && (self.is_listed || self.fits(place, &item)) {
+                    if !is_nameable(&item.key) {
+                        continue;
+                    }
+                    if self.is_listed || self.can_fit(place, &item) {
                         keys.push((item.key, BTreeMap::new()));
+                    } else {
+                        self.counts.cold += 1;
                     }
                 }
-                self.sync(keys, Some(place)).await?;
+                self.sync(keys, KeySource::Scan(place)).await?;
                 if let Some(rate) = self.options.rate.filter(|rate| *rate > 0) {
                     let due = self.counts.copied as f64 / f64::from(rate);
                     let due = begun + Duration::from_secs_f64(due);
@@ -438,14 +452,12 @@ impl<'p> NodeChange<'p> {
         Ok(())
     }
 
-    /// Whether the item was used recently enough to get room on one of its target nodes. If not, counts it as cold.
-    fn fits(&mut self, place: Place, item: &ListedItem) -> bool {
+    /// Whether the item was used recently enough to get room on one of its target nodes.
+    fn can_fit(&self, place: Place, item: &ListedItem) -> bool {
         let idle_s = self.nodes[&place].time_s.saturating_sub(item.last_access);
         let targets = self.routes.targets(&item.key, place);
         let mut nodes = targets.iter().filter_map(|target| self.nodes.get(target));
-        let fits = targets.is_empty() || nodes.any(|node| node.idle_limit.allows(idle_s));
-        self.counts.cold += u64::from(!fits);
-        fits
+        targets.is_empty() || nodes.any(|node| node.idle_limit.allows(idle_s))
     }
 
     /// Counts an item that cannot be migrated.
@@ -490,7 +502,8 @@ impl<'p> NodeChange<'p> {
         for (flushed, prefix) in changes.flushed_prefixes {
             for place in self.places().into_iter().filter(|place| *place != flushed) {
                 self.lock.check(place).await?;
-                self.is_incomplete |= !self.port.flush_prefix(place, prefix.clone()).await;
+                let result = self.port.flush_prefix(place, prefix.clone()).await;
+                self.is_incomplete |= result == FlushResult::Rejected;
             }
         }
         for (place, key, effect) in changes.items {
@@ -501,7 +514,7 @@ impl<'p> NodeChange<'p> {
         let mut pending = std::mem::take(&mut self.pending).into_iter().peekable();
         while pending.peek().is_some() {
             let batch = pending.by_ref().take(CHANGED_COUNT).collect();
-            self.sync(batch, None).await?;
+            self.sync(batch, KeySource::ChangeFeed).await?;
         }
         self.confirm(begun).await
     }
@@ -509,11 +522,14 @@ impl<'p> NodeChange<'p> {
     /// Marks migrated items as confirmed once they are older than `FEED_DELAY_MAX`. If a client had deleted the key on
     /// the target just before the item was written, the change feed would have reported that by `now`.
     async fn confirm(&mut self, now: Duration) -> ClientResult<()> {
-        let mut marks: BTreeMap<Place, Vec<(Vec<u8>, u64, u64)>> = BTreeMap::new();
-        let is_reported = |copy: &mut (Duration, _, _, _)| copy.0 + FEED_DELAY_MAX < now;
-        for (_, place, key, cas) in self.unconfirmed.extract_if(.., is_reported) {
-            let mark = (key, cas, self.numbers.take());
-            marks.entry(place).or_default().push(mark);
+        let mut marks: BTreeMap<Place, Vec<CasUpdate>> = BTreeMap::new();
+        let is_reported = |item: &mut UnconfirmedItem| item.written_at + FEED_DELAY_MAX < now;
+        for item in self.unconfirmed.extract_if(.., is_reported) {
+            marks.entry(item.place).or_default().push(CasUpdate {
+                key: item.key,
+                expected_cas: item.cas,
+                new_cas: self.numbers.take(),
+            });
         }
         self.mark(marks).await
     }
@@ -554,7 +570,10 @@ impl<'p> NodeChange<'p> {
         loop {
             match port.until_nodes_change(self.publish()).await {
                 Ok(result) => break result?,
-                Err(places) => (self.places, self.is_interrupted) = (places, true),
+                Err(places) => {
+                    self.places = places;
+                    self.is_interrupted = true;
+                }
             }
         }
         let (certainty, routes) = self.port.rules().await;
@@ -575,10 +594,12 @@ impl<'p> NodeChange<'p> {
         // Publishing starts only if forwarding lags by at most `LAG_MAX`, so that writes made while this process was
         // suspended are migrated first. `follow` catches up to the same limit. A stricter limit here might never be
         // met, and this loop would not end.
-        while let begun = self.port.publish(self.synced + LAG_MAX).await
-            && begun != Some(true)
-        {
-            self.is_listed |= begun.is_some();
+        loop {
+            match self.port.publish(self.synced + LAG_MAX).await {
+                PublishState::NotStarted => {}
+                PublishState::InProgress => self.is_listed = true,
+                PublishState::Done => break,
+            }
             self.follow(None).await?;
         }
         self.is_listed = true;

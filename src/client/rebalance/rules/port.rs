@@ -58,9 +58,8 @@ requests! {
     Versions, versions(node: Place, keys: Vec<Vec<u8>>) -> Vec<Option<u64>>;
     /// Migrates items from one node to another.
     Copy, copy(from: Place, to: Place, copies: Vec<MigrationItem>) -> Vec<Copied>;
-    /// Changes the CAS values of items, and nothing else. Each entry has a key, the CAS value that its item must still
-    /// have, and the new CAS value.
-    Mark, mark(node: Place, marks: Vec<(Vec<u8>, u64, u64)>) -> ();
+    /// Changes the CAS values of items, and nothing else.
+    Mark, mark(node: Place, marks: Vec<CasUpdate>) -> ();
     /// Deletes each item if its CAS value still matches. Returns how many were deleted.
     Delete, delete(node: Place, items: Vec<(Vec<u8>, u64)>) -> u64;
     /// Returns the CAS value and the value of an item.
@@ -78,14 +77,14 @@ requests! {
     /// Whether the node still has replicas or is replicating (`--copies`). A node drops its replicas when it sees the
     /// lock. A reply of true is delayed, so that the caller can poll in a loop.
     HasReplicas, has_copies(node: Place) -> bool;
-    /// Flushes the keys with this prefix. Returns false if the node rejects the flush.
-    FlushPrefix, flush_prefix(node: Place, prefix: Vec<u8>) -> bool;
+    /// Flushes the keys with this prefix.
+    FlushPrefix, flush_prefix(node: Place, prefix: Vec<u8>) -> FlushResult;
     /// Returns the client writes since the last call. Waits up to `wait` for the first write; with `None`, waits until
     /// all writes made so far have been reported.
     Changes, changes(wait: Option<Duration>) -> Changes;
-    /// Starts publishing the new list, or polls a publication in progress. Returns `Some(true)` once all running nodes
-    /// have the list, and `None` if publishing has not started and the deadline `until` has passed.
-    Publish, publish(until: Duration) -> Option<bool>;
+    /// Starts publishing the new list, or polls a publication in progress. Publishing does not start once the deadline
+    /// `until` has passed.
+    Publish, publish(until: Duration) -> PublishState;
     /// Aborts the rebalance if another client has changed the list, or if a node has failed and not come back.
     CheckList, check_list() -> ();
     /// Detects the clients' hashing schemes again, under the new list. Returns the updated mapping of keys to nodes, or
@@ -143,6 +142,30 @@ pub(in crate::client::rebalance) struct MigrationItem {
     /// The CAS value of the item to replace on the target; `None` if the key must not exist there.
     pub(in crate::client::rebalance) over: Option<u64>,
     pub(in crate::client::rebalance) cas: u64,
+}
+
+/// A new CAS value for an item, to be set only if the item has not changed.
+#[derive(Clone, Debug)]
+pub(in crate::client::rebalance) struct CasUpdate {
+    pub(in crate::client::rebalance) key: Vec<u8>,
+    pub(in crate::client::rebalance) expected_cas: u64,
+    pub(in crate::client::rebalance) new_cas: u64,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::client::rebalance) enum FlushResult {
+    Flushed,
+    Rejected,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::client::rebalance) enum PublishState {
+    /// The deadline for starting had passed, so no node has been sent the new list.
+    NotStarted,
+    /// Some nodes may already serve the new list.
+    InProgress,
+    /// All running nodes serve the new list.
+    Done,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]

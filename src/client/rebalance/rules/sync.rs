@@ -15,8 +15,8 @@
 
 use std::collections::BTreeMap;
 
-use super::node_change::NodeChange;
-use super::port::{Copied, MigrationItem, Place};
+use super::node_change::{NodeChange, UnconfirmedItem};
+use super::port::{CasUpdate, Copied, MigrationItem, Place};
 use crate::client::ClientResult;
 use crate::client::rebalance::nodes::change_feed::Effect;
 use crate::protocol::number::unsigned;
@@ -36,36 +36,72 @@ struct Side {
 enum Decision {
     Keep,
     Delete,
-    /// Migrate the item from this node. The slice selects the targets: it contains `true` to include the nodes that
-    /// already have the key, and `false` to include those that do not.
-    Copy(Place, &'static [bool]),
+    /// Migrate the item from this node to the targets.
+    Copy(Place, Targets),
     /// Clients have changed the item on these nodes in an unknown order, so the largest numeric value wins.
     MigrateLargest(Vec<Place>),
 }
 
-const ALL: &[bool] = &[true, false];
+/// Selects the nodes to which an item is migrated, by whether they already have its key.
+#[derive(Clone, Copy)]
+enum Targets {
+    All,
+    WithKey,
+    WithoutKey,
+}
+
+impl Targets {
+    fn includes(self, side: &Side) -> bool {
+        match self {
+            Self::All => true,
+            Self::WithKey => side.cas.is_some(),
+            Self::WithoutKey => side.cas.is_none(),
+        }
+    }
+}
+
+/// How the keys that need synchronizing were found.
+#[derive(Clone, Copy)]
+pub(in crate::client::rebalance) enum KeySource {
+    /// The change feed reported client writes to the keys.
+    ChangeFeed,
+    /// A scan of this node found the keys, so client writes to them may have been missed.
+    Scan(Place),
+}
+
+impl KeySource {
+    fn scanned_node(self) -> Option<Place> {
+        match self {
+            Self::ChangeFeed => None,
+            Self::Scan(place) => Some(place),
+        }
+    }
+
+    fn is_scan(self) -> bool {
+        matches!(self, Self::Scan(_))
+    }
+}
 
 impl NodeChange<'_> {
-    /// Synchronizes each key across its old and new nodes. `scanned` is `None` if the change feed reported the keys.
-    /// Otherwise it is the node whose scan found them, and client writes to them may have been missed.
+    /// Synchronizes each key across its old and new nodes.
     pub(in crate::client::rebalance) async fn sync(
         &mut self,
         batch: Vec<ChangedKey>,
-        scanned: Option<Place>,
+        source: KeySource,
     ) -> ClientResult<()> {
-        let keys = self.linked_keys(batch, scanned).await;
+        let keys = self.linked_keys(batch, source).await;
         let mut deletions: BTreeMap<Place, Vec<(Vec<u8>, u64)>> = BTreeMap::new();
         let mut copies: BTreeMap<(Place, Place), Vec<MigrationItem>> = BTreeMap::new();
         for (key, sides) in keys {
-            let mut decision = self.decide(&key, &sides, scanned.is_some());
+            let mut decision = self.decide(&key, &sides, source);
             if let Decision::MigrateLargest(places) = decision {
                 self.counts.conflicts += 1;
                 decision = match self.largest(&key, &places).await {
-                    Some(from) => Decision::Copy(from, ALL),
+                    Some(from) => Decision::Copy(from, Targets::All),
                     None => Decision::Delete,
                 };
             }
-            let (from, wanted) = match decision {
+            let (from, targets) = match decision {
                 Decision::Keep => continue,
                 Decision::Delete | Decision::MigrateLargest(_) => {
                     for side in &sides {
@@ -81,12 +117,12 @@ impl NodeChange<'_> {
                     }
                     continue;
                 }
-                Decision::Copy(from, wanted) => (from, wanted),
+                Decision::Copy(from, targets) => (from, targets),
             };
             let numbers = self.numbers;
             let is_unconfirmed = |cas| numbers.is_unconfirmed(cas, u64::MAX);
             for side in sides {
-                if side.place != from && wanted.contains(&side.cas.is_some()) {
+                if side.place != from && targets.includes(&side) {
                     let copy = MigrationItem {
                         key: key.clone(),
                         over: side.cas,
@@ -102,7 +138,7 @@ impl NodeChange<'_> {
         for (place, items) in deletions {
             self.delete(place, items).await?;
         }
-        self.migrate_and_mark(copies, scanned.is_some()).await
+        self.migrate_and_mark(copies, source).await
     }
 
     /// Whether clients may already be using the new list.
@@ -111,11 +147,11 @@ impl NodeChange<'_> {
     }
 
     /// Reads the cas of each key on its nodes.
-    async fn linked_keys(&self, batch: Vec<ChangedKey>, scanned: Option<Place>) -> Vec<LinkedKey> {
+    async fn linked_keys(&self, batch: Vec<ChangedKey>, source: KeySource) -> Vec<LinkedKey> {
         let mut keys: Vec<LinkedKey> = Vec::new();
         for (key, effects) in batch {
             let begin = keys.len();
-            for place in effects.keys().copied().chain(scanned) {
+            for place in effects.keys().copied().chain(source.scanned_node()) {
                 let is_known = |(_, sides): &LinkedKey| sides.iter().any(|it| it.place == place);
                 let places = self.routes.linked(&key, place);
                 if places.len() < 2 || keys[begin..].iter().any(is_known) {
@@ -146,7 +182,7 @@ impl NodeChange<'_> {
         keys
     }
 
-    fn decide(&mut self, key: &[u8], sides: &[Side], is_scan: bool) -> Decision {
+    fn decide(&mut self, key: &[u8], sides: &[Side], source: KeySource) -> Decision {
         let is_changed = |side: &&Side| {
             side.cas.is_some_and(|cas| {
                 // A write reported by the change feed also counts as a change. Its CAS value may not reveal it, because
@@ -174,7 +210,7 @@ impl NodeChange<'_> {
         let is_unconfirmed = |cas| self.numbers.is_unconfirmed(cas, self.compared_from);
         let is_unsure = is_missing && !changed.is_empty()
             || sides.iter().filter_map(|side| side.cas).any(is_unconfirmed);
-        if is_scan && self.is_listed && is_unsure && changed.len() < 2 {
+        if source.is_scan() && self.is_listed && is_unsure && changed.len() < 2 {
             // After this value was written, a client may have deleted the key without this command seeing it. Delete
             // the key, so that the value cannot come back.
             self.counts.unsure += 1;
@@ -183,19 +219,19 @@ impl NodeChange<'_> {
         let is_stored = |side: &Side| side.effect >= Some(Effect::Stored);
         match changed[..] {
             [] => {}
-            [from] if !self.is_listed || sides.iter().any(is_stored) || is_scan => {
-                return Decision::Copy(from, ALL);
+            [from] if !self.is_listed || sides.iter().any(is_stored) || source.is_scan() => {
+                return Decision::Copy(from, Targets::All);
             }
             // Only the expiry has changed, so update only the nodes that have the key.
-            [from] => return Decision::Copy(from, &[true]),
+            [from] => return Decision::Copy(from, Targets::WithKey),
             _ => return Decision::MigrateLargest(changed),
         }
         let is_touched = |side: &&Side| side.cas.is_some() && side.effect.is_some();
         if let Some(side) = sides.iter().find(is_touched) {
             // Only the expiry has changed, so update only the nodes that have the key.
-            return Decision::Copy(side.place, &[true]);
+            return Decision::Copy(side.place, Targets::WithKey);
         }
-        if !is_scan || !is_missing {
+        if !source.is_scan() || !is_missing {
             return Decision::Keep;
         }
         // Until the new list is published, the old nodes are authoritative, even if they have lost the item. A key that
@@ -204,9 +240,9 @@ impl NodeChange<'_> {
             let is_own = side.cas.is_some_and(|cas| !self.numbers.is_copy(cas));
             is_own && self.routes.is_used_before(key, side.place)
         };
-        match sides.iter().find(is_original).filter(|_| !self.is_listed) {
-            Some(side) => Decision::Copy(side.place, &[false]),
-            None => Decision::Delete,
+        match sides.iter().find(is_original) {
+            Some(side) if !self.is_listed => Decision::Copy(side.place, Targets::WithoutKey),
+            _ => Decision::Delete,
         }
     }
 
@@ -225,7 +261,7 @@ impl NodeChange<'_> {
     async fn migrate_and_mark(
         &mut self,
         copies: BTreeMap<(Place, Place), Vec<MigrationItem>>,
-        is_scan: bool,
+        source: KeySource,
     ) -> ClientResult<()> {
         // The CAS value that each original item had when it was read. `None` if the item changed between the reads for
         // different targets, or if a target did not store it.
@@ -246,13 +282,18 @@ impl NodeChange<'_> {
                 match result {
                     Copied::Stored(_) | Copied::StoredStale => {
                         if self.numbers.is_unconfirmed(copy.cas, u64::MAX) {
-                            let copy = (self.port.now.get(), to, copy.key, copy.cas);
-                            self.unconfirmed.push(copy);
+                            self.unconfirmed.push(UnconfirmedItem {
+                                written_at: self.port.now.get(),
+                                place: to,
+                                key: copy.key,
+                                cas: copy.cas,
+                            });
                         }
-                        *match is_scan && !self.is_listed {
-                            true => &mut self.counts.copied,
-                            false => &mut self.counts.again,
-                        } += 1;
+                        if source.is_scan() && !self.is_listed {
+                            self.counts.copied += 1;
+                        } else {
+                            self.counts.again += 1;
+                        }
                         continue;
                     }
                     Copied::Lost => {
@@ -267,7 +308,7 @@ impl NodeChange<'_> {
             }
             self.delete(to, missing).await?;
         }
-        let mut marks: BTreeMap<Place, Vec<(Vec<u8>, u64, u64)>> = BTreeMap::new();
+        let mut marks: BTreeMap<Place, Vec<CasUpdate>> = BTreeMap::new();
         for ((place, key), cas) in originals {
             let boundary = self.nodes[&place].boundary;
             let is_changed = |cas: &u64| self.numbers.is_changed(*cas, boundary);
@@ -276,17 +317,21 @@ impl NodeChange<'_> {
             // migrated.
             let is_everywhere = linked.iter().all(|it| self.places.contains(it));
             if let Some(cas) = cas.filter(|cas| is_everywhere && is_changed(cas)) {
-                let mark = (key, cas, self.numbers.take_mark());
+                let mark = CasUpdate {
+                    key,
+                    expected_cas: cas,
+                    new_cas: self.numbers.take_mark(),
+                };
                 marks.entry(place).or_default().push(mark);
             }
         }
         self.mark(marks).await
     }
 
-    /// Changes the CAS values of items. Each mark consists of the key, the expected CAS value and the new one.
+    /// Changes the CAS values of items, on each node after checking that its lock is still held.
     pub(in crate::client::rebalance) async fn mark(
         &mut self,
-        marks: BTreeMap<Place, Vec<(Vec<u8>, u64, u64)>>,
+        marks: BTreeMap<Place, Vec<CasUpdate>>,
     ) -> ClientResult<()> {
         for (place, marks) in marks {
             self.lock.check(place).await?;

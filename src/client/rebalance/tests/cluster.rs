@@ -313,7 +313,8 @@ impl SimulatedCluster {
             }
             match self.choices.byte() {
                 0..200 => {
-                    is_done |= self.command_step()? && self.list == target;
+                    is_done |=
+                        matches!(self.command_step()?, Some(Ended::Well)) && self.list == target;
                 }
                 254.. if attempts < FAULT_COUNT => self.fault(target)?,
                 _ => self.client_step()?,
@@ -399,8 +400,8 @@ impl SimulatedCluster {
         running.any(|it| it.number == command) || self.vanished.contains(&command)
     }
 
-    /// Lets a command take one step. Returns true if it has finished successfully.
-    fn command_step(&mut self) -> Result<bool, String> {
+    /// Lets a command take one step. Returns its outcome if it has exited.
+    fn command_step(&mut self) -> Result<Option<Ended>, String> {
         self.pass(Duration::from_micros(30));
         let now = self.now;
         let (mut awake, mut next) = (Vec::new(), Duration::MAX);
@@ -414,7 +415,7 @@ impl SimulatedCluster {
             [] => {
                 // All commands are asleep, so skip ahead to the next wakeup.
                 self.pass(next - now);
-                return Ok(false);
+                return Ok(None);
             }
             [only] => only,
             _ => awake[self.choices.below(awake.len())],
@@ -424,12 +425,12 @@ impl SimulatedCluster {
         match command.step(self) {
             None => {
                 self.commands.insert(index, command);
-                Ok(false)
+                Ok(None)
             }
             Some(Ended::Well) => {
                 let number = command.number;
                 self.narrate(|| format!("command {number} has finished"));
-                Ok(true)
+                Ok(Some(Ended::Well))
             }
             Some(Ended::Refused(reason)) => {
                 let number = command.number;
@@ -438,7 +439,7 @@ impl SimulatedCluster {
                     return Err(format!("command {number} waits for no other: {reason}"));
                 }
                 self.stop_copies();
-                Ok(false)
+                Ok(Some(Ended::Refused(reason)))
             }
         }
     }

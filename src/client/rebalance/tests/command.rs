@@ -1,6 +1,7 @@
 //! A simulated command: the real state machine, with a stand-in for `nodes/shell.rs`.
 
 use std::future::Future;
+use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use crate::client::rebalance::nodes::lock::READ_AGE_MAX;
 use crate::client::rebalance::rules::node_change::{NodeChange, RebalanceOptions};
 use crate::client::rebalance::rules::node_memory::NodeMemory;
 use crate::client::rebalance::rules::port::{
-    CacheNodeInfo, Copied, ListFrom, MoveRequest, Port, StoreOver,
+    CacheNodeInfo, Copied, FlushResult, ListFrom, MoveRequest, Port, PublishState, StoreOver,
 };
 use crate::client::rebalance::rules::routes::Routes;
 use crate::cluster::own_keys::is_own_key;
@@ -182,9 +183,9 @@ impl SimulatedCommand {
         let own_port = Rc::clone(&port);
         let rules = async move {
             let mut change = NodeChange::new(&own_port, routes, certainty, options);
-            let result = match unfinished.filter(|_| is_resumed) {
-                Some(record) => change.resume(&record, is_published).await,
-                None => change.run().await,
+            let result = match unfinished {
+                Some(record) if is_resumed => change.resume(&record, is_published).await,
+                _ => change.run().await,
             };
             if result.is_err() {
                 change.release().await;
@@ -247,8 +248,8 @@ impl SimulatedCommand {
                 }
             }
             match self.serve(cluster, &request) {
-                Ok(true) => self.request = None,
-                Ok(false) => self.progress.index += 1,
+                Ok(ControlFlow::Break(())) => self.request = None,
+                Ok(ControlFlow::Continue(())) => self.progress.index += 1,
                 Err(reason) => return Some(Ended::Refused(reason)),
             }
             return None;
@@ -279,8 +280,9 @@ impl SimulatedCommand {
                 self.read[node] = cluster.nodes[node].log.len();
                 // If the node has restarted, the command first loses its connection, and only reconnects on a later
                 // call.
-                connections[place] =
-                    connections[place].filter(|_| self.connections[place].is_none());
+                if self.connections[place].is_some() {
+                    connections[place] = None;
+                }
             }
         }
         self.connections = connections;
@@ -292,13 +294,13 @@ impl SimulatedCommand {
         cluster.narrate(|| format!("command {number} goes on with other connections"));
     }
 
-    /// Executes the next part of the request. Returns true once the request is complete.
+    /// Executes the next part of the request. Breaks once the request is complete.
     #[expect(clippy::too_many_lines, reason = "one arm for each request")]
     fn serve(
         &mut self,
         cluster: &mut SimulatedCluster,
         request: &MoveRequest,
-    ) -> Result<bool, String> {
+    ) -> Result<ControlFlow<()>, String> {
         let now = cluster.now;
         let defect = cluster.defect;
         let index = self.progress.index;
@@ -333,7 +335,7 @@ impl SimulatedCommand {
                 let item = cluster.nodes[self.places[*place]].get(&keys[index], now);
                 self.progress.versions.push(item.map(|item| item.cas));
                 if index + 1 < keys.len() {
-                    return Ok(false);
+                    return Ok(ControlFlow::Continue(()));
                 }
                 reply.set(std::mem::take(&mut self.progress.versions));
             }
@@ -342,7 +344,7 @@ impl SimulatedCommand {
                 if let Some(copy) = copies.get(index) {
                     let item = cluster.nodes[source].get(&copy.key, now).cloned();
                     self.progress.read.push(item);
-                    return Ok(false);
+                    return Ok(ControlFlow::Continue(()));
                 }
                 let index = index - copies.len();
                 let (copy, read) = (&copies[index], self.progress.read[index].take());
@@ -363,20 +365,21 @@ impl SimulatedCommand {
                     }
                 });
                 if index + 1 < copies.len() {
-                    return Ok(false);
+                    return Ok(ControlFlow::Continue(()));
                 }
                 reply.set(std::mem::take(&mut self.progress.copied));
             }
             MoveRequest::Mark(place, marks, reply) => {
                 let node = self.places[*place];
-                let (key, cas, new) = &marks[index];
+                let mark = &marks[index];
+                let key = &mark.key;
                 let item = cluster.nodes[node].get(key, now).cloned();
-                if let Some(item) = item.filter(|item| item.cas == *cas) {
-                    cluster.nodes[node].put(key, item.value, Some(*new), item.expires);
+                if let Some(item) = item.filter(|item| item.cas == mark.expected_cas) {
+                    cluster.nodes[node].put(key, item.value, Some(mark.new_cas), item.expires);
                     self.log(cluster, node, key, Effect::Stored);
                 }
                 if index + 1 < marks.len() {
-                    return Ok(false);
+                    return Ok(ControlFlow::Continue(()));
                 }
                 reply.set(());
             }
@@ -391,7 +394,7 @@ impl SimulatedCommand {
                     self.log(cluster, node, key, Effect::Deleted);
                 }
                 if index + 1 < items.len() {
-                    return Ok(false);
+                    return Ok(ControlFlow::Continue(()));
                 }
                 reply.set(self.progress.deleted);
             }
@@ -436,11 +439,11 @@ impl SimulatedCommand {
             }
             MoveRequest::FlushPrefix(place, _, reply) => {
                 cluster.nodes[self.places[*place]].raise_counters();
-                reply.set(true);
+                reply.set(FlushResult::Flushed);
             }
             MoveRequest::Changes(None, _) if index == 0 => {
                 self.wakes = now + LOG_DELAY;
-                return Ok(false);
+                return Ok(ControlFlow::Continue(()));
             }
             MoveRequest::Changes(wait, reply) => {
                 let changes = self.changes(cluster, now.saturating_sub(LOG_DELAY));
@@ -448,7 +451,7 @@ impl SimulatedCommand {
                 let is_over = wait.is_zero() || index > 0;
                 if changes.items.is_empty() && !is_over {
                     self.wakes = now + wait / 4;
-                    return Ok(false);
+                    return Ok(ControlFlow::Continue(()));
                 }
                 reply.set(changes);
             }
@@ -461,7 +464,11 @@ impl SimulatedCommand {
                     cluster.publish(&self.new);
                 }
                 self.is_syncing |= cluster.list == self.new;
-                reply.set((cluster.list == self.new).then_some(true));
+                reply.set(if cluster.list == self.new {
+                    PublishState::Done
+                } else {
+                    PublishState::NotStarted
+                });
             }
             MoveRequest::CheckList(reply) => {
                 let expected = match self.is_syncing {
@@ -483,11 +490,11 @@ impl SimulatedCommand {
             MoveRequest::Rules(reply) => reply.set((self.certainty, None)),
             MoveRequest::Wait(time, _) if index == 0 => {
                 self.wakes = now + *time;
-                return Ok(false);
+                return Ok(ControlFlow::Continue(()));
             }
             MoveRequest::Wait(_, reply) => reply.set(()),
         }
-        Ok(true)
+        Ok(ControlFlow::Break(()))
     }
 
     fn log(&self, cluster: &mut SimulatedCluster, node: usize, key: &[u8], effect: Effect) {

@@ -150,13 +150,12 @@ impl SimulatedCluster {
 
     /// Starts replication on a node that has come back.
     pub(super) fn start_copies(&mut self, at: usize) {
-        let Some(NodeLinks::Saved(saved)) = self
-            .links
-            .get_mut(at)
-            .filter(|_| self.nodes[at].started(self.now).is_some())
-        else {
+        let Some(NodeLinks::Saved(saved)) = self.links.get_mut(at) else {
             return;
         };
+        if self.nodes[at].started(self.now).is_none() {
+            return;
+        }
         let mut limits = CopyLimits::default();
         if let Some(Defect::Without(omitted)) = self.defect {
             limits.omitted = Some(omitted);
@@ -171,12 +170,13 @@ impl SimulatedCluster {
     /// Must be called when a node stops.
     pub(super) fn stop_links(&mut self, at: usize, is_empty: bool) {
         let saved = self.copies(at).map(Copies::saved);
-        if let Some(links) = self
-            .links
-            .get_mut(at)
-            .filter(|_| is_empty || saved.is_some())
-        {
-            *links = NodeLinks::Saved(saved.filter(|_| !is_empty).unwrap_or_default());
+        let Some(links) = self.links.get_mut(at) else {
+            return;
+        };
+        if is_empty {
+            *links = NodeLinks::Saved(Vec::new());
+        } else if let Some(saved) = saved {
+            *links = NodeLinks::Saved(saved);
         }
     }
 
