@@ -17,13 +17,13 @@ use crate::protocol::client::Fields;
 
 /// The bounds of the sampling time. The minimum gives every client a chance to send requests, and the maximum limits
 /// the wait for a large enough sample.
-const SAMPLE_TIME_MIN: Duration = Duration::from_secs(1);
-const SAMPLE_TIME_MAX: Duration = Duration::from_secs(3);
+const SAMPLE_DURATION_MIN: Duration = Duration::from_secs(1);
+const SAMPLE_DURATION_MAX: Duration = Duration::from_secs(3);
 
 /// The most that a single read counts towards the sampling time. Reads time out sooner, so a longer read means that
 /// this process was suspended. Without the cap, sampling could end before the requests that were buffered in the
 /// meantime have been read.
-const READ_TIME_MAX: Duration = Duration::from_millis(150);
+const READ_DURATION_MAX: Duration = Duration::from_millis(150);
 
 /// Sampling a node can stop after this many requests.
 const SAMPLE_COUNT: usize = 1000;
@@ -33,7 +33,7 @@ const SAMPLE_COUNT: usize = 1000;
 const UNLISTED_KEY_COUNT_MIN: usize = 10;
 
 /// The option name that precedes each prefix in [`KnownClients::names`].
-const UNHASHED_MARK: &str = "--unhashed-prefix ";
+const UNHASHED_OPTION: &str = "--unhashed-prefix ";
 
 /// How certain it is that the hashing schemes are the right ones.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -66,31 +66,31 @@ impl KnownClients {
         others: &[Node],
     ) -> ClientResult<Self> {
         let time_max = match context.placements.is_empty() {
-            true => SAMPLE_TIME_MAX,
-            false => SAMPLE_TIME_MIN,
+            true => SAMPLE_DURATION_MAX,
+            false => SAMPLE_DURATION_MIN,
         };
         let words = "detecting the hashing scheme from client requests";
         context.progress.show(words);
-        let (mut sample, mut strange) = (RequestSample::default(), 0);
+        let (mut sample, mut unlisted_key_count) = (RequestSample::default(), 0);
         thread::scope(|scope| {
             let all = nodes.iter().chain(others).enumerate();
-            let threads = all.map(|(place, node)| {
-                let sample = move || sample_node(context, place, node, time_max);
+            let threads = all.map(|(index, node)| {
+                let sample = move || sample_node(context, index, node, time_max);
                 thread::Builder::new().spawn_scoped(scope, sample)
             });
             let threads: Vec<_> = threads.collect::<Result<_, _>>()?;
-            for (place, thread) in threads.into_iter().enumerate() {
+            for (index, thread) in threads.into_iter().enumerate() {
                 let failed = |_| ClientError::local("a thread has failed");
                 let requests = thread.join().map_err(failed)??;
-                if place < nodes.len() {
+                if index < nodes.len() {
                     sample.extend(requests);
                 } else {
-                    strange = strange.max(requests.count());
+                    unlisted_key_count = unlisted_key_count.max(requests.count());
                 }
             }
             Ok::<_, ClientError>(())
         })?;
-        if strange >= UNLISTED_KEY_COUNT_MIN {
+        if unlisted_key_count >= UNLISTED_KEY_COUNT_MIN {
             return Err(ClientError::refused(
                 "clients use a node that the list does not have, so its items cannot be replaced",
             ));
@@ -143,7 +143,7 @@ impl KnownClients {
         let clients = self.rules.clients.iter();
         let mut names: Vec<_> = clients.map(|client| client.name().to_owned()).collect();
         let unhashed = self.rules.unhashed.iter();
-        names.extend(unhashed.map(|prefix| format!("{UNHASHED_MARK}{}", shown(prefix))));
+        names.extend(unhashed.map(|prefix| format!("{UNHASHED_OPTION}{}", shown(prefix))));
         names.join(", ")
     }
 
@@ -179,7 +179,7 @@ impl KnownClients {
             unhashed: Vec::new(),
         };
         for name in names.split(", ") {
-            let prefix = name.strip_prefix(UNHASHED_MARK);
+            let prefix = name.strip_prefix(UNHASHED_OPTION);
             let prefix = prefix.and_then(|text| Key::parse(text.as_bytes()).ok());
             if let Some(prefix) = prefix {
                 rules.unhashed.push(prefix.to_vec());
@@ -202,10 +202,10 @@ impl KnownClients {
     }
 }
 
-/// Samples the requests to the node with index `place`. The sample is empty if the node is unreachable.
+/// Samples the requests to the node at position `index` of the list. The sample is empty if the node is unreachable.
 fn sample_node(
     context: &CliContext,
-    place: usize,
+    index: usize,
     node: &Node,
     time_max: Duration,
 ) -> ClientResult<RequestSample> {
@@ -223,13 +223,13 @@ fn sample_node(
         return Err(reply_error(&line).at(&address));
     }
     let mut sampled = Duration::ZERO;
-    while sampled < SAMPLE_TIME_MIN || sample.count() < SAMPLE_COUNT && sampled < time_max {
+    while sampled < SAMPLE_DURATION_MIN || sample.count() < SAMPLE_COUNT && sampled < time_max {
         let begun = Instant::now();
         let event = connection.event()?;
         if let Some(key) = event.and_then(|event| Fields(&event).key("key")) {
-            sample.add(place, key);
+            sample.add(index, key);
         }
-        sampled += begun.elapsed().min(READ_TIME_MAX);
+        sampled += begun.elapsed().min(READ_DURATION_MAX);
     }
     Ok(sample)
 }
@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_with_prefixes_are_read_again() {
+    fn names_with_prefixes_round_trip() {
         let rules = PlacementRules {
             clients: vec![Client::Ketama, Client::Pymemcache],
             unhashed: vec![b"shop,".to_vec(), b"with blank\n".to_vec()],

@@ -1,21 +1,20 @@
 //! Rebalancing: migrates keys when the node list changes, so that clients see neither misses nor stale values.
 //!
-//! The `larder cluster` command drives the migration as a client of the nodes. It migrates the affected keys, publishes
-//! the new list, keeps each key's old and new node in sync until all clients have that list, and finally deletes the
-//! orphaned keys. The command can be interrupted at any point, and the next one restarts or finishes its work.
+//! The `larder cluster` process that drives a rebalance is called its coordinator, and is an ordinary client of the
+//! nodes. It migrates the affected keys, publishes the new list, keeps each key's old and new node in sync until all
+//! clients have that list, and finally deletes the orphaned keys. A coordinator can be interrupted at any point, and
+//! the next one restarts or finishes its work.
 //!
 //! ```text
 //!  rules/               the state machine, which issues requests and does no I/O itself
 //!  nodes/               executes those requests on the real nodes
-//!  record.rs            the progress record from which the next command resumes
+//!  record.rs            the progress record from which the next coordinator resumes
 //!  detect_placement.rs  detects the hashing schemes of the clients
 //!  summary.rs           the output of the commands
 //!  tests/               runs the state machine against a simulated cluster
 //! ```
 //!
-//! In identifiers, a "node change" is a rebalance, a "copy" is a migrated item, and a "place" is the index of a node.
-//!
-//! This file has the entry points of the commands. Start reading at [`change`], then at `rules/node_change.rs`.
+//! This file has the entry points of the commands. Start reading at [`change_node_list`], then at `rules/phases.rs`.
 
 pub(super) mod detect_placement;
 pub(super) mod nodes;
@@ -37,12 +36,12 @@ use crate::cluster::{Node, NodeList};
 use crate::time::unix_us;
 use detect_placement::{Certainty, KnownClients};
 use nodes::cache_node::now;
+use nodes::driver::{CacheNodes, ClusterDriver, RebalanceOperation, Work};
 use nodes::node_lists;
 use nodes::node_lists::Published;
-use nodes::shell::{CacheNodes, ChangingCluster, MoveOperation, Work};
 use record::RebalanceRecord;
-use rules::node_change::{NodeChange, RebalanceOptions};
-use rules::port::{Place, Port};
+use rules::channel::{NodeIndex, RequestChannel};
+use rules::phases::{Rebalance, RebalanceOptions};
 use rules::routes::Routes;
 use summary::Cleanup;
 
@@ -50,7 +49,7 @@ use summary::Cleanup;
 const REFRESH_DEFAULT: Duration = Duration::from_secs(90);
 
 #[derive(Args, Default)]
-pub(super) struct MoveArgs {
+pub(super) struct RebalanceArgs {
     /// Change only the list, without migration: remapped keys become misses
     #[arg(long)]
     no_move: bool,
@@ -66,20 +65,20 @@ pub(super) struct MoveArgs {
 }
 
 /// Migrates the affected keys and replaces the node list.
-pub(super) fn change(
+pub(super) fn change_node_list(
     context: &CliContext,
-    options: &MoveArgs,
+    options: &RebalanceArgs,
     old: &NodeList,
     nodes: Vec<Node>,
 ) -> ClientResult<()> {
     // This also sorts the nodes into the order that clients will see.
     let new = NodeList::new(old.version().saturating_add(1), nodes).map_err(ClientError::usage)?;
-    let is_moving = old.nodes() != new.nodes() && has_items(context, old);
-    if options.dry_run && !is_moving {
+    let is_migrating = old.nodes() != new.nodes() && has_items(context, old);
+    if options.dry_run && !is_migrating {
         return context.show(("no items move\n".to_owned(), json!({ "items": 0 })));
     }
-    if options.no_move || !is_moving {
-        if is_moving {
+    if options.no_move || !is_migrating {
+        if is_migrating {
             record_orphans(context, old, &new);
         }
         return node_lists::replace(context, old, &new);
@@ -88,8 +87,8 @@ pub(super) fn change(
     let others: Vec<Node> = new.nodes().iter().filter(is_new).cloned().collect();
     let known = KnownClients::find(context, old.nodes(), &others)?;
     let work = match options.dry_run {
-        true => Work::Look,
-        false => Work::Move,
+        true => Work::DryRun,
+        false => Work::Migrate,
     };
     run(context, options, [old, &new, old], known, work)
 }
@@ -102,7 +101,7 @@ pub(super) enum Resumed {
 }
 
 /// Finishes a rebalance that was interrupted after its keys had been migrated, if there is one.
-pub(super) fn resume(context: &CliContext, options: &MoveArgs) -> ClientResult<Resumed> {
+pub(super) fn resume(context: &CliContext, options: &RebalanceArgs) -> ClientResult<Resumed> {
     if options.no_move || options.dry_run {
         return Ok(Resumed::No);
     }
@@ -127,9 +126,9 @@ pub(super) fn resume(context: &CliContext, options: &MoveArgs) -> ClientResult<R
 
 /// Deletes orphaned keys: items on nodes where no client looks for them.
 pub(super) fn clean(context: &CliContext, dry_run: bool) -> ClientResult<()> {
-    let options = MoveArgs {
+    let options = RebalanceArgs {
         dry_run,
-        ..MoveArgs::default()
+        ..RebalanceArgs::default()
     };
     if resume(context, &options)? == Resumed::Yes {
         return Ok(());
@@ -156,16 +155,17 @@ fn has_items(context: &CliContext, list: &NodeList) -> bool {
     })
 }
 
-/// Connects to the reachable nodes of a list, and runs the async function `rules`, which queries them through a `Port`.
+/// Connects to the reachable nodes of a list, and runs the async function `query`, which queries them through a
+/// `RequestChannel`.
 fn ask_nodes<T>(
     context: &CliContext,
     list: &NodeList,
-    rules: impl AsyncFnOnce(&Port, &[Place]) -> T,
+    query: impl AsyncFnOnce(&RequestChannel, &[NodeIndex]) -> T,
 ) -> ClientResult<T> {
     let mut nodes = CacheNodes::open(context, list.nodes())?;
-    let (port, places) = (Port::default(), nodes.places());
-    let rules = async { Ok(rules(&port, &places).await) };
-    port.drive(rules, |request| nodes.serve(request).map(drop))
+    let (channel, reachable) = (RequestChannel::default(), nodes.reachable());
+    let future = async { Ok(query(&channel, &reachable).await) };
+    channel.drive(future, |request| nodes.serve(request).map(drop))
 }
 
 /// Records on every reachable node that this list change leaves orphaned keys behind.
@@ -176,14 +176,14 @@ fn record_orphans(context: &CliContext, old: &NodeList, new: &NodeList) {
              `larder cluster clean` deletes them",
         );
     }
-    _ = ask_nodes(context, new, async |port, places| {
-        for &place in places {
-            RebalanceRecord::default().store(port, place).await;
+    _ = ask_nodes(context, new, async |channel, reachable| {
+        for &index in reachable {
+            RebalanceRecord::default().store(channel, index).await;
         }
     });
 }
 
-/// Encodes the hashing schemes and both node lists for the record, so that another command can resume.
+/// Encodes the hashing schemes and both node lists for the record, so that another coordinator can resume.
 fn encode_lists(known: &KnownClients, old: &NodeList, new: &NodeList) -> Vec<u8> {
     let old = old.encode();
     let names = match known.certainty {
@@ -212,23 +212,23 @@ fn unfinished(bytes: &[u8]) -> Option<(RebalanceRecord, [NodeList; 2], KnownClie
 /// dry run. The three lists are the old one, the new one, and the one that is currently served.
 fn run(
     context: &CliContext,
-    options: &MoveArgs,
+    options: &RebalanceArgs,
     [old, new, listed]: [&NodeList; 3],
     known: KnownClients,
     work: Work,
 ) -> ClientResult<()> {
     let routes = Arc::new(Routes::new(&known.rules, old.nodes(), new.nodes()));
     let mut nodes = CacheNodes::open(context, &routes.nodes)?;
-    let places = nodes.places();
-    for (place, node) in routes.nodes.iter().enumerate() {
-        if !places.contains(&place) {
+    let reachable = nodes.reachable();
+    for (index, node) in routes.nodes.iter().enumerate() {
+        if !reachable.contains(&index) {
             context.warn(&format!("{node} does not answer, so its items cannot move"));
         }
     }
-    if matches!(work, Work::Move) {
-        let is_new = |place: &Place| !routes.is_listed_before(*place);
+    if matches!(work, Work::Migrate) {
+        let is_new = |index: &NodeIndex| !routes.is_in_old_list(*index);
         let needs_new = routes.nodes.len() > old.nodes().len();
-        if places.len() < 2 || needs_new && !places.iter().any(is_new) {
+        if reachable.len() < 2 || needs_new && !reachable.iter().any(is_new) {
             // No migration is possible, because the target or all other nodes are unreachable. Only change the list.
             record_orphans(context, old, new);
             return node_lists::replace(context, old, new);
@@ -236,40 +236,42 @@ fn run(
     }
     nodes.check_settings(&routes)?;
     match work {
-        Work::Clean if places.len() < routes.nodes.len() && nodes.is_replication_enabled()? => {
+        Work::Clean
+            if reachable.len() < routes.nodes.len() && nodes.is_replication_enabled()? =>
+        {
             return Err(ClientError::ConditionFailed(
                 "this would delete the replicas of a node that is down: start it first",
             ));
         }
-        Work::Look | Work::DryRunClean if nodes.is_replication_enabled()? => {
+        Work::DryRun | Work::DryRunClean if nodes.is_replication_enabled()? => {
             context
                 .warn("replicas (--copies) count as orphaned here; they are resynced afterwards");
         }
         _ => {}
     }
-    if matches!(work, Work::Move) {
+    if matches!(work, Work::Migrate) {
         context.print_status(known.text().trim_end());
     }
     // The progress record was already read through `ask_nodes`, and will be read again under the lock. Visit the nodes
     // in the same order, so that both reads give the same result.
-    let listed_places = listed.nodes().iter().filter_map(|node| {
-        let place = routes.nodes.iter().position(|other| other == node);
-        place.filter(|place| places.contains(place))
+    let listed_indices = listed.nodes().iter().filter_map(|node| {
+        let index = routes.nodes.iter().position(|other| other == node);
+        index.filter(|index| reachable.contains(index))
     });
-    let port = Port::default();
-    port.now.set(now());
+    let channel = RequestChannel::default();
+    channel.now.set(now());
     let refresh = options.refresh.unwrap_or(REFRESH_DEFAULT);
     let options = RebalanceOptions {
         refresh,
         rate: options.rate,
         unix_us: unix_us(),
         lists: encode_lists(&known, old, new),
-        listed: listed_places.collect(),
-        places,
+        listed: listed_indices.collect(),
+        reachable,
         found: ask_nodes(context, listed, RebalanceRecord::find)?,
     };
-    let change = NodeChange::new(&port, routes, known.certainty, options);
-    let operation = MoveOperation {
+    let rebalance = Rebalance::new(&channel, routes, known.certainty, options);
+    let operation = RebalanceOperation {
         context,
         refresh,
         old,
@@ -278,56 +280,56 @@ fn run(
         known,
         work,
     };
-    drive(&operation, change, nodes)
+    drive(&operation, rebalance, nodes)
 }
 
 fn drive(
-    operation: &MoveOperation<'_>,
-    mut change: NodeChange<'_>,
+    operation: &RebalanceOperation<'_>,
+    mut rebalance: Rebalance<'_>,
     nodes: CacheNodes<'_>,
 ) -> ClientResult<()> {
-    let (context, port, begun) = (operation.context, change.port, Instant::now());
-    let is_moving = matches!(operation.work, Work::Move | Work::Resume(_));
+    let (context, channel, begun) = (operation.context, rebalance.channel, Instant::now());
+    let is_migrating = matches!(operation.work, Work::Migrate | Work::Resume(_));
     thread::scope(|scope| {
-        let routes = Arc::clone(&change.routes);
-        let mut cluster = ChangingCluster::new(scope, operation, nodes, routes);
-        if is_moving {
-            cluster.follow_nodes()?;
+        let routes = Arc::clone(&rebalance.routes);
+        let mut cluster = ClusterDriver::new(scope, operation, nodes, routes);
+        if is_migrating {
+            cluster.subscribe_all()?;
         }
-        let rules = async {
+        let future = async {
             match &operation.work {
-                Work::Look | Work::DryRunClean => change.look().await,
-                Work::Clean => change.clean().await,
-                Work::Move => change.run().await,
+                Work::DryRun | Work::DryRunClean => rebalance.plan().await,
+                Work::Clean => rebalance.clean().await,
+                Work::Migrate => rebalance.run().await,
                 Work::Resume(record) => {
                     let new = operation.new.nodes();
                     let is_published = operation.listed.nodes() == new
                         || node_lists::is_served_by_any(context, new);
-                    change.resume(record, is_published).await
+                    rebalance.resume(record, is_published).await
                 }
             }
         };
-        if let Err(error) = port.drive(rules, |request| cluster.serve(port, request)) {
+        if let Err(error) = channel.drive(future, |request| cluster.serve(channel, request)) {
             let release = async {
-                change.release().await;
+                rebalance.release().await;
                 Ok(())
             };
             // If the release fails, the lock will expire soon anyway.
-            drop(port.drive(release, |request| cluster.serve(port, request)));
-            if is_moving {
+            drop(channel.drive(release, |request| cluster.serve(channel, request)));
+            if is_migrating {
                 let listed = node_lists::listed(context);
                 context.warn(&summary::stopped(listed, operation.old));
             }
             return Err(error);
         }
-        change.counts.evicted = cluster.nodes.evicted();
-        let (known, counts) = (&cluster.known, &change.counts);
+        rebalance.counts.evicted = cluster.nodes.evicted();
+        let (known, counts) = (&cluster.known, &rebalance.counts);
         context.show(match operation.work {
-            Work::Look => summary::plan(known, counts),
+            Work::DryRun => summary::plan(known, counts),
             Work::DryRunClean => summary::cleaned(known, counts, Cleanup::DryRun),
             Work::Clean => summary::cleaned(known, counts, Cleanup::Done),
-            Work::Move | Work::Resume(_) => {
-                // A command that resumed at the cleanup stage has not published a list itself.
+            Work::Migrate | Work::Resume(_) => {
+                // A coordinator that resumed at the cleanup stage has not published a list itself.
                 let published = cluster.published.unwrap_or_else(|| Published {
                     node_list: operation.listed.clone(),
                     missed: 0,

@@ -1,25 +1,25 @@
 //! The progress record of a rebalance, which is stored on every node.
 //!
-//! It lets the next command finish an interrupted rebalance, or tells it that orphaned keys may exist. The record is
-//! stored twice: as an item, which survives a restart whenever the migrated items do, and as a `config set` entry,
+//! It lets the next coordinator finish an interrupted rebalance, or tells it that orphaned keys may exist. The record
+//! is stored twice: as an item, which survives a restart whenever the migrated items do, and as a `config set` entry,
 //! which cannot be evicted.
 
 use super::super::connection::text;
-use super::rules::copy_numbers::MigrationCasRange;
-use super::rules::port::{Place, Port, StoreOver};
+use super::rules::cas_range::MigrationCasRange;
+use super::rules::channel::{NodeIndex, RequestChannel, StoreIf};
 use crate::cluster::own_keys::{NODE_CHANGE, NODE_CHANGE_RECORD};
 use crate::named_enum::named_enum;
 
 const AGE_MAX_US: u64 = 24 * 60 * 60 * 1_000_000;
 
 /// The format version, which is the record's first word. Records of an earlier release start with a CAS value instead.
-const FORM: &str = "2";
+const FORMAT_VERSION: &str = "2";
 
 named_enum! {
     #[derive(Default, Ord, PartialOrd)]
     pub(super) enum RebalanceStage {
         /// Keys are being migrated. Clients do not use the migrated items yet.
-        Copying = "copying",
+        Migrating = "copying",
         /// All keys have been migrated, and the new list is published or about to be.
         Published = "published",
         /// All clients have the new list, and the orphaned keys are being deleted.
@@ -34,16 +34,16 @@ named_enum! {
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct RebalanceRecord {
     pub(super) stage: RebalanceStage,
-    pub(super) numbers: MigrationCasRange,
+    pub(super) cas_range: MigrationCasRange,
     /// For each node, the value of its CAS counter when the migration began, so that later client writes can be
     /// recognized by a higher CAS value. 0 if the node has lost its items since, and `None` if it was unreachable.
-    pub(super) boundaries: Vec<Option<u64>>,
+    pub(super) start_cas_values: Vec<Option<u64>>,
     /// The node lists and hashing schemes, as written by `encode_lists`. The state machine does not interpret them.
     pub(super) lists: Vec<u8>,
 }
 
 impl RebalanceRecord {
-    /// Whether the next command must finish this rebalance.
+    /// Whether the next coordinator must finish this rebalance.
     pub(super) fn is_unfinished(&self) -> bool {
         matches!(
             self.stage,
@@ -53,10 +53,10 @@ impl RebalanceRecord {
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let stage = self.stage.name();
-        let MigrationCasRange { first, next } = self.numbers;
-        let mut head = format!("{FORM} {stage} {first} {next}");
-        for boundary in &self.boundaries {
-            head += &boundary.map_or_else(|| " -".to_owned(), |cas| format!(" {cas}"));
+        let MigrationCasRange { first, next } = self.cas_range;
+        let mut head = format!("{FORMAT_VERSION} {stage} {first} {next}");
+        for start_cas in &self.start_cas_values {
+            head += &start_cas.map_or_else(|| " -".to_owned(), |cas| format!(" {cas}"));
         }
         [head.as_bytes(), b"\n", &self.lists].concat()
     }
@@ -65,7 +65,7 @@ impl RebalanceRecord {
     /// because nodes may have been down in the meantime.
     pub(super) fn parse(bytes: &[u8], unix_us: u64) -> Self {
         let record = Self::parse_known(bytes).unwrap_or_default();
-        match unix_us > record.numbers.next.saturating_add(AGE_MAX_US) {
+        match unix_us > record.cas_range.next.saturating_add(AGE_MAX_US) {
             true => Self::default(),
             false => record,
         }
@@ -75,7 +75,7 @@ impl RebalanceRecord {
         let end = memchr::memchr(b'\n', bytes)?;
         let head = text(&bytes[..end]);
         let mut words = head.split(' ');
-        if words.next() != Some(FORM) {
+        if words.next() != Some(FORMAT_VERSION) {
             return None;
         }
         let name = words.next()?;
@@ -84,22 +84,23 @@ impl RebalanceRecord {
         if stage == RebalanceStage::OrphansLeft {
             return None;
         }
-        let numbers = MigrationCasRange {
+        let cas_range = MigrationCasRange {
             first: words.next()?.parse().ok()?,
             next: words.next()?.parse().ok()?,
         };
         Some(Self {
             stage,
-            numbers,
-            boundaries: words.map(|word| word.parse().ok()).collect(),
+            cas_range,
+            start_cas_values: words.map(|word| word.parse().ok()).collect(),
             lists: bytes[end + 1..].to_vec(),
         })
     }
 
-    pub(super) async fn store(&self, port: &Port, place: Place) {
+    pub(super) async fn store(&self, channel: &RequestChannel, node: NodeIndex) {
         let bytes = self.encode();
-        port.set_entry(place, NODE_CHANGE, bytes.clone()).await;
-        port.store(place, NODE_CHANGE_RECORD, bytes, StoreOver::Any, 0)
+        channel.set_entry(node, NODE_CHANGE, bytes.clone()).await;
+        channel
+            .store(node, NODE_CHANGE_RECORD, bytes, StoreIf::Always, 0)
             .await;
     }
 
@@ -108,14 +109,14 @@ impl RebalanceRecord {
     /// A stage begins only after it has been recorded on every node, so if the stages differ, the earliest one applies.
     /// If the nodes disagree on which rebalance is in progress, some were down when a rebalance finished. They may
     /// still have orphaned keys, and the returned record says only that.
-    pub(super) async fn find(port: &Port, places: &[Place]) -> Option<Vec<u8>> {
+    pub(super) async fn find(channel: &RequestChannel, nodes: &[NodeIndex]) -> Option<Vec<u8>> {
         let mut found: Vec<(Self, Vec<u8>)> = Vec::new();
         let mut is_mixed = false;
-        for &place in places {
+        for &node in nodes {
             // Config entries do not survive a restart, so fall back to the item.
-            let bytes = match port.entry(place, NODE_CHANGE).await {
-                None => port
-                    .get(place, NODE_CHANGE_RECORD.to_vec())
+            let bytes = match channel.entry(node, NODE_CHANGE).await {
+                None => channel
+                    .get(node, NODE_CHANGE_RECORD.to_vec())
                     .await
                     .map(|(_, value)| value),
                 entry => entry,
@@ -127,7 +128,8 @@ impl RebalanceRecord {
                 None => {}
             }
         }
-        let is_same = |pair: &[(Self, Vec<u8>)]| pair[0].0.numbers.first == pair[1].0.numbers.first;
+        let is_same =
+            |pair: &[(Self, Vec<u8>)]| pair[0].0.cas_range.first == pair[1].0.cas_range.first;
         is_mixed |= !found.windows(2).all(is_same);
         let (_, bytes) = found.into_iter().min_by_key(|(record, _)| record.stage)?;
         Some(match is_mixed {
@@ -136,10 +138,11 @@ impl RebalanceRecord {
         })
     }
 
-    pub(super) async fn remove(port: &Port, place: Place) {
-        port.set_entry(place, NODE_CHANGE, Vec::new()).await;
-        if let Some((cas, _)) = port.get(place, NODE_CHANGE_RECORD.to_vec()).await {
-            port.delete(place, vec![(NODE_CHANGE_RECORD.to_vec(), cas)])
+    pub(super) async fn remove(channel: &RequestChannel, node: NodeIndex) {
+        channel.set_entry(node, NODE_CHANGE, Vec::new()).await;
+        if let Some((cas, _)) = channel.get(node, NODE_CHANGE_RECORD.to_vec()).await {
+            channel
+                .delete(node, vec![(NODE_CHANGE_RECORD.to_vec(), cas)])
                 .await;
         }
     }
@@ -151,15 +154,15 @@ mod tests {
     use crate::cluster::own_keys::is_unfinished_record;
 
     #[test]
-    fn records_round_trip_and_unknown_ones_mean_old_copies() {
+    fn records_round_trip_and_unknown_ones_mean_orphaned_keys() {
         const NOW: u64 = 1_766_000_000_000_000;
         let record = RebalanceRecord {
             stage: RebalanceStage::Published,
-            numbers: MigrationCasRange {
+            cas_range: MigrationCasRange {
                 first: NOW,
                 next: NOW + 9,
             },
-            boundaries: vec![Some(7), None, Some(0)],
+            start_cas_values: vec![Some(7), None, Some(0)],
             lists: b"old\n\nnew".to_vec(),
         };
         assert_eq!(RebalanceRecord::parse(&record.encode(), NOW), record);

@@ -15,13 +15,13 @@ use crate::report::units;
 pub(in crate::client) struct MigrationCounts {
     pub(in crate::client) items: u64,
     /// The number of items that have to be migrated, and their total size in bytes.
-    pub(in crate::client) moving: u64,
+    pub(in crate::client) to_migrate: u64,
     pub(in crate::client) size: u64,
     /// Orphaned keys: items on nodes where no client looks for them.
-    pub(in crate::client) unused: u64,
+    pub(in crate::client) orphaned: u64,
     /// Items migrated by the initial scan, and items migrated again because clients changed them.
-    pub(in crate::client) copied: u64,
-    pub(in crate::client) again: u64,
+    pub(in crate::client) migrated: u64,
+    pub(in crate::client) migrated_again: u64,
     /// Keys that were changed on several nodes, in an unknown order.
     pub(in crate::client) conflicts: u64,
     /// Keys that were deleted as a precaution, because a client may have deleted them on one node after writing them on
@@ -44,14 +44,14 @@ pub(in crate::client) fn plan(known: &KnownClients, counts: &MigrationCounts) ->
     let mut text = format!(
         "{}{} of {} items would move, {}\n",
         known.text(),
-        count(counts.moving),
+        count(counts.to_migrate),
         count(counts.items),
         units::size(counts.size as f64)
     );
-    if counts.unused > 0 {
+    if counts.orphaned > 0 {
         text += &format!(
             "{} items would be deleted first: they were orphaned by an earlier change of the node list\n",
-            count(counts.unused)
+            count(counts.orphaned)
         );
     }
     if known.certainty != Certainty::Unknown {
@@ -59,7 +59,7 @@ pub(in crate::client) fn plan(known: &KnownClients, counts: &MigrationCounts) ->
             "the originals of migrated items would be deleted when all clients have the new list\n";
     }
     let json = json!({
-        "items": counts.items, "moving": counts.moving, "bytes": counts.size, "unused": counts.unused,
+        "items": counts.items, "moving": counts.to_migrate, "bytes": counts.size, "unused": counts.orphaned,
         "clients": known.names(), "certain": known.certainty != Certainty::Unknown,
     });
     (text, json)
@@ -77,14 +77,14 @@ pub(in crate::client) fn cleaned(
     cleanup: Cleanup,
 ) -> CommandOutput {
     let dry_run = cleanup == Cleanup::DryRun;
-    let (unused, what) = match cleanup {
-        Cleanup::DryRun => (counts.unused, "would be deleted"),
+    let (orphaned, what) = match cleanup {
+        Cleanup::DryRun => (counts.orphaned, "would be deleted"),
         Cleanup::Done => (counts.removed, "deleted"),
     };
-    let (unused_text, all_text) = (units::count(unused), units::count(counts.items));
+    let (orphaned_text, all_text) = (units::count(orphaned), units::count(counts.items));
     (
-        format!("{unused_text} of {all_text} items are orphaned: {what}\n"),
-        json!({ "items": counts.items, "removed": unused, "dry_run": dry_run, "clients": known.names() }),
+        format!("{orphaned_text} of {all_text} items are orphaned: {what}\n"),
+        json!({ "items": counts.items, "removed": orphaned, "dry_run": dry_run, "clients": known.names() }),
     )
 }
 
@@ -99,7 +99,7 @@ pub(in crate::client) fn moved(
     let is_certain = known.certainty != Certainty::Unknown;
     let mut text = format!(
         "{} of {} items moved in {}\n",
-        count(counts.copied),
+        count(counts.migrated),
         count(counts.items),
         units::duration_us(took.as_secs_f64() * 1e6)
     );
@@ -108,7 +108,10 @@ pub(in crate::client) fn moved(
             text += &format!("{} {what}\n", count(number));
         }
     };
-    add(counts.again, "migrated again, because clients changed them");
+    add(
+        counts.migrated_again,
+        "migrated again, because clients changed them",
+    );
     add(
         counts.conflicts,
         "keys were changed on two nodes at once: they are deleted, or have the larger number",
@@ -141,7 +144,7 @@ pub(in crate::client) fn moved(
     }
     let (summary, mut json) = published.output();
     json["moved"] = json!({
-        "items": counts.items, "copied": counts.copied, "again": counts.again, "bytes": counts.size,
+        "items": counts.items, "copied": counts.migrated, "again": counts.migrated_again, "bytes": counts.size,
         "conflicts": counts.conflicts, "unsure": counts.unsure, "removed": counts.removed, "cold": counts.cold, "skipped": counts.skipped,
         "evicted": counts.evicted, "seconds": took.as_secs_f64(), "clients": known.names(), "certain": is_certain,
     });

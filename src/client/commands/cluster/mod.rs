@@ -17,7 +17,7 @@ use crate::client::output::report::{align, help, list_text, number_or_text};
 use crate::client::rebalance;
 use crate::client::rebalance::nodes::node_lists;
 use crate::client::rebalance::nodes::node_lists::node_list;
-use crate::client::rebalance::{MoveArgs, Resumed};
+use crate::client::rebalance::{RebalanceArgs, Resumed};
 use crate::client::{CliContext, ClientError, ClientResult};
 use crate::cluster::placement::{Client, Placement};
 use crate::cluster::{Node, NodeList};
@@ -28,7 +28,7 @@ use node_argument::NodeArgument;
 /// How many times to try changing the list when other clients are changing it concurrently.
 const CHANGE_ATTEMPTS: usize = 10;
 
-macro_rules! move_help {
+macro_rules! rebalance_help {
     () => {
         "\
 The affected keys are migrated first, then the list changes, then the originals are deleted. While some clients \
@@ -49,26 +49,26 @@ pub(in crate::client) enum ClusterCommand {
     #[command(after_help = owner_help())]
     Owner(Owner),
     /// Add a node to the list, or change its address, and migrate its keys there
-    #[command(after_help = concat!(move_help!(), "Example:\n  larder cluster join '127.0.0.1|127.0.0.1|11299'"))]
+    #[command(after_help = concat!(rebalance_help!(), "Example:\n  larder cluster join '127.0.0.1|127.0.0.1|11299'"))]
     Join {
         /// The node, as clients will see it. HOST:PORT is accepted too, and is resolved on this host
         #[arg(value_name = "NAME|IP|PORT")]
         node: NodeArgument,
         #[command(flatten)]
-        options: MoveArgs,
+        options: RebalanceArgs,
     },
     /// Migrate the keys of a node to the others, and remove it from the list, running or not
-    #[command(after_help = concat!(move_help!(), "Example:\n  larder cluster leave 127.0.0.1:11299"))]
+    #[command(after_help = concat!(rebalance_help!(), "Example:\n  larder cluster leave 127.0.0.1:11299"))]
     Leave {
         /// Its name, with the port if several nodes have the same name
         #[arg(value_name = "NAME[:PORT]")]
         name: String,
         #[command(flatten)]
-        options: MoveArgs,
+        options: RebalanceArgs,
     },
     /// Replace a node with another one, and migrate its keys
     #[command(after_help = concat!(
-        move_help!(),
+        rebalance_help!(),
         "Examples:\n  larder cluster join '127.0.0.1|127.0.0.1|11298'\n  \
          larder cluster replace 127.0.0.1:11298 '127.0.0.1|127.0.0.1|11299'"
     ))]
@@ -80,7 +80,7 @@ pub(in crate::client) enum ClusterCommand {
         #[arg(value_name = "NAME|IP|PORT")]
         node: NodeArgument,
         #[command(flatten)]
-        options: MoveArgs,
+        options: RebalanceArgs,
     },
     /// Delete orphaned keys, which are on a node that no longer owns them
     #[command(after_help = "\
@@ -198,7 +198,7 @@ enum ListEdit {
 /// another client changes the list first.
 fn change(
     context: &CliContext,
-    options: &MoveArgs,
+    options: &RebalanceArgs,
     edit: impl Fn(&NodeList, &mut Vec<Node>, Resumed) -> ClientResult<ListEdit>,
 ) -> ClientResult<()> {
     let change = || {
@@ -207,7 +207,7 @@ fn change(
         let mut nodes = old.nodes().to_vec();
         match edit(&old, &mut nodes, resumed)? {
             ListEdit::AlreadyApplied => Ok(()),
-            ListEdit::Apply => rebalance::change(context, options, &old, nodes),
+            ListEdit::Apply => rebalance::change_node_list(context, options, &old, nodes),
         }
     };
     let stale = ProtocolError::ConfigStale.reply().trim_ascii_end();

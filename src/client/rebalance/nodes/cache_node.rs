@@ -6,13 +6,13 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::key_file::KeyFile;
-use super::lock::READ_AGE_MAX;
 use crate::client::connection::server_clock::ServerClock;
 use crate::client::connection::{error_text, reply_error};
-use crate::client::rebalance::rules::node_memory::NodeMemory;
-use crate::client::rebalance::rules::port::{
-    CacheNodeInfo, CasUpdate, Copied, ListFrom, MigrationItem, StoreOver,
+use crate::client::rebalance::rules::channel::{
+    CacheNodeInfo, CasUpdate, ListFrom, MigrationItem, MigrationResult, StoreIf,
 };
+use crate::client::rebalance::rules::lock::READ_AGE_MAX;
+use crate::client::rebalance::rules::node_memory::NodeMemory;
 use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientResult};
 use crate::cluster::own_keys::is_own_key;
 use crate::protocol::client::archive::{
@@ -64,7 +64,7 @@ impl CacheNode {
         })
     }
 
-    pub(in crate::client::rebalance) fn facts(&mut self) -> ClientResult<CacheNodeInfo> {
+    pub(in crate::client::rebalance) fn info(&mut self) -> ClientResult<CacheNodeInfo> {
         let stats = self.connection.stats(&[])?;
         let slabs = self.connection.stats(&[b"slabs"])?;
         let larder = self.connection.stats_if_any(&[b"larder"])?;
@@ -127,7 +127,7 @@ impl CacheNode {
         context: &CliContext,
         from: ListFrom,
     ) -> ClientResult<Vec<ListedItem>> {
-        if from == ListFrom::Now {
+        if from == ListFrom::NewListing {
             let is_wanted = |key: &[u8]| !is_own_key(key);
             self.list = Some(KeyFile::create(context, &self.address, is_wanted)?);
         }
@@ -135,7 +135,7 @@ impl CacheNode {
         let Some(list) = &mut self.list else {
             return Ok(items);
         };
-        if from == ListFrom::Begin {
+        if from == ListFrom::Start {
             list.rewind()?;
         }
         let mut size = 0;
@@ -150,44 +150,44 @@ impl CacheNode {
     }
 
     /// The cas of each item; `None` if it does not exist.
-    pub(in crate::client::rebalance) fn versions(
+    pub(in crate::client::rebalance) fn cas_values(
         &mut self,
         keys: &[Vec<u8>],
     ) -> ClientResult<Vec<Option<u64>>> {
-        let mut versions = vec![None; keys.len()];
+        let mut cas_values = vec![None; keys.len()];
         self.fetch_each(keys.iter(), "p c", |_, _, reply| {
             if let Reply::Head(flags) = reply
-                && let Some(version) = flags.opaque().and_then(|index| versions.get_mut(index))
+                && let Some(version) = flags.opaque().and_then(|index| cas_values.get_mut(index))
             {
                 *version = flags.number(b'c');
             }
             Ok(())
         })?;
-        Ok(versions)
+        Ok(cas_values)
     }
 
     /// Migrates items to another node. Returns the result for each item, and the total size of the values.
-    pub(in crate::client::rebalance) fn copy(
+    pub(in crate::client::rebalance) fn migrate(
         &mut self,
         target: &mut Self,
-        copies: &[MigrationItem],
-    ) -> ClientResult<(Vec<Copied>, u64)> {
-        let mut results = vec![Copied::Gone; copies.len()];
+        items: &[MigrationItem],
+    ) -> ClientResult<(Vec<MigrationResult>, u64)> {
+        let mut results = vec![MigrationResult::Gone; items.len()];
         if target.evictions.is_none() {
             target.evictions = Some(target.connection.evictions()?);
         }
         let mut size = 0;
         let mut batch = MigrationBatch::default();
         let time_s = target.clock.now();
-        let keys = copies.iter().map(|copy| &copy.key);
+        let keys = items.iter().map(|item| &item.key);
         self.fetch_each(keys, "p f t c v", |connection, line, reply| {
             let Reply::MetaValue(value_size, flags) = reply else {
                 return Ok(());
             };
             let value = connection.block(value_size)?;
-            let index = flags.opaque().filter(|index| *index < copies.len());
+            let index = flags.opaque().filter(|index| *index < items.len());
             let index = index.ok_or_else(|| ClientError::unexpected(line))?;
-            let key = copies[index].key.clone();
+            let key = items[index].key.clone();
             let Some(mut record) = Record::fetched(key, value_size, flags) else {
                 return Ok(());
             };
@@ -199,10 +199,10 @@ impl CacheNode {
             };
             size += value_size as u64;
             results[index] = match record.stale {
-                true => Copied::StoredStale,
-                false => Copied::Stored(flags.number(b'c').unwrap_or(0)),
+                true => MigrationResult::StoredStale,
+                false => MigrationResult::Stored(flags.number(b'c').unwrap_or(0)),
             };
-            batch.push(index, &copies[index], record, &value);
+            batch.push(index, &items[index], record, &value);
             if batch.request.len() >= WRITE_SIZE {
                 target.store_migrated(std::mem::take(&mut batch), &mut results)?;
             }
@@ -216,7 +216,7 @@ impl CacheNode {
     fn store_migrated(
         &mut self,
         batch: MigrationBatch,
-        results: &mut [Copied],
+        results: &mut [MigrationResult],
     ) -> ClientResult<()> {
         if self.accepts_bulk_load && !batch.sent.is_empty() {
             // Send `bulk_load`, so that the node makes room for the batch. Its reply may take a while, so this must
@@ -226,7 +226,7 @@ impl CacheNode {
         }
         if batch.read.is_some_and(|read| now() > read + READ_AGE_MAX) {
             for index in batch.sent {
-                results[index] = Copied::Lost;
+                results[index] = MigrationResult::Retry;
             }
             return Ok(());
         }
@@ -237,24 +237,27 @@ impl CacheNode {
             let line = self.connection.line()?;
             results[index] = match Reply::parse(&line) {
                 Reply::Head(_) => continue,
-                Reply::NotStored | Reply::NotFound => Copied::Lost,
-                _ if line.starts_with(OUT_OF_MEMORY) => Copied::Full,
-                _ => Copied::Refused(error_text(&line)),
+                Reply::NotStored | Reply::NotFound => MigrationResult::Retry,
+                _ if line.starts_with(OUT_OF_MEMORY) => MigrationResult::Full,
+                _ => MigrationResult::Refused(error_text(&line)),
             };
         }
         Ok(())
     }
 
     /// Changes the CAS value of each item that still has the expected one. A zero-length append changes nothing else.
-    pub(in crate::client::rebalance) fn mark(&mut self, marks: &[CasUpdate]) -> ClientResult<()> {
-        let mut request = Vec::with_capacity(marks.len() * 96);
-        for mark in marks {
-            let line = format!("ms KEY 0 MA C{} E{}", mark.expected_cas, mark.new_cas);
-            push_request(&mut request, &line, &mark.key);
+    pub(in crate::client::rebalance) fn set_cas(
+        &mut self,
+        updates: &[CasUpdate],
+    ) -> ClientResult<()> {
+        let mut request = Vec::with_capacity(updates.len() * 96);
+        for update in updates {
+            let line = format!("ms KEY 0 MA C{} E{}", update.expected_cas, update.new_cas);
+            push_request(&mut request, &line, &update.key);
             request.extend_from_slice(LINE_END);
         }
         self.connection.send(&request)?;
-        for _ in marks {
+        for _ in updates {
             // Ignore the reply: a mismatch only means that a client has changed the item.
             self.connection.line()?;
         }
@@ -283,18 +286,18 @@ impl CacheNode {
         Ok(deleted)
     }
 
-    /// Stores one of larder's own items. Returns its CAS value, or `None` if the condition `over` is not met.
+    /// Stores one of larder's own items. Returns its CAS value, or `None` if `condition` is not met.
     pub(in crate::client::rebalance) fn store(
         &mut self,
         key: &[u8],
         value: &[u8],
-        over: StoreOver,
+        condition: StoreIf,
         ttl_s: u32,
     ) -> ClientResult<Option<u64>> {
-        let more = match over {
-            StoreOver::Any => String::new(),
-            StoreOver::Nothing => " ME".to_owned(),
-            StoreOver::Cas(cas) => format!(" C{cas}"),
+        let more = match condition {
+            StoreIf::Always => String::new(),
+            StoreIf::Absent => " ME".to_owned(),
+            StoreIf::CasMatches(cas) => format!(" C{cas}"),
         };
         let line = format!("ms KEY {} T{ttl_s} c{more}", value.len());
         let mut request = Vec::new();
@@ -342,16 +345,16 @@ struct MigrationBatch {
 }
 
 impl MigrationBatch {
-    fn push(&mut self, index: usize, copy: &MigrationItem, mut record: Record, value: &[u8]) {
+    fn push(&mut self, index: usize, item: &MigrationItem, mut record: Record, value: &[u8]) {
         self.read.get_or_insert_with(now);
-        let cas = copy.cas;
-        let over = match copy.over {
+        let cas = item.cas;
+        let condition = match item.replaces_cas {
             None => format!(" ME E{cas}"),
-            Some(over) => format!(" C{over} E{cas}"),
+            Some(old_cas) => format!(" C{old_cas} E{cas}"),
         };
         // Storing an item clears memcached's stale flag, so an item that has the flag needs a second request to set it.
         let is_stale = std::mem::take(&mut record.stale);
-        push_record(&mut self.request, &record, over.as_bytes());
+        push_record(&mut self.request, &record, condition.as_bytes());
         self.request.extend_from_slice(value);
         self.request.extend_from_slice(LINE_END);
         self.sent.push(index);

@@ -17,7 +17,7 @@ use crate::protocol::client::Fields;
 use crate::protocol::client::archive::LINE_END;
 
 /// The maximum number of buffered keys. On overflow the buffer is discarded, and the feed is reported as incomplete.
-const WAITING_MAX: usize = 1 << 20;
+const BUFFERED_KEY_COUNT_MAX: usize = 1 << 20;
 
 /// The timeout for catching up with a server's change log.
 const FEED_SYNC_TIMEOUT: Duration = Duration::from_secs(60);
@@ -54,7 +54,7 @@ pub(in crate::client) struct Changes {
 
 #[derive(Default)]
 struct FeedState {
-    waiting: BTreeMap<(usize, Vec<u8>), Effect>,
+    buffered: BTreeMap<(usize, Vec<u8>), Effect>,
     is_incomplete: bool,
     /// When each flush takes effect, by server and prefix; `None` for `flush_all`. A new flush replaces a pending one.
     flushes: HashMap<(usize, Option<Vec<u8>>), Instant>,
@@ -89,7 +89,7 @@ impl ChangeFeed {
     }
 
     /// Subscribes to the changes of wanted keys on a server. Changes made through the connection `own` are ignored.
-    pub(in crate::client) fn follow(
+    pub(in crate::client) fn subscribe(
         &self,
         context: &CliContext,
         server: usize,
@@ -173,7 +173,7 @@ impl ChangeFeed {
         let mut state = self.shared.state.lock();
         let is_waiting = |state: &mut FeedState| {
             let is_due = state.flushes.values().any(|due| *due <= Instant::now());
-            let is_quiet = state.waiting.is_empty() && !is_due;
+            let is_quiet = state.buffered.is_empty() && !is_due;
             is_quiet && !state.is_incomplete && state.error.is_none()
         };
         let changed = &self.shared.changed;
@@ -192,7 +192,7 @@ impl ChangeFeed {
                 None => changes.incomplete = true,
             }
         }
-        for ((server, key), effect) in std::mem::take(&mut state.waiting) {
+        for ((server, key), effect) in std::mem::take(&mut state.buffered) {
             changes.items.push((server, key, effect));
         }
         Ok(changes)
@@ -218,7 +218,7 @@ impl SharedFeed {
             _ if is_own => return,
             Some(key) => {
                 let change = (server, key);
-                if is_own_key(&change.1) || state.waiting.get(&change) == Some(&effect) {
+                if is_own_key(&change.1) || state.buffered.get(&change) == Some(&effect) {
                     return;
                 }
                 // `is_wanted` is slow, so release the lock around it.
@@ -227,11 +227,11 @@ impl SharedFeed {
                     return;
                 }
                 state = self.state.lock();
-                if state.waiting.len() >= WAITING_MAX {
-                    state.waiting.clear();
+                if state.buffered.len() >= BUFFERED_KEY_COUNT_MAX {
+                    state.buffered.clear();
                     state.is_incomplete = true;
                 }
-                let known = state.waiting.entry(change).or_insert(effect);
+                let known = state.buffered.entry(change).or_insert(effect);
                 *known = known.then(effect);
             }
             // A flush, or lines that the server has dropped.

@@ -116,7 +116,7 @@ impl Published {
 }
 
 /// Replaces the node list. With etcd, one node stores it for the whole cluster. Otherwise the list is sent to every
-/// node under the same version, and unreachable nodes keep the old list until the command is repeated.
+/// node under the same version, and unreachable nodes keep the old list until the operator repeats the command.
 pub(in crate::client) fn publish(
     context: &CliContext,
     old: &NodeList,

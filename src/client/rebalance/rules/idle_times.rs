@@ -4,7 +4,7 @@
 //! worthwhile if the evicted items have been idle for longer than the migrated one.
 
 /// The number of buckets per doubling of the idle time.
-const STEP_COUNT: usize = 8;
+const BUCKETS_PER_DOUBLING: usize = 8;
 
 /// The number of histogram buckets, which covers idle times of up to 136 years.
 const BUCKET_COUNT: usize = 8 * 32;
@@ -59,13 +59,13 @@ impl IdleLimit {
 
 fn bucket(idle_s: u64) -> usize {
     let idle_s = u32::try_from(idle_s).unwrap_or(u32::MAX) as usize;
-    if idle_s < STEP_COUNT {
+    if idle_s < BUCKETS_PER_DOUBLING {
         return idle_s;
     }
-    let doublings = (idle_s.ilog2() - STEP_COUNT.ilog2()) as usize;
+    let doublings = (idle_s.ilog2() - BUCKETS_PER_DOUBLING.ilog2()) as usize;
     // The most significant bits after the leading one select the bucket within this doubling.
-    let step = (idle_s >> doublings) - STEP_COUNT;
-    (doublings + 1) * STEP_COUNT + step
+    let step = (idle_s >> doublings) - BUCKETS_PER_DOUBLING;
+    (doublings + 1) * BUCKETS_PER_DOUBLING + step
 }
 
 #[cfg(test)]
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_replace_only_items_that_are_idle_for_longer() {
+    fn migrated_items_evict_only_items_that_are_idle_for_longer() {
         let (mut own, mut incoming) = (IdleTimes::default(), IdleTimes::default());
         own.add(10, 50);
         own.add(1000, 50);

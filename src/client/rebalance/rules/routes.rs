@@ -6,18 +6,18 @@ use crate::cluster::Node;
 use crate::cluster::placement::{Client, Placement, PlacementRules};
 
 /// A set of indices into [`Routes::nodes`].
-pub(in crate::client::rebalance) type Places = ArrayVec<usize, { 2 * Client::ALL.len() + 1 }>;
+pub(in crate::client::rebalance) type NodeSet = ArrayVec<usize, { 2 * Client::ALL.len() + 1 }>;
 
 pub(in crate::client::rebalance) struct Routes {
     /// The nodes of both lists.
     pub(in crate::client::rebalance) nodes: Vec<Node>,
     /// The number of nodes in the old list. They come first in `nodes`.
     old_count: usize,
-    kinds: Vec<ClientKind>,
+    schemes: Vec<SchemeRoutes>,
 }
 
 /// One hashing scheme, applied to the old and the new list.
-struct ClientKind {
+struct SchemeRoutes {
     old: ListPlacement,
     new: ListPlacement,
 }
@@ -25,20 +25,20 @@ struct ClientKind {
 struct ListPlacement {
     placement: Placement,
     /// Maps an index in this list to an index in [`Routes::nodes`].
-    places: Vec<usize>,
+    indices: Vec<usize>,
 }
 
 impl ListPlacement {
     fn new(client: Client, unhashed: &[Vec<u8>], list: &[Node], all: &[Node]) -> Self {
-        let place = |node: &Node| all.iter().position(|other| other == node).unwrap_or(0);
+        let index = |node: &Node| all.iter().position(|other| other == node).unwrap_or(0);
         Self {
             placement: Placement::new(client, list, unhashed),
-            places: list.iter().map(place).collect(),
+            indices: list.iter().map(index).collect(),
         }
     }
 
     fn owner(&self, key: &[u8]) -> Option<usize> {
-        self.places.get(self.placement.owner(key)?).copied()
+        self.indices.get(self.placement.owner(key)?).copied()
     }
 }
 
@@ -50,25 +50,25 @@ impl Routes {
     ) -> Self {
         let mut nodes = old.to_vec();
         nodes.extend(new.iter().filter(|node| !old.contains(node)).cloned());
-        let kinds = rules.clients.iter().map(|&client| ClientKind {
+        let schemes = rules.clients.iter().map(|&client| SchemeRoutes {
             old: ListPlacement::new(client, &rules.unhashed, old, &nodes),
             new: ListPlacement::new(client, &rules.unhashed, new, &nodes),
         });
         Self {
-            kinds: kinds.collect(),
+            schemes: schemes.collect(),
             nodes,
             old_count: old.len(),
         }
     }
 
-    /// The nodes to which a key must be migrated from the node with index `place`. These are the key's new owners for
+    /// The nodes to which a key must be migrated from the node at `index`. These are the key's new owners for
     /// all hashing schemes that currently map it to that node.
-    pub(in crate::client::rebalance) fn targets(&self, key: &[u8], place: usize) -> Places {
-        let mut targets = Places::new();
-        for kind in &self.kinds {
-            if kind.old.owner(key) == Some(place)
-                && let Some(target) = kind.new.owner(key)
-                && target != place
+    pub(in crate::client::rebalance) fn targets(&self, key: &[u8], index: usize) -> NodeSet {
+        let mut targets = NodeSet::new();
+        for scheme in &self.schemes {
+            if scheme.old.owner(key) == Some(index)
+                && let Some(target) = scheme.new.owner(key)
+                && target != index
                 && !targets.contains(&target)
             {
                 targets.push(target);
@@ -77,14 +77,14 @@ impl Routes {
         targets
     }
 
-    /// The nodes that must hold the same value for this key as the node with index `place`, including that node. Each
+    /// The nodes that must hold the same value for this key as the node at `index`, including that node. Each
     /// hashing scheme pairs the key's old owner with its new owner, and pairs that share a node are merged.
-    pub(in crate::client::rebalance) fn linked(&self, key: &[u8], place: usize) -> Places {
-        let kinds = self.kinds.iter();
-        let pairs: ArrayVec<_, { Client::ALL.len() }> = kinds
-            .filter_map(|kind| Some((kind.old.owner(key)?, kind.new.owner(key)?)))
+    pub(in crate::client::rebalance) fn linked(&self, key: &[u8], index: usize) -> NodeSet {
+        let schemes = self.schemes.iter();
+        let pairs: ArrayVec<_, { Client::ALL.len() }> = schemes
+            .filter_map(|scheme| Some((scheme.old.owner(key)?, scheme.new.owner(key)?)))
             .collect();
-        let mut linked = Places::from_iter([place]);
+        let mut linked = NodeSet::from_iter([index]);
         // Every iteration except the last adds one node.
         loop {
             let next = pairs.iter().find_map(|(old, new)| {
@@ -99,23 +99,23 @@ impl Routes {
         }
     }
 
-    pub(in crate::client::rebalance) fn is_listed_before(&self, place: usize) -> bool {
-        place < self.old_count
+    pub(in crate::client::rebalance) fn is_in_old_list(&self, index: usize) -> bool {
+        index < self.old_count
     }
 
-    pub(in crate::client::rebalance) fn is_listed_after(&self, place: usize) -> bool {
-        let mut kinds = self.kinds.iter();
-        kinds.any(|kind| kind.new.places.contains(&place))
+    pub(in crate::client::rebalance) fn is_in_new_list(&self, index: usize) -> bool {
+        let mut schemes = self.schemes.iter();
+        schemes.any(|scheme| scheme.new.indices.contains(&index))
     }
 
-    pub(in crate::client::rebalance) fn is_used_before(&self, key: &[u8], place: usize) -> bool {
-        let mut kinds = self.kinds.iter();
-        kinds.any(|kind| kind.old.owner(key) == Some(place))
+    pub(in crate::client::rebalance) fn is_old_owner(&self, key: &[u8], index: usize) -> bool {
+        let mut schemes = self.schemes.iter();
+        schemes.any(|scheme| scheme.old.owner(key) == Some(index))
     }
 
-    pub(in crate::client::rebalance) fn is_used_after(&self, key: &[u8], place: usize) -> bool {
-        let mut kinds = self.kinds.iter();
-        kinds.any(|kind| kind.new.owner(key) == Some(place))
+    pub(in crate::client::rebalance) fn is_new_owner(&self, key: &[u8], index: usize) -> bool {
+        let mut schemes = self.schemes.iter();
+        schemes.any(|scheme| scheme.new.owner(key) == Some(index))
     }
 }
 
@@ -123,13 +123,13 @@ impl Routes {
 mod tests {
     use super::*;
 
-    fn nodes(numbers: &[usize]) -> Vec<Node> {
+    fn nodes(cas_range: &[usize]) -> Vec<Node> {
         let node = |number| {
             format!("cache-{number}|10.0.0.{number}|11211")
                 .parse()
                 .unwrap()
         };
-        numbers.iter().map(node).collect()
+        cas_range.iter().map(node).collect()
     }
 
     fn rules(clients: &[Client]) -> PlacementRules {
@@ -146,20 +146,18 @@ mod tests {
         let mut moved = 0;
         for number in 0..1000 {
             let key = format!("user:{number}").into_bytes();
-            let places: Vec<_> = (0..4)
-                .filter(|it| routes.is_used_before(&key, *it))
-                .collect();
-            let [from] = places[..] else {
-                panic!("one place: {places:?}")
+            let indices: Vec<_> = (0..4).filter(|it| routes.is_old_owner(&key, *it)).collect();
+            let [from] = indices[..] else {
+                panic!("one place: {indices:?}")
             };
-            for place in 0..4 {
-                let targets = routes.targets(&key, place);
+            for index in 0..4 {
+                let targets = routes.targets(&key, index);
                 if targets.is_empty() {
                     continue;
                 }
-                assert_eq!((place, &targets[..]), (from, &[3][..]));
+                assert_eq!((index, &targets[..]), (from, &[3][..]));
                 assert_eq!(routes.linked(&key, 3)[..], [3, from]);
-                assert!(!routes.is_used_after(&key, from));
+                assert!(!routes.is_new_owner(&key, from));
                 moved += 1;
             }
         }
@@ -167,15 +165,15 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_several_kinds_of_clients_are_linked_over_all_their_nodes() {
+    fn keys_are_linked_across_the_nodes_of_all_hashing_schemes() {
         let (old, new) = (nodes(&[1, 2]), nodes(&[1, 2, 3]));
         let both = [Client::Dalli, Client::Gomemcache];
         let routes = Routes::new(&rules(&both), &old, &new);
         let mut all = 0;
         for number in 0..1000 {
             let key = format!("user:{number}").into_bytes();
-            for place in 0..3 {
-                let linked = routes.linked(&key, place);
+            for index in 0..3 {
+                let linked = routes.linked(&key, index);
                 for &other in &linked {
                     let mut back = routes.linked(&key, other);
                     back.sort_unstable();

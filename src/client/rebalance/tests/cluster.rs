@@ -6,9 +6,9 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use super::Certainty;
-use super::command::{Ended, SimulatedCommand};
+use super::coordinator::{Exit, SimulatedCoordinator};
 use super::history::{ClientWrite, DELAY_MAX, KeyHistory, number};
-use super::replication::{NodeLinks, is_copied};
+use super::replication::{NodeLinks, is_replicated};
 use crate::client::rebalance::nodes::change_feed::Effect;
 use crate::cluster::Node;
 use crate::cluster::own_keys::NODE_CHANGE_RECORD;
@@ -25,7 +25,7 @@ pub(super) const REFRESH: Duration = Duration::from_millis(150);
 /// Faults are injected only during this many initial attempts at each rebalance, so that it eventually finishes.
 const FAULT_COUNT: usize = 4;
 
-/// The step limit of a rebalance. A command that exceeds it is considered stuck.
+/// The step limit of a rebalance. A coordinator that exceeds it is considered stuck.
 const STEP_COUNT_MAX: usize = 200_000;
 
 pub(super) const KEYS: [&str; 8] = [
@@ -117,8 +117,8 @@ pub(super) struct LoggedChange {
     pub(super) at: Duration,
     pub(super) key: Vec<u8>,
     pub(super) effect: Effect,
-    /// The number of the rebalance command that made the change; `None` if a client made it.
-    pub(super) command: Option<usize>,
+    /// The number of the rebalance coordinator that made the change; `None` if a client made it.
+    pub(super) coordinator: Option<usize>,
 }
 
 #[derive(Default)]
@@ -200,12 +200,12 @@ pub(super) struct SimulatedCluster {
     refreshes: Duration,
     /// By index of [`KEYS`].
     histories: [KeyHistory; KEYS.len()],
-    commands: Vec<SimulatedCommand>,
-    /// Commands whose host has dropped off the network, so that the nodes do not see their connections close.
+    coordinators: Vec<SimulatedCoordinator>,
+    /// Coordinators whose host has dropped off the network, so that the nodes do not see their connections close.
     vanished: Vec<usize>,
-    command_count: usize,
+    coordinator_count: usize,
     value_count: u64,
-    story: Option<String>,
+    trace: Option<String>,
     /// The replication state of each node; empty if replication is off.
     pub(super) links: Vec<NodeLinks>,
     /// The last time at which the nodes exchanged replication messages.
@@ -222,7 +222,7 @@ pub(super) fn nodes(list: &[usize]) -> Vec<Node> {
 }
 
 impl SimulatedCluster {
-    pub(super) fn new(choices: Choices, defect: Option<Defect>, is_narrated: bool) -> Self {
+    pub(super) fn new(choices: Choices, defect: Option<Defect>, is_traced: bool) -> Self {
         let list = vec![0, 1];
         let client = || SimulatedClient {
             list: list.clone(),
@@ -239,25 +239,25 @@ impl SimulatedCluster {
             published: Duration::ZERO,
             refreshes: Duration::MAX,
             histories: Default::default(),
-            commands: Vec::new(),
+            coordinators: Vec::new(),
             vanished: Vec::new(),
-            command_count: 0,
+            coordinator_count: 0,
             value_count: 0,
-            story: is_narrated.then(String::new),
+            trace: is_traced.then(String::new),
             links: Vec::new(),
             exchanged: Duration::ZERO,
             lost: None,
         }
     }
 
-    pub(super) fn story(self) -> String {
-        self.story.unwrap_or_default()
+    pub(super) fn trace(self) -> String {
+        self.trace.unwrap_or_default()
     }
 
-    pub(super) fn narrate(&mut self, event: impl FnOnce() -> String) {
-        if let Some(story) = &mut self.story {
+    pub(super) fn trace_event(&mut self, event: impl FnOnce() -> String) {
+        if let Some(trace) = &mut self.trace {
             let ms = (self.now - Duration::from_secs(1000)).as_secs_f64() * 1e3;
-            let _ = writeln!(story, "{ms:9.2} ms  {}", event());
+            let _ = writeln!(trace, "{ms:9.2} ms  {}", event());
         }
     }
 
@@ -268,7 +268,7 @@ impl SimulatedCluster {
         }
         for changes in 0..change_count {
             self.choices.end = self.choices.at + CHOICE_COUNT;
-            self.use_copies()?;
+            self.run_with_failover()?;
             self.choices.end = self.choices.at + CHOICE_COUNT;
             let mut target = self.list.clone();
             while target == self.list {
@@ -278,12 +278,12 @@ impl SimulatedCluster {
                     return Ok(changes);
                 }
             }
-            self.change(&target)?;
+            self.rebalance(&target)?;
         }
         Ok(change_count)
     }
 
-    fn change(&mut self, target: &[usize]) -> Result<(), String> {
+    fn rebalance(&mut self, target: &[usize]) -> Result<(), String> {
         let certainty = match self.choices.below(8) {
             0 => Certainty::Unknown,
             1 => Certainty::Named,
@@ -296,15 +296,15 @@ impl SimulatedCluster {
             if steps > STEP_COUNT_MAX {
                 return Err(format!("a change to {target:?} does not end"));
             }
-            if self.commands.is_empty() {
-                // The rebalance is done, and any suspended command has exited after finding that it was too late.
+            if self.coordinators.is_empty() {
+                // The rebalance is done, and any suspended coordinator has exited after finding that it was too late.
                 if is_done && self.list == target {
                     return self.check_all();
                 }
                 is_done = false;
                 attempts += 1;
                 if attempts > 2 * FAULT_COUNT {
-                    return Err(format!("no command can change the list to {target:?}"));
+                    return Err(format!("no coordinator can change the list to {target:?}"));
                 }
                 for _ in 0..self.choices.below(20) {
                     self.client_step()?;
@@ -313,8 +313,8 @@ impl SimulatedCluster {
             }
             match self.choices.byte() {
                 0..200 => {
-                    is_done |=
-                        matches!(self.command_step()?, Some(Ended::Well)) && self.list == target;
+                    is_done |= matches!(self.coordinator_step()?, Some(Exit::Finished))
+                        && self.list == target;
                 }
                 254.. if attempts < FAULT_COUNT => self.fault(target)?,
                 _ => self.client_step()?,
@@ -343,7 +343,7 @@ impl SimulatedCluster {
 
     /// Whether an interrupted rebalance could still be resumed: a listed node other than `without` has its progress
     /// record, or all clients have the new list and no record is needed. The simulation uses this to avoid a double
-    /// fault, in which both the last record and the running command are lost.
+    /// fault, in which both the last record and the running coordinator are lost.
     fn has_record(&self, without: Option<usize>) -> bool {
         let mut nodes = self.list.iter().filter(|node| Some(**node) != without);
         let is_over = self.now > self.published + REFRESH + DELAY_MAX;
@@ -371,75 +371,75 @@ impl SimulatedCluster {
     }
 
     fn begin(&mut self, target: &[usize], certainty: Certainty) -> Result<(), String> {
-        self.command_count += 1;
-        let number = self.command_count;
-        let mut command = loop {
-            match SimulatedCommand::begin(self, number, target, certainty) {
-                Some(command) => break command,
-                // A node is down, so the command cannot start yet. Clients keep running until the node is back.
+        self.coordinator_count += 1;
+        let number = self.coordinator_count;
+        let mut coordinator = loop {
+            match SimulatedCoordinator::begin(self, number, target, certainty) {
+                Some(coordinator) => break coordinator,
+                // A node is down, so the coordinator cannot start yet. Clients keep running until the node is back.
                 None => self.client_step()?,
             }
         };
-        command.is_alone = self.commands.is_empty();
-        for other in &mut self.commands {
+        coordinator.is_alone = self.coordinators.is_empty();
+        for other in &mut self.coordinators {
             other.is_alone = false;
         }
-        self.narrate(|| {
+        self.trace_event(|| {
             format!(
-                "command {number} begins, {certainty:?}: {}",
-                command.about()
+                "coordinator {number} begins, {certainty:?}: {}",
+                coordinator.about()
             )
         });
-        self.commands.push(command);
+        self.coordinators.push(coordinator);
         Ok(())
     }
 
-    /// The nodes have an open connection of this command.
-    pub(super) fn is_connected(&self, command: usize) -> bool {
-        let mut running = self.commands.iter();
-        running.any(|it| it.number == command) || self.vanished.contains(&command)
+    /// The nodes have an open connection of this coordinator.
+    pub(super) fn is_connected(&self, coordinator: usize) -> bool {
+        let mut running = self.coordinators.iter();
+        running.any(|it| it.number == coordinator) || self.vanished.contains(&coordinator)
     }
 
-    /// Lets a command take one step. Returns its outcome if it has exited.
-    fn command_step(&mut self) -> Result<Option<Ended>, String> {
+    /// Lets a coordinator take one step. Returns its outcome if it has exited.
+    fn coordinator_step(&mut self) -> Result<Option<Exit>, String> {
         self.pass(Duration::from_micros(30));
         let now = self.now;
         let (mut awake, mut next) = (Vec::new(), Duration::MAX);
-        for (index, command) in self.commands.iter().enumerate() {
-            next = next.min(command.wakes);
-            if command.wakes <= now {
+        for (index, coordinator) in self.coordinators.iter().enumerate() {
+            next = next.min(coordinator.wakes);
+            if coordinator.wakes <= now {
                 awake.push(index);
             }
         }
         let index = match awake[..] {
             [] => {
-                // All commands are asleep, so skip ahead to the next wakeup.
+                // All coordinators are asleep, so skip ahead to the next wakeup.
                 self.pass(next - now);
                 return Ok(None);
             }
             [only] => only,
             _ => awake[self.choices.below(awake.len())],
         };
-        let mut command = self.commands.remove(index);
-        command.is_suspended = false;
-        match command.step(self) {
+        let mut coordinator = self.coordinators.remove(index);
+        coordinator.is_suspended = false;
+        match coordinator.step(self) {
             None => {
-                self.commands.insert(index, command);
+                self.coordinators.insert(index, coordinator);
                 Ok(None)
             }
-            Some(Ended::Well) => {
-                let number = command.number;
-                self.narrate(|| format!("command {number} has finished"));
-                Ok(Some(Ended::Well))
+            Some(Exit::Finished) => {
+                let number = coordinator.number;
+                self.trace_event(|| format!("coordinator {number} has finished"));
+                Ok(Some(Exit::Finished))
             }
-            Some(Ended::Refused(reason)) => {
-                let number = command.number;
-                self.narrate(|| format!("command {number} ends: {reason}"));
-                if command.is_alone && reason.contains("is running") {
-                    return Err(format!("command {number} waits for no other: {reason}"));
+            Some(Exit::Failed(reason)) => {
+                let number = coordinator.number;
+                self.trace_event(|| format!("coordinator {number} ends: {reason}"));
+                if coordinator.is_alone && reason.contains("is running") {
+                    return Err(format!("coordinator {number} waits for no other: {reason}"));
                 }
-                self.stop_copies();
-                Ok(Some(Ended::Refused(reason)))
+                self.mark_unsettled_if_not_forwarding();
+                Ok(Some(Exit::Failed(reason)))
             }
         }
     }
@@ -457,7 +457,7 @@ impl SimulatedCluster {
                 client.refreshes = None;
                 client.list.clone_from(&self.list);
                 client.read = None;
-                self.narrate(|| format!("client {index} has the new list"));
+                self.trace_event(|| format!("client {index} has the new list"));
             } else if let Some(at) = client.refreshes {
                 self.refreshes = self.refreshes.min(at);
             }
@@ -479,7 +479,7 @@ impl SimulatedCluster {
             client.refreshes = Some(self.now + REFRESH * part / 16);
         }
         self.refreshes = self.now;
-        self.narrate(|| format!("the list is {list:?}"));
+        self.trace_event(|| format!("the list is {list:?}"));
     }
 
     /// Some clients do not have the published list yet.
@@ -487,14 +487,14 @@ impl SimulatedCluster {
         self.clients.iter().any(|client| client.list != self.list)
     }
 
-    fn is_followed(&self) -> bool {
-        let mut commands = self.commands.iter();
-        commands.any(|command| command.is_syncing && !command.is_suspended)
+    fn is_forwarding(&self) -> bool {
+        let mut coordinators = self.coordinators.iter();
+        coordinators.any(|coordinator| coordinator.is_syncing && !coordinator.is_suspended)
     }
 
-    /// Called when a command exits or is suspended, after which writes may no longer be forwarded between nodes.
-    fn stop_copies(&mut self) {
-        if self.now < self.published + REFRESH + DELAY_MAX && !self.is_followed() {
+    /// Called when a coordinator exits or is suspended, after which writes may no longer be forwarded between nodes.
+    fn mark_unsettled_if_not_forwarding(&mut self) {
+        if self.now < self.published + REFRESH + DELAY_MAX && !self.is_forwarding() {
             for history in &mut self.histories {
                 history.is_unsettled = true;
             }
@@ -502,35 +502,37 @@ impl SimulatedCluster {
     }
 
     fn kill(&mut self) {
-        if !self.commands.is_empty() {
-            let index = self.choices.below(self.commands.len());
-            let killed = self.commands.remove(index).number;
+        if !self.coordinators.is_empty() {
+            let index = self.choices.below(self.coordinators.len());
+            let killed = self.coordinators.remove(index).number;
             let has_vanished = self.choices.below(4) == 3;
             self.vanished.extend(has_vanished.then_some(killed));
-            self.narrate(|| format!("command {killed} is killed, noticed: {}", !has_vanished));
-            self.stop_copies();
+            self.trace_event(|| {
+                format!("coordinator {killed} is killed, noticed: {}", !has_vanished)
+            });
+            self.mark_unsettled_if_not_forwarding();
         }
     }
 
-    /// Suspends a random command. Half of the time a second command is started, which can take the lock once it expires
-    /// after 10 seconds.
+    /// Suspends a random coordinator. Half of the time a second coordinator is started, which can take the lock once it
+    /// expires after 10 seconds.
     fn suspend(&mut self, target: &[usize]) -> Result<(), String> {
-        if !self.commands.is_empty() {
-            let index = self.choices.below(self.commands.len());
+        if !self.coordinators.is_empty() {
+            let index = self.choices.below(self.coordinators.len());
             let time = match self.choices.below(4) {
                 0 => Duration::from_secs(1),
                 1 => Duration::from_secs(100),
                 _ => Duration::from_millis(10_000 + 5 * u64::from(self.choices.byte())),
             };
-            let command = &mut self.commands[index];
-            if command.is_storing() {
+            let coordinator = &mut self.coordinators[index];
+            if coordinator.is_storing() {
                 return Ok(());
             }
-            command.is_suspended = true;
-            command.wakes = self.now + time;
-            let number = command.number;
-            self.narrate(|| format!("command {number} is suspended for {time:?}"));
-            self.stop_copies();
+            coordinator.is_suspended = true;
+            coordinator.wakes = self.now + time;
+            let number = coordinator.number;
+            self.trace_event(|| format!("coordinator {number} is suspended for {time:?}"));
+            self.mark_unsettled_if_not_forwarding();
             if self.choices.below(2) == 0 {
                 self.begin(target, Certainty::Seen)?;
             }
@@ -540,25 +542,28 @@ impl SimulatedCluster {
 
     /// Restarts a node, with or without its items.
     fn restart(&mut self) {
-        let place = self.choices.below(NODE_COUNT);
-        let is_running = self.commands.iter().any(|command| !command.is_suspended);
-        let may_lose = is_running || self.has_record(Some(place));
-        let is_empty = self.choices.below(2) == 0 && may_lose && self.may_lose_items(place);
+        let node_index = self.choices.below(NODE_COUNT);
+        let is_running = self
+            .coordinators
+            .iter()
+            .any(|coordinator| !coordinator.is_suspended);
+        let may_lose = is_running || self.has_record(Some(node_index));
+        let is_empty = self.choices.below(2) == 0 && may_lose && self.may_lose_items(node_index);
         let down = Duration::from_millis(1 + self.choices.below(60) as u64);
-        self.narrate(|| format!("node {place} is down for {down:?}, empty: {is_empty}"));
-        self.stop_node(place, down, is_empty, |_| true);
+        self.trace_event(|| format!("node {node_index} is down for {down:?}, empty: {is_empty}"));
+        self.stop_node(node_index, down, is_empty, |_| true);
     }
 
     /// Stops a node. `is_lost` selects the keys that are allowed to miss if it restarts empty.
     pub(super) fn stop_node(
         &mut self,
-        place: usize,
+        node_index: usize,
         down: Duration,
         is_empty: bool,
         is_lost: fn(usize) -> bool,
     ) {
-        self.stop_links(place, is_empty);
-        let node = &mut self.nodes[place];
+        self.stop_links(node_index, is_empty);
+        let node = &mut self.nodes[node_index];
         node.starts = self.now + down;
         node.entries.clear();
         if is_empty {
@@ -569,18 +574,18 @@ impl SimulatedCluster {
         let now = self.now;
         for (key, history) in self.histories.iter_mut().enumerate() {
             if is_empty && is_lost(key) {
-                history.lose(place, now);
+                history.lose(node_index, now);
             }
             history.is_unsettled |= is_changing;
         }
     }
 
     /// The node on which a client looks for a key.
-    fn place(&self, client: usize, key: usize) -> usize {
+    fn node_for(&self, client: usize, key: usize) -> usize {
         let list = self.clients[client].list.iter();
         let bits = list.fold(0, |bits, node| bits | 1 << node);
         let (owner, list) = (OWNERS[bits - 1][key], &self.clients[client].list);
-        match self.lost == Some(owner) && is_copied(key) {
+        match self.lost == Some(owner) && is_replicated(key) {
             true => *list.iter().find(|next| **next > owner).unwrap_or(&list[0]),
             false => owner,
         }
@@ -591,7 +596,7 @@ impl SimulatedCluster {
         let client = self.choices.below(CLIENT_COUNT);
         let key = self.choices.below(KEYS.len());
         let action = self.choices.below(4);
-        if self.nodes[self.place(client, key)]
+        if self.nodes[self.node_for(client, key)]
             .started(self.now)
             .is_none()
         {
@@ -637,8 +642,8 @@ impl SimulatedCluster {
 
     /// Reads an item, and checks that the client may see it.
     fn read(&mut self, client: usize, key: usize) -> Result<Option<SimulatedItem>, String> {
-        let place = self.place(client, key);
-        let item = self.nodes[place].get(KEYS[key].as_bytes(), self.now);
+        let node_index = self.node_for(client, key);
+        let item = self.nodes[node_index].get(KEYS[key].as_bytes(), self.now);
         let item = item.cloned();
         let found = item.as_ref().map(|item| &item.value[..]);
         let history = &self.histories[key];
@@ -654,38 +659,39 @@ impl SimulatedCluster {
             let found = found.map(String::from_utf8_lossy);
             let writes: Vec<_> = history.writes.iter().rev().take(3).collect();
             let key = KEYS[key];
-            let words =
-                format!("client {client} reads {key} on node {place}: {found:?}, after {writes:?}");
-            self.narrate(|| words.clone());
+            let words = format!(
+                "client {client} reads {key} on node {node_index}: {found:?}, after {writes:?}"
+            );
+            self.trace_event(|| words.clone());
             return Err(words);
         }
         Ok(item)
     }
 
     fn write(&mut self, client: usize, key: usize, value: Option<Vec<u8>>) {
-        let place = self.place(client, key);
+        let node_index = self.node_for(client, key);
         let (bytes, now) = (KEYS[key].as_bytes(), self.now);
         let effect = match &value {
             Some(value) => {
-                self.nodes[place].put(bytes, value.clone(), None, None);
+                self.nodes[node_index].put(bytes, value.clone(), None, None);
                 Effect::Stored
             }
             None => {
-                self.nodes[place].remove(bytes);
+                self.nodes[node_index].remove(bytes);
                 Effect::Deleted
             }
         };
-        self.log(place, key, effect);
-        self.narrate(|| {
+        self.log(node_index, key, effect);
+        self.trace_event(|| {
             let (key, shown) = (KEYS[key], value.as_deref().map(String::from_utf8_lossy));
-            format!("client {client} writes {key} on node {place}: {shown:?}")
+            format!("client {client} writes {key} on node {node_index}: {shown:?}")
         });
-        let is_unwatched = self.is_split() && !self.is_followed();
+        let is_unwatched = self.is_split() && !self.is_forwarding();
         let history = &mut self.histories[key];
         history.is_unsettled |= is_unwatched;
         history.add(ClientWrite {
             at: now,
-            place,
+            node_index,
             value,
             after_miss: history.may_miss,
             is_lost: false,
@@ -694,19 +700,19 @@ impl SimulatedCluster {
 
     fn touch(&mut self, client: usize, key: usize) -> Result<(), String> {
         if self.read(client, key)?.is_some() {
-            let place = self.place(client, key);
-            self.log(place, key, Effect::Touched);
+            let node_index = self.node_for(client, key);
+            self.log(node_index, key, Effect::Touched);
         }
         Ok(())
     }
 
-    fn log(&mut self, place: usize, key: usize, effect: Effect) {
-        self.mark_dirty_for_replication(place, KEYS[key].as_bytes());
-        self.nodes[place].log.push(LoggedChange {
+    fn log(&mut self, node_index: usize, key: usize, effect: Effect) {
+        self.mark_dirty_for_replication(node_index, KEYS[key].as_bytes());
+        self.nodes[node_index].log.push(LoggedChange {
             at: self.now,
             key: KEYS[key].as_bytes().to_vec(),
             effect,
-            command: None,
+            coordinator: None,
         });
     }
 
@@ -715,17 +721,17 @@ impl SimulatedCluster {
     fn compare_and_set(&mut self, client: usize, key: usize) -> Result<(), String> {
         match self.clients[client].read.take() {
             None => {
-                let place = self.place(client, key);
+                let node_index = self.node_for(client, key);
                 match self.read(client, key)? {
-                    Some(item) => self.clients[client].read = Some((place, item)),
+                    Some(item) => self.clients[client].read = Some((node_index, item)),
                     None => {
                         let value = self.new_value();
                         self.write(client, key, Some(value));
                     }
                 }
             }
-            Some((place, read)) => {
-                let item = self.nodes[place].get(KEYS[key].as_bytes(), self.now);
+            Some((node_index, read)) => {
+                let item = self.nodes[node_index].get(KEYS[key].as_bytes(), self.now);
                 if item.is_some_and(|item| item.cas == read.cas) {
                     // The `cas` will succeed. Check first that the value being replaced is not stale.
                     self.read(client, key)?;

@@ -8,7 +8,7 @@ pub(super) const DELAY_MAX: Duration = Duration::from_millis(40);
 #[derive(Clone, Debug)]
 pub(super) struct ClientWrite {
     pub(super) at: Duration,
-    pub(super) place: usize,
+    pub(super) node_index: usize,
     /// `None` after a deletion.
     pub(super) value: Option<Vec<u8>>,
     /// The key may have been missing before this write.
@@ -20,7 +20,7 @@ pub(super) struct ClientWrite {
 #[derive(Debug, Default)]
 pub(super) struct KeyHistory {
     pub(super) writes: Vec<ClientWrite>,
-    /// Clients with different lists may not see each other's writes until a command has finished.
+    /// Clients with different lists may not see each other's writes until a coordinator has finished.
     pub(super) is_unsettled: bool,
     /// The key may have been dropped since the last write, because of a conflict or because a node lost its items.
     pub(super) may_miss: bool,
@@ -40,7 +40,7 @@ impl KeyHistory {
             // A miss is allowed if this write came just after a write on another node, or just after a deletion.
             let is_conflict = self.writes[..index].iter().any(|other| {
                 let is_near = other.at + DELAY_MAX >= write.at;
-                is_near && (other.place != write.place || other.value.is_none())
+                is_near && (other.node_index != write.node_index || other.value.is_none())
             });
             let is_deleted = found.is_none() && (self.may_miss || is_conflict);
             if is_deleted || write.value.as_deref() == found {
@@ -65,11 +65,11 @@ impl KeyHistory {
     }
 
     /// Records that a node has lost its items, including any writes that had not been migrated from it yet.
-    pub(super) fn lose(&mut self, place: usize, now: Duration) {
+    pub(super) fn lose(&mut self, node_index: usize, now: Duration) {
         self.may_miss = true;
         for write in &mut self.writes {
-            let is_copied = !self.is_unsettled && write.at + DELAY_MAX < now;
-            write.is_lost |= write.place == place && !is_copied;
+            let is_migrated = !self.is_unsettled && write.at + DELAY_MAX < now;
+            write.is_lost |= write.node_index == node_index && !is_migrated;
         }
     }
 

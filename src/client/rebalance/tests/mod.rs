@@ -1,11 +1,11 @@
 //! A simulation of rebalancing.
 //!
-//! Clients use the old and the new list. Commands are killed, suspended, repeated or run concurrently. Nodes restart,
-//! either empty or with their items. Any of this can happen between any two requests of a command. Afterwards each key
-//! must have its last value, or be missing if its last change cannot be determined.
+//! Clients use the old and the new list. Coordinators are killed, suspended, restarted or run concurrently. Nodes
+//! restart, either empty or with their items. Any of this can happen between any two requests of a coordinator.
+//! Afterwards each key must have its last value, or be missing if its last change cannot be determined.
 //!
 //! * `cluster.rs`: the nodes, clients, faults and clock. Start reading here.
-//! * `command.rs`: drives the real state machine in place of `nodes/shell.rs`.
+//! * `coordinator.rs`: drives the real state machine in place of `nodes/driver.rs`.
 //! * `history.rs`: the model of which values a client may read.
 //! * `replication.rs`: adds replication to the nodes.
 //!
@@ -13,7 +13,7 @@
 //! shortest failing list that shrinking finds.
 
 mod cluster;
-mod command;
+mod coordinator;
 mod history;
 pub(super) mod replication;
 
@@ -30,20 +30,20 @@ const CHANGE_COUNT: usize = 5;
 const CHOICE_COUNT_MAX: usize = 4000;
 
 /// The maximum number of simulation runs spent on shrinking a failing run.
-const SHORTEN_COUNT: usize = 4000;
+const SHRINK_ATTEMPT_COUNT: usize = 4000;
 
 /// The configuration of a run.
 #[derive(Clone, Copy)]
 struct Setup {
-    has_copies: bool,
+    has_replication: bool,
     defect: Option<Defect>,
 }
 
 impl Setup {
-    fn cluster(self, choices: &[u8], is_narrated: bool) -> SimulatedCluster {
-        let cluster = SimulatedCluster::new(Choices::new(choices), self.defect, is_narrated);
-        if self.has_copies {
-            cluster.with_copies()
+    fn cluster(self, choices: &[u8], is_traced: bool) -> SimulatedCluster {
+        let cluster = SimulatedCluster::new(Choices::new(choices), self.defect, is_traced);
+        if self.has_replication {
+            cluster.with_replication()
         } else {
             cluster
         }
@@ -65,12 +65,12 @@ fn choices(seed: u64) -> Vec<u8> {
 }
 
 /// Shrinks a failing run by removing choices for as long as it still fails.
-fn shortened(setup: Setup, mut choices: Vec<u8>) -> Vec<u8> {
+fn shrink(setup: Setup, mut choices: Vec<u8>) -> Vec<u8> {
     let mut attempts = 0;
     let mut size = choices.len() / 2;
-    while size > 0 && attempts < SHORTEN_COUNT {
+    while size > 0 && attempts < SHRINK_ATTEMPT_COUNT {
         let mut at = 0;
-        while at < choices.len() && attempts < SHORTEN_COUNT {
+        while at < choices.len() && attempts < SHRINK_ATTEMPT_COUNT {
             let end = (at + size).min(choices.len());
             let shorter = [&choices[..at], &choices[end..]].concat();
             attempts += 1;
@@ -104,28 +104,31 @@ fn variable(name: &str, default: u64) -> u64 {
 }
 
 #[test]
-fn clients_lose_nothing_and_read_no_old_values() {
-    change_nodes(false, variable("LARDER_NODE_CHANGES", 10_000));
+fn clients_lose_nothing_and_read_no_stale_values() {
+    simulate_rebalances(false, variable("LARDER_NODE_CHANGES", 10_000));
 }
 
 #[test]
-fn second_copies_bring_no_old_values_and_cost_no_items() {
-    change_nodes(true, variable("LARDER_COPY_NODE_CHANGES", 500));
+fn replication_adds_no_stale_values_and_loses_no_items() {
+    simulate_rebalances(true, variable("LARDER_COPY_NODE_CHANGES", 500));
 }
 
-fn change_nodes(has_copies: bool, count: u64) {
+fn simulate_rebalances(has_replication: bool, count: u64) {
     let (first, defect) = (variable("LARDER_SEED", 1), None);
-    let setup = Setup { has_copies, defect };
+    let setup = Setup {
+        has_replication,
+        defect,
+    };
     let failed = thread::scope(|scope| {
         let others = scope.spawn(|| failing_seed(setup, first + 1, count / 2));
         let failed = failing_seed(setup, first, count.div_ceil(2));
         failed.or(others.join().unwrap())
     });
     if let Some(seed) = failed {
-        let choices = shortened(setup, choices(seed));
+        let choices = shrink(setup, choices(seed));
         let mut cluster = setup.cluster(&choices, true);
         let error = cluster.run(CHANGE_COUNT).unwrap_err();
-        panic!("LARDER_SEED={seed}\n{}{error}", cluster.story());
+        panic!("LARDER_SEED={seed}\n{}{error}", cluster.trace());
     }
 }
 
@@ -133,7 +136,7 @@ fn change_nodes(has_copies: bool, count: u64) {
 #[track_caller]
 fn finds(defect: Defect) {
     let setup = Setup {
-        has_copies: matches!(defect, Defect::Without(_)),
+        has_replication: matches!(defect, Defect::Without(_)),
         defect: Some(defect),
     };
     let is_found = (1..2000).any(|seed| setup.simulate(&choices(seed)).is_err());
@@ -141,7 +144,7 @@ fn finds(defect: Defect) {
 }
 
 #[test]
-fn the_simulation_finds_copies_in_one_direction() {
+fn the_simulation_finds_forwarding_in_only_one_direction() {
     finds(Defect::OneDirection);
 }
 
@@ -161,11 +164,11 @@ fn the_simulation_finds_a_delete_without_a_check() {
 }
 
 #[test]
-fn the_simulation_finds_second_copies_that_go_on_during_a_node_change() {
+fn the_simulation_finds_replication_that_continues_during_a_rebalance() {
     finds(Defect::Without(CopySafeguard::Pause));
 }
 
 #[test]
-fn the_simulation_finds_second_copies_that_stay_over_a_node_change() {
+fn the_simulation_finds_replicas_that_survive_a_rebalance() {
     finds(Defect::Without(CopySafeguard::Ending));
 }

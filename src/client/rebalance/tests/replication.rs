@@ -30,7 +30,7 @@ pub(super) enum NodeLinks {
 impl NodeLinks {
     fn running(&self) -> Option<&Copies<LastKey>> {
         match self {
-            Self::Running(copies) => Some(copies),
+            Self::Running(replication) => Some(replication),
             Self::Saved(_) => None,
         }
     }
@@ -83,12 +83,12 @@ impl NodeItems<LastKey> for NodeAt<'_> {
     }
 }
 
-pub(super) fn is_copied(key: usize) -> bool {
+pub(super) fn is_replicated(key: usize) -> bool {
     PREFIXES.iter().any(|prefix| KEYS[key].starts_with(prefix))
 }
 
 impl SimulatedCluster {
-    pub(super) fn with_copies(mut self) -> Self {
+    pub(super) fn with_replication(mut self) -> Self {
         self.links = (0..NODE_COUNT)
             .map(|_| NodeLinks::Saved(Vec::new()))
             .collect();
@@ -97,7 +97,7 @@ impl SimulatedCluster {
         self
     }
 
-    fn copies(&self, node: usize) -> Option<&Copies<LastKey>> {
+    fn replication(&self, node: usize) -> Option<&Copies<LastKey>> {
         self.links.get(node)?.running()
     }
 
@@ -117,13 +117,13 @@ impl SimulatedCluster {
     fn exchange(&mut self) {
         let (now, listed) = (self.now, nodes(&self.list));
         for at in 0..NODE_COUNT {
-            self.start_copies(at);
-            let Some(copies) = self.links[at].running() else {
+            self.start_replication(at);
+            let Some(replication) = self.links[at].running() else {
                 continue;
             };
             // Vary the number of steps, so that key scans can span several exchanges.
             for _ in 0..=self.choices.below(4) * 3 {
-                copies.maintain(&listed, &NodeAt::new(&mut self.nodes[at], now));
+                replication.maintain(&listed, &NodeAt::new(&mut self.nodes[at], now));
             }
             for (rule, other) in
                 (0..PREFIXES.len()).flat_map(|rule| (0..NODE_COUNT).map(move |other| (rule, other)))
@@ -136,11 +136,11 @@ impl SimulatedCluster {
                     NodeAt::new(theirs, now),
                     nodes(&[other]).remove(0),
                 );
-                while let Some(request) = copies.request(rule, &node, &own) {
+                while let Some(request) = replication.request(rule, &node, &own) {
                     let reply = self.links[other]
                         .running()
-                        .map(|holder| holder.answer(request.clone(), &theirs));
-                    if !copies.take_reply(&request, reply, &own) {
+                        .map(|peer| peer.answer(request.clone(), &theirs));
+                    if !replication.take_reply(&request, reply, &own) {
                         break;
                     }
                 }
@@ -149,7 +149,7 @@ impl SimulatedCluster {
     }
 
     /// Starts replication on a node that has come back.
-    pub(super) fn start_copies(&mut self, at: usize) {
+    pub(super) fn start_replication(&mut self, at: usize) {
         let Some(NodeLinks::Saved(saved)) = self.links.get_mut(at) else {
             return;
         };
@@ -161,15 +161,15 @@ impl SimulatedCluster {
             limits.omitted = Some(omitted);
         }
         let random = u64::try_from(self.now.as_micros()).unwrap() << 16 | (at as u64) << 12;
-        let copies = proven_copies(&nodes(&[at])[0], &PREFIXES, limits, random);
+        let replication = proven_copies(&nodes(&[at])[0], &PREFIXES, limits, random);
         let items = NodeAt::new(&mut self.nodes[at], self.now);
-        copies.start(&nodes(&self.list), std::mem::take(saved), &items);
-        self.links[at] = NodeLinks::Running(Box::new(copies));
+        replication.start(&nodes(&self.list), std::mem::take(saved), &items);
+        self.links[at] = NodeLinks::Running(Box::new(replication));
     }
 
     /// Must be called when a node stops.
     pub(super) fn stop_links(&mut self, at: usize, is_empty: bool) {
-        let saved = self.copies(at).map(Copies::saved);
+        let saved = self.replication(at).map(Copies::saved);
         let Some(links) = self.links.get_mut(at) else {
             return;
         };
@@ -180,40 +180,41 @@ impl SimulatedCluster {
         }
     }
 
-    /// Must be called after a client or a command has changed an item.
+    /// Must be called after a client or a coordinator has changed an item.
     pub(super) fn mark_dirty_for_replication(&mut self, at: usize, key: &[u8]) {
-        self.start_copies(at);
-        if let Some(copies) = self.links.get(at).and_then(NodeLinks::running) {
-            copies.change(key, &NodeAt::new(&mut self.nodes[at], self.now), || {
+        self.start_replication(at);
+        if let Some(replication) = self.links.get(at).and_then(NodeLinks::running) {
+            replication.change(key, &NodeAt::new(&mut self.nodes[at], self.now), || {
                 ((), true)
             });
         }
     }
 
-    pub(super) fn has_copies(&mut self, at: usize) -> bool {
-        self.start_copies(at);
-        self.copies(at).is_some_and(|copies| !copies.is_paused())
+    pub(super) fn has_replicas(&mut self, at: usize) -> bool {
+        self.start_replication(at);
+        self.replication(at)
+            .is_some_and(|replication| !replication.is_paused())
     }
 
     /// Whether the simulation may discard this node's items. With replication on, the peers must have all of its
     /// changes first, or their stale values would come back.
     pub(super) fn may_lose_items(&self, at: usize) -> bool {
-        let is_confirmed = |copies: &Copies<LastKey>| {
-            let mut each = copies
+        let is_confirmed = |replication: &Copies<LastKey>| {
+            let mut each = replication
                 .other_nodes()
                 .into_iter()
-                .filter_map(|node| copies.status(&node, self.now));
+                .filter_map(|node| replication.status(&node, self.now));
             each.all(|status| status.waiting_count == 0)
         };
-        self.links.is_empty() || self.copies(at).is_some_and(is_confirmed)
+        self.links.is_empty() || self.replication(at).is_some_and(is_confirmed)
     }
 
-    fn are_copies_current(&self) -> bool {
+    fn are_replicas_current(&self) -> bool {
         self.list.iter().all(|at| {
             let mut others = self.list.iter().filter(|other| *other != at);
             let state = |other| {
                 Some(
-                    self.copies(*at)?
+                    self.replication(*at)?
                         .status(&nodes(&[other])[0], self.now)?
                         .state,
                 )
@@ -224,9 +225,9 @@ impl SimulatedCluster {
 
     /// Runs clients until the replicas are in sync. A node may then fail for a while, which must be invisible to the
     /// clients of replicated keys.
-    pub(super) fn use_copies(&mut self) -> Result<(), String> {
-        // The record of a rebalance remains on a node that was down when it finished, or after a command was suspended.
-        // Replication stays paused on that node until the next command.
+    pub(super) fn run_with_failover(&mut self) -> Result<(), String> {
+        // The record of a rebalance remains on a node that was down when it finished, or after a coordinator was
+        // suspended. Replication stays paused on that node until the next coordinator.
         let has_record = |node: &SimulatedNode| {
             let item = || {
                 node.get(NODE_CHANGE_RECORD, self.now)
@@ -243,9 +244,9 @@ impl SimulatedCluster {
         }
         let until = self.now + Duration::from_secs(30);
         self.pass(2 * INTERVAL);
-        while !self.are_copies_current() {
+        while !self.are_replicas_current() {
             if self.now > until {
-                return Err("copies do not begin again".to_owned());
+                return Err("replication does not resume".to_owned());
             }
             self.client_step()?;
             self.pass(INTERVAL);
@@ -260,12 +261,12 @@ impl SimulatedCluster {
         );
         // The last writes before a crash are not guaranteed to survive, so let them replicate first.
         self.pass(DELAY_MAX);
-        self.narrate(|| format!("node {dead} is lost, empty: {is_empty}"));
+        self.trace_event(|| format!("node {dead} is lost, empty: {is_empty}"));
         self.stop_node(dead, Duration::from_millis(100), is_empty, |key| {
-            !is_copied(key)
+            !is_replicated(key)
         });
         self.lost = Some(dead);
-        while !self.copies(dead).is_some_and(Copies::is_filled) {
+        while !self.replication(dead).is_some_and(Copies::is_filled) {
             if self.now > until {
                 return Err(format!("node {dead} does not get its items"));
             }

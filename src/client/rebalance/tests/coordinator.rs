@@ -1,4 +1,4 @@
-//! A simulated command: the real state machine, with a stand-in for `nodes/shell.rs`.
+//! A simulated coordinator: the real state machine, with a stand-in for `nodes/driver.rs`.
 
 use std::future::Future;
 use std::ops::ControlFlow;
@@ -15,12 +15,13 @@ use super::cluster::{
 use crate::client::ClientResult;
 use crate::client::rebalance::detect_placement::Certainty;
 use crate::client::rebalance::nodes::change_feed::{Changes, Effect};
-use crate::client::rebalance::nodes::lock::READ_AGE_MAX;
-use crate::client::rebalance::rules::node_change::{NodeChange, RebalanceOptions};
-use crate::client::rebalance::rules::node_memory::NodeMemory;
-use crate::client::rebalance::rules::port::{
-    CacheNodeInfo, Copied, FlushResult, ListFrom, MoveRequest, Port, PublishState, StoreOver,
+use crate::client::rebalance::rules::channel::{
+    CacheNodeInfo, ClusterRequest, FlushResult, ListFrom, MigrationResult, PublishState,
+    RequestChannel, StoreIf,
 };
+use crate::client::rebalance::rules::lock::READ_AGE_MAX;
+use crate::client::rebalance::rules::node_memory::NodeMemory;
+use crate::client::rebalance::rules::phases::{Rebalance, RebalanceOptions};
 use crate::client::rebalance::rules::routes::Routes;
 use crate::cluster::own_keys::is_own_key;
 use crate::cluster::placement::{Client, PlacementRules};
@@ -30,47 +31,47 @@ use crate::protocol::client::archive::ListedItem;
 /// Time after which a node reports a change.
 const LOG_DELAY: Duration = Duration::from_millis(10);
 
-pub(super) enum Ended {
-    Well,
-    Refused(String),
+pub(super) enum Exit {
+    Finished,
+    Failed(String),
 }
 
 /// The progress of the current request. Other actors can run between any two of its items.
 #[derive(Default)]
 struct Progress {
     index: usize,
-    versions: Vec<Option<u64>>,
+    cas_values: Vec<Option<u64>>,
     read: Vec<Option<SimulatedItem>>,
-    copied: Vec<Copied>,
+    results: Vec<MigrationResult>,
     begun: Duration,
     deleted: u64,
 }
 
-pub(super) struct SimulatedCommand {
+pub(super) struct SimulatedCoordinator {
     pub(super) number: usize,
     pub(super) wakes: Duration,
     pub(super) is_suspended: bool,
-    /// No other command has run since this one began.
+    /// No other coordinator has run since this one began.
     pub(super) is_alone: bool,
-    /// The command is forwarding client writes in both directions.
+    /// The coordinator is forwarding client writes in both directions.
     pub(super) is_syncing: bool,
-    port: Rc<Port>,
-    rules: Pin<Box<dyn Future<Output = ClientResult<()>>>>,
-    request: Option<Rc<MoveRequest>>,
+    channel: Rc<RequestChannel>,
+    future: Pin<Box<dyn Future<Output = ClientResult<()>>>>,
+    request: Option<Rc<ClusterRequest>>,
     progress: Progress,
-    /// Maps the state machine's node indices (`Place`) to the nodes of the simulation.
-    places: Vec<usize>,
-    /// For each node in `places`, the start time of the process to which the command is connected. A different start
-    /// time reveals a restart.
+    /// Maps the state machine's node indices (`NodeIndex`) to the nodes of the simulation.
+    simulated_nodes: Vec<usize>,
+    /// For each node in `simulated_nodes`, the start time of the process to which the coordinator is connected. A
+    /// different start time reveals a restart.
     connections: Vec<Option<Duration>>,
-    /// The nodes that were reachable when the command began.
-    answered: Vec<usize>,
+    /// The nodes that were reachable when the coordinator began.
+    initially_reachable: Vec<usize>,
     new: Vec<usize>,
-    /// The node list that the command expects the cluster to be serving.
+    /// The node list that the coordinator expects the cluster to be serving.
     listed: Vec<usize>,
     certainty: Certainty,
     lists: Vec<Vec<ListedItem>>,
-    /// For each node, how many lines of its change log the command has read.
+    /// For each node, how many lines of its change log the coordinator has read.
     read: [usize; NODE_COUNT],
     about: String,
 }
@@ -95,18 +96,18 @@ fn connections(cluster: &SimulatedCluster, nodes: &[usize]) -> Vec<Option<Durati
     nodes.iter().map(start).collect()
 }
 
-/// Looks up the rebalance record in the same way as the real command.
+/// Looks up the rebalance record in the same way as the real coordinator.
 fn found_record(cluster: &SimulatedCluster) -> Option<Vec<u8>> {
-    let port = Port::default();
+    let channel = RequestChannel::default();
     let mut running = cluster.list.clone();
     running.retain(|node| cluster.nodes[*node].started(cluster.now).is_some());
-    let find = async { Ok(RebalanceRecord::find(&port, &running).await) };
-    let found = port.drive(find, |request| {
+    let find = async { Ok(RebalanceRecord::find(&channel, &running).await) };
+    let found = channel.drive(find, |request| {
         match request {
-            MoveRequest::Entry(node, name, reply) => {
+            ClusterRequest::Entry(node, name, reply) => {
                 reply.set(cluster.nodes[node].entries.get(name).cloned());
             }
-            MoveRequest::Get(node, key, reply) => {
+            ClusterRequest::Get(node, key, reply) => {
                 let item = cluster.nodes[node].get(&key, cluster.now);
                 reply.set(item.map(|item| (item.cas, item.value.clone())));
             }
@@ -117,9 +118,9 @@ fn found_record(cluster: &SimulatedCluster) -> Option<Vec<u8>> {
     found.unwrap()
 }
 
-impl SimulatedCommand {
-    /// Starts a command that changes the node list to `target`. Returns `None` if a node is down, unless the command
-    /// resumes an interrupted rebalance whose list is already published.
+impl SimulatedCoordinator {
+    /// Starts a coordinator that changes the node list to `target`. Returns `None` if a node is down, unless the
+    /// coordinator resumes an interrupted rebalance whose list is already published.
     pub(super) fn begin(
         cluster: &SimulatedCluster,
         number: usize,
@@ -127,7 +128,7 @@ impl SimulatedCommand {
         certainty: Certainty,
     ) -> Option<Self> {
         let found = found_record(cluster);
-        // Vary the clock between commands, as if they ran on different operators' machines.
+        // Vary the clock between coordinators, as if they ran on different operators' machines.
         let unix_us = 1_766_000_000_000_000 + number as u64 * 7_000_000 % 50_000_000;
         let listed = cluster.list.clone();
         let record = found.as_deref();
@@ -154,41 +155,42 @@ impl SimulatedCommand {
             unhashed: Vec::new(),
         };
         let routes = Arc::new(Routes::new(&rules, &nodes(&old), &nodes(&new)));
-        let mut places = old.clone();
-        places.extend(new.iter().filter(|node| !old.contains(node)));
-        let connections = connections(cluster, &places);
-        let is_answering = |place: &usize| connections[*place].is_some();
-        let answered: Vec<usize> = (0..places.len()).filter(is_answering).collect();
-        if answered.len() < places.len() && !(is_resumed && new == listed) {
+        let mut simulated_nodes = old.clone();
+        simulated_nodes.extend(new.iter().filter(|node| !old.contains(node)));
+        let connections = connections(cluster, &simulated_nodes);
+        let is_reachable = |node_index: &usize| connections[*node_index].is_some();
+        let initially_reachable: Vec<usize> =
+            (0..simulated_nodes.len()).filter(is_reachable).collect();
+        if initially_reachable.len() < simulated_nodes.len() && !(is_resumed && new == listed) {
             return None;
         }
-        let place = |node: &usize| places.iter().position(|other| other == node);
-        let port = Rc::new(Port::default());
-        port.now.set(cluster.now);
+        let node_index = |node: &usize| simulated_nodes.iter().position(|other| other == node);
+        let channel = Rc::new(RequestChannel::default());
+        channel.now.set(cluster.now);
         let options = RebalanceOptions {
             refresh: REFRESH,
             rate: None,
             unix_us,
             lists: format!("{}|{}", text(&old), text(&new)).into_bytes(),
-            places: answered.clone(),
+            reachable: initially_reachable.clone(),
             listed: listed
                 .iter()
-                .filter_map(place)
-                .filter(is_answering)
+                .filter_map(node_index)
+                .filter(is_reachable)
                 .collect(),
             found,
         };
         let is_published = new == listed;
         let about = format!("{old:?} to {new:?}, resumed: {is_resumed}");
-        let own_port = Rc::clone(&port);
-        let rules = async move {
-            let mut change = NodeChange::new(&own_port, routes, certainty, options);
+        let own_channel = Rc::clone(&channel);
+        let future = async move {
+            let mut rebalance = Rebalance::new(&own_channel, routes, certainty, options);
             let result = match unfinished {
-                Some(record) if is_resumed => change.resume(&record, is_published).await,
-                _ => change.run().await,
+                Some(record) if is_resumed => rebalance.resume(&record, is_published).await,
+                _ => rebalance.run().await,
             };
             if result.is_err() {
-                change.release().await;
+                rebalance.release().await;
             }
             result
         };
@@ -198,15 +200,15 @@ impl SimulatedCommand {
             is_suspended: false,
             is_alone: true,
             is_syncing: false,
-            port,
-            rules: Box::pin(rules),
+            channel,
+            future: Box::pin(future),
             request: None,
             progress: Progress::default(),
-            lists: vec![Vec::new(); places.len()],
+            lists: vec![Vec::new(); simulated_nodes.len()],
             read: std::array::from_fn(|node| cluster.nodes[node].log.len()),
-            places,
+            simulated_nodes,
             connections,
-            answered,
+            initially_reachable,
             new,
             listed,
             certainty,
@@ -218,29 +220,32 @@ impl SimulatedCommand {
         &self.about
     }
 
-    /// Whether the command may be between a lock check and the write that relies on it. A long suspension at that point
-    /// is not simulated.
+    /// Whether the coordinator may be between a lock check and the write that relies on it. A long suspension at that
+    /// point is not simulated.
     pub(super) fn is_storing(&self) -> bool {
         matches!(
             self.request.as_deref(),
-            Some(MoveRequest::Store(..) | MoveRequest::SetEntry(..) | MoveRequest::Get(..))
+            Some(
+                ClusterRequest::Store(..) | ClusterRequest::SetEntry(..) | ClusterRequest::Get(..)
+            )
         )
     }
 
     /// Executes the next step of the current request, or polls the state machine for a new one.
-    pub(super) fn step(&mut self, cluster: &mut SimulatedCluster) -> Option<Ended> {
-        self.port.now.set(cluster.now);
+    pub(super) fn step(&mut self, cluster: &mut SimulatedCluster) -> Option<Exit> {
+        self.channel.now.set(cluster.now);
         if let Some(request) = self.request.clone() {
-            let connections = connections(cluster, &self.places);
+            let connections = connections(cluster, &self.simulated_nodes);
             if cluster.defect == Some(Defect::UnnoticedRestart) {
                 self.connections = connections;
             } else if connections != self.connections {
-                let is_lost = |place: &usize| connections[*place] != self.connections[*place];
-                let has_failed = request.places().iter().any(is_lost)
-                    || matches!(*request, MoveRequest::Changes(..));
-                if !self.port.is_interruptible.get() || cluster.list != self.new {
+                let is_lost =
+                    |node_index: &usize| connections[*node_index] != self.connections[*node_index];
+                let has_failed = request.nodes().iter().any(is_lost)
+                    || matches!(*request, ClusterRequest::Changes(..));
+                if !self.channel.is_interruptible.get() || cluster.list != self.new {
                     if has_failed {
-                        return Some(Ended::Refused("a node has failed".to_owned()));
+                        return Some(Exit::Failed("a node has failed".to_owned()));
                     }
                 } else if has_failed || self.progress.index == 0 {
                     self.reconnect(cluster, connections);
@@ -250,16 +255,16 @@ impl SimulatedCommand {
             match self.serve(cluster, &request) {
                 Ok(ControlFlow::Break(())) => self.request = None,
                 Ok(ControlFlow::Continue(())) => self.progress.index += 1,
-                Err(reason) => return Some(Ended::Refused(reason)),
+                Err(reason) => return Some(Exit::Failed(reason)),
             }
             return None;
         }
         let mut context = Context::from_waker(Waker::noop());
-        match self.rules.as_mut().poll(&mut context) {
-            Poll::Ready(Ok(())) => Some(Ended::Well),
-            Poll::Ready(Err(error)) => Some(Ended::Refused(error.to_string())),
+        match self.future.as_mut().poll(&mut context) {
+            Poll::Ready(Ok(())) => Some(Exit::Finished),
+            Poll::Ready(Err(error)) => Some(Exit::Failed(error.to_string())),
             Poll::Pending => {
-                self.request = self.port.take_request().map(Rc::new);
+                self.request = self.channel.take_request().map(Rc::new);
                 self.progress = Progress {
                     begun: cluster.now,
                     ..Progress::default()
@@ -269,29 +274,30 @@ impl SimulatedCommand {
         }
     }
 
-    /// Does what `nodes/shell.rs` does when a node has failed or come back.
+    /// Does what `nodes/driver.rs` does when a node has failed or come back.
     fn reconnect(
         &mut self,
         cluster: &mut SimulatedCluster,
         mut connections: Vec<Option<Duration>>,
     ) {
-        for (place, &node) in self.places.iter().enumerate() {
-            if connections[place] != self.connections[place] {
+        for (node_index, &node) in self.simulated_nodes.iter().enumerate() {
+            if connections[node_index] != self.connections[node_index] {
                 self.read[node] = cluster.nodes[node].log.len();
-                // If the node has restarted, the command first loses its connection, and only reconnects on a later
+                // If the node has restarted, the coordinator first loses its connection, and only reconnects on a later
                 // call.
-                if self.connections[place].is_some() {
-                    connections[place] = None;
+                if self.connections[node_index].is_some() {
+                    connections[node_index] = None;
                 }
             }
         }
         self.connections = connections;
-        let places = 0..self.places.len();
-        let answering = places.filter(|place| self.connections[*place].is_some());
-        self.port.interrupt(answering.collect());
+        let simulated_nodes = 0..self.simulated_nodes.len();
+        let reachable =
+            simulated_nodes.filter(|node_index| self.connections[*node_index].is_some());
+        self.channel.interrupt(reachable.collect());
         self.request = None;
         let number = self.number;
-        cluster.narrate(|| format!("command {number} goes on with other connections"));
+        cluster.trace_event(|| format!("coordinator {number} goes on with other connections"));
     }
 
     /// Executes the next part of the request. Breaks once the request is complete.
@@ -299,13 +305,13 @@ impl SimulatedCommand {
     fn serve(
         &mut self,
         cluster: &mut SimulatedCluster,
-        request: &MoveRequest,
+        request: &ClusterRequest,
     ) -> Result<ControlFlow<()>, String> {
         let now = cluster.now;
         let defect = cluster.defect;
         let index = self.progress.index;
         match request {
-            MoveRequest::Facts(_, reply) => {
+            ClusterRequest::Info(_, reply) => {
                 reply.set(CacheNodeInfo {
                     time_s: now.as_secs(),
                     memory: NodeMemory {
@@ -314,9 +320,9 @@ impl SimulatedCommand {
                     },
                 });
             }
-            MoveRequest::List(place, from, reply) => {
-                if *from == ListFrom::Now {
-                    let items = cluster.nodes[self.places[*place]].items();
+            ClusterRequest::List(node_index, from, reply) => {
+                if *from == ListFrom::NewListing {
+                    let items = cluster.nodes[self.simulated_nodes[*node_index]].items();
                     let items = items.filter(|(key, _)| !is_own_key(key));
                     let items = items.map(|(key, item)| ListedItem {
                         key: key.clone(),
@@ -324,67 +330,75 @@ impl SimulatedCommand {
                         size: 50,
                         ..ListedItem::default()
                     });
-                    self.lists[*place] = items.collect();
+                    self.lists[*node_index] = items.collect();
                 }
                 reply.set(match from {
-                    ListFrom::Here => Vec::new(),
-                    _ => self.lists[*place].clone(),
+                    ListFrom::Cursor => Vec::new(),
+                    _ => self.lists[*node_index].clone(),
                 });
             }
-            MoveRequest::Versions(place, keys, reply) => {
-                let item = cluster.nodes[self.places[*place]].get(&keys[index], now);
-                self.progress.versions.push(item.map(|item| item.cas));
+            ClusterRequest::CasValues(node_index, keys, reply) => {
+                let item = cluster.nodes[self.simulated_nodes[*node_index]].get(&keys[index], now);
+                self.progress.cas_values.push(item.map(|item| item.cas));
                 if index + 1 < keys.len() {
                     return Ok(ControlFlow::Continue(()));
                 }
-                reply.set(std::mem::take(&mut self.progress.versions));
+                reply.set(std::mem::take(&mut self.progress.cas_values));
             }
-            MoveRequest::Copy(from, to, copies, reply) => {
-                let [source, target] = [*from, *to].map(|place| self.places[place]);
-                if let Some(copy) = copies.get(index) {
-                    let item = cluster.nodes[source].get(&copy.key, now).cloned();
+            ClusterRequest::Migrate(from, to, items, reply) => {
+                let [source, target] =
+                    [*from, *to].map(|node_index| self.simulated_nodes[node_index]);
+                if let Some(migration) = items.get(index) {
+                    let item = cluster.nodes[source].get(&migration.key, now).cloned();
                     self.progress.read.push(item);
                     return Ok(ControlFlow::Continue(()));
                 }
-                let index = index - copies.len();
-                let (copy, read) = (&copies[index], self.progress.read[index].take());
+                let index = index - items.len();
+                let (migration, read) = (&items[index], self.progress.read[index].take());
                 let is_late = now > self.progress.begun + READ_AGE_MAX;
                 let node = &mut cluster.nodes[target];
-                let present = node.get(&copy.key, now).map(|item| item.cas);
+                let present = node.get(&migration.key, now).map(|item| item.cas);
                 let is_backward = self.is_syncing && !self.new.contains(&target);
-                self.progress.copied.push(match read {
-                    None => Copied::Gone,
+                self.progress.results.push(match read {
+                    None => MigrationResult::Gone,
                     Some(item) if defect == Some(Defect::OneDirection) && is_backward => {
-                        Copied::Stored(item.cas)
+                        MigrationResult::Stored(item.cas)
                     }
-                    Some(_) if present != copy.over || is_late => Copied::Lost,
+                    Some(_) if present != migration.replaces_cas || is_late => {
+                        MigrationResult::Retry
+                    }
                     Some(item) => {
-                        node.put(&copy.key, item.value, Some(copy.cas), item.expires);
-                        self.log(cluster, target, &copy.key, Effect::Stored);
-                        Copied::Stored(item.cas)
+                        node.put(
+                            &migration.key,
+                            item.value,
+                            Some(migration.cas),
+                            item.expires,
+                        );
+                        self.log(cluster, target, &migration.key, Effect::Stored);
+                        MigrationResult::Stored(item.cas)
                     }
                 });
-                if index + 1 < copies.len() {
+                if index + 1 < items.len() {
                     return Ok(ControlFlow::Continue(()));
                 }
-                reply.set(std::mem::take(&mut self.progress.copied));
+                reply.set(std::mem::take(&mut self.progress.results));
             }
-            MoveRequest::Mark(place, marks, reply) => {
-                let node = self.places[*place];
-                let mark = &marks[index];
-                let key = &mark.key;
+            ClusterRequest::SetCas(node_index, updates, reply) => {
+                let node = self.simulated_nodes[*node_index];
+                let update = &updates[index];
+                let key = &update.key;
                 let item = cluster.nodes[node].get(key, now).cloned();
-                if let Some(item) = item.filter(|item| item.cas == mark.expected_cas) {
-                    cluster.nodes[node].put(key, item.value, Some(mark.new_cas), item.expires);
+                if let Some(item) = item.filter(|item| item.cas == update.expected_cas) {
+                    cluster.nodes[node].put(key, item.value, Some(update.new_cas), item.expires);
                     self.log(cluster, node, key, Effect::Stored);
                 }
-                if index + 1 < marks.len() {
+                if index + 1 < updates.len() {
                     return Ok(ControlFlow::Continue(()));
                 }
                 reply.set(());
             }
-            MoveRequest::Delete(place, items, reply) => {
-                let node = self.places[*place];
+            ClusterRequest::Delete(node_index, items, reply) => {
+                let node = self.simulated_nodes[*node_index];
                 let (key, cas) = &items[index];
                 let item = cluster.nodes[node].get(key, now);
                 let is_unchecked = defect == Some(Defect::UncheckedDelete);
@@ -398,18 +412,18 @@ impl SimulatedCommand {
                 }
                 reply.set(self.progress.deleted);
             }
-            MoveRequest::Get(place, key, reply) => {
-                let item = cluster.nodes[self.places[*place]].get(key, now);
+            ClusterRequest::Get(node_index, key, reply) => {
+                let item = cluster.nodes[self.simulated_nodes[*node_index]].get(key, now);
                 reply.set(item.map(|item| (item.cas, item.value.clone())));
             }
-            MoveRequest::Store(place, key, value, over, ttl_s, reply) => {
-                let number = self.places[*place];
+            ClusterRequest::Store(node_index, key, value, condition, ttl_s, reply) => {
+                let number = self.simulated_nodes[*node_index];
                 let node = &mut cluster.nodes[number];
                 let present = node.get(key, now).map(|item| item.cas);
-                let is_met = match over {
-                    StoreOver::Any => true,
-                    StoreOver::Nothing => present.is_none(),
-                    StoreOver::Cas(cas) => {
+                let is_met = match condition {
+                    StoreIf::Always => true,
+                    StoreIf::Absent => present.is_none(),
+                    StoreIf::CasMatches(cas) => {
                         present == Some(*cas) || defect == Some(Defect::SharedLock)
                     }
                 };
@@ -417,35 +431,36 @@ impl SimulatedCommand {
                 let stored = is_met.then(|| node.put(key, value.clone(), None, expires));
                 reply.set(stored);
             }
-            MoveRequest::SetEntry(place, name, bytes, reply) => {
-                let node = &mut cluster.nodes[self.places[*place]];
+            ClusterRequest::SetEntry(node_index, name, bytes, reply) => {
+                let node = &mut cluster.nodes[self.simulated_nodes[*node_index]];
                 node.entries.insert(name, bytes.clone());
                 reply.set(());
             }
-            MoveRequest::Entry(place, name, reply) => {
-                let node = &cluster.nodes[self.places[*place]];
+            ClusterRequest::Entry(node_index, name, reply) => {
+                let node = &cluster.nodes[self.simulated_nodes[*node_index]];
                 reply.set(node.entries.get(name).cloned());
             }
-            MoveRequest::Connection(_, reply) => reply.set(self.number.to_string().into_bytes()),
-            MoveRequest::IsConnected(_, connection, reply) => {
+            ClusterRequest::Connection(_, reply) => reply.set(self.number.to_string().into_bytes()),
+            ClusterRequest::IsConnected(_, connection, reply) => {
                 let number = std::str::from_utf8(connection).unwrap().parse().unwrap();
                 reply.set(number != self.number && cluster.is_connected(number));
             }
-            MoveRequest::HasReplicas(place, reply) => {
+            ClusterRequest::HasReplicas(node_index, reply) => {
                 let is_pausing = defect != Some(Defect::Without(CopySafeguard::Pause));
-                let has_copies = is_pausing && cluster.has_copies(self.places[*place]);
-                self.wakes = now + LOG_DELAY * u32::from(has_copies);
-                reply.set(has_copies);
+                let has_replicas =
+                    is_pausing && cluster.has_replicas(self.simulated_nodes[*node_index]);
+                self.wakes = now + LOG_DELAY * u32::from(has_replicas);
+                reply.set(has_replicas);
             }
-            MoveRequest::FlushPrefix(place, _, reply) => {
-                cluster.nodes[self.places[*place]].raise_counters();
+            ClusterRequest::FlushPrefix(node_index, _, reply) => {
+                cluster.nodes[self.simulated_nodes[*node_index]].raise_counters();
                 reply.set(FlushResult::Flushed);
             }
-            MoveRequest::Changes(None, _) if index == 0 => {
+            ClusterRequest::Changes(None, _) if index == 0 => {
                 self.wakes = now + LOG_DELAY;
                 return Ok(ControlFlow::Continue(()));
             }
-            MoveRequest::Changes(wait, reply) => {
+            ClusterRequest::Changes(wait, reply) => {
                 let changes = self.changes(cluster, now.saturating_sub(LOG_DELAY));
                 let wait = wait.unwrap_or_default();
                 let is_over = wait.is_zero() || index > 0;
@@ -455,7 +470,7 @@ impl SimulatedCommand {
                 }
                 reply.set(changes);
             }
-            MoveRequest::Publish(until, reply) => {
+            ClusterRequest::Publish(until, reply) => {
                 if cluster.list != self.new && now < *until {
                     if cluster.list != self.listed {
                         return Err("the list has changed".to_owned());
@@ -470,7 +485,7 @@ impl SimulatedCommand {
                     PublishState::NotStarted
                 });
             }
-            MoveRequest::CheckList(reply) => {
+            ClusterRequest::CheckList(reply) => {
                 let expected = match self.is_syncing {
                     true => &self.new,
                     false => &self.listed,
@@ -479,20 +494,20 @@ impl SimulatedCommand {
                     return Err("another client has changed the list".to_owned());
                 }
                 if self
-                    .answered
+                    .initially_reachable
                     .iter()
-                    .any(|place| self.connections[*place].is_none())
+                    .any(|node_index| self.connections[*node_index].is_none())
                 {
                     return Err("a node has not returned".to_owned());
                 }
                 reply.set(());
             }
-            MoveRequest::Rules(reply) => reply.set((self.certainty, None)),
-            MoveRequest::Wait(time, _) if index == 0 => {
+            ClusterRequest::DetectSchemes(reply) => reply.set((self.certainty, None)),
+            ClusterRequest::Wait(time, _) if index == 0 => {
                 self.wakes = now + *time;
                 return Ok(ControlFlow::Continue(()));
             }
-            MoveRequest::Wait(_, reply) => reply.set(()),
+            ClusterRequest::Wait(_, reply) => reply.set(()),
         }
         Ok(ControlFlow::Break(()))
     }
@@ -500,21 +515,21 @@ impl SimulatedCommand {
     fn log(&self, cluster: &mut SimulatedCluster, node: usize, key: &[u8], effect: Effect) {
         cluster.mark_dirty_for_replication(node, key);
         let (at, key) = (cluster.now, key.to_vec());
-        cluster.narrate(|| {
+        cluster.trace_event(|| {
             let (number, key) = (self.number, String::from_utf8_lossy(&key));
-            format!("command {number}: {effect:?} {key} on node {node}")
+            format!("coordinator {number}: {effect:?} {key} on node {node}")
         });
         cluster.nodes[node].log.push(LoggedChange {
             at,
             key,
             effect,
-            command: Some(self.number),
+            coordinator: Some(self.number),
         });
     }
 
     fn changes(&mut self, cluster: &SimulatedCluster, until: Duration) -> Changes {
         let mut changes = Changes::default();
-        for (place, &node) in self.places.iter().enumerate() {
+        for (node_index, &node) in self.simulated_nodes.iter().enumerate() {
             let read = &mut self.read[node];
             while let Some(line) = cluster.nodes[node]
                 .log
@@ -522,8 +537,10 @@ impl SimulatedCommand {
                 .filter(|line| line.at <= until)
             {
                 *read += 1;
-                if line.command != Some(self.number) && !is_own_key(&line.key) {
-                    changes.items.push((place, line.key.clone(), line.effect));
+                if line.coordinator != Some(self.number) && !is_own_key(&line.key) {
+                    changes
+                        .items
+                        .push((node_index, line.key.clone(), line.effect));
                 }
             }
         }

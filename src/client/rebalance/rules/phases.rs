@@ -1,7 +1,7 @@
-//! The phases of a rebalance. All I/O goes through the requests in `port.rs`.
+//! The phases of a rebalance. All I/O goes through the requests in `channel.rs`.
 //!
 //! ```text
-//!  look      list the items of all nodes, and count what would be migrated or deleted
+//!  plan      list the items of all nodes, and count what would be migrated or deleted
 //!  migrate   transfer the keys whose owner changes, and keep forwarding client writes (sync.rs)
 //!  publish   serve the new list; from here on, some clients use a key's old node and some its new one
 //!  clean     once all clients have the new list, delete the orphaned keys
@@ -9,7 +9,7 @@
 //!
 //! **Invariant:** an item is replaced or deleted only if it still has the CAS value on which that decision was based.
 //!
-//! Start reading at [`NodeChange::run`].
+//! Start reading at [`Rebalance::run`].
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -17,15 +17,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::detect_placement::Certainty;
-use super::copy_numbers::{MIGRATION_CAS_END, MigrationCasRange};
+use super::cas_range::{MIGRATION_CAS_END, MigrationCasRange};
+use super::channel::{
+    CasUpdate, FlushResult, ListFrom, NodeIndex, PublishState, RequestChannel, StoreIf,
+};
 use super::idle_times::{IdleLimit, IdleTimes};
+use super::lock::RebalanceLock;
 use super::node_memory::NodeMemory;
-use super::port::{CasUpdate, FlushResult, ListFrom, Place, Port, PublishState, StoreOver};
 use super::routes::Routes;
 use super::sync::KeySource;
 use crate::client::key::is_nameable;
 use crate::client::rebalance::nodes::change_feed::Effect;
-use crate::client::rebalance::nodes::lock::RebalanceLock;
 use crate::client::rebalance::record::{RebalanceRecord, RebalanceStage};
 use crate::client::rebalance::summary::MigrationCounts;
 use crate::client::{ClientError, ClientResult};
@@ -67,24 +69,24 @@ pub(in crate::client::rebalance) struct RebalanceOptions {
     pub(in crate::client::rebalance) refresh: Duration,
     /// The rate limit, in migrated items per second.
     pub(in crate::client::rebalance) rate: Option<u32>,
-    /// The time on the operator's machine. It differs between commands, so it also serves as the lock token.
+    /// The time on the operator's machine. It differs between coordinators, so it also serves as the lock token.
     pub(in crate::client::rebalance) unix_us: u64,
     /// The encoded node lists and hashing schemes, to be stored in the record.
     pub(in crate::client::rebalance) lists: Vec<u8>,
     /// The nodes that are reachable at the start.
-    pub(in crate::client::rebalance) places: Vec<Place>,
-    /// The nodes of the current list, and the record of the previous rebalance that the command found on them.
-    pub(in crate::client::rebalance) listed: Vec<Place>,
+    pub(in crate::client::rebalance) reachable: Vec<NodeIndex>,
+    /// The nodes of the current list, and the record of the previous rebalance that the coordinator found on them.
+    pub(in crate::client::rebalance) listed: Vec<NodeIndex>,
     pub(in crate::client::rebalance) found: Option<Vec<u8>>,
 }
 
 #[derive(Default)]
-pub(in crate::client::rebalance) struct ChangedNode {
+pub(in crate::client::rebalance) struct NodeState {
     /// The node's clock just before its items were listed.
     time_s: u64,
     memory: NodeMemory,
     /// Items with a higher CAS value have been written since the rebalance began.
-    pub(in crate::client::rebalance) boundary: u64,
+    pub(in crate::client::rebalance) start_cas: u64,
     /// Determines which incoming items fit on this node.
     idle_limit: IdleLimit,
 }
@@ -93,59 +95,60 @@ pub(in crate::client::rebalance) struct ChangedNode {
 /// key on the target, and the change feed reports that with a delay.
 pub(in crate::client::rebalance) struct UnconfirmedItem {
     pub(in crate::client::rebalance) written_at: Duration,
-    pub(in crate::client::rebalance) place: Place,
+    pub(in crate::client::rebalance) node: NodeIndex,
     pub(in crate::client::rebalance) key: Vec<u8>,
     pub(in crate::client::rebalance) cas: u64,
 }
 
 /// The state machine of one rebalance.
-pub(in crate::client::rebalance) struct NodeChange<'p> {
-    pub(in crate::client::rebalance) port: &'p Port,
+pub(in crate::client::rebalance) struct Rebalance<'p> {
+    pub(in crate::client::rebalance) channel: &'p RequestChannel,
     options: RebalanceOptions,
     pub(in crate::client::rebalance) routes: Arc<Routes>,
     pub(in crate::client::rebalance) certainty: Certainty,
     /// Every node that has been reachable at some point, by index.
-    pub(in crate::client::rebalance) nodes: BTreeMap<Place, ChangedNode>,
+    pub(in crate::client::rebalance) nodes: BTreeMap<NodeIndex, NodeState>,
     /// The nodes that are currently reachable.
-    pub(in crate::client::rebalance) places: Vec<Place>,
+    pub(in crate::client::rebalance) reachable: Vec<NodeIndex>,
     pub(in crate::client::rebalance) lock: RebalanceLock<'p>,
-    pub(in crate::client::rebalance) numbers: MigrationCasRange,
+    pub(in crate::client::rebalance) cas_range: MigrationCasRange,
     /// The new list is being served to clients.
-    pub(in crate::client::rebalance) is_listed: bool,
+    pub(in crate::client::rebalance) is_published: bool,
     /// Client writes that have not been migrated yet, by key and node.
-    pending: BTreeMap<Vec<u8>, BTreeMap<Place, Effect>>,
+    pending: BTreeMap<Vec<u8>, BTreeMap<NodeIndex, Effect>>,
     pub(in crate::client::rebalance) unconfirmed: Vec<UnconfirmedItem>,
     /// The change feed has lost events, so all items must be compared.
     is_incomplete: bool,
     /// The next unused migration CAS value at the time when the latest comparison of all items began. Migrated items
     /// with a lower CAS value were written before that comparison.
     pub(in crate::client::rebalance) compared_from: u64,
-    /// Client writes may have been missed, because no command was running, or because a node has failed or come back.
+    /// Client writes may have been missed, because no coordinator was running, or because a node has failed or come
+    /// back.
     is_interrupted: bool,
     /// All client writes up to this time have been migrated.
     synced: Duration,
     pub(in crate::client::rebalance) counts: MigrationCounts,
 }
 
-impl<'p> NodeChange<'p> {
+impl<'p> Rebalance<'p> {
     pub(in crate::client::rebalance) fn new(
-        port: &'p Port,
+        channel: &'p RequestChannel,
         routes: Arc<Routes>,
         certainty: Certainty,
         options: RebalanceOptions,
     ) -> Self {
-        let places = options.places.iter();
-        let nodes = places.map(|&place| (place, ChangedNode::default()));
+        let reachable = options.reachable.iter();
+        let nodes = reachable.map(|&node| (node, NodeState::default()));
         Self {
-            port,
+            channel,
             routes,
             certainty,
             nodes: nodes.collect(),
-            places: options.places.clone(),
-            lock: RebalanceLock::new(port, options.unix_us.to_string().into_bytes()),
-            numbers: MigrationCasRange::default(),
+            reachable: options.reachable.clone(),
+            lock: RebalanceLock::new(channel, options.unix_us.to_string().into_bytes()),
+            cas_range: MigrationCasRange::default(),
             options,
-            is_listed: false,
+            is_published: false,
             pending: BTreeMap::new(),
             unconfirmed: Vec::new(),
             compared_from: 0,
@@ -161,21 +164,25 @@ impl<'p> NodeChange<'p> {
         self.lock().await?;
         // Discard the writes reported so far. The full scan that follows covers them, and writes that have accumulated
         // over a long time cannot be ordered.
-        self.port.changes(None).await;
-        self.look().await?;
+        self.channel.changes(None).await;
+        self.plan().await?;
         self.remove_leftovers().await?;
-        for place in self.places() {
+        for node in self.reachable() {
             // Sample the node's CAS counter. Each shard has its own counter, and a prefix flush raises them all to the
             // same value. Flushing before and after the sample therefore puts it above the CAS value of every earlier
             // item and below that of every later one.
-            self.port.flush_prefix(place, UNUSED_PREFIX.to_vec()).await;
-            let boundary = self.probe(place).await;
-            self.port.flush_prefix(place, UNUSED_PREFIX.to_vec()).await;
-            self.nodes.entry(place).or_default().boundary = boundary;
+            self.channel
+                .flush_prefix(node, UNUSED_PREFIX.to_vec())
+                .await;
+            let start_cas = self.probe(node).await;
+            self.channel
+                .flush_prefix(node, UNUSED_PREFIX.to_vec())
+                .await;
+            self.nodes.entry(node).or_default().start_cas = start_cas;
         }
-        self.store_record(RebalanceStage::Copying).await?;
-        self.sync_all(ListFrom::Begin).await?;
-        self.follow(None).await?;
+        self.store_record(RebalanceStage::Migrating).await?;
+        self.sync_all(ListFrom::Start).await?;
+        self.catch_up(None).await?;
         self.store_record(RebalanceStage::Published).await?;
         self.finish().await
     }
@@ -184,25 +191,25 @@ impl<'p> NodeChange<'p> {
     pub(in crate::client::rebalance) async fn resume(
         &mut self,
         record: &RebalanceRecord,
-        is_listed: bool,
+        is_published: bool,
     ) -> ClientResult<()> {
         self.lock().await?;
         if record.stage == RebalanceStage::Cleaning {
-            self.remove_unused().await?;
+            self.remove_orphans().await?;
             return self.end().await;
         }
-        for (place, node) in &mut self.nodes {
+        for (node, state) in &mut self.nodes {
             // The record has no starting CAS value for a node that was unreachable when the migration began, so treat
             // all of that node's items as newly written.
-            node.boundary = record
-                .boundaries
-                .get(*place)
+            state.start_cas = record
+                .start_cas_values
+                .get(*node)
                 .copied()
                 .flatten()
                 .unwrap_or(0);
         }
-        self.is_listed = is_listed;
-        self.numbers = MigrationCasRange::begin(self.options.unix_us, 0).after(record.numbers);
+        self.is_published = is_published;
+        self.cas_range = MigrationCasRange::begin(self.options.unix_us, 0).after(record.cas_range);
         self.is_interrupted = true;
         self.finish().await
     }
@@ -210,88 +217,90 @@ impl<'p> NodeChange<'p> {
     /// Deletes orphaned keys: items on nodes where no client looks for them.
     pub(in crate::client::rebalance) async fn clean(&mut self) -> ClientResult<()> {
         self.lock().await?;
-        self.look().await?;
-        self.remove_unused().await?;
+        self.plan().await?;
+        self.remove_orphans().await?;
         self.end().await
     }
 
     pub(in crate::client::rebalance) async fn release(&mut self) {
-        self.lock.release(&self.places).await;
+        self.lock.release(&self.reachable).await;
     }
 
-    /// Acquires the cluster-wide lock, checks that nothing has changed since the command started, and reads each node's
-    /// clock and memory stats.
+    /// Acquires the cluster-wide lock, checks that nothing has changed since the coordinator started, and reads each
+    /// node's clock and memory stats.
     async fn lock(&mut self) -> ClientResult<()> {
-        self.lock.acquire(&self.options.places).await?;
-        if RebalanceRecord::find(self.port, &self.options.listed).await != self.options.found {
+        self.lock.acquire(&self.options.reachable).await?;
+        if RebalanceRecord::find(self.channel, &self.options.listed).await != self.options.found {
             return Err(ClientError::ConditionFailed(
                 "another rebalance finished in the meantime; repeat the command",
             ));
         }
-        self.port.check_list().await;
-        for (place, node) in &mut self.nodes {
-            let facts = self.port.facts(*place).await;
-            node.time_s = facts.time_s;
-            node.memory = facts.memory;
+        self.channel.check_list().await;
+        for (node, state) in &mut self.nodes {
+            let info = self.channel.info(*node).await;
+            state.time_s = info.time_s;
+            state.memory = info.memory;
         }
         Ok(())
     }
 
     async fn store_record(&mut self, stage: RebalanceStage) -> ClientResult<()> {
         let count = self.nodes.keys().last().map_or(0, |last| last + 1);
-        let boundary = |place| self.nodes.get(&place).map(|node| node.boundary);
+        let start_cas = |node| self.nodes.get(&node).map(|state| state.start_cas);
         let record = RebalanceRecord {
             stage,
-            numbers: self.numbers,
-            boundaries: (0..count).map(boundary).collect(),
+            cas_range: self.cas_range,
+            start_cas_values: (0..count).map(start_cas).collect(),
             lists: self.options.lists.clone(),
         };
-        for place in self.places() {
-            self.lock.check(place).await?;
-            record.store(self.port, place).await;
+        for node in self.reachable() {
+            self.lock.check(node).await?;
+            record.store(self.channel, node).await;
         }
         Ok(())
     }
 
-    pub(in crate::client::rebalance) fn places(&self) -> Vec<Place> {
-        self.places.clone()
+    pub(in crate::client::rebalance) fn reachable(&self) -> Vec<NodeIndex> {
+        self.reachable.clone()
     }
 
     /// Samples a node's CAS counter by storing a short-lived item.
-    async fn probe(&self, place: Place) -> u64 {
-        let stored = self.port.store(place, PROBE, Vec::new(), StoreOver::Any, 1);
+    async fn probe(&self, node: NodeIndex) -> u64 {
+        let stored = self
+            .channel
+            .store(node, PROBE, Vec::new(), StoreIf::Always, 1);
         stored.await.unwrap_or(0)
     }
 
     /// Scans all nodes to plan the migration, without modifying any item.
-    pub(in crate::client::rebalance) async fn look(&mut self) -> ClientResult<()> {
+    pub(in crate::client::rebalance) async fn plan(&mut self) -> ClientResult<()> {
         let unix_us = self.options.unix_us;
         let record = self.options.found.as_deref();
         let record = record.map(|bytes| RebalanceRecord::parse(bytes, unix_us));
-        let is_copying = |record: &RebalanceRecord| record.stage == RebalanceStage::Copying;
-        if self.certainty == Certainty::Unknown && !record.as_ref().is_none_or(is_copying) {
+        let is_migrating = |record: &RebalanceRecord| record.stage == RebalanceStage::Migrating;
+        if self.certainty == Certainty::Unknown && !record.as_ref().is_none_or(is_migrating) {
             return Err(ClientError::ConditionFailed(
                 "an earlier rebalance left orphaned keys, and there are too few requests to detect the hashing \
                  scheme: name the clients with --placement, or use --no-move",
             ));
         }
         // Keyed by the node that has the items now and the node that will have them.
-        let mut idle_times: BTreeMap<(Place, Place), IdleTimes> = BTreeMap::new();
+        let mut idle_times: BTreeMap<(NodeIndex, NodeIndex), IdleTimes> = BTreeMap::new();
         let mut highest = 0;
         // A sample of keys, chosen by lowest hash, for checking `--placement`. The flag says whether the key exists on
         // a node where clients would look for it. One such node is enough, because items with the same key on other
         // nodes may just be orphans.
         let mut sample: BTreeMap<u64, bool> = BTreeMap::new();
         let hashes = BuildHasherDefault::<DefaultHasher>::default();
-        for place in self.places() {
-            let is_old = self.routes.is_listed_before(place);
-            let mut from = ListFrom::Now;
+        for node in self.reachable() {
+            let is_old = self.routes.is_in_old_list(node);
+            let mut from = ListFrom::NewListing;
             let mut listed = 0;
-            while let Some(items) = self.list(place, &mut from).await? {
+            while let Some(items) = self.list(node, &mut from).await? {
                 listed += items.iter().map(|item| item.size).sum::<u64>();
                 self.counts.items += if is_old { items.len() as u64 } else { 0 };
                 for item in items {
-                    let targets = self.routes.targets(&item.key, place);
+                    let targets = self.routes.targets(&item.key, node);
                     if !is_nameable(&item.key) {
                         if !targets.is_empty() {
                             self.skip(&item.key, KEY_TOO_LONG);
@@ -301,35 +310,35 @@ impl<'p> NodeChange<'p> {
                     if item.cas < MIGRATION_CAS_END {
                         highest = highest.max(item.cas);
                     }
-                    let is_misplaced = self.is_misplaced(&item.key, place);
+                    let is_orphaned = self.is_orphaned(&item.key, node);
                     if is_old {
-                        *sample.entry(hashes.hash_one(&item.key)).or_default() |= !is_misplaced;
+                        *sample.entry(hashes.hash_one(&item.key)).or_default() |= !is_orphaned;
                         if sample.len() > SAMPLE_COUNT {
                             sample.pop_last();
                         }
                     }
-                    if is_misplaced {
-                        self.counts.unused += u64::from(self.is_deletable(place));
+                    if is_orphaned {
+                        self.counts.orphaned += u64::from(self.is_deletable(node));
                         continue;
                     }
-                    let idle_s = self.nodes[&place].time_s.saturating_sub(item.last_access);
+                    let idle_s = self.nodes[&node].time_s.saturating_sub(item.last_access);
                     idle_times
-                        .entry((place, place))
+                        .entry((node, node))
                         .or_default()
                         .add(idle_s, item.size);
                     if !targets.is_empty() {
-                        self.counts.moving += 1;
+                        self.counts.to_migrate += 1;
                         self.counts.size += item.size;
                     }
                     for target in targets {
                         idle_times
-                            .entry((place, target))
+                            .entry((node, target))
                             .or_default()
                             .add(idle_s, item.size);
                     }
                 }
             }
-            self.nodes.entry(place).or_default().memory.listed = listed;
+            self.nodes.entry(node).or_default().memory.listed = listed;
         }
         let misplaced = sample.values().filter(|is_placed| !**is_placed).count();
         if self.certainty == Certainty::Named
@@ -340,19 +349,23 @@ impl<'p> NodeChange<'p> {
                  other node names or a key prefix that they do not hash. Nothing was changed",
             ));
         }
-        for place in self.places() {
-            let idle_limit = self.idle_limit(place, &idle_times);
-            self.nodes.entry(place).or_default().idle_limit = idle_limit;
+        for node in self.reachable() {
+            let idle_limit = self.idle_limit(node, &idle_times);
+            self.nodes.entry(node).or_default().idle_limit = idle_limit;
         }
         let begun = MigrationCasRange::begin(unix_us, highest);
-        let interrupted = record.filter(is_copying);
-        self.numbers = interrupted.map_or(begun, |record| begun.after(record.numbers));
+        let interrupted = record.filter(is_migrating);
+        self.cas_range = interrupted.map_or(begun, |record| begun.after(record.cas_range));
         Ok(())
     }
 
     /// Decides which incoming items fit on `target`. `listed` has a histogram of item sizes by idle time for each pair
     /// of current node and target node.
-    fn idle_limit(&self, target: Place, listed: &BTreeMap<(Place, Place), IdleTimes>) -> IdleLimit {
+    fn idle_limit(
+        &self,
+        target: NodeIndex,
+        listed: &BTreeMap<(NodeIndex, NodeIndex), IdleTimes>,
+    ) -> IdleLimit {
         let memory = &self.nodes[&target].memory;
         let mut own = IdleTimes::default();
         let mut incoming = IdleTimes::default();
@@ -367,80 +380,81 @@ impl<'p> NodeChange<'p> {
 
     /// Whether an item is orphaned under the old list, meaning that no client looks for its key on this node. While the
     /// key's owner is down, clients may have failed over to any listed node, so only items on unlisted nodes count.
-    fn is_misplaced(&self, key: &[u8], place: Place) -> bool {
-        let is_used = |place: &Place| self.routes.is_used_before(key, *place);
-        !self.routes.is_listed_before(place) || !is_used(&place) && self.places.iter().any(is_used)
+    fn is_orphaned(&self, key: &[u8], node: NodeIndex) -> bool {
+        let is_owner = |node: &NodeIndex| self.routes.is_old_owner(key, *node);
+        !self.routes.is_in_old_list(node) || !is_owner(&node) && self.reachable.iter().any(is_owner)
     }
 
     /// Whether the orphaned items of this node can be deleted safely. That requires either a known hashing scheme or a
     /// node that is not in the old list.
-    fn is_deletable(&self, place: Place) -> bool {
-        self.certainty != Certainty::Unknown || !self.routes.is_listed_before(place)
+    fn is_deletable(&self, node: NodeIndex) -> bool {
+        self.certainty != Certainty::Unknown || !self.routes.is_in_old_list(node)
     }
 
     /// Returns the next items of a node's listing, or `None` at the end.
     async fn list(
         &mut self,
-        place: Place,
+        node: NodeIndex,
         from: &mut ListFrom,
     ) -> ClientResult<Option<Vec<ListedItem>>> {
-        self.lock.keep().await?;
-        let next = std::mem::replace(from, ListFrom::Here);
-        let items = self.port.list(place, next).await;
+        self.lock.renew_if_due().await?;
+        let next = std::mem::replace(from, ListFrom::Cursor);
+        let items = self.channel.list(node, next).await;
         Ok((!items.is_empty()).then_some(items))
     }
 
-    /// Deletes the items of a node that match `is_unused`.
+    /// Deletes the items of a node that match `should_delete`.
     async fn remove(
         &mut self,
-        place: Place,
+        node: NodeIndex,
         mut from: ListFrom,
-        is_unused: impl Fn(&Self, &ListedItem) -> bool,
+        should_delete: impl Fn(&Self, &ListedItem) -> bool,
     ) -> ClientResult<()> {
-        while let Some(mut items) = self.list(place, &mut from).await? {
-            items.retain(|item| is_nameable(&item.key) && is_unused(self, item));
+        while let Some(mut items) = self.list(node, &mut from).await? {
+            items.retain(|item| is_nameable(&item.key) && should_delete(self, item));
             let unused = items.into_iter().map(|item| (item.key, item.cas));
-            self.counts.removed += self.delete(place, unused.collect()).await?;
+            self.counts.removed += self.delete(node, unused.collect()).await?;
         }
         Ok(())
     }
 
-    /// Deletes the leftovers of earlier rebalances: orphaned keys, and items migrated by an interrupted command, which
-    /// may be stale by now.
+    /// Deletes the leftovers of earlier rebalances: orphaned keys, and items migrated by an interrupted coordinator,
+    /// which may be stale by now.
     async fn remove_leftovers(&mut self) -> ClientResult<()> {
-        for place in self.places() {
-            let is_left = |change: &Self, item: &ListedItem| {
-                let is_misplaced = change.is_misplaced(&item.key, place);
-                change.numbers.is_copy(item.cas) || is_misplaced && change.is_deletable(place)
+        for node in self.reachable() {
+            let is_leftover = |rebalance: &Self, item: &ListedItem| {
+                let is_orphaned = rebalance.is_orphaned(&item.key, node);
+                rebalance.cas_range.is_migrated(item.cas)
+                    || is_orphaned && rebalance.is_deletable(node)
             };
-            self.remove(place, ListFrom::Begin, is_left).await?;
+            self.remove(node, ListFrom::Start, is_leftover).await?;
         }
         Ok(())
     }
 
     /// Scans all nodes and synchronizes every key between its old and new node, forwarding client writes along the way.
     async fn sync_all(&mut self, list: ListFrom) -> ClientResult<()> {
-        let begun = self.port.now.get();
-        for place in self.places() {
+        let begun = self.channel.now.get();
+        for node in self.reachable() {
             let mut from = list;
-            while let Some(items) = self.list(place, &mut from).await? {
+            while let Some(items) = self.list(node, &mut from).await? {
                 self.forward_changes(Some(Duration::ZERO)).await?;
                 let mut keys = Vec::with_capacity(items.len());
                 for item in items {
                     if !is_nameable(&item.key) {
                         continue;
                     }
-                    if self.is_listed || self.can_fit(place, &item) {
+                    if self.is_published || self.can_fit(node, &item) {
                         keys.push((item.key, BTreeMap::new()));
                     } else {
                         self.counts.cold += 1;
                     }
                 }
-                self.sync(keys, KeySource::Scan(place)).await?;
+                self.sync(keys, KeySource::Scan(node)).await?;
                 if let Some(rate) = self.options.rate.filter(|rate| *rate > 0) {
-                    let due = self.counts.copied as f64 / f64::from(rate);
+                    let due = self.counts.migrated as f64 / f64::from(rate);
                     let due = begun + Duration::from_secs_f64(due);
-                    while let now = self.port.now.get()
+                    while let now = self.channel.now.get()
                         && now < due
                     {
                         self.forward_changes(Some(CHANGE_POLL_TIMEOUT.min(due - now)))
@@ -453,11 +467,11 @@ impl<'p> NodeChange<'p> {
     }
 
     /// Whether the item was used recently enough to get room on one of its target nodes.
-    fn can_fit(&self, place: Place, item: &ListedItem) -> bool {
-        let idle_s = self.nodes[&place].time_s.saturating_sub(item.last_access);
-        let targets = self.routes.targets(&item.key, place);
+    fn can_fit(&self, node: NodeIndex, item: &ListedItem) -> bool {
+        let idle_s = self.nodes[&node].time_s.saturating_sub(item.last_access);
+        let targets = self.routes.targets(&item.key, node);
         let mut nodes = targets.iter().filter_map(|target| self.nodes.get(target));
-        targets.is_empty() || nodes.any(|node| node.idle_limit.allows(idle_s))
+        targets.is_empty() || nodes.any(|state| state.idle_limit.allows(idle_s))
     }
 
     /// Counts an item that cannot be migrated.
@@ -470,45 +484,45 @@ impl<'p> NodeChange<'p> {
     /// Deletes each item if its CAS value still matches, and returns how many were deleted.
     pub(in crate::client::rebalance) async fn delete(
         &mut self,
-        place: Place,
+        node: NodeIndex,
         items: Vec<(Vec<u8>, u64)>,
     ) -> ClientResult<u64> {
         if items.is_empty() {
             return Ok(0);
         }
-        self.lock.check(place).await?;
-        Ok(self.port.delete(place, items).await)
+        self.lock.check(node).await?;
+        Ok(self.channel.delete(node, items).await)
     }
 
     /// Queues a changed key for the next round of synchronization.
-    pub(in crate::client::rebalance) fn note(
+    pub(in crate::client::rebalance) fn queue_change(
         &mut self,
-        place: Place,
+        node: NodeIndex,
         key: Vec<u8>,
         effect: Effect,
     ) {
         let effects = self.pending.entry(key).or_default();
-        let known = effects.entry(place).or_insert(effect);
+        let known = effects.entry(node).or_insert(effect);
         *known = known.then(effect);
     }
 
     /// Runs one round of forwarding client writes. Waits up to `wait` for the first write; with `None`, waits until all
     /// writes made so far have been reported.
     async fn forward_changes(&mut self, wait: Option<Duration>) -> ClientResult<()> {
-        self.lock.keep().await?;
-        let begun = self.port.now.get();
-        let changes = self.port.changes(wait).await;
+        self.lock.renew_if_due().await?;
+        let begun = self.channel.now.get();
+        let changes = self.channel.changes(wait).await;
         self.is_incomplete |= changes.incomplete;
         for (flushed, prefix) in changes.flushed_prefixes {
-            for place in self.places().into_iter().filter(|place| *place != flushed) {
-                self.lock.check(place).await?;
-                let result = self.port.flush_prefix(place, prefix.clone()).await;
+            for node in self.reachable().into_iter().filter(|node| *node != flushed) {
+                self.lock.check(node).await?;
+                let result = self.channel.flush_prefix(node, prefix.clone()).await;
                 self.is_incomplete |= result == FlushResult::Rejected;
             }
         }
-        for (place, key, effect) in changes.items {
+        for (node, key, effect) in changes.items {
             if is_nameable(&key) {
-                self.note(place, key, effect);
+                self.queue_change(node, key, effect);
             }
         }
         let mut pending = std::mem::take(&mut self.pending).into_iter().peekable();
@@ -522,36 +536,36 @@ impl<'p> NodeChange<'p> {
     /// Marks migrated items as confirmed once they are older than `FEED_DELAY_MAX`. If a client had deleted the key on
     /// the target just before the item was written, the change feed would have reported that by `now`.
     async fn confirm(&mut self, now: Duration) -> ClientResult<()> {
-        let mut marks: BTreeMap<Place, Vec<CasUpdate>> = BTreeMap::new();
+        let mut updates: BTreeMap<NodeIndex, Vec<CasUpdate>> = BTreeMap::new();
         let is_reported = |item: &mut UnconfirmedItem| item.written_at + FEED_DELAY_MAX < now;
         for item in self.unconfirmed.extract_if(.., is_reported) {
-            marks.entry(item.place).or_default().push(CasUpdate {
+            updates.entry(item.node).or_default().push(CasUpdate {
                 key: item.key,
                 expected_cas: item.cas,
-                new_cas: self.numbers.take(),
+                new_cas: self.cas_range.take(),
             });
         }
-        self.mark(marks).await
+        self.set_cas(updates).await
     }
 
     /// Forwards client writes until the time `until`, if one is given, and then until the migration has caught up.
-    async fn follow(&mut self, until: Option<Duration>) -> ClientResult<()> {
-        let until = until.unwrap_or_else(|| self.port.now.get());
+    async fn catch_up(&mut self, until: Option<Duration>) -> ClientResult<()> {
+        let until = until.unwrap_or_else(|| self.channel.now.get());
         loop {
-            let begun = self.port.now.get();
+            let begun = self.channel.now.get();
             let left = until.saturating_sub(begun);
             let wait = (!left.is_zero()).then_some(left.min(CHANGE_POLL_TIMEOUT));
             self.forward_changes(wait).await?;
             while std::mem::take(&mut self.is_incomplete) {
-                self.compared_from = self.numbers.next;
-                self.sync_all(ListFrom::Now).await?;
+                self.compared_from = self.cas_range.next;
+                self.sync_all(ListFrom::NewListing).await?;
             }
-            let now = self.port.now.get();
+            let now = self.channel.now.get();
             let is_late = now > until + CATCH_UP_TIMEOUT;
             if !left.is_zero() || !self.pending.is_empty() && !is_late {
                 continue;
             }
-            if now - begun < LAG_MAX || self.is_listed && is_late {
+            if now - begun < LAG_MAX || self.is_published && is_late {
                 self.synced = begun;
                 return Ok(());
             }
@@ -566,23 +580,23 @@ impl<'p> NodeChange<'p> {
     /// Publishes the new list, and deletes the orphaned keys once all clients have it. If a node fails while the list
     /// is propagating, continues with the others.
     async fn finish(&mut self) -> ClientResult<()> {
-        let port = self.port;
+        let channel = self.channel;
         loop {
-            match port.until_nodes_change(self.publish()).await {
+            match channel.until_nodes_change(self.publish()).await {
                 Ok(result) => break result?,
-                Err(places) => {
-                    self.places = places;
+                Err(reachable) => {
+                    self.reachable = reachable;
                     self.is_interrupted = true;
                 }
             }
         }
-        let (certainty, routes) = self.port.rules().await;
+        let (certainty, routes) = self.channel.detect_schemes().await;
         self.certainty = certainty;
         self.routes = routes.map_or(Arc::clone(&self.routes), Arc::new);
-        // Record the cleanup stage first. Cleanup deletes items from their old nodes, and a command that resumes must
-        // not mistake those for deletions by clients.
+        // Record the cleanup stage first. Cleanup deletes items from their old nodes, and a coordinator that resumes
+        // must not mistake those for deletions by clients.
         self.store_record(RebalanceStage::Cleaning).await?;
-        self.remove_unused().await?;
+        self.remove_orphans().await?;
         self.end().await
     }
 
@@ -592,63 +606,64 @@ impl<'p> NodeChange<'p> {
             self.compare_all().await?;
         }
         // Publishing starts only if forwarding lags by at most `LAG_MAX`, so that writes made while this process was
-        // suspended are migrated first. `follow` catches up to the same limit. A stricter limit here might never be
+        // suspended are migrated first. `catch_up` catches up to the same limit. A stricter limit here might never be
         // met, and this loop would not end.
         loop {
-            match self.port.publish(self.synced + LAG_MAX).await {
+            match self.channel.publish(self.synced + LAG_MAX).await {
                 PublishState::NotStarted => {}
-                PublishState::InProgress => self.is_listed = true,
+                PublishState::InProgress => self.is_published = true,
                 PublishState::Done => break,
             }
-            self.follow(None).await?;
+            self.catch_up(None).await?;
         }
-        self.is_listed = true;
+        self.is_published = true;
         // Clients may have fetched the old list until this moment, so the refresh interval starts now.
-        let until = self.port.now.get() + self.options.refresh;
-        self.follow(Some(until)).await?;
-        self.follow(None).await?;
-        self.port.check_list().await;
+        let until = self.channel.now.get() + self.options.refresh;
+        self.catch_up(Some(until)).await?;
+        self.catch_up(None).await?;
+        self.channel.check_list().await;
         Ok(())
     }
 
     /// Resynchronizes all keys after an interruption, during which the old and new nodes may have diverged.
     async fn compare_all(&mut self) -> ClientResult<()> {
-        let places = self.places();
-        self.lock.follow(&places).await?;
-        for place in places {
-            let item = self.port.get(place, NODE_CHANGE_RECORD.to_vec()).await;
+        let reachable = self.reachable();
+        self.lock.update_nodes(&reachable).await?;
+        for node in reachable {
+            let item = self.channel.get(node, NODE_CHANGE_RECORD.to_vec()).await;
             let record = item.map(|(_, bytes)| RebalanceRecord::parse(&bytes, 0));
-            let node = self.nodes.entry(place).or_default();
-            if record.is_none_or(|record| record.numbers.first != self.numbers.first) {
+            let state = self.nodes.entry(node).or_default();
+            if record.is_none_or(|record| record.cas_range.first != self.cas_range.first) {
                 // The node no longer has this rebalance's record, so it has lost its items in the meantime. Treat
                 // everything that it has now as newly written.
-                node.boundary = 0;
+                state.start_cas = 0;
             }
         }
         self.store_record(RebalanceStage::Published).await?;
         // Discard the writes reported so far. The full scan that follows covers them, and writes that have accumulated
         // over a long time cannot be ordered.
-        self.port.changes(None).await;
+        self.channel.changes(None).await;
         self.pending.clear();
         self.unconfirmed.clear();
         self.is_incomplete = true;
-        self.follow(None).await?;
+        self.catch_up(None).await?;
         self.is_interrupted = false;
         Ok(())
     }
 
     /// Deletes the keys that are orphaned under the new list.
-    async fn remove_unused(&mut self) -> ClientResult<()> {
+    async fn remove_orphans(&mut self) -> ClientResult<()> {
         if self.certainty == Certainty::Unknown {
             return Ok(());
         }
-        for place in self.places() {
+        for node in self.reachable() {
             // Skip nodes that have left the cluster: they will be stopped or flushed anyway.
-            if self.routes.is_listed_after(place) {
-                let is_unused = |change: &Self, item: &ListedItem| {
-                    !change.routes.is_used_after(&item.key, place)
+            if self.routes.is_in_new_list(node) {
+                let should_delete = |rebalance: &Self, item: &ListedItem| {
+                    !rebalance.routes.is_new_owner(&item.key, node)
                 };
-                self.remove(place, ListFrom::Now, is_unused).await?;
+                self.remove(node, ListFrom::NewListing, should_delete)
+                    .await?;
             }
         }
         Ok(())
@@ -660,9 +675,9 @@ impl<'p> NodeChange<'p> {
         if self.certainty == Certainty::Unknown {
             self.store_record(RebalanceStage::OrphansLeft).await?;
         } else {
-            for place in self.places() {
-                self.lock.check(place).await?;
-                RebalanceRecord::remove(self.port, place).await;
+            for node in self.reachable() {
+                self.lock.check(node).await?;
+                RebalanceRecord::remove(self.channel, node).await;
             }
         }
         self.release().await;

@@ -37,8 +37,8 @@ impl MigrationCasRange {
         Self { first, next: first }
     }
 
-    /// Continues the range of CAS values of an interrupted command. That command may have used more values after it
-    /// last stored its progress record, so those are skipped.
+    /// Continues the range of CAS values of an interrupted coordinator. That coordinator may have used more values
+    /// after it last stored its progress record, so those are skipped.
     pub(in crate::client::rebalance) fn after(self, interrupted: Self) -> Self {
         Self {
             first: interrupted.first,
@@ -62,35 +62,35 @@ impl MigrationCasRange {
     }
 
     /// Allocates a new CAS value for the original item on the old node, to mark it as migrated: an odd number.
-    pub(in crate::client::rebalance) fn take_mark(&mut self) -> u64 {
+    pub(in crate::client::rebalance) fn take_for_original(&mut self) -> u64 {
         let cas = self.next | 1;
         self.next = cas + 1;
         cas
     }
 
     /// Whether the CAS value belongs to an item that this rebalance has written to a target node.
-    pub(in crate::client::rebalance) fn is_copy(self, cas: u64) -> bool {
-        self.has(cas) && cas.is_multiple_of(2)
+    pub(in crate::client::rebalance) fn is_migrated(self, cas: u64) -> bool {
+        self.contains(cas) && cas.is_multiple_of(2)
     }
 
     /// Whether the CAS value came from `take_unconfirmed` and is below `end`. The migration may have recreated such an
     /// item just after a client deleted its key.
     pub(in crate::client::rebalance) fn is_unconfirmed(self, cas: u64, end: u64) -> bool {
-        self.is_copy(cas) && !cas.is_multiple_of(4) && cas < end
+        self.is_migrated(cas) && !cas.is_multiple_of(4) && cas < end
     }
 
     /// Whether this rebalance assigned the CAS value, either to a migrated item or to its original on the old node.
-    pub(in crate::client::rebalance) fn has(self, cas: u64) -> bool {
+    pub(in crate::client::rebalance) fn contains(self, cas: u64) -> bool {
         (self.first..self.next).contains(&cas)
     }
 
-    /// Whether a client has written the item after the node's CAS counter passed `boundary`, and the item has not been
+    /// Whether a client has written the item after the node's CAS counter passed `start_cas`, and the item has not been
     /// migrated since.
-    pub(in crate::client::rebalance) fn is_changed(self, cas: u64, boundary: u64) -> bool {
-        let is_counted = cas > boundary && cas - boundary < CAS_ADVANCE_MAX;
+    pub(in crate::client::rebalance) fn is_changed(self, cas: u64, start_cas: u64) -> bool {
+        let is_counted = cas > start_cas && cas - start_cas < CAS_ADVANCE_MAX;
         // Clients can also set a CAS value of their own, such as a timestamp.
         let is_chosen = (self.next..MIGRATION_CAS_END).contains(&cas);
-        !self.has(cas) && (is_counted || is_chosen)
+        !self.contains(cas) && (is_counted || is_chosen)
     }
 }
 
@@ -99,10 +99,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_numbers_of_later_writes_are_changes() {
+    fn only_cas_values_of_later_writes_are_changes() {
         const NOW: u64 = 1_766_000_000_000_000;
-        let mut numbers = MigrationCasRange::begin(NOW, 2000);
-        let copy = numbers.take();
+        let mut cas_range = MigrationCasRange::begin(NOW, 2000);
+        let migrated = cas_range.take();
         for (cas, is_changed) in [
             (1, false),
             (1000, false),
@@ -110,23 +110,30 @@ mod tests {
             (1000 + (1 << 40), true),
             // Assigned by an earlier rebalance.
             (NOW - 1, false),
-            (copy, false),
+            (migrated, false),
             // Chosen by a client.
             (NOW + 2, true),
             // Assigned by an earlier release.
             ((1 << 62) + NOW, false),
         ] {
-            assert_eq!(numbers.is_changed(cas, 1000), is_changed, "{cas}");
+            assert_eq!(cas_range.is_changed(cas, 1000), is_changed, "{cas}");
         }
-        assert!(numbers.has(copy) && !numbers.has(NOW + 2) && !numbers.has(NOW - 1));
+        assert!(
+            cas_range.contains(migrated)
+                && !cas_range.contains(NOW + 2)
+                && !cas_range.contains(NOW - 1)
+        );
     }
 
     #[test]
-    fn numbers_are_above_those_of_earlier_copies_if_the_clock_is_late() {
-        let mut numbers = MigrationCasRange::begin(1_000, 5_000);
-        assert_eq!((numbers.take(), numbers.take_mark()), (5_004, 5_005));
-        assert!(!numbers.has(5_000));
-        assert!(numbers.is_copy(5_004) && !numbers.is_copy(5_005));
+    fn cas_values_exceed_those_of_earlier_migrations_if_the_clock_is_slow() {
+        let mut cas_range = MigrationCasRange::begin(1_000, 5_000);
+        assert_eq!(
+            (cas_range.take(), cas_range.take_for_original()),
+            (5_004, 5_005)
+        );
+        assert!(!cas_range.contains(5_000));
+        assert!(cas_range.is_migrated(5_004) && !cas_range.is_migrated(5_005));
         // Assigned by an earlier release.
         assert_eq!(MigrationCasRange::begin(1_000, 1 << 62).take(), 1_000);
         let interrupted = MigrationCasRange {
@@ -134,7 +141,7 @@ mod tests {
             next: 800,
         };
         let mut continued = MigrationCasRange::begin(500, 0).after(interrupted);
-        assert!(!continued.has(699) && continued.has(700) && continued.has(9_000));
+        assert!(!continued.contains(699) && continued.contains(700) && continued.contains(9_000));
         assert_eq!(continued.take(), 800 + MIGRATED_ITEM_COUNT_MAX);
     }
 }

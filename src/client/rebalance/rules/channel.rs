@@ -1,9 +1,9 @@
 //! The requests that a rebalance makes of the cluster.
 //!
-//! [`NodeChange`](super::node_change::NodeChange) makes the decisions and does no I/O. It runs as a future that
-//! suspends only in [`Port::ask`], and resumes once the reply has been filled in.
+//! [`Rebalance`](super::phases::Rebalance) makes the decisions and does no I/O. It runs as a future that
+//! suspends only in [`RequestChannel::ask`], and resumes once the reply has been filled in.
 //!
-//! There are two drivers. `client/rebalance/nodes/shell.rs` executes the requests on real nodes. The simulation in
+//! There are two drivers. `client/rebalance/nodes/driver.rs` executes the requests on real nodes. The simulation in
 //! `tests` lets clients, failures and other operators act between any two requests.
 
 use std::cell::{Cell, RefCell};
@@ -21,7 +21,7 @@ use crate::client::rebalance::nodes::change_feed::Changes;
 use crate::protocol::client::archive::ListedItem;
 
 /// Index of a node in [`Routes::nodes`].
-pub(in crate::client::rebalance) type Place = usize;
+pub(in crate::client::rebalance) type NodeIndex = usize;
 
 /// Receives the reply to a request.
 pub(in crate::client::rebalance) struct ReplySlot<T>(Rc<Cell<Option<T>>>);
@@ -32,18 +32,18 @@ impl<T> ReplySlot<T> {
     }
 }
 
-/// Defines the request enum, and a method of [`Port`] for each request.
+/// Defines the request enum, and a method of [`RequestChannel`] for each request.
 macro_rules! requests {
     ($($(#[$about:meta])* $name:ident, $ask:ident($($field:ident: $kind:ty),*) -> $reply:ty;)*) => {
-        pub(in crate::client::rebalance) enum MoveRequest {
+        pub(in crate::client::rebalance) enum ClusterRequest {
             $($(#[$about])* $name($($kind,)* ReplySlot<$reply>),)*
         }
 
-        impl Port {
+        impl RequestChannel {
             $(
                 $(#[$about])*
                 pub(in crate::client::rebalance) async fn $ask(&self, $($field: $kind),*) -> $reply {
-                    self.ask(|reply| MoveRequest::$name($($field,)* reply)).await
+                    self.ask(|reply| ClusterRequest::$name($($field,)* reply)).await
                 }
             )*
         }
@@ -51,34 +51,34 @@ macro_rules! requests {
 }
 
 requests! {
-    Facts, facts(node: Place) -> CacheNodeInfo;
+    Info, info(node: NodeIndex) -> CacheNodeInfo;
     /// Returns the next items of a node's listing, without larder's own keys. Empty at the end.
-    List, list(node: Place, from: ListFrom) -> Vec<ListedItem>;
+    List, list(node: NodeIndex, from: ListFrom) -> Vec<ListedItem>;
     /// Returns the CAS value of each key, or `None` if the key does not exist.
-    Versions, versions(node: Place, keys: Vec<Vec<u8>>) -> Vec<Option<u64>>;
+    CasValues, cas_values(node: NodeIndex, keys: Vec<Vec<u8>>) -> Vec<Option<u64>>;
     /// Migrates items from one node to another.
-    Copy, copy(from: Place, to: Place, copies: Vec<MigrationItem>) -> Vec<Copied>;
+    Migrate, migrate(from: NodeIndex, to: NodeIndex, items: Vec<MigrationItem>) -> Vec<MigrationResult>;
     /// Changes the CAS values of items, and nothing else.
-    Mark, mark(node: Place, marks: Vec<CasUpdate>) -> ();
+    SetCas, set_cas(node: NodeIndex, updates: Vec<CasUpdate>) -> ();
     /// Deletes each item if its CAS value still matches. Returns how many were deleted.
-    Delete, delete(node: Place, items: Vec<(Vec<u8>, u64)>) -> u64;
+    Delete, delete(node: NodeIndex, items: Vec<(Vec<u8>, u64)>) -> u64;
     /// Returns the CAS value and the value of an item.
-    Get, get(node: Place, key: Vec<u8>) -> Option<(u64, Vec<u8>)>;
-    /// Stores one of larder's own items, which never expires if `ttl_s` is 0. Returns its CAS value, or `None` if the
-    /// condition `over` is not met.
-    Store, store(node: Place, key: &'static [u8], value: Vec<u8>, over: StoreOver, ttl_s: u32) -> Option<u64>;
+    Get, get(node: NodeIndex, key: Vec<u8>) -> Option<(u64, Vec<u8>)>;
+    /// Stores one of larder's own items, which never expires if `ttl_s` is 0. Returns its CAS value, or `None` if
+    /// `condition` is not met.
+    Store, store(node: NodeIndex, key: &'static [u8], value: Vec<u8>, condition: StoreIf, ttl_s: u32) -> Option<u64>;
     /// Stores an entry of `config set`.
-    SetEntry, set_entry(node: Place, name: &'static [u8], bytes: Vec<u8>) -> ();
-    Entry, entry(node: Place, name: &'static [u8]) -> Option<Vec<u8>>;
-    /// Returns the name by which the node knows this command's connection; empty if it is unknown.
-    Connection, connection(node: Place) -> Vec<u8>;
-    /// Returns false if the named connection is closed, which means that its command has exited.
-    IsConnected, is_connected(node: Place, connection: Vec<u8>) -> bool;
+    SetEntry, set_entry(node: NodeIndex, name: &'static [u8], bytes: Vec<u8>) -> ();
+    Entry, entry(node: NodeIndex, name: &'static [u8]) -> Option<Vec<u8>>;
+    /// Returns the name by which the node knows this coordinator's connection; empty if it is unknown.
+    Connection, connection(node: NodeIndex) -> Vec<u8>;
+    /// Returns false if the named connection is closed, which means that its coordinator has exited.
+    IsConnected, is_connected(node: NodeIndex, connection: Vec<u8>) -> bool;
     /// Whether the node still has replicas or is replicating (`--copies`). A node drops its replicas when it sees the
     /// lock. A reply of true is delayed, so that the caller can poll in a loop.
-    HasReplicas, has_copies(node: Place) -> bool;
+    HasReplicas, has_replicas(node: NodeIndex) -> bool;
     /// Flushes the keys with this prefix.
-    FlushPrefix, flush_prefix(node: Place, prefix: Vec<u8>) -> FlushResult;
+    FlushPrefix, flush_prefix(node: NodeIndex, prefix: Vec<u8>) -> FlushResult;
     /// Returns the client writes since the last call. Waits up to `wait` for the first write; with `None`, waits until
     /// all writes made so far have been reported.
     Changes, changes(wait: Option<Duration>) -> Changes;
@@ -89,18 +89,18 @@ requests! {
     CheckList, check_list() -> ();
     /// Detects the clients' hashing schemes again, under the new list. Returns the updated mapping of keys to nodes, or
     /// `None` if the previous mapping still applies.
-    Rules, rules() -> (Certainty, Option<Routes>);
+    DetectSchemes, detect_schemes() -> (Certainty, Option<Routes>);
     Wait, wait(time: Duration) -> ();
 }
 
-impl MoveRequest {
+impl ClusterRequest {
     /// The nodes to which this request is addressed.
-    pub(in crate::client::rebalance) fn places(&self) -> Vec<Place> {
+    pub(in crate::client::rebalance) fn nodes(&self) -> Vec<NodeIndex> {
         match self {
-            Self::Facts(node, _)
+            Self::Info(node, _)
             | Self::List(node, ..)
-            | Self::Versions(node, ..)
-            | Self::Mark(node, ..)
+            | Self::CasValues(node, ..)
+            | Self::SetCas(node, ..)
             | Self::Delete(node, ..)
             | Self::Get(node, ..)
             | Self::Store(node, ..)
@@ -110,11 +110,11 @@ impl MoveRequest {
             | Self::IsConnected(node, ..)
             | Self::HasReplicas(node, _)
             | Self::FlushPrefix(node, ..) => vec![*node],
-            Self::Copy(from, to, ..) => vec![*from, *to],
+            Self::Migrate(from, to, ..) => vec![*from, *to],
             Self::Changes(..)
             | Self::Publish(..)
             | Self::CheckList(_)
-            | Self::Rules(_)
+            | Self::DetectSchemes(_)
             | Self::Wait(..) => Vec::new(),
         }
     }
@@ -123,10 +123,11 @@ impl MoveRequest {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(in crate::client::rebalance) enum ListFrom {
     /// Take a new listing.
-    Now,
+    NewListing,
     /// Rewind the previous listing.
-    Begin,
-    Here,
+    Start,
+    /// Continue after the items that were returned last.
+    Cursor,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -140,7 +141,7 @@ pub(in crate::client::rebalance) struct CacheNodeInfo {
 pub(in crate::client::rebalance) struct MigrationItem {
     pub(in crate::client::rebalance) key: Vec<u8>,
     /// The CAS value of the item to replace on the target; `None` if the key must not exist there.
-    pub(in crate::client::rebalance) over: Option<u64>,
+    pub(in crate::client::rebalance) replaces_cas: Option<u64>,
     pub(in crate::client::rebalance) cas: u64,
 }
 
@@ -169,7 +170,7 @@ pub(in crate::client::rebalance) enum PublishState {
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(in crate::client::rebalance) enum Copied {
+pub(in crate::client::rebalance) enum MigrationResult {
     /// The item was stored. The number is the CAS value of the source item.
     Stored(u64),
     /// The item was stored, but the original has memcached's stale flag set. The original must keep its CAS value,
@@ -178,7 +179,7 @@ pub(in crate::client::rebalance) enum Copied {
     /// The source item no longer exists.
     Gone,
     /// The item on the target changed in the meantime, or the value was read too long ago. The key must be retried.
-    Lost,
+    Retry,
     /// The target is out of memory.
     Full,
     /// The target rejected the item with this error.
@@ -186,18 +187,18 @@ pub(in crate::client::rebalance) enum Copied {
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::client::rebalance) enum StoreOver {
-    Any,
-    Nothing,
-    Cas(u64),
+pub(in crate::client::rebalance) enum StoreIf {
+    Always,
+    Absent,
+    CasMatches(u64),
 }
 
 /// The channel between the state machine and the driver that executes its requests.
 #[derive(Default)]
-pub(in crate::client::rebalance) struct Port {
-    request: RefCell<Option<MoveRequest>>,
+pub(in crate::client::rebalance) struct RequestChannel {
+    request: RefCell<Option<ClusterRequest>>,
     /// The reachable nodes. Set by the driver when a node has failed or come back.
-    answering: Cell<Option<Vec<Place>>>,
+    reachable: Cell<Option<Vec<NodeIndex>>>,
     /// True during the phase in which a node failure does not abort the rebalance, and the state machine continues with
     /// the reachable nodes instead.
     pub(in crate::client::rebalance) is_interruptible: Cell<bool>,
@@ -205,23 +206,23 @@ pub(in crate::client::rebalance) struct Port {
     pub(in crate::client::rebalance) now: Cell<Duration>,
 }
 
-impl Port {
-    async fn ask<T>(&self, request: impl FnOnce(ReplySlot<T>) -> MoveRequest) -> T {
+impl RequestChannel {
+    async fn ask<T>(&self, request: impl FnOnce(ReplySlot<T>) -> ClusterRequest) -> T {
         let reply = Rc::new(Cell::new(None));
         *self.request.borrow_mut() = Some(request(ReplySlot(Rc::clone(&reply))));
         poll_fn(|_| reply.take().map_or(Poll::Pending, Poll::Ready)).await
     }
 
-    /// Runs `rules`, but cancels it when a node fails or comes back. The error then lists the reachable nodes.
+    /// Runs `future`, but cancels it when a node fails or comes back. The error then lists the reachable nodes.
     pub(in crate::client::rebalance) async fn until_nodes_change<T>(
         &self,
-        rules: impl Future<Output = T>,
-    ) -> Result<T, Vec<Place>> {
-        let mut rules = pin!(rules);
+        future: impl Future<Output = T>,
+    ) -> Result<T, Vec<NodeIndex>> {
+        let mut future = pin!(future);
         self.is_interruptible.set(true);
-        let result = poll_fn(|context| match self.answering.take() {
-            Some(places) => Poll::Ready(Err(places)),
-            None => rules.as_mut().poll(context).map(Ok),
+        let result = poll_fn(|context| match self.reachable.take() {
+            Some(reachable) => Poll::Ready(Err(reachable)),
+            None => future.as_mut().poll(context).map(Ok),
         });
         let result = result.await;
         self.is_interruptible.set(false);
@@ -229,25 +230,25 @@ impl Port {
     }
 
     /// Abandons the pending request without a reply, because a node has failed or come back.
-    pub(in crate::client::rebalance) fn interrupt(&self, answering: Vec<Place>) {
-        self.answering.set(Some(answering));
+    pub(in crate::client::rebalance) fn interrupt(&self, reachable: Vec<NodeIndex>) {
+        self.reachable.set(Some(reachable));
     }
 
-    pub(in crate::client::rebalance) fn take_request(&self) -> Option<MoveRequest> {
+    pub(in crate::client::rebalance) fn take_request(&self) -> Option<ClusterRequest> {
         self.request.borrow_mut().take()
     }
 
-    /// Runs `rules` to completion, with `serve` executing each request. The first error from `serve` aborts the run.
+    /// Runs `future` to completion, with `serve` executing each request. The first error from `serve` aborts the run.
     pub(in crate::client::rebalance) fn drive<T>(
         &self,
-        rules: impl Future<Output = ClientResult<T>>,
-        mut serve: impl FnMut(MoveRequest) -> ClientResult<()>,
+        future: impl Future<Output = ClientResult<T>>,
+        mut serve: impl FnMut(ClusterRequest) -> ClientResult<()>,
     ) -> ClientResult<T> {
         self.is_interruptible.set(false);
-        let mut rules = pin!(rules);
+        let mut future = pin!(future);
         let mut context = Context::from_waker(Waker::noop());
         loop {
-            if let Poll::Ready(result) = rules.as_mut().poll(&mut context) {
+            if let Poll::Ready(result) = future.as_mut().poll(&mut context) {
                 return result;
             }
             if let Some(request) = self.take_request() {

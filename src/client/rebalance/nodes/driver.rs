@@ -15,7 +15,9 @@ use super::node_lists;
 use super::node_lists::Published;
 use crate::client::connection::text;
 use crate::client::rebalance::record::RebalanceRecord;
-use crate::client::rebalance::rules::port::{FlushResult, MoveRequest, Place, Port, PublishState};
+use crate::client::rebalance::rules::channel::{
+    ClusterRequest, FlushResult, NodeIndex, PublishState, RequestChannel,
+};
 use crate::client::rebalance::rules::routes::Routes;
 use crate::client::{CliContext, ClientError, ClientResult};
 use crate::cluster::{Node, NodeList};
@@ -27,7 +29,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a node is polled to see whether it has dropped its replicas.
 const PAUSE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The command gives up after more than this many connection failures.
+/// The coordinator gives up after more than this many connection failures.
 const FAILURE_COUNT_MAX: u32 = 20;
 
 /// The connections to the nodes, by index; `None` for an unreachable node.
@@ -42,7 +44,7 @@ pub(in crate::client::rebalance) struct CacheNodes<'c> {
 }
 
 impl<'c> CacheNodes<'c> {
-    /// Connects to the nodes. An unreachable node is not an error; it is left out of `places`.
+    /// Connects to the nodes. An unreachable node is not an error; it is left out of [`Self::reachable`].
     pub(in crate::client::rebalance) fn open(
         context: &'c CliContext,
         nodes: &[Node],
@@ -65,14 +67,14 @@ impl<'c> CacheNodes<'c> {
     }
 
     /// The indices of the reachable nodes.
-    pub(in crate::client::rebalance) fn places(&self) -> Vec<Place> {
-        let places = 0..self.all.len();
-        places.filter(|place| self.all[*place].is_some()).collect()
+    pub(in crate::client::rebalance) fn reachable(&self) -> Vec<NodeIndex> {
+        let indices = 0..self.all.len();
+        indices.filter(|index| self.all[*index].is_some()).collect()
     }
 
-    fn each(&mut self) -> impl Iterator<Item = (Place, &mut CacheNode)> {
-        let places = self.all.iter_mut().enumerate();
-        places.filter_map(|(place, node)| Some((place, node.as_mut()?)))
+    fn each(&mut self) -> impl Iterator<Item = (NodeIndex, &mut CacheNode)> {
+        let indices = self.all.iter_mut().enumerate();
+        indices.filter_map(|(index, node)| Some((index, node.as_mut()?)))
     }
 
     /// The number of items that the nodes have evicted since they began to receive migrated items.
@@ -85,30 +87,30 @@ impl<'c> CacheNodes<'c> {
         &mut self,
         routes: &Routes,
     ) -> ClientResult<()> {
-        let refuse = |place: Place, why: &str| {
-            let node = &routes.nodes[place];
+        let refuse = |index: NodeIndex, why: &str| {
+            let node = &routes.nodes[index];
             Err(ClientError::unsupported(format!("{node} {why}")))
         };
         let mut sizes = Vec::new();
-        for (place, node) in self.each() {
+        for (index, node) in self.each() {
             let settings = node.connection.stats(&[b"settings"])?;
             if settings.word("cas_enabled") != "yes" {
                 let why = "runs without cas (-C): migration could overwrite newer values";
-                return refuse(place, why);
+                return refuse(index, why);
             }
             if settings.word("dump_enabled") != "yes" {
                 let why = "lists no keys (-X): restart it without -X, which empties memcached";
-                return refuse(place, why);
+                return refuse(index, why);
             }
-            sizes.push((settings.number("item_size_max"), place));
+            sizes.push((settings.number("item_size_max"), index));
         }
-        let old = sizes.iter().filter(|it| routes.is_listed_before(it.1));
-        let new = sizes.iter().filter(|it| routes.is_listed_after(it.1));
+        let old = sizes.iter().filter(|it| routes.is_in_old_list(it.1));
+        let new = sizes.iter().filter(|it| routes.is_in_new_list(it.1));
         let largest = old.map(|(size, _)| *size).max();
         match new.min() {
-            Some((size, place)) if Some(*size) < largest => {
+            Some((size, index)) if Some(*size) < largest => {
                 let why = "has a smaller item size limit (-I) than another node";
-                refuse(*place, why)
+                refuse(*index, why)
             }
             _ => Ok(()),
         }
@@ -129,41 +131,41 @@ impl<'c> CacheNodes<'c> {
         Ok(false)
     }
 
-    fn node(&mut self, place: Place) -> ClientResult<&mut CacheNode> {
-        let node = self.all.get_mut(place).and_then(Option::as_mut);
+    fn node(&mut self, index: NodeIndex) -> ClientResult<&mut CacheNode> {
+        let node = self.all.get_mut(index).and_then(Option::as_mut);
         node.ok_or(ClientError::NotFound)
     }
 
     /// Executes a request that needs only the node connections. Any other request is handed back to the caller.
     pub(in crate::client::rebalance) fn serve(
         &mut self,
-        request: MoveRequest,
-    ) -> ClientResult<Option<MoveRequest>> {
+        request: ClusterRequest,
+    ) -> ClientResult<Option<ClusterRequest>> {
         if self.kept_alive.elapsed() >= KEEPALIVE_INTERVAL {
             // Servers with `idle_timeout` would close idle connections.
             self.kept_alive = Instant::now();
             for (_, node) in self.each() {
-                node.versions(&[])?;
+                node.cas_values(&[])?;
             }
         }
         let context = self.context;
         match request {
-            MoveRequest::Facts(place, reply) => reply.set(self.node(place)?.facts()?),
-            MoveRequest::List(place, from, reply) => {
-                let node = self.node(place)?;
+            ClusterRequest::Info(index, reply) => reply.set(self.node(index)?.info()?),
+            ClusterRequest::List(index, from, reply) => {
+                let node = self.node(index)?;
                 let words = format!("{}: listing keys", node.address);
                 context.progress.show(words);
                 reply.set(node.list(context, from)?);
             }
-            MoveRequest::Versions(place, keys, reply) => {
-                reply.set(self.node(place)?.versions(&keys)?);
+            ClusterRequest::CasValues(index, keys, reply) => {
+                reply.set(self.node(index)?.cas_values(&keys)?);
             }
-            MoveRequest::Copy(from, to, copies, reply) => {
+            ClusterRequest::Migrate(from, to, items, reply) => {
                 let Ok([Some(source), Some(target)]) = self.all.get_disjoint_mut([from, to]) else {
                     return Err(ClientError::NotFound);
                 };
-                let (results, size) = source.copy(target, &copies)?;
-                self.migrated_count += copies.len() as u64;
+                let (results, size) = source.migrate(target, &items)?;
+                self.migrated_count += items.len() as u64;
                 self.migrated_size += size;
 
                 context.progress.show(format!(
@@ -173,53 +175,55 @@ impl<'c> CacheNodes<'c> {
                 ));
                 reply.set(results);
             }
-            MoveRequest::Mark(place, marks, reply) => reply.set(self.node(place)?.mark(&marks)?),
-            MoveRequest::Delete(place, items, reply) => {
-                reply.set(self.node(place)?.delete(&items)?);
+            ClusterRequest::SetCas(index, updates, reply) => {
+                reply.set(self.node(index)?.set_cas(&updates)?)
             }
-            MoveRequest::Get(place, key, reply) => {
-                let item = self.node(place)?.connection.get(&key)?;
+            ClusterRequest::Delete(index, items, reply) => {
+                reply.set(self.node(index)?.delete(&items)?);
+            }
+            ClusterRequest::Get(index, key, reply) => {
+                let item = self.node(index)?.connection.get(&key)?;
                 reply.set(item.map(|item| (item.cas, item.value)));
             }
-            MoveRequest::Store(place, key, value, over, ttl_s, reply) => {
-                reply.set(self.node(place)?.store(key, &value, over, ttl_s)?);
+            ClusterRequest::Store(index, key, value, condition, ttl_s, reply) => {
+                reply.set(self.node(index)?.store(key, &value, condition, ttl_s)?);
             }
-            MoveRequest::SetEntry(place, name, bytes, reply) => {
-                reply.set(self.node(place)?.connection.set_config(name, &bytes)?);
+            ClusterRequest::SetEntry(index, name, bytes, reply) => {
+                reply.set(self.node(index)?.connection.set_config(name, &bytes)?);
             }
-            MoveRequest::Entry(place, name, reply) => {
-                reply.set(self.node(place)?.connection.config(name)?);
+            ClusterRequest::Entry(index, name, reply) => {
+                reply.set(self.node(index)?.connection.config(name)?);
             }
-            MoveRequest::Connection(place, reply) => {
-                reply.set(self.node(place)?.own_address());
+            ClusterRequest::Connection(index, reply) => {
+                reply.set(self.node(index)?.own_address());
             }
-            MoveRequest::IsConnected(place, name, reply) => {
+            ClusterRequest::IsConnected(index, name, reply) => {
                 let address = text(&name).parse();
-                let node = self.node(place)?;
-                // If the lock does not name an address, assume that its command is alive and let the lock expire.
+                let node = self.node(index)?;
+                // If the lock does not name an address, assume that its coordinator is alive and let the lock expire.
                 reply.set(address.map_or(Ok(true), |address| node.is_connected(address))?);
             }
-            MoveRequest::HasReplicas(place, reply) => {
-                let node = self.node(place)?;
+            ClusterRequest::HasReplicas(index, reply) => {
+                let node = self.node(index)?;
                 let report = node.connection.stats_if_any(&[b"cluster"])?;
-                let has_copies = report.word("copies_paused") == "no";
-                if has_copies {
+                let has_replicas = report.word("copies_paused") == "no";
+                if has_replicas {
                     context
                         .progress
                         .show(format!("{}: dropping replicas", node.address));
                     std::thread::sleep(PAUSE_INTERVAL);
                 }
-                reply.set(has_copies);
+                reply.set(has_replicas);
             }
-            MoveRequest::FlushPrefix(place, prefix, reply) => {
-                let flushed = self.node(place)?.connection.flush_prefix(&prefix, 0);
+            ClusterRequest::FlushPrefix(index, prefix, reply) => {
+                let flushed = self.node(index)?.connection.flush_prefix(&prefix, 0);
                 match flushed {
                     Err(error) if error.is_connection_lost() => return Err(error),
                     Err(_) => reply.set(FlushResult::Rejected),
                     Ok(()) => reply.set(FlushResult::Flushed),
                 }
             }
-            MoveRequest::Wait(time, reply) => {
+            ClusterRequest::Wait(time, reply) => {
                 let words = "waiting for the lock of another rebalance";
                 context.progress.show(words);
                 std::thread::sleep(time);
@@ -232,20 +236,20 @@ impl<'c> CacheNodes<'c> {
 }
 
 pub(in crate::client::rebalance) enum Work {
-    Look,
-    Move,
+    DryRun,
+    Migrate,
     Resume(RebalanceRecord),
     DryRunClean,
     Clean,
 }
 
-pub(in crate::client::rebalance) struct MoveOperation<'c> {
+pub(in crate::client::rebalance) struct RebalanceOperation<'c> {
     pub(in crate::client::rebalance) context: &'c CliContext,
     /// The time within which every client picks up a new list.
     pub(in crate::client::rebalance) refresh: Duration,
     pub(in crate::client::rebalance) old: &'c NodeList,
     pub(in crate::client::rebalance) new: &'c NodeList,
-    /// The list that was being served when the command started.
+    /// The list that was being served when the coordinator started.
     pub(in crate::client::rebalance) listed: &'c NodeList,
     pub(in crate::client::rebalance) known: KnownClients,
     pub(in crate::client::rebalance) work: Work,
@@ -261,27 +265,27 @@ type Publication<'s> = (
 type Reconnection<'s> = (mpsc::Sender<()>, ScopedJoinHandle<'s, Option<CacheNode>>);
 
 /// The I/O state of a running rebalance.
-pub(in crate::client::rebalance) struct ChangingCluster<'c, 's> {
+pub(in crate::client::rebalance) struct ClusterDriver<'c, 's> {
     scope: &'s Scope<'s, 'c>,
-    operation: &'c MoveOperation<'c>,
+    operation: &'c RebalanceOperation<'c>,
     pub(in crate::client::rebalance) nodes: CacheNodes<'c>,
     pub(in crate::client::rebalance) known: KnownClients,
     feed: ChangeFeed,
     routes: Arc<Routes>,
     /// The reconnection attempts for unreachable nodes, by index.
-    reconnections: BTreeMap<Place, Reconnection<'s>>,
-    /// The nodes that have failed during this command and not come back, and the last error.
-    lost: BTreeSet<Place>,
+    reconnections: BTreeMap<NodeIndex, Reconnection<'s>>,
+    /// The nodes that have failed during this rebalance and not come back, and the last error.
+    lost: BTreeSet<NodeIndex>,
     failure: Option<ClientError>,
     failure_count: u32,
     publication: Option<Publication<'s>>,
     pub(in crate::client::rebalance) published: Option<Published>,
 }
 
-impl<'c, 's> ChangingCluster<'c, 's> {
+impl<'c, 's> ClusterDriver<'c, 's> {
     pub(in crate::client::rebalance) fn new(
         scope: &'s Scope<'s, 'c>,
-        operation: &'c MoveOperation<'c>,
+        operation: &'c RebalanceOperation<'c>,
         nodes: CacheNodes<'c>,
         routes: Arc<Routes>,
     ) -> Self {
@@ -302,62 +306,65 @@ impl<'c, 's> ChangingCluster<'c, 's> {
     }
 
     /// Subscribes to the change feeds of all reachable nodes.
-    pub(in crate::client::rebalance) fn follow_nodes(&mut self) -> ClientResult<()> {
-        let places = self.nodes.places();
-        places.into_iter().try_for_each(|place| self.follow(place))
+    pub(in crate::client::rebalance) fn subscribe_all(&mut self) -> ClientResult<()> {
+        let indices = self.nodes.reachable();
+        indices
+            .into_iter()
+            .try_for_each(|index| self.subscribe(index))
     }
 
-    fn follow(&mut self, place: Place) -> ClientResult<()> {
+    fn subscribe(&mut self, index: NodeIndex) -> ClientResult<()> {
         let context = self.nodes.context;
         let routes = Arc::clone(&self.routes);
-        let is_moving = move |key: &[u8]| routes.linked(key, place).len() > 1;
-        let node = self.nodes.node(place)?;
+        let is_migrating = move |key: &[u8]| routes.linked(key, index).len() > 1;
+        let node = self.nodes.node(index)?;
         let (address, own) = (&node.address, &mut node.connection);
-        self.feed.follow(context, place, address, own, is_moving)
+        self.feed
+            .subscribe(context, index, address, own, is_migrating)
     }
 
     /// Executes a request. While clients may be using both lists, a node that fails or comes back interrupts the state
     /// machine, which then continues with the reachable nodes.
     pub(in crate::client::rebalance) fn serve(
         &mut self,
-        port: &Port,
-        request: MoveRequest,
+        channel: &RequestChannel,
+        request: ClusterRequest,
     ) -> ClientResult<()> {
         let is_published = self.publication.is_some()
             || self.published.is_some()
             || self.operation.listed.nodes() == self.operation.new.nodes();
-        if !port.is_interruptible.get() || !is_published {
-            return self.answer(port, request);
+        if !channel.is_interruptible.get() || !is_published {
+            return self.execute(channel, request);
         }
         if self.reconnect().is_empty() {
-            let places = request.places();
-            match self.answer(port, request) {
-                Err(error) if error.is_connection_lost() => self.disconnect(&places, error)?,
+            let indices = request.nodes();
+            match self.execute(channel, request) {
+                Err(error) if error.is_connection_lost() => self.disconnect(&indices, error)?,
                 other => return other,
             }
         }
-        port.interrupt(self.nodes.places());
-        port.now.set(now());
+        channel.interrupt(self.nodes.reachable());
+        channel.now.set(now());
         Ok(())
     }
 
     /// Closes the connections that a failed request was using, and those to any other node that does not respond.
-    fn disconnect(&mut self, places: &[Place], error: ClientError) -> ClientResult<()> {
+    fn disconnect(&mut self, indices: &[NodeIndex], error: ClientError) -> ClientResult<()> {
         self.failure_count += 1;
         let mut failed = Vec::new();
-        for (place, node) in self.nodes.each() {
-            let is_lost = places.contains(&place) || self.feed.has_failed(place);
-            if is_lost || node.versions(&[]).is_err() {
-                failed.push(place);
+        for (index, node) in self.nodes.each() {
+            let is_lost = indices.contains(&index) || self.feed.has_failed(index);
+            if is_lost || node.cas_values(&[]).is_err() {
+                failed.push(index);
             }
         }
         if failed.is_empty() || self.failure_count > FAILURE_COUNT_MAX {
             return Err(error);
         }
-        for place in failed {
-            self.nodes.all[place] = None;
-            self.lost.insert(place);
-            let node = &self.routes.nodes[place];
+        for index in failed {
+            self.nodes.all[index] = None;
+            self.lost.insert(index);
+            let node = &self.routes.nodes[index];
             let words =
                 format!("{node} does not answer. Changes on the other nodes are still migrated");
             self.nodes.context.warn(&words);
@@ -367,33 +374,33 @@ impl<'c, 's> ChangingCluster<'c, 's> {
     }
 
     /// Starts or polls the reconnection of each unreachable node. Returns the nodes that have come back.
-    fn reconnect(&mut self) -> Vec<Place> {
+    fn reconnect(&mut self) -> Vec<NodeIndex> {
         let mut returned = Vec::new();
-        for place in 0..self.nodes.all.len() {
-            if self.nodes.all[place].is_some() {
+        for index in 0..self.nodes.all.len() {
+            if self.nodes.all[index].is_some() {
                 continue;
             }
-            match self.reconnections.remove(&place) {
+            match self.reconnections.remove(&index) {
                 None => {
-                    let begun = self.spawn_reconnect(place);
-                    self.reconnections.extend(begun.map(|begun| (place, begun)));
+                    let begun = self.spawn_reconnect(index);
+                    self.reconnections.extend(begun.map(|begun| (index, begun)));
                 }
                 Some((_, thread)) if thread.is_finished() => {
-                    self.nodes.all[place] = thread.join().ok().flatten();
-                    match self.resubscribe(place) {
-                        Ok(()) => returned.push(place),
-                        Err(_) => self.nodes.all[place] = None,
+                    self.nodes.all[index] = thread.join().ok().flatten();
+                    match self.resubscribe(index) {
+                        Ok(()) => returned.push(index),
+                        Err(_) => self.nodes.all[index] = None,
                     }
                 }
-                Some(waiting) => drop(self.reconnections.insert(place, waiting)),
+                Some(waiting) => drop(self.reconnections.insert(index, waiting)),
             }
         }
         returned
     }
 
-    fn spawn_reconnect(&self, place: Place) -> Option<Reconnection<'s>> {
+    fn spawn_reconnect(&self, index: NodeIndex) -> Option<Reconnection<'s>> {
         let context = self.nodes.context;
-        let address = node_lists::address(&self.routes.nodes[place]);
+        let address = node_lists::address(&self.routes.nodes[index]);
         let (end, ended) = mpsc::channel();
         let connect = move || loop {
             if let Ok(node) = CacheNode::open(context, address.clone()) {
@@ -408,34 +415,34 @@ impl<'c, 's> ChangingCluster<'c, 's> {
     }
 
     /// Resubscribes to the change feed of a node that has come back.
-    fn resubscribe(&mut self, place: Place) -> ClientResult<()> {
-        self.follow(place)?;
-        let served = node_lists::served(&mut self.nodes.node(place)?.connection);
+    fn resubscribe(&mut self, index: NodeIndex) -> ClientResult<()> {
+        self.subscribe(index)?;
+        let served = node_lists::served(&mut self.nodes.node(index)?.connection);
         if served.is_ok_and(|served| served.nodes() != self.operation.new.nodes()) {
             // The node has restarted without the new list, which must be published again.
             self.published = None;
         }
-        self.lost.remove(&place);
-        let words = format!("{} is reachable again", self.routes.nodes[place]);
+        self.lost.remove(&index);
+        let words = format!("{} is reachable again", self.routes.nodes[index]);
         self.nodes.context.print_status(&words);
         Ok(())
     }
 
-    fn answer(&mut self, port: &Port, request: MoveRequest) -> ClientResult<()> {
+    fn execute(&mut self, channel: &RequestChannel, request: ClusterRequest) -> ClientResult<()> {
         let request = self.nodes.serve(request)?;
-        port.now.set(now());
+        channel.now.set(now());
         match request {
-            Some(MoveRequest::Changes(wait, reply)) => {
+            Some(ClusterRequest::Changes(wait, reply)) => {
                 if wait.is_none() {
-                    for (place, node) in self.nodes.each() {
+                    for (index, node) in self.nodes.each() {
                         let (address, own) = (&node.address, &mut node.connection);
-                        self.feed.sync(place, address, own)?;
+                        self.feed.sync(index, address, own)?;
                     }
                 }
                 reply.set(self.feed.take(wait.unwrap_or_default())?);
-                port.now.set(now());
+                channel.now.set(now());
             }
-            Some(MoveRequest::Publish(until, reply)) => {
+            Some(ClusterRequest::Publish(until, reply)) => {
                 let has_begun = self.publication.is_some() || self.published.is_some();
                 if has_begun || now() < until {
                     self.publish()?;
@@ -447,7 +454,7 @@ impl<'c, 's> ChangingCluster<'c, 's> {
                     reply.set(PublishState::NotStarted);
                 }
             }
-            Some(MoveRequest::CheckList(reply)) => {
+            Some(ClusterRequest::CheckList(reply)) => {
                 let published = self.published.as_ref();
                 let listed =
                     published.map_or(self.operation.listed, |published| &published.node_list);
@@ -463,8 +470,8 @@ impl<'c, 's> ChangingCluster<'c, 's> {
                 }
                 reply.set(());
             }
-            Some(MoveRequest::Rules(reply)) => {
-                let routes = self.rules()?;
+            Some(ClusterRequest::DetectSchemes(reply)) => {
+                let routes = self.detect_schemes()?;
                 reply.set((self.known.certainty, routes));
             }
             _ => {}
@@ -509,7 +516,7 @@ impl<'c, 's> ChangingCluster<'c, 's> {
 
     /// Detects the hashing schemes again under the new list, which may tell apart schemes that were indistinguishable
     /// under the old one.
-    fn rules(&mut self) -> ClientResult<Option<Routes>> {
+    fn detect_schemes(&mut self) -> ClientResult<Option<Routes>> {
         let (context, new) = (self.nodes.context, self.operation.new.nodes());
         let now = match KnownClients::find(context, new, &[]) {
             Err(error @ ClientError::Refused(_)) => {
