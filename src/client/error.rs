@@ -109,9 +109,9 @@ impl ClientError {
         }
     }
 
-    /// Prints the error, or the requested help, and returns the exit code. `place` is a prefix that names the input
+    /// Prints the error, or the requested help, and returns the exit code. `location` is a prefix that names the input
     /// line, or empty.
-    pub(super) fn report(&self, place: &str) -> u8 {
+    pub(super) fn report(&self, location: &str) -> u8 {
         // Standard error may be closed.
         drop(match self {
             Self::CommandLine(help) if !help.use_stderr() => {
@@ -124,7 +124,7 @@ impl ClientError {
                 write!(io::stdout(), "{}", wrap(&help, io::stdout()))
             }
             _ => {
-                let words = format!("larder: {place}{self}");
+                let words = format!("larder: {location}{self}");
                 writeln!(io::stderr(), "{}", wrap(&words, io::stderr()))
             }
         });

@@ -25,6 +25,7 @@ mod repl;
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Write};
+use std::ops::ControlFlow;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -106,7 +107,7 @@ impl CliContext {
     fn connect_to(&self, server: &Address) -> ClientResult<ClientConnection> {
         self.progress.show(format!("waiting for {server}"));
         let connection = ClientConnection::open(server, &self.access)?;
-        if connection.ignores_login {
+        if connection.skipped_authentication {
             self.warn(&format!(
                 "{server} needs no authentication; the password was not sent"
             ));
@@ -196,20 +197,20 @@ impl CliContext {
     }
 
     fn print(&self, bytes: impl AsRef<[u8]>) -> ClientResult<()> {
-        self.try_print(bytes).map(|_| ())
+        self.try_print(bytes).map(drop)
     }
 
-    /// Writes to standard output. Returns false if the reader has closed the pipe.
-    fn try_print(&self, bytes: impl AsRef<[u8]>) -> ClientResult<bool> {
+    /// Writes to standard output. Breaks if the reader has closed the pipe.
+    fn try_print(&self, bytes: impl AsRef<[u8]>) -> ClientResult<ControlFlow<()>> {
         if self.is_terminal() {
             self.progress.clear();
         }
         let mut out = io::stdout().lock();
         let write = || out.write_all(bytes.as_ref()).and_then(|()| out.flush());
         match self.progress.hide_during(write) {
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(ControlFlow::Break(())),
             Err(error) => Err(ClientError::Local(error)),
-            Ok(()) => Ok(true),
+            Ok(()) => Ok(ControlFlow::Continue(())),
         }
     }
 

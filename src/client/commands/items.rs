@@ -103,20 +103,41 @@ pub(in crate::client) struct Flush {
     yes: bool,
 }
 
+/// Whether a request found its key.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Lookup {
+    Hit,
+    Miss,
+}
+
+/// How newlines and tabs in a value are printed.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Whitespace {
+    Keep,
+    Escape,
+}
+
+/// Whether a counter is incremented or decremented.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(in crate::client) enum Direction {
+    Up,
+    Down,
+}
+
 pub(in crate::client) fn get(context: &CliContext, options: &ItemKeys) -> ClientResult<()> {
     let lengths = options.keys.iter().map(|key| shown(key).chars().count());
     let width = lengths.max().unwrap_or(0);
     for_each_key(context, &options.keys, |connection, key| {
         let Some(item) = connection.get(key)? else {
-            return Ok(false);
+            return Ok(Lookup::Miss);
         };
         if options.keys.len() == 1 || context.json {
             print(context, key, Some(item))?;
         } else {
-            let value = escaped(&item.value, false);
+            let value = escaped(&item.value, Whitespace::Escape);
             context.print(format!("{:width$}  {value}\n", shown(key)))?;
         }
-        Ok(true)
+        Ok(Lookup::Hit)
     })
 }
 
@@ -149,12 +170,11 @@ fn ttl(text: &str) -> Result<i64, String> {
     })
 }
 
-/// Runs `request` for each key, on the server that owns the key. `request` returns false if the key does not exist;
-/// missing keys are reported together at the end.
+/// Runs `request` for each key, on the server that owns the key. Missing keys are reported together at the end.
 fn for_each_key(
     context: &CliContext,
     keys: &[Key],
-    mut request: impl FnMut(&mut ClientConnection, &Key) -> ClientResult<bool>,
+    mut request: impl FnMut(&mut ClientConnection, &Key) -> ClientResult<Lookup>,
 ) -> ClientResult<()> {
     let router = context.key_router()?;
     let mut connections = BTreeMap::new();
@@ -164,7 +184,7 @@ fn for_each_key(
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => new.insert(context.connect_to(router.server(key))?),
         };
-        if !request(connection, key)? {
+        if request(connection, key)? == Lookup::Miss {
             missing.push(shown(key));
         }
     }
@@ -191,7 +211,7 @@ fn print(context: &CliContext, key: &Key, item: Option<FetchedItem>) -> ClientRe
         return context.print_json(&with_bytes("key", key, object));
     }
     if context.is_terminal() {
-        context.print(format!("{}\n", escaped(&item.value, true)))
+        context.print(format!("{}\n", escaped(&item.value, Whitespace::Keep)))
     } else {
         let mut value = item.value;
         if context.newline_after_values {
@@ -202,12 +222,12 @@ fn print(context: &CliContext, key: &Key, item: Option<FetchedItem>) -> ClientRe
 }
 
 /// Converts a value to printable text. Invalid UTF-8 and control characters are escaped, as in `\x1b`.
-fn escaped(value: &[u8], has_lines: bool) -> String {
+fn escaped(value: &[u8], whitespace: Whitespace) -> String {
     let mut text = String::with_capacity(value.len());
     for chunk in value.utf8_chunks() {
         for letter in chunk.valid().chars() {
             match letter {
-                '\n' | '\t' if has_lines => text.push(letter),
+                '\n' | '\t' if whitespace == Whitespace::Keep => text.push(letter),
                 _ if letter.is_control() => {
                     let bytes = letter.to_string();
                     text.push_str(&bytes.as_bytes().escape_ascii().to_string());
@@ -246,11 +266,11 @@ fn show_changed(context: &CliContext, key: &Key, word: &str) -> ClientResult<()>
 
 pub(in crate::client) fn delete(context: &CliContext, options: &ItemKeys) -> ClientResult<()> {
     for_each_key(context, &options.keys, |connection, key| {
-        let is_found = connection.delete(key)?;
-        if is_found {
-            show_changed(context, key, "deleted")?;
+        if !connection.delete(key)? {
+            return Ok(Lookup::Miss);
         }
-        Ok(is_found)
+        show_changed(context, key, "deleted")?;
+        Ok(Lookup::Hit)
     })
 }
 
@@ -265,11 +285,11 @@ pub(in crate::client) fn touch(context: &CliContext, options: &Touch) -> ClientR
 pub(in crate::client) fn count(
     context: &CliContext,
     options: &Count,
-    is_down: bool,
+    direction: Direction,
 ) -> ClientResult<()> {
     let key = &options.key;
     let mut connection = context.connect_for(key)?;
-    let value = connection.count(key, options.delta, is_down)?;
+    let value = connection.count(key, options.delta, direction == Direction::Down)?;
     let value = value.ok_or(ClientError::NotFound)?;
     let json = with_bytes("key", key, json!({ "value": value }));
     context.show((format!("{value}\n"), json))
@@ -283,7 +303,7 @@ pub(in crate::client) fn flush(context: &CliContext, options: &Flush) -> ClientR
             "a prefix has 1 to 250 bytes and no spaces",
         ));
     }
-    if prefix.is_none() && !options.yes && !is_confirmed(context, &nodes.join(", "))? {
+    if prefix.is_none() && !options.yes && !ask_confirmation(context, &nodes.join(", "))? {
         return Err(ClientError::ConditionFailed(
             "not confirmed, nothing was deleted",
         ));
@@ -318,7 +338,7 @@ pub(in crate::client) fn flush(context: &CliContext, options: &Flush) -> ClientR
     Ok(())
 }
 
-fn is_confirmed(context: &CliContext, nodes: &str) -> ClientResult<bool> {
+fn ask_confirmation(context: &CliContext, nodes: &str) -> ClientResult<bool> {
     if !io::stdin().is_terminal() {
         return Err(ClientError::usage(
             "flush deletes all items: confirm with --yes, or name a --prefix",
@@ -359,8 +379,14 @@ mod tests {
 
     #[test]
     fn characters_that_control_a_terminal_are_escaped() {
-        assert_eq!(escaped("h\u{e9}\n\t{}".as_bytes(), true), "h\u{e9}\n\t{}");
-        assert_eq!(escaped(b"a\nb", false), "a\\nb");
-        assert_eq!(escaped(b"\x1b[31m\xff\0", true), "\\x1b[31m\\xff\\x00");
+        assert_eq!(
+            escaped("h\u{e9}\n\t{}".as_bytes(), Whitespace::Keep),
+            "h\u{e9}\n\t{}"
+        );
+        assert_eq!(escaped(b"a\nb", Whitespace::Escape), "a\\nb");
+        assert_eq!(
+            escaped(b"\x1b[31m\xff\0", Whitespace::Keep),
+            "\\x1b[31m\\xff\\x00"
+        );
     }
 }

@@ -17,7 +17,7 @@ use crate::report::figures::FigureKind;
 use crate::report::units;
 
 /// Delay between retries while the server is busy with another crawl.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Number of keys between updates of the progress line.
 const PROGRESS_STEP: u64 = 1000;
@@ -44,7 +44,7 @@ impl KeyListing {
             let line = connection.ask("lru_crawler metadump all", b"")?;
             let is_busy = line.starts_with(b"BUSY") || line.starts_with(b"ERROR locked");
             if is_busy && Instant::now() < until {
-                sleep(PAUSE);
+                sleep(RETRY_DELAY);
             } else if line == b"OK" || line == b"END" || line.starts_with(b"key=") {
                 // memcached before 1.6.43 sends no OK.
                 let first = Some(line).filter(|line| line != b"OK");
@@ -117,7 +117,7 @@ pub(in crate::client) fn keys(context: &CliContext, options: &KeysArgs) -> Clien
                 out.push('\n');
             }
             if out.len() >= OUTPUT_SIZE {
-                if !context.try_print(&out)? {
+                if context.try_print(&out)?.is_break() {
                     return Ok(());
                 }
                 out.clear();
@@ -186,7 +186,7 @@ pub(in crate::client) struct Inspect {
 pub(in crate::client) fn inspect(context: &CliContext, options: &Inspect) -> ClientResult<()> {
     let key = &options.key;
     let mut connection = context.connect_for(key)?;
-    let found = facts(&mut connection, key)?;
+    let found = metadata(&mut connection, key)?;
     let value = |name: &str| found.get(name).filter(|value| !value.is_null());
     if let Some(only) = &options.only {
         let value = value(only)
@@ -211,7 +211,7 @@ pub(in crate::client) fn inspect(context: &CliContext, options: &Inspect) -> Cli
 }
 
 /// Reads an item's metadata, using meta commands that do not count as an access.
-fn facts(connection: &mut ClientConnection, key: &[u8]) -> ClientResult<Value> {
+fn metadata(connection: &mut ClientConnection, key: &[u8]) -> ClientResult<Value> {
     // Ask for the key to be echoed (`k`) only if it is text. Some server releases lose the base64 flag `b`, and would
     // echo a binary key unencoded.
     let more = if is_key(key) { " k" } else { "" };
@@ -221,7 +221,7 @@ fn facts(connection: &mut ClientConnection, key: &[u8]) -> ClientResult<Value> {
         Reply::NotFound => return Err(ClientError::NotFound),
         _ => return Err(reply_error(&line)),
     };
-    let mut facts = json!({
+    let mut metadata = json!({
         "size": flags.number(b's'), "flags": flags.number(b'f'), "cas": flags.number(b'c'),
         // A TTL of -1 (no expiry) does not parse as an unsigned number, and so becomes null.
         "ttl_s": flags.number(b't'),
@@ -231,8 +231,8 @@ fn facts(connection: &mut ClientConnection, key: &[u8]) -> ClientResult<Value> {
     let line = connection.ask("me KEY", key)?;
     // `me` can miss: some releases do not find base64 keys with it, and the item may be gone by now.
     if line.starts_with(b"ME ") {
-        facts["class"] = json!(Fields(&line).number("cls"));
-        facts["memory"] = json!(Fields(&line).number("size"));
+        metadata["class"] = json!(Fields(&line).number("cls"));
+        metadata["memory"] = json!(Fields(&line).number("size"));
     }
-    Ok(facts)
+    Ok(metadata)
 }

@@ -4,14 +4,14 @@
 //! in [`ConnectOptions`], and the input buffer grows only with the bytes that the server has actually sent.
 //!
 //! * `requests.rs`: the cache commands, in the text, meta and binary protocols.
-//! * `login.rs`, `scram.rs`: authentication.
+//! * `authentication.rs`, `scram.rs`: authentication.
 //! * `address.rs`, `stream.rs`, `tls.rs`: server addresses, sockets and TLS.
 //! * `server_clock.rs`: the server's current time, for absolute expiries.
 //! * `local_servers.rs`: finds servers on this host, for the hint after a failed connection attempt.
 
 pub(super) mod address;
+pub(super) mod authentication;
 pub(super) mod local_servers;
-pub(super) mod login;
 pub mod requests;
 pub(crate) mod scram;
 pub(super) mod server_clock;
@@ -34,6 +34,7 @@ use super::{ClientError, ClientResult};
 use crate::protocol::client::binary::{self, ClientRequest, Packet};
 use crate::protocol::client::{self as wire, Malformed, Reply};
 use address::Address;
+use authentication::AuthOutcome;
 use scram::Salted;
 use stream::ClientStream;
 use tls::ClientTls;
@@ -111,7 +112,7 @@ pub struct ClientConnection {
     /// later.
     pub(super) binary: bool,
     /// The server does not require authentication, so the password was not sent.
-    pub(super) ignores_login: bool,
+    pub(super) skipped_authentication: bool,
     /// The server has sent [`AT_LIMIT`].
     is_refused: bool,
     interrupt: Interrupt,
@@ -129,23 +130,25 @@ impl ClientConnection {
             return Ok(connection);
         };
         if access.binary {
-            connection.ignores_login = !connection.login_binary(login)?;
+            connection.skipped_authentication =
+                connection.authenticate_sasl(login)? == AuthOutcome::Skipped;
             return Ok(connection);
         }
-        let is_anonymous = match connection.login_text(login) {
-            Ok(true) => return Ok(connection),
-            Ok(false) if connection.has_users()? => true,
-            Ok(false) => {
-                connection.ignores_login = true;
+        let is_anonymous = match connection.authenticate_text(login) {
+            Ok(AuthOutcome::Authenticated) => return Ok(connection),
+            Ok(AuthOutcome::Skipped) if connection.has_users()? => true,
+            Ok(AuthOutcome::Skipped) => {
+                connection.skipped_authentication = true;
                 return Ok(connection);
             }
             // A server that only speaks the binary protocol closes the connection on a text request.
-            Err(ClientError::Broken(cause)) if is_end(&cause) => false,
+            Err(ClientError::Broken(cause)) if is_disconnect(&cause) => false,
             Err(error) => return Err(error),
         };
         connection = Self::connect(address, access, true)?;
-        connection.ignores_login = !connection.login_binary(login)?;
-        match is_anonymous && connection.ignores_login {
+        connection.skipped_authentication =
+            connection.authenticate_sasl(login)? == AuthOutcome::Skipped;
+        match is_anonymous && connection.skipped_authentication {
             true => Err(ClientError::unsupported(ANONYMOUS_NEEDS_SASL)),
             false => Ok(connection),
         }
@@ -157,7 +160,7 @@ impl ClientConnection {
             allows_cleartext: access.allow_cleartext || !stream.is_exposed(),
             stream,
             binary,
-            ignores_login: false,
+            skipped_authentication: false,
             is_refused: false,
             interrupt: access.interrupt.clone(),
             input: Vec::new(),
@@ -199,7 +202,7 @@ impl ClientConnection {
         let Err(cause) = sent.and_then(|()| self.stream.flush()) else {
             return Ok(());
         };
-        if self.input.is_empty() && is_end(&cause) {
+        if self.input.is_empty() && is_disconnect(&cause) {
             // A server that rejects a connection sends the reason first.
             self.receive()?;
             if self.is_refused {
@@ -343,7 +346,7 @@ impl ClientConnection {
                 // A binary-only server takes a text request for the start of a packet, and waits for the rest.
                 ClientError::Broken(io::Error::new(error.kind(), NEEDS_BINARY)),
             ),
-            Err(error) if is_end(&error) => {
+            Err(error) if is_disconnect(&error) => {
                 Err(ClientError::Broken(closed(&error.to_string(), is_plain)))
             }
             Err(error) => Err(ClientError::Broken(error)),
@@ -369,7 +372,7 @@ fn closed(cause: &str, is_plain: bool) -> io::Error {
 }
 
 /// Returns true if the error means that the server closed the connection.
-fn is_end(cause: &io::Error) -> bool {
+fn is_disconnect(cause: &io::Error) -> bool {
     matches!(
         cause.kind(),
         io::ErrorKind::UnexpectedEof

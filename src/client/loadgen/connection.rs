@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
+use std::ops::ControlFlow;
 use std::os::fd::AsRawFd;
 
 use mio::event::Source;
@@ -156,8 +157,9 @@ impl LoadSpec {
             let flight = flights.front_mut();
             let flight = flight.ok_or_else(|| ClientError::unexpected(rest))?;
             if self
-                .take(flight, answer)
+                .apply_reply(flight, answer)
                 .ok_or_else(|| ClientError::unexpected(rest))?
+                .is_break()
                 && let Some(flight) = flights.pop_front()
             {
                 done(flight);
@@ -167,10 +169,14 @@ impl LoadSpec {
         Ok(at)
     }
 
-    /// Applies a reply to its request. Returns whether the request is complete, or `None` if the reply does not match
-    /// it.
-    fn take(&self, flight: &mut InFlight, answer: ClientReply<'_>) -> Option<bool> {
-        match answer {
+    /// Applies a reply to its request. Breaks if the request is complete. Returns `None` if the reply does not match
+    /// the request.
+    fn apply_reply(
+        &self,
+        flight: &mut InFlight,
+        answer: ClientReply<'_>,
+    ) -> Option<ControlFlow<()>> {
+        let is_complete = match answer {
             ClientReply::Value { key, value } => {
                 flight.hits += 1;
                 flight.value_bytes += value.len() as u64;
@@ -189,17 +195,23 @@ impl LoadSpec {
                         return None;
                     }
                 }
-                Some(is_single)
+                is_single
             }
-            ClientReply::End => (flight.keys > 0).then_some(true),
-            ClientReply::Miss => (flight.keys == 1).then_some(true),
-            ClientReply::Stored => (flight.keys == 0).then_some(true),
+            ClientReply::End if flight.keys > 0 => true,
+            ClientReply::Miss if flight.keys == 1 => true,
+            ClientReply::Stored if flight.keys == 0 => true,
+            ClientReply::End | ClientReply::Miss | ClientReply::Stored => return None,
             ClientReply::Other(_) => {
                 flight.failed = true;
                 // In the meta and binary protocols, a multiget is one request per key plus a terminator, so more
                 // replies follow.
-                Some(flight.keys <= 1 || self.dialect == ClientDialect::Text)
+                flight.keys <= 1 || self.dialect == ClientDialect::Text
             }
-        }
+        };
+        Some(if is_complete {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        })
     }
 }

@@ -108,7 +108,7 @@ pub fn run_observed(
             let thread = thread::Builder::new().spawn_scoped(scope, work);
             threads.push(thread.inspect_err(|_| phase.store(OVER, Ordering::Relaxed))?);
         }
-        let mut wait = |warm_up: bool, limit: Option<Duration>| {
+        let mut wait = |current_phase: u8, limit: Option<Duration>| {
             let begin = Instant::now();
             let requests = || {
                 let counts = answered.iter().map(|count| count.load(Ordering::Relaxed));
@@ -126,7 +126,7 @@ pub fn run_observed(
                 }
                 let requests = requests();
                 observe(LoadStatus {
-                    warm_up,
+                    warm_up: current_phase == WARMING,
                     requests: requests - first,
                     elapsed_s: begin.elapsed().as_secs_f64(),
                 });
@@ -143,15 +143,15 @@ pub fn run_observed(
         let end = (|| {
             let mut limit = None;
             if let Limit::Time { warm_up, counted } = spec.limit {
-                wait(true, Some(warm_up))?;
+                wait(WARMING, Some(warm_up))?;
                 begin = reading()?;
                 // Start the measurement phase with a compare-and-swap, because a failed thread may already have ended
                 // the run by setting `OVER`.
-                let (from, to) = (WARMING, COUNTING);
-                let _ = phase.compare_exchange(from, to, Ordering::Relaxed, Ordering::Relaxed);
+                let _ =
+                    phase.compare_exchange(WARMING, COUNTING, Ordering::Relaxed, Ordering::Relaxed);
                 limit = Some(counted);
             }
-            wait(false, limit)?;
+            wait(COUNTING, limit)?;
             reading()
         })();
         phase.store(OVER, Ordering::Relaxed);
@@ -165,7 +165,11 @@ pub fn run_observed(
         }
         let (begun, server_cpu, client_cpu) = begin;
         let (ended, server_end, client_end) = end?;
-        let until = last.filter(|_| !is_timed).unwrap_or(ended);
+        let until = if is_timed {
+            ended
+        } else {
+            last.unwrap_or(ended)
+        };
         outcome.elapsed_s = until.duration_since(begun).as_secs_f64();
         let server_cpu = server_end.zip(server_cpu);
         outcome.server_cpu = server_cpu.map(|(end, begin)| end.since(begin));

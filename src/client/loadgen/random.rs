@@ -26,7 +26,7 @@ impl Random {
     /// A number below `bound`, which must not be 0. The bias is below `bound` / 2^64.
     pub fn below(&mut self, bound: u64) -> u64 {
         let wide = u128::from(self.draw()) * u128::from(bound);
-        u64::try_from(wide >> 64).unwrap_or(0)
+        (wide >> 64) as u64
     }
 
     /// A number from `low` to `high`, both included.

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::iter;
+use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -95,7 +96,7 @@ struct Schedule {
     next_ns: f64,
     poisson: Option<Random>,
     /// Index of the connection that gets the next request.
-    turn: usize,
+    next_connection: usize,
     timer: OwnedFd,
 }
 
@@ -110,7 +111,7 @@ impl Schedule {
             interval_ns: 1e9 / rate,
             next_ns: 0.0,
             poisson: poisson.then(|| Random::new(seed)),
-            turn: 0,
+            next_connection: 0,
             timer,
         })
     }
@@ -263,12 +264,12 @@ impl LoadThread<'_> {
                         self.measured.late.saturating_record(late_ns);
                     }
                     due_ns
-                } else if self.take_one() {
+                } else if self.take_one().is_continue() {
                     now_ns
                 } else {
                     break;
                 };
-                if !self.begin(connection, begun_ns) {
+                if self.begin(connection, begun_ns).is_break() {
                     break;
                 }
             }
@@ -286,8 +287,8 @@ impl LoadThread<'_> {
             let now_ns = self.now_ns();
             let mut first = None;
             let mut count = 0;
-            while schedule.next_ns <= now_ns as f64 && self.take_one() {
-                let connection = &mut connections[schedule.turn];
+            while schedule.next_ns <= now_ns as f64 && self.take_one().is_continue() {
+                let connection = &mut connections[schedule.next_connection];
                 #[expect(
                     clippy::cast_possible_truncation,
                     clippy::cast_sign_loss,
@@ -297,8 +298,8 @@ impl LoadThread<'_> {
                 if connection.backlog.len() < BACKLOG_COUNT_MAX {
                     connection.backlog.push_back(due_ns);
                 }
-                first.get_or_insert(schedule.turn);
-                schedule.turn = (schedule.turn + 1) % connections.len();
+                first.get_or_insert(schedule.next_connection);
+                schedule.next_connection = (schedule.next_connection + 1) % connections.len();
                 schedule.advance();
                 count += 1;
             }
@@ -316,22 +317,24 @@ impl LoadThread<'_> {
         Ok(())
     }
 
-    /// Takes one request from the thread's remaining budget. Returns false if none is left.
-    fn take_one(&mut self) -> bool {
-        let is_allowed = self.left > 0;
-        self.left -= u64::from(is_allowed);
-        is_allowed
+    /// Takes one request from the thread's remaining budget. Breaks if none is left.
+    fn take_one(&mut self) -> ControlFlow<()> {
+        if self.left == 0 {
+            return ControlFlow::Break(());
+        }
+        self.left -= 1;
+        ControlFlow::Continue(())
     }
 
-    /// Queues a get or a set. Returns false if there are no more keys.
-    fn begin(&mut self, connection: &mut LoadConnection, begun_ns: u64) -> bool {
+    /// Queues a get or a set. Breaks if there are no more keys.
+    fn begin(&mut self, connection: &mut LoadConnection, begun_ns: u64) -> ControlFlow<()> {
         let Some(number) = self.pick.draw() else {
             self.left = 0;
-            return false;
+            return ControlFlow::Break(());
         };
         if self.pick.chance(self.spec.set_share) {
             self.set(connection, begun_ns, number);
-            return true;
+            return ControlFlow::Continue(());
         }
         let count = self.spec.multiget.max(1);
         let (dialect, keys) = (self.spec.dialect, &self.spec.keys);
@@ -340,7 +343,7 @@ impl LoadThread<'_> {
             self.key.clear();
             keys.write_key(number, &mut self.key);
             dialect.get(out, &self.key);
-            return true;
+            return ControlFlow::Continue(());
         }
         let others = iter::from_fn(|| self.pick.draw());
         let mut numbers = iter::once(number).chain(others).take(count as usize);
@@ -348,7 +351,7 @@ impl LoadThread<'_> {
             let number = numbers.next();
             number.map(|number| keys.write_key(number, out)).is_some()
         });
-        true
+        ControlFlow::Continue(())
     }
 
     fn set(&mut self, connection: &mut LoadConnection, begun_ns: u64, number: u64) {

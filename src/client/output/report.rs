@@ -86,8 +86,8 @@ fn text(table: &Table, width_max: usize) -> String {
         .collect();
     let mut text = align(&lines, &is_right);
     if !hidden.is_empty() {
-        let note = format!("A wider terminal also shows {hidden_titles}.\n");
-        text += &wrap_at(&note, width_max);
+        let hint = format!("A wider terminal also shows {hidden_titles}.\n");
+        text += &wrap_at(&hint, width_max);
     }
     text
 }
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_have_keys_last_and_only_columns_with_figures() {
+    fn tables_have_keys_last_and_only_columns_with_values() {
         let report = report(&[
             ("key:1:key", "a%20b"),
             ("key:1:share_percent", "9.5"),

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_lines_break_at_blanks_below_their_last_column() {
+    fn long_lines_wrap_at_spaces_and_align_with_their_last_column() {
         for (text, expected) in [
             ("one two three\nfour\n", "one two\nthree\nfour\n"),
             ("a  one two three\n", "a  one two\n   three\n"),

@@ -61,7 +61,7 @@ fn run_input(session: &CliContext) -> ClientResult<()> {
             continue;
         }
         count += 1;
-        if leaves(&line) {
+        if is_quit(&line) {
             break;
         }
         let parsed = words.and_then(|words| CommandLine::parse_with(&mut parser, words));
@@ -94,7 +94,7 @@ Tab completes. Ctrl-C stops a command. Ctrl-D or `quit` leaves.\n",
 }
 
 /// Returns true if the line is a quit command, in the spelling of redis-cli, psql or a shell.
-fn leaves(line: &[u8]) -> bool {
+fn is_quit(line: &[u8]) -> bool {
     let line = line.trim_ascii();
     let line = line.strip_suffix(b";").unwrap_or(line);
     let words: [&[u8]; 3] = [b"quit", b"exit", br"\q"];
@@ -177,7 +177,7 @@ impl Prompt {
                 Err(ReadlineError::Eof) => return Ok(()),
                 Err(error) => return Err(ClientError::local(error)),
             };
-            if leaves(line.as_bytes()) {
+            if is_quit(line.as_bytes()) {
                 return Ok(());
             }
             self.session.access.interrupt.reset();
@@ -300,7 +300,7 @@ impl Completer for LineCompleter {
         _context: &Context<'_>,
     ) -> rustyline::Result<(usize, Vec<Pair>)> {
         let typed = &line[..position];
-        let start = typed.rfind(' ').map_or(0, |blank| blank + 1);
+        let start = typed.rfind(' ').map_or(0, |space| space + 1);
         let (before, word) = typed.split_at(start);
         let before: Vec<&str> = before.split_whitespace().collect();
         let pairs = self.candidates(&before, word).into_iter().map(|name| Pair {
@@ -349,10 +349,10 @@ mod tests {
     }
 
     #[test]
-    fn words_that_leave_other_prompts_leave_this_one() {
+    fn quit_commands_of_other_prompts_are_accepted() {
         for line in ["quit", "exit", " EXIT\n", "quit;", "\\q"] {
-            assert!(leaves(line.as_bytes()), "{line}");
+            assert!(is_quit(line.as_bytes()), "{line}");
         }
-        assert!(!leaves(b"get exit"));
+        assert!(!is_quit(b"get exit"));
     }
 }

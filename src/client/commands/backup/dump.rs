@@ -167,13 +167,13 @@ pub(in crate::client) fn run(context: &CliContext, options: &Dump) -> ClientResu
     } else {
         let (items, size) = (units::count(items), units::size(size as f64));
         let took = units::duration_us(seconds * 1e6);
-        let place = shown_path.map_or_else(String::new, |path| format!(" to {path}"));
+        let destination = shown_path.map_or_else(String::new, |path| format!(" to {path}"));
         let gone = match gone {
             0 => String::new(),
             gone => format!("; {} deleted or evicted meanwhile", units::count(gone)),
         };
         context.print_status(&format!(
-            "{items} items, {size}, written{place} in {took}{gone}"
+            "{items} items, {size}, written{destination} in {took}{gone}"
         ));
     }
     if dumped.unnameable > 0 {
@@ -247,7 +247,7 @@ fn open_archive(
 /// bind-mounted on its own or lies in a read-only directory.
 fn replaced_file(path: &Path) -> io::Result<Option<PathBuf>> {
     match fs::metadata(path) {
-        Ok(facts) if !facts.is_file() => return Ok(None),
+        Ok(metadata) if !metadata.is_file() => return Ok(None),
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         // The path names a directory that does not exist.
         Err(error) if path.as_os_str().as_encoded_bytes().ends_with(b"/") => return Err(error),
@@ -316,7 +316,7 @@ fn remove_old_backups(newest: &Path, count: usize) -> ClientResult<()> {
 ///
 /// The dump uses them to skip orphaned keys: items that an earlier change of the node list left on a node where no
 /// client looks for them. When the archive is loaded, such a stale item could overwrite the current value.
-fn owners(context: &CliContext) -> ClientResult<Vec<KeyRouter>> {
+fn routers(context: &CliContext) -> ClientResult<Vec<KeyRouter>> {
     if !context.placements.is_empty() {
         return Ok(vec![context.key_router()?]);
     }
@@ -331,8 +331,8 @@ fn owners(context: &CliContext) -> ClientResult<Vec<KeyRouter>> {
         && certainty != Certainty::Unknown
     {
         let clients = rules.clients.iter();
-        let owners = clients.map(|client| KeyRouter::new(*client, &nodes, &rules.unhashed));
-        return Ok(owners.collect());
+        let routers = clients.map(|client| KeyRouter::new(*client, &nodes, &rules.unhashed));
+        return Ok(routers.collect());
     }
     context.warn(
         "cannot detect the hashing scheme, so orphaned keys may be saved too; --placement names the clients",
@@ -368,7 +368,7 @@ impl ArchiveWriter<'_> {
         let context = self.context;
         for _ in 0..SCAN_COUNT_MAX {
             let nodes = context.nodes()?;
-            let before = node_facts(context, &nodes);
+            let before = cluster_views(context, &nodes);
             // Reset the failure counts: items that an earlier scan could not read are requested again.
             self.dumped = DumpedItems {
                 items: self.dumped.items,
@@ -377,7 +377,7 @@ impl ArchiveWriter<'_> {
                 ..DumpedItems::default()
             };
             let missing = self.write_servers()?;
-            if !have_changed(&before, &node_facts(context, &nodes)) {
+            if !have_changed(&before, &cluster_views(context, &nodes)) {
                 return Ok(missing);
             }
             context.warn("the cluster was rebalanced during the dump: adding the migrated items");
@@ -394,9 +394,9 @@ impl ArchiveWriter<'_> {
     /// `Ok(Some(error))` with the number of failures. If every server fails, so does the dump.
     fn write_servers(&mut self) -> ClientResult<Option<ClientError>> {
         let context = self.context;
-        let owners = owners(context)?;
-        let nodes = match owners.first() {
-            Some(owners) => owners.servers.clone(),
+        let routers = routers(context)?;
+        let nodes = match routers.first() {
+            Some(router) => router.servers.clone(),
             None => context.nodes()?,
         };
         if nodes.is_empty() {
@@ -415,7 +415,7 @@ impl ArchiveWriter<'_> {
         }
         let progress = TransferProgress::new(&context.progress, total);
         for node in reachable {
-            let written = self.write_server(node, &owners, &progress);
+            let written = self.write_server(node, &routers, &progress);
             written
                 .or_else(|error| context.record_server_failure(&nodes, node, error, &mut failed))?;
         }
@@ -429,7 +429,7 @@ impl ArchiveWriter<'_> {
     fn write_server(
         &mut self,
         node: &Address,
-        owners: &[KeyRouter],
+        routers: &[KeyRouter],
         progress: &TransferProgress<'_>,
     ) -> ClientResult<()> {
         let (context, known) = (self.context, &self.known);
@@ -437,7 +437,7 @@ impl ArchiveWriter<'_> {
             key.starts_with(self.prefix)
                 && !is_own_key(key)
                 && (known.is_empty() || !known.contains(&fingerprint(key)))
-                && (owners.is_empty() || owners.iter().any(|owners| owners.server(key) == node))
+                && (routers.is_empty() || routers.iter().any(|router| router.server(key) == node))
         };
         context.progress.show(format!("{node}: listing keys"));
         let groups = KeyFile::create(context, node, is_wanted)?.by_age()?;
@@ -453,7 +453,8 @@ impl ArchiveWriter<'_> {
                     dumped.unnameable += 1;
                     continue;
                 }
-                if fetcher.add(item) {
+                fetcher.add(item);
+                if fetcher.is_batch_full() {
                     fetcher.send_and_read(out, dumped)?;
                     progress.update(dumped.items, dumped.size, dumped.listed);
                 }
@@ -466,22 +467,30 @@ impl ArchiveWriter<'_> {
 }
 
 /// A node's view of the cluster: its node list, and its record of a rebalance in progress.
-type NodeFacts = [Option<Vec<u8>>; 2];
+#[derive(PartialEq)]
+struct ClusterView {
+    node_list: Option<Vec<u8>>,
+    rebalance_record: Option<Vec<u8>>,
+}
 
 /// Reads each node's view of the cluster. The entry is `None` for a node that does not answer.
-fn node_facts(context: &CliContext, nodes: &[Address]) -> Vec<Option<NodeFacts>> {
+fn cluster_views(context: &CliContext, nodes: &[Address]) -> Vec<Option<ClusterView>> {
     let state = |node| {
         let mut connection = ClientConnection::open(node, &context.access).ok()?;
-        let list = connection.config(b"cluster").ok()?;
+        let node_list = connection.config(b"cluster").ok()?;
         // Only larderd stores a rebalance record.
-        Some([list, connection.config(NODE_CHANGE).unwrap_or_default()])
+        let rebalance_record = connection.config(NODE_CHANGE).unwrap_or_default();
+        Some(ClusterView {
+            node_list,
+            rebalance_record,
+        })
     };
     nodes.iter().map(state).collect()
 }
 
 /// Returns true if a node's view of the cluster has changed, or if no node answers any more. A single unresponsive node
 /// does not count as a change: it may have shut down after it was read.
-fn have_changed(before: &[Option<NodeFacts>], after: &[Option<NodeFacts>]) -> bool {
+fn have_changed(before: &[Option<ClusterView>], after: &[Option<ClusterView>]) -> bool {
     let mut both = before.iter().zip(after);
     after.iter().all(Option::is_none)
         || both.any(|(before, after)| before.is_some() && after.is_some() && before != after)
@@ -543,11 +552,14 @@ impl Fetcher {
         })
     }
 
-    /// Adds a key to the next batch. Returns true when the batch is full.
-    fn add(&mut self, item: ListedItem) -> bool {
+    /// Adds a key to the next batch.
+    fn add(&mut self, item: ListedItem) {
         let flags = format!("{} f t v", self.read_flag);
         push_fetch(&mut self.request, &item.key, &flags, self.next.len());
         self.next.push(item);
+    }
+
+    fn is_batch_full(&self) -> bool {
         self.next.len() >= BATCH_COUNT || self.request.len() >= BATCH_SIZE
     }
 

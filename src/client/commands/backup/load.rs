@@ -48,7 +48,7 @@ const INPUT_SIZE: usize = 256 << 10;
 const VALUE_SIZE_MAX: usize = 1 << 30;
 
 /// First byte of a gzip file (RFC 1952). An uncompressed archive never starts with it.
-const GZIP_MARK: u8 = 0x1f;
+const GZIP_MAGIC: u8 = 0x1f;
 
 pub(in crate::client) struct Archive<R> {
     input: R,
@@ -96,11 +96,14 @@ impl<R: BufRead> Archive<R> {
         let read = (&mut self.input).take(whole).read_to_end(value);
         self.offset += read.map_err(failed_read)? as u64;
         let short = (value.len() as u64) < whole;
-        match short || !value.ends_with(LINE_END) {
-            true if has_changed_ends => return Err(changed_line_ends()),
-            true if short => return Err(incomplete()),
-            true => return Err(self.invalid()),
-            false => {}
+        if short || !value.ends_with(LINE_END) {
+            return Err(if has_changed_ends {
+                changed_line_ends()
+            } else if short {
+                incomplete()
+            } else {
+                self.invalid()
+            });
         }
         value.truncate(record.size);
         Ok(Some(record))
@@ -184,7 +187,7 @@ pub(in crate::client) fn run(context: &CliContext, options: &LoadArgs) -> Client
         }
     };
     let mut input = BufReader::with_capacity(INPUT_SIZE, input);
-    let is_compressed = input.fill_buf()?.first() == Some(&GZIP_MARK);
+    let is_compressed = input.fill_buf()?.first() == Some(&GZIP_MAGIC);
     let input: Box<dyn BufRead> = match is_compressed {
         true => {
             // The uncompressed size is unknown, so progress has no percentage.
@@ -301,7 +304,7 @@ fn store_all(
             loader.send_and_read()?;
             return next.map(|_| ());
         };
-        if loader.put(record, &value) {
+        if loader.put(record, &value) == BatchState::Full {
             loader.send_and_read()?;
             let counts = &loader.counts;
             if let Some(progress) = progress {
@@ -314,11 +317,17 @@ fn store_all(
 /// The last key of the most recent batch that all servers have acknowledged.
 type LastStored = Arc<Mutex<Option<Vec<u8>>>>;
 
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum BatchState {
+    HasRoom,
+    Full,
+}
+
 /// Stores records in pipelined batches, staying one batch ahead of the replies. Each batch is sent to all servers
 /// together, so one key is enough to tell an interrupted load where to resume.
 struct ArchiveLoader {
-    owners: KeyRouter,
-    /// One entry per server, in the order of `owners.servers`.
+    router: KeyRouter,
+    /// One entry per server, in the order of `router.servers`.
     batches: Vec<ServerBatch>,
     add_only: bool,
     /// Number of records in the batch, and its last key.
@@ -333,8 +342,8 @@ struct ArchiveLoader {
 impl ArchiveLoader {
     /// Connects to all servers, so that an unreachable one fails before any item is stored.
     fn new(context: &CliContext, add_only: bool) -> ClientResult<Self> {
-        let owners = context.key_router()?;
-        let batches: ClientResult<Vec<ServerBatch>> = owners
+        let router = context.key_router()?;
+        let batches: ClientResult<Vec<ServerBatch>> = router
             .servers
             .iter()
             .map(|server| {
@@ -351,7 +360,7 @@ impl ArchiveLoader {
             })
             .collect();
         Ok(Self {
-            owners,
+            router,
             batches: batches?,
             add_only,
             count: 0,
@@ -362,26 +371,30 @@ impl ArchiveLoader {
         })
     }
 
-    /// Adds a record to the batch. Returns true when the batch is full.
-    fn put(&mut self, record: Record, value: &[u8]) -> bool {
+    /// Adds a record to the batch, unless it has expired or must be skipped.
+    fn put(&mut self, record: Record, value: &[u8]) -> BatchState {
         if is_own_key(&record.key) {
-            return false;
+            return BatchState::HasRoom;
         }
         let count_max = BATCH_COUNT * self.batches.len() as u64;
-        let batch = &mut self.batches[self.owners.index(&record.key)];
+        let batch = &mut self.batches[self.router.index(&record.key)];
         // With `--add`, skip records that are marked stale. Marking an item as stale takes a second request. If the key
         // already existed, that request would wrongly mark the existing item.
         let is_skipped = self.add_only && record.stale;
         if is_skipped || (record.expires > 0 && record.expires <= batch.clock.now()) {
             self.counts.expired += 1;
-            return false;
+            return BatchState::HasRoom;
         }
         batch.put(&record, value, self.add_only);
         self.counts.sent += 1;
         self.counts.size += value.len() as u64;
         self.count += 1;
         self.last = Some(record.key);
-        self.count >= count_max || batch.request.len() >= BATCH_SIZE
+        if self.count >= count_max || batch.request.len() >= BATCH_SIZE {
+            BatchState::Full
+        } else {
+            BatchState::HasRoom
+        }
     }
 
     /// Sends the batch, and reads the replies to the previous one.

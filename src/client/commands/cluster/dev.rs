@@ -24,7 +24,7 @@ use crate::limits::PORT_DEFAULT;
 const NODE_COUNT_MAX: u8 = 40;
 
 /// Pause between two attempts to connect to a node that is starting.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// How long to wait for a node to start.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -168,7 +168,7 @@ fn send_list(
         match sent {
             Ok(()) => return nodes.check(),
             Err(error) if Instant::now() > until => return Err(error),
-            Err(_) => sleep(PAUSE),
+            Err(_) => sleep(RETRY_DELAY),
         }
     }
 }

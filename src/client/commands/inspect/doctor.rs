@@ -20,9 +20,9 @@ const READING_INTERVAL: Duration = Duration::from_secs(1);
 pub(in crate::client) fn run(context: &CliContext) -> ClientResult<()> {
     let mut worst = Severity::Fine;
     context.each(|node, connection| {
-        let findings = advice::examine(&facts(context, node, connection)?);
-        worst = worst.max(worst_of(&findings));
-        Ok((text(context, &findings), json(&findings)))
+        let diagnoses = advice::examine(&collect_stats(context, node, connection)?);
+        worst = worst.max(worst_of(&diagnoses));
+        Ok((text(context, &diagnoses), json(&diagnoses)))
     })?;
     match worst {
         Severity::Fine | Severity::Note => Ok(()),
@@ -31,25 +31,25 @@ pub(in crate::client) fn run(context: &CliContext) -> ClientResult<()> {
     }
 }
 
-fn worst_of(findings: &[Finding]) -> Severity {
-    let severities = findings.iter().map(|finding| finding.severity);
+fn worst_of(diagnoses: &[Finding]) -> Severity {
+    let severities = diagnoses.iter().map(|diagnosis| diagnosis.severity);
     severities.max().unwrap_or(Severity::Fine)
 }
 
-fn text(context: &CliContext, findings: &[Finding]) -> String {
+fn text(context: &CliContext, diagnoses: &[Finding]) -> String {
     let mut out = String::new();
-    for finding in findings {
-        let colour = match finding.severity {
+    for diagnosis in diagnoses {
+        let colour = match diagnosis.severity {
             Severity::Fine => Colour::Green,
             Severity::Note => Colour::Bold,
             Severity::Warning => Colour::Yellow,
             Severity::Critical => Colour::Red,
         };
-        let name = finding.severity.name();
+        let name = diagnosis.severity.name();
         let gap = " ".repeat(10 - name.len());
         let name = context.paint(colour, name);
-        let _ = writeln!(out, "{name}{gap}{}: {}", finding.subject, finding.seen);
-        for (lead, words) in [("", finding.meaning), ("do: ", &finding.advice)] {
+        let _ = writeln!(out, "{name}{gap}{}: {}", diagnosis.subject, diagnosis.seen);
+        for (lead, words) in [("", diagnosis.meaning), ("do: ", &diagnosis.advice)] {
             if !words.is_empty() {
                 let _ = writeln!(out, "{:<9} {lead}{words}", "");
             }
@@ -58,18 +58,18 @@ fn text(context: &CliContext, findings: &[Finding]) -> String {
     out
 }
 
-fn json(findings: &[Finding]) -> Value {
-    let all = findings.iter().map(|finding| {
+fn json(diagnoses: &[Finding]) -> Value {
+    let all = diagnoses.iter().map(|diagnosis| {
         json!({
-            "severity": finding.severity.name(),
-            "subject": finding.subject,
-            "seen": finding.seen,
-            "meaning": finding.meaning,
-            "advice": finding.advice,
+            "severity": diagnosis.severity.name(),
+            "subject": diagnosis.subject,
+            "seen": diagnosis.seen,
+            "meaning": diagnosis.meaning,
+            "advice": diagnosis.advice,
         })
     });
     json!({
-        "worst": worst_of(findings).name(),
+        "worst": worst_of(diagnoses).name(),
         "findings": all.collect::<Vec<Value>>(),
     })
 }
@@ -99,20 +99,20 @@ fn difference(before: &Report, now: &Report) -> Report {
     recent
 }
 
-fn facts(
+fn collect_stats(
     context: &CliContext,
     node: &Address,
     connection: &mut ClientConnection,
 ) -> ClientResult<Facts> {
-    let mut facts = Facts::read(|group| match group {
+    let mut stats = Facts::read(|group| match group {
         "" => connection.stats(&[]),
         "recent" => recent(connection),
         group => connection.stats_if_any(&[group.as_bytes()]),
     })?;
     if node.is_local() {
-        facts.process = ProcessInfo::of_daemon(facts.pid);
+        stats.process = ProcessInfo::of_daemon(stats.pid);
     }
-    if let Some(cluster) = facts.cluster.as_mut().filter(|cluster| cluster.nodes > 1) {
+    if let Some(cluster) = stats.cluster.as_mut().filter(|cluster| cluster.nodes > 1) {
         for node in node_lists::served(connection)?.nodes() {
             let address = node_lists::address(node);
             let opened = ClientConnection::open(&address, &context.access);
@@ -124,5 +124,5 @@ fn facts(
         cluster.versions.sort_unstable();
         cluster.versions.dedup();
     }
-    Ok(facts)
+    Ok(stats)
 }

@@ -69,7 +69,7 @@ pub(in crate::client) fn run(context: &CliContext, options: &Monitor) -> ClientR
             true => format!("{}\n", event_object(Fields(&line))),
             false => event_text(context, Fields(&line)),
         };
-        if !context.try_print(output)? {
+        if context.try_print(output)?.is_break() {
             break;
         }
     }

@@ -18,6 +18,13 @@ pub(in crate::client) struct SizeArgs {
     by_prefix: bool,
 }
 
+/// The estimate for one cache size, summed over the servers.
+#[derive(Default)]
+struct SizeEstimate {
+    memory_bytes: f64,
+    misses_per_s: f64,
+}
+
 pub(in crate::client) fn run(context: &CliContext, options: &SizeArgs) -> ClientResult<()> {
     if options.by_prefix {
         let list = (&lists::PREFIX_MEMORY, "prefix");
@@ -29,9 +36,9 @@ pub(in crate::client) fn run(context: &CliContext, options: &SizeArgs) -> Client
         });
     }
     let nodes = context.nodes()?;
-    // Memory and miss rate for each cache size (in percent of the current one), summed over the servers.
-    let mut sizes: BTreeMap<u64, (f64, f64)> = BTreeMap::new();
-    let (mut gets_per_s, mut sum) = (0.0, Report::default());
+    // Keyed by the cache size, in percent of the current one.
+    let mut sizes: BTreeMap<u64, SizeEstimate> = BTreeMap::new();
+    let mut gets_per_s = 0.0;
     let (mut compressed, mut all_compress) = (Vec::new(), true);
     for node in &nodes {
         let mut connection = context.connect_to(node)?;
@@ -42,12 +49,16 @@ pub(in crate::client) fn run(context: &CliContext, options: &SizeArgs) -> Client
             compressed.push(report.number("compressed_items_percent"));
         }
         for row in report.rows("") {
-            let (memory, misses) = sizes.entry(row.id.parse().unwrap_or(0)).or_default();
-            *memory += row.number("memory_bytes");
-            *misses += row.number("misses_per_s");
+            let estimate = sizes.entry(row.id.parse().unwrap_or(0)).or_default();
+            estimate.memory_bytes += row.number("memory_bytes");
+            estimate.misses_per_s += row.number("misses_per_s");
         }
     }
-    for (percent, (memory, misses)) in sizes {
+    // Lay out the sums as the `stats sizing` of a single server, which is what the table definition reads.
+    let mut sum = Report::default();
+    for (percent, estimate) in sizes {
+        let memory = estimate.memory_bytes;
+        let misses = estimate.misses_per_s;
         let hits = 100.0 * (1.0 - misses / f64::max(gets_per_s, 0.1)).max(0.0);
         sum.add(format!("{percent}:memory_bytes"), format!("{memory:.0}"));
         sum.add(format!("{percent}:hit_percent"), format!("{hits:.1}"));

@@ -45,9 +45,10 @@ pub(in crate::client) fn stats(context: &CliContext, options: &StatsArgs) -> Cli
 fn large_with_unit(name: &str, value: &str) -> Option<String> {
     use FigureKind::{Micros, Seconds, Size};
     let kind = FigureKind::of(name.rsplit(':').next()?);
-    let text = kind
-        .text(value, 0)
-        .filter(|_| matches!(kind, Size | Seconds | Micros))?;
+    if !matches!(kind, Size | Seconds | Micros) {
+        return None;
+    }
+    let text = kind.text(value, 0)?;
     (value.parse::<f64>().is_ok() && !text.starts_with(value)).then_some(text)
 }
 
@@ -121,12 +122,17 @@ pub(in crate::client) fn bigkeys(context: &CliContext) -> ClientResult<()> {
 }
 
 pub(in crate::client) fn slow(context: &CliContext) -> ClientResult<()> {
-    show_list(context, "slow", (&lists::SLOW_LOG, ""), |report, turns| {
-        json!({
-            "threshold_us": report.number("threshold_us"), "slow_turns": report.number("slow_turns"),
-            "slow": turns,
-        })
-    })
+    show_list(
+        context,
+        "slow",
+        (&lists::SLOW_LOG, ""),
+        |report, entries| {
+            json!({
+                "threshold_us": report.number("threshold_us"), "slow_turns": report.number("slow_turns"),
+                "slow": entries,
+            })
+        },
+    )
 }
 
 pub(in crate::client) fn threads(context: &CliContext) -> ClientResult<()> {

@@ -3,6 +3,7 @@
 //! Rates are computed from two consecutive samples of `stats`, so the first table appears after one interval.
 
 use std::io::{self, IsTerminal, Read, Write};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
@@ -53,7 +54,7 @@ struct TopNode {
 impl TopNode {
     /// Samples the server's stats and adds the rates since the previous sample to `row`. After an error, the next call
     /// reconnects.
-    fn refresh(&mut self, context: &CliContext, row: &mut Figures) -> ClientResult<()> {
+    fn refresh(&mut self, context: &CliContext, row: &mut Metrics) -> ClientResult<()> {
         let (kept, before) = self.last.take().unzip();
         // The server's `idle_timeout` may have closed the connection since the previous sample.
         let now = match kept.and_then(|kept| read(kept).ok()) {
@@ -78,11 +79,12 @@ fn read(mut connection: ClientConnection) -> ClientResult<(ClientConnection, Top
     Ok((connection, reading))
 }
 
-type Figures = Vec<(&'static str, String)>;
+/// The cells of a table row, each with the name of its metric.
+type Metrics = Vec<(&'static str, String)>;
 
 /// Computes a server's row. Unknown values are left empty: there is no hit ratio without gets, and memcached reports no
 /// latency.
-fn rates(before: &TopReading, now: &TopReading) -> Figures {
+fn rates(before: &TopReading, now: &TopReading) -> Metrics {
     let elapsed_s = now.at.duration_since(before.at).as_secs_f64().max(1e-6);
     let level = |name| now.general.number(name);
     // Saturate, because a server restart resets the counters.
@@ -108,7 +110,7 @@ fn rates(before: &TopReading, now: &TopReading) -> Figures {
 }
 
 pub(in crate::client) fn run(context: &CliContext, options: &TopArgs) -> ClientResult<()> {
-    let count = options.once.then_some(1).or(options.count);
+    let count = if options.once { Some(1) } else { options.count };
     let mut left = count.unwrap_or(u64::MAX);
     let node = |address| TopNode {
         address,
@@ -126,7 +128,7 @@ pub(in crate::client) fn run(context: &CliContext, options: &TopArgs) -> ClientR
     while left > 0 {
         left -= 1;
         match &screen {
-            Some(screen) if screen.wait_for_quit(options.interval)? => break,
+            Some(screen) if screen.wait(options.interval)?.is_break() => break,
             Some(_) => {}
             None => sleep(options.interval),
         }
@@ -137,7 +139,7 @@ pub(in crate::client) fn run(context: &CliContext, options: &TopArgs) -> ClientR
             false => text(context, &report),
         };
         let lead = if is_live { CLEAR } else { "" };
-        if !context.try_print(format!("{lead}{text}"))? {
+        if context.try_print(format!("{lead}{text}"))?.is_break() {
             break;
         }
     }
@@ -163,10 +165,10 @@ fn read_all(context: &CliContext, nodes: &mut [TopNode]) -> (Report, ClientResul
 
 fn json_line(report: &Report) -> String {
     let mut rows: Vec<Value> = report.rows("").iter().map(row_object).collect();
-    let figures = rows.iter_mut().filter_map(Value::as_object_mut);
-    for figure in figures.flat_map(|row| row.values_mut()) {
-        if figure == "" {
-            figure.take();
+    let objects = rows.iter_mut().filter_map(Value::as_object_mut);
+    for value in objects.flat_map(|row| row.values_mut()) {
+        if value == "" {
+            value.take();
         }
     }
     format!("{}\n", Value::Array(rows))
@@ -223,12 +225,12 @@ impl Screen {
         Ok(screen)
     }
 
-    /// Waits for `time`. Returns true early if the user quits or a signal arrives.
-    fn wait_for_quit(&self, time: Duration) -> io::Result<bool> {
+    /// Waits for `time`. Breaks early if the user quits or a signal arrives.
+    fn wait(&self, time: Duration) -> io::Result<ControlFlow<()>> {
         let until = Instant::now() + time;
         while Instant::now() < until {
             if self.ended.load(Ordering::Relaxed) {
-                return Ok(true);
+                return Ok(ControlFlow::Break(()));
             }
             if self.modes.is_none() {
                 sleep(CHECK_INTERVAL.min(until.saturating_duration_since(Instant::now())));
@@ -236,13 +238,15 @@ impl Screen {
             }
             let mut key = [0];
             match io::stdin().read(&mut key) {
-                Ok(1) if matches!(key[0], b'q' | b'Q' | 3 | 4) => return Ok(true),
+                Ok(1) if matches!(key[0], b'q' | b'Q' | 3 | 4) => {
+                    return Ok(ControlFlow::Break(()));
+                }
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
-        Ok(false)
+        Ok(ControlFlow::Continue(()))
     }
 }
 

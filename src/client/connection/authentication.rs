@@ -24,13 +24,24 @@ const PLAIN: &str = "PLAIN";
 /// Random bytes in a nonce, before base64.
 const NONCE_SIZE: usize = 18;
 
+/// The result of an attempt to authenticate that the server did not reject.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(in crate::client) enum AuthOutcome {
+    Authenticated,
+    /// The server did not ask for authentication, so no credentials were sent.
+    Skipped,
+}
+
 impl ClientConnection {
     /// Authenticates with a `set` whose value is the user name and password. If the server accepts anonymous clients,
-    /// it would store that `set` as an ordinary item, so the credentials are not sent and the result is false.
-    pub(in crate::client) fn login_text(&mut self, login: &Login) -> ClientResult<bool> {
+    /// it would store that `set` as an ordinary item, so the credentials are not sent.
+    pub(in crate::client) fn authenticate_text(
+        &mut self,
+        login: &Login,
+    ) -> ClientResult<AuthOutcome> {
         let line = self.ask("version", b"")?;
         if matches!(Reply::parse(&line), Reply::Version(_)) {
-            return Ok(false);
+            return Ok(AuthOutcome::Skipped);
         }
         self.check_cleartext()?;
         let words = Zeroizing::new([login.user.as_bytes(), b" ", &login.password].concat());
@@ -43,7 +54,7 @@ impl ClientConnection {
         self.send(&request)?;
         let line = self.line()?;
         match Reply::parse(&line) {
-            Reply::Done => Ok(true),
+            Reply::Done => Ok(AuthOutcome::Authenticated),
             _ => Err(ClientError::Refused(text(&line))),
         }
     }
@@ -62,31 +73,33 @@ impl ClientConnection {
         }
     }
 
-    /// Authenticates with SASL, using SCRAM if the server offers it and PLAIN otherwise. Returns false if the server
-    /// does not require authentication.
-    pub(in crate::client) fn login_binary(&mut self, login: &Login) -> ClientResult<bool> {
+    /// Authenticates with SASL, using SCRAM if the server offers it and PLAIN otherwise.
+    pub(in crate::client) fn authenticate_sasl(
+        &mut self,
+        login: &Login,
+    ) -> ClientResult<AuthOutcome> {
         let list = self.exchange(&ClientRequest::new(Opcode::SaslList, b"", b""), |packet| {
             (packet.status, text(packet.value))
         })?;
         let (status, mechanisms) = list;
         if status != Status::Done as u16 {
-            return Ok(false);
+            return Ok(AuthOutcome::Skipped);
         }
         let has = |wanted| mechanisms.split(' ').any(|name| name == wanted);
         if has(scram::MECHANISM) {
-            self.login_scram(login)?;
+            self.authenticate_scram(login)?;
         } else if has(PLAIN) {
-            self.login_plain(login)?;
+            self.authenticate_plain(login)?;
         } else {
             let known = scram::MECHANISM;
             return Err(ClientError::unsupported(format!(
                 "the server has the SASL mechanisms {mechanisms}; larder has {known} and {PLAIN}"
             )));
         }
-        Ok(true)
+        Ok(AuthOutcome::Authenticated)
     }
 
-    fn login_scram(&mut self, login: &Login) -> ClientResult<()> {
+    fn authenticate_scram(&mut self, login: &Login) -> ClientResult<()> {
         let mut nonce = [0; NONCE_SIZE];
         getrandom::fill(&mut nonce).map_err(ClientError::local)?;
         let first = ScramClient::new(&login.user, &Base64::encode_string(&nonce));
@@ -109,7 +122,7 @@ impl ClientConnection {
         Ok(())
     }
 
-    fn login_plain(&mut self, login: &Login) -> ClientResult<()> {
+    fn authenticate_plain(&mut self, login: &Login) -> ClientResult<()> {
         self.check_cleartext()?;
         let message = [b"\0", login.user.as_bytes(), b"\0", &login.password].concat();
         let message = Zeroizing::new(message);
