@@ -116,7 +116,8 @@ pub(in crate::client) fn run(context: &CliContext, options: &BenchArgs) -> Clien
     }
     let outcome = run_with_progress(context, &spec)?;
     context.show((text(&spec, &outcome), json(&spec, &outcome)))?;
-    let (errors, requests) = (outcome.counts.errors, outcome.counts.requests());
+    let errors = outcome.counts.errors;
+    let requests = outcome.counts.requests();
     if errors > 0 && errors >= requests {
         return Err(ClientError::refused("all requests"));
     }
@@ -221,7 +222,8 @@ fn text(spec: &LoadSpec, outcome: &LoadOutcome) -> String {
     let mut out = align(&lines, &[&[false][..], &[true; 7]].concat());
     if counts.gets > 0 {
         let percent = outcome.hit_share() * 100.0;
-        let (hits, misses) = (counts.hits, counts.misses);
+        let hits = counts.hits;
+        let misses = counts.misses;
         out += &format!(
             "keys found: {percent:.2} % ({} hits, {} misses)\n",
             units::count(hits),

@@ -87,8 +87,10 @@ pub(in crate::client) struct KeysArgs {
 
 pub(in crate::client) fn keys(context: &CliContext, options: &KeysArgs) -> ClientResult<()> {
     let limit = options.limit.unwrap_or(u64::MAX);
-    let (mut left, mut examined) = (limit, 0_u64);
-    let (prefix, now) = (options.prefix.as_deref().unwrap_or_default(), unix_now());
+    let mut left = limit;
+    let mut examined = 0_u64;
+    let prefix = options.prefix.as_deref().unwrap_or_default();
+    let now = unix_now();
     let is_terminal = context.is_terminal() && !context.json;
     if is_terminal && options.long {
         context.print(long_line(&["MEMORY", "TTL", "IDLE", "CLASS"], "KEY"))?;
@@ -135,10 +137,12 @@ pub(in crate::client) fn keys(context: &CliContext, options: &KeysArgs) -> Clien
 fn long(item: &ListedItem, now: u64, is_terminal: bool) -> String {
     let ttl_s = item.expires.map(|expires| expires.saturating_sub(now));
     let idle_s = now.saturating_sub(item.last_access);
-    let (key, class) = (shown(&item.key), item.class.to_string());
+    let key = shown(&item.key);
+    let class = item.class.to_string();
     if is_terminal {
         let ttl = ttl_s.map_or_else(|| "-".to_owned(), units::duration_s);
-        let (size, idle) = (units::size(item.size as f64), units::duration_s(idle_s));
+        let size = units::size(item.size as f64);
+        let idle = units::duration_s(idle_s);
         return long_line(&[&size, &ttl, &idle, &class], &key);
     }
     let ttl = ttl_s.map_or_else(|| "-".to_owned(), |ttl_s| ttl_s.to_string());

@@ -105,11 +105,13 @@ impl ClientConnection {
         let first = ScramClient::new(&login.user, &Base64::encode_string(&nonce));
         let mechanism = scram::MECHANISM;
         let message = first.message();
-        let (message, next) = (message.as_bytes(), [Status::Continue]);
+        let message = message.as_bytes();
+        let next = [Status::Continue];
         let (_, server_first) = self.send_sasl(Opcode::SaslAuth, mechanism, message, &next)?;
         let answer = first.answer(&server_first, &login.password, &mut login.salted.lock());
         let (answer, expected) = answer.map_err(aborted)?;
-        let (answer, next) = (answer.as_bytes(), [Status::Continue, Status::Done]);
+        let answer = answer.as_bytes();
+        let next = [Status::Continue, Status::Done];
         let (status, last) = self.send_sasl(Opcode::SaslStep, mechanism, answer, &next)?;
         if !expected.is(&last) {
             return Err(aborted(

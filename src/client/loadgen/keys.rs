@@ -322,7 +322,8 @@ mod tests {
         ] {
             let keys = keys(sizes);
             for number in [0, 1, 999, 123_456, KEY_COUNT_MAX - 1] {
-                let (mut key, mut value) = (Vec::new(), Vec::new());
+                let mut key = Vec::new();
+                let mut value = Vec::new();
                 keys.write_key(number, &mut key);
                 keys.write_value(number, &mut value);
                 assert_eq!((key.len(), value.len()), keys.size(number));
@@ -332,7 +333,8 @@ mod tests {
                 assert!(!keys.is_value(number, &value), "a value too long");
             }
         }
-        let (keys, mut value) = (keys(KeySizes::Fixed(20)), Vec::new());
+        let keys = keys(KeySizes::Fixed(20));
+        let mut value = Vec::new();
         keys.write_value(7, &mut value);
         assert!(!keys.is_value(8, &value), "another key's value");
         assert_eq!(number_of(b"short"), None);

@@ -28,7 +28,8 @@ const OVERHEAD: u64 = 48;
 /// Cumulative weights of the clusters.
 static WEIGHTS: [u64; CLUSTERS.len()] = {
     let mut sums = [0; CLUSTERS.len()];
-    let (mut sum, mut index) = (0, 0);
+    let mut sum = 0;
+    let mut index = 0;
     while index < CLUSTERS.len() {
         let (key, value) = CLUSTERS[index];
         sum += (1 << 40) / (key as u64 + value as u64 + OVERHEAD);
@@ -54,7 +55,8 @@ mod tests {
     #[test]
     fn each_cluster_has_its_share_of_the_memory() {
         let mut random = Random::new(1);
-        let (mut large, mut all) = (0, 0);
+        let mut large = 0;
+        let mut all = 0;
         for _ in 0..200_000 {
             let (key, value) = size(&mut random);
             assert!((10..=122).contains(&key) && value <= 67_485 / 2 * 3);

@@ -44,7 +44,8 @@ pub(super) fn run(
     answered: &AtomicU64,
     phase: &AtomicU8,
 ) -> ClientResult<(LoadOutcome, Instant)> {
-    let (thread, threads) = (index as u64, spec.threads as u64);
+    let thread = index as u64;
+    let threads = spec.threads as u64;
     let mut poll = Poll::new()?;
     let mut connections = Vec::with_capacity(streams.len());
     for (index, stream) in streams.into_iter().enumerate() {
@@ -207,11 +208,15 @@ impl LoadThread<'_> {
 
     /// Reads replies of a connection, and measures their requests.
     fn receive(&mut self, connection: &mut LoadConnection) -> ClientResult<()> {
-        let (spec, mut scratch) = (self.spec, std::mem::take(&mut self.scratch));
-        let (start, counting, measured) = (self.start, self.counting, &mut self.measured);
+        let spec = self.spec;
+        let mut scratch = std::mem::take(&mut self.scratch);
+        let start = self.start;
+        let counting = self.counting;
+        let measured = &mut self.measured;
         let stores_misses = self.spec.cache_aside;
         let mut missed = std::mem::take(&mut connection.missed);
-        let (mut now_ns, mut answered) = (0, 0);
+        let mut now_ns = 0;
+        let mut answered = 0;
         let result = connection.receive(spec, &mut scratch, |flight: InFlight| {
             if now_ns == 0 {
                 // Read the clock only once for all replies in this call.
@@ -337,7 +342,8 @@ impl LoadThread<'_> {
             return ControlFlow::Continue(());
         }
         let count = self.spec.multiget.max(1);
-        let (dialect, keys) = (self.spec.dialect, &self.spec.keys);
+        let dialect = self.spec.dialect;
+        let keys = &self.spec.keys;
         let out = connection.begin(begun_ns, number, count);
         if count == 1 {
             self.key.clear();
@@ -355,7 +361,8 @@ impl LoadThread<'_> {
     }
 
     fn set(&mut self, connection: &mut LoadConnection, begun_ns: u64, number: u64) {
-        let (dialect, keys) = (self.spec.dialect, &self.spec.keys);
+        let dialect = self.spec.dialect;
+        let keys = &self.spec.keys;
         let (low, high) = self.spec.ttl;
         let exptime = match high {
             0 => 0,

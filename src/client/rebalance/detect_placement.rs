@@ -71,7 +71,8 @@ impl KnownClients {
         };
         let words = "detecting the hashing scheme from client requests";
         context.progress.show(words);
-        let (mut sample, mut unlisted_key_count) = (RequestSample::default(), 0);
+        let mut sample = RequestSample::default();
+        let mut unlisted_key_count = 0;
         thread::scope(|scope| {
             let all = nodes.iter().chain(others).enumerate();
             let threads = all.map(|(index, node)| {

@@ -119,7 +119,8 @@ pub(super) fn resume(context: &CliContext, options: &RebalanceArgs) -> ClientRes
         true => &listed,
         false => &new,
     };
-    let (lists, work) = ([&old, new, &listed], Work::Resume(record));
+    let lists = [&old, new, &listed];
+    let work = Work::Resume(record);
     run(context, options, lists, known, work)?;
     Ok(Resumed::Yes)
 }
@@ -163,7 +164,8 @@ fn ask_nodes<T>(
     query: impl AsyncFnOnce(&RequestChannel, &[NodeIndex]) -> T,
 ) -> ClientResult<T> {
     let mut nodes = CacheNodes::open(context, list.nodes())?;
-    let (channel, reachable) = (RequestChannel::default(), nodes.reachable());
+    let channel = RequestChannel::default();
+    let reachable = nodes.reachable();
     let future = async { Ok(query(&channel, &reachable).await) };
     channel.drive(future, |request| nodes.serve(request).map(drop))
 }
@@ -288,7 +290,9 @@ fn drive(
     mut rebalance: Rebalance<'_>,
     nodes: CacheNodes<'_>,
 ) -> ClientResult<()> {
-    let (context, channel, begun) = (operation.context, rebalance.channel, Instant::now());
+    let context = operation.context;
+    let channel = rebalance.channel;
+    let begun = Instant::now();
     let is_migrating = matches!(operation.work, Work::Migrate | Work::Resume(_));
     thread::scope(|scope| {
         let routes = Arc::clone(&rebalance.routes);
@@ -323,7 +327,8 @@ fn drive(
             return Err(error);
         }
         rebalance.counts.evicted = cluster.nodes.evicted();
-        let (known, counts) = (&cluster.known, &rebalance.counts);
+        let known = &cluster.known;
+        let counts = &rebalance.counts;
         context.show(match operation.work {
             Work::DryRun => summary::plan(known, counts),
             Work::DryRunClean => summary::cleaned(known, counts, Cleanup::DryRun),

@@ -81,7 +81,8 @@ pub(in crate::client) fn cleaned(
         Cleanup::DryRun => (counts.orphaned, "would be deleted"),
         Cleanup::Done => (counts.removed, "deleted"),
     };
-    let (orphaned_text, all_text) = (units::count(orphaned), units::count(counts.items));
+    let orphaned_text = units::count(orphaned);
+    let all_text = units::count(counts.items);
     (
         format!("{orphaned_text} of {all_text} items are orphaned: {what}\n"),
         json!({ "items": counts.items, "removed": orphaned, "dry_run": dry_run, "clients": known.names() }),
@@ -130,7 +131,8 @@ pub(in crate::client) fn moved(
     );
     add(counts.removed, "orphaned keys removed");
     if let Some((key, cause)) = &counts.first_skipped {
-        let (skipped, key) = (count(counts.skipped), shown(key));
+        let skipped = count(counts.skipped);
+        let key = shown(key);
         text += &format!("{skipped} items cannot move, such as {key}: {cause}\n");
     }
     if !is_certain {

@@ -87,7 +87,8 @@ pub(in crate::client) fn matches(
 /// Builds the error for `name`, an unknown command or option or an unexpected argument. `words` contains the commands
 /// that precede it.
 fn unknown(command: &clap::Command, words: &[OsString], name: &str) -> ClientError {
-    let (mut path, mut command) = (String::new(), command);
+    let mut path = String::new();
+    let mut command = command;
     for word in words.iter().filter(|word| *word != "help") {
         if let Some(inner) = command.find_subcommand(word) {
             path = format!("{path}{} ", inner.get_name());
@@ -139,13 +140,16 @@ fn is_typo(typed: &str, name: &str) -> bool {
         return false;
     }
     let bare = |word: &str| word.trim_start_matches('-').as_bytes().to_vec();
-    let (typed, name) = (bare(typed), bare(name));
+    let typed = bare(typed);
+    let name = bare(name);
     let is_equal = |(a, b): &(&u8, &u8)| a == b;
     let start = typed.iter().zip(&name).take_while(is_equal).count();
-    let (typed, rest) = (&typed[start..], &name[start..]);
+    let typed = &typed[start..];
+    let rest = &name[start..];
     let end = typed.iter().rev().zip(rest.iter().rev());
     let end = end.take_while(is_equal).count();
-    let (typed, rest) = (&typed[..typed.len() - end], &rest[..rest.len() - end]);
+    let typed = &typed[..typed.len() - end];
+    let rest = &rest[..rest.len() - end];
     start > 0
         && match (typed, rest) {
             ([_], []) | ([], [_]) => true,

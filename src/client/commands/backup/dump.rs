@@ -129,7 +129,8 @@ pub(in crate::client) fn run(context: &CliContext, options: &Dump) -> ClientResu
         (None, Some(path)) => Box::new(File::create(path).map_err(ClientError::file(path))?),
         (None, None) => Box::new(io::stdout().lock()),
     };
-    let (begun, kept) = (Instant::now(), known.len());
+    let begun = Instant::now();
+    let kept = known.len();
     let mut dump = ArchiveWriter {
         context,
         prefix: options.prefix.as_deref().unwrap_or_default().as_bytes(),
@@ -153,7 +154,9 @@ pub(in crate::client) fn run(context: &CliContext, options: &Dump) -> ClientResu
     }
     let shown_path = path.as_ref().map(|path| path.display().to_string());
     let seconds = begun.elapsed().as_secs_f64();
-    let (items, size, refused) = (dumped.items, dumped.size, dumped.refused);
+    let items = dumped.items;
+    let size = dumped.size;
+    let refused = dumped.refused;
     // An error reply does not name its key, so the items that the server refused were counted in `gone` too. Subtract
     // them here.
     let gone = dumped.gone.saturating_sub(refused);
@@ -165,7 +168,8 @@ pub(in crate::client) fn run(context: &CliContext, options: &Dump) -> ClientResu
         });
         context.print_status(&summary.to_string());
     } else {
-        let (items, size) = (units::count(items), units::size(size as f64));
+        let items = units::count(items);
+        let size = units::size(size as f64);
         let took = units::duration_us(seconds * 1e6);
         let destination = shown_path.map_or_else(String::new, |path| format!(" to {path}"));
         let gone = match gone {
@@ -403,7 +407,8 @@ impl ArchiveWriter<'_> {
             return Err(ClientError::NotFound);
         }
         let mut failed = Vec::new();
-        let (mut reachable, mut total) = (Vec::new(), 0);
+        let mut reachable = Vec::new();
+        let mut total = 0;
         for node in &nodes {
             match context.ask(node, |connection| connection.stats(&[])) {
                 Ok(stats) => {
@@ -432,7 +437,8 @@ impl ArchiveWriter<'_> {
         routers: &[KeyRouter],
         progress: &TransferProgress<'_>,
     ) -> ClientResult<()> {
-        let (context, known) = (self.context, &self.known);
+        let context = self.context;
+        let known = &self.known;
         let is_wanted = |key: &[u8]| {
             key.starts_with(self.prefix)
                 && !is_own_key(key)
@@ -442,7 +448,8 @@ impl ArchiveWriter<'_> {
         context.progress.show(format!("{node}: listing keys"));
         let groups = KeyFile::create(context, node, is_wanted)?.by_age()?;
         let mut fetcher = Fetcher::new(context.connect_to(node)?)?;
-        let (out, dumped) = (&mut self.out, &mut self.dumped);
+        let out = &mut self.out;
+        let dumped = &mut self.dumped;
         for mut group in groups {
             while let Some(item) = group.next()? {
                 dumped.listed += 1;

@@ -239,7 +239,8 @@ pub(in crate::client) fn run(context: &CliContext, options: &LoadArgs) -> Client
     });
     if loader.batches.len() > 1 {
         let each = loader.batches.iter().map(|batch| {
-            let (server, stored) = (batch.server.to_string(), batch.stored);
+            let server = batch.server.to_string();
+            let stored = batch.stored;
             text.push_str(&format!("{server}: {stored}\n"));
             json!({ "server": server, "items": stored })
         });
@@ -261,7 +262,8 @@ fn report_interrupt(context: &CliContext, stored: &LastStored) -> ClientResult<(
         return Ok(());
     }
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
-    let (stored, context) = (Arc::clone(stored), context.clone());
+    let stored = Arc::clone(stored);
+    let context = context.clone();
     thread::Builder::new().spawn(move || {
         if signals.forever().next().is_some() {
             // Hold the lock until exit, so that the load cannot advance past the reported key.

@@ -178,7 +178,8 @@ fn usage_text(members: &NodeList) -> String {
     let nodes: Vec<_> = nodes
         .map(|node| format!("{}:{}", node.name(), node.port()))
         .collect();
-    let (endpoint, all) = (&nodes[0], nodes.join("\n"));
+    let endpoint = &nodes[0];
+    let all = nodes.join("\n");
     format!(
         "{all}\n\nEach node answers `config get cluster`. With Django and django-elastipymemcache:\n\n    \
          CACHES = {{\"default\": {{\n        \

@@ -54,7 +54,8 @@ fn complete(
     if let Some(entry) = listed.iter().find(|entry| entry.is_same_node(node)) {
         return Ok(entry.clone());
     }
-    let (name, port) = (node.name(), node.port());
+    let name = node.name();
+    let port = node.port();
     let refuse = |cause: &str| {
         ClientError::usage(format!(
             "{name}:{port}: {cause}; give its address, as in '{name}|IP|{port}'"

@@ -78,7 +78,8 @@ fn busiest_clients(
     }
     // Each client's request rate and its `stats` lines.
     let mut clients: Vec<(f64, Vec<(String, String)>)> = Vec::new();
-    let (mut count, mut last) = (0_u64, String::new());
+    let mut count = 0_u64;
+    let mut last = String::new();
     connection.stats_each(&[group], &mut |name, value| {
         let id = name.split(':').next().unwrap_or_default();
         if id != last {

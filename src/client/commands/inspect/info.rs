@@ -42,8 +42,10 @@ pub(in crate::client) fn info(context: &CliContext) -> ClientResult<()> {
         let larder = connection.stats_if_any(&[b"larder"])?;
         let number = |name| general.number(name);
         let program = program_name(general.word("version"), &larder);
-        let (memory, limit) = (memory_in_use(&general, &larder), number("limit_maxbytes"));
-        let (hits, misses) = (number("get_hits"), number("get_misses"));
+        let memory = memory_in_use(&general, &larder);
+        let limit = number("limit_maxbytes");
+        let hits = number("get_hits");
+        let misses = number("get_misses");
         let hit_percent = percent(hits, hits + misses);
         let size = |bytes: u64| units::size(bytes as f64);
         let count = |name| units::count(number(name));

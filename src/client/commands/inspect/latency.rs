@@ -56,7 +56,8 @@ fn summary(times: &Histogram<u64>) -> (Report, Value) {
     let us = |ns: u64| ns as f64 / 1e3;
     let percentiles = PERCENTILES.map(|(name, at)| (name, us(times.value_at_percentile(at))));
     let others = [("min", us(times.min())), ("mean", times.mean() / 1e3)];
-    let (mut report, mut json) = (Report::default(), json!({ "count": times.len() }));
+    let mut report = Report::default();
+    let mut json = json!({ "count": times.len() });
     report.add("round trip:samples", times.len());
     for (name, value) in others.into_iter().chain(percentiles) {
         json[format!("{name}_us")] = json!(value);

@@ -140,7 +140,8 @@ fn event_text(context: &CliContext, event: Fields<'_>) -> String {
         let _ = write!(out, " {}", shown(&key));
     }
     for (name, value) in event.iter() {
-        let (name, value) = (text(name), text(value));
+        let name = text(name);
+        let value = text(value);
         if !["ts", "gid", "type", "key"].contains(&name.as_str()) {
             let _ = write!(out, " {name}={}", value.replace(char::is_control, "?"));
         }
@@ -157,7 +158,9 @@ fn time_of_day(moment: &str) -> String {
         return moment.to_owned();
     };
     let of_day = seconds % 86_400;
-    let (hours, minutes, seconds) = (of_day / 3600, of_day / 60 % 60, of_day % 60);
+    let hours = of_day / 3600;
+    let minutes = of_day / 60 % 60;
+    let seconds = of_day % 60;
     format!("{hours:02}:{minutes:02}:{seconds:02}.{micros:06}")
 }
 

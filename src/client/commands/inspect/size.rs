@@ -39,7 +39,8 @@ pub(in crate::client) fn run(context: &CliContext, options: &SizeArgs) -> Client
     // Keyed by the cache size, in percent of the current one.
     let mut sizes: BTreeMap<u64, SizeEstimate> = BTreeMap::new();
     let mut gets_per_s = 0.0;
-    let (mut compressed, mut all_compress) = (Vec::new(), true);
+    let mut compressed = Vec::new();
+    let mut all_compress = true;
     for node in &nodes {
         let mut connection = context.connect_to(node)?;
         let report = larderd_report(&mut connection, "sizing").map_err(|error| error.at(node))?;

@@ -90,7 +90,8 @@ fn rates(before: &TopReading, now: &TopReading) -> Metrics {
     // Saturate, because a server restart resets the counters.
     let since = |name| level(name).saturating_sub(before.general.number(name));
     let rate = |name| format!("{:.1}", since(name) as f64 / elapsed_s);
-    let (hits, misses) = (since("get_hits"), since("get_misses"));
+    let hits = since("get_hits");
+    let misses = since("get_misses");
     let memory = memory_in_use(&now.general, &now.larder);
     let share = |part, whole| {
         percent(part, whole).map_or_else(String::new, |percent| format!("{percent:.1}"))
@@ -148,7 +149,8 @@ pub(in crate::client) fn run(context: &CliContext, options: &TopArgs) -> ClientR
 
 /// Samples all servers. Returns one row per server, and the first error.
 fn read_all(context: &CliContext, nodes: &mut [TopNode]) -> (Report, ClientResult<()>) {
-    let (mut report, mut first) = (Report::default(), Ok(()));
+    let mut report = Report::default();
+    let mut first = Ok(());
     for (index, node) in nodes.iter_mut().enumerate() {
         let mut row = vec![("server", node.address.to_string())];
         let result = node.refresh(context, &mut row);

@@ -111,7 +111,8 @@ impl ChangeFeed {
         }
         self.shared.state.lock().failed.remove(&server);
         let feed = Arc::downgrade(&self.shared);
-        let (probe, failed) = (self.probe.clone(), address.clone());
+        let probe = self.probe.clone();
+        let failed = address.clone();
         thread::Builder::new().spawn(move || {
             // Run until the feed is dropped.
             while let Some(shared) = feed.upgrade() {

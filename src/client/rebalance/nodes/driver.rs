@@ -318,7 +318,8 @@ impl<'c, 's> ClusterDriver<'c, 's> {
         let routes = Arc::clone(&self.routes);
         let is_migrating = move |key: &[u8]| routes.linked(key, index).len() > 1;
         let node = self.nodes.node(index)?;
-        let (address, own) = (&node.address, &mut node.connection);
+        let address = &node.address;
+        let own = &mut node.connection;
         self.feed
             .subscribe(context, index, address, own, is_migrating)
     }
@@ -435,7 +436,8 @@ impl<'c, 's> ClusterDriver<'c, 's> {
             Some(ClusterRequest::Changes(wait, reply)) => {
                 if wait.is_none() {
                     for (index, node) in self.nodes.each() {
-                        let (address, own) = (&node.address, &mut node.connection);
+                        let address = &node.address;
+                        let own = &mut node.connection;
                         self.feed.sync(index, address, own)?;
                     }
                 }
@@ -482,7 +484,9 @@ impl<'c, 's> ClusterDriver<'c, 's> {
     /// Starts publishing the new list in a thread, or collects the result if that thread has finished.
     fn publish(&mut self) -> ClientResult<()> {
         let operation = self.operation;
-        let (context, old, new) = (operation.context, operation.old, operation.new);
+        let context = operation.context;
+        let old = operation.old;
+        let new = operation.new;
         if self.publication.is_none() && self.published.is_none() {
             let (end, ended) = mpsc::channel();
             let publish = move || {
@@ -517,7 +521,8 @@ impl<'c, 's> ClusterDriver<'c, 's> {
     /// Detects the hashing schemes again under the new list, which may tell apart schemes that were indistinguishable
     /// under the old one.
     fn detect_schemes(&mut self) -> ClientResult<Option<Routes>> {
-        let (context, new) = (self.nodes.context, self.operation.new.nodes());
+        let context = self.nodes.context;
+        let new = self.operation.new.nodes();
         let now = match KnownClients::find(context, new, &[]) {
             Err(error @ ClientError::Refused(_)) => {
                 context.warn(&format!("{error}. Orphaned keys are kept"));

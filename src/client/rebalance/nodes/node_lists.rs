@@ -107,7 +107,8 @@ pub(in crate::client) struct Published {
 
 impl Published {
     pub(in crate::client) fn output(&self) -> CommandOutput {
-        let (version, count) = (self.node_list.version(), self.node_list.nodes().len());
+        let version = self.node_list.version();
+        let count = self.node_list.nodes().len();
         (
             format!("version {version}, {count} nodes\n"),
             json!({ "version": version, "nodes": count, "missed": self.missed }),
@@ -208,7 +209,9 @@ pub(in crate::client) fn wait_until_declared(
     // Clients may also fetch the list from nodes that are leaving.
     let all: BTreeSet<&Node> = old.nodes().iter().chain(new.nodes()).collect();
     loop {
-        let (mut newest, mut waiting, mut missed) = (None, None, 0);
+        let mut newest = None;
+        let mut waiting = None;
+        let mut missed = 0;
         for node in &all {
             let connection = context.connect_to(&address(node));
             match connection.map(|mut connection| served(&mut connection)) {

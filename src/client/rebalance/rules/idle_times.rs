@@ -85,7 +85,8 @@ mod tests {
 
     #[test]
     fn migrated_items_evict_only_items_that_are_idle_for_longer() {
-        let (mut own, mut incoming) = (IdleTimes::default(), IdleTimes::default());
+        let mut own = IdleTimes::default();
+        let mut incoming = IdleTimes::default();
         own.add(10, 50);
         own.add(1000, 50);
         for idle_s in [0, 100, 10_000] {

@@ -141,7 +141,8 @@ mod tests {
 
     #[test]
     fn a_key_moves_from_its_old_node_to_its_new_one() {
-        let (old, new) = (nodes(&[1, 2, 3]), nodes(&[1, 2, 3, 4]));
+        let old = nodes(&[1, 2, 3]);
+        let new = nodes(&[1, 2, 3, 4]);
         let routes = Routes::new(&rules(&[Client::Dalli]), &old, &new);
         let mut moved = 0;
         for number in 0..1000 {
@@ -166,7 +167,8 @@ mod tests {
 
     #[test]
     fn keys_are_linked_across_the_nodes_of_all_hashing_schemes() {
-        let (old, new) = (nodes(&[1, 2]), nodes(&[1, 2, 3]));
+        let old = nodes(&[1, 2]);
+        let new = nodes(&[1, 2, 3]);
         let both = [Client::Dalli, Client::Gomemcache];
         let routes = Routes::new(&rules(&both), &old, &new);
         let mut all = 0;

@@ -290,7 +290,9 @@ impl SimulatedCluster {
             _ => Certainty::Seen,
         };
         self.begin(target, certainty)?;
-        let (mut attempts, mut steps, mut is_done) = (0, 0, false);
+        let mut attempts = 0;
+        let mut steps = 0;
+        let mut is_done = false;
         loop {
             steps += 1;
             if steps > STEP_COUNT_MAX {
@@ -404,7 +406,8 @@ impl SimulatedCluster {
     fn coordinator_step(&mut self) -> Result<Option<Exit>, String> {
         self.pass(Duration::from_micros(30));
         let now = self.now;
-        let (mut awake, mut next) = (Vec::new(), Duration::MAX);
+        let mut awake = Vec::new();
+        let mut next = Duration::MAX;
         for (index, coordinator) in self.coordinators.iter().enumerate() {
             next = next.min(coordinator.wakes);
             if coordinator.wakes <= now {
@@ -468,7 +471,8 @@ impl SimulatedCluster {
     pub(super) fn publish(&mut self, list: &[usize]) {
         self.list = list.to_vec();
         self.published = self.now;
-        let (now, mut nodes) = (self.now, self.nodes.iter());
+        let now = self.now;
+        let mut nodes = self.nodes.iter();
         if nodes.any(|node| node.started(now).is_none()) {
             for history in &mut self.histories {
                 history.is_unsettled = true;
@@ -584,7 +588,8 @@ impl SimulatedCluster {
     fn node_for(&self, client: usize, key: usize) -> usize {
         let list = self.clients[client].list.iter();
         let bits = list.fold(0, |bits, node| bits | 1 << node);
-        let (owner, list) = (OWNERS[bits - 1][key], &self.clients[client].list);
+        let owner = OWNERS[bits - 1][key];
+        let list = &self.clients[client].list;
         match self.lost == Some(owner) && is_replicated(key) {
             true => *list.iter().find(|next| **next > owner).unwrap_or(&list[0]),
             false => owner,
@@ -670,7 +675,8 @@ impl SimulatedCluster {
 
     fn write(&mut self, client: usize, key: usize, value: Option<Vec<u8>>) {
         let node_index = self.node_for(client, key);
-        let (bytes, now) = (KEYS[key].as_bytes(), self.now);
+        let bytes = KEYS[key].as_bytes();
+        let now = self.now;
         let effect = match &value {
             Some(value) => {
                 self.nodes[node_index].put(bytes, value.clone(), None, None);
@@ -683,7 +689,8 @@ impl SimulatedCluster {
         };
         self.log(node_index, key, effect);
         self.trace_event(|| {
-            let (key, shown) = (KEYS[key], value.as_deref().map(String::from_utf8_lossy));
+            let key = KEYS[key];
+            let shown = value.as_deref().map(String::from_utf8_lossy);
             format!("client {client} writes {key} on node {node_index}: {shown:?}")
         });
         let is_unwatched = self.is_split() && !self.is_forwarding();

@@ -354,7 +354,8 @@ impl SimulatedCoordinator {
                     return Ok(ControlFlow::Continue(()));
                 }
                 let index = index - items.len();
-                let (migration, read) = (&items[index], self.progress.read[index].take());
+                let migration = &items[index];
+                let read = self.progress.read[index].take();
                 let is_late = now > self.progress.begun + READ_AGE_MAX;
                 let node = &mut cluster.nodes[target];
                 let present = node.get(&migration.key, now).map(|item| item.cas);
@@ -514,9 +515,11 @@ impl SimulatedCoordinator {
 
     fn log(&self, cluster: &mut SimulatedCluster, node: usize, key: &[u8], effect: Effect) {
         cluster.mark_dirty_for_replication(node, key);
-        let (at, key) = (cluster.now, key.to_vec());
+        let at = cluster.now;
+        let key = key.to_vec();
         cluster.trace_event(|| {
-            let (number, key) = (self.number, String::from_utf8_lossy(&key));
+            let number = self.number;
+            let key = String::from_utf8_lossy(&key);
             format!("coordinator {number}: {effect:?} {key} on node {node}")
         });
         cluster.nodes[node].log.push(LoggedChange {

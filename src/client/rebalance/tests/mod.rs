@@ -114,7 +114,8 @@ fn replication_adds_no_stale_values_and_loses_no_items() {
 }
 
 fn simulate_rebalances(has_replication: bool, count: u64) {
-    let (first, defect) = (variable("LARDER_SEED", 1), None);
+    let first = variable("LARDER_SEED", 1);
+    let defect = None;
     let setup = Setup {
         has_replication,
         defect,

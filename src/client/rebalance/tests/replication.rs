@@ -115,7 +115,8 @@ impl SimulatedCluster {
     /// Runs one round of replication. Each node does its maintenance, then sends requests to its peers until it has
     /// nothing urgent left to send.
     fn exchange(&mut self) {
-        let (now, listed) = (self.now, nodes(&self.list));
+        let now = self.now;
+        let listed = nodes(&self.list);
         for at in 0..NODE_COUNT {
             self.start_replication(at);
             let Some(replication) = self.links[at].running() else {
@@ -131,11 +132,9 @@ impl SimulatedCluster {
                 let Ok([own, theirs]) = self.nodes.get_disjoint_mut([at, other]) else {
                     continue;
                 };
-                let (own, theirs, node) = (
-                    NodeAt::new(own, now),
-                    NodeAt::new(theirs, now),
-                    nodes(&[other]).remove(0),
-                );
+                let own = NodeAt::new(own, now);
+                let theirs = NodeAt::new(theirs, now);
+                let node = nodes(&[other]).remove(0);
                 while let Some(request) = replication.request(rule, &node, &own) {
                     let reply = self.links[other]
                         .running()
@@ -255,10 +254,8 @@ impl SimulatedCluster {
         if self.list.len() < 2 || self.choices.below(2) == 0 {
             return Ok(());
         }
-        let (dead, is_empty) = (
-            self.list[self.choices.below(self.list.len())],
-            self.choices.below(2) == 0,
-        );
+        let dead = self.list[self.choices.below(self.list.len())];
+        let is_empty = self.choices.below(2) == 0;
         // The last writes before a crash are not guaranteed to survive, so let them replicate first.
         self.pass(DELAY_MAX);
         self.trace_event(|| format!("node {dead} is lost, empty: {is_empty}"));
