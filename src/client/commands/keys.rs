@@ -35,8 +35,8 @@ pub(in crate::client) struct KeyListing {
 impl KeyListing {
     /// Requests the key list, retrying while the server is busy with another crawl.
     ///
-    /// Uses `all`, which walks the LRU queues, rather than `hash`: while memcached walks its hash table, it holds a
-    /// lock as it waits for the client, which blocks other requests.
+    /// Uses `metadump all`, which iterates over the LRU queues. With `metadump hash`, memcached would hold a hash table
+    /// lock while it waits for this client, and so block other requests.
     pub(in crate::client) fn begin(context: &CliContext, server: &Address) -> ClientResult<Self> {
         let mut connection = context.connect_to(server)?;
         let until = Instant::now() + context.access.timeout;

@@ -360,8 +360,8 @@ fn at_limit_error() -> ClientError {
     ))
 }
 
-/// Builds the error for a closed connection. `is_plain` means that the connection had no TLS and never got a reply,
-/// which suggests a TLS port.
+/// Builds the error for a closed connection. `is_plain` means that the connection was unencrypted and never got a
+/// reply. The error then suggests `--tls`, because a TLS port closes such connections.
 fn closed(cause: &str, is_plain: bool) -> io::Error {
     let advice = if is_plain {
         "; if the port uses TLS, add --tls"

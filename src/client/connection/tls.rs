@@ -177,7 +177,7 @@ impl ClientTlsStream {
         Ok(taken)
     }
 
-    /// Sends encrypted bytes.
+    /// Writes the buffered TLS records to the socket.
     pub(in crate::client) fn flush(&mut self, socket: &mut Socket) -> io::Result<()> {
         while self.0.wants_write() {
             if self.0.write_tls(socket)? == 0 {

@@ -20,9 +20,9 @@ use crate::protocol::client::Fields;
 const SAMPLE_DURATION_MIN: Duration = Duration::from_secs(1);
 const SAMPLE_DURATION_MAX: Duration = Duration::from_secs(3);
 
-/// The most that a single read counts towards the sampling time. Reads time out sooner, so a longer read means that
-/// this process was suspended. Without the cap, sampling could end before the requests that were buffered in the
-/// meantime have been read.
+/// A single read adds at most this much to the elapsed sampling time. The read timeout is shorter, so a read only takes
+/// this long if the process was suspended. Without the cap, a suspension could end the sampling before the buffered
+/// requests have been read.
 const READ_DURATION_MAX: Duration = Duration::from_millis(150);
 
 /// Sampling a node can stop after this many requests.

@@ -45,7 +45,7 @@ use rules::phases::{Rebalance, RebalanceOptions};
 use rules::routes::Routes;
 use summary::Cleanup;
 
-/// The default for the time within which every client polls the node list.
+/// The default of `--refresh`: every client is assumed to fetch the node list at least this often.
 const REFRESH_DEFAULT: Duration = Duration::from_secs(90);
 
 #[derive(Args, Default)]
@@ -254,8 +254,8 @@ fn run(
     if matches!(work, Work::Migrate) {
         context.print_status(known.text().trim_end());
     }
-    // The progress record was already read through `ask_nodes`, and will be read again under the lock. Visit the nodes
-    // in the same order, so that both reads give the same result.
+    // The progress record is read twice: through `ask_nodes` below, and again by the state machine once it holds the
+    // lock. Both reads must visit the nodes in the same order, or their results could differ.
     let listed_indices = listed.nodes().iter().filter_map(|node| {
         let index = routes.nodes.iter().position(|other| other == node);
         index.filter(|index| reachable.contains(index))

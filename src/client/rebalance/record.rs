@@ -1,8 +1,8 @@
 //! The progress record of a rebalance, which is stored on every node.
 //!
-//! It lets the next coordinator finish an interrupted rebalance, or tells it that orphaned keys may exist. The record
-//! is stored twice: as an item, which survives a restart whenever the migrated items do, and as a `config set` entry,
-//! which cannot be evicted.
+//! The record lets the next `larder cluster` process finish an interrupted rebalance, or shows that orphaned keys may
+//! exist. The record is stored twice: as an item, which survives a restart whenever the migrated items do, and as a
+//! `config set` entry, which cannot be evicted.
 
 use super::super::connection::text;
 use super::rules::cas_range::MigrationCasRange;
@@ -61,8 +61,8 @@ impl RebalanceRecord {
         [head.as_bytes(), b"\n", &self.lists].concat()
     }
 
-    /// Parses a record. One in an unknown format, or more than a day old, is reduced to "orphaned keys may exist",
-    /// because nodes may have been down in the meantime.
+    /// Parses a record. If its format is unknown, the result says only that orphaned keys may exist. The same goes for
+    /// a record that is more than a day old, because nodes may have been down in the meantime.
     pub(super) fn parse(bytes: &[u8], unix_us: u64) -> Self {
         let record = Self::parse_known(bytes).unwrap_or_default();
         match unix_us > record.cas_range.next.saturating_add(AGE_MAX_US) {
@@ -107,8 +107,8 @@ impl RebalanceRecord {
     /// Reads the progress record from each of these nodes, and returns the one that applies to the cluster.
     ///
     /// A stage begins only after it has been recorded on every node, so if the stages differ, the earliest one applies.
-    /// If the nodes disagree on which rebalance is in progress, some were down when a rebalance finished. They may
-    /// still have orphaned keys, and the returned record says only that.
+    /// If the nodes disagree on which rebalance is in progress, some nodes were down when a rebalance finished. In that
+    /// case the returned record says only that orphaned keys may exist.
     pub(super) async fn find(channel: &RequestChannel, nodes: &[NodeIndex]) -> Option<Vec<u8>> {
         let mut found: Vec<(Self, Vec<u8>)> = Vec::new();
         let mut is_mixed = false;

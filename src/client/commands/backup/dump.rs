@@ -5,8 +5,8 @@
 //!  connection 2: requests batch n+1 while the values of batch n are written
 //! ```
 //!
-//! Reading an item has no side effects: it neither changes the LRU order nor takes the right to recompute a stale item
-//! away from an application. Against memcached, only the LRU order is preserved.
+//! Reading an item has no side effects. It does not change the LRU order, and it does not claim a stale item's recache
+//! token (the `W` flag), which an application needs. Against memcached, only the LRU order is preserved.
 //!
 //! The whole key list is read before the first value, because memcached's crawler skips items that are in use,
 //! including those being fetched. Only two batches of keys and one value are held in memory. Items deleted during the

@@ -55,7 +55,7 @@ pub(in crate::client) fn run(context: &CliContext, options: &SizeArgs) -> Client
             estimate.misses_per_s += row.number("misses_per_s");
         }
     }
-    // Lay out the sums as the `stats sizing` of a single server, which is what the table definition reads.
+    // The table is rendered from a `stats sizing` reply, so write the sums in that format.
     let mut sum = Report::default();
     for (percent, estimate) in sizes {
         let memory = estimate.memory_bytes;

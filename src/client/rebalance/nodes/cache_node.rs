@@ -28,7 +28,7 @@ const LIST_SIZE: u64 = 16 << 20;
 /// How many bytes of writes are pipelined before their replies are read.
 const WRITE_SIZE: usize = 1 << 20;
 
-/// Error of a server that cannot evict enough.
+/// The error with which a server rejects a write when it cannot evict enough to make room.
 const OUT_OF_MEMORY: &[u8] = b"SERVER_ERROR out of memory";
 
 /// The longest TTL that the protocol does not interpret as a Unix timestamp, in seconds.
@@ -149,7 +149,7 @@ impl CacheNode {
         Ok(items)
     }
 
-    /// The cas of each item; `None` if it does not exist.
+    /// The CAS value of each item; `None` if it does not exist.
     pub(in crate::client::rebalance) fn cas_values(
         &mut self,
         keys: &[Vec<u8>],
@@ -219,8 +219,8 @@ impl CacheNode {
         results: &mut [MigrationResult],
     ) -> ClientResult<()> {
         if self.accepts_bulk_load && !batch.sent.is_empty() {
-            // Send `bulk_load`, so that the node makes room for the batch. Its reply may take a while, so this must
-            // come before the check below that the values were read recently enough.
+            // Send `bulk_load`, so that the node makes room for the batch. The reply may take a while, so the
+            // `READ_AGE_MAX` check must come afterwards.
             self.connection.announce_batch(batch.request.len())?;
             self.connection.line()?;
         }

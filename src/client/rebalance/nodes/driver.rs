@@ -200,7 +200,8 @@ impl<'c> CacheNodes<'c> {
             ClusterRequest::IsConnected(index, name, reply) => {
                 let address = text(&name).parse();
                 let node = self.node(index)?;
-                // If the lock does not name an address, assume that its coordinator is alive and let the lock expire.
+                // If the lock item does not contain its holder's address, assume that the holder is alive, and wait for
+                // the lock to expire.
                 reply.set(address.map_or(Ok(true), |address| node.is_connected(address))?);
             }
             ClusterRequest::HasReplicas(index, reply) => {

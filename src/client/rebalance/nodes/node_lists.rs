@@ -11,8 +11,9 @@ use crate::client::{
 };
 use crate::cluster::{Node, NodeList};
 
-/// The name that messages use for the node list file. When the list comes from that file rather than from DNS, the
-/// instructions for the operator include a `version` line.
+/// The name that messages use for the node list file.
+///
+/// `wait_until_declared` also compares against this name, because only a file needs a `version` line.
 const NODES_FILE: &str = "--cluster-file";
 
 /// How often the nodes are polled while waiting for a list that comes from a file or DNS.

@@ -37,8 +37,8 @@ impl MigrationCasRange {
         Self { first, next: first }
     }
 
-    /// Continues the range of CAS values of an interrupted coordinator. That coordinator may have used more values
-    /// after it last stored its progress record, so those are skipped.
+    /// Continues the range of CAS values of an interrupted rebalance. More values may have been used since its progress
+    /// record was last stored, so the range skips far enough ahead to avoid them.
     pub(in crate::client::rebalance) fn after(self, interrupted: Self) -> Self {
         Self {
             first: interrupted.first,

@@ -72,10 +72,10 @@ requests! {
     Entry, entry(node: NodeIndex, name: &'static [u8]) -> Option<Vec<u8>>;
     /// Returns the name by which the node knows this coordinator's connection; empty if it is unknown.
     Connection, connection(node: NodeIndex) -> Vec<u8>;
-    /// Returns false if the named connection is closed, which means that its coordinator has exited.
+    /// Whether the node still has the named connection. If not, the process that opened it has exited.
     IsConnected, is_connected(node: NodeIndex, connection: Vec<u8>) -> bool;
     /// Whether the node still has replicas or is replicating (`--copies`). A node drops its replicas when it sees the
-    /// lock. A reply of true is delayed, so that the caller can poll in a loop.
+    /// rebalance lock. The driver sleeps briefly before it replies true, so the caller can poll in a loop.
     HasReplicas, has_replicas(node: NodeIndex) -> bool;
     /// Flushes the keys with this prefix.
     FlushPrefix, flush_prefix(node: NodeIndex, prefix: Vec<u8>) -> FlushResult;
@@ -199,8 +199,8 @@ pub(in crate::client::rebalance) struct RequestChannel {
     request: RefCell<Option<ClusterRequest>>,
     /// The reachable nodes. Set by the driver when a node has failed or come back.
     reachable: Cell<Option<Vec<NodeIndex>>>,
-    /// True during the phase in which a node failure does not abort the rebalance, and the state machine continues with
-    /// the reachable nodes instead.
+    /// True while the new list is being published. A node failure then does not abort the rebalance: the state machine
+    /// continues with the reachable nodes.
     pub(in crate::client::rebalance) is_interruptible: Cell<bool>,
     /// The time since an arbitrary fixed point, including any time that the machine was suspended.
     pub(in crate::client::rebalance) now: Cell<Duration>,

@@ -43,7 +43,7 @@ enum LockConflict {
 pub(in crate::client::rebalance) struct RebalanceLock<'p> {
     channel: &'p RequestChannel,
     token: Vec<u8>,
-    /// The cas of the lock on each node.
+    /// The CAS value of the lock item on each node.
     held: Vec<(NodeIndex, u64)>,
     renewed: Duration,
 }

@@ -69,14 +69,16 @@ pub(in crate::client::rebalance) struct RebalanceOptions {
     pub(in crate::client::rebalance) refresh: Duration,
     /// The rate limit, in migrated items per second.
     pub(in crate::client::rebalance) rate: Option<u32>,
-    /// The time on the operator's machine. It differs between coordinators, so it also serves as the lock token.
+    /// The Unix time at which this process started the rebalance. The value differs between coordinators, so it also
+    /// identifies the holder of the lock.
     pub(in crate::client::rebalance) unix_us: u64,
     /// The encoded node lists and hashing schemes, to be stored in the record.
     pub(in crate::client::rebalance) lists: Vec<u8>,
     /// The nodes that are reachable at the start.
     pub(in crate::client::rebalance) reachable: Vec<NodeIndex>,
-    /// The nodes of the current list, and the record of the previous rebalance that the coordinator found on them.
+    /// The reachable nodes of the list that is currently served.
     pub(in crate::client::rebalance) listed: Vec<NodeIndex>,
+    /// The progress record of an earlier rebalance, as read from the `listed` nodes before taking the lock.
     pub(in crate::client::rebalance) found: Option<Vec<u8>>,
 }
 
@@ -117,10 +119,10 @@ pub(in crate::client::rebalance) struct Rebalance<'p> {
     /// Client writes that have not been migrated yet, by key and node.
     pending: BTreeMap<Vec<u8>, BTreeMap<NodeIndex, Effect>>,
     pub(in crate::client::rebalance) unconfirmed: Vec<UnconfirmedItem>,
-    /// The change feed has lost events, so all items must be compared.
+    /// The change feed has lost events, so a full resync of all keys is needed.
     is_incomplete: bool,
-    /// The next unused migration CAS value at the time when the latest comparison of all items began. Migrated items
-    /// with a lower CAS value were written before that comparison.
+    /// The value of `cas_range.next` when the latest full resync began. A migrated item with a lower CAS value was
+    /// therefore written before that resync.
     pub(in crate::client::rebalance) compared_from: u64,
     /// Client writes may have been missed, because no coordinator was running, or because a node has failed or come
     /// back.
@@ -162,15 +164,15 @@ impl<'p> Rebalance<'p> {
     /// Migrates the keys, publishes the new list, and deletes the orphaned keys.
     pub(in crate::client::rebalance) async fn run(&mut self) -> ClientResult<()> {
         self.lock().await?;
-        // Discard the writes reported so far. The full scan that follows covers them, and writes that have accumulated
-        // over a long time cannot be ordered.
+        // Discard the client writes that the change feed has buffered. Their order across nodes is unknown by now, and
+        // the full scan that follows will find them anyway.
         self.channel.changes(None).await;
         self.plan().await?;
         self.remove_leftovers().await?;
         for node in self.reachable() {
-            // Sample the node's CAS counter. Each shard has its own counter, and a prefix flush raises them all to the
-            // same value. Flushing before and after the sample therefore puts it above the CAS value of every earlier
-            // item and below that of every later one.
+            // Find a CAS value that is above that of every existing item on the node, and below that of every later
+            // write. Each shard has its own CAS counter, but a prefix flush raises all counters to the same value. A
+            // probe item that is stored between two such flushes therefore gets the CAS value that we need.
             self.channel
                 .flush_prefix(node, UNUSED_PREFIX.to_vec())
                 .await;
@@ -593,8 +595,8 @@ impl<'p> Rebalance<'p> {
         let (certainty, routes) = self.channel.detect_schemes().await;
         self.certainty = certainty;
         self.routes = routes.map_or(Arc::clone(&self.routes), Arc::new);
-        // Record the cleanup stage first. Cleanup deletes items from their old nodes, and a coordinator that resumes
-        // must not mistake those for deletions by clients.
+        // Record the cleanup stage first. Otherwise, if this process is interrupted, the next one would mistake the
+        // items that cleanup has deleted from their old nodes for deletions by clients.
         self.store_record(RebalanceStage::Cleaning).await?;
         self.remove_orphans().await?;
         self.end().await
@@ -605,9 +607,9 @@ impl<'p> Rebalance<'p> {
         if self.is_interrupted {
             self.compare_all().await?;
         }
-        // Publishing starts only if forwarding lags by at most `LAG_MAX`, so that writes made while this process was
-        // suspended are migrated first. `catch_up` catches up to the same limit. A stricter limit here might never be
-        // met, and this loop would not end.
+        // Start publishing only while the migration is at most `LAG_MAX` behind the client writes. If this process was
+        // suspended, the writes made meanwhile are thus migrated first. The limit must not be stricter than the one in
+        // `catch_up`, or this loop might never end.
         loop {
             match self.channel.publish(self.synced + LAG_MAX).await {
                 PublishState::NotStarted => {}
@@ -640,8 +642,8 @@ impl<'p> Rebalance<'p> {
             }
         }
         self.store_record(RebalanceStage::Published).await?;
-        // Discard the writes reported so far. The full scan that follows covers them, and writes that have accumulated
-        // over a long time cannot be ordered.
+        // Discard the client writes that the change feed has buffered. Their order across nodes is unknown by now, and
+        // the full scan that follows will find them anyway.
         self.channel.changes(None).await;
         self.pending.clear();
         self.unconfirmed.clear();
@@ -669,8 +671,8 @@ impl<'p> Rebalance<'p> {
         Ok(())
     }
 
-    /// Removes the record and releases the lock. If the hashing scheme is unknown, stores a record that orphaned keys
-    /// remain instead.
+    /// Removes the record and releases the lock. If the hashing scheme is unknown, the orphaned keys could not be
+    /// deleted, so the record is replaced by one that says so.
     async fn end(&mut self) -> ClientResult<()> {
         if self.certainty == Certainty::Unknown {
             self.store_record(RebalanceStage::OrphansLeft).await?;

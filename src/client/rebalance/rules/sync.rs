@@ -6,8 +6,8 @@
 //! ```
 //!
 //! The migrated item and its source are both given a CAS value from this rebalance's range (`cas_range.rs`). Any
-//! other new CAS value thus marks a client write that has not been migrated yet. That state is on the nodes, so it is
-//! also available to a coordinator that resumes after this one was killed.
+//! other new CAS value thus marks a client write that has not been migrated yet. Because the CAS values are stored on
+//! the nodes, a new process can resume the rebalance if this one is killed.
 //!
 //! If both nodes have such a write, or if one item is missing and it is unknown when it was deleted, the changes cannot
 //! be ordered. The key is then deleted, because a miss is better than a stale value. The exception is two numeric
@@ -109,9 +109,9 @@ impl Rebalance<'_> {
                         let items = deletions.entry(state.node).or_default();
                         items.push((key.clone(), cas));
                         if !self.cas_range.contains(cas) {
-                            // This deletes an item that a client wrote, so queue it for the next round as if a client
-                            // had deleted it. Otherwise an older value that reaches another node in the meantime could
-                            // survive.
+                            // We are deleting a value that a client wrote, and an older value may reach another node in
+                            // the meantime. Queue the key as if a client had deleted it, so that the next round deletes
+                            // that older value too.
                             self.queue_change(state.node, key.clone(), Effect::Deleted);
                         }
                     }
@@ -148,7 +148,7 @@ impl Rebalance<'_> {
         self.channel.is_interruptible.get()
     }
 
-    /// Reads the cas of each key on its nodes.
+    /// Reads the CAS value of each key on its old and new nodes.
     async fn linked_keys(&self, batch: Vec<ChangedKey>, source: KeySource) -> Vec<LinkedKey> {
         let mut keys: Vec<LinkedKey> = Vec::new();
         for (key, effects) in batch {
@@ -187,8 +187,8 @@ impl Rebalance<'_> {
     fn decide(&mut self, key: &[u8], states: &[KeyState], source: KeySource) -> Decision {
         let is_changed = |state: &&KeyState| {
             state.cas.is_some_and(|cas| {
-                // A write reported by the change feed also counts as a change. Its CAS value may not reveal it, because
-                // the write may predate the sampling of the node's CAS counter (`start_cas`).
+                // A write reported by the change feed also counts as a change. The CAS value alone would miss a write
+                // that happened just before `start_cas` was sampled.
                 let is_reported = !self.is_published && state.effect >= Some(Effect::Stored);
                 let is_reported = is_reported && !self.cas_range.contains(cas);
                 let start_cas = self.nodes[&state.node].start_cas;
@@ -204,7 +204,8 @@ impl Rebalance<'_> {
             _ => false,
         };
         if states.iter().any(is_deleted) {
-            // A value on another node may be older than the deletion. A miss is correct for either order.
+            // A value on another node may be older than the deletion. Deleting the key everywhere is safe whichever
+            // came first, because a cache may always miss.
             self.counts.conflicts += u64::from(!changed.is_empty());
             return Decision::Delete;
         }
@@ -216,7 +217,7 @@ impl Rebalance<'_> {
                 .filter_map(|state| state.cas)
                 .any(is_unconfirmed);
         if source.is_scan() && self.is_published && is_unsure && changed.len() < 2 {
-            // After this value was written, a client may have deleted the key without this coordinator seeing it.
+            // After this value was written, a client may have deleted the key while the change feed was not being read.
             // Delete the key, so that the value cannot come back.
             self.counts.unsure += 1;
             return Decision::Delete;
@@ -335,7 +336,7 @@ impl Rebalance<'_> {
         self.set_cas(updates).await
     }
 
-    /// Changes the CAS values of items, on each node after checking that its lock is still held.
+    /// Applies the CAS updates to each node, after checking that we still hold the rebalance lock there.
     pub(in crate::client::rebalance) async fn set_cas(
         &mut self,
         updates: BTreeMap<NodeIndex, Vec<CasUpdate>>,

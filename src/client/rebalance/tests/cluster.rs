@@ -343,9 +343,9 @@ impl SimulatedCluster {
         Ok(())
     }
 
-    /// Whether an interrupted rebalance could still be resumed: a listed node other than `without` has its progress
-    /// record, or all clients have the new list and no record is needed. The simulation uses this to avoid a double
-    /// fault, in which both the last record and the running coordinator are lost.
+    /// Whether a listed node other than `without` has the progress record, so that an interrupted rebalance could be
+    /// resumed. Also true once all clients have the new list, when no record is needed. The simulation uses this to
+    /// avoid a double fault, in which both the last record and the running coordinator are lost.
     fn has_record(&self, without: Option<usize>) -> bool {
         let mut nodes = self.list.iter().filter(|node| Some(**node) != without);
         let is_over = self.now > self.published + REFRESH + DELAY_MAX;
@@ -396,7 +396,7 @@ impl SimulatedCluster {
         Ok(())
     }
 
-    /// The nodes have an open connection of this coordinator.
+    /// Whether the nodes still see an open connection from this coordinator.
     pub(super) fn is_connected(&self, coordinator: usize) -> bool {
         let mut running = self.coordinators.iter();
         running.any(|it| it.number == coordinator) || self.vanished.contains(&coordinator)

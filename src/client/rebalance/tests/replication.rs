@@ -21,7 +21,7 @@ const INTERVAL: Duration = Duration::from_millis(10);
 /// suspect a stall.
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The replication state of a running node, or the links that it has saved while it is down.
+/// The replication state of a running node, or the state that a stopped node saved for its restart.
 pub(super) enum NodeLinks {
     Running(Box<Copies<LastKey>>),
     Saved(Vec<SavedLink>),
@@ -226,7 +226,7 @@ impl SimulatedCluster {
     /// clients of replicated keys.
     pub(super) fn run_with_failover(&mut self) -> Result<(), String> {
         // The record of a rebalance remains on a node that was down when it finished, or after a coordinator was
-        // suspended. Replication stays paused on that node until the next coordinator.
+        // suspended. Replication stays paused on that node until the next rebalance.
         let has_record = |node: &SimulatedNode| {
             let item = || {
                 node.get(NODE_CHANGE_RECORD, self.now)
