@@ -25,7 +25,7 @@ impl StartError {
     }
 
     /// An address or Unix socket cannot be bound.
-    pub fn listen(place: impl Display, options: &str, error: &io::Error) -> Self {
+    pub fn listen(address: impl Display, options: &str, error: &io::Error) -> Self {
         let advice = match error.kind() {
             ErrorKind::AddrInUse => {
                 "; another process uses it: stop that process or choose another address"
@@ -36,7 +36,7 @@ impl StartError {
             ErrorKind::NotFound => "; its directory does not exist",
             _ => "",
         };
-        let text = format!("cannot listen on {place} ({options}): {error}{advice}");
+        let text = format!("cannot listen on {address} ({options}): {error}{advice}");
         match error.kind() {
             ErrorKind::AddrInUse => Self::AddressInUse(text),
             _ => Self::Other(text),

@@ -124,8 +124,8 @@ fn split_quoted(text: &str) -> Option<(&str, &str)> {
 /// Returns the first unescaped position at which `fits` accepts the remaining text.
 fn find_unescaped(text: &str, fits: impl Fn(&str) -> bool) -> Option<usize> {
     let mut is_escaped = false;
-    let mut places = text.char_indices();
-    let found = places.find(|(at, letter)| {
+    let mut positions = text.char_indices();
+    let found = positions.find(|(at, letter)| {
         let is_plain = !is_escaped;
         is_escaped = is_plain && *letter == '\\';
         is_plain && fits(&text[*at..])

@@ -294,7 +294,7 @@ impl Users {
     }
 
     pub fn guest(&self, listener: &str) -> Option<&Identity> {
-        self.passwordless.guest(listener)
+        self.passwordless.anonymous_identity(listener)
     }
 
     /// Returns the name of an existing user as it is spelled in the users file, for logging.

@@ -124,7 +124,7 @@ impl PasswordlessUsers {
 
     /// Returns the identity of anonymous clients on a listener. The most specific pattern wins. `None` if no pattern
     /// matches or the winner allows nothing, in which case clients must authenticate.
-    pub(super) fn guest(&self, listener: &str) -> Option<&Identity> {
+    pub(super) fn anonymous_identity(&self, listener: &str) -> Option<&Identity> {
         let fitting = self
             .anonymous
             .iter()

@@ -153,8 +153,8 @@ fn parse_lines(text: &[u8]) -> Result<UsersFileLines<'_>, UsersFileError> {
                 .next()
                 .ok_or_else(|| wrong("expected user NAME WORD..."))?;
             let set = Permissions::parse(words).map_err(|reason| (Some(number), reason))?;
-            if let Some(place) = name.strip_prefix('*') {
-                lines.anonymous.push((number, place, set));
+            if let Some(listener) = name.strip_prefix('*') {
+                lines.anonymous.push((number, listener, set));
             } else if lines.permissions.insert(name, (number, set)).is_some() {
                 return Err(wrong("this user already has a line"));
             }
@@ -252,7 +252,7 @@ fn parse_after(
             return Err(wrong("this certificate already belongs to a user"));
         }
     }
-    for (number, place, permissions) in anonymous {
+    for (number, listener, permissions) in anonymous {
         let wrong = |reason: &str| (Some(number), reason.to_owned());
         if permissions.may_write_every_key() {
             return Err(wrong(
@@ -260,13 +260,13 @@ fn parse_after(
                  an item; add ~PREFIX*",
             ));
         }
-        let at = ListenerPattern::parse(place).map_err(wrong)?;
+        let at = ListenerPattern::parse(listener).map_err(wrong)?;
         if at == ListenerPattern::Nowhere {
             warnings.push(wrong(
                 "this line has no effect: listeners have an IP address, not a host name",
             ));
         }
-        let client = identity(&format!("*{place}"), permissions, stamp);
+        let client = identity(&format!("*{listener}"), permissions, stamp);
         if !users.passwordless.add_anonymous(at, client) {
             return Err(wrong("this listener already has a line"));
         }

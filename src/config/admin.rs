@@ -78,12 +78,12 @@ impl AdminListen {
         if self.is_local() || *port == 0 {
             return None;
         }
-        let place = match is_any {
+        let authority = match is_any {
             true => host_port::join(&ip?.to_string(), *port),
             false => host_port::join(host, *port),
         };
         let scheme = if is_tls { "https" } else { "http" };
-        Some(format!("{scheme}://{place}/"))
+        Some(format!("{scheme}://{authority}/"))
     }
 
     /// Returns whether only processes on this host can connect.

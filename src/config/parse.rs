@@ -698,8 +698,8 @@ fn written(matches: &ArgMatches, name: &str) -> impl Iterator<Item = (usize, Str
     let is_written = matches.value_source(name) == Some(ValueSource::CommandLine);
     let values = matches.get_raw(name).filter(|_| is_written);
     let values = values.into_iter().flatten().map(OsStr::to_string_lossy);
-    let places = matches.indices_of(name).into_iter().flatten();
-    let written = places.zip(values.map(Cow::into_owned));
+    let positions = matches.indices_of(name).into_iter().flatten();
+    let written = positions.zip(values.map(Cow::into_owned));
     written.collect::<Vec<_>>().into_iter()
 }
 

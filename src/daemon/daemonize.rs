@@ -12,14 +12,14 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode, Stdio};
 
 /// Environment variable that marks the child process. Its value is the parent's process name.
-const MARK: &str = "LARDER_INTERNAL_BACKGROUND";
+const CHILD_VARIABLE: &str = "LARDER_INTERNAL_BACKGROUND";
 
 /// The message that the child writes once clients can connect.
 const READY: &[u8] = b"ready\n";
 
 /// Returns whether this process was started by [`launch`].
 pub(super) fn is_background() -> bool {
-    std::env::var_os(MARK).is_some()
+    std::env::var_os(CHILD_VARIABLE).is_some()
 }
 
 /// Starts this program in the background. Returns once the child is serving clients or has failed.
@@ -29,7 +29,7 @@ pub(super) fn launch(arguments: &[OsString]) -> io::Result<ExitCode> {
     let mut child = Command::new(std::env::current_exe()?)
         .arg0(name)
         .args(rest)
-        .env(MARK, OsStr::from_bytes(process_name.to_bytes()))
+        .env(CHILD_VARIABLE, OsStr::from_bytes(process_name.to_bytes()))
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()?;
@@ -52,7 +52,7 @@ pub(super) fn launch(arguments: &[OsString]) -> io::Result<ExitCode> {
 pub(super) fn detach() {
     // The kernel names a process after the executed file, and `current_exe` resolves a symlink such as `memcached`.
     // Tools like pgrep and killall look for the name of the symlink.
-    let name = std::env::var_os(MARK).and_then(|name| CString::new(name.into_vec()).ok());
+    let name = std::env::var_os(CHILD_VARIABLE).and_then(|name| CString::new(name.into_vec()).ok());
     if let Some(Err(error)) = name.as_deref().map(rustix::thread::set_name) {
         log::warn!("cannot set the process name  error={error}");
     }

@@ -171,9 +171,9 @@ fn serve(
         // Check for seccomp support early: failing after the saved items have been loaded would lose them.
         seccomp::check().map_err(|error| format!("-o drop_privileges: {error}"))?;
     }
-    let (mut opening, admin) = start(&loaded, inherited, &sd_notify)?;
-    let control = Arc::clone(&opening.server().control);
-    let shared = Arc::clone(&opening.server().shared);
+    let (mut starting, admin) = start(&loaded, inherited, &sd_notify)?;
+    let control = Arc::clone(&starting.server().control);
+    let shared = Arc::clone(&starting.server().shared);
     let reload = Reload {
         arguments,
         is_compress_given: loaded.is_given("compress"),
@@ -187,9 +187,9 @@ fn serve(
         .name("larder-signals".to_owned())
         .spawn(move || handle(signals, &control, &shared, reload, &notify))
         .map_err(StartError::system)?;
-    let is_prepared = opening.load(&|| sd_notify.extend_timeout("Loading the snapshot"))
-        && opening.await_nodes(&|| sd_notify.extend_timeout("Waiting for the node list"))
-        && opening.take_items(&|| sd_notify.extend_timeout("Resyncing items from peers"))?;
+    let is_prepared = starting.load(&|| sd_notify.extend_timeout("Loading the snapshot"))
+        && starting.await_nodes(&|| sd_notify.extend_timeout("Waiting for the node list"))
+        && starting.take_items(&|| sd_notify.extend_timeout("Resyncing items from peers"))?;
     if !is_prepared {
         log::info!("stopped during startup");
         sd_notify.stopping();
@@ -198,7 +198,7 @@ fn serve(
     if config.lock_memory {
         privileges::lock_memory();
     }
-    let server = opening.open()?;
+    let server = starting.open()?;
     let watched = watch(&server, &sd_notify)?;
 
     let pid_file = config.pid_file.as_deref().and_then(|path| {
@@ -240,9 +240,9 @@ fn serve(
     }
     // Stop the watchdog first, or it would report the exited threads as stuck.
     drop(watched);
-    let remains = server.stop(stop.graceful);
+    let stopped = server.stop(stop.graceful);
     drop(admin);
-    remains.keep(&|| sd_notify.extend_timeout("Writing the snapshot"));
+    stopped.keep(&|| sd_notify.extend_timeout("Writing the snapshot"));
     drop(pid_file);
     log::info!("stopped");
     Ok(ExitCode::SUCCESS)
@@ -300,14 +300,14 @@ fn start(
     let is_kept = memory.is_some();
     let memory = persistent_memory_file(config, memory, sd_notify)?;
     bound.memory = memory.as_ref().map(File::try_clone).transpose()?;
-    let opening = bound.prepare()?;
+    let starting = bound.prepare()?;
     if let Some(file) = memory.filter(|_| !is_kept) {
         sd_notify.fdstore_add(MEMORY_NAME, file.as_fd());
     }
     for StoredSocket { name, socket } in fd_store.fresh() {
         sd_notify.fdstore_add(&name, socket.as_fd());
     }
-    let server = opening.server();
+    let server = starting.server();
     let admin = admin.map(|admin| {
         let sources = (0..flags::all().count()).map(|index| loaded.source(index).to_string());
         let mut watchdog = server.watchdog();
@@ -316,7 +316,7 @@ fn start(
         admin.start(shared, sources.collect(), Box::new(ask))
     });
     let admin = admin.transpose()?;
-    Ok((opening, admin))
+    Ok((starting, admin))
 }
 
 /// Returns the stored listeners that are still configured. The others are closed first, because they could block the
@@ -334,10 +334,13 @@ fn listeners(
             wanted.extend(server::endpoints(config));
         }
     }
-    if config.keep_listeners && !sd_notify.is_there() {
+    if config.keep_listeners && !sd_notify.is_available() {
         log::warn!("--keep-listeners: no effect without systemd (NOTIFY_SOCKET is not set)");
     }
-    let mut fd_store = FdStore::new(fd_store, config.keeps_listeners() && sd_notify.is_there());
+    let mut fd_store = FdStore::new(
+        fd_store,
+        config.keeps_listeners() && sd_notify.is_available(),
+    );
     let gone = fd_store.close_except(&wanted);
     sd_notify.fdstore_remove(&gone);
     let kept = fd_store.names();
@@ -366,7 +369,7 @@ fn persistent_memory_file(
     if kept.is_some() {
         return Ok(kept);
     }
-    if !sd_notify.is_there() {
+    if !sd_notify.is_available() {
         log::warn!("--keep-memory: no effect without systemd (NOTIFY_SOCKET is not set)");
         return Ok(None);
     }

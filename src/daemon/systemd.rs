@@ -135,23 +135,23 @@ impl SdNotify {
 
     /// Notifies the watchdog while no thread is stuck, until the sender of `stop` is dropped.
     pub(super) fn watch(&self, watchdog: &mut Watchdog, period: Duration, stop: &Receiver<()>) {
-        let mut is_well = true;
+        let mut was_healthy = true;
         let pause = period / CHECKS_PER_PERIOD;
         watchdog.stuck_threads(pause, Instant::now());
         while stop.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
             let stuck = watchdog.stuck_threads(pause, Instant::now()).join(",");
             if stuck.is_empty() {
-                if !is_well {
+                if !was_healthy {
                     log::warn!("all threads respond again");
                     let status = self.serving.lock().clone().unwrap_or_default();
                     self.send(&format!("STATUS={status}\n"));
                 }
                 self.send("WATCHDOG=1\n");
-            } else if is_well {
+            } else if was_healthy {
                 log::warn!("threads are stuck, watchdog not notified  threads={stuck}");
                 self.send(&format!("STATUS=Stuck threads: {stuck}\n"));
             }
-            is_well = stuck.is_empty();
+            was_healthy = stuck.is_empty();
         }
     }
 
@@ -178,7 +178,7 @@ impl SdNotify {
         }
     }
 
-    pub(super) fn is_there(&self) -> bool {
+    pub(super) fn is_available(&self) -> bool {
         self.socket.is_some()
     }
 

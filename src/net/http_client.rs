@@ -12,7 +12,7 @@ const HEADER_COUNT_MAX: usize = 64;
 pub(crate) struct HttpClient {
     tls: OutgoingTls,
     /// Timeout for a request, including its response.
-    request_max: Duration,
+    request_timeout: Duration,
     response_size_max: usize,
     /// Base URL and connection of the last request.
     open: Option<(String, OutgoingStream)>,
@@ -27,12 +27,12 @@ pub(crate) struct HttpResponse {
 impl HttpClient {
     pub(crate) const fn new(
         tls: OutgoingTls,
-        request_max: Duration,
+        request_timeout: Duration,
         response_size_max: usize,
     ) -> Self {
         Self {
             tls,
-            request_max,
+            request_timeout,
             response_size_max,
             open: None,
         }
@@ -46,7 +46,7 @@ impl HttpClient {
         authorization: Option<&str>,
         json: &str,
     ) -> io::Result<HttpResponse> {
-        let until = Instant::now() + self.request_max;
+        let until = Instant::now() + self.request_timeout;
         let open = self.open.take();
         let open = open.filter(|(to, connection)| to == url && connection.is_idle());
         let mut connection = match open {
@@ -258,8 +258,8 @@ mod tests {
         url
     }
 
-    fn client(request_max: Duration) -> HttpClient {
-        HttpClient::new(tls_config(Vec::new(), None).unwrap(), request_max, 100)
+    fn client(request_timeout: Duration) -> HttpClient {
+        HttpClient::new(tls_config(Vec::new(), None).unwrap(), request_timeout, 100)
     }
 
     #[test]

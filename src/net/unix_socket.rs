@@ -67,9 +67,9 @@ fn bind_with_mode(socket: &Socket, address: &SockAddr, mode: u32) -> io::Result<
 pub fn change_owner(path: &Path, user: u32, group: u32) -> io::Result<()> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let file = rustix::fs::open(path, flags, Mode::empty())?;
-    let facts = rustix::fs::fstat(&file)?;
+    let stat = rustix::fs::fstat(&file)?;
     // A socket with another hard link may belong to a different daemon.
-    if FileType::from_raw_mode(facts.st_mode) != FileType::Socket || facts.st_nlink != 1 {
+    if FileType::from_raw_mode(stat.st_mode) != FileType::Socket || stat.st_nlink != 1 {
         let reason = format!("{} is no longer the socket", path.display());
         return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
     }

@@ -196,7 +196,7 @@ impl ServerControl for Arc<RunningServer> {
 
     fn snapshot(&self) -> SnapshotReply {
         let snapshots = self.snapshots.as_ref();
-        snapshots.map_or(SnapshotReply::Off, |snapshots| snapshots.ask())
+        snapshots.map_or(SnapshotReply::Off, |snapshots| snapshots.request())
     }
 
     fn stats(&self) -> ServerStats {
@@ -220,7 +220,7 @@ impl ServerControl for Arc<RunningServer> {
                 refresh_failures: tls.refresh_failures(),
                 not_after_unix_s: tls.not_after_unix_s(),
             }),
-            snapshot: self.snapshots.as_ref().map(|snapshots| snapshots.facts()),
+            snapshot: self.snapshots.as_ref().map(|snapshots| snapshots.stats()),
         }
     }
 }

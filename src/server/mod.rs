@@ -73,7 +73,7 @@ pub struct BoundServer {
     config: Config,
     sockets: Sockets,
     cluster: Option<ListUpdater>,
-    node_access: ReplicationCredentials,
+    replication_credentials: ReplicationCredentials,
     tls: Option<Arc<ServerTls>>,
     /// Certificates of the admin listener. They are refreshed together with `tls`: either both are replaced or neither.
     pub certificates: Option<Arc<ServerTls>>,
@@ -103,7 +103,7 @@ pub struct Server {
     maintenance_beat: Arc<Counter>,
     unix_file: Option<SocketFile>,
     cluster: Option<ClusterThread>,
-    copies: Option<ReplicationThreads>,
+    replication: Option<ReplicationThreads>,
     storage: Storage,
 }
 
@@ -180,7 +180,7 @@ impl Server {
             cluster: ListUpdater::new(&config)?,
             // These files may also be readable only by root.
             storage_secret: StorageSecret::load(&config)?,
-            node_access: ReplicationCredentials::load(&config)?,
+            replication_credentials: ReplicationCredentials::load(&config)?,
             config,
             sockets,
             tls: tls.map(Arc::new),
@@ -235,8 +235,8 @@ impl Server {
         // Stop the handshake threads first, because they hand connections to the workers.
         stop_threads(&control.handshakers, &mut self.handshakers, until);
         stop_threads(&control.workers, &mut self.workers, until);
-        if let Some(copies) = self.copies.take() {
-            copies.finish();
+        if let Some(replication) = self.replication.take() {
+            replication.finish();
         }
         self.stop_helpers = None;
         join(self.helpers.drain(..));
@@ -246,7 +246,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        let was_replicating = self.copies.is_some();
+        let was_replicating = self.replication.is_some();
         self.halt(false);
         // Replication is still running here only if startup was aborted. The items are about to be saved again, so the
         // replication state must be saved with them.
@@ -286,7 +286,7 @@ impl BoundServer {
             mut config,
             sockets,
             mut cluster,
-            node_access,
+            replication_credentials,
             tls,
             certificates,
             memory,
@@ -351,7 +351,7 @@ impl BoundServer {
             maintenance_beat: Arc::default(),
             unix_file: sockets.unix_file,
             cluster: None,
-            copies: None,
+            replication: None,
             storage,
         };
         let mut starting = StartingServer {
@@ -363,7 +363,7 @@ impl BoundServer {
             stopped,
             logins,
             cluster,
-            node_access,
+            replication_credentials,
         };
         starting.start_maintenance()?;
         Ok(starting)

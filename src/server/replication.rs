@@ -62,12 +62,12 @@ impl ReplicationCredentials {
     /// Must be called before privileges are dropped.
     pub(super) fn load(config: &Config) -> Result<Self, StartError> {
         let settings = &config.cluster.copies_credentials;
-        credentials(settings).check_modes("other nodes");
+        credential_files(settings).check_modes("other nodes");
         Self::read(settings)
     }
 
     fn read(settings: &ClientCredentials) -> Result<Self, StartError> {
-        let (files, user) = (credentials(settings), settings.user.as_ref());
+        let (files, user) = (credential_files(settings), settings.user.as_ref());
         let password = files.password()?;
         Ok(Self {
             login: user.map(|user| Zeroizing::new([user, " ", &password].concat())),
@@ -80,7 +80,7 @@ impl ReplicationCredentials {
     }
 }
 
-const fn credentials(settings: &ClientCredentials) -> CredentialFiles<'_> {
+const fn credential_files(settings: &ClientCredentials) -> CredentialFiles<'_> {
     CredentialFiles {
         settings,
         option: "--copies",
@@ -89,7 +89,7 @@ const fn credentials(settings: &ClientCredentials) -> CredentialFiles<'_> {
 
 /// Handle to the replication threads. Dropping it stops them.
 pub(super) struct ReplicationThreads {
-    exchange: Arc<Replicator>,
+    replicator: Arc<Replicator>,
     stop: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -97,7 +97,7 @@ pub(super) struct ReplicationThreads {
 struct Replicator {
     shared: Arc<Shared>,
     /// The credentials that were last read successfully. The files may be unreadable once privileges are dropped.
-    access: Mutex<ReplicationCredentials>,
+    credentials: Mutex<ReplicationCredentials>,
     is_starting: AtomicBool,
 }
 
@@ -105,7 +105,7 @@ impl ReplicationThreads {
     /// Starts replication. Returns `None` without `--copies`.
     pub(super) fn start(
         shared: &Arc<Shared>,
-        access: ReplicationCredentials,
+        credentials: ReplicationCredentials,
     ) -> Result<Option<Self>, StartError> {
         if shared
             .start_copies(RandomState::new().hash_one(0))
@@ -113,35 +113,39 @@ impl ReplicationThreads {
         {
             return Ok(None);
         }
-        let exchange = Arc::new(Replicator {
+        let replicator = Arc::new(Replicator {
             shared: Arc::clone(shared),
-            access: Mutex::new(access),
+            credentials: Mutex::new(credentials),
             is_starting: AtomicBool::new(true),
         });
-        let ((stop, stopped), own) = (crossbeam_channel::bounded(0), Arc::clone(&exchange));
+        let (stop, stopped) = crossbeam_channel::bounded(0);
+        let own = Arc::clone(&replicator);
         let thread = spawn("larder-copies".to_owned(), move || own.run(&stopped))?;
         Ok(Some(Self {
-            exchange,
+            replicator,
             stop: Some(stop),
             thread: Some(thread),
         }))
     }
 
     /// Waits for the initial sync from the peers, or for its deadline. Returns false if `may_continue` aborts the wait.
-    pub(super) fn await_items(&self, may_continue: &dyn Fn() -> bool) -> bool {
-        let (shared, begun) = (&self.exchange.shared, Instant::now());
-        let Some(copies) = shared.copies.get() else {
+    pub(super) fn await_initial_sync(&self, may_continue: &dyn Fn() -> bool) -> bool {
+        let (shared, begun) = (&self.replicator.shared, Instant::now());
+        let Some(replication) = shared.copies.get() else {
             return true;
         };
-        while !copies.links.is_filled() && begun.elapsed() < INITIAL_SYNC_TIMEOUT {
+        while !replication.links.is_filled() && begun.elapsed() < INITIAL_SYNC_TIMEOUT {
             if !may_continue() {
                 return false;
             }
             thread::sleep(INTERVAL);
         }
-        self.exchange.is_starting.store(false, Ordering::Relaxed);
-        let (items, seconds) = (copies.links.taken_count(), begun.elapsed().as_secs_f64());
-        if !copies.links.is_filled() {
+        self.replicator.is_starting.store(false, Ordering::Relaxed);
+        let (items, seconds) = (
+            replication.links.taken_count(),
+            begun.elapsed().as_secs_f64(),
+        );
+        if !replication.links.is_filled() {
             log::warn!(
                 "replication: serving clients before the resync is complete  items={items} seconds={seconds:.1}"
             );
@@ -155,8 +159,9 @@ impl ReplicationThreads {
 
     /// Gives the peers time to receive the last changes. Call it after the last client request has been executed.
     pub(super) fn finish(self) {
-        let (shared, begun) = (&self.exchange.shared, Instant::now());
-        let is_pending = |copies: &NodeCopies| !copies.links.is_confirmed(shared.clock.uptime());
+        let (shared, begun) = (&self.replicator.shared, Instant::now());
+        let is_pending =
+            |replication: &NodeCopies| !replication.links.is_confirmed(shared.clock.uptime());
         while shared.copies.get().is_some_and(is_pending) && begun.elapsed() < FINAL_SYNC_TIMEOUT {
             thread::sleep(POLL_INTERVAL);
         }
@@ -177,7 +182,7 @@ fn pause(stopped: &Receiver<()>, time: Duration) -> bool {
 
 impl Replicator {
     fn run(&self, stopped: &Receiver<()>) {
-        let Some(copies) = self.shared.copies.get() else {
+        let Some(replication) = self.shared.copies.get() else {
             return;
         };
         thread::scope(|scope| {
@@ -185,29 +190,32 @@ impl Replicator {
             let mut threads: Vec<(Node, Sender<()>)> = Vec::new();
             let mut time = Duration::ZERO;
             while pause(stopped, time) {
-                let has_more = self.shared.maintain_copies(copies);
+                let has_more = self.shared.maintain_copies(replication);
                 time = if has_more { Duration::ZERO } else { INTERVAL };
                 if threads
                     .iter()
                     .map(|(node, _)| node)
-                    .eq(copies.links.other_nodes().iter())
+                    .eq(replication.links.other_nodes().iter())
                 {
                     continue;
                 }
                 let mut before = std::mem::take(&mut threads);
-                for node in copies.links.other_nodes() {
+                for node in replication.links.other_nodes() {
                     if let Some(index) = before.iter().position(|(other, _)| *other == node) {
                         threads.push(before.swap_remove(index));
                         continue;
                     }
                     let ((stop, stopped), other) = (crossbeam_channel::bounded(0), node.clone());
                     let thread = Builder::new().name("larder-link".to_owned());
-                    match thread.spawn_scoped(scope, move || self.follow(copies, &other, &stopped))
-                    {
+                    match thread.spawn_scoped(scope, move || {
+                        self.sync_with_peer(replication, &other, &stopped)
+                    }) {
                         Ok(_) => threads.push((node, stop)),
-                        Err(error) => {
-                            record_peer_error(copies, &node, Some(format!("no thread: {error}")))
-                        }
+                        Err(error) => record_peer_error(
+                            replication,
+                            &node,
+                            Some(format!("no thread: {error}")),
+                        ),
                     }
                 }
             }
@@ -215,8 +223,8 @@ impl Replicator {
     }
 
     /// Body of a peer's thread: sends that peer the requests for every replication rule.
-    fn follow(&self, copies: &NodeCopies, node: &Node, stopped: &Receiver<()>) {
-        let (shared, links) = (&*self.shared, &copies.links);
+    fn sync_with_peer(&self, replication: &NodeCopies, node: &Node, stopped: &Receiver<()>) {
+        let (shared, links) = (&*self.shared, &replication.links);
         let (mut connection, mut time) = (None, Duration::ZERO);
         while pause(stopped, time) {
             time = IDLE_INTERVAL;
@@ -226,8 +234,12 @@ impl Replicator {
                     connection = None;
                     break;
                 };
-                let reply = self.ask(&mut connection, node, &request);
-                record_peer_error(copies, node, reply.as_ref().err().map(ToString::to_string));
+                let reply = self.send_request(&mut connection, node, &request);
+                record_peer_error(
+                    replication,
+                    node,
+                    reply.as_ref().err().map(ToString::to_string),
+                );
                 if reply.as_ref().is_ok_and(CopyReply::is_sharing) {
                     time = time.min(INTERVAL);
                 }
@@ -236,11 +248,11 @@ impl Replicator {
                 }
             }
         }
-        copies.errors.lock().retain(|(other, _)| other != node);
+        replication.errors.lock().retain(|(other, _)| other != node);
     }
 
     /// Sends one request, connecting first if necessary. The connection is closed after an error.
-    fn ask(
+    fn send_request(
         &self,
         open: &mut Option<PeerConnection>,
         node: &Node,
@@ -250,10 +262,10 @@ impl Replicator {
             Some(connection) => connection,
             None => self.connect(node)?,
         };
-        connection.has_copies =
-            connection.has_copies || connection.exchange(&[], PEER_TIMEOUT)?.is_some();
+        connection.has_replication =
+            connection.has_replication || connection.exchange(&[], PEER_TIMEOUT)?.is_some();
         let mut reply = CopyReply::OtherSettings;
-        if connection.has_copies {
+        if connection.has_replication {
             let is_starting = self.is_starting.load(Ordering::Relaxed);
             let time = if is_starting {
                 INITIAL_SYNC_REQUEST_TIMEOUT
@@ -270,25 +282,25 @@ impl Replicator {
     }
 
     fn connect(&self, node: &Node) -> io::Result<PeerConnection> {
-        if let Ok(access) =
+        if let Ok(credentials) =
             ReplicationCredentials::read(&self.shared.start_config.cluster.copies_credentials)
         {
-            *self.access.lock() = access;
+            *self.credentials.lock() = credentials;
         }
-        let access = self.access.lock().clone();
+        let credentials = self.credentials.lock().clone();
         let host = node
             .ip()
             .map_or_else(|| node.name().to_owned(), |ip| ip.to_string());
-        let tls = access.tls.as_ref().map(|tls| (tls, node.name()));
+        let tls = credentials.tls.as_ref().map(|tls| (tls, node.name()));
         let stream =
             OutgoingStream::connect(&host, node.port(), tls, Instant::now() + PEER_TIMEOUT)?;
         let mut connection = PeerConnection {
             stream: BufReader::new(stream),
-            has_copies: false,
+            has_replication: false,
         };
         // Authenticate only if the peer demands it. The credentials are sent as a `set`, so a peer without
         // authentication would store the password as an item.
-        match (connection.exchange(&[], PEER_TIMEOUT), &access.login) {
+        match (connection.exchange(&[], PEER_TIMEOUT), &credentials.login) {
             (Err(error), Some(login)) if error.kind() == io::ErrorKind::PermissionDenied => {
                 let mut request = Zeroizing::new(Vec::with_capacity(login.len() + 32));
                 replication::login(&mut request, login.as_bytes());
@@ -297,15 +309,15 @@ impl Replicator {
                     .then_some(())
                     .ok_or_else(|| refusal(&line))?;
             }
-            (greeting, _) => connection.has_copies = greeting?.is_some(),
+            (greeting, _) => connection.has_replication = greeting?.is_some(),
         }
         Ok(connection)
     }
 }
 
 /// Records a peer's current error, and logs when the peer starts failing and when it recovers.
-fn record_peer_error(copies: &NodeCopies, node: &Node, error: Option<String>) {
-    let mut errors = copies.errors.lock();
+fn record_peer_error(replication: &NodeCopies, node: &Node, error: Option<String>) {
+    let mut errors = replication.errors.lock();
     let (name, port) = (node.name(), node.port());
     match (errors.iter().position(|(other, _)| other == node), error) {
         (None, None) => {}
@@ -324,7 +336,7 @@ fn record_peer_error(copies: &NodeCopies, node: &Node, error: Option<String>) {
 struct PeerConnection {
     stream: BufReader<OutgoingStream>,
     /// The peer has answered the empty probe message, which shows that it has replication enabled.
-    has_copies: bool,
+    has_replication: bool,
 }
 
 impl PeerConnection {

@@ -39,7 +39,7 @@ pub struct StartingServer {
     pub(super) stopped: Receiver<()>,
     pub(super) logins: Receiver<HashRequest>,
     pub(super) cluster: Option<ListUpdater>,
-    pub(super) node_access: ReplicationCredentials,
+    pub(super) replication_credentials: ReplicationCredentials,
 }
 
 impl StartingServer {
@@ -86,15 +86,16 @@ impl StartingServer {
     /// second. Returns false if shutdown was requested, in which case the caller should drop the server.
     pub fn take_items(&mut self, progress: &dyn Fn()) -> Result<bool, StartError> {
         let server = &mut self.server;
-        server.copies = ReplicationThreads::start(&server.shared, self.node_access.clone())?;
+        server.replication =
+            ReplicationThreads::start(&server.shared, self.replication_credentials.clone())?;
         let may_continue = || {
             progress();
             server.requests.is_empty()
         };
         Ok(server
-            .copies
+            .replication
             .as_ref()
-            .is_none_or(|copies| copies.await_items(&may_continue)))
+            .is_none_or(|replication| replication.await_initial_sync(&may_continue)))
     }
 
     /// Starts the threads that serve clients.
@@ -113,7 +114,7 @@ impl StartingServer {
         let (mut datagrams, listeners): (Vec<_>, Vec<_>) = self
             .listeners
             .into_iter()
-            .partition(|listener| matches!(listener.info.place, BoundAddress::Udp(_)));
+            .partition(|listener| matches!(listener.info.bound_address, BoundAddress::Udp(_)));
         let inboxes = self.worker_inboxes.into_iter().zip(&mut contexts);
         for (index, (inbox, context)) in inboxes.enumerate() {
             // Distribute the UDP sockets evenly among the workers.

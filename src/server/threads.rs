@@ -34,10 +34,10 @@ pub(super) fn join(threads: impl IntoIterator<Item = JoinHandle<()>>) {
     }
 }
 
-/// Joins a thread, but gives up and logs an error if it has not exited within `time_max`.
-pub(super) fn join_within(thread: JoinHandle<()>, time_max: Duration) {
+/// Joins a thread, but gives up and logs an error if it has not exited within `timeout`.
+pub(super) fn join_within(thread: JoinHandle<()>, timeout: Duration) {
     let begun = Instant::now();
-    while !thread.is_finished() && begun.elapsed() < time_max {
+    while !thread.is_finished() && begun.elapsed() < timeout {
         thread::sleep(POLL_INTERVAL);
     }
     let name = name_of(&thread);

@@ -10,7 +10,7 @@ use super::atomic_file;
 /// Error message for a line that is not valid UTF-8.
 pub(crate) const NOT_UTF_8: &str = "not UTF-8; save the file as UTF-8";
 
-const MARK: &[u8] = b"\xef\xbb\xbf";
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// Reads a file of at most `size_max` bytes, and normalizes it to UTF-8 with `\n` line endings. Invalid UTF-8 is left
 /// unchanged, because it may be inside a comment. The buffer is zeroed on drop, as the file can hold secrets.
@@ -36,8 +36,8 @@ pub(crate) fn clean(bytes: Zeroizing<Vec<u8>>) -> io::Result<Zeroizing<Vec<u8>>>
         Some(unit) => decode_utf_16(&bytes, unit)?,
         None => bytes,
     };
-    if text.starts_with(MARK) {
-        text.drain(..MARK.len());
+    if text.starts_with(BYTE_ORDER_MARK) {
+        text.drain(..BYTE_ORDER_MARK.len());
     }
     let mut last = 0;
     text.retain_mut(|byte| {

@@ -406,13 +406,13 @@ fn natural_order(mut name: &str) -> Vec<(&str, Option<u64>)> {
 
 /// "A Fast, Minimal Memory, Consistent Hash Algorithm", Lamping and Veach 2014, in integer arithmetic.
 fn jump_hash(mut hash: u64, count: usize) -> usize {
-    let (mut place, mut next) = (0, 0);
+    let (mut bucket, mut next) = (0, 0);
     while next < count as u64 {
-        place = next;
+        bucket = next;
         hash = hash.wrapping_mul(2_862_933_555_777_941_757).wrapping_add(1);
-        next = ((place + 1) << 31) / ((hash >> 33) + 1);
+        next = ((bucket + 1) << 31) / ((hash >> 33) + 1);
     }
-    usize::try_from(place).unwrap_or(0)
+    usize::try_from(bucket).unwrap_or(0)
 }
 
 /// Digests per node in libmemcached's weighted ketama. It calculates with 32-bit floats, so for some node counts a

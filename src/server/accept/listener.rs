@@ -46,13 +46,13 @@ impl Sockets {
         let explicit = config.listen_is_explicit();
         let mut bind = |kind, address, listen: &Listen| {
             let (socket, bound) = bind_ip(kind, address, config, fd_store)?;
-            let (place, tls) = match kind {
+            let (bound_address, tls) = match kind {
                 Type::STREAM => (BoundAddress::Tcp(bound), config.tls_of(listen)),
                 _ => (BoundAddress::Udp(bound), None),
             };
             listeners.push(Listener {
                 socket: socket.into(),
-                info: ListenerInfo::new(place, dialect(listen.protocol), tls),
+                info: ListenerInfo::new(bound_address, dialect(listen.protocol), tls),
             });
             Ok(bound)
         };
@@ -68,10 +68,10 @@ impl Sockets {
             let bound = fd_store.unix(path, config.unix_mode(), config.backlog);
             let (socket, file) =
                 bound.map_err(|error| StartError::listen(path.display(), "-s", &error))?;
-            let place = BoundAddress::Unix(path.clone());
+            let bound_address = BoundAddress::Unix(path.clone());
             listeners.push(Listener {
                 socket: socket.into(),
-                info: ListenerInfo::new(place, dialect(Some(config.protocol)), None),
+                info: ListenerInfo::new(bound_address, dialect(Some(config.protocol)), None),
             });
             unix_file = file;
         }
@@ -100,8 +100,11 @@ impl Sockets {
 
     /// The bound TCP addresses, in configuration order.
     pub(in crate::server) fn tcp_addresses(&self) -> Vec<SocketAddr> {
-        let places = self.listeners.iter().map(|listener| &listener.info.place);
-        let addresses = places.filter_map(|place| match place {
+        let bound_addresses = self
+            .listeners
+            .iter()
+            .map(|listener| &listener.info.bound_address);
+        let addresses = bound_addresses.filter_map(|bound_address| match bound_address {
             BoundAddress::Tcp(address) => Some(*address),
             BoundAddress::Udp(_) | BoundAddress::Unix(_) => None,
         });
@@ -110,8 +113,11 @@ impl Sockets {
 
     /// The bound UDP addresses, in configuration order.
     pub(in crate::server) fn udp_addresses(&self) -> Vec<SocketAddr> {
-        let places = self.listeners.iter().map(|listener| &listener.info.place);
-        let addresses = places.filter_map(|place| match place {
+        let bound_addresses = self
+            .listeners
+            .iter()
+            .map(|listener| &listener.info.bound_address);
+        let addresses = bound_addresses.filter_map(|bound_address| match bound_address {
             BoundAddress::Udp(address) => Some(*address),
             BoundAddress::Tcp(_) | BoundAddress::Unix(_) => None,
         });

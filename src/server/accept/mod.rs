@@ -62,7 +62,7 @@ enum Halt {
     /// The accept queue is empty.
     Empty,
     /// `ACCEPT_COUNT_MAX` connections were accepted from this listener, so the other listeners are served first.
-    TurnEnded,
+    BatchLimit,
     /// The connection limit is reached.
     Full,
     /// `accept` failed, for example for lack of descriptors. No event reports the recovery, so it is retried on a
@@ -151,7 +151,7 @@ impl Acceptor {
             }
             match self.accept_some(index) {
                 Halt::Empty => self.ready[index] = false,
-                Halt::TurnEnded => poll_timeout = Some(Duration::ZERO),
+                Halt::BatchLimit => poll_timeout = Some(Duration::ZERO),
                 Halt::Full => return None,
                 Halt::Failed => return Some(Duration::from_millis(ACCEPT_PAUSE_MS)),
             }
@@ -196,7 +196,7 @@ impl Acceptor {
                 Err(error) => return self.pause(&error.into()),
             }
         }
-        Halt::TurnEnded
+        Halt::BatchLimit
     }
 
     /// Rejects one client with the spare descriptor. Returns the reason to stop accepting, if any.
@@ -248,7 +248,7 @@ impl Acceptor {
             server.connection_limit.admit();
         }
         let listener = Arc::clone(&self.listeners[index].info);
-        let local = match &listener.place {
+        let local = match &listener.bound_address {
             // The listener has a wildcard address, so ask the kernel for this connection's local address.
             BoundAddress::Tcp(address) if address.ip().is_unspecified() => {
                 rustix::net::getsockname(&socket).ok()

@@ -19,10 +19,10 @@ const KEPT_COUNT_MAX: usize = 2 * KEPT_COUNT;
 
 /// Time in which a client above the connection limit must send its first command, in seconds. The clock counts whole
 /// seconds, so a client gets at least one second.
-const SILENT_MAX_S: u32 = 2;
+const FIRST_COMMAND_TIMEOUT_S: u32 = 2;
 
 /// Idle timeout of an operator, in seconds. `larder top` sends a command every second.
-const IDLE_MAX_S: u32 = 10;
+const IDLE_TIMEOUT_S: u32 = 10;
 
 /// Interval at which the timeouts are checked.
 pub(in crate::server) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -55,12 +55,12 @@ impl OperatorAccess {
         // Once a connection is closed, this list holds the only reference to it.
         self.clients.retain(|client| Arc::strong_count(client) > 1);
         for client in &self.clients {
-            let (since_s, max_s) = if is_silent(client) {
-                (client.accepted.now_s, SILENT_MAX_S)
+            let (since_s, timeout_s) = if is_silent(client) {
+                (client.accepted.now_s, FIRST_COMMAND_TIMEOUT_S)
             } else {
-                (client.active_s(), IDLE_MAX_S)
+                (client.active_s(), IDLE_TIMEOUT_S)
             };
-            if now_s.saturating_sub(since_s) >= max_s && !client.close_requested() {
+            if now_s.saturating_sub(since_s) >= timeout_s && !client.close_requested() {
                 server.close_client(client);
             }
         }

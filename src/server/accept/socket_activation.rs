@@ -87,7 +87,7 @@ fn add(
     }
     let mut protocol = Some(config.protocol);
     let mut tls = None;
-    let place = match bound.as_socket() {
+    let bound_address = match bound.as_socket() {
         Some(address) if is_stream => {
             // Accepted sockets inherit these two options.
             keepalive::configure(&socket, config.tcp_keepalive_s)?;
@@ -107,7 +107,7 @@ fn add(
     };
     sockets.listeners.push(Listener {
         socket: socket.into(),
-        info: ListenerInfo::new(place, dialect(protocol), tls),
+        info: ListenerInfo::new(bound_address, dialect(protocol), tls),
     });
     Ok(())
 }
@@ -132,9 +132,9 @@ fn check_missing(
         }
     }
     if let Some(wanted) = &config.unix_socket {
-        let wanted_place = BoundAddress::Unix(wanted.clone());
+        let wanted_address = BoundAddress::Unix(wanted.clone());
         let mut listeners = sockets.listeners.iter();
-        if !listeners.any(|listener| listener.info.place == wanted_place) {
+        if !listeners.any(|listener| listener.info.bound_address == wanted_address) {
             return missing(format!("-s {}", wanted.display()));
         }
     }
@@ -153,7 +153,7 @@ fn open_addresses(config: &Config, sockets: &Sockets) -> Option<String> {
     let is_open =
         |listener: &&Listener| listener.info.tls.is_none_or(|mode| mode < verify::REQUIRE);
     let streams = sockets.listeners.iter().filter(is_open);
-    let streams = streams.filter_map(|listener| match listener.info.place {
+    let streams = streams.filter_map(|listener| match listener.info.bound_address {
         BoundAddress::Tcp(address) => Some(address),
         BoundAddress::Udp(_) | BoundAddress::Unix(_) => None,
     });

@@ -100,7 +100,7 @@ impl HandshakeThread {
             }
             for _ in 0..HANDSHAKE_COUNT_MAX {
                 if let Some(key) = self.queue.pop_front() {
-                    self.run_turn(key);
+                    self.advance_handshake(key);
                 }
             }
             self.close_timed_out();
@@ -173,7 +173,7 @@ impl HandshakeThread {
         }
     }
 
-    fn run_turn(&mut self, key: usize) {
+    fn advance_handshake(&mut self, key: usize) {
         let Some(handshake) = self.handshakes.get_mut(key) else {
             return;
         };

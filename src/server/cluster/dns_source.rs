@@ -37,7 +37,7 @@ pub(super) struct DnsSource {
     /// require TLS too, and would count the plaintext request as a failed handshake.
     tls: bool,
     /// Error of the last lookup, which is already logged.
-    trouble: Option<String>,
+    problem: Option<String>,
     next_lookup: Instant,
 }
 
@@ -66,7 +66,7 @@ impl DnsSource {
             names,
             config: cluster.clone(),
             tls: config.tls.enabled,
-            trouble: None,
+            problem: None,
             next_lookup: Instant::now(),
         })
     }
@@ -74,7 +74,7 @@ impl DnsSource {
     /// Time until the next lookup.
     fn pause(&self, last: Option<&NodeList>) -> Duration {
         let interval = Duration::from_secs(self.config.dns_interval_s.into());
-        interval.min(match (&self.trouble, last) {
+        interval.min(match (&self.problem, last) {
             (None, _) => interval,
             (Some(_), Some(last)) if last.nodes().iter().all(|node| node.ip().is_some()) => {
                 RETRY_INTERVAL
@@ -136,7 +136,7 @@ impl DnsSource {
             }
         }
         missing.sort();
-        let trouble = missing.first().map(|first| {
+        let problem = missing.first().map(|first| {
             let missing = missing.len();
             format!(
                 "{missing} of {count} hosts have no address, listing those with a known one: {first}"
@@ -155,7 +155,7 @@ impl DnsSource {
         }
         let now_unix_s = unix_us() / 1_000_000;
         let node_list = next_document(nodes, last, &others, now_unix_s);
-        Ok((node_list.map_err(|error| error.to_string())?, trouble))
+        Ok((node_list.map_err(|error| error.to_string())?, problem))
     }
 }
 
@@ -171,18 +171,18 @@ impl NodeSource for DnsSource {
             Some(Err(error)) => log::error!("cluster: keeping the old names: {error}"),
         }
         if Instant::now() >= self.next_lookup {
-            let trouble = match self.look_up(list.last.as_ref(), endpoint.node()) {
-                Ok((new, trouble)) => {
+            let problem = match self.look_up(list.last.as_ref(), endpoint.node()) {
+                Ok((new, problem)) => {
                     list.publish(new, endpoint);
-                    trouble
+                    problem
                 }
                 Err(error) => Some(format!("no new list: {}: {error}", self.subject)),
             };
             // Log an error only when it first occurs or changes.
-            if let Some(trouble) = trouble.as_ref().filter(|_| trouble != self.trouble) {
-                log::warn!("cluster: {trouble}; will retry");
+            if let Some(problem) = problem.as_ref().filter(|_| problem != self.problem) {
+                log::warn!("cluster: {problem}; will retry");
             }
-            self.trouble = trouble;
+            self.problem = problem;
             self.next_lookup = Instant::now() + self.pause(list.last.as_ref());
         }
         let left = self.next_lookup.saturating_duration_since(Instant::now());

@@ -74,7 +74,7 @@ pub(super) struct EtcdList {
     last_read_failed: bool,
     /// The distinct errors of the current etcd outage. Several errors can alternate, so all are remembered in order to
     /// log each only once.
-    troubles: Vec<EtcdError>,
+    logged_errors: Vec<EtcdError>,
 }
 
 impl EtcdList {
@@ -94,7 +94,7 @@ impl EtcdList {
             load: NodeLoad::default(),
             next_load: Instant::now(),
             last_read_failed: false,
-            troubles: Vec::new(),
+            logged_errors: Vec::new(),
         })
     }
 
@@ -123,7 +123,7 @@ impl EtcdList {
                 "cluster: no node is listed yet, clients wait: start a node without --standby"
             );
         }
-        self.note(list, endpoint, changed.and(renewed).err());
+        self.record_error(list, endpoint, changed.and(renewed).err());
     }
 
     /// Applies an edit to the list, retrying if another node changes it concurrently. Checks
@@ -288,16 +288,22 @@ impl EtcdList {
     }
 
     /// Records the current etcd error. Logs each distinct error once, and logs the recovery.
-    fn note(&mut self, list: &ServedList, endpoint: &ConfigEndpoint, trouble: Option<EtcdError>) {
-        endpoint.set_trouble(trouble.as_ref().map(ToString::to_string));
-        let Some(error) = trouble else {
-            if !self.troubles.is_empty() {
+    fn record_error(
+        &mut self,
+        list: &ServedList,
+        endpoint: &ConfigEndpoint,
+        error: Option<EtcdError>,
+    ) {
+        endpoint.set_trouble(error.as_ref().map(ToString::to_string));
+        let Some(error) = error else {
+            if !self.logged_errors.is_empty() {
                 log::info!("cluster: etcd is reachable again");
-                self.troubles.clear();
+                self.logged_errors.clear();
             }
             return;
         };
-        if self.troubles.contains(&error) || self.troubles.len() == LOGGED_ERROR_COUNT_MAX {
+        if self.logged_errors.contains(&error) || self.logged_errors.len() == LOGGED_ERROR_COUNT_MAX
+        {
             return;
         }
         match list.last {
@@ -307,7 +313,7 @@ impl EtcdList {
             Some(_) => log::error!("cluster: {error}"),
             None => log::error!("cluster: no list of nodes yet, clients wait: {error}"),
         }
-        self.troubles.push(error);
+        self.logged_errors.push(error);
     }
 
     fn update_node_states(
@@ -376,7 +382,7 @@ impl NodeSource for EtcdList {
         });
         match done {
             Ok(()) | Err(EtcdError::Stale) => {}
-            Err(error) => self.note(list, endpoint, Some(error)),
+            Err(error) => self.record_error(list, endpoint, Some(error)),
         }
     }
 
@@ -385,7 +391,7 @@ impl NodeSource for EtcdList {
         let edit = ListEdit::Leave(endpoint.node().clone());
         let left = self.change(list, endpoint, &edit, &|| true);
         let is_left = left.is_ok();
-        self.note(list, endpoint, left.err());
+        self.record_error(list, endpoint, left.err());
         is_left
     }
 

@@ -7,7 +7,7 @@
 //! Format of an encrypted snapshot:
 //!
 //! ```text
-//!   mark 16 | salt 32 | id of the key 16 | part | part | ...
+//!   magic 16 | salt 32 | id of the key 16 | part | part | ...
 //!   part    encrypted content, 64 KiB except in the last part | tag 16
 //! ```
 
@@ -39,7 +39,7 @@ pub(in crate::server) const TAG_SIZE: usize = 16;
 
 pub(in crate::server) const NONCE_SIZE: usize = 12;
 
-const MARK: &[u8; 16] = b"larder aes 0001\n";
+const MAGIC: &[u8; 16] = b"larder aes 0001\n";
 
 /// Size of the file header: magic, salt and key id.
 const HEAD_SIZE: usize = 64;
@@ -186,7 +186,7 @@ impl PartWriter {
     /// The file header, which must be written first.
     pub(in crate::server) fn head(&self) -> Vec<u8> {
         let KeyId { salt, id } = self.cipher.id;
-        [&MARK[..], &salt, &id].concat()
+        [&MAGIC[..], &salt, &id].concat()
     }
 
     /// Adds plaintext, and returns the encrypted parts that it has completed, if any.
@@ -239,8 +239,8 @@ pub(in crate::server) fn cipher_of(
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
         other => other?,
     }
-    let (mark, rest) = head.split_at(MARK.len());
-    if mark != MARK {
+    let (magic, rest) = head.split_at(MAGIC.len());
+    if magic != MAGIC {
         return Ok(None);
     }
     let mut id = KeyId {

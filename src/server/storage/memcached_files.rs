@@ -125,8 +125,8 @@ pub(in crate::server) fn is_extstore_file(file: &File) -> io::Result<bool> {
 /// Must be called before larderd locks the file, because NFS turns that lock into a record lock.
 pub(in crate::server) fn check_extstore_unused(path: &Path) -> io::Result<()> {
     let is_locked = |file: File| {
-        let holder = fcntl_getlk(file, &Flock::from(FlockType::WriteLock));
-        matches!(holder, Ok(Some(_)))
+        let conflicting_lock = fcntl_getlk(file, &Flock::from(FlockType::WriteLock));
+        matches!(conflicting_lock, Ok(Some(_)))
     };
     if path.is_file() && File::open(path).is_ok_and(is_locked) {
         let text =

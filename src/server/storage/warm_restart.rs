@@ -39,10 +39,10 @@ use crate::time::{Clock, Now, unix_us};
 use crate::util::atomic_file;
 
 /// The magic of FILE. It must never change, because older versions would refuse to start.
-const MARK: &[u8; 16] = b"larder memory 1\n";
+const MAGIC: &[u8; 16] = b"larder memory 1\n";
 
 /// The magic of FILE.meta, which is followed by the format number.
-const META_MARK: &[u8; 12] = b"larder meta ";
+const META_MAGIC: &[u8; 12] = b"larder meta ";
 
 /// Increase this number when the format of FILE.meta or of the pages changes, and keep reading the earlier formats.
 const FORMAT: &[u8; 4] = b"003\n";
@@ -229,7 +229,7 @@ impl MemoryFile {
         let mut generation = Generation::default();
         getrandom::fill(&mut generation).map_err(|error| self.location.fail(error))?;
         let no_meta = 0_u64.to_le_bytes();
-        let header = [MARK.as_slice(), &generation, &no_meta].concat();
+        let header = [MAGIC.as_slice(), &generation, &no_meta].concat();
         let written = self.file.write_all_at(&header, 0);
         written.map_err(|error| self.location.fail(error))?;
         self.header = Some(MemoryFileHeader {
@@ -436,17 +436,17 @@ pub(in crate::server) fn no_memory(error: io::Error) -> StartError {
 }
 
 fn is_meta_ours(meta: &Path) -> bool {
-    let mut mark = [0; META_MARK.len()];
-    let read = File::open(meta).and_then(|file| file.read_exact_at(&mut mark, 0));
-    read.is_ok() && mark == *META_MARK
+    let mut magic = [0; META_MAGIC.len()];
+    let read = File::open(meta).and_then(|file| file.read_exact_at(&mut magic, 0));
+    read.is_ok() && magic == *META_MAGIC
 }
 
 fn read_header(file: &File) -> Option<MemoryFileHeader> {
-    let mut bytes = [0; MARK.len() + size_of::<Generation>() + size_of::<u64>()];
+    let mut bytes = [0; MAGIC.len() + size_of::<Generation>() + size_of::<u64>()];
     file.read_exact_at(&mut bytes, 0).ok()?;
-    let (mark, rest) = bytes.split_first_chunk::<{ MARK.len() }>()?;
+    let (magic, rest) = bytes.split_first_chunk::<{ MAGIC.len() }>()?;
     let (generation, rest) = rest.split_first_chunk()?;
-    (mark == MARK).then_some(MemoryFileHeader {
+    (magic == MAGIC).then_some(MemoryFileHeader {
         generation: *generation,
         meta_at: u64::from_le_bytes(*rest.first_chunk()?),
     })
@@ -457,7 +457,7 @@ fn unix_s() -> i64 {
 }
 
 fn encode(meta: &Meta) -> postcard::Result<Vec<u8>> {
-    let mut bytes = [META_MARK.as_slice(), FORMAT].concat();
+    let mut bytes = [META_MAGIC.as_slice(), FORMAT].concat();
     bytes.extend(postcard::to_allocvec(&(meta, &meta.store.dictionaries))?);
     let digest = digest(&SHA256, &bytes);
     bytes.extend_from_slice(digest.as_ref());
@@ -466,7 +466,7 @@ fn encode(meta: &Meta) -> postcard::Result<Vec<u8>> {
 
 fn decode(bytes: &[u8], config: &StoreConfig) -> Result<Meta, ColdStart> {
     let broken = || lost("FILE.meta is damaged");
-    let rest = bytes.strip_prefix(META_MARK).ok_or_else(broken)?;
+    let rest = bytes.strip_prefix(META_MAGIC).ok_or_else(broken)?;
     let (format, _) = rest.split_first_chunk::<4>().ok_or_else(broken)?;
     if ![FORMAT, FORMAT_002, FORMAT_001].contains(&format) {
         let format = String::from_utf8_lossy(format);
@@ -479,7 +479,7 @@ fn decode(bytes: &[u8], config: &StoreConfig) -> Result<Meta, ColdStart> {
     if digest(&SHA256, described).as_ref() != kept {
         return Err(broken());
     }
-    let contents = described.get(META_MARK.len() + FORMAT.len()..);
+    let contents = described.get(META_MAGIC.len() + FORMAT.len()..);
     let contents = contents.ok_or_else(broken)?;
     if format == FORMAT {
         let (mut meta, dictionaries): (Meta, _) =
@@ -727,7 +727,7 @@ mod tests {
     fn the_log_names_an_unknown_format_and_the_way_to_keep_items() {
         let (_directory, path, _) = kept();
         let mut bytes = std::fs::read(path.with_extension("meta")).unwrap();
-        bytes[META_MARK.len()..][..4].copy_from_slice(b"009\n");
+        bytes[META_MAGIC.len()..][..4].copy_from_slice(b"009\n");
         let Err(ColdStart::Lost(cause)) = decode(&bytes, &testing::config(4)) else {
             panic!("the format was accepted");
         };

@@ -21,10 +21,10 @@ use crate::stats::Counter;
 use crate::stats::recent::ClientLoad;
 
 /// Number of sockets reported in one step of a listing, which takes a few dozen microseconds.
-const LISTED_PER_STEP: usize = 16;
+const LISTED_PER_CALL: usize = 16;
 
 /// Sockets examined in one step of a search.
-const SEARCHED_PER_STEP: usize = 256;
+const SEARCHED_PER_LOCK: usize = 256;
 
 /// The address that a socket is bound to.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -60,7 +60,7 @@ impl BoundAddress {
 /// The settings of a listener, which apply to its connections.
 #[derive(Debug)]
 pub(in crate::server) struct ListenerInfo {
-    pub(in crate::server) place: BoundAddress,
+    pub(in crate::server) bound_address: BoundAddress,
     pub(in crate::server) dialect: Dialect,
     /// Client certificate mode (`config::tls::verify`). `None` without TLS.
     pub(in crate::server) tls: Option<u8>,
@@ -69,13 +69,13 @@ pub(in crate::server) struct ListenerInfo {
 
 impl ListenerInfo {
     pub(in crate::server) fn new(
-        place: BoundAddress,
+        bound_address: BoundAddress,
         dialect: Dialect,
         tls: Option<u8>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            name: place.name(),
-            place,
+            name: bound_address.name(),
+            bound_address,
             dialect,
             tls,
         })
@@ -187,7 +187,7 @@ impl ConnectionInfo {
         listener: Arc<ListenerInfo>,
         now_s: u32,
     ) -> Self {
-        let (kind, state) = match &listener.place {
+        let (kind, state) = match &listener.bound_address {
             BoundAddress::Udp(_) => (SocketKind::Udp, ConnState::Read),
             BoundAddress::Tcp(_) | BoundAddress::Unix(_) => {
                 (SocketKind::Listener, ConnState::Listening)
@@ -293,17 +293,19 @@ impl ConnectionInfo {
             (SocketKind::Client, Some(peer)) => BoundAddress::Tcp(peer).text(),
             // The client side of a unix socket has no address.
             (SocketKind::Client, None) => "unix:".to_owned(),
-            (SocketKind::Listener | SocketKind::Udp, _) => self.accepted.listener.place.text(),
+            (SocketKind::Listener | SocketKind::Udp, _) => {
+                self.accepted.listener.bound_address.text()
+            }
         }
     }
 
     fn listen_address(&self) -> String {
-        let place = &self.accepted.listener.place;
-        match (self.accepted.local, place) {
+        let bound_address = &self.accepted.listener.bound_address;
+        match (self.accepted.local, bound_address) {
             (Some(local), BoundAddress::Tcp(address)) => {
                 BoundAddress::Tcp(SocketAddr::new(local, address.port())).text()
             }
-            (Some(_) | None, _) => place.text(),
+            (Some(_) | None, _) => bound_address.text(),
         }
     }
 
@@ -443,7 +445,7 @@ impl ConnectionTable {
 
     /// Clones up to `count` rows whose descriptors follow `after`, so that the lock is held only briefly. Also returns
     /// the cursor for the next call, or `None` at the end of the table.
-    fn copy_some(&self, after: i32, count: usize) -> (Vec<SocketAndUser>, Option<i32>) {
+    fn clone_rows(&self, after: i32, count: usize) -> (Vec<SocketAndUser>, Option<i32>) {
         let rows = self.rows.lock();
         let range = (Bound::Excluded(after), Bound::Unbounded);
         let some: Vec<_> = rows
@@ -467,7 +469,7 @@ impl ConnectionTable {
         current: &[i32],
         after: i32,
     ) -> (Vec<ClientReport>, Option<i32>) {
-        let (some, next) = self.copy_some(after, LISTED_PER_STEP);
+        let (some, next) = self.clone_rows(after, LISTED_PER_CALL);
         let reports = some.into_iter();
         let reports = reports.map(|(info, user)| info.report(now_s, current, user));
         (reports.collect(), next)
@@ -486,7 +488,7 @@ impl ConnectionTable {
         let mut first: BTreeMap<(u64, u64), SocketAndUser> = BTreeMap::new();
         let mut next = Some(CURSOR_START);
         while let Some(after) = next {
-            let (some, following) = self.copy_some(after, SEARCHED_PER_STEP);
+            let (some, following) = self.clone_rows(after, SEARCHED_PER_LOCK);
             next = following;
             for (info, user) in some {
                 if info.kind != SocketKind::Client {
@@ -520,7 +522,7 @@ impl ConnectionTable {
         let mut busiest = (0, None);
         let mut next = Some(CURSOR_START);
         while let Some(after) = next {
-            let (some, following) = self.copy_some(after, SEARCHED_PER_STEP);
+            let (some, following) = self.clone_rows(after, SEARCHED_PER_LOCK);
             next = following;
             for (info, _) in some {
                 if info.kind != SocketKind::Client {
@@ -564,7 +566,7 @@ impl ConnectionTable {
         notify: &mut dyn FnMut(ConnectionSlot),
     ) -> Option<Killed> {
         let target = CloseTarget::parse(target)?;
-        let (some, next) = self.copy_some(after, SEARCHED_PER_STEP);
+        let (some, next) = self.clone_rows(after, SEARCHED_PER_LOCK);
         let clients = some.iter().map(|(info, _)| info);
         let clients = clients.filter(|info| info.kind == SocketKind::Client);
         let mut killed = Killed { count: 0, next };
@@ -593,13 +595,17 @@ pub(in crate::server) fn ip_and_port(address: Option<(IpAddr, u16)>) -> (String,
 mod tests {
     use super::*;
 
-    fn accepted(peer: Option<&str>, local: Option<&str>, place: BoundAddress) -> AcceptInfo {
+    fn accepted(
+        peer: Option<&str>,
+        local: Option<&str>,
+        bound_address: BoundAddress,
+    ) -> AcceptInfo {
         AcceptInfo {
             peer: peer
                 .map(|peer| peer.parse::<SocketAddr>().unwrap())
                 .map(|peer| (peer.ip(), peer.port())),
             local: local.map(|local| local.parse().unwrap()),
-            listener: ListenerInfo::new(place, Dialect::Auto, None),
+            listener: ListenerInfo::new(bound_address, Dialect::Auto, None),
             worker: 1,
             above_limit: false,
             now_s: 5,
@@ -698,12 +704,12 @@ mod tests {
     #[test]
     fn a_listing_in_steps_has_each_socket_once() {
         let table = ConnectionTable::default();
-        let count = i32::try_from(3 * LISTED_PER_STEP).unwrap();
+        let count = i32::try_from(3 * LISTED_PER_CALL).unwrap();
         for descriptor in 0..count {
             table.insert_client(descriptor, accepted(None, None, listener()));
         }
         for extra in 0..3 {
-            assert_eq!(sockets(&table, 9, &[]).len(), 3 * LISTED_PER_STEP + extra);
+            assert_eq!(sockets(&table, 9, &[]).len(), 3 * LISTED_PER_CALL + extra);
             let descriptor = count + i32::try_from(extra).unwrap();
             table.insert_client(descriptor, accepted(None, None, listener()));
         }

@@ -1,5 +1,5 @@
-//! Latency sampler: measures the requests of about one in [`PASS_COUNT`] event loop iterations, and detects slow
-//! request batches.
+//! Latency sampler: measures the requests of about one in [`ITERATIONS_PER_SAMPLE`] event loop iterations, and detects
+//! slow request batches.
 //!
 //! Reading the clock for every request would cost more than many requests do. In a sampled iteration, the latency of a
 //! request is the time from the return of the poll to the end of its request batch, so it includes the wait for earlier
@@ -17,7 +17,7 @@ use crate::stats::latency::Served;
 
 /// On average, one in this many iterations is sampled. The overhead is below 2% of a request batch, even on virtual
 /// machines where reading the clock is a system call.
-const PASS_COUNT: u32 = 32;
+const ITERATIONS_PER_SAMPLE: u32 = 32;
 
 pub(in crate::server) struct LatencySampler {
     /// Iterations left until the next sampled one.
@@ -42,7 +42,7 @@ struct SlowWatch {
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::server) struct SlowTurnTime {
+pub(in crate::server) struct SlowBatchTime {
     pub(in crate::server) duration_us: u64,
     /// Time from the start of the event loop iteration to the start of the request batch.
     pub(in crate::server) waited_us: u64,
@@ -70,11 +70,11 @@ impl SlowWatch {
         time.tv_sec.unsigned_abs() * 1_000_000_000 + time.tv_nsec.unsigned_abs()
     }
 
-    fn lap(&mut self) -> Option<SlowTurnTime> {
+    fn lap(&mut self) -> Option<SlowBatchTime> {
         let now_ns = self.now_ns();
         let began_ns = std::mem::replace(&mut self.lap_ns, now_ns);
         let duration_ns = now_ns.saturating_sub(began_ns);
-        (duration_ns >= self.threshold_ns).then(|| SlowTurnTime {
+        (duration_ns >= self.threshold_ns).then(|| SlowBatchTime {
             duration_us: duration_ns / 1000,
             waited_us: began_ns.saturating_sub(self.begun_ns) / 1000,
         })
@@ -106,12 +106,12 @@ impl LatencySampler {
         self.random ^= self.random << 13;
         self.random ^= self.random >> 17;
         self.random ^= self.random << 5;
-        self.left = PASS_COUNT / 2 + self.random % PASS_COUNT;
+        self.left = ITERATIONS_PER_SAMPLE / 2 + self.random % ITERATIONS_PER_SAMPLE;
         self.running = Some((Instant::now(), Served::now(counters)));
     }
 
     /// Must be called after each request batch. Returns its timing if it was slow.
-    pub(in crate::server) fn lap(&mut self, counters: &Counters) -> Option<SlowTurnTime> {
+    pub(in crate::server) fn lap(&mut self, counters: &Counters) -> Option<SlowBatchTime> {
         if let Some((began, served)) = &mut self.running {
             let ns = u64::try_from(began.elapsed().as_nanos()).unwrap_or(u64::MAX);
             *served = counters.latency.record(counters, *served, ns);
@@ -136,7 +136,7 @@ mod tests {
             let counts = totals.latency.commands().map(|(_, times)| times.count());
             counts.sum::<u64>()
         };
-        for _ in 0..100 * PASS_COUNT {
+        for _ in 0..100 * ITERATIONS_PER_SAMPLE {
             sampler.begin(&counters);
             counters.cmd_get.add(3);
             assert_eq!(sampler.lap(&counters), None);
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_turn_is_reported_with_its_wait() {
+    fn a_slow_batch_is_reported_with_its_wait() {
         let registry = Registry::new(1, Sampling::default());
         let counters = registry.worker(0);
         let mut sampler = LatencySampler::new(1000);

@@ -1,13 +1,13 @@
 //! Worker thread: one event loop (mio `Poll`) that serves the connections assigned to it.
 //!
-//! Each iteration of [`Worker::run`] (a "pass" in identifiers) has three steps:
+//! Each iteration of [`Worker::run`] has three steps:
 //!
 //! 1. Wait for events, and add their connections to `ready`.
 //! 2. Run one request batch for each connection in `ready`, then for some in `backlog`, which holds the connections
 //!    that earlier batches left with work to do.
 //! 3. Once a second, handle connections whose timeout has expired.
 //!
-//! A request batch (a "turn" in identifiers, see [`ConnectionTurn`]) reads the socket once into the worker's scratch
+//! A request batch (see [`RequestBatch`]) reads the socket once into the worker's scratch
 //! buffer, executes every complete request and sends all replies with one write. Leftover input and unsent output move
 //! to the connection's own buffers. A connection with unsent output is not read, which provides backpressure.
 //!
@@ -16,16 +16,16 @@
 //!
 //! **Invariant:** a connection that can make progress without a new event is in `ready` or `backlog`.
 //!
-//! Start reading at `Worker::run`, then `turn.rs`, which runs one request batch. `connection.rs` has a connection's
-//! private state, and `connection_table.rs` the part that other threads can see. `mailbox.rs` delivers messages from
-//! other threads, and `thread_context.rs` has what workers and TLS handshake threads have in common.
+//! Start reading at `Worker::run`, then `request_batch.rs`, which runs one request batch. `connection.rs` has a
+//! connection's private state, and `connection_table.rs` the part that other threads can see. `mailbox.rs` delivers
+//! messages from other threads, and `thread_context.rs` has what workers and TLS handshake threads have in common.
 
 pub(super) mod connection;
 pub(super) mod connection_table;
 pub(super) mod latency_sampler;
 pub(super) mod mailbox;
+pub(super) mod request_batch;
 pub(super) mod thread_context;
-pub(super) mod turn;
 pub(super) mod udp;
 
 use std::collections::VecDeque;
@@ -48,8 +48,8 @@ use connection::{Connection, IoCounts, TimeoutKind, enqueue};
 use connection_table::ConnectionInfo;
 use latency_sampler::LatencySampler;
 use mailbox::{Inbox, WAKE, WorkerMessage};
+use request_batch::{AfterBatch, ReadOutcome, RequestBatch, read_into_scratch};
 use thread_context::ThreadContext;
-use turn::{AfterTurn, ConnectionTurn, ReadOutcome, read_into_scratch};
 use udp::UdpServer;
 
 /// Poll token of the first UDP socket; further ones count down from it. Connections use their slab key.
@@ -59,11 +59,11 @@ const FIRST_UDP_TOKEN: usize = usize::MAX - 1;
 const EVENT_COUNT: usize = 1024;
 
 /// Minimum number of `backlog` connections that each iteration serves.
-const BACKLOG_TURNS_MIN: usize = 16;
+const BACKLOG_BATCHES_MIN: usize = 16;
 
 /// A worker reads several connections into its scratch buffer before it answers them. Once the buffer holds this many
 /// bytes, it reads no further connection, so every read has plenty of room for bulk input.
-const BATCH_SIZE_MAX: usize = SCRATCH_SIZE / 2;
+const GROUP_INPUT_SIZE_MAX: usize = SCRATCH_SIZE / 2;
 
 /// The output buffer is reallocated after a request batch that has grown it beyond this size.
 const OUTPUT_CAPACITY_MAX: usize = 256 << 10;
@@ -77,7 +77,7 @@ pub(super) struct Worker {
     /// Connections with new events. Each gets a request batch in this iteration.
     ready: VecDeque<usize>,
     /// Connections with work left after their request batch. Each iteration serves as many of them as there are in
-    /// `ready`, but at least [`BACKLOG_TURNS_MIN`]. Heavy clients thus make progress without delaying light ones.
+    /// `ready`, but at least [`BACKLOG_BATCHES_MIN`]. Heavy clients thus make progress without delaying light ones.
     backlog: VecDeque<usize>,
     /// Connections that receive log lines after `watch`.
     watchers: Vec<usize>,
@@ -164,7 +164,8 @@ impl Worker {
             }
             self.now = self.thread.shared.clock.now();
             self.latency_sampler.begin(&self.thread.counters);
-            self.thread.begin_pass(&mut self.load_recorded_s, self.now);
+            self.thread
+                .begin_iteration(&mut self.load_recorded_s, self.now);
             for event in &events {
                 self.handle_event(event);
             }
@@ -302,17 +303,17 @@ impl Worker {
 
     /// Runs the request batches of this iteration. Connections that still have work wait for the next iteration.
     fn serve_ready(&mut self) {
-        let backlog_turns = self.ready.len().max(BACKLOG_TURNS_MIN);
-        let backlog_turns = backlog_turns.min(self.backlog.len());
+        let backlog_batches = self.ready.len().max(BACKLOG_BATCHES_MIN);
+        let backlog_batches = backlog_batches.min(self.backlog.len());
         while self.ready.len() > 1 {
-            self.serve_batch();
+            self.serve_group();
         }
         if let Some(key) = self.ready.pop_front() {
-            self.run_turn(key, ReadOutcome::Unread, None);
+            self.run_batch(key, ReadOutcome::Unread, None);
         }
-        for _ in 0..backlog_turns {
+        for _ in 0..backlog_batches {
             if let Some(key) = self.backlog.pop_front() {
-                self.run_turn(key, ReadOutcome::Unread, None);
+                self.run_batch(key, ReadOutcome::Unread, None);
             }
         }
         self.thread.mailbox.set_current(-1);
@@ -327,7 +328,7 @@ impl Worker {
     ///
     /// The group ends before a connection that cannot start with a plain read, for example because it has unsent
     /// output. If the first connection is of that kind, it is served on its own.
-    fn serve_batch(&mut self) {
+    fn serve_group(&mut self) {
         let mut reads = ArrayVec::<(ReadOutcome, Option<FirstRequest>), READ_BATCH_MAX>::new();
         let context = self.thread.context(self.now);
         let mut used = 0;
@@ -336,7 +337,7 @@ impl Worker {
                 Some(connection) if connection.begins_with_reading() => connection,
                 _ => break,
             };
-            if used > 0 && used + connection.input().len() > BATCH_SIZE_MAX {
+            if used > 0 && used + connection.input().len() > GROUP_INPUT_SIZE_MAX {
                 break;
             }
             let outcome = read_into_scratch(connection, &mut self.scratch, used);
@@ -358,13 +359,13 @@ impl Worker {
         }
         for (outcome, first) in &reads {
             if let Some(key) = self.ready.pop_front() {
-                self.run_turn(key, *outcome, first.as_ref());
+                self.run_batch(key, *outcome, first.as_ref());
             }
         }
     }
 
     /// Runs one request batch of a connection, then updates what depends on its state: gauges, queues and poll events.
-    fn run_turn(&mut self, key: usize, read: ReadOutcome, first: Option<&FirstRequest>) {
+    fn run_batch(&mut self, key: usize, read: ReadOutcome, first: Option<&FirstRequest>) {
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
@@ -378,7 +379,7 @@ impl Worker {
             connection: key,
             ..self.thread.context(self.now)
         };
-        let mut turn = ConnectionTurn {
+        let mut batch = RequestBatch {
             context: &context,
             thread: &self.thread,
             alone: self.ready.is_empty() && self.backlog.is_empty(),
@@ -388,15 +389,15 @@ impl Worker {
             first,
         };
         let mut after = match read {
-            ReadOutcome::Unread => turn.serve(connection),
-            ReadOutcome::Bytes { start, end } => turn.answer(connection, start, end),
+            ReadOutcome::Unread => batch.serve(connection),
+            ReadOutcome::Bytes { start, end } => batch.answer(connection, start, end),
             ReadOutcome::Finished(after) => after,
         };
-        let request = turn.request;
+        let request = batch.request;
         if let Some(time) = self.latency_sampler.lap(&self.thread.counters) {
             let input = request.and_then(|range| self.scratch.get(range));
             self.thread
-                .record_slow_turn(&context, time, connection, &before, input);
+                .record_slow_batch(&context, time, connection, &before, input);
         }
         if self.output.capacity() > OUTPUT_CAPACITY_MAX {
             self.output = Vec::with_capacity(SCRATCH_SIZE);
@@ -405,7 +406,7 @@ impl Worker {
         recount(&mut self.partial, was_partial, connection.holds_partial());
         if self.partial_max != 0 && self.partial > self.partial_max && connection.holds_partial() {
             self.thread.counters.read_buf_oom.add(1);
-            after = AfterTurn::Close(CloseReason::Error);
+            after = AfterBatch::Close(CloseReason::Error);
         }
         recount(&mut self.waiting, was_waiting, connection.wait.is_some());
         let (had_to_log_in, must_log_in) = connection.update_login(self.now.uptime_s);
@@ -416,14 +417,14 @@ impl Worker {
             self.thread.mailbox.watchers.set(count);
         }
         if connection.is_blocked() != connection.wants_writable && !self.update_interest(key) {
-            after = AfterTurn::Close(CloseReason::Error);
+            after = AfterBatch::Close(CloseReason::Error);
         }
         let connection = &mut self.connections[key];
         let can_read = connection.readable && !connection.is_blocked() && !connection.is_held();
         match after {
-            AfterTurn::Close(reason) => return self.close(key, reason),
-            AfterTurn::Wait if !can_read => {}
-            AfterTurn::Wait | AfterTurn::Again => enqueue(&mut self.backlog, connection, key),
+            AfterBatch::Close(reason) => return self.close(key, reason),
+            AfterBatch::Wait if !can_read => {}
+            AfterBatch::Wait | AfterBatch::Again => enqueue(&mut self.backlog, connection, key),
         }
         connection.publish_state();
         let user_version = connection.session.user_version();

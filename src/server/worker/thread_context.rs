@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::connection::{Connection, IoCounts};
 use super::connection_table::{ConnectionInfo, ConnectionTable, ip_and_port};
-use super::latency_sampler::SlowTurnTime;
+use super::latency_sampler::SlowBatchTime;
 use super::mailbox::{Inbox, Mailbox, WorkerMessage};
 use crate::net::stream::Stream;
 use crate::net::tls::TlsFailure;
@@ -39,7 +39,7 @@ impl ThreadContext {
 
     /// Counts an event loop iteration, and records the thread's load once a second. `recorded_s` is the second in which
     /// it was last recorded.
-    pub(in crate::server) fn begin_pass(&self, recorded_s: &mut u32, now: Now) {
+    pub(in crate::server) fn begin_iteration(&self, recorded_s: &mut u32, now: Now) {
         self.counters.passes.add(1);
         if *recorded_s != now.uptime_s {
             *recorded_s = now.uptime_s;
@@ -54,10 +54,10 @@ impl ThreadContext {
     /// Adds a request batch to the slow log. `before` holds the connection's counters before the batch. `input` is the
     /// data that was read, and is given only if it starts with a new request rather than in the middle of one.
     #[cold]
-    pub(in crate::server) fn record_slow_turn(
+    pub(in crate::server) fn record_slow_batch(
         &self,
         context: &Context<'_>,
-        time: SlowTurnTime,
+        time: SlowBatchTime,
         connection: &Connection,
         before: &IoCounts,
         input: Option<&[u8]>,

@@ -376,7 +376,7 @@ impl FlashWriter {
             _ => running.to,
         };
         // If no page is free, the value is lost when its old page is freed.
-        let new = self.copy(record, bucket)?;
+        let new = self.rewrite_record(record, bucket)?;
         if new.is_some() && self.shared.store.relocate_on_flash(key, place, new, now) {
             running.rescues += 1;
             let counts = &self.tier.counts;
@@ -415,7 +415,7 @@ impl FlashWriter {
     }
 
     /// Rewrites a record to a page of `bucket`. `None` if there is no free page.
-    fn copy(
+    fn rewrite_record(
         &mut self,
         record: &FoundRecord,
         bucket: FlashBucket,

@@ -15,8 +15,8 @@
 //!
 //! All integers are little-endian. Only the last page of a bucket has space after its last record.
 //!
-//! A clean shutdown appends the state of all pages to each file: [`MARK`], length, checksum, and [`SavedPages`] encoded
-//! with postcard. The next start removes that state, so after a crash there is none and the tier starts empty.
+//! A clean shutdown appends the state of all pages to each file: [`MAGIC`], length, checksum, and [`SavedPages`]
+//! encoded with postcard. The next start removes that state, so after a crash there is none and the tier starts empty.
 
 use std::fs::File;
 use std::io::{self, IoSliceMut};
@@ -39,13 +39,13 @@ use crate::store::flash::{FlashBucket, FlashPages, FlashPlace};
 use crate::util::atomic_file;
 
 /// Magic at the start of the saved state. The number is the format version of both the pages and the state.
-const MARK: &[u8; 16] = b"larder flash 01\n";
+const MAGIC: &[u8; 16] = b"larder flash 01\n";
 
 /// The prefix of the magic that is the same in every version.
-const MARK_OF_ANY: &[u8] = b"larder flash ";
+const MAGIC_PREFIX: &[u8] = b"larder flash ";
 
 /// How far from the end of a file to search for a saved state, in bytes. This is enough for 160,000 pages.
-const MARK_SEARCH_SIZE: u64 = 4 << 20;
+const MAGIC_SEARCH_SIZE: u64 = 4 << 20;
 
 const RECORD_HEADER_SIZE: usize = 16;
 
@@ -239,7 +239,7 @@ impl FlashFiles {
         let size = u32::try_from(bytes.len()).map_err(io::Error::other)?;
         let checksum = crc32fast::hash(&bytes);
         let state = [
-            MARK,
+            MAGIC,
             &size.to_le_bytes()[..],
             &checksum.to_le_bytes(),
             &bytes,
@@ -475,13 +475,13 @@ fn free_space(file: &File) -> Option<u64> {
 
 /// Reads the state that follows the pages.
 fn read_state(file: &File, pages_size: u64) -> SavedState {
-    let mut mark = [0; MARK.len()];
-    if file.read_exact_at(&mut mark, pages_size).is_err() {
+    let mut magic = [0; MAGIC.len()];
+    if file.read_exact_at(&mut magic, pages_size).is_err() {
         return SavedState::None;
     }
-    let at = if mark == *MARK {
-        pages_size + MARK.len() as u64
-    } else if mark.starts_with(MARK_OF_ANY) {
+    let at = if magic == *MAGIC {
+        pages_size + MAGIC.len() as u64
+    } else if magic.starts_with(MAGIC_PREFIX) {
         return SavedState::OtherVersion;
     } else {
         // Early releases of larderd wrote the state without a magic in front.
@@ -542,7 +542,7 @@ fn clear_if_extstore(file: &File, path: &Path) -> io::Result<()> {
 fn check_unsaved(file: &File, size: u64) -> io::Result<()> {
     let length = file.metadata()?.len();
     let is_crashed = length >= size && first_data(file, size)?.is_none();
-    if is_crashed || first_data(file, 0)?.is_none() || has_any_mark(file, length)? {
+    if is_crashed || first_data(file, 0)?.is_none() || has_any_magic(file, length)? {
         return Ok(());
     }
     Err(io::Error::other(
@@ -551,12 +551,12 @@ fn check_unsaved(file: &File, size: u64) -> io::Result<()> {
 }
 
 /// Whether the magic of a saved state appears near the end of the file.
-fn has_any_mark(file: &File, length: u64) -> io::Result<bool> {
+fn has_any_magic(file: &File, length: u64) -> io::Result<bool> {
     let mut end = Vec::new();
-    let at = length.saturating_sub(MARK_SEARCH_SIZE);
+    let at = length.saturating_sub(MAGIC_SEARCH_SIZE);
     end.resize(usize::try_from(length - at).unwrap_or(0), 0);
     file.read_exact_at(&mut end, at)?;
-    Ok(memchr::memmem::find(&end, MARK_OF_ANY).is_some())
+    Ok(memchr::memmem::find(&end, MAGIC_PREFIX).is_some())
 }
 
 fn read_pages(file: &File, at: u64) -> Option<SavedPages> {
@@ -623,7 +623,7 @@ mod tests {
             check_unsaved(&file, SIZE).is_ok()
         };
         let data = vec![b'x'; 6 << 20];
-        let state = [&data[..3 << 20], MARK, b"state"].concat();
+        let state = [&data[..3 << 20], MAGIC, b"state"].concat();
         for (bytes, length, expected) in [
             (&b""[..], 0, true),
             // Files created by `fallocate` or `truncate`.

@@ -57,9 +57,9 @@ pub(in crate::server) struct Snapshots {
     interval: Option<Duration>,
     /// Write rate limit, in bytes per second.
     rate: Option<u64>,
-    orders: Sender<SnapshotCommand>,
-    received_orders: Receiver<SnapshotCommand>,
-    facts: Mutex<SnapshotFacts>,
+    commands: Sender<SnapshotCommand>,
+    received_commands: Receiver<SnapshotCommand>,
+    stats: Mutex<SnapshotFacts>,
     /// Set once the load step of startup has finished. A snapshot written earlier would replace the file with an
     /// incomplete set of items.
     loaded: AtomicBool,
@@ -90,16 +90,16 @@ impl Snapshots {
                 "{error}; larderd writes FILE.new next to it, so its user needs write access to that directory"
             ))
         })?;
-        let (orders, received_orders) = crossbeam_channel::unbounded();
+        let (commands, received_commands) = crossbeam_channel::unbounded();
         let interval_s = config.snapshot_interval_s;
         Ok(Some(Self {
             path: path.clone(),
             secret,
             interval: (interval_s != 0).then(|| Duration::from_secs(interval_s.into())),
             rate: (config.snapshot_rate != 0).then_some(config.snapshot_rate),
-            orders,
-            received_orders,
-            facts: Mutex::default(),
+            commands,
+            received_commands,
+            stats: Mutex::default(),
             loaded: AtomicBool::new(false),
             needed: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
@@ -113,31 +113,31 @@ impl Snapshots {
     }
 
     /// Requests a snapshot.
-    pub(in crate::server) fn ask(&self) -> SnapshotReply {
+    pub(in crate::server) fn request(&self) -> SnapshotReply {
         let is_serving = self.is_loaded() && !self.is_stopping.load(Ordering::Relaxed);
-        if !is_serving || std::mem::replace(&mut self.facts.lock().taking, true) {
+        if !is_serving || std::mem::replace(&mut self.stats.lock().taking, true) {
             return SnapshotReply::Busy;
         }
-        let _ = self.orders.send(SnapshotCommand::Take);
+        let _ = self.commands.send(SnapshotCommand::Take);
         SnapshotReply::Begun
     }
 
     /// The snapshot thread: writes snapshots at the interval and on request.
     fn serve(&self, shared: &Shared) {
-        let orders = &self.received_orders;
+        let commands = &self.received_commands;
         let mut due = self.due(Instant::now());
         loop {
-            let order = match due {
-                Some(due) => orders.recv_deadline(due),
-                None => orders.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            let command = match due {
+                Some(due) => commands.recv_deadline(due),
+                None => commands.recv().map_err(|_| RecvTimeoutError::Disconnected),
             };
-            match order {
+            match command {
                 Ok(SnapshotCommand::Take) | Err(RecvTimeoutError::Timeout) => {}
                 Ok(SnapshotCommand::Stop) | Err(RecvTimeoutError::Disconnected) => return,
             }
             due = self.due(Instant::now());
-            self.facts.lock().taking = true;
-            let pace = Pace::of(self.rate, orders);
+            self.stats.lock().taking = true;
+            let pace = Pace::of(self.rate, commands);
             let result = self.take(&shared.store, &shared.clock, pace);
             match result {
                 Ok(()) => {}
@@ -177,7 +177,7 @@ impl Snapshots {
     /// file has another hard link, which would be emptied too.
     fn empty_locked(&self) -> bool {
         let locked = self.locked.lock();
-        let is_alone = |file: &&File| file.metadata().is_ok_and(|facts| facts.nlink() <= 1);
+        let is_alone = |file: &&File| file.metadata().is_ok_and(|metadata| metadata.nlink() <= 1);
         locked
             .as_ref()
             .filter(is_alone)
@@ -222,13 +222,13 @@ impl Snapshots {
         let result = output.map_err(SaveError::System).and_then(|output| {
             save::save(output, || self.preserve_if_needed(), store, clock, pace)
         });
-        let mut facts = self.facts.lock();
-        facts.taking = false;
+        let mut stats = self.stats.lock();
+        stats.taking = false;
         match &result {
             Ok((taken, _)) => {
-                facts.taken += 1;
-                facts.last = *taken;
-                drop(facts);
+                stats.taken += 1;
+                stats.last = *taken;
+                drop(stats);
                 log::info!(
                     "snapshot written  file={file} items={} mb={} ms={}",
                     taken.items,
@@ -237,13 +237,13 @@ impl Snapshots {
                 );
             }
             Err(SaveError::Stopped) => {}
-            Err(SaveError::System(_)) => facts.failures += 1,
+            Err(SaveError::System(_)) => stats.failures += 1,
         }
         result.map(|(_, file)| *self.locked.lock() = Some(file))
     }
 
-    pub(in crate::server) fn facts(&self) -> SnapshotFacts {
-        *self.facts.lock()
+    pub(in crate::server) fn stats(&self) -> SnapshotFacts {
+        *self.stats.lock()
     }
 }
 
@@ -284,7 +284,7 @@ impl ItemFile for Snapshots {
             }
         };
         if let Some(LoadedSnapshot { items, needed }) = loaded {
-            self.facts.lock().restored_items = items;
+            self.stats.lock().restored_items = items;
             self.needed.fetch_or(needed, Ordering::Relaxed);
             self.loaded.store(true, Ordering::Release);
         }
@@ -308,7 +308,7 @@ impl ItemFile for Snapshots {
     /// Discards any snapshot in progress. Further snapshot requests get a busy reply.
     fn interrupt(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
-        let _ = self.orders.send(SnapshotCommand::Stop);
+        let _ = self.commands.send(SnapshotCommand::Stop);
     }
 
     /// Writes the final snapshot. Does nothing if startup did not get past the load step.
@@ -385,9 +385,9 @@ fn open_current(path: &Path, secret: Option<&StorageSecret>) -> io::Result<Optio
 /// Fails if the file belongs to another program, or is encrypted with another key.
 fn check_contents(file: &File, secret: Option<&StorageSecret>) -> io::Result<()> {
     if cipher_of(file, secret)?.is_none() {
-        let mut mark = Vec::new();
-        file.take(MARK_SIZE as u64).read_to_end(&mut mark)?;
-        if !mark.is_empty() && !is_snapshot(&mark) {
+        let mut magic = Vec::new();
+        file.take(MARK_SIZE as u64).read_to_end(&mut magic)?;
+        if !magic.is_empty() && !is_snapshot(&magic) {
             return Err(io::Error::other(atomic_file::FOREIGN));
         }
     }

@@ -83,19 +83,19 @@ pub(super) enum Pace<'a> {
         began: Instant,
         /// Time worked since the last pause.
         worked: Duration,
-        orders: &'a Receiver<SnapshotCommand>,
+        commands: &'a Receiver<SnapshotCommand>,
     },
     /// Full speed, after the last client has disconnected.
     Unbounded(ProgressReporter<'a>),
 }
 
 impl<'a> Pace<'a> {
-    pub(super) fn of(rate: Option<u64>, orders: &'a Receiver<SnapshotCommand>) -> Self {
+    pub(super) fn of(rate: Option<u64>, commands: &'a Receiver<SnapshotCommand>) -> Self {
         Self::Serving {
             rate,
             began: Instant::now(),
             worked: Duration::ZERO,
-            orders,
+            commands,
         }
     }
 
@@ -111,7 +111,7 @@ impl<'a> Pace<'a> {
                 rate,
                 began,
                 worked,
-                orders,
+                commands,
             } => {
                 let pause = match rate {
                     Some(rate) => {
@@ -123,7 +123,7 @@ impl<'a> Pace<'a> {
                         (*worked >= WORK_MAX).then(|| std::mem::take(worked))
                     }
                 };
-                match orders.recv_timeout(pause.unwrap_or_default()) {
+                match commands.recv_timeout(pause.unwrap_or_default()) {
                     Err(RecvTimeoutError::Timeout) | Ok(SnapshotCommand::Take) => Ok(()),
                     Ok(SnapshotCommand::Stop) | Err(RecvTimeoutError::Disconnected) => {
                         Err(SaveError::Stopped)
@@ -212,7 +212,7 @@ pub(super) fn save(
 ) -> Result<(SnapshotTaken, File), SaveError> {
     let began = Instant::now();
     let mut walk = store.begin_snapshot(clock.now());
-    if let Err(failure) = copy(&mut walk, store, clock, &mut output, &mut pace) {
+    if let Err(failure) = write_items(&mut walk, store, clock, &mut output, &mut pace) {
         store.abandon_snapshot(walk);
         return Err(failure);
     }
@@ -230,7 +230,7 @@ pub(super) fn save(
     Ok((taken, file))
 }
 
-fn copy(
+fn write_items(
     walk: &mut SnapshotWalk,
     store: &Store,
     clock: &Clock,

@@ -1,4 +1,4 @@
-//! One request batch (a "turn") of one connection: flushes pending output, reads once, executes every complete request,
+//! One request batch of one connection: flushes pending output, reads once, executes every complete request,
 //! and sends the replies.
 
 use std::ops::Range;
@@ -12,7 +12,7 @@ use crate::session::{CloseReason, Context, FirstRequest, Next, TLS_REFUSAL};
 
 /// What to do with a connection after its request batch.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::server) enum AfterTurn {
+pub(in crate::server) enum AfterBatch {
     /// Wait for an event.
     Wait,
     /// Run another request batch after the other connections have been served.
@@ -29,7 +29,7 @@ pub(in crate::server) enum ReadOutcome {
     /// before them is left free for the connection's leftover input from earlier reads.
     Bytes { start: usize, end: usize },
     /// Nothing to answer.
-    Finished(AfterTurn),
+    Finished(AfterBatch),
 }
 
 /// Reads a socket once into the scratch buffer, from `start` on. Leaves room for the input that the connection holds.
@@ -42,7 +42,7 @@ pub(in crate::server) fn read_into_scratch(
     let Some(room) = scratch.get_mut(read_at..).filter(|room| !room.is_empty()) else {
         // This should not happen: a session never asks for more input than the scratch buffer holds.
         log::error!("a request does not fit a worker's buffer, closing the connection");
-        return ReadOutcome::Finished(AfterTurn::Close(CloseReason::Error));
+        return ReadOutcome::Finished(AfterBatch::Close(CloseReason::Error));
     };
     match connection.receive(room) {
         Received::Bytes { count, .. } => {
@@ -54,16 +54,16 @@ pub(in crate::server) fn read_into_scratch(
 }
 
 /// What to do after a read that returned no input.
-fn after_reading(received: Received) -> AfterTurn {
+fn after_reading(received: Received) -> AfterBatch {
     match received {
-        Received::Bytes { .. } | Received::Nothing | Received::Progress => AfterTurn::Wait,
-        Received::End => AfterTurn::Close(CloseReason::Normal),
-        Received::Broken => AfterTurn::Close(CloseReason::Error),
+        Received::Bytes { .. } | Received::Nothing | Received::Progress => AfterBatch::Wait,
+        Received::End => AfterBatch::Close(CloseReason::Normal),
+        Received::Broken => AfterBatch::Close(CloseReason::Error),
     }
 }
 
 /// The parts of the worker that a request batch borrows.
-pub(in crate::server) struct ConnectionTurn<'a> {
+pub(in crate::server) struct RequestBatch<'a> {
     pub(in crate::server) context: &'a Context<'a>,
     pub(in crate::server) thread: &'a ThreadContext,
     /// No other connection is waiting for this worker, so this one may keep running instead of yielding.
@@ -77,18 +77,18 @@ pub(in crate::server) struct ConnectionTurn<'a> {
     pub(in crate::server) first: Option<&'a FirstRequest>,
 }
 
-impl ConnectionTurn<'_> {
+impl RequestBatch<'_> {
     /// Runs a request batch for a connection whose socket has not been read yet.
-    pub(in crate::server) fn serve(&mut self, connection: &mut Connection) -> AfterTurn {
+    pub(in crate::server) fn serve(&mut self, connection: &mut Connection) -> AfterBatch {
         if connection.is_blocked() {
             match connection.send_pending(self.context) {
                 Sent::All => {}
-                Sent::Part => return AfterTurn::Wait,
-                Sent::Broken => return AfterTurn::Close(CloseReason::Error),
+                Sent::Part => return AfterBatch::Wait,
+                Sent::Broken => return AfterBatch::Close(CloseReason::Error),
             }
         }
         if let Some(reason) = connection.closing {
-            return AfterTurn::Close(reason);
+            return AfterBatch::Close(reason);
         }
         if connection.watching {
             return self.watch(connection);
@@ -101,7 +101,7 @@ impl ConnectionTurn<'_> {
             return after;
         }
         if !connection.readable || connection.is_held() {
-            return AfterTurn::Wait;
+            return AfterBatch::Wait;
         }
         if let Some(after) = self.receive_value(connection, 0) {
             return after;
@@ -109,14 +109,14 @@ impl ConnectionTurn<'_> {
         match read_into_scratch(connection, self.scratch, 0) {
             ReadOutcome::Bytes { start, end } => {
                 let after = self.answer(connection, start, end);
-                if after == AfterTurn::Wait && connection.readable && !connection.is_blocked() {
+                if after == AfterBatch::Wait && connection.readable && !connection.is_blocked() {
                     // Receive the rest of a large value right away, while the socket's data is still in the CPU cache.
                     return self.receive_value(connection, end).unwrap_or(after);
                 }
                 after
             }
             ReadOutcome::Finished(after) => after,
-            ReadOutcome::Unread => AfterTurn::Wait,
+            ReadOutcome::Unread => AfterBatch::Wait,
         }
     }
 
@@ -126,7 +126,7 @@ impl ConnectionTurn<'_> {
         connection: &mut Connection,
         start: usize,
         end: usize,
-    ) -> AfterTurn {
+    ) -> AfterBatch {
         let read_at = start + connection.input().len();
         connection.count_received(end - read_at, self.context);
         if !connection.first_read_done {
@@ -139,12 +139,12 @@ impl ConnectionTurn<'_> {
                 );
                 self.output.extend_from_slice(TLS_REFUSAL);
                 self.send(connection);
-                return AfterTurn::Close(CloseReason::Error);
+                return AfterBatch::Close(CloseReason::Error);
             }
         }
         if end - start < connection.at_least {
             connection.extend_input(&self.scratch[read_at..end]);
-            return AfterTurn::Wait;
+            return AfterBatch::Wait;
         }
         if start < read_at {
             let (input, input_start) = connection.take_input();
@@ -163,7 +163,7 @@ impl ConnectionTurn<'_> {
 
     /// Receives the next part of a large value directly into the store, then executes any input that follows it, which
     /// is placed in the scratch buffer at `start`. `None` if the data must be read as ordinary input instead.
-    fn receive_value(&mut self, connection: &mut Connection, start: usize) -> Option<AfterTurn> {
+    fn receive_value(&mut self, connection: &mut Connection, start: usize) -> Option<AfterBatch> {
         let room = &mut self.scratch[start..];
         let (received, size) = connection.receive_value(room, self.context)?;
         match received {
@@ -174,7 +174,7 @@ impl ConnectionTurn<'_> {
             // The value is incomplete. Run the session again as soon as one more byte arrives: the store may abort the
             // upload in the meantime, and the session must then send an error reply.
             connection.at_least = 1;
-            return Some(AfterTurn::Wait);
+            return Some(AfterBatch::Wait);
         }
         let scratch = std::mem::take(&mut self.scratch);
         let input = &scratch[start..start + size];
@@ -185,8 +185,8 @@ impl ConnectionTurn<'_> {
     }
 
     /// Lets the session answer the requests in `input`, and sends the replies. Returns the bytes consumed.
-    fn drive(&mut self, connection: &mut Connection, input: &[u8]) -> (usize, AfterTurn) {
-        let (mut consumed, mut flushes, mut turns) = (0, 0, 1);
+    fn drive(&mut self, connection: &mut Connection, input: &[u8]) -> (usize, AfterBatch) {
+        let (mut consumed, mut flushes, mut batches) = (0, 0, 1);
         let sent_before = connection.info.bytes_written.get();
         connection.end_wait(self.context.now.uptime_s);
         self.output.clear();
@@ -204,8 +204,8 @@ impl ConnectionTurn<'_> {
             if driven.next == Next::Yield {
                 self.context.counters.conn_yields.add(1);
                 let has_room = self.output.len() < OUTPUT_SIZE_HIGH;
-                if self.alone && turns < EXTRA_TURNS_MAX && has_room {
-                    turns += 1;
+                if self.alone && batches < EXTRA_TURNS_MAX && has_room {
+                    batches += 1;
                     continue;
                 }
             }
@@ -216,7 +216,7 @@ impl ConnectionTurn<'_> {
             let after = match driven.next {
                 Next::Read { at_least } => {
                     connection.at_least = at_least;
-                    AfterTurn::Wait
+                    AfterBatch::Wait
                 }
                 Next::Flush | Next::SendValue
                     if self.alone && sent == Sent::All && flushes < FLUSH_COUNT_MAX =>
@@ -236,16 +236,16 @@ impl ConnectionTurn<'_> {
                 }
                 Next::Flush | Next::SendValue | Next::Yield => {
                     connection.resume = true;
-                    AfterTurn::Again
+                    AfterBatch::Again
                 }
                 Next::Wait(wait) => {
                     connection.wait = Some(wait);
                     connection.at_least = 1;
-                    AfterTurn::Wait
+                    AfterBatch::Wait
                 }
                 Next::Watch => {
                     connection.watching = true;
-                    AfterTurn::Again
+                    AfterBatch::Again
                 }
                 Next::Close | Next::Abort => {
                     let is_error = driven.next == Next::Abort;
@@ -256,14 +256,14 @@ impl ConnectionTurn<'_> {
                     };
                     connection.closing = Some(reason);
                     consumed = input.len();
-                    AfterTurn::Close(reason)
+                    AfterBatch::Close(reason)
                 }
             };
             return match sent {
                 Sent::All => (consumed, after),
                 // Continue once the client has read some of the output.
-                Sent::Part => (consumed, AfterTurn::Wait),
-                Sent::Broken => (consumed, AfterTurn::Close(CloseReason::Error)),
+                Sent::Part => (consumed, AfterBatch::Wait),
+                Sent::Broken => (consumed, AfterBatch::Close(CloseReason::Error)),
             };
         }
     }
@@ -279,25 +279,25 @@ impl ConnectionTurn<'_> {
     }
 
     /// Sends new log lines to a client in `watch` mode. Its input is discarded.
-    fn watch(&mut self, connection: &mut Connection) -> AfterTurn {
+    fn watch(&mut self, connection: &mut Connection) -> AfterBatch {
         if connection.readable {
             match connection.receive(self.scratch) {
                 Received::Bytes { .. } | Received::Nothing | Received::Progress => {}
-                Received::End => return AfterTurn::Close(CloseReason::Normal),
-                Received::Broken => return AfterTurn::Close(CloseReason::Error),
+                Received::End => return AfterBatch::Close(CloseReason::Normal),
+                Received::Broken => return AfterBatch::Close(CloseReason::Error),
             }
         }
         self.output.clear();
         if !connection.session.drive_watcher(self.context, self.output) {
-            return AfterTurn::Close(CloseReason::Normal);
+            return AfterBatch::Close(CloseReason::Normal);
         }
         if self.output.is_empty() {
-            return AfterTurn::Wait;
+            return AfterBatch::Wait;
         }
         match self.send(connection) {
-            Sent::All => AfterTurn::Again,
-            Sent::Part => AfterTurn::Wait,
-            Sent::Broken => AfterTurn::Close(CloseReason::Error),
+            Sent::All => AfterBatch::Again,
+            Sent::Part => AfterBatch::Wait,
+            Sent::Broken => AfterBatch::Close(CloseReason::Error),
         }
     }
 }
