@@ -81,7 +81,9 @@ impl Hashed {
     fn cost(&self) -> Cost {
         match self {
             Self::Argon2(hash) => hash.cost(),
-            Self::Scram(entry) => Cost::Scram(entry.params.iterations),
+            Self::Scram(entry) => Cost::Scram {
+                iterations: entry.params.iterations,
+            },
         }
     }
 }
@@ -409,12 +411,12 @@ impl Users {
         keyed(&self.key, &[&[purpose as u8], text])
     }
 
-    fn add(&mut self, user: User) -> bool {
+    fn add(&mut self, user: User) -> Result<(), passwordless::Duplicate> {
         let name = Arc::clone(&user.identity.name);
         let name = saslprep(name.as_bytes());
         let digest = self.digest(HashPurpose::Name, &name);
         if self.by_name.contains_key(&digest) {
-            return false;
+            return Err(passwordless::Duplicate);
         }
         let bare = self.digest(HashPurpose::Name, bare(&name));
         self.with_host.entry(bare).or_insert(digest);
@@ -440,7 +442,7 @@ impl Users {
             }
         }
         self.by_name.insert(digest, Arc::new(user));
-        true
+        Ok(())
     }
 }
 

@@ -22,8 +22,14 @@ const OUTPUT_SIZE: usize = 32;
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Cost {
-    Argon2(u32, u32, u32),
-    Scram(u32),
+    Argon2 {
+        memory_kib: u32,
+        passes: u32,
+        lanes: u32,
+    },
+    Scram {
+        iterations: u32,
+    },
 }
 
 #[derive(Clone, Eq, PartialEq)]
@@ -108,7 +114,11 @@ impl PasswordHash {
     }
 
     pub(super) const fn cost(&self) -> Cost {
-        Cost::Argon2(self.memory_kib, self.passes, self.lanes)
+        Cost::Argon2 {
+            memory_kib: self.memory_kib,
+            passes: self.passes,
+            lanes: self.lanes,
+        }
     }
 
     fn compute(&self, password: &[u8]) -> Result<Zeroizing<Vec<u8>>, argon2::Error> {

@@ -4,6 +4,10 @@ use std::net::SocketAddr;
 
 use super::{CertificateSubject, Identity};
 
+/// The users file already has an entry for this user name, certificate subject or listener.
+#[derive(Debug)]
+pub(super) struct Duplicate;
+
 #[derive(Default)]
 pub(super) struct PasswordlessUsers {
     certificates: Vec<(CertificatePattern, Identity)>,
@@ -92,26 +96,28 @@ impl PasswordlessUsers {
         !self.certificates.is_empty()
     }
 
-    /// False if the subject already has a user.
     pub(super) fn add_certificate(
         &mut self,
         pattern: CertificatePattern,
         identity: Identity,
-    ) -> bool {
+    ) -> Result<(), Duplicate> {
         if self.certificates.iter().any(|(known, _)| *known == pattern) {
-            return false;
+            return Err(Duplicate);
         }
         self.certificates.push((pattern, identity));
-        true
+        Ok(())
     }
 
-    /// Returns false if this listener pattern already has a rule.
-    pub(super) fn add_anonymous(&mut self, at: ListenerPattern, identity: Identity) -> bool {
+    pub(super) fn add_anonymous(
+        &mut self,
+        at: ListenerPattern,
+        identity: Identity,
+    ) -> Result<(), Duplicate> {
         if at != ListenerPattern::Nowhere && self.anonymous.iter().any(|(known, _)| *known == at) {
-            return false;
+            return Err(Duplicate);
         }
         self.anonymous.push((at, identity));
-        true
+        Ok(())
     }
 
     /// A whole subject takes precedence over a common name.

@@ -227,7 +227,7 @@ fn parse_after(
         };
         let stamp = users.digest(HashPurpose::Stamp, password.as_bytes());
         let identity = identity(name, permissions, stamp);
-        if !users.add(User { identity, secret }) {
+        if users.add(User { identity, secret }).is_err() {
             let error = wrong("this user already has a password");
             match format {
                 UsersFormat::AuthFile => return Err(error),
@@ -248,7 +248,11 @@ fn parse_after(
                 return Err(wrong("this user has no password and no line of its own"));
             }
         };
-        if !users.passwordless.add_certificate(subject, identity) {
+        if users
+            .passwordless
+            .add_certificate(subject, identity)
+            .is_err()
+        {
             return Err(wrong("this certificate already belongs to a user"));
         }
     }
@@ -267,7 +271,7 @@ fn parse_after(
             ));
         }
         let client = identity(&format!("*{listener}"), permissions, stamp);
-        if !users.passwordless.add_anonymous(at, client) {
+        if users.passwordless.add_anonymous(at, client).is_err() {
             return Err(wrong("this listener already has a line"));
         }
     }

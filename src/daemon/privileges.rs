@@ -67,32 +67,37 @@ pub(super) fn switch_user<'p>(
 pub(super) fn raise_limits(config: &Config) -> Result<(), StartError> {
     // Ignore a failure here: the server tries again later and reports the error.
     let _ = raise_descriptor_limit(config);
-    if config.core_dumps && !raise(Resource::Core) {
+    if config.core_dumps && raise(Resource::Core).is_err() {
         return Err(StartError::new(
             "-r: core dumps are disabled by the system (ulimit -c)",
         ));
     }
     if config.lock_memory {
-        raise(Resource::Memlock);
+        // `lock_memory` warns if the limit turns out to be too low.
+        let _ = raise(Resource::Memlock);
     }
     Ok(())
 }
 
-/// Raises a limit to its maximum. False if the maximum is 0.
-fn raise(resource: Resource) -> bool {
+/// Raises a limit to its maximum. Fails if the maximum is 0.
+fn raise(resource: Resource) -> io::Result<()> {
     let unlimited = Rlimit {
         current: None,
         maximum: None,
     };
     if rustix::process::setrlimit(resource, unlimited).is_ok() {
-        return true;
+        return Ok(());
     }
     let maximum = rustix::process::getrlimit(resource).maximum;
     let wanted = Rlimit {
         current: maximum,
         maximum,
     };
-    rustix::process::setrlimit(resource, wanted).is_ok() && maximum != Some(0)
+    rustix::process::setrlimit(resource, wanted)?;
+    match maximum {
+        Some(0) => Err(io::ErrorKind::PermissionDenied.into()),
+        _ => Ok(()),
+    }
 }
 
 /// Locks memory pages in RAM as they are first touched (`-k`). A failure is only logged. Must be called after the

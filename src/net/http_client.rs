@@ -126,8 +126,8 @@ fn malformed() -> io::Error {
 }
 
 impl<R: Read> Input<'_, R> {
-    /// Returns false at the end of the stream.
-    fn read_more(&mut self) -> io::Result<bool> {
+    /// Reads once. Returns the number of bytes read, which is 0 at the end of the stream.
+    fn read_more(&mut self) -> io::Result<usize> {
         let mut block = [0; 4096];
         let size = self.from.read(&mut block)?;
         self.size_max = self
@@ -135,12 +135,15 @@ impl<R: Read> Input<'_, R> {
             .checked_sub(size)
             .ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "the answer is too large"))?;
         self.bytes.extend_from_slice(&block[..size]);
-        Ok(size > 0)
+        Ok(size)
     }
 
     fn must_read_more(&mut self) -> io::Result<()> {
         let closed = || io::Error::new(ErrorKind::UnexpectedEof, "the connection was closed");
-        self.read_more()?.then_some(()).ok_or_else(closed)
+        match self.read_more()? {
+            0 => Err(closed()),
+            _ => Ok(()),
+        }
     }
 
     /// Parses the response head. Returns the status, how the body ends, and whether the connection stays open.
@@ -215,7 +218,7 @@ impl<R: Read> Input<'_, R> {
     }
 
     fn rest(&mut self) -> io::Result<Vec<u8>> {
-        while self.read_more()? {}
+        while self.read_more()? > 0 {}
         Ok(std::mem::take(&mut self.bytes))
     }
 }

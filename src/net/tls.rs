@@ -476,6 +476,14 @@ pub(crate) struct TlsFailure {
     pub(crate) certificate: bool,
 }
 
+/// What processing the received TLS records has achieved.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Decrypted {
+    HandshakeCompleted,
+    /// Application data, an intermediate handshake message, or an error that is recorded in the stream.
+    Other,
+}
+
 /// TLS state of one connection.
 pub(crate) struct TlsStream {
     connection: ServerConnection,
@@ -536,7 +544,7 @@ impl TlsStream {
                 Err(_) => self.ended = Some(Received::Broken),
             }
             self.first = self.first.or(pipe.first);
-            if self.ended.is_none() && self.decrypt(socket) {
+            if self.ended.is_none() && self.decrypt(socket) == Decrypted::HandshakeCompleted {
                 return Received::Progress;
             }
         }
@@ -560,8 +568,8 @@ impl TlsStream {
         filled
     }
 
-    /// Processes received records and sends any TLS-level replies. Returns true if this has completed the handshake.
-    fn decrypt(&mut self, socket: BorrowedFd<'_>) -> bool {
+    /// Processes received records and sends any TLS-level replies.
+    fn decrypt(&mut self, socket: BorrowedFd<'_>) -> Decrypted {
         let in_handshake = self.connection.is_handshaking();
         if let Err(error) = self.connection.process_new_packets() {
             let plain = in_handshake && self.first != Some(HANDSHAKE_RECORD);
@@ -577,12 +585,16 @@ impl TlsStream {
             // Sends the alert, if the client still reads.
             self.flush(socket, &mut false);
             self.ended = Some(Received::Broken);
-            return false;
+            return Decrypted::Other;
         }
         if self.connection.wants_write() && self.flush(socket, &mut false) == Sent::Broken {
             self.ended = Some(Received::Broken);
         }
-        in_handshake && !self.connection.is_handshaking()
+        if in_handshake && !self.connection.is_handshaking() {
+            Decrypted::HandshakeCompleted
+        } else {
+            Decrypted::Other
+        }
     }
 
     /// [`Self::receive`] into several buffers.

@@ -14,9 +14,9 @@ use super::cluster::ClusterMessage;
 use super::storage::flash::FlashReader;
 use super::storage::snapshot::Snapshots;
 use super::worker::connection_table::{
-    ConnectionInfo, ConnectionSlot, ConnectionTable, ip_and_port,
+    ConnectionInfo, ConnectionSlot, ConnectionTable, ThreadKind, ip_and_port,
 };
-use super::worker::mailbox::{Mailbox, WakeConnection, WorkerMessage};
+use super::worker::mailbox::{Mailbox, ThreadExited, WakeConnection, WorkerMessage};
 use crate::config::log_level;
 use crate::net::stream::Stream;
 use crate::net::tls::ServerTls;
@@ -68,21 +68,19 @@ impl RunningServer {
     }
 
     /// The mailbox of a worker, or of its TLS handshake thread.
-    fn mailbox(&self, worker: usize, in_handshake: bool) -> &Mailbox {
-        if in_handshake {
-            &self.handshakers[worker % self.handshakers.len()]
-        } else {
-            &self.workers[worker]
+    fn mailbox(&self, worker: usize, thread: ThreadKind) -> &Mailbox {
+        match thread {
+            ThreadKind::Handshake => &self.handshakers[worker % self.handshakers.len()],
+            ThreadKind::Worker => &self.workers[worker],
         }
     }
 
     /// Hands a new connection to its worker, or to that worker's TLS handshake thread.
-    pub(super) fn assign(&self, stream: Stream, info: Arc<ConnectionInfo>, in_handshake: bool) {
+    pub(super) fn assign(&self, stream: Stream, info: Arc<ConnectionInfo>, thread: ThreadKind) {
         let descriptor = info.descriptor;
         let above_limit = info.accepted.above_limit;
-        let mailbox = self.mailbox(info.worker(), in_handshake);
-        // Posting fails if the thread has already exited because the server is shutting down.
-        if !mailbox.post(WorkerMessage::Add(stream, info)) {
+        let mailbox = self.mailbox(info.worker(), thread);
+        if let Err(ThreadExited) = mailbox.post(WorkerMessage::Add(stream, info)) {
             self.connection_table.remove(descriptor);
             self.connection_limit.release(above_limit);
         }
@@ -106,7 +104,8 @@ impl RunningServer {
 
     fn close_slot(&self, slot: ConnectionSlot) {
         // The result is ignored: a thread that has exited has already closed its connections.
-        self.mailbox(slot.worker, slot.in_handshake)
+        let _ = self
+            .mailbox(slot.worker, slot.thread)
             .post(WorkerMessage::Kill(slot.key));
     }
 
@@ -201,17 +200,16 @@ impl ServerControl for Arc<RunningServer> {
 
     fn stats(&self) -> ServerStats {
         let (user_us, system_us) = cpu_us();
-        let (listen_disabled_num, time_in_listen_disabled_us, paused) =
-            self.connection_limit.pauses();
+        let pauses = self.connection_limit.pauses();
         let counters = self.counters.iter();
         let total_connections = counters.map(|one| one.total_connections.get()).sum();
         ServerStats {
             user_us,
             system_us,
             rejected_connections: self.connection_limit.rejected(),
-            listen_disabled_num,
-            time_in_listen_disabled_us,
-            accepting: !paused,
+            listen_disabled_num: pauses.count,
+            time_in_listen_disabled_us: pauses.total_us,
+            accepting: !pauses.is_paused,
             reserved_fds: self.counters.len() as u64 * DESCRIPTORS_PER_WORKER,
             curr_connections: self.connection_limit.open() as u64,
             total_connections,

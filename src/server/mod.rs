@@ -130,7 +130,8 @@ fn create_mailboxes(
 /// Stops and joins threads. Clients that have not read their replies by `until` are disconnected.
 fn stop_threads(mailboxes: &[Arc<Mailbox>], threads: &mut Vec<JoinHandle<()>>, until: Instant) {
     for mailbox in mailboxes {
-        mailbox.post(WorkerMessage::Stop { until });
+        // A thread that has already exited needs no message.
+        let _ = mailbox.post(WorkerMessage::Stop { until });
     }
     join(threads.drain(..));
 }
@@ -207,7 +208,10 @@ impl Server {
 
     /// Removes this node from the cluster's node list while it still serves clients. Returns false on failure.
     pub fn leave_cluster(&self) -> bool {
-        let has_left = self.cluster.as_ref().is_some_and(ClusterThread::leave);
+        let has_left = self
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.leave().is_ok());
         if !has_left {
             log::warn!("cluster: stopping, but this node is still on the list");
         }

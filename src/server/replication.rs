@@ -5,6 +5,7 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufRead, BufReader, Read};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, Builder, JoinHandle};
@@ -128,15 +129,15 @@ impl ReplicationThreads {
         }))
     }
 
-    /// Waits for the initial sync from the peers, or for its deadline. Returns false if `may_continue` aborts the wait.
-    pub(super) fn await_initial_sync(&self, may_continue: &dyn Fn() -> bool) -> bool {
+    /// Waits for the initial sync from the peers, or for its deadline. `may_continue` can abort the wait.
+    pub(super) fn await_initial_sync(&self, may_continue: &dyn Fn() -> bool) -> ControlFlow<()> {
         let (shared, begun) = (&self.replicator.shared, Instant::now());
         let Some(replication) = shared.copies.get() else {
-            return true;
+            return ControlFlow::Continue(());
         };
         while !replication.links.is_filled() && begun.elapsed() < INITIAL_SYNC_TIMEOUT {
             if !may_continue() {
-                return false;
+                return ControlFlow::Break(());
             }
             thread::sleep(INTERVAL);
         }
@@ -154,7 +155,7 @@ impl ReplicationThreads {
                 "replication: resynced items from peers  items={items} seconds={seconds:.1}"
             );
         }
-        true
+        ControlFlow::Continue(())
     }
 
     /// Gives the peers time to receive the last changes. Call it after the last client request has been executed.
@@ -175,9 +176,12 @@ impl Drop for ReplicationThreads {
     }
 }
 
-/// Sleeps for `time`. Returns false if the thread must exit.
-fn pause(stopped: &Receiver<()>, time: Duration) -> bool {
-    stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout)
+/// Sleeps for `time`. Breaks as soon as the thread is told to exit.
+fn pause(stopped: &Receiver<()>, time: Duration) -> ControlFlow<()> {
+    match stopped.recv_timeout(time) {
+        Err(RecvTimeoutError::Timeout) => ControlFlow::Continue(()),
+        Ok(()) | Err(RecvTimeoutError::Disconnected) => ControlFlow::Break(()),
+    }
 }
 
 impl Replicator {
@@ -189,7 +193,7 @@ impl Replicator {
             // A peer's thread exits when its sender is dropped.
             let mut threads: Vec<(Node, Sender<()>)> = Vec::new();
             let mut time = Duration::ZERO;
-            while pause(stopped, time) {
+            while pause(stopped, time).is_continue() {
                 let has_more = self.shared.maintain_copies(replication);
                 time = if has_more { Duration::ZERO } else { INTERVAL };
                 if threads
@@ -226,7 +230,7 @@ impl Replicator {
     fn sync_with_peer(&self, replication: &NodeCopies, node: &Node, stopped: &Receiver<()>) {
         let (shared, links) = (&*self.shared, &replication.links);
         let (mut connection, mut time) = (None, Duration::ZERO);
-        while pause(stopped, time) {
+        while pause(stopped, time).is_continue() {
             time = IDLE_INTERVAL;
             for rule in 0..links.rules().len() {
                 let Some(request) = links.request(rule, node, shared) else {

@@ -67,7 +67,10 @@ impl StartingServer {
             reporter.borrow_mut().update(Instant::now());
             server.requests.is_empty()
         };
-        server.storage.load(&server.shared, &may_continue)
+        server
+            .storage
+            .load(&server.shared, &may_continue)
+            .is_continue()
     }
 
     /// Waits for the node list if it comes from etcd and is not known yet. Calls `progress` a few times a second.
@@ -79,7 +82,11 @@ impl StartingServer {
             server.requests.is_empty()
         };
         let cluster = self.cluster.as_mut();
-        cluster.is_none_or(|cluster| cluster.await_list(&server.shared.endpoint, &may_continue))
+        cluster.is_none_or(|cluster| {
+            cluster
+                .await_list(&server.shared.endpoint, &may_continue)
+                .is_continue()
+        })
     }
 
     /// Starts replication (`--copies`) and waits for the initial sync from the peers. Calls `progress` many times a
@@ -95,7 +102,7 @@ impl StartingServer {
         Ok(server
             .replication
             .as_ref()
-            .is_none_or(|replication| replication.await_initial_sync(&may_continue)))
+            .is_none_or(|replication| replication.await_initial_sync(&may_continue).is_continue()))
     }
 
     /// Starts the threads that serve clients.

@@ -174,9 +174,17 @@ fn every_failure_computes_one_hash_of_each_cost() {
         let mut costs: Vec<Cost> = computed.map(Hashed::cost).collect();
         costs.sort();
         let every = [
-            Cost::Argon2(16, 1, 1),
-            Cost::Argon2(32, 1, 1),
-            Cost::Scram(16_384),
+            Cost::Argon2 {
+                memory_kib: 16,
+                passes: 1,
+                lanes: 1,
+            },
+            Cost::Argon2 {
+                memory_kib: 32,
+                passes: 1,
+                lanes: 1,
+            },
+            Cost::Scram { iterations: 16_384 },
         ];
         assert_eq!(costs, every, "{name}");
         assert!(slow.run().is_none());

@@ -44,7 +44,7 @@ pub(super) fn read_value<'t>(
     };
     let mut line = first;
     loop {
-        let is_continued = reader.read_line(line);
+        let is_continued = reader.read_line(line) == LineEnd::Continued;
         let is_quoted = matches!(reader.quoting, Quoting::Single | Quoting::Double);
         if !is_continued && !is_quoted {
             return Some(reader.value);
@@ -60,6 +60,13 @@ pub(super) fn read_value<'t>(
     }
 }
 
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum LineEnd {
+    Plain,
+    /// The line ends with a backslash, so the value continues on the next line.
+    Continued,
+}
+
 struct ValueReader {
     value: AssignedValue,
     quoting: Quoting,
@@ -68,8 +75,8 @@ struct ValueReader {
 }
 
 impl ValueReader {
-    /// Returns true if the line ends with a backslash that continues it.
-    fn read_line(&mut self, line: &str) -> bool {
+    /// Appends one line to the value.
+    fn read_line(&mut self, line: &str) -> LineEnd {
         let mut letters = line.char_indices();
         while let Some((at, letter)) = letters.next() {
             match (self.quoting, letter) {
@@ -86,7 +93,7 @@ impl ValueReader {
                 }
                 (_, '\\') => {
                     let Some((_, escaped)) = letters.next() else {
-                        return true;
+                        return LineEnd::Continued;
                     };
                     if self.quoting == Quoting::Double && !"\"\\`$".contains(escaped) {
                         self.push('\\');
@@ -100,7 +107,7 @@ impl ValueReader {
                 }
             }
         }
-        false
+        LineEnd::Plain
     }
 
     fn push(&mut self, letter: char) {

@@ -85,12 +85,10 @@ const EXPIRES_MAX: u64 = i32::MAX as u64;
 /// preceded by a space.
 pub fn push_record(out: &mut Vec<u8>, record: &Record, more: &[u8]) {
     out.extend_from_slice(b"ms ");
-    let base64 = push_record_key(out, record);
+    let key_flag = push_record_key(out, record);
     out.push(b' ');
     push(out, record.size as u64);
-    if base64 {
-        out.extend_from_slice(b" b");
-    }
+    out.extend_from_slice(key_flag);
     if record.flags > 0 {
         out.extend_from_slice(b" F");
         push(out, u64::from(record.flags));
@@ -110,23 +108,22 @@ pub fn push_record(out: &mut Vec<u8>, record: &Record, more: &[u8]) {
 /// has no effect when the item is new. `more` is as in [`push_record`].
 pub fn push_stale_mark(out: &mut Vec<u8>, record: &Record, more: &[u8]) {
     out.extend_from_slice(b"md ");
-    if push_record_key(out, record) {
-        out.extend_from_slice(b" b");
-    }
+    let key_flag = push_record_key(out, record);
+    out.extend_from_slice(key_flag);
     out.extend_from_slice(b" I");
     out.extend_from_slice(more);
     out.extend_from_slice(LINE_END);
 }
 
-/// Appends the key. Returns true if it was written as base64 and needs the `b` flag.
-fn push_record_key(out: &mut Vec<u8>, record: &Record) -> bool {
-    let is_base64 = record.binary || !is_key(&record.key);
-    if is_base64 {
+/// Appends the key. Returns the flag to add to the request: ` b` if the key was written as base64, otherwise nothing.
+fn push_record_key(out: &mut Vec<u8>, record: &Record) -> &'static [u8] {
+    if record.binary || !is_key(&record.key) {
         push_base64(out, &record.key);
+        b" b"
     } else {
         out.extend_from_slice(&record.key);
+        b""
     }
-    is_base64
 }
 
 pub const LINE_END: &[u8] = b"\r\n";

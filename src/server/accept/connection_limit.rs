@@ -23,6 +23,14 @@ pub(in crate::server) struct ConnectionLimit {
     pub(in crate::server) client_warnings: LogLimit,
 }
 
+/// How often and for how long the acceptor has stopped accepting since startup.
+pub(in crate::server) struct PauseStats {
+    pub(in crate::server) count: u64,
+    /// Includes the current pause.
+    pub(in crate::server) total_us: u64,
+    pub(in crate::server) is_paused: bool,
+}
+
 /// Allows one log line a minute.
 #[derive(Default)]
 pub(in crate::server) struct LogLimit {
@@ -31,14 +39,13 @@ pub(in crate::server) struct LogLimit {
 }
 
 impl LogLimit {
-    /// Returns whether a line may be logged now, and if so, counts it as logged.
-    pub(in crate::server) fn allows(&self, now_s: u32) -> bool {
+    /// Calls `log`, unless the previous line was logged less than a minute ago.
+    pub(in crate::server) fn run(&self, now_s: u32, log: impl FnOnce()) {
         let last_s = self.last_s.load(Ordering::Relaxed);
-        let is_allowed = last_s == 0 || now_s.saturating_sub(last_s) >= 60;
-        if is_allowed {
+        if last_s == 0 || now_s.saturating_sub(last_s) >= 60 {
             self.last_s.store(now_s.max(1), Ordering::Relaxed);
+            log();
         }
-        is_allowed
     }
 }
 
@@ -93,21 +100,20 @@ impl ConnectionLimit {
         self.rejected.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Records that the acceptor has stopped accepting. `for_room` means that it waits for a free connection slot, so
-    /// [`Self::release`] must wake it. Returns true if a slot has become free in the meantime, so that it need not
-    /// wait.
-    pub(in crate::server) fn pause(&self, for_room: bool) -> bool {
+    /// Records that the acceptor has stopped accepting.
+    pub(in crate::server) fn pause(&self) {
         let mut since = self.paused_since.lock();
         if since.is_none() {
             *since = Some(Instant::now());
             self.pauses.fetch_add(1, Ordering::Relaxed);
         }
-        drop(since);
-        if for_room {
-            self.waiting.store(true, Ordering::SeqCst);
-            return self.has_room();
-        }
-        false
+    }
+
+    /// Like [`Self::pause`], and makes the next [`Self::release`] wake the acceptor. The caller must then check
+    /// [`Self::has_room`] again, because a connection that closed just before this call has not woken the acceptor.
+    pub(in crate::server) fn pause_until_release(&self) {
+        self.pause();
+        self.waiting.store(true, Ordering::SeqCst);
     }
 
     pub(in crate::server) fn resume(&self) {
@@ -124,15 +130,14 @@ impl ConnectionLimit {
         self.rejected.load(Ordering::Relaxed)
     }
 
-    /// Returns the number of pauses, their total duration in microseconds, and whether one is in progress.
-    pub(in crate::server) fn pauses(&self) -> (u64, u64, bool) {
+    pub(in crate::server) fn pauses(&self) -> PauseStats {
         let since = self.paused_since.lock();
         let paused_us = self.paused_us.load(Ordering::Relaxed);
-        (
-            self.pauses.load(Ordering::Relaxed),
-            paused_us + since.map_or(0, us_since),
-            since.is_some(),
-        )
+        PauseStats {
+            count: self.pauses.load(Ordering::Relaxed),
+            total_us: paused_us + since.map_or(0, us_since),
+            is_paused: since.is_some(),
+        }
     }
 }
 

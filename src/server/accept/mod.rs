@@ -28,7 +28,7 @@ use rustix::io::Errno;
 use rustix::net::{SendFlags, SocketFlags};
 
 use super::control::RunningServer;
-use super::worker::connection_table::{AcceptInfo, BoundAddress};
+use super::worker::connection_table::{AcceptInfo, BoundAddress, ThreadKind};
 use super::worker::mailbox::Inbox;
 use crate::limits::{ACCEPT_COUNT_MAX, ACCEPT_PAUSE_MS};
 use crate::net::stream::Stream;
@@ -53,8 +53,14 @@ pub(super) struct Acceptor {
     /// `-o maxconns_fast`: reject clients above the limit instead of leaving them in the accept queue.
     rejects: bool,
     operators: OperatorAccess,
-    /// Drop accepted connections that the client has already closed. Set only during [`Self::accept_backlog`].
-    skips_closed: bool,
+}
+
+/// What to do with a connection that its client closed while it was still in the accept queue.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Abandoned {
+    /// Execute the requests that the client sent before it closed the connection.
+    Serve,
+    Discard,
 }
 
 /// Why accepting stopped.
@@ -95,7 +101,6 @@ impl Acceptor {
             next_worker: 0,
             warnings: LogLimit::default(),
             operators: OperatorAccess::default(),
-            skips_closed: false,
         })
     }
 
@@ -104,9 +109,7 @@ impl Acceptor {
         let mut events = Events::with_capacity(64);
         let mut poll_timeout = self.accept_backlog();
         while self.inbox.messages.is_empty() {
-            if let Err(error) = self.inbox.poll.poll(&mut events, poll_timeout)
-                && error.kind() != io::ErrorKind::Interrupted
-            {
+            if let Err(error) = self.inbox.wait(&mut events, poll_timeout) {
                 log::error!("cannot wait for connections, stopping: {error}");
                 self.shared.server.shutdown(false);
                 break;
@@ -117,9 +120,10 @@ impl Acceptor {
                 }
             }
             self.server.connection_limit.acceptor.begin_reading();
-            poll_timeout = self.accept_all();
+            poll_timeout = self.accept_all(Abandoned::Serve);
             let now_s = self.shared.clock.now().uptime_s;
-            if self.operators.close_idle(&self.server, now_s) {
+            self.operators.close_idle(&self.server, now_s);
+            if self.operators.has_clients() {
                 poll_timeout = poll_timeout.or(Some(CHECK_INTERVAL));
             }
         }
@@ -133,23 +137,22 @@ impl Acceptor {
     /// over to another node, so their old requests would overwrite newer values. Returns the timeout of the first poll.
     fn accept_backlog(&mut self) -> Option<Duration> {
         self.shared.copies.get()?;
-        self.skips_closed = true;
+
         self.ready.fill(true);
         for _ in 0..=self.shared.start_config.backlog as usize / ACCEPT_COUNT_MAX {
-            self.accept_all();
+            self.accept_all(Abandoned::Discard);
         }
-        self.skips_closed = false;
         Some(Duration::ZERO)
     }
 
     /// Accepts from all ready listeners. Returns the timeout of the next poll.
-    fn accept_all(&mut self) -> Option<Duration> {
+    fn accept_all(&mut self, abandoned: Abandoned) -> Option<Duration> {
         let mut poll_timeout = None;
         for index in 0..self.listeners.len() {
             if !self.ready[index] {
                 continue;
             }
-            match self.accept_some(index) {
+            match self.accept_some(index, abandoned) {
                 Halt::Empty => self.ready[index] = false,
                 Halt::BatchLimit => poll_timeout = Some(Duration::ZERO),
                 Halt::Full => return None,
@@ -159,13 +162,16 @@ impl Acceptor {
         poll_timeout
     }
 
-    fn accept_some(&mut self, index: usize) -> Halt {
+    fn accept_some(&mut self, index: usize, abandoned: Abandoned) -> Halt {
         let server = Arc::clone(&self.server);
         let limit = &server.connection_limit;
         for _ in 0..ACCEPT_COUNT_MAX {
-            if !self.rejects && !limit.has_room() && !limit.pause(true) {
-                self.warn("connection limit reached (-c), new connections wait");
-                return Halt::Full;
+            if !self.rejects && !limit.has_room() {
+                limit.pause_until_release();
+                if !limit.has_room() {
+                    self.warn("connection limit reached (-c), new connections wait");
+                    return Halt::Full;
+                }
             }
             // Reserve the spare descriptor before accepting, so that a client cannot take the last one.
             if self.spare.is_none() {
@@ -177,7 +183,7 @@ impl Acceptor {
             let listener = &self.listeners[index].socket;
             let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
             match rustix::net::acceptfrom_with(listener, flags) {
-                Ok((socket, _)) if self.skips_closed && is_closed(&socket) => {}
+                Ok((socket, _)) if abandoned == Abandoned::Discard && is_closed(&socket) => {}
                 Ok((socket, peer)) => {
                     limit.resume();
                     let peer = peer.and_then(|peer| SocketAddr::try_from(peer).ok());
@@ -221,7 +227,7 @@ impl Acceptor {
 
     fn pause(&self, error: &io::Error) -> Halt {
         self.warn(&accept_warning(error));
-        self.server.connection_limit.pause(false);
+        self.server.connection_limit.pause();
         Halt::Failed
     }
 
@@ -240,7 +246,8 @@ impl Acceptor {
         let above_limit = self.rejects && !server.connection_limit.has_room();
         if above_limit {
             self.warn("connection limit reached (-c), rejecting clients");
-            if !self.operators.has_room(&server) {
+            self.operators.make_room(&server);
+            if !self.operators.has_room() {
                 return self.reject(index, &socket);
             }
             server.connection_limit.reject();
@@ -256,7 +263,10 @@ impl Acceptor {
             BoundAddress::Tcp(_) | BoundAddress::Udp(_) | BoundAddress::Unix(_) => None,
         };
         let local = local.and_then(|local| SocketAddr::try_from(local).ok());
-        let has_tls = listener.tls.is_some();
+        let first_thread = match listener.tls {
+            Some(_) => ThreadKind::Handshake,
+            None => ThreadKind::Worker,
+        };
         let worker = self.least_loaded();
         server.workers[worker].load_up();
         let accepted = AcceptInfo {
@@ -272,7 +282,7 @@ impl Acceptor {
         if above_limit {
             self.operators.add(Arc::clone(&info));
         }
-        server.assign(Stream::plain(socket), info, has_tls);
+        server.assign(Stream::plain(socket), info, first_thread);
     }
 
     fn least_loaded(&mut self) -> usize {
@@ -290,11 +300,12 @@ impl Acceptor {
     }
 
     fn warn(&self, warning: &str) {
-        if self.warnings.allows(self.shared.clock.now().uptime_s) {
+        self.warnings.run(self.shared.clock.now().uptime_s, || {
             let limit = &self.server.connection_limit;
-            let (open, limit) = (limit.open(), limit.limit());
+            let open = limit.open();
+            let limit = limit.limit();
             log::warn!("{warning}  open={open} limit={limit}");
-        }
+        });
     }
 }
 

@@ -34,24 +34,31 @@ pub(in crate::server) struct OperatorAccess {
 }
 
 impl OperatorAccess {
-    /// Returns whether one more client above the connection limit can stay connected. If `KEPT_COUNT` is reached, this
-    /// also evicts a client that has sent no command.
-    pub(in crate::server) fn has_room(&mut self, server: &RunningServer) -> bool {
+    /// Evicts a client that has sent no command, if `KEPT_COUNT` is reached.
+    pub(in crate::server) fn make_room(&self, server: &RunningServer) {
         if self.clients.len() >= KEPT_COUNT {
             let mut silent = self.clients.iter().filter(|client| is_silent(client));
             if let Some(client) = silent.find(|client| !client.close_requested()) {
                 server.close_client(client);
             }
         }
+    }
+
+    /// Whether one more client above the connection limit can stay connected.
+    pub(in crate::server) fn has_room(&self) -> bool {
         self.clients.len() < KEPT_COUNT_MAX
+    }
+
+    pub(in crate::server) fn has_clients(&self) -> bool {
+        !self.clients.is_empty()
     }
 
     pub(in crate::server) fn add(&mut self, client: Arc<ConnectionInfo>) {
         self.clients.push(client);
     }
 
-    /// Closes clients that have timed out. Returns whether any client is still tracked.
-    pub(in crate::server) fn close_idle(&mut self, server: &RunningServer, now_s: u32) -> bool {
+    /// Closes clients that have timed out.
+    pub(in crate::server) fn close_idle(&mut self, server: &RunningServer, now_s: u32) {
         // Once a connection is closed, this list holds the only reference to it.
         self.clients.retain(|client| Arc::strong_count(client) > 1);
         for client in &self.clients {
@@ -64,7 +71,6 @@ impl OperatorAccess {
                 server.close_client(client);
             }
         }
-        !self.clients.is_empty()
     }
 }
 

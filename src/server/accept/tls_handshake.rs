@@ -7,7 +7,7 @@
 //! **Invariant:** a connection that can make progress without a new event is in `queue`.
 
 use std::collections::VecDeque;
-use std::io;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,9 +19,9 @@ use crate::limits::{HANDSHAKE_COUNT_MAX, TLS_HANDSHAKE_TIMEOUT_S};
 use crate::net::socket::{Received, Sent};
 use crate::net::stream::Stream;
 use crate::net::tls::ServerTls;
-use crate::server::worker::connection_table::ConnectionInfo;
+use crate::server::worker::connection_table::{ConnectionInfo, ThreadKind};
 use crate::server::worker::mailbox::{Inbox, WAKE, WorkerMessage};
-use crate::server::worker::thread_context::ThreadContext;
+use crate::server::worker::thread_context::{ThreadContext, UnreadInput};
 use crate::session::CloseReason;
 use crate::time::Now;
 
@@ -84,9 +84,7 @@ impl HandshakeThread {
         let _ = rustix::process::nice(NICENESS);
         let mut events = Events::with_capacity(EVENT_COUNT);
         while !self.stopping {
-            if let Err(error) = self.inbox.poll.poll(&mut events, self.poll_timeout())
-                && error.kind() != io::ErrorKind::Interrupted
-            {
+            if let Err(error) = self.inbox.wait(&mut events, self.poll_timeout()) {
                 log::error!("cannot wait for TLS handshakes, stopping: {error}");
                 self.thread.shared.server.shutdown(false);
                 break;
@@ -124,17 +122,19 @@ impl HandshakeThread {
         while let Ok(message) = self.inbox.messages.try_recv() {
             match message {
                 WorkerMessage::Add(stream, info) => self.add_connection(stream, info),
-                WorkerMessage::Kill(key) => {
-                    // The slab key may have been reused by another connection, so check the close flag.
-                    let handshake = self.handshakes.get(key);
-                    if handshake.is_some_and(|handshake| handshake.info.close_requested()) {
-                        self.close(key, CloseReason::Killed);
-                    }
-                }
+                WorkerMessage::Kill(key) => self.kill(key),
                 // Only workers receive this message.
                 WorkerMessage::Wake(_) => {}
                 WorkerMessage::Stop { .. } => self.stopping = true,
             }
+        }
+    }
+
+    /// Handles [`WorkerMessage::Kill`].
+    fn kill(&mut self, key: usize) {
+        let handshake = self.handshakes.get(key);
+        if handshake.is_some_and(|handshake| handshake.info.close_requested()) {
+            self.close(key, CloseReason::Killed);
         }
     }
 
@@ -148,7 +148,6 @@ impl HandshakeThread {
             }
         };
         self.thread.report_opened(&info.as_peer(), self.now);
-        let descriptor = info.descriptor;
         let key = self.handshakes.insert(PendingHandshake {
             stream: stream.secure(secured),
             info,
@@ -156,11 +155,9 @@ impl HandshakeThread {
         });
         // Always subscribe to writable events too, because a spurious event is cheap here.
         let interest = Interest::READABLE | Interest::WRITABLE;
-        if !self.inbox.set_interest(descriptor, key, interest, false) {
-            return self.close(key, CloseReason::Error);
-        }
-        if !self.handshakes[key].info.set_slot(key, true) {
-            self.close(key, CloseReason::Killed);
+        let info = &self.handshakes[key].info;
+        if let Err(reason) = self.inbox.adopt(info, key, interest, ThreadKind::Handshake) {
+            self.close(key, reason);
         }
     }
 
@@ -200,7 +197,7 @@ impl HandshakeThread {
             log::error!("cannot move a connection to its worker: {error}  fd={descriptor}");
             return self.thread.server.release(stream, &info);
         }
-        self.thread.server.assign(stream, info, false);
+        self.thread.server.assign(stream, info, ThreadKind::Worker);
     }
 
     /// Once a second, closes connections whose handshake takes too long.
@@ -226,9 +223,10 @@ impl HandshakeThread {
     fn close(&mut self, key: usize, reason: CloseReason) {
         let PendingHandshake { stream, info, .. } = self.handshakes.remove(key);
         let context = self.thread.context(self.now);
-        // Drain pending input first. Closing a socket with unread input resets the connection, and the client would
+        // Discard pending input first. Closing a socket with unread input resets the connection, and the client would
         // miss the TLS alert.
-        self.thread.close(&context, stream, &info, reason, true);
+        self.thread
+            .close(&context, stream, &info, reason, UnreadInput::Possible);
     }
 }
 

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::etcd_client::{EtcdClient, EtcdError, EtcdValue, delete, put};
+use super::etcd_client::{EtcdClient, EtcdError, EtcdValue, Renewal, Transaction, delete, put};
 use super::node_source::NodeSource;
+use super::node_source::StillListed;
 use super::served_list::ServedList;
 use crate::cluster::config_endpoint::Refused;
 use crate::cluster::etcd::{
@@ -166,7 +167,7 @@ impl EtcdList {
             writes.extend(joined.iter().map(|(_, write)| write.clone()));
             let removed = removed(edit, found.node_list.as_ref(), &new);
             writes.extend(removed.map(|node| delete(&running_key(&self.prefix, node))));
-            if self.client.commit((&key, found.revision), &writes)? {
+            if self.client.commit((&key, found.revision), &writes)? == Transaction::Applied {
                 self.lease = joined.map(|(lease, _)| lease).or(self.lease);
                 self.follow(new, list, endpoint);
                 return Ok(());
@@ -233,7 +234,7 @@ impl EtcdList {
         let (lease, write) = self.lease_running_key(endpoint.node())?;
         // Mark this node as running only if the list is still unchanged: a change may have removed this node.
         let list = (&*list_key(&self.prefix), found.revision);
-        if self.client.commit(list, &[write])? {
+        if self.client.commit(list, &[write])? == Transaction::Applied {
             self.lease = Some(lease);
         }
         Ok(())
@@ -270,7 +271,7 @@ impl EtcdList {
     /// Renews the lease, or forgets it if it has expired.
     fn renew_lease(&mut self) -> Result<(), EtcdError> {
         if let Some(lease) = self.lease
-            && !self.client.renew(lease)?
+            && self.client.renew(lease)? == Renewal::Expired
         {
             self.lease = None;
         }
@@ -386,13 +387,17 @@ impl NodeSource for EtcdList {
         }
     }
 
-    fn leave(&mut self, list: &mut ServedList, endpoint: &ConfigEndpoint) -> bool {
-        (self.must_join, self.is_removed) = (false, true);
+    fn leave(
+        &mut self,
+        list: &mut ServedList,
+        endpoint: &ConfigEndpoint,
+    ) -> Result<(), StillListed> {
+        self.must_join = false;
+        self.is_removed = true;
         let edit = ListEdit::Leave(endpoint.node().clone());
         let left = self.change(list, endpoint, &edit, &|| true);
-        let is_left = left.is_ok();
-        self.record_error(list, endpoint, left.err());
-        is_left
+        self.record_error(list, endpoint, left.clone().err());
+        left.map_err(|_| StillListed)
     }
 
     fn stop(&mut self) {

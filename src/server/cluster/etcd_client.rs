@@ -65,6 +65,21 @@ pub(super) fn delete(key: &str) -> Value {
     json!({ "request_delete_range": { "key": encode(key) } })
 }
 
+/// The outcome of [`EtcdClient::commit`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Transaction {
+    Applied,
+    /// Nothing was written, because the key no longer has the expected revision.
+    Conflict,
+}
+
+/// The outcome of [`EtcdClient::renew`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Renewal {
+    Renewed,
+    Expired,
+}
+
 pub(super) struct EtcdValue {
     pub(super) text: String,
     /// Changes with each write of the key.
@@ -125,12 +140,11 @@ impl EtcdClient {
     }
 
     /// Applies all writes in one transaction if `key` still has this revision, where 0 means that it must not exist.
-    /// Returns false otherwise.
     pub(super) fn commit(
         &mut self,
         (key, revision): (&str, i64),
         writes: &[Value],
-    ) -> Result<bool, EtcdError> {
+    ) -> Result<Transaction, EtcdError> {
         let request = json!({
             "compare": [{
                 "key": encode(key),
@@ -141,7 +155,10 @@ impl EtcdClient {
             "success": writes,
         });
         let answer = self.request("/v3/kv/txn", &request)?;
-        Ok(answer["succeeded"].as_bool() == Some(true))
+        Ok(match answer["succeeded"].as_bool() {
+            Some(true) => Transaction::Applied,
+            Some(false) | None => Transaction::Conflict,
+        })
     }
 
     pub(super) fn grant(&mut self, seconds: u64) -> Result<i64, EtcdError> {
@@ -149,11 +166,14 @@ impl EtcdClient {
         Ok(number(&answer["ID"]))
     }
 
-    /// False if the lease has expired.
-    pub(super) fn renew(&mut self, lease: i64) -> Result<bool, EtcdError> {
+    /// Restarts the TTL of a lease.
+    pub(super) fn renew(&mut self, lease: i64) -> Result<Renewal, EtcdError> {
         let request = json!({ "ID": lease.to_string() });
         let answer = self.request("/v3/lease/keepalive", &request)?;
-        Ok(number(&answer["result"]["TTL"]) > 0)
+        Ok(match number(&answer["result"]["TTL"]) {
+            1.. => Renewal::Renewed,
+            _ => Renewal::Expired,
+        })
     }
 
     /// Revokes a lease, which deletes its keys.

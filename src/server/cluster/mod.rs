@@ -25,6 +25,7 @@ mod served_list;
 mod stored_list;
 mod watched_file;
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -40,6 +41,7 @@ use crate::start_error::StartError;
 use dns_source::DnsSource;
 use etcd::EtcdList;
 use file_source::FileSource;
+use node_source::StillListed;
 use node_source::{CHECK_INTERVAL, NodeSource};
 use served_list::ServedList;
 use stored_list::StoredList;
@@ -140,23 +142,22 @@ impl ListUpdater {
         }
     }
 
-    /// Waits for the first list from etcd, without which clients must not be served. Returns false if `may_continue`
-    /// aborts the wait.
+    /// Waits for the first list from etcd, without which clients must not be served. `may_continue` can abort the wait.
     pub(super) fn await_list(
         &mut self,
         endpoint: &ConfigEndpoint,
         may_continue: &dyn Fn() -> bool,
-    ) -> bool {
+    ) -> ControlFlow<()> {
         while self.kind == ClusterSource::Etcd && self.list.last.is_none() {
             let pause = self.source.poll(&mut self.list, endpoint);
             if !may_continue() {
-                return false;
+                return ControlFlow::Break(());
             }
             if self.list.last.is_none() {
                 thread::sleep(pause);
             }
         }
-        true
+        ControlFlow::Continue(())
     }
 
     pub(super) fn start(self, shared: &Arc<Shared>) -> Result<ClusterThread, StartError> {
@@ -167,8 +168,10 @@ impl ListUpdater {
             messages: sender,
             // For files and DNS, shutdown does not join the thread, which may be waiting for a slow name server.
             // Nothing is lost, because the next start reads the source again.
-            thread: Some(thread)
-                .filter(|_| matches!(kind, ClusterSource::None | ClusterSource::Etcd)),
+            thread: match kind {
+                ClusterSource::None | ClusterSource::Etcd => Some(thread),
+                ClusterSource::File | ClusterSource::Dns => None,
+            },
         })
     }
 
@@ -194,7 +197,7 @@ impl ListUpdater {
                     self.source.set_list(&mut self.list, endpoint, &change);
                 }
                 Ok(ClusterMessage::Leave(done)) => {
-                    if self.source.leave(&mut self.list, endpoint) {
+                    if self.source.leave(&mut self.list, endpoint).is_ok() {
                         // Only success is acknowledged. Without a reply, `ClusterThread::leave` fails.
                         let _ = done.try_send(());
                     }
@@ -214,12 +217,12 @@ pub(super) struct ClusterThread {
 }
 
 impl ClusterThread {
-    /// Removes this node from the list. Returns false on failure.
-    pub(super) fn leave(&self) -> bool {
+    /// Removes this node from the list.
+    pub(super) fn leave(&self) -> Result<(), StillListed> {
         let (done, left) = crossbeam_channel::bounded(1);
         // If the queue is full, the message and its `done` sender are dropped, so the receive below fails at once.
         let _ = self.messages.try_send(ClusterMessage::Leave(done));
-        left.recv_timeout(LEAVE_TIMEOUT).is_ok()
+        left.recv_timeout(LEAVE_TIMEOUT).map_err(|_| StillListed)
     }
 }
 

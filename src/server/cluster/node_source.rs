@@ -8,6 +8,10 @@ use crate::cluster::{ConfigEndpoint, ListChange, NodeLoad};
 /// Interval between two checks of a file, or of the list that clients have set.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// This node could not be removed from the node list.
+#[derive(Debug)]
+pub(in crate::server) struct StillListed;
+
 pub(super) trait NodeSource: Send {
     /// Publishes the source's current list. On error, logs it and keeps the last list. Returns the longest time to wait
     /// before the next call.
@@ -22,9 +26,9 @@ pub(super) trait NodeSource: Send {
     /// Stores or refuses a list that a client has sent. Only used for a [`crate::cluster::ListSource::Shared`].
     fn set_list(&mut self, _: &mut ServedList, _: &ConfigEndpoint, _: &ListChange) {}
 
-    /// Removes this node from the list. Returns false on failure.
-    fn leave(&mut self, _: &mut ServedList, _: &ConfigEndpoint) -> bool {
-        false
+    /// Removes this node from the list.
+    fn leave(&mut self, _: &mut ServedList, _: &ConfigEndpoint) -> Result<(), StillListed> {
+        Err(StillListed)
     }
 
     /// Called last, when the server shuts down.

@@ -1,5 +1,6 @@
 //! The lifecycle of a file that holds items. `Storage` in `mod.rs` calls these steps in the right order.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
@@ -15,14 +16,14 @@ use crate::time::Clock;
 /// implement only [`Self::load`] and [`Self::save`].
 pub(in crate::server) trait ItemFile: Send + Sync {
     /// Loads the file's items into the store before clients are served. `kept_unix_s` is set if the store already has
-    /// items from a warm restart, and says when they were saved. Returns false if `may_continue` aborts the load.
+    /// items from a warm restart, and says when they were saved. `may_continue` can abort the load.
     fn load(
         &self,
         _: &Shared,
         _kept_unix_s: Option<i64>,
         _may_continue: &dyn Fn() -> bool,
-    ) -> bool {
-        true
+    ) -> ControlFlow<()> {
+        ControlFlow::Continue(())
     }
 
     /// Starts the file's threads. Returns the thread that uses the store (see [`Self::lease`]), if there is one.
@@ -45,8 +46,8 @@ pub(in crate::server) trait ItemFile: Send + Sync {
     fn save(&self, _: &Store, _: &Clock, _progress: &dyn Fn()) {}
 
     /// Called after a failed startup. Opening the file removed the state that the previous process had saved, so this
-    /// writes it back for the next start. `is_kept` says whether the store has the items of a warm restart.
-    fn put_back(&self, _: &Store, _: &Clock, _is_kept: bool) {}
+    /// writes it back for the next start. `kept_unix_s` is as in [`Self::load`].
+    fn put_back(&self, _: &Store, _: &Clock, _kept_unix_s: Option<i64>) {}
 
     /// Unlocks the file. A process with a hung thread may never exit, but it must not block the next process.
     fn close(&self) {}

@@ -23,6 +23,7 @@ pub(super) mod store_lease;
 pub(super) mod warm_restart;
 
 use std::fs::File;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -39,6 +40,7 @@ use encryption::StorageSecret;
 use flash::FlashReader;
 use item_file::ItemFile;
 use snapshot::{ProgressReporter, Snapshots};
+use store_lease::LeaseEnd;
 use warm_restart::MemoryFile;
 
 /// How long shutdown waits for a thread to finish its file, which includes syncing the most recent writes to disk.
@@ -110,13 +112,25 @@ impl Storage {
         }));
     }
 
-    /// Loads the items of all files. Returns false if `may_continue` aborts the load.
-    pub(super) fn load(&mut self, shared: &Shared, may_continue: &dyn Fn() -> bool) -> bool {
-        let mut files = self.files.iter();
-        let is_loaded = files.all(|open| open.file.load(shared, self.kept_unix_s, may_continue));
-        // An aborted load may have replaced the warm restart's items with an incomplete set, which must not be saved.
-        self.kept_unix_s = self.kept_unix_s.filter(|_| is_loaded);
-        is_loaded
+    /// Loads the items of all files. `may_continue` can abort the load.
+    pub(super) fn load(
+        &mut self,
+        shared: &Shared,
+        may_continue: &dyn Fn() -> bool,
+    ) -> ControlFlow<()> {
+        for open in &self.files {
+            if open
+                .file
+                .load(shared, self.kept_unix_s, may_continue)
+                .is_break()
+            {
+                // An aborted load may have replaced the warm restart's items with an incomplete set, which must not be
+                // saved.
+                self.kept_unix_s = None;
+                return ControlFlow::Break(());
+            }
+        }
+        ControlFlow::Continue(())
     }
 
     /// Starts the threads of the files. They exit when `stopped` is disconnected.
@@ -142,7 +156,12 @@ impl Storage {
         let mut reporter = ProgressReporter::new(progress);
         for OpenItemFile { file, thread, .. } in &mut self.files {
             let mut report = || reporter.update(Instant::now());
-            thread.take_if(|thread| file.lease().is_some_and(|it| !it.end(thread, &mut report)));
+            if let Some(handle) = thread
+                && let Some(lease) = file.lease()
+                && lease.end(handle, &mut report) == LeaseEnd::Revoked
+            {
+                *thread = None;
+            }
         }
     }
 
@@ -160,7 +179,7 @@ impl Storage {
     pub(super) fn close(&mut self, store: &Store, clock: &Clock) {
         self.end_leases(&|| ());
         for open in self.files.iter().rev().filter(|open| !open.has_changed) {
-            open.file.put_back(store, clock, self.kept_unix_s.is_some());
+            open.file.put_back(store, clock, self.kept_unix_s);
         }
         for open in self.files.drain(..) {
             if let Some(thread) = open.thread {

@@ -28,6 +28,15 @@ enum LeaseState {
     Revoked,
 }
 
+/// The outcome of [`StoreLease::end`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::server) enum LeaseEnd {
+    /// The thread has finished using the store.
+    Released,
+    /// The thread hangs in I/O, and must not be joined.
+    Revoked,
+}
+
 impl StoreLease {
     pub(in crate::server) fn new(io_timeout: Duration) -> Self {
         Self {
@@ -64,24 +73,24 @@ impl StoreLease {
     }
 
     /// Waits until the thread has finished using the store, calling `progress` meanwhile. If its I/O hangs, revokes the
-    /// lease and returns false.
+    /// lease.
     pub(in crate::server) fn end(
         &self,
         thread: &JoinHandle<()>,
         progress: &mut dyn FnMut(),
-    ) -> bool {
+    ) -> LeaseEnd {
         let begun = Instant::now();
         loop {
             let mut state = self.state.lock();
             if *state == LeaseState::Ended || thread.is_finished() {
-                return true;
+                return LeaseEnd::Released;
             }
             if let LeaseState::Idle(since) = *state
                 && since.max(begun).elapsed() >= self.io_timeout
             {
                 *state = LeaseState::Revoked;
                 log_hang(&name_of(thread));
-                return false;
+                return LeaseEnd::Revoked;
             }
             drop(state);
             progress();

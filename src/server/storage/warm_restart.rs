@@ -362,8 +362,8 @@ impl ItemFile for MemoryFile {
         atomic_file::unlock(&self.file);
     }
 
-    fn put_back(&self, store: &Store, clock: &Clock, is_kept: bool) {
-        if is_kept {
+    fn put_back(&self, store: &Store, clock: &Clock, kept_unix_s: Option<i64>) {
+        if kept_unix_s.is_some() {
             self.save(store, clock, &|| ());
         }
     }

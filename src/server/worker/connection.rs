@@ -343,14 +343,12 @@ impl Connection {
         }
     }
 
-    /// Starts or clears the authentication timeout. Returns whether authentication was required before, and whether it
-    /// is required now.
-    pub(in crate::server) fn update_login(&mut self, now_s: u32) -> (bool, bool) {
-        let (had_to, has_to) = (self.login_since_s.is_some(), self.session.must_log_in());
-        if had_to != has_to {
-            self.login_since_s = has_to.then_some(now_s);
+    /// Starts or clears the authentication timeout, depending on whether the client still has to authenticate.
+    pub(in crate::server) fn update_login(&mut self, now_s: u32) {
+        let must_log_in = self.session.must_log_in();
+        if self.login_since_s.is_some() != must_log_in {
+            self.login_since_s = must_log_in.then_some(now_s);
         }
-        (had_to, has_to)
     }
 
     /// The timeout that has expired on this connection, if any.

@@ -156,12 +156,19 @@ const NO_SLOT: u32 = u32::MAX;
 /// Slot flag of a connection that belongs to a TLS handshake thread.
 const IN_HANDSHAKE: u32 = 1 << 31;
 
+/// The two kinds of thread that can have a connection.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::server) enum ThreadKind {
+    Worker,
+    /// The TLS handshake thread of the connection's worker.
+    Handshake,
+}
+
 /// Identifies the thread that has a connection, and the connection within that thread.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(in crate::server) struct ConnectionSlot {
     pub(in crate::server) worker: usize,
-    /// The connection belongs to that worker's TLS handshake thread.
-    pub(in crate::server) in_handshake: bool,
+    pub(in crate::server) thread: ThreadKind,
     /// Slab key within that thread.
     pub(in crate::server) key: usize,
 }
@@ -252,14 +259,17 @@ impl ConnectionInfo {
         self.buffer_bytes.store(size, Ordering::Relaxed);
     }
 
-    /// Records the connection's slot. Returns false if a close was already requested, which the caller must carry out.
-    pub(in crate::server) fn set_slot(&self, key: usize, in_handshake: bool) -> bool {
+    /// Records the connection's slot. The caller must then check [`Self::close_requested`], and close the connection if
+    /// that was requested during the handover.
+    pub(in crate::server) fn set_slot(&self, key: usize, thread: ThreadKind) {
         let key = u32::try_from(key).map_or(NO_SLOT, |key| key & !IN_HANDSHAKE);
-        let flag = if in_handshake { IN_HANDSHAKE } else { 0 };
-        // This stores the slot and then reads the close flag, and `request_close` does the reverse. At least one of the
-        // two threads therefore sees the other's write, and no close request is lost.
+        let flag = match thread {
+            ThreadKind::Handshake => IN_HANDSHAKE,
+            ThreadKind::Worker => 0,
+        };
+        // This thread stores the slot and then reads the close flag, and `request_close` does the reverse. At least one
+        // of the two threads therefore sees the other's write, and no close request is lost.
         self.slot.store(key | flag, Ordering::SeqCst);
-        !self.close_requested()
     }
 
     /// Marks the connection as being handed over to another thread.
@@ -283,7 +293,10 @@ impl ConnectionInfo {
         let slot = self.slot.load(Ordering::SeqCst);
         (slot != NO_SLOT).then_some(ConnectionSlot {
             worker: self.worker(),
-            in_handshake: slot & IN_HANDSHAKE != 0,
+            thread: match slot & IN_HANDSHAKE {
+                0 => ThreadKind::Worker,
+                _ => ThreadKind::Handshake,
+            },
             key: (slot & !IN_HANDSHAKE) as usize,
         })
     }
@@ -738,16 +751,18 @@ mod tests {
 
     #[test]
     fn a_client_is_closed_by_its_thread_or_by_the_next_one() {
+        use ThreadKind::{Handshake, Worker};
+
         let table = ConnectionTable::default();
         let here = table.insert_client(5, accepted(Some("192.0.2.1:7"), None, listener()));
         let there = table.insert_client(6, accepted(Some("192.0.2.1:8"), None, listener()));
         let other = table.insert_client(7, accepted(Some("[2001:db8::1]:8"), None, listener()));
-        assert!(here.set_slot(40, true) && other.set_slot(2, false));
+        here.set_slot(40, Handshake);
+        other.set_slot(2, Worker);
+        assert!(!here.close_requested() && !other.close_requested());
         let kill = |target: &str| {
             let mut slots = Vec::new();
-            let killed = table.kill(target, -1, &mut |slot| {
-                slots.push((slot.key, slot.in_handshake))
-            });
+            let killed = table.kill(target, -1, &mut |slot| slots.push((slot.key, slot.thread)));
             killed.map(|killed| (killed.count, slots))
         };
         for target in ["", "-1", "app", "192.0.2", "192.0.2.1:", "localhost"] {
@@ -757,9 +772,13 @@ mod tests {
             assert_eq!(kill(target), Some((0, Vec::new())), "{target}");
         }
         assert_eq!(kill("tcp:192.0.2.1:8"), Some((1, Vec::new())));
-        assert!(!there.set_slot(3, false), "closed as soon as it is served");
-        assert_eq!(kill("192.0.2.1"), Some((2, vec![(40, true), (3, false)])));
-        assert_eq!(kill("tcp6:[2001:db8::1]:8"), Some((1, vec![(2, false)])));
-        assert_eq!(kill("3"), Some((1, vec![(2, false)])));
+        there.set_slot(3, Worker);
+        assert!(there.close_requested(), "closed as soon as it is served");
+        assert_eq!(
+            kill("192.0.2.1"),
+            Some((2, vec![(40, Handshake), (3, Worker)]))
+        );
+        assert_eq!(kill("tcp6:[2001:db8::1]:8"), Some((1, vec![(2, Worker)])));
+        assert_eq!(kill("3"), Some((1, vec![(2, Worker)])));
     }
 }

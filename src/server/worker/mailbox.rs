@@ -6,14 +6,15 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering};
 use std::task::Wake;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender};
 use mio::unix::SourceFd;
-use mio::{Interest, Poll, Token, Waker};
+use mio::{Events, Interest, Poll, Token, Waker};
 
-use super::connection_table::ConnectionInfo;
+use super::connection_table::{ConnectionInfo, ThreadKind};
 use crate::net::stream::Stream;
+use crate::session::CloseReason;
 use crate::stats::Counter;
 
 /// Poll token of the mailbox's waker. Sockets use their index or slab key as their token.
@@ -22,7 +23,8 @@ pub(in crate::server) const WAKE: Token = Token(usize::MAX);
 pub(in crate::server) enum WorkerMessage {
     /// Serve this connection, or perform its TLS handshake. The socket is non-blocking.
     Add(Stream, Arc<ConnectionInfo>),
-    /// Close the connection with this slab key, provided that it is flagged for closing.
+    /// Close the connection with this slab key, provided that it is flagged for closing. The receiver must check that
+    /// flag, because another connection may have reused the slab key since the message was sent.
     Kill(usize),
     /// Resume the session of the connection with this slab key, if it is waiting.
     Wake(usize),
@@ -38,26 +40,61 @@ pub(in crate::server) struct Inbox {
 }
 
 impl Inbox {
-    /// Registers or updates the poll events of a connection. On failure, logs the error and returns false.
+    /// Waits for socket events or messages. An interruption by a signal is not an error.
+    pub(in crate::server) fn wait(
+        &mut self,
+        events: &mut Events,
+        timeout: Option<Duration>,
+    ) -> io::Result<()> {
+        match self.poll.poll(events, timeout) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Makes this thread responsible for the connection with this slab key: subscribes to its events, and tells other
+    /// threads where to send close requests. On error, the caller must close the connection for the returned reason.
+    pub(in crate::server) fn adopt(
+        &self,
+        info: &ConnectionInfo,
+        key: usize,
+        interest: Interest,
+        thread: ThreadKind,
+    ) -> Result<(), CloseReason> {
+        let registry = self.poll.registry();
+        registry
+            .register(&mut SourceFd(&info.descriptor), Token(key), interest)
+            .map_err(|error| poll_failure(&error, info.descriptor))?;
+        info.set_slot(key, thread);
+        if info.close_requested() {
+            return Err(CloseReason::Killed);
+        }
+        Ok(())
+    }
+
+    /// Changes the poll events of a connection. On error, the caller must close the connection for the returned reason.
     pub(in crate::server) fn set_interest(
         &self,
         descriptor: i32,
         key: usize,
         interest: Interest,
-        is_registered: bool,
-    ) -> bool {
-        let (registry, mut source) = (self.poll.registry(), SourceFd(&descriptor));
-        let result = if is_registered {
-            registry.reregister(&mut source, Token(key), interest)
-        } else {
-            registry.register(&mut source, Token(key), interest)
-        };
-        if let Err(error) = &result {
-            log::error!("cannot wait for events of a connection: {error}  fd={descriptor}");
-        }
-        result.is_ok()
+    ) -> Result<(), CloseReason> {
+        let registry = self.poll.registry();
+        registry
+            .reregister(&mut SourceFd(&descriptor), Token(key), interest)
+            .map_err(|error| poll_failure(&error, descriptor))
     }
 }
+
+/// Logs that a connection cannot be polled, and returns the reason for closing it.
+fn poll_failure(error: &io::Error, descriptor: i32) -> CloseReason {
+    log::error!("cannot wait for events of a connection: {error}  fd={descriptor}");
+    CloseReason::Error
+}
+
+/// A message was not delivered, because the receiving thread has exited during shutdown.
+#[derive(Debug)]
+pub(in crate::server) struct ThreadExited;
 
 pub(in crate::server) struct Mailbox {
     /// Name of the thread.
@@ -84,7 +121,8 @@ pub(in crate::server) struct WakeConnection {
 
 impl Wake for WakeConnection {
     fn wake(self: Arc<Self>) {
-        self.worker.post(WorkerMessage::Wake(self.key));
+        // A worker that has exited has no session left to resume.
+        let _ = self.worker.post(WorkerMessage::Wake(self.key));
     }
 }
 
@@ -107,9 +145,9 @@ impl Mailbox {
         Ok((Arc::new(mailbox), Inbox { poll, messages }))
     }
 
-    /// Sends a message and wakes the thread. Returns false if the thread has exited.
-    pub(in crate::server) fn post(&self, message: WorkerMessage) -> bool {
-        let posted = self.sender.send(message).is_ok();
+    /// Sends a message and wakes the thread.
+    pub(in crate::server) fn post(&self, message: WorkerMessage) -> Result<(), ThreadExited> {
+        let posted = self.sender.send(message).map_err(|_| ThreadExited);
         self.wake();
         posted
     }

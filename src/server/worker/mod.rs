@@ -45,11 +45,11 @@ use crate::net::stream::Stream;
 use crate::session::{CloseReason, Context, FirstRequest, REFUSAL, Session};
 use crate::time::Now;
 use connection::{Connection, IoCounts, TimeoutKind, enqueue};
-use connection_table::ConnectionInfo;
+use connection_table::{ConnectionInfo, ThreadKind};
 use latency_sampler::LatencySampler;
 use mailbox::{Inbox, WAKE, WorkerMessage};
 use request_batch::{AfterBatch, ReadOutcome, RequestBatch, read_into_scratch};
-use thread_context::ThreadContext;
+use thread_context::{ThreadContext, UnreadInput};
 use udp::UdpServer;
 
 /// Poll token of the first UDP socket; further ones count down from it. Connections use their slab key.
@@ -154,9 +154,7 @@ impl Worker {
     pub(super) fn run(mut self) {
         let mut events = Events::with_capacity(EVENT_COUNT);
         loop {
-            if let Err(error) = self.inbox.poll.poll(&mut events, self.poll_timeout())
-                && error.kind() != io::ErrorKind::Interrupted
-            {
+            if let Err(error) = self.inbox.wait(&mut events, self.poll_timeout()) {
                 let index = self.thread.index;
                 log::error!("worker {index} cannot wait for events, stopping: {error}");
                 self.thread.shared.server.shutdown(false);
@@ -171,8 +169,12 @@ impl Worker {
             }
             self.serve_ready();
             self.close_timed_out();
-            if self.stop_deadline.is_some_and(|until| self.drain(until)) {
-                break;
+            if let Some(deadline) = self.stop_deadline {
+                // During shutdown, each connection is closed as soon as it has no request in progress.
+                self.close_if(Connection::is_idle);
+                if self.connections.is_empty() || Instant::now() >= deadline {
+                    break;
+                }
             }
         }
         self.close_if(|_| true);
@@ -227,13 +229,7 @@ impl Worker {
         while let Ok(message) = self.inbox.messages.try_recv() {
             match message {
                 WorkerMessage::Add(stream, info) => self.add_connection(stream, info),
-                WorkerMessage::Kill(key) => {
-                    // The slab key may have been reused by another connection, so check the close flag.
-                    let connection = self.connections.get(key);
-                    if connection.is_some_and(|connection| connection.info.close_requested()) {
-                        self.close(key, CloseReason::Killed);
-                    }
-                }
+                WorkerMessage::Kill(key) => self.kill(key),
                 WorkerMessage::Wake(key) => self.wake(key),
                 WorkerMessage::Stop { until } => self.stop_deadline = Some(until),
             }
@@ -242,6 +238,14 @@ impl Worker {
             if let Some(connection) = self.connections.get_mut(key) {
                 enqueue(&mut self.ready, connection, key);
             }
+        }
+    }
+
+    /// Handles [`WorkerMessage::Kill`].
+    fn kill(&mut self, key: usize) {
+        let connection = self.connections.get(key);
+        if connection.is_some_and(|connection| connection.info.close_requested()) {
+            self.close(key, CloseReason::Killed);
         }
     }
 
@@ -281,7 +285,6 @@ impl Worker {
             let _ = connection.send(REFUSAL, &self.thread.context(self.now));
             connection.resume = true;
         }
-        let descriptor = connection.descriptor();
         let has_work = connection.readable || connection.resume;
         let key = self.connections.insert(connection);
         if has_work {
@@ -292,12 +295,10 @@ impl Worker {
         if !is_secured {
             self.thread.report_opened(&peer, self.now);
         }
+        let info = &self.connections[key].info;
         let interest = Interest::READABLE;
-        if !self.inbox.set_interest(descriptor, key, interest, false) {
-            return self.close(key, CloseReason::Error);
-        }
-        if !self.connections[key].info.set_slot(key, false) {
-            self.close(key, CloseReason::Killed);
+        if let Err(reason) = self.inbox.adopt(info, key, interest, ThreadKind::Worker) {
+            self.close(key, reason);
         }
     }
 
@@ -409,15 +410,19 @@ impl Worker {
             after = AfterBatch::Close(CloseReason::Error);
         }
         recount(&mut self.waiting, was_waiting, connection.wait.is_some());
-        let (had_to_log_in, must_log_in) = connection.update_login(self.now.uptime_s);
+        let had_to_log_in = connection.login_since_s.is_some();
+        connection.update_login(self.now.uptime_s);
+        let must_log_in = connection.login_since_s.is_some();
         recount(&mut self.logging_in, had_to_log_in, must_log_in);
         if connection.watching && !self.watchers.contains(&key) {
             self.watchers.push(key);
             let count = self.watchers.len() as u64;
             self.thread.mailbox.watchers.set(count);
         }
-        if connection.is_blocked() != connection.wants_writable && !self.update_interest(key) {
-            after = AfterBatch::Close(CloseReason::Error);
+        if connection.is_blocked() != connection.wants_writable
+            && let Err(reason) = self.update_interest(key)
+        {
+            after = AfterBatch::Close(reason);
         }
         let connection = &mut self.connections[key];
         let can_read = connection.readable && !connection.is_blocked() && !connection.is_held();
@@ -437,7 +442,7 @@ impl Worker {
 
     /// Subscribes to writable events only while there is unsent output. A unix socket would otherwise raise one each
     /// time its client reads.
-    fn update_interest(&mut self, key: usize) -> bool {
+    fn update_interest(&mut self, key: usize) -> Result<(), CloseReason> {
         let connection = &mut self.connections[key];
         let is_blocked = connection.is_blocked();
         recount(&mut self.blocked, connection.wants_writable, is_blocked);
@@ -448,7 +453,7 @@ impl Worker {
             Interest::READABLE
         };
         let descriptor = connection.descriptor();
-        self.inbox.set_interest(descriptor, key, interest, true)
+        self.inbox.set_interest(descriptor, key, interest)
     }
 
     /// Once a second, closes connections that have timed out and resumes sessions whose wait has expired.
@@ -480,12 +485,6 @@ impl Worker {
             counter.add(1);
             self.close(key, reason);
         }
-    }
-
-    /// Closes connections without a request in progress. Returns true once none is left or the deadline has passed.
-    fn drain(&mut self, deadline: Instant) -> bool {
-        self.close_if(Connection::is_idle);
-        self.connections.is_empty() || Instant::now() >= deadline
     }
 
     fn close_if(&mut self, is_closed: impl Fn(&Connection) -> bool) {
@@ -525,7 +524,12 @@ impl Worker {
             readable,
             ..
         } = connection;
-        self.thread.close(&context, stream, &info, reason, readable);
+        let unread = if readable {
+            UnreadInput::Possible
+        } else {
+            UnreadInput::None
+        };
+        self.thread.close(&context, stream, &info, reason, unread);
     }
 }
 

@@ -15,6 +15,13 @@ use crate::stats::slowlog::SlowlogEntry;
 use crate::stats::worker_load::WorkerLoad;
 use crate::time::Now;
 
+/// Whether the socket of a connection that is being closed may still have input.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::server) enum UnreadInput {
+    Possible,
+    None,
+}
+
 pub(in crate::server) struct ThreadContext {
     pub(in crate::server) index: usize,
     pub(in crate::server) shared: Arc<Shared>,
@@ -96,14 +103,14 @@ impl ThreadContext {
         log::debug!("connection opened  fd={} client={}", peer.fd, peer.address);
     }
 
-    /// Logs and closes a connection. `is_unread` says whether the socket may have unread input.
+    /// Logs and closes a connection.
     pub(in crate::server) fn close(
         &self,
         context: &Context<'_>,
         mut stream: Stream,
         info: &ConnectionInfo,
         reason: CloseReason,
-        is_unread: bool,
+        unread: UnreadInput,
     ) {
         if let Some(failure) = stream.failure() {
             self.report_tls_failure(context, info, failure);
@@ -114,7 +121,7 @@ impl ThreadContext {
             info.descriptor,
             reason.name()
         );
-        stream.finish(is_unread);
+        stream.finish(unread == UnreadInput::Possible);
         self.server.release(stream, info);
     }
 
@@ -159,9 +166,9 @@ impl ThreadContext {
         info: &ConnectionInfo,
     ) {
         let warnings = &self.server.connection_limit.client_warnings;
-        if warnings.allows(now.uptime_s) {
+        warnings.run(now.uptime_s, || {
             let (address, _) = ip_and_port(info.accepted.peer);
             log::warn!("{warning}  client={address}");
-        }
+        });
     }
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::files::FoundRecord;
-use super::writer::{Compaction, FlashWriter};
+use super::writer::{Compaction, FlashWriter, Progress};
 use crate::session::flash::tier::FlashCounters;
 use crate::store::flash::{FlashBucket, FlashPageState, FlashPlace};
 use crate::time::Now;
@@ -32,6 +32,13 @@ const STEP_SIZE: u64 = 256 << 10;
 
 /// A bucket with at least this many flash pages always keeps one of them free, for compaction to write to.
 const RESERVED_PAGE_MIN: u32 = 16;
+
+/// Whether a page may be dropped together with its live values when compaction has no free page to write to.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum DropOldest {
+    Yes,
+    No,
+}
 
 /// Summary of the flash pages that are reserved for one bucket (one kind of value).
 #[derive(Clone, Copy, Debug, Default)]
@@ -136,7 +143,10 @@ impl FlashWriter {
         if source.free <= u32::from(keeps_last) {
             // Never drop a page just to make room for the values that compaction relocates.
             let may_drop = bucket != FlashBucket::Compact && self.must_drop();
-            let (oldest, _) = source.oldest.filter(|_| may_drop)?;
+            if !may_drop {
+                return None;
+            }
+            let (oldest, _) = source.oldest?;
             self.free(oldest);
             return match self.is_usable(oldest) {
                 true => Some(oldest),
@@ -173,33 +183,36 @@ impl FlashWriter {
         objects.into()
     }
 
-    /// Frees empty pages, then compacts or drops one if few are free. Returns true if there may be more to do.
-    pub(super) fn maintain_pages(&mut self, now: Now) -> bool {
+    /// Frees empty pages, then compacts or drops one if few are free.
+    pub(super) fn maintain_pages(&mut self, now: Now) -> Progress {
         self.free_empty_pages();
         if self.is_paused() {
-            return false;
+            return Progress::Idle;
         }
         if self.compaction.is_some() {
             return self.compact(now);
         }
-        let Some(bucket) = self.overdue.filter(|_| self.shared.store.evicts()) else {
-            return self.begin_reclaim(self.must_drop());
+        let bucket = match self.overdue {
+            Some(bucket) if self.shared.store.evicts() => bucket,
+            _ if self.must_drop() => return self.begin_reclaim(DropOldest::Yes),
+            _ => return self.begin_reclaim(DropOldest::No),
         };
         let was_futile = std::mem::take(&mut self.was_compaction_futile);
-        if !was_futile && self.begin_reclaim(true) {
-            return true;
+        if !was_futile && self.begin_reclaim(DropOldest::Yes) == Progress::More {
+            return Progress::More;
         }
         let buckets = self.buckets();
         let oldest = buckets[page_source(&buckets, bucket) as usize].oldest;
-        if let Some((page, _)) = oldest {
-            self.free(page);
-        }
-        oldest.is_some()
+        let Some((page, _)) = oldest else {
+            return Progress::Idle;
+        };
+        self.free(page);
+        Progress::More
     }
 
     /// Starts a compaction if few flash pages are free. If there is no free page for the relocated values and
-    /// `may_drop` is set, drops the oldest page instead. Returns true if it started a compaction or dropped a page.
-    fn begin_reclaim(&mut self, may_drop: bool) -> bool {
+    /// `drop_oldest` allows it, drops the oldest page instead.
+    fn begin_reclaim(&mut self, drop_oldest: DropOldest) -> Progress {
         let tuning = *self.tier.tuning.lock();
         let buckets = self.buckets();
         let fragmented_size = fragmented_part(self.files.pages.page_size(), tuning.max_frag);
@@ -215,12 +228,12 @@ impl FlashWriter {
                 continue;
             }
             // This bucket receives compacted values but has no free page, so compaction would lose them.
-            if !may_drop {
-                return false;
+            if drop_oldest == DropOldest::No {
+                return Progress::Idle;
             }
             if let Some((oldest, _)) = state.oldest {
                 self.free(oldest);
-                return true;
+                return Progress::More;
             }
         }
         let has_cold = state_of(FlashBucket::ColdCompact).pages > 0;
@@ -275,16 +288,18 @@ impl FlashWriter {
             {
                 begun.to_memory = true;
             } else if lacks_spare {
-                let oldest = spare.oldest.filter(|_| may_drop);
-                return oldest.is_some_and(|(oldest, _)| {
+                if drop_oldest == DropOldest::Yes
+                    && let Some((oldest, _)) = spare.oldest
+                {
                     self.free(oldest);
-                    true
-                });
+                    return Progress::More;
+                }
+                return Progress::Idle;
             }
             self.begin_compaction(begun);
-            return true;
+            return Progress::More;
         }
-        false
+        Progress::Idle
     }
 
     /// Whether values of this total size can move back into memory without causing evictions.
@@ -307,10 +322,10 @@ impl FlashWriter {
     }
 
     /// Runs one compaction step: reads the next part of the page or, once all of it is read, relocates some of its live
-    /// values. Frees the page after the last value. Returns false after a write error.
-    fn compact(&mut self, now: Now) -> bool {
+    /// values. Frees the page after the last value. A write error abandons the compaction.
+    fn compact(&mut self, now: Now) -> Progress {
         let Some(mut running) = self.compaction else {
-            return false;
+            return Progress::Idle;
         };
         let page = running.page;
         let read = self.content.len() as u64;
@@ -327,7 +342,7 @@ impl FlashWriter {
                     self.free(page);
                 }
             }
-            return true;
+            return Progress::More;
         }
         let content = std::mem::take(&mut self.content);
         let step_end = running.offset + STEP_SIZE;
@@ -335,18 +350,18 @@ impl FlashWriter {
             let next = self.files.next_record(page, running.offset, &content);
             let Some((record, next)) = next else {
                 self.end_compaction(&running);
-                return true;
+                return Progress::More;
             };
             running.offset = next;
             if self.rescue(&record, &mut running, now).is_err() {
                 // Abandon the compaction. The remaining values stay in their page.
                 self.compaction = None;
-                return false;
+                return Progress::Idle;
             }
         }
         self.content = content;
         self.compaction = Some(running);
-        true
+        Progress::More
     }
 
     /// Relocates a value if an item still refers to it.

@@ -279,20 +279,18 @@ impl FlashFiles {
 
     /// Logs a read error, at most once a minute. `lost` is the number of failed reads since startup.
     pub(super) fn warn_unreadable(&self, page: usize, error: &io::Error, lost: u64) {
-        if self.read_warnings.allows(self.uptime_s()) {
+        self.read_warnings.run(self.uptime_s(), || {
             let file = self.files[self.file_of(page)].path.display();
             log::error!(
-                "values on flash cannot be read, they are lost  file={file} error={error} lost={lost}"
-            );
-        }
+                "values on flash cannot be read, they are lost  file={file} error={error} lost={lost}"); });
     }
 
     /// Logs that values cannot be written, at most once a minute.
     pub(super) fn warn_unwritable(&self, page: usize, error: &io::Error) {
-        if self.write_warnings.allows(self.uptime_s()) {
+        self.write_warnings.run(self.uptime_s(), || {
             let file = self.files[self.file_of(page)].path.display();
             log::error!("cannot write to flash, values stay in memory  file={file} error={error}");
-        }
+        });
     }
 
     fn uptime_s(&self) -> u32 {

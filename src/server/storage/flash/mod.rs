@@ -186,7 +186,7 @@ impl ItemFile for FlashReader {
         Some(&self.lease)
     }
 
-    fn put_back(&self, _: &Store, _: &Clock, _is_kept: bool) {
+    fn put_back(&self, _: &Store, _: &Clock, _kept_unix_s: Option<i64>) {
         if let Some(saved) = &self.files.saved {
             self.files
                 .save(saved.last_version, &self.files.saved_fills());

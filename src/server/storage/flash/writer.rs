@@ -40,6 +40,22 @@ pub(super) struct OpenPage {
     pub(super) offset: u64,
 }
 
+/// Whether a background task should run again without a pause.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Progress {
+    /// The task had nothing to do, or could not proceed.
+    Idle,
+    /// The task has done some work, and there may be more.
+    More,
+}
+
+/// The progress of the two tasks of [`FlashWriter::step`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct StepProgress {
+    pub(super) writing: Progress,
+    pub(super) reclaiming: Progress,
+}
+
 /// A compaction in progress.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Compaction {
@@ -154,7 +170,9 @@ impl FlashWriter {
         loop {
             let now = self.shared.clock.now();
             self.retry_full_disks();
-            let (has_moved, has_compacted) = self.step(now);
+            let progress = self.step(now);
+            let has_moved = progress.writing == Progress::More;
+            let has_compacted = progress.reclaiming == Progress::More;
             if self.full && !has_compacted || self.shared.store.evicts() {
                 pages.set_freed(None);
             } else if has_moved || has_compacted || !pages.is_short() {
@@ -178,13 +196,21 @@ impl FlashWriter {
         }
     }
 
-    /// Moves values to flash, then reclaims pages. Returns, for each of the two, whether there may be more to do.
-    pub(super) fn step(&mut self, now: Now) -> (bool, bool) {
-        let has_moved = self.write_cold(now);
+    /// Moves values to flash, then reclaims pages.
+    pub(super) fn step(&mut self, now: Now) -> StepProgress {
+        let writing = self.write_cold(now);
         // When free memory is low, moving values to flash is urgent. Skip compaction, whose delay would cause
         // evictions.
-        let is_urgent = has_moved && self.files.pages.is_short();
-        (has_moved, !is_urgent && self.maintain_pages(now))
+        let is_urgent = writing == Progress::More && self.files.pages.is_short();
+        let reclaiming = if is_urgent {
+            Progress::Idle
+        } else {
+            self.maintain_pages(now)
+        };
+        StepProgress {
+            writing,
+            reclaiming,
+        }
     }
 
     /// Whether writing is paused after a write error.
@@ -192,11 +218,11 @@ impl FlashWriter {
         self.failed_at.is_some_and(|at| at.elapsed() < ERROR_PAUSE)
     }
 
-    /// Moves cold values of every shard to flash. Returns whether it made progress.
-    fn write_cold(&mut self, now: Now) -> bool {
+    /// Moves cold values of every shard to flash.
+    fn write_cold(&mut self, now: Now) -> Progress {
         self.overdue = None;
         if self.is_paused() {
-            return false;
+            return Progress::Idle;
         }
         let tuning = *self.tier.tuning.lock();
         let rule = PickRule {
@@ -220,16 +246,21 @@ impl FlashWriter {
                 self.next_shard = (shard + 1) % shard_count;
             }
             let (short_lived, others) = picked.into_iter().partition(is_short_lived);
-            has_moved |= self.write(FlashBucket::Default, others, now);
-            has_moved |= self.write(FlashBucket::LowTtl, short_lived, now);
+            has_moved |= self.write(FlashBucket::Default, others, now) > 0;
+            has_moved |= self.write(FlashBucket::LowTtl, short_lived, now) > 0;
             has_moved |= self.shared.store.return_flash_pages(shard, now);
         }
-        has_moved || self.shared.store.evict_from_flash(now)
+        if has_moved || self.shared.store.evict_from_flash(now) {
+            Progress::More
+        } else {
+            Progress::Idle
+        }
     }
 
-    /// Writes values to one bucket, and replaces them in memory with references. Returns whether any was moved.
-    fn write(&mut self, bucket: FlashBucket, picked: Vec<(PickedItem, Pin)>, now: Now) -> bool {
-        let mut has_moved = false;
+    /// Writes values to one bucket, and leaves only their position on flash in memory. Returns how many values were
+    /// moved.
+    fn write(&mut self, bucket: FlashBucket, picked: Vec<(PickedItem, Pin)>, now: Now) -> usize {
+        let mut moved_count = 0;
         let mut batch: Vec<(PickedItem, Pin, FlashPlace)> = Vec::new();
         let mut begin = None;
         let mut is_full = false;
@@ -238,10 +269,14 @@ impl FlashWriter {
             let size = self.files.pages.padded(size as u64);
             let full = self.buffer.len() as u64 >= self.shared.start_config.flash.write_buffer_size;
             if full || !self.has_room(bucket, size) {
-                has_moved |= self.flush(begin.take(), &mut batch, now);
+                moved_count += self.flush(begin.take(), &mut batch, now);
             }
             // Do not search again once the bucket is full: finding a free page is slow in a large file.
-            let open = (!is_full).then(|| self.reserve(bucket, size)).flatten();
+            let open = if is_full {
+                None
+            } else {
+                self.reserve(bucket, size)
+            };
             let Some(open) = open else {
                 is_full = true;
                 self.shared.store.unpin(pin);
@@ -264,25 +299,26 @@ impl FlashWriter {
         if is_full && self.tier.tuning.lock().item_age_s != u32::MAX {
             self.overdue = Some(bucket);
         }
-        self.flush(begin, &mut batch, now) || has_moved
+        moved_count + self.flush(begin, &mut batch, now)
     }
 
-    /// Writes the buffered records to the flash page and offset in `begin`.
+    /// Writes the buffered records to the flash page and offset in `begin`. Returns how many values were moved to
+    /// flash.
     fn flush(
         &mut self,
         begin: Option<OpenPage>,
         batch: &mut Vec<(PickedItem, Pin, FlashPlace)>,
         now: Now,
-    ) -> bool {
+    ) -> usize {
         let Some(begin) = begin else {
-            return false;
+            return 0;
         };
         let buffer = std::mem::take(&mut self.buffer);
         let written = self.write_page(begin, &buffer);
         self.buffer = buffer;
         self.buffer.clear();
         let counts = &self.tier.counts;
-        let mut has_moved = false;
+        let mut moved_count = 0;
         let store = &self.shared.store;
         let unpin = |(item, pin, place)| {
             store.unpin(pin);
@@ -290,18 +326,18 @@ impl FlashWriter {
         };
         let items: Vec<_> = batch.drain(..).map(unpin).collect();
         if written.is_err() {
-            return false;
+            return 0;
         }
         for (item, place) in items {
             self.fills[begin.page].values += u64::from(place.size);
             if store.move_to_flash(&item, place, now) {
-                has_moved = true;
+                moved_count += 1;
                 FlashCounters::add(&counts.objects_written, 1);
                 let size = self.files.record_size(&item.key, place.size as usize);
                 FlashCounters::add(&counts.bytes_written, size as u64);
             }
         }
-        has_moved
+        moved_count
     }
 
     /// Writes to a reserved location in a flash page. If the disk is full, later writes go to other pages. Any other

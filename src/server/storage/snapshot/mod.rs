@@ -20,6 +20,7 @@ mod save;
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
+use std::ops::ControlFlow;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -164,7 +165,7 @@ impl Snapshots {
         match atomic_file::remove(&self.path) {
             Ok(()) => log::error!("last snapshot removed, because it is outdated  file={file}"),
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) if self.empty_locked() => log::error!(
+            Err(error) if self.empty_locked().is_ok() => log::error!(
                 "last snapshot emptied, because it is outdated  file={file} error={error}"
             ),
             Err(error) => log::error!(
@@ -173,15 +174,15 @@ impl Snapshots {
         }
     }
 
-    /// Truncates the current file, which needs no permissions on its directory. Returns false if that fails, or if the
-    /// file has another hard link, which would be emptied too.
-    fn empty_locked(&self) -> bool {
+    /// Truncates the current file, which needs no permissions on its directory. Fails if the file has another hard
+    /// link, which would be emptied too.
+    fn empty_locked(&self) -> io::Result<()> {
         let locked = self.locked.lock();
-        let is_alone = |file: &&File| file.metadata().is_ok_and(|metadata| metadata.nlink() <= 1);
-        locked
-            .as_ref()
-            .filter(is_alone)
-            .is_some_and(|file| file.set_len(0).is_ok())
+        let file = locked.as_ref().ok_or(ErrorKind::NotFound)?;
+        if file.metadata()?.nlink() > 1 {
+            return Err(ErrorKind::TooManyLinks.into());
+        }
+        file.set_len(0)
     }
 
     /// Preserves the file as `FILE.not-loaded` if it is still needed. An existing file of that name is not replaced,
@@ -205,15 +206,13 @@ impl Snapshots {
         }
     }
 
-    /// Removes `FILE.not-loaded` to free disk space. Returns false if there was nothing to remove.
-    fn remove_preserved(&self) -> bool {
+    /// Removes `FILE.not-loaded` to free disk space. Fails if there is no such file.
+    fn remove_preserved(&self) -> io::Result<()> {
         let kept = not_loaded_path(&self.path);
-        let is_removed = atomic_file::remove(&kept).is_ok();
-        if is_removed {
-            let file = kept.display();
-            log::warn!("disk full, removed the backup of an earlier snapshot  file={file}");
-        }
-        is_removed
+        atomic_file::remove(&kept)?;
+        let file = kept.display();
+        log::warn!("disk full, removed the backup of an earlier snapshot  file={file}");
+        Ok(())
     }
 
     fn take(&self, store: &Store, clock: &Clock, pace: Pace<'_>) -> Result<(), SaveError> {
@@ -254,7 +253,7 @@ impl ItemFile for Snapshots {
         shared: &Shared,
         kept_unix_s: Option<i64>,
         may_continue: &dyn Fn() -> bool,
-    ) -> bool {
+    ) -> ControlFlow<()> {
         // `may_continue` also reports progress, and is called here only for that. A shutdown request is detected below.
         may_continue();
         let Shared { store, clock, .. } = shared;
@@ -283,12 +282,13 @@ impl ItemFile for Snapshots {
                 load::load(&self.path, current, secret, store, clock, may_continue)
             }
         };
-        if let Some(LoadedSnapshot { items, needed }) = loaded {
-            self.stats.lock().restored_items = items;
-            self.needed.fetch_or(needed, Ordering::Relaxed);
-            self.loaded.store(true, Ordering::Release);
-        }
-        loaded.is_some()
+        let Some(LoadedSnapshot { items, needed }) = loaded else {
+            return ControlFlow::Break(());
+        };
+        self.stats.lock().restored_items = items;
+        self.needed.fetch_or(needed, Ordering::Relaxed);
+        self.loaded.store(true, Ordering::Release);
+        ControlFlow::Continue(())
     }
 
     fn start(
@@ -318,7 +318,9 @@ impl ItemFile for Snapshots {
             let pace = || Pace::Unbounded(ProgressReporter::new(progress));
             let take = || self.take(store, clock, pace());
             let result = match take() {
-                Err(SaveError::System(error)) if is_full(&error) && self.remove_preserved() => {
+                Err(SaveError::System(error))
+                    if is_full(&error) && self.remove_preserved().is_ok() =>
+                {
                     take()
                 }
                 result => result,
@@ -413,6 +415,7 @@ pub(in crate::server) fn check(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::server::storage::store_lease::LeaseEnd;
 
     #[test]
     fn an_outdated_snapshot_is_emptied_if_it_cannot_be_removed() {
@@ -450,7 +453,7 @@ mod tests {
         let thread = std::thread::spawn(move || {
             let _ = hang.recv();
         });
-        assert!(!snapshots.lease.end(&thread, &mut || ()));
+        assert_eq!(snapshots.lease.end(&thread, &mut || ()), LeaseEnd::Revoked);
         snapshots.close();
         assert!(!snapshots.path.exists());
     }
