@@ -270,7 +270,7 @@ impl Clock {
         let uptime_s = uptime_s.clamp(FIRST_UPTIME_S.into(), u32::MAX.into());
         self.moved_s
             .fetch_add(uptime_s - before_s, Ordering::Relaxed);
-        let uptime_s = u32::try_from(uptime_s).unwrap_or(u32::MAX);
+        let uptime_s = u32::try_from(uptime_s).expect("clamped above");
         self.uptime_s.store(uptime_s, Ordering::Relaxed);
         self.tick();
     }

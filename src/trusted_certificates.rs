@@ -168,7 +168,8 @@ impl ServerCertVerifier for TrustedServers {
             Error::InvalidCertificate(CertificateError::Other(cause))
                 if cause.0.downcast_ref() == Some(&webpki::Error::UnsupportedCertVersion) =>
             {
-                let (expected, presented) = (name.to_owned(), Vec::new());
+                let expected = name.to_owned();
+                let presented = Vec::new();
                 CertificateError::NotValidForNameContext {
                     expected,
                     presented,

@@ -58,7 +58,8 @@ impl CertificateSubject {
 
     /// Appends an attribute by its object identifier.
     pub fn push(&mut self, kind: &str, value: &str, joined: bool) {
-        let (kind, value) = (kind.to_owned(), value.trim().to_owned());
+        let kind = kind.to_owned();
+        let value = value.trim().to_owned();
         self.0.push(SubjectAttribute {
             kind,
             value,
@@ -114,7 +115,8 @@ fn split_value(text: &str) -> (&str, &str) {
 fn split_quoted(text: &str) -> Option<(&str, &str)> {
     let inside = text.strip_prefix('"')?;
     let end = find_unescaped(inside, |rest| rest.starts_with('"'))?;
-    let (value, rest) = (&inside[..end], inside[end + 1..].trim_start());
+    let value = &inside[..end];
+    let rest = inside[end + 1..].trim_start();
     let is_needed = value.contains([',', '+', ';', '<', '>'])
         || value.starts_with([' ', '#'])
         || value.ends_with(' ');

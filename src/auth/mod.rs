@@ -164,8 +164,9 @@ impl HashTask {
                     for other in other_hashes(own, &hashes) {
                         std::hint::black_box(other.verify(&password));
                     }
+                    return None;
                 }
-                let user = self.user.filter(|_| fits)?;
+                let user = self.user?;
                 if let Secret::Hashed(_, known) = &user.secret {
                     // Cache the digest of the verified password. If another thread did so first, it stored the same
                     // digest.
@@ -180,8 +181,10 @@ impl HashTask {
                 let known = self.user.as_deref().and_then(User::plain_password);
                 let password = known.map_or(&b"unknown user"[..], |known| &known.password);
                 let keys = proof.params.keys(password);
-                let fits = proof.verify(&keys);
-                let user = self.user.as_ref().filter(|_| fits)?;
+                if !proof.verify(&keys) {
+                    return None;
+                }
+                let user = self.user.as_ref()?;
                 let signature = Some(proof.signature(&keys));
                 if let Some(known) = user.plain_password() {
                     let params = proof.params;
@@ -314,7 +317,7 @@ impl Users {
             Some(Secret::Unsupported) | None => &self.no_match,
         };
         let fits = is_same(&offered, known);
-        if let (Some(user), true) = (user, fits) {
+        if fits && let Some(user) = user {
             return LoginResult::Granted(user.identity.clone());
         }
         if self.hashes.is_empty() {
@@ -350,10 +353,8 @@ impl Users {
     fn scram_params(&self, name: &[u8]) -> ScramParams {
         let prepared_name = saslprep(name);
         let bare = bare(&prepared_name);
-        let (low, high) = (
-            self.digest(HashPurpose::Salt, bare),
-            self.digest(HashPurpose::SaltEnd, bare),
-        );
+        let low = self.digest(HashPurpose::Salt, bare);
+        let high = self.digest(HashPurpose::SaltEnd, bare);
         let choice = usize::from(high[DIGEST_SIZE - 1]);
         let (iterations, size) = match self.scram_shapes.len() {
             0 => (ScramParams::ITERATIONS_DEFAULT, SALT_SIZE_DEFAULT),
@@ -365,7 +366,8 @@ impl Users {
         };
         // Clients may send a name as `NAME@HOST`. The fake salt of an unknown user ignores the host part, so the lookup
         // of a real user must ignore it too. Otherwise, varying the host would reveal which users exist.
-        let (found, found_bare) = (self.find(name), self.find(bare));
+        let found = self.find(name);
+        let found_bare = self.find(bare);
         let credential = found.or(found_bare).and_then(|user| user.credential());
         credential.map_or(fake, |credential| credential.params.clone())
     }
@@ -379,7 +381,7 @@ impl Users {
         let cached = user.and_then(|user| user.keys(&proof.params));
         let keys = cached.unwrap_or(&no_match);
         let fits = proof.verify(keys);
-        if let (Some(user), true) = (user, fits) {
+        if fits && let Some(user) = user {
             return Ok(LoginSuccess {
                 identity: user.identity.clone(),
                 signature: Some(proof.signature(keys)),

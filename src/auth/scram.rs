@@ -148,7 +148,8 @@ impl<'m> ClientFirst<'m> {
             .strip_prefix(b"n,")
             .or_else(|| message.strip_prefix(b"y,"))?;
         let comma = memchr::memchr(b',', rest)?;
-        let (authzid, bare) = (&rest[..comma], &rest[comma + 1..]);
+        let authzid = &rest[..comma];
+        let bare = &rest[comma + 1..];
         let header = &message[..message.len() - bare.len()];
         // The name (`n=`) must come first. This also rejects a mandatory extension (`m=`), which would precede it.
         let mut attributes = bare.split(|&b| b == b',');
@@ -204,7 +205,8 @@ impl ServerFirst {
     /// Parses the `client-final-message`. The proof is not verified yet.
     pub(super) fn client_final(mut self, message: &[u8]) -> Option<ClientFinal> {
         let at = memchr::memmem::rfind(message, b",p=")?;
-        let (signed, proof) = (&message[..at], &message[at + 3..]);
+        let signed = &message[..at];
+        let proof = &message[at + 3..];
         let mut attributes = signed.split(|&b| b == b',');
         let header = attributes.next()?.strip_prefix(b"c=")?;
         let nonce = attributes.next()?.strip_prefix(b"r=")?;

@@ -93,9 +93,10 @@ impl FromStr for DnsSubject {
             return Err("no port: SRV records have ports of their own");
         }
         let name = text.to_ascii_lowercase();
-        is_name(text)
-            .then_some(Self::Service { name })
-            .ok_or(EXPECTED)
+        if !is_name(text) {
+            return Err(EXPECTED);
+        }
+        Ok(Self::Service { name })
     }
 }
 

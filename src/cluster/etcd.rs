@@ -111,9 +111,11 @@ pub fn removed<'l>(
     new: &NodeList,
 ) -> impl Iterator<Item = &'l Node> {
     let is_on_purpose = matches!(edit, ListEdit::Leave(_) | ListEdit::Replace(_));
-    let old = found.filter(|_| is_on_purpose);
-    let old = old.map_or(&[][..], NodeList::nodes).iter();
-    old.filter(|node| new.entry_of(node).is_none())
+    let old = match found {
+        Some(found) if is_on_purpose => found.nodes(),
+        _ => &[],
+    };
+    old.iter().filter(|node| new.entry_of(node).is_none())
 }
 
 /// Adds a node, replacing any entry with the same name and port.
@@ -188,7 +190,8 @@ mod tests {
 
     #[test]
     fn after_a_restore_the_newer_list_is_written_back() {
-        let (restored, served) = (list(3, &["a"]), list(7, &["a", "b"]));
+        let restored = list(3, &["a"]);
+        let served = list(7, &["a", "b"]);
         let back = edited(Some(&restored), Some(&served), &ListEdit::Follow);
         assert_eq!(back, Ok(Some(list(107, &["a", "b"]))));
         let empty = edited(None, Some(&served), &ListEdit::Follow);
@@ -199,7 +202,8 @@ mod tests {
 
     #[test]
     fn only_administrators_and_leaving_nodes_remove_on_purpose() {
-        let (old, new) = (list(4, &["a", "b"]), list(5, &["a"]));
+        let old = list(4, &["a", "b"]);
+        let new = list(5, &["a"]);
         let removed_by = |edit| {
             removed(&edit, Some(&old), &new)
                 .cloned()

@@ -178,8 +178,10 @@ fn checked_name(name: &str) -> Result<Box<str>, NodeError> {
 
 /// Digits only: no sign, no spaces.
 fn decimal(text: &str) -> Option<u64> {
-    let digits = text.bytes().all(|byte| byte.is_ascii_digit());
-    digits.then(|| text.parse().ok()).flatten()
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok()
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]

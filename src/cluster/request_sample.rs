@@ -193,7 +193,8 @@ fn common_prefixes<'k>(requests: &[(&'k [u8], usize)], count_min: usize) -> Vec<
     let mut all = Vec::new();
     let mut previous: &[u8] = &[];
     for window in requests.windows(count_min) {
-        let (key, last) = (window[0].0, window[count_min - 1].0);
+        let key = window[0].0;
+        let last = window[count_min - 1].0;
         // Prefixes shared with the previous key have already been added.
         all.extend((common(previous, key) + 1..=common(key, last)).map(|size| &key[..size]));
         previous = key;

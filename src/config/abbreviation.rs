@@ -37,8 +37,11 @@ pub(super) fn expand(
     let mut is_option = true;
     let words = words.into_iter().map(|word| {
         is_option &= word != "--";
+        if !is_option {
+            return word;
+        }
         let name = word.to_str().and_then(|word| word.strip_prefix("--"));
-        let full = name.filter(|_| is_option).and_then(|n| full(command, n));
+        let full = name.and_then(|name| full(command, name));
         full.map_or(word, OsString::from)
     });
     words.collect()

@@ -142,7 +142,9 @@ impl ClusterConfig {
     /// Rejects settings that contradict each other.
     pub fn check(&self) -> Result<(), String> {
         let source = self.source();
-        let (etcd, file, dns) = (ClusterSource::Etcd, ClusterSource::File, ClusterSource::Dns);
+        let etcd = ClusterSource::Etcd;
+        let file = ClusterSource::File;
+        let dns = ClusterSource::Dns;
         let credential = self.etcd.credentials.first_given();
         let credential_option = format!("--cluster-etcd-{}", credential.unwrap_or_default());
         let given = [
@@ -159,7 +161,8 @@ impl ClusterConfig {
             .iter()
             .find(|(is_given, needed, _)| *is_given && *needed != source);
         if let Some((_, needed, option)) = misplaced {
-            let (name, needed) = (source.name(), needed.name());
+            let name = source.name();
+            let needed = needed.name();
             return Err(match self.source {
                 None if source == ClusterSource::None => {
                     format!("{option}: needs --cluster-{needed}")

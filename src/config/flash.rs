@@ -40,7 +40,8 @@ impl FlashFile {
 
 impl fmt::Display for FlashFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (path, size) = (self.path.display(), show_bytes(self.size));
+        let path = self.path.display();
+        let size = show_bytes(self.size);
         write!(f, "{path}:{size}:{}", self.bucket.name())
     }
 }

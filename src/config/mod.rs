@@ -223,8 +223,11 @@ impl Config {
 
     /// Returns the path of the users file, or `None` if authentication is disabled.
     pub fn users_file(&self) -> Option<&Path> {
-        let only_sasl = self.sasl_users.as_deref().filter(|_| self.sasl);
-        self.auth_file.as_deref().or(only_sasl)
+        match &self.auth_file {
+            Some(path) => Some(path),
+            None if self.sasl => self.sasl_users.as_deref(),
+            None => None,
+        }
     }
 
     /// Returns whether the admin listener may show cache keys. If the cache requires authentication, keys are shown

@@ -414,7 +414,7 @@ impl LoadedConfig {
             for (name, value) in preset.values {
                 // As in memcached, a preset does not override an explicit chunk size.
                 let keep = *name == "slab-chunk-max" && self.is_given(name);
-                if let (Some(row), false) = (flags::by_name(name), keep) {
+                if !keep && let Some(row) = flags::by_name(name) {
                     self.set(row, &row.1.title(), value, source)?;
                 }
             }
@@ -585,8 +585,11 @@ impl LoadedConfig {
             (_, "daemon" | "help") => Ok(()),
             (_, "extended") => self.extended(value, source),
             (Some(row), _) => {
-                let implied = row.1.implied().filter(|_| value.is_empty());
-                self.set(row, &row.1.title(), implied.unwrap_or(value), source)
+                let value = match row.1.implied() {
+                    Some(implied) if value.is_empty() => implied,
+                    _ => value,
+                };
+                self.set(row, &row.1.title(), value, source)
             }
             (None, _) if SCRIPT_DIRECTIVES.contains(&name) => Ok(()),
             (None, _) => {
@@ -594,7 +597,11 @@ impl LoadedConfig {
                     return Err(error);
                 }
                 let names = flags::all().flat_map(|setting| {
-                    let extended = setting.extended.filter(|_| name.contains('_'));
+                    let extended = if name.contains('_') {
+                        setting.extended
+                    } else {
+                        None
+                    };
                     [extended, Some(setting.name)].into_iter().flatten()
                 });
                 let near = closest(name, names);
@@ -648,7 +655,9 @@ impl LoadedConfig {
         let given = |name: &str| self.is_given(name);
         let own =
             |name: &str| given(name) && !replaces_memcached && !self.is_from_memcached_file(name);
-        let (tcp, udp, listen) = (given("port"), given("udp-port"), given("listen"));
+        let tcp = given("port");
+        let udp = given("udp-port");
+        let listen = given("listen");
         // In a configuration written for memcached, a Unix socket disables all other listeners.
         let is_alone = given("unix-socket") && !own("unix-socket");
         let keeps_tcp = if is_alone {
@@ -657,7 +666,8 @@ impl LoadedConfig {
             tcp || listen
         };
         let keeps_udp = !is_alone || own("udp-port");
-        let (chunk_max_given, protocol_given) = (given("slab-chunk-max"), given("protocol"));
+        let chunk_max_given = given("slab-chunk-max");
+        let protocol_given = given("protocol");
         let config = &mut self.config;
         if config.unix_socket.is_some() && !keeps_tcp {
             config.tcp_port = 0;
@@ -696,7 +706,11 @@ impl LoadedConfig {
 /// Returns the position and value of each occurrence of an option. A switch yields `true`, and `-vv` yields 2.
 fn written(matches: &ArgMatches, name: &str) -> impl Iterator<Item = (usize, String)> {
     let is_written = matches.value_source(name) == Some(ValueSource::CommandLine);
-    let values = matches.get_raw(name).filter(|_| is_written);
+    let values = if is_written {
+        matches.get_raw(name)
+    } else {
+        None
+    };
     let values = values.into_iter().flatten().map(OsStr::to_string_lossy);
     let positions = matches.indices_of(name).into_iter().flatten();
     let written = positions.zip(values.map(Cow::into_owned));

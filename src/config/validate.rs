@@ -101,7 +101,8 @@ fn size_errors(config: &Config) -> impl Iterator<Item = String> + use<> {
         store.slab_chunk_max >> 10
     );
     let slab_size_max = store.slab_sizes.last().copied().unwrap_or(0);
-    let (hot, warm) = (store.lru.hot_percent, store.lru.warm_percent);
+    let hot = store.lru.hot_percent;
+    let warm = store.lru.warm_percent;
     let errors = [
         (
             u64::from(store.item_size_max) > store.memory_limit / 2,

@@ -35,7 +35,8 @@ impl<T: TryFrom<i64> + PartialOrd + std::fmt::Display + Copy> Number for T {}
 pub fn integer<T: Number>(text: &str, range: RangeInclusive<T>) -> Result<T> {
     let number = text.parse::<i64>().ok();
     let number = number.and_then(|number| T::try_from(number).ok());
-    let (low, high) = (range.start(), range.end());
+    let low = range.start();
+    let high = range.end();
     let what = format!("a whole number from {low} to {high}");
     or_expected(number.filter(|number| range.contains(number)), what)
 }
@@ -68,7 +69,8 @@ pub fn seconds<T: Number>(text: &str, range: RangeInclusive<T>) -> Result<T> {
         |duration| duration.as_secs().to_string(),
     );
     integer(&number, range.clone()).or_else(|_| {
-        let (low, high) = (range.start(), range.end());
+        let low = range.start();
+        let high = range.end();
         expected(format!(
             "seconds from {low} to {high}, such as 90, 90s, 5m or 1h"
         ))
@@ -80,9 +82,13 @@ pub(super) fn milliseconds(text: &str, range: RangeInclusive<u32>) -> Result<u32
     let number = text.parse().ok().or_else(|| {
         let duration = parse_duration(text)?;
         let is_whole = duration.subsec_nanos().is_multiple_of(1_000_000);
-        is_whole.then(|| u32::try_from(duration.as_millis()).ok())?
+        if !is_whole {
+            return None;
+        }
+        u32::try_from(duration.as_millis()).ok()
     });
-    let (low, high) = (range.start(), range.end());
+    let low = range.start();
+    let high = range.end();
     let what = format!("milliseconds from {low} to {high}, such as 500, 500ms or 2s");
     or_expected(number.filter(|number| range.contains(number)), what)
 }
@@ -285,7 +291,8 @@ pub fn closest<'a>(word: &str, candidates: impl Iterator<Item = &'a str>) -> Opt
 
 /// Levenshtein distance.
 fn distance(from: &str, to: &str) -> usize {
-    let (from, to) = (from.as_bytes(), to.as_bytes());
+    let from = from.as_bytes();
+    let to = to.as_bytes();
     let mut row: Vec<usize> = (0..=to.len()).collect();
     for (i, a) in from.iter().enumerate() {
         let mut diagonal = row[0];

@@ -278,7 +278,11 @@ fn start(
     privileges::raise_limits(config)?;
     let mut fd_store = listeners(config, fd_store, sockets.is_empty(), sd_notify);
     // Do not change the owner of an inherited socket's file.
-    let own_socket = config.unix_socket.as_deref().filter(|_| sockets.is_empty());
+    let own_socket = if sockets.is_empty() {
+        config.unix_socket.as_deref()
+    } else {
+        None
+    };
     // Bind the admin listener first: `Server::bind` writes the port file, and by then all listeners must be ready.
     let admin_tls = ServerTls::load_for_admin(config)?.map(Arc::new);
     let admin = admin::BoundAdmin::bind(config, admin_tls.clone(), &mut fd_store)
@@ -301,7 +305,9 @@ fn start(
     let memory = persistent_memory_file(config, memory, sd_notify)?;
     bound.memory = memory.as_ref().map(File::try_clone).transpose()?;
     let starting = bound.prepare()?;
-    if let Some(file) = memory.filter(|_| !is_kept) {
+    if let Some(file) = memory
+        && !is_kept
+    {
         sd_notify.fdstore_add(MEMORY_NAME, file.as_fd());
     }
     for StoredSocket { name, socket } in fd_store.fresh() {
@@ -345,7 +351,8 @@ fn listeners(
     sd_notify.fdstore_remove(&gone);
     let kept = fd_store.names();
     if !(kept.is_empty() && gone.is_empty()) {
-        let (kept, gone) = (kept.join(","), gone.join(","));
+        let kept = kept.join(",");
+        let gone = gone.join(",");
         log::info!("reusing the listeners of the previous process  names={kept} closed={gone}");
     }
     fd_store

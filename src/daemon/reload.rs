@@ -121,7 +121,8 @@ impl Reload {
             let memory_mb = new.store.memory_limit >> 20;
             log::error!("cannot apply the new memory limit  memory_mb={memory_mb}");
         }
-        let (old, new) = (&old.store, &new.store);
+        let old = &old.store;
+        let new = &new.store;
         if new.lru != old.lru {
             store.set_lru(new.lru);
         }

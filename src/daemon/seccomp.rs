@@ -117,7 +117,8 @@ fn filter() -> Result<BpfProgram, String> {
 /// entirely, because it also starts threads.
 fn new_user_namespace() -> Result<SeccompRule, String> {
     let flag = u64::from(libc::CLONE_NEWUSER.unsigned_abs());
-    let (length, operator) = (SeccompCmpArgLen::Qword, SeccompCmpOp::MaskedEq(flag));
+    let length = SeccompCmpArgLen::Qword;
+    let operator = SeccompCmpOp::MaskedEq(flag);
     SeccompCondition::new(0, length, operator, flag)
         .and_then(|condition| SeccompRule::new(vec![condition]))
         .map_err(|error| error.to_string())
@@ -194,7 +195,8 @@ mod tests {
         let [low, high] = [argument as u32, (argument >> 32) as u32];
         // Number, architecture, instruction pointer, first argument.
         let words = [number as u32, machine, 0, 0, low, high];
-        let (mut accumulator, mut at) = (0, 0);
+        let mut accumulator = 0;
+        let mut at = 0;
         loop {
             let sock_filter { code, jt, jf, k } = program[at].clone();
             at += 1;

@@ -43,8 +43,9 @@ pub(super) fn terminal(config: &Config, server: &Server, admin: Option<&str>) ->
         ),
     ];
     let is_open = config.users_file().is_none() && !config.tls.enabled;
-    if let Some(address) = server.tcp_addresses.first().filter(|_| is_open) {
-        let (ip, port) = (address.ip(), address.port());
+    if is_open && let Some(address) = server.tcp_addresses.first() {
+        let ip = address.ip();
+        let port = address.port();
         rows.push((
             "Try it",
             format!("printf 'version\\nquit\\n' | nc {ip} {port}"),

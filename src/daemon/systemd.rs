@@ -83,10 +83,10 @@ impl SdNotify {
                 None
             }
         });
-        let watchdog = socket
-            .is_some()
-            .then(|| watchdog_period(environment))
-            .flatten();
+        let watchdog = match socket {
+            Some(_) => watchdog_period(environment),
+            None => None,
+        };
         Self {
             socket,
             watchdog,
@@ -171,7 +171,8 @@ impl SdNotify {
         for name in names {
             self.send(&format!("FDSTOREREMOVE=1\nFDNAME={name}\n"));
         }
-        if let Some((socket, address)) = self.socket.as_ref().filter(|_| !names.is_empty())
+        if !names.is_empty()
+            && let Some((socket, address)) = &self.socket
             && let Err(error) = barrier(socket, address)
         {
             log::warn!("the service manager does not respond  error={error}");

@@ -124,9 +124,10 @@ fn connect_any(addresses: &[SocketAddr], until: Instant) -> io::Result<TcpStream
 
 fn remaining(until: Instant) -> io::Result<Duration> {
     let left = until.saturating_duration_since(Instant::now());
-    (!left.is_zero())
-        .then_some(left)
-        .ok_or_else(|| io::Error::new(ErrorKind::TimedOut, "no answer in time"))
+    if left.is_zero() {
+        return Err(io::Error::new(ErrorKind::TimedOut, "no answer in time"));
+    }
+    Ok(left)
 }
 
 /// Resolves a host name. The system resolver takes no timeout, so it runs on its own thread.

@@ -229,7 +229,8 @@ impl Material {
         };
         let provider = Arc::new(provider(settings)?);
         let files = || {
-            let (chain, key) = (chain_path.display(), key_path.display());
+            let chain = chain_path.display();
+            let key = key_path.display();
             format!("-o ssl_chain_cert={chain},ssl_key={key}")
         };
         let (certified, not_after_unix_s) =
@@ -342,7 +343,9 @@ fn provider(settings: &TlsConfig) -> Result<CryptoProvider, TlsError> {
 /// Converts an OpenSSL cipher list to the standard names of the suites.
 fn suites(list: &str) -> Result<Vec<&'static str>, TlsError> {
     let option = format!("-o ssl_ciphers={list}");
-    let (mut chosen, mut removed, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
+    let mut chosen = Vec::new();
+    let mut removed = Vec::new();
+    let mut unknown = Vec::new();
     for word in list.split([':', ',', ' ']) {
         // `@STRENGTH` and `+NAME` only sort the list. rustls has a fixed order.
         let word = word.split('@').next().unwrap_or_default();

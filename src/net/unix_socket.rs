@@ -73,7 +73,8 @@ pub fn change_owner(path: &Path, user: u32, group: u32) -> io::Result<()> {
         let reason = format!("{} is no longer the socket", path.display());
         return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
     }
-    let (user, group) = (Uid::from_raw(user), Gid::from_raw(group));
+    let user = Uid::from_raw(user);
+    let group = Gid::from_raw(group);
     rustix::fs::chownat(file, "", Some(user), Some(group), AtFlags::EMPTY_PATH)?;
     Ok(())
 }

@@ -204,7 +204,7 @@ pub fn decode<'a>(
                 .next()
                 .and_then(number::unsigned)
                 .ok_or(ProtocolError::BadFormat)?;
-            AdminCommand::Verbosity(u8::try_from(level.min(2)).unwrap_or(2))
+            AdminCommand::Verbosity(u8::try_from(level.min(2)).expect("at most 2"))
         }
         b"cache_memlimit" => {
             let size = tokens.next().and_then(number::unsigned);
@@ -231,7 +231,8 @@ pub fn decode<'a>(
 }
 
 fn extstore(mut tokens: Tokens<'_>) -> Result<Extstore, ProtocolError> {
-    let (name, value) = (tokens.next(), tokens.next());
+    let name = tokens.next();
+    let value = tokens.next();
     let (name, value) = name.zip(value).ok_or(ProtocolError::Unknown)?;
     if name == b"max_frag" {
         let part = number::fraction(value).ok_or(ProtocolError::Unknown)?;
@@ -277,7 +278,8 @@ pub fn stats(mut tokens: Tokens<'_>) -> Result<Stats<'_>, ProtocolError> {
                 let token = tokens.next().ok_or(ProtocolError::CachedumpFormat)?;
                 number::unsigned_32(token).ok_or(ProtocolError::BadFormat)
             };
-            let (class, limit) = (next()?, next()?);
+            let class = next()?;
+            let limit = next()?;
             let class = u8::try_from(class).ok();
             let class = class.filter(|&class| usize::from(class) < SLAB_CLASS_COUNT_MAX);
             Stats::Cachedump {
@@ -349,11 +351,13 @@ fn slabs(mut tokens: Tokens<'_>) -> Result<SlabsCommand, ProtocolError> {
                         return Err(ProtocolError::Window);
                     }
                     Ok(SlabsCommand::Window(
-                        u32::try_from(window).unwrap_or(u32::MAX),
+                        u32::try_from(window).expect("within WINDOW_S"),
                     ))
                 }
                 _ => match number::unsigned(word).ok_or(ProtocolError::BadFormat)? {
-                    mode @ 0..=2 => Ok(SlabsCommand::Automove(u8::try_from(mode).unwrap_or(0))),
+                    mode @ 0..=2 => Ok(SlabsCommand::Automove(
+                        u8::try_from(mode).expect("at most 2"),
+                    )),
                     _ => Err(ProtocolError::Unknown),
                 },
             }
@@ -373,11 +377,16 @@ fn lru(mut tokens: Tokens<'_>) -> Result<Lru<'_>, ProtocolError> {
     match tokens.next() {
         Some(b"tune") => {
             let mut next = || tokens.next().ok_or(ProtocolError::Unknown);
-            let (hot, warm, hot_factor, warm_factor) = (next()?, next()?, next()?, next()?);
+            let hot = next()?;
+            let warm = next()?;
+            let hot_factor = next()?;
+            let warm_factor = next()?;
             let percent = |token| number::unsigned_32(token).ok_or(ProtocolError::Unknown);
             let factor = |token| number::fraction(token).ok_or(ProtocolError::Unknown);
-            let (hot_percent, warm_percent) = (percent(hot)?, percent(warm)?);
-            let (hot_factor, warm_factor) = (factor(hot_factor)?, factor(warm_factor)?);
+            let hot_percent = percent(hot)?;
+            let warm_percent = percent(warm)?;
+            let hot_factor = factor(hot_factor)?;
+            let warm_factor = factor(warm_factor)?;
             if u64::from(hot_percent) + u64::from(warm_percent) > PERCENT_MAX {
                 return Err(ProtocolError::HotWarmPercent);
             }
@@ -397,7 +406,8 @@ fn lru(mut tokens: Tokens<'_>) -> Result<Lru<'_>, ProtocolError> {
             _ => Err(ProtocolError::Unknown),
         },
         Some(b"grace") => {
-            let (prefix, grace_s) = (tokens.next(), tokens.next().and_then(number::unsigned_32));
+            let prefix = tokens.next();
+            let grace_s = tokens.next().and_then(number::unsigned_32);
             let (prefix, grace_s) = prefix.zip(grace_s).ok_or(ProtocolError::GraceUsage)?;
             Ok(Lru::Grace { prefix, grace_s })
         }

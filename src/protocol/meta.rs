@@ -50,7 +50,8 @@ const fn bit(letter: u8) -> u64 {
 }
 
 const fn bits(letters: &[u8]) -> u64 {
-    let (mut bits, mut at) = (0, 0);
+    let mut bits = 0;
+    let mut at = 0;
     while at < letters.len() {
         bits |= bit(letters[at]);
         at += 1;
@@ -183,10 +184,14 @@ impl Options {
             client_flags: self.client_flags.unwrap_or(0),
             expiry: self.expiry.unwrap_or(Expiry::NEVER),
             // `add` stores only if there is no item, so there is no CAS value to compare.
-            compare: self.compare.filter(|_| mode != PutMode::Add),
+            compare: if mode == PutMode::Add {
+                None
+            } else {
+                self.compare
+            },
             assign_cas: self.assign_cas,
             invalidate: self.has(b'I'),
-            vivify: self.vivify.filter(|_| mode.appends()),
+            vivify: if mode.appends() { self.vivify } else { None },
             drop_on_failure: true,
         }
     }

@@ -223,7 +223,7 @@ impl ReplyStyle<'_> {
             ReplyProtocol::Meta(flags) => {
                 let digits = counted.value.to_string();
                 let size = u32::try_from(digits.len()).ok();
-                meta::push_head(out, size.filter(|_| self.with_value));
+                meta::push_head(out, if self.with_value { size } else { None });
                 let ttl_s = counted.expiry.ttl_s(now);
                 meta::push_flags(
                     out,

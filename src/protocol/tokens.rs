@@ -121,7 +121,10 @@ impl<'a> ShortLine<'a> {
             let digit = byte.wrapping_sub(b'0');
             if digit > 9 {
                 self.at += 1 + at;
-                return u32::try_from(value).ok().filter(|_| at > 0);
+                if at == 0 {
+                    return None;
+                }
+                return u32::try_from(value).ok();
             }
             value = value * 10 + u64::from(digit);
         }

@@ -54,7 +54,8 @@ pub(super) fn run(
             let totals = shared.record_history();
             shared.record_clients();
             let seconds = f64::from(now.uptime_s - counted_s);
-            let (gets, hits) = (totals.cmd_get, totals.get_hits);
+            let gets = totals.cmd_get;
+            let hits = totals.get_hits;
             shared.store.count_gets(gets, hits, seconds);
             counted_s = now.uptime_s;
         }

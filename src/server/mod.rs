@@ -301,7 +301,10 @@ impl BoundServer {
         let count = config.store.workers;
         fit_connection_limit(&mut config)?;
         let authenticator = open_authenticator(&config)?;
-        let handshaker_count = tls.iter().len() * count.div_ceil(WORKERS_PER_HANDSHAKER);
+        let handshaker_count = match tls {
+            Some(_) => count.div_ceil(WORKERS_PER_HANDSHAKER),
+            None => 0,
+        };
         let registry = Registry::new(count + handshaker_count, config.sampling());
         let (acceptor, acceptor_inbox) =
             Mailbox::new(ACCEPTOR.to_owned()).map_err(StartError::system)?;
@@ -325,7 +328,8 @@ impl BoundServer {
             flash: storage.flash.clone(),
         });
         for listener in &sockets.listeners {
-            let (descriptor, info) = (listener.descriptor(), Arc::clone(&listener.info));
+            let descriptor = listener.descriptor();
+            let info = Arc::clone(&listener.info);
             let row = ConnectionInfo::of_listener(descriptor, info, clock.now().uptime_s);
             control.connection_table.insert(Arc::new(row));
         }
@@ -384,10 +388,11 @@ fn open_authenticator(config: &Config) -> Result<Authenticator, StartError> {
 
 /// The address that this node advertises to cluster clients.
 fn advertised(advertise: &Advertise, listeners: &[SocketAddr]) -> Node {
-    let outward = advertise
-        .needs_address(listeners)
-        .then(outward_address)
-        .flatten();
+    let outward = if advertise.needs_address(listeners) {
+        outward_address()
+    } else {
+        None
+    };
     advertise.node(listeners, outward)
 }
 
@@ -416,9 +421,13 @@ pub fn fit_connection_limit(config: &mut Config) -> Result<(), StartError> {
 /// Raises the open file limit to what `-c` needs, or as far as permitted. Returns the number of connections that fit.
 /// Fails if the limit is less than half of `-c`.
 pub fn raise_descriptor_limit(config: &Config) -> Result<u32, StartError> {
-    let workers = u64::try_from(config.store.workers).unwrap_or(u64::MAX);
+    let workers = config.store.workers as u64;
     // Reserve twice as many spare descriptors with replication, which needs a connection to every other node.
-    let others = SPARE_DESCRIPTORS << u8::from(!config.cluster.copies.is_empty());
+    let others = if config.cluster.copies.is_empty() {
+        SPARE_DESCRIPTORS
+    } else {
+        2 * SPARE_DESCRIPTORS
+    };
     let spare = workers.saturating_mul(2) + config.admin.descriptors() + others;
     let wanted = u64::from(config.conn_limit);
     let needed = wanted + spare;

@@ -68,15 +68,15 @@ impl ReplicationCredentials {
     }
 
     fn read(settings: &ClientCredentials) -> Result<Self, StartError> {
-        let (files, user) = (credential_files(settings), settings.user.as_ref());
+        let files = credential_files(settings);
+        let user = settings.user.as_ref();
         let password = files.password()?;
         Ok(Self {
             login: user.map(|user| Zeroizing::new([user, " ", &password].concat())),
-            tls: settings
-                .ca_file
-                .is_some()
-                .then(|| files.tls())
-                .transpose()?,
+            tls: match settings.ca_file {
+                Some(_) => Some(files.tls()?),
+                None => None,
+            },
         })
     }
 }
@@ -131,7 +131,8 @@ impl ReplicationThreads {
 
     /// Waits for the initial sync from the peers, or for its deadline. `may_continue` can abort the wait.
     pub(super) fn await_initial_sync(&self, may_continue: &dyn Fn() -> bool) -> ControlFlow<()> {
-        let (shared, begun) = (&self.replicator.shared, Instant::now());
+        let shared = &self.replicator.shared;
+        let begun = Instant::now();
         let Some(replication) = shared.copies.get() else {
             return ControlFlow::Continue(());
         };
@@ -142,10 +143,8 @@ impl ReplicationThreads {
             thread::sleep(INTERVAL);
         }
         self.replicator.is_starting.store(false, Ordering::Relaxed);
-        let (items, seconds) = (
-            replication.links.taken_count(),
-            begun.elapsed().as_secs_f64(),
-        );
+        let items = replication.links.taken_count();
+        let seconds = begun.elapsed().as_secs_f64();
         if !replication.links.is_filled() {
             log::warn!(
                 "replication: serving clients before the resync is complete  items={items} seconds={seconds:.1}"
@@ -160,7 +159,8 @@ impl ReplicationThreads {
 
     /// Gives the peers time to receive the last changes. Call it after the last client request has been executed.
     pub(super) fn finish(self) {
-        let (shared, begun) = (&self.replicator.shared, Instant::now());
+        let shared = &self.replicator.shared;
+        let begun = Instant::now();
         let is_pending =
             |replication: &NodeCopies| !replication.links.is_confirmed(shared.clock.uptime());
         while shared.copies.get().is_some_and(is_pending) && begun.elapsed() < FINAL_SYNC_TIMEOUT {
@@ -209,7 +209,8 @@ impl Replicator {
                         threads.push(before.swap_remove(index));
                         continue;
                     }
-                    let ((stop, stopped), other) = (crossbeam_channel::bounded(0), node.clone());
+                    let (stop, stopped) = crossbeam_channel::bounded(0);
+                    let other = node.clone();
                     let thread = Builder::new().name("larder-link".to_owned());
                     match thread.spawn_scoped(scope, move || {
                         self.sync_with_peer(replication, &other, &stopped)
@@ -228,8 +229,10 @@ impl Replicator {
 
     /// Body of a peer's thread: sends that peer the requests for every replication rule.
     fn sync_with_peer(&self, replication: &NodeCopies, node: &Node, stopped: &Receiver<()>) {
-        let (shared, links) = (&*self.shared, &replication.links);
-        let (mut connection, mut time) = (None, Duration::ZERO);
+        let shared = &*self.shared;
+        let links = &replication.links;
+        let mut connection = None;
+        let mut time = Duration::ZERO;
         while pause(stopped, time).is_continue() {
             time = IDLE_INTERVAL;
             for rule in 0..links.rules().len() {
@@ -309,9 +312,9 @@ impl Replicator {
                 let mut request = Zeroizing::new(Vec::with_capacity(login.len() + 32));
                 replication::login(&mut request, login.as_bytes());
                 let line = connection.line_after(&request, INITIAL_SYNC_REQUEST_TIMEOUT)?;
-                (line == reply::STORED)
-                    .then_some(())
-                    .ok_or_else(|| refusal(&line))?;
+                if line != reply::STORED {
+                    return Err(refusal(&line));
+                }
             }
             (greeting, _) => connection.has_replication = greeting?.is_some(),
         }
@@ -322,7 +325,8 @@ impl Replicator {
 /// Records a peer's current error, and logs when the peer starts failing and when it recovers.
 fn record_peer_error(replication: &NodeCopies, node: &Node, error: Option<String>) {
     let mut errors = replication.errors.lock();
-    let (name, port) = (node.name(), node.port());
+    let name = node.name();
+    let port = node.port();
     match (errors.iter().position(|(other, _)| other == node), error) {
         (None, None) => {}
         (None, Some(error)) => {

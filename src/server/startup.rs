@@ -46,8 +46,10 @@ impl StartingServer {
     /// Starts the thread that ticks the clock and maintains the store.
     pub(super) fn start_maintenance(&mut self) -> Result<(), StartError> {
         let server = &mut self.server;
-        let (shared, control) = (Arc::clone(&server.shared), Arc::clone(&server.control));
-        let (heartbeat, stopped) = (Arc::clone(&server.maintenance_beat), self.stopped.clone());
+        let shared = Arc::clone(&server.shared);
+        let control = Arc::clone(&server.control);
+        let heartbeat = Arc::clone(&server.maintenance_beat);
+        let stopped = self.stopped.clone();
         let run = move || maintenance::run(&shared, &control.workers, &heartbeat, &stopped);
         server.helpers.push(spawn(MAINTENANCE.to_owned(), run)?);
         Ok(())
@@ -108,7 +110,8 @@ impl StartingServer {
     /// Starts the threads that serve clients.
     pub fn open(self) -> Result<Server, StartError> {
         let mut server = self.server;
-        let (shared, control) = (Arc::clone(&server.shared), Arc::clone(&server.control));
+        let shared = Arc::clone(&server.shared);
+        let control = Arc::clone(&server.control);
         let mailboxes = control.workers.iter().chain(&control.handshakers);
         let mut contexts = mailboxes.enumerate().map(|(index, mailbox)| ThreadContext {
             index,
@@ -141,7 +144,8 @@ impl StartingServer {
                 .push(spawn(name, move || handshaker.run())?);
         }
         if shared.authenticator.is_locked() {
-            let (logins, stopped) = (self.logins, self.stopped.clone());
+            let logins = self.logins;
+            let stopped = self.stopped.clone();
             let serve = move || hash_thread::run(&logins, &stopped);
             let thread = spawn("larder-logins".to_owned(), serve)?;
             server.helpers.push(thread);

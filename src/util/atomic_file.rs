@@ -124,10 +124,11 @@ pub(crate) fn open_locked(path: &Path, options: &OpenOptions) -> io::Result<File
             named.is_ok_and(|named| (open.dev(), open.ino()) == (named.dev(), named.ino()))
         }
     };
-    is_ours.then_some(file).ok_or_else(|| {
+    if !is_ours {
         let text = "another process uses this file; stop that process or use another name";
-        io::Error::new(io::ErrorKind::ResourceBusy, text)
-    })
+        return Err(io::Error::new(io::ErrorKind::ResourceBusy, text));
+    }
+    Ok(file)
 }
 
 /// Opens or creates a locked file for item data that only its owner can access. `check_contents` must reject a file

@@ -354,9 +354,10 @@ impl ConfigEndpoint {
                     outcome: OnceLock::new(),
                     waker: waker(),
                 });
-                let is_taken = editor.declare(&change);
-                let busy = || Refused::Source("too many pending changes".to_owned());
-                return is_taken.then_some(Some(change)).ok_or_else(busy);
+                if !editor.declare(&change) {
+                    return Err(Refused::Source("too many pending changes".to_owned()));
+                }
+                return Ok(Some(change));
             }
         }
         writer.overridden = true;

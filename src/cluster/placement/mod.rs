@@ -138,7 +138,8 @@ impl Client {
 
     /// The string that this client hashes to represent a node, such as `name:port`.
     pub(super) fn label(self, node: &Node) -> String {
-        let (name, port) = (node.name(), node.port());
+        let name = node.name();
+        let port = node.port();
         let with_port = format!("{name}:{port}");
         match self {
             Self::Libmemcached
@@ -240,7 +241,8 @@ impl Placement {
             points.sort_by_key(|(point, _)| *point);
             points
         };
-        let (mut points, left) = (ring(nodes.len()), nodes.len().max(2) - 1);
+        let mut points = ring(nodes.len());
+        let left = nodes.len().max(2) - 1;
         let has_other_ring = client == Client::KetamaWeighted
             && weighted_digest_count(left) != weighted_digest_count(left + 1);
         let failover_points = has_other_ring.then(|| ring(left));
@@ -280,7 +282,8 @@ impl Placement {
     /// Index of the failover node: the one that the client tries when the owner of a key is down. For clients without
     /// failover, it is the next node in the list. `None` if there is no second node.
     pub fn next(&self, key: &[u8], owner: usize) -> Option<usize> {
-        let (key, count) = (self.hashed_part(key), self.labels.len());
+        let key = self.hashed_part(key);
+        let count = self.labels.len();
         let numbered = |number: u32| self.hash(&[number.to_string().as_bytes(), key].concat());
         // Each retry derives its hash from the previous hash and the attempt number.
         let retry = |try_count: u32, rehash: &dyn Fn(u32, u32) -> u32| {
@@ -406,13 +409,14 @@ fn natural_order(mut name: &str) -> Vec<(&str, Option<u64>)> {
 
 /// "A Fast, Minimal Memory, Consistent Hash Algorithm", Lamping and Veach 2014, in integer arithmetic.
 fn jump_hash(mut hash: u64, count: usize) -> usize {
-    let (mut bucket, mut next) = (0, 0);
+    let mut bucket = 0;
+    let mut next = 0;
     while next < count as u64 {
         bucket = next;
         hash = hash.wrapping_mul(2_862_933_555_777_941_757).wrapping_add(1);
         next = ((bucket + 1) << 31) / ((hash >> 33) + 1);
     }
-    usize::try_from(bucket).unwrap_or(0)
+    usize::try_from(bucket).expect("below `count`, or 0")
 }
 
 /// Digests per node in libmemcached's weighted ketama. It calculates with 32-bit floats, so for some node counts a

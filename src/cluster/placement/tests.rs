@@ -165,7 +165,8 @@ fn hashes_are_those_of_the_real_clients() {
 fn rings_have_the_same_first_and_last_point_as_in_the_real_clients() {
     let ends = |client| {
         let points = Placement::new(client, &numbers(), &[]).points;
-        let (low, high) = (points[0], points[points.len() - 1]);
+        let low = points[0];
+        let high = points[points.len() - 1];
         ((low.0, low.1 + 1), (high.0, high.1 + 1), points.len())
     };
     let (low, high, count) = ends(Client::KetamaWeighted);
@@ -189,10 +190,8 @@ fn a_new_node_moves_few_keys_on_a_ring_and_most_with_a_modulus() {
         nodes.collect()
     };
     for client in Client::ALL {
-        let (ten, eleven) = (
-            Placement::new(*client, &nodes(10), &[]),
-            Placement::new(*client, &nodes(11), &[]),
-        );
+        let ten = Placement::new(*client, &nodes(10), &[]);
+        let eleven = Placement::new(*client, &nodes(11), &[]);
         let moved = (0..2000)
             .map(|n| format!("key:{n}"))
             .filter(|key| ten.owner(key.as_bytes()) != eleven.owner(key.as_bytes()))

@@ -249,7 +249,8 @@ const fn stat_or(key: &'static str, absent: &'static str) -> Option<Stat> {
 }
 
 const fn stat_as(key: &'static str, value: fn(&Config) -> String) -> Option<Stat> {
-    let (absent, value) = ("", Some(value));
+    let absent = "";
+    let value = Some(value);
     Some(Stat { key, absent, value })
 }
 

@@ -45,7 +45,9 @@ fn markdown() -> String {
     for preset in PRESETS {
         let values = preset.values.iter();
         let values: Vec<String> = values.map(|(n, value)| format!("`{n} {value}`")).collect();
-        let (name, values, meaning) = (preset.name, values.join(", "), preset.meaning);
+        let name = preset.name;
+        let values = values.join(", ");
+        let meaning = preset.meaning;
         let _ = writeln!(out, "| `{name}` | {values} | {meaning} |");
     }
     out.push_str(

@@ -59,7 +59,9 @@ pub(super) fn check_before_switch(config: &Config, report: &mut CheckReport) {
 /// Checks the files that are opened as the user of `-u`.
 pub(super) fn check_after_switch(config: &Config, user: DaemonUser, report: &mut CheckReport) {
     // The users file has already been read and validated. Check only that the `-u` user can read it too.
-    if let Some(path) = config.users_file().filter(|_| report.errors.is_empty()) {
+    if report.errors.is_empty()
+        && let Some(path) = config.users_file()
+    {
         let result = can_access(path, Access::READ_OK);
         record("the users file", path, result, user, report);
     }

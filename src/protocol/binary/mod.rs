@@ -148,7 +148,8 @@ pub fn decode(input: &[u8]) -> Result<Option<RequestHeader>, PacketRefusal> {
 
 impl RequestHeader {
     fn check(&mut self) -> Result<(), Status> {
-        let (extras, key) = (u32::from(self.extras_size), u32::from(self.key_size));
+        let extras = u32::from(self.extras_size);
+        let key = u32::from(self.key_size);
         // `extras + key` cannot overflow, because the two come from a `u8` and a `u16`.
         let Some(value) = self.body_size.checked_sub(extras + key) else {
             return Err(Status::Unknown);

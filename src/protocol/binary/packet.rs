@@ -161,7 +161,7 @@ fn fetch(touch: Option<Expiry>) -> Operation {
 
 fn put(header: &RequestHeader, input: &[u8], mode: PutMode, now: Now, with_cas: bool) -> Operation {
     let head = header.head(input);
-    let compare = header.compare().filter(|_| with_cas);
+    let compare = if with_cas { header.compare() } else { None };
     let (client_flags, exptime) = match mode.appends() {
         true => (0, 0),
         false => (head.flags(), head.store_exptime()),
@@ -229,7 +229,8 @@ fn config<'i>(
     input: &'i [u8],
 ) -> Result<Request<'i>, Undecoded> {
     let head = header.head(input);
-    let (key, size) = (head.key, header.value_size());
+    let key = head.key;
+    let size = header.value_size();
     if size as usize > CONFIG_SIZE_MAX {
         let refusal = refusal(header, Status::TooLarge, header.head_size(), size);
         return Err(Undecoded::Packet(refusal));

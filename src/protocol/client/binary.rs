@@ -36,7 +36,8 @@ impl<'a> ClientRequest<'a> {
     /// Appends the request without its value. Sizes that do not fit their field are clamped, and the server refuses the
     /// request.
     pub(super) fn push_head(&self, out: &mut Vec<u8>, value_size: usize) {
-        let (extras, key) = (self.extras.len(), self.key.len());
+        let extras = self.extras.len();
+        let key = self.key.len();
         let body_size = u32::try_from(extras + key + value_size).unwrap_or(u32::MAX);
         let mut header = [0; HEADER_SIZE];
         header[0] = MAGIC_REQUEST;
@@ -99,7 +100,8 @@ pub(super) fn answer(bytes: &[u8]) -> Result<Option<(ClientReply<'_>, usize)>, M
     let Some((packet, size)) = packet(bytes)? else {
         return Ok(None);
     };
-    let (key, value) = (packet.key, packet.value);
+    let key = packet.key;
+    let value = packet.value;
     // Compare raw opcode bytes instead of decoding them, because the load generator runs this for every reply.
     let is = |opcode: Opcode| packet.opcode == opcode as u8;
     let is_get = is(Opcode::Get) || is(Opcode::GetKQ);

@@ -30,7 +30,8 @@ pub(super) fn decode(mut tokens: Tokens<'_>) -> Result<ConfigRequest<'_>, LineRe
                 then,
                 ..LineRefusal::plain(error)
             };
-            let (flags, size) = (tokens.next(), tokens.next().and_then(data_size));
+            let flags = tokens.next();
+            let size = tokens.next().and_then(data_size);
             let (Some(flags), Some(size)) = (flags, size) else {
                 // memcached uses this error for an invalid length.
                 return Err(refused(ProtocolError::BadDataChunk, AfterRefusal::Close));

@@ -76,7 +76,11 @@ impl LineRefusal {
             AfterRefusal::NextLine | AfterRefusal::Close => 0,
         };
         Refusal {
-            error: self.error.filter(|_| !self.noreply).map(RefusalError::Line),
+            error: if self.noreply {
+                None
+            } else {
+                self.error.map(RefusalError::Line)
+            },
             head_size: line_size,
             skip,
             closes: self.then == AfterRefusal::Close,
@@ -423,7 +427,10 @@ fn store(
 ) -> Result<Request<'_>, Undecoded> {
     let arguments = tokens;
     let mut next = || tokens.next().ok_or_else(|| without_length(arguments));
-    let (key, flags, exptime, size) = (next()?, next()?, next()?, next()?);
+    let key = next()?;
+    let flags = next()?;
+    let exptime = next()?;
+    let size = next()?;
     let size = data_size(size).ok_or(LineRefusal::NO_LENGTH)?;
     let quiet = tokens.noreply(5);
     let refused = LineRefusal {
@@ -469,7 +476,8 @@ fn meta_line(
 fn meta_store(mut tokens: Tokens<'_>, head_size: u32, now: Now) -> Result<Request<'_>, Undecoded> {
     let arguments = tokens;
     let mut next = || tokens.next().ok_or_else(|| without_length(arguments));
-    let (key, size) = (next()?, next()?);
+    let key = next()?;
+    let size = next()?;
     let size = data_size(size).ok_or(LineRefusal::NO_LENGTH)?;
     set_with_flags(key, size, tokens.rest(), head_size, now)
 }
@@ -516,7 +524,8 @@ fn key_and_number(
     head_size: u32,
     now: Now,
 ) -> Result<Request<'_>, Undecoded> {
-    let (key, word) = (next_word(&mut tokens)?, next_word(&mut tokens)?);
+    let key = next_word(&mut tokens)?;
+    let word = next_word(&mut tokens)?;
     let noreply = tokens.noreply(3);
     let refused = |error| LineRefusal::quiet(error, noreply);
     if !key::is_size(key.len()) {

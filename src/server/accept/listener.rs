@@ -56,7 +56,8 @@ impl Sockets {
             });
             Ok(bound)
         };
-        let (tcp, udp) = (config.tcp_listen(), config.udp_listen());
+        let tcp = config.tcp_listen();
+        let udp = config.udp_listen();
         bind_each(&tcp, explicit, "-l, -p", |address, listen| {
             bind(Type::STREAM, address, listen)
         })?;

@@ -84,7 +84,8 @@ impl Acceptor {
         server: Arc<RunningServer>,
     ) -> io::Result<Self> {
         for (index, listener) in listeners.iter().enumerate() {
-            let (descriptor, registry) = (listener.descriptor(), inbox.poll.registry());
+            let descriptor = listener.descriptor();
+            let registry = inbox.poll.registry();
             registry.register(&mut SourceFd(&descriptor), Token(index), Interest::READABLE)?;
             // Same wording as memcached, because test harnesses wait for this line.
             let protocol = listener.info.dialect.name();

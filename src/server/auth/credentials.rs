@@ -42,10 +42,8 @@ impl CredentialFiles<'_> {
         else {
             return outgoing::tls_config(authorities, None).map_err(StartError::new);
         };
-        let (chain, option) = (
-            self.certificates("cert", path)?,
-            &format!("{}-key", self.option),
-        );
+        let chain = self.certificates("cert", path)?;
+        let option = &format!("{}-key", self.option);
         let key = text_file::read(key_path, FILE_SIZE_MAX);
         let key = key.map_err(|error| StartError::file(option, key_path, error))?;
         outgoing::tls_config(authorities, Some((chain, &key)))

@@ -106,7 +106,9 @@ impl DnsSource {
         } else {
             request_lists(addresses(&found, own))
         };
-        let (count, mut nodes, mut missing) = (found.len(), Vec::new(), Vec::new());
+        let count = found.len();
+        let mut nodes = Vec::new();
+        let mut missing = Vec::new();
         for (host, ip) in found {
             let node = match host.node(None) {
                 Ok(node) => node,
@@ -179,7 +181,9 @@ impl NodeSource for DnsSource {
                 Err(error) => Some(format!("no new list: {}: {error}", self.subject)),
             };
             // Log an error only when it first occurs or changes.
-            if let Some(problem) = problem.as_ref().filter(|_| problem != self.problem) {
+            if problem != self.problem
+                && let Some(problem) = &problem
+            {
                 log::warn!("cluster: {problem}; will retry");
             }
             self.problem = problem;
@@ -198,8 +202,10 @@ impl NodeSource for DnsSource {
 /// Replaces a loopback address with this node's own address. Debian's installer maps the host name to a loopback
 /// address in `/etc/hosts`, which is useless to other hosts.
 fn public_address(found: IpAddr, own: &Node) -> IpAddr {
-    let own = own.ip().filter(|own| !own.is_loopback());
-    own.filter(|_| found.is_loopback()).unwrap_or(found)
+    match own.ip() {
+        Some(own) if found.is_loopback() && !own.is_loopback() => own,
+        _ => found,
+    }
 }
 
 /// Addresses of the nodes that were found, except this daemon.

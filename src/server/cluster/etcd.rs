@@ -224,7 +224,7 @@ impl EtcdList {
             return Ok(());
         }
         self.is_removed = false;
-        if let Some(lease) = self.lease.filter(|_| is_running) {
+        if is_running && let Some(lease) = self.lease {
             // Leave standby only once this node has an etcd lease. Without one, it could not tell a deliberate removal
             // from data loss in etcd, and would rejoin.
             self.is_standby = false;
@@ -401,7 +401,9 @@ impl NodeSource for EtcdList {
     }
 
     fn stop(&mut self) {
-        if let Some(lease) = self.lease.filter(|_| !self.last_read_failed) {
+        if !self.last_read_failed
+            && let Some(lease) = self.lease
+        {
             // Revoking the lease marks this node as down at once. If the request fails, the lease expires by itself.
             let _ = self.client.revoke(lease);
         }

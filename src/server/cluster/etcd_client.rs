@@ -276,15 +276,16 @@ impl EtcdClient {
     /// Returns a hint for the operator if the error suggests that etcd has rejected the client certificate.
     fn certificate_hint(&self, error: &io::Error) -> Option<&'static str> {
         let is_tls = self.config.urls[self.current].starts_with("https://");
-        (is_tls && outgoing::is_closed_by_peer(error)).then_some(
-            match self.config.credentials.cert_file {
-                None => {
-                    "it closed the connection; if it requires a client certificate, set \
+        if !is_tls || !outgoing::is_closed_by_peer(error) {
+            return None;
+        }
+        Some(match self.config.credentials.cert_file {
+            None => {
+                "it closed the connection; if it requires a client certificate, set \
                  --cluster-etcd-cert"
-                }
-                Some(_) => "it closed the connection; check that it trusts the client certificate",
-            },
-        )
+            }
+            Some(_) => "it closed the connection; check that it trusts the client certificate",
+        })
     }
 }
 

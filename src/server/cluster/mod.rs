@@ -86,7 +86,8 @@ impl ListUpdater {
 
     /// Reads the files that the cluster options refer to, without writing any.
     pub(super) fn open(config: &Config) -> Result<Option<Self>, StartError> {
-        let (cluster, kind) = (&config.cluster, config.cluster.source());
+        let cluster = &config.cluster;
+        let kind = config.cluster.source();
         let mut list = ServedList::open(cluster)?;
         let source: Box<dyn NodeSource> = match kind {
             ClusterSource::None if cluster.state_file.is_none() => return Ok(None),
@@ -112,7 +113,8 @@ impl ListUpdater {
 
     /// Publishes the first list. Call this before clients are served.
     pub(super) fn publish_first(&mut self, endpoint: &ConfigEndpoint) {
-        let (name, last) = (self.kind.name(), self.list.last.clone());
+        let name = self.kind.name();
+        let last = self.list.last.clone();
         let list = &mut self.list;
         match self.kind {
             ClusterSource::None => list.serve(endpoint),
@@ -161,7 +163,9 @@ impl ListUpdater {
     }
 
     pub(super) fn start(self, shared: &Arc<Shared>) -> Result<ClusterThread, StartError> {
-        let (shared, sender, kind) = (Arc::clone(shared), self.sender.clone(), self.kind);
+        let shared = Arc::clone(shared);
+        let sender = self.sender.clone();
+        let kind = self.kind;
         let run = move || self.run(&shared);
         let thread = spawn("larder-cluster".to_owned(), run)?;
         Ok(ClusterThread {
@@ -178,7 +182,8 @@ impl ListUpdater {
     /// Runs until [`ClusterMessage::Stop`].
     fn run(mut self, shared: &Shared) {
         let endpoint = &shared.endpoint;
-        let (mut pause, mut is_requested) = (CHECK_INTERVAL, false);
+        let mut pause = CHECK_INTERVAL;
+        let mut is_requested = false;
         loop {
             let message = self.messages.recv_timeout(pause);
             is_requested |= matches!(message, Ok(ClusterMessage::Reload));

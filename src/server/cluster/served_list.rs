@@ -112,7 +112,8 @@ impl ServedList {
         for advice in last.advice() {
             log::warn!("cluster: {advice}");
         }
-        let (version, count) = (last.version(), last.nodes().len());
+        let version = last.version();
+        let count = last.nodes().len();
         match endpoint.publish(last) {
             Ok(()) => log::info!("cluster: new list  version={version} nodes={count}"),
             Err(error) => log::error!("cluster: the list cannot be served: {error}"),

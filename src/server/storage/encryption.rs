@@ -273,7 +273,7 @@ impl PartReader {
         if self.current.as_ref().is_none_or(|(at, _)| *at != number) {
             let at = number * SEALED_PART_SIZE;
             let size = self.sealed_size.saturating_sub(at).min(SEALED_PART_SIZE);
-            let mut part = vec![0; usize::try_from(size).unwrap_or(0)];
+            let mut part = vec![0; usize::try_from(size).expect("at most SEALED_PART_SIZE")];
             self.file.read_exact_at(&mut part, HEAD_SIZE as u64 + at)?;
             let size = self.cipher.open(part_nonce(number), &[], &mut part);
             let damaged = || io::Error::other("an encrypted part was changed");
@@ -289,7 +289,7 @@ impl Read for PartReader {
         if self.position >= self.size() || out.is_empty() {
             return Ok(0);
         }
-        let offset = usize::try_from(self.position % PART_SIZE as u64).unwrap_or(0);
+        let offset = usize::try_from(self.position % PART_SIZE as u64).expect("below PART_SIZE");
         let part = self.part(self.position / PART_SIZE as u64)?;
         let rest = part.get(offset..).unwrap_or_default();
         let size = rest.len().min(out.len());
@@ -340,7 +340,8 @@ mod tests {
 
     #[test]
     fn an_encrypted_file_is_read_as_written() {
-        let (right, wrong) = (secret(&[1; 32]), secret(&[2; 32]));
+        let right = secret(&[1; 32]);
+        let wrong = secret(&[2; 32]);
         for size in [0, 1, PART_SIZE - 1, PART_SIZE, PART_SIZE + 1, 300_000] {
             let content: Vec<u8> = (0..size)
                 .map(|at| u8::try_from(at * 7 % 251).unwrap())

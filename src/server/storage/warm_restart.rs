@@ -306,7 +306,7 @@ impl MemoryFile {
         if size > META_SIZE_MAX {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
-        let mut bytes = vec![0; usize::try_from(size).unwrap_or(0)];
+        let mut bytes = vec![0; usize::try_from(size).expect("at most META_SIZE_MAX")];
         self.file.read_exact_at(&mut bytes, at)?;
         self.file.write_all_at(&0_u64.to_le_bytes(), META_AT)?;
         self.file.set_len(at)?;

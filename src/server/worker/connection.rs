@@ -423,7 +423,8 @@ impl Connection {
         } else {
             self.session.conn_state()
         };
-        let (command, dialect) = (self.session.last_command(), self.session.dialect());
+        let command = self.session.last_command();
+        let dialect = self.session.dialect();
         let state = PackedState::new(conn_state, command, dialect);
         // Most request batches leave the state unchanged, and then avoid writing to memory that other threads read.
         if self.published_state != Some(state) {

@@ -179,7 +179,7 @@ impl ConnectionInfo {
         let (address, port) = ip_and_port(self.accepted.peer);
         Peer {
             id: self.id,
-            fd: u64::try_from(self.descriptor).unwrap_or(0),
+            fd: u64::try_from(self.descriptor).expect("an open descriptor is not negative"),
             transport: if self.is_remote() { "tcp" } else { "local" },
             address,
             port,
@@ -470,8 +470,10 @@ impl ConnectionTable {
                 (Arc::clone(info), user.cloned())
             })
             .collect();
-        let last = some.last().filter(|_| some.len() == count);
-        let next = last.map(|(info, _)| info.descriptor);
+        let next = match some.last() {
+            Some((last, _)) if some.len() == count => Some(last.descriptor),
+            _ => None,
+        };
         (some, next)
     }
 
@@ -626,7 +628,8 @@ mod tests {
     }
 
     fn sockets(table: &ConnectionTable, now_s: u32, current: &[i32]) -> Vec<ClientReport> {
-        let (mut all, mut next) = (Vec::new(), Some(CURSOR_START));
+        let mut all = Vec::new();
+        let mut next = Some(CURSOR_START);
         while let Some(after) = next {
             let (some, following) = table.sockets(now_s, current, after);
             all.extend(some);
@@ -663,7 +666,8 @@ mod tests {
                 socket.idle_s,
             )
         });
-        let (any, own) = ("tcp:0.0.0.0:11211", "tcp:127.0.0.1:11211");
+        let any = "tcp:0.0.0.0:11211";
+        let own = "tcp:127.0.0.1:11211";
         assert_eq!(
             shown.collect::<Vec<_>>(),
             [

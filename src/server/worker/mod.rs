@@ -114,7 +114,8 @@ impl Worker {
         udp_servers: Vec<UdpServer>,
     ) -> io::Result<Self> {
         for (index, server) in udp_servers.iter().enumerate() {
-            let (token, descriptor) = (Token(FIRST_UDP_TOKEN - index), server.descriptor());
+            let token = Token(FIRST_UDP_TOKEN - index);
+            let descriptor = server.descriptor();
             let registry = inbox.poll.registry();
             registry.register(&mut SourceFd(&descriptor), token, Interest::READABLE)?;
         }
@@ -373,7 +374,8 @@ impl Worker {
         connection.queued = false;
         self.thread.mailbox.set_current(connection.descriptor());
         self.thread.counters.turns.add(1);
-        let (was_partial, was_waiting) = (connection.holds_partial(), connection.wait.is_some());
+        let was_partial = connection.holds_partial();
+        let was_waiting = connection.wait.is_some();
         let before = IoCounts::by(connection);
         self.thread.shared.run_due_flushes(self.now);
         let context = Context {
@@ -435,7 +437,8 @@ impl Worker {
         let user_version = connection.session.user_version();
         if connection.user_version != user_version {
             connection.user_version = user_version;
-            let (descriptor, user) = (connection.descriptor(), connection.session.user());
+            let descriptor = connection.descriptor();
+            let user = connection.session.user();
             self.thread.connection_table.set_user(descriptor, user);
         }
     }

@@ -186,7 +186,9 @@ impl RequestBatch<'_> {
 
     /// Lets the session answer the requests in `input`, and sends the replies. Returns the bytes consumed.
     fn drive(&mut self, connection: &mut Connection, input: &[u8]) -> (usize, AfterBatch) {
-        let (mut consumed, mut flushes, mut batches) = (0, 0, 1);
+        let mut consumed = 0;
+        let mut flushes = 0;
+        let mut batches = 1;
         let sent_before = connection.info.bytes_written.get();
         connection.end_wait(self.context.now.uptime_s);
         self.output.clear();

@@ -69,13 +69,15 @@ impl ThreadContext {
         before: &IoCounts,
         input: Option<&[u8]>,
     ) {
-        let (info, session) = (&connection.info, &connection.session);
+        let info = &connection.info;
+        let session = &connection.session;
         let user = session.user();
         // Before authentication the input is not a command, so no command name is taken from it.
-        let served = user.is_some() || !context.shared.authenticator.is_locked();
-        let first = input
-            .filter(|_| served)
-            .and_then(|input| first_command(session.dialect(), input, context.now));
+        let is_authenticated = user.is_some() || !context.shared.authenticator.is_locked();
+        let first = match input {
+            Some(input) if is_authenticated => first_command(session.dialect(), input, context.now),
+            _ => None,
+        };
         let (command, key) = first.unwrap_or((session.last_command(), b""));
         let shows_keys = context.shared.start_config.dump_enabled;
         let after = IoCounts::by(connection);

@@ -28,7 +28,7 @@ impl UdpServer {
         let socket = UdpSocket::from(listener.socket);
         let session = Session::new(&Peer {
             id: 0,
-            fd: u64::try_from(socket.as_raw_fd()).unwrap_or(0),
+            fd: u64::try_from(socket.as_raw_fd()).expect("an open descriptor is not negative"),
             transport: "udp",
             address: String::new(),
             port: 0,

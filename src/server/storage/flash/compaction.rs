@@ -371,7 +371,8 @@ impl FlashWriter {
         running: &mut Compaction,
         now: Now,
     ) -> io::Result<()> {
-        let (key, place) = (record.key(), &record.place);
+        let key = record.key();
+        let place = &record.place;
         let Some(used) = self.shared.store.flash_use(key, place, now) else {
             return Ok(());
         };
@@ -435,7 +436,8 @@ impl FlashWriter {
         record: &FoundRecord,
         bucket: FlashBucket,
     ) -> io::Result<Option<FlashPlace>> {
-        let (key, value) = (record.key(), record.value());
+        let key = record.key();
+        let value = record.value();
         let files = Arc::clone(&self.files);
         let size = files.record_size(key, value.len());
         let Some(open) = self.reserve(bucket, files.pages.padded(size as u64)) else {

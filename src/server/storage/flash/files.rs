@@ -352,13 +352,11 @@ impl FlashFiles {
         let is_expected = Header::read(&record) == Header::of(place, key);
         let size = self.open_record(&mut record, place);
         record.truncate(size.unwrap_or(0));
-        match is_expected
-            && record
-                .get(RECORD_HEADER_SIZE..)
-                .is_some_and(|rest| rest.starts_with(key))
-        {
-            true => Ok(record),
-            false => Err(io::Error::other("wrong checksum")),
+        let content = record.get(RECORD_HEADER_SIZE..);
+        if is_expected && content.is_some_and(|content| content.starts_with(key)) {
+            Ok(record)
+        } else {
+            Err(io::Error::other("wrong checksum"))
         }
     }
 
@@ -393,7 +391,9 @@ impl FlashFiles {
             let no_key = &[0; u8::MAX as usize][..key_size];
             let size = self.record_size(no_key, header.value_size as usize);
             let record = rest.get(..size);
-            if let Some(record) = record.filter(|_| place.version == header.version) {
+            if let Some(record) = record
+                && place.version == header.version
+            {
                 let mut record = record.to_vec();
                 if let Some(content_size) = self.open_record(&mut record, &place) {
                     record.truncate(content_size);
@@ -552,7 +552,10 @@ fn check_unsaved(file: &File, size: u64) -> io::Result<()> {
 fn has_any_magic(file: &File, length: u64) -> io::Result<bool> {
     let mut end = Vec::new();
     let at = length.saturating_sub(MAGIC_SEARCH_SIZE);
-    end.resize(usize::try_from(length - at).unwrap_or(0), 0);
+    end.resize(
+        usize::try_from(length - at).expect("at most MAGIC_SEARCH_SIZE"),
+        0,
+    );
     file.read_exact_at(&mut end, at)?;
     Ok(memchr::memmem::find(&end, MAGIC_PREFIX).is_some())
 }
@@ -564,7 +567,10 @@ fn read_pages(file: &File, at: u64) -> Option<SavedPages> {
     let size = u64::from(word(0)).min(SAVED_SIZE_MAX);
     let mut bytes = vec![0; usize::try_from(size).ok()?];
     file.read_exact_at(&mut bytes, at + 8).ok()?;
-    (crc32fast::hash(&bytes) == word(4)).then(|| postcard::from_bytes(&bytes).ok())?
+    if crc32fast::hash(&bytes) != word(4) {
+        return None;
+    }
+    postcard::from_bytes(&bytes).ok()
 }
 
 /// The fields of a record header that follow the checksum.

@@ -139,7 +139,8 @@ impl FlashReader {
 
     /// Updates the counters for a finished flash read. Returns the record, or `None` if the read failed.
     fn count_read(&self, read: &FlashRead, record: io::Result<Vec<u8>>) -> Option<Vec<u8>> {
-        let (files, counts) = (&self.files, &self.tier.counts);
+        let files = &self.files;
+        let counts = &self.tier.counts;
         match record {
             Ok(record) => {
                 FlashCounters::add(&counts.objects_read, 1);
@@ -168,7 +169,8 @@ impl ItemFile for FlashReader {
         stopped: &Receiver<()>,
     ) -> Result<Option<JoinHandle<()>>, StartError> {
         for index in 0..self.thread_count {
-            let (flash, stopped) = (Arc::clone(&self), stopped.clone());
+            let flash = Arc::clone(&self);
+            let stopped = stopped.clone();
             let read = move || flash.serve_reads(&stopped);
             spawn(format!("larder-read-{index}"), read)?;
         }

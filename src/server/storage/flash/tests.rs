@@ -22,7 +22,8 @@ fn the_oldest_values_go_first_when_the_file_is_full() {
     let store = &shared.store;
     let parts = FlashReader::open(&shared.start_config, None, store);
     let parts = parts.unwrap().unwrap();
-    let (tier, files) = (parts.tier, parts.files);
+    let tier = parts.tier;
+    let files = parts.files;
     let mut writer = FlashWriter::new(Arc::clone(&shared), tier, files, parts.lease);
 
     let mut written_at = vec![0; KEY_COUNT];

@@ -127,7 +127,10 @@ fn read(
     };
     clock.tick();
     let shift = TimeShift::new(blocks.end(), clock.now());
-    store.begin_restore(&shift, u32::try_from(unix_us() % 1_000_000).unwrap_or(0));
+    store.begin_restore(
+        &shift,
+        u32::try_from(unix_us() % 1_000_000).expect("below one million"),
+    );
     if shift.is_flushed(clock.now()) {
         let dead = blocks.end().items;
         log::info!(

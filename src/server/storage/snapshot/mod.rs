@@ -191,13 +191,15 @@ impl Snapshots {
         if !self.needed.swap(false, Ordering::Relaxed) {
             return;
         }
-        let (path, kept) = (&self.path, not_loaded_path(&self.path));
+        let path = &self.path;
+        let kept = not_loaded_path(&self.path);
         // Prefer a hard link, so that the snapshot never disappears. Not all file systems support one.
         let named = std::fs::hard_link(path, &kept).or_else(|error| match error.kind() {
             ErrorKind::AlreadyExists => Err(error),
             _ => std::fs::rename(path, &kept),
         });
-        let (file, kept_as) = (path.display(), kept.display());
+        let file = path.display();
+        let kept_as = kept.display();
         match named {
             Ok(()) => log::info!("kept the last snapshot  file={kept_as}"),
             Err(error) => log::warn!(
