@@ -9,7 +9,8 @@
 //! * `advertise.rs`: this node's own entry in the list.
 //! * `nodes_file.rs`, `dns.rs`, `etcd.rs`: the sources of the list. `version.rs` chooses the version of a list from
 //!   DNS.
-//! * `placement/`: the hashing schemes of client libraries. `request_sample.rs` infers the scheme from requests.
+//! * `placement/`: the hashing schemes of client libraries, and their failover behaviour. `request_sample.rs` infers
+//!   the scheme from requests.
 //! * `replication/`: replication of selected keys to their failover node (`--copies`).
 //! * `own_keys.rs`: the keys that larder reserves for its own use.
 //!
