@@ -47,8 +47,8 @@ pub const BATCH_COUNT_MAX: usize = 16;
 pub const COPY_SIZE_MAX: usize = 32 << 10;
 
 /// Longest value that is copied to the output buffer when no other reply is pending, in bytes. A longer one is sent
-/// directly from the store. This is lower than [`COPY_SIZE_MAX`], because sending a lone reply directly costs no extra
-/// system call.
+/// directly from the store. The limit is lower than [`COPY_SIZE_MAX`]: with no other reply pending, sending from the
+/// store needs no extra system call, so it pays off for smaller values.
 pub const COPY_ALONE_MAX: usize = 3 << 10;
 
 /// Longest value that is compressed, in bytes. Longer values are sent directly from the store.
@@ -94,8 +94,8 @@ pub const LOGIN_MAX_S: u32 = 10;
 /// wrong passwords delays the checks of other clients.
 pub const LOGIN_HASH_MAX_S: u32 = 60;
 
-/// Maximum number of TLS handshake steps between two polls for new connections. One step can take a millisecond of CPU
-/// time.
+/// Maximum number of TLS handshakes that a thread advances between two polls for new connections. Advancing one
+/// handshake can take a millisecond of CPU time.
 pub const HANDSHAKE_COUNT_MAX: usize = 16;
 
 /// Maximum amount of encrypted output that one connection buffers, in bytes.

@@ -106,8 +106,8 @@ pub struct Clock {
     moved_s: AtomicI64,
     /// Set by `debugtime`.
     paused: AtomicBool,
-    /// The value of `offset_s` that the expiry times of restored items assume, see `note_restored`. [`i64::MAX`] if no
-    /// items were restored, or once the system clock has caught up with this value.
+    /// The Unix time at uptime 0 that the expiry times of restored items are based on; see [`Self::note_restored`].
+    /// [`i64::MAX`] if no items were restored, or once `offset_s` has reached this value.
     restored_offset_s: AtomicI64,
     /// Replaces the time since `origin` once a test has called [`Self::advance_manually`].
     #[cfg(test)]

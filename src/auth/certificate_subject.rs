@@ -110,8 +110,8 @@ fn split_value(text: &str) -> (&str, &str) {
     (value.trim_end(), rest)
 }
 
-/// Splits off a quoted value. OpenSSL quotes a value only if it contains special characters. Quotes around any other
-/// value must belong to the value itself, so this returns `None` for it.
+/// Splits off a quoted value. OpenSSL adds quotes only if the value contains special characters. If it has none, the
+/// quotes are part of the value itself, and this function returns `None`.
 fn split_quoted(text: &str) -> Option<(&str, &str)> {
     let inside = text.strip_prefix('"')?;
     let end = find_unescaped(inside, |rest| rest.starts_with('"'))?;

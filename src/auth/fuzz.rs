@@ -41,8 +41,8 @@ fn sasl_messages(input: &[u8]) {
                     over = true;
                 }
                 SaslOutcome::Verdict(LoginResult::Refused) => over = true,
-                // One user has a hashed password, so every wrong password asks for a slow hash to keep the timing
-                // uniform.
+                // The users file contains a hashed password, so every wrong password triggers a slow hash. That keeps
+                // the timing of failures the same for all users.
                 SaslOutcome::Verdict(LoginResult::Slow(_)) => {
                     assert!(!over && mechanism == Mechanism::Plain);
                     over = true;

@@ -13,6 +13,7 @@ pub const NAME_SIZE_MAX: usize = 256;
 pub struct Identity {
     pub(super) name: Arc<str>,
     pub(super) quota: Arc<UserQuota>,
+    /// Digest of the user's password entry, which detects a changed password after a reload of the users file.
     pub(super) stamp: Digest,
 }
 

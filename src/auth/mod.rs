@@ -51,8 +51,12 @@ const SALT_SIZE_DEFAULT: usize = 16;
 
 const SCRAM_SHAPE_COUNT_MAX: usize = 256;
 
+/// The password of a user, in the form in which the users file has it.
 enum Secret {
+    /// A plaintext password: its keyed digest, and the password itself if SCRAM is enabled.
     Plain(Digest, Option<Box<PlainPassword>>),
+    /// A hashed password. Once a client has sent the right password, its keyed digest is cached here, so that later
+    /// authentications need no slow hash.
     Hashed(Box<Hashed>, OnceLock<Digest>),
     /// A hash in an unsupported format, which no password matches.
     Unsupported,
@@ -93,14 +97,25 @@ struct User {
     secret: Secret,
 }
 
+/// The users of one users file.
 pub struct Users {
+    /// Random secret for the keyed digests (HMAC) of names and passwords.
     key: Zeroizing<[u8; DIGEST_SIZE]>,
+    /// Users by the digest of their name.
     by_name: HashMap<Digest, Arc<User>>,
+    /// Maps the digest of `NAME` to the digest of `NAME@HOST`, so that a client may omit the host part of its name.
     with_host: HashMap<Digest, Digest>,
+    /// A digest that no name or password produces. Passwords of unknown users are compared with it.
     no_match: Digest,
+    /// One password hash for each combination of cost parameters in the users file. A failed authentication computes
+    /// all of them, so that its duration does not depend on the user.
     hashes: Arc<Vec<Hashed>>,
+    /// The iteration counts and salt sizes of the SCRAM entries. The fake parameters for an unknown user are chosen
+    /// from these, so that they look like those of a real user.
     scram_shapes: Vec<(u32, usize)>,
+    /// Number of users whose SCRAM keys must be derived from a plaintext password.
     unhashed_count: usize,
+    /// Number of users who can authenticate with PLAIN, but not with SCRAM.
     plain_only_count: usize,
     passwordless: PasswordlessUsers,
 }
@@ -118,6 +133,7 @@ impl fmt::Debug for Users {
 pub enum LoginResult {
     Granted(Identity),
     Refused,
+    /// The result depends on a slow password hash, which the caller must compute with [`HashTask::run`].
     Slow(HashTask),
 }
 
@@ -281,6 +297,8 @@ impl Users {
         all.any(|identity| !identity.permissions().prefixes().is_empty())
     }
 
+    /// Looks up an authenticated user again after a reload of the users file. Returns `None` if the user has been
+    /// removed, or if the password has changed.
     pub fn renew(&self, identity: &Identity) -> Option<&Identity> {
         let digest = self.digest(HashPurpose::Name, &saslprep(identity.name.as_bytes()));
         let user = self.by_name.get(&digest)?;
@@ -298,6 +316,7 @@ impl Users {
         can_have_user && self.certificate(subject).is_none()
     }
 
+    /// Returns the identity of anonymous clients on this listener, or `None` if its clients must authenticate.
     pub fn guest(&self, listener: &str) -> Option<&Identity> {
         self.passwordless.anonymous_identity(listener)
     }
@@ -364,8 +383,9 @@ impl Users {
             iterations,
             salt: [low, high].concat()[..size].into(),
         };
-        // Clients may send a name as `NAME@HOST`. The fake salt of an unknown user ignores the host part, so the lookup
-        // of a real user must ignore it too. Otherwise, varying the host would reveal which users exist.
+        // Clients may send a name as `NAME@HOST`. An unknown user gets the same fake salt for every host, so a real
+        // user must get the same salt for every host too. Otherwise an attacker could tell which users exist by varying
+        // the host.
         let found = self.find(name);
         let found_bare = self.find(bare);
         let credential = found.or(found_bare).and_then(|user| user.credential());
@@ -458,6 +478,7 @@ enum HashPurpose {
     Stamp = 6,
 }
 
+/// Strips the host part from `NAME@HOST`.
 fn bare(name: &[u8]) -> &[u8] {
     let at = name.iter().rposition(|&b| b == b'@');
     at.map_or(name, |at| &name[..at])

@@ -235,8 +235,8 @@ fn parse_after(
             }
         }
     }
-    // The stamp is a digest of the password entry, which detects a changed password after a reload. The identities
-    // below have no password, so their stamp is never compared.
+    // `Identity::stamp` detects a changed password after a reload. The identities below have no password, so any value
+    // will do.
     let stamp = [0; 32];
     for (number, name, subject) in certificates {
         let wrong = |reason: &str| (Some(number), reason.to_owned());

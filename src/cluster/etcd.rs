@@ -18,8 +18,9 @@
 
 use super::node_list::{DocumentError, Node, NodeList};
 
-/// How much the version is raised when a node writes its list back to an etcd that was restored from a backup. The node
-/// may have missed the latest versions, so the step exceeds the number of changes that it can miss between two reads.
+/// How much a node raises the version when it writes its list back after etcd was restored from a backup. The node may
+/// have missed the latest changes, and must not reuse their versions. This number exceeds the changes that can happen
+/// between two reads of the list.
 pub const RESTORE_STEP: u32 = 100;
 
 pub fn list_key(prefix: &str) -> String {

@@ -26,8 +26,8 @@ pub const LISTING_SIZE_MAX: u64 = 1 << 20;
 /// fits in 31 bits. `version_at` caps such versions at half of the 31-bit range, which they reach in 2060.
 const EPOCH_UNIX_S: u64 = 1_767_225_600;
 
-/// The start of a state file's first line, which continues with the cluster name. In this format the checksum covers
-/// all lines that precede it.
+/// The start of a state file's first line, which continues with the cluster name. This is format 2, whose checksum
+/// covers all lines before the checksum line.
 const TITLE: &str = "larder cluster list 2 ";
 
 /// The first line of format 1, which has no cluster name and whose checksum covers only the list.

@@ -1,18 +1,21 @@
-//! Keys that larder reserves for its own items and `config set` entries.
+//! Reserved keys: the names of the items and `config set` entries that larder stores for its own use.
 //!
 //! They hold the lock and the progress record of a rebalance (`src/client/rebalance`), and the replication state across
 //! a restart.
 
-/// The key of the item that serves as the rebalance lock. The config entry with the rebalance's progress record has the
-/// same name. It is also the prefix of the short-lived keys that a rebalance writes to probe a node.
+/// The name that a rebalance (adding or removing a node with `larder cluster`) uses for three things:
+///
+/// * the item that serves as its lock;
+/// * the config entry that records its progress;
+/// * the prefix of the short-lived keys that it writes to probe a node.
 pub const NODE_CHANGE: &[u8] = b"larder:node-change";
 
-/// The item that duplicates the rebalance record, because config entries do not survive a restart.
+/// The item that duplicates the progress record of a rebalance, because config entries do not survive a restart.
 pub const NODE_CHANGE_RECORD: &[u8] = b"larder:node-change-record";
 
-/// The config entry that names the last `larder cluster` command to hold the rebalance lock. A command that finds its
-/// lock missing reads this entry. If it is still named there, the lock was only flushed or has expired; otherwise
-/// another command has held the lock in the meantime.
+/// The config entry that identifies the last `larder cluster` process to hold the rebalance lock. A process reads the
+/// entry when it finds that its lock has disappeared. If the entry still identifies that process, the lock was merely
+/// flushed or has expired. Otherwise another process has held the lock in the meantime.
 pub const NODE_CHANGE_OWNER: &[u8] = b"larder:node-change-owner";
 
 /// The item that holds the state of the replication links from a clean shutdown until the next startup.
@@ -23,8 +26,8 @@ pub fn is_own_key(key: &[u8]) -> bool {
     key.starts_with(NODE_CHANGE) || key == SAVED_LINKS
 }
 
-/// Whether the record describes a rebalance that has published its new node list, but has not yet deleted the orphaned
-/// keys.
+/// Whether this progress record describes a rebalance that has published its new node list, but has not yet deleted the
+/// orphaned keys.
 pub fn is_unfinished_record(record: &[u8]) -> bool {
     record.starts_with(b"2 published ") || record.starts_with(b"2 cleaning ")
 }

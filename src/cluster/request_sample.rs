@@ -20,26 +20,28 @@ pub const SAMPLE_COUNT_MIN: usize = 300;
 /// from operators and monitoring.
 const EXPLAINED_PERCENT: usize = 99;
 
-/// When several hashing schemes are detected together, each must predict the node for this percentage of the requests
-/// that the other schemes get wrong. A scheme that is not in use would predict at most half of those by chance.
+/// Threshold for concluding that clients use several hashing schemes at once. For each scheme, take the requests whose
+/// node none of the other schemes predicts: the scheme must predict the node for this percentage of them. A scheme that
+/// is not in use would predict at most half of them by chance.
 const FURTHER_PERCENT: usize = 90;
 
-/// The minimum number of requests with a key prefix that are needed to conclude that clients do not hash that prefix.
-/// With two nodes, a wrong guess predicts the node of one request with probability 1/2, and of all 40 with probability
-/// 2^-40. That is safe, because a sample has fewer than 2^20 common prefixes to try.
+/// Minimum number of requests with the same key prefix for concluding that clients leave that prefix out of the hash.
+/// Even with only two nodes, a wrong guess predicts the node of all 40 requests with a probability of just 2^-40. A
+/// sample has fewer than 2^20 common prefixes to try, so a false positive is very unlikely.
 const PREFIX_COUNT_MIN: usize = 40;
 
-/// A prefix is only tried if at least one in this many requests has it, which bounds the search time.
+/// The search for key prefixes that clients do not hash skips prefixes that occur in fewer than one in this many
+/// requests. This bounds the search time.
 const PREFIX_PART_MIN: usize = 1000;
 
-/// However small the sample, this many keys may be requested from a node that the hashing scheme does not predict.
-/// Health checks make such requests.
+/// Number of keys that may contradict a hashing scheme in any sample, however small. The allowance is for health
+/// checks, which request their key from every node.
 const OUTLIER_KEY_COUNT: usize = 5;
 
 /// The maximum number of different schemes that can be detected in one sample.
 const KIND_COUNT_MAX: u32 = 3;
 
-/// A bit for each client, in the order of [`Client::ALL`].
+/// A set of client libraries, with one bit for each, in the order of [`Client::ALL`].
 type ClientSet = u32;
 
 /// Requested keys, each with the node that got the request.

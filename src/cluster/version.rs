@@ -77,9 +77,9 @@ pub fn next_document(
     let served = others.chain(last);
     let is_same = |other: &&NodeList| other.nodes() == node_list.nodes();
     let same = served.clone().filter(is_same).map(NodeList::version).max();
-    // Reuse the version under which these nodes are already served, unless clients would ignore it. Clients ignore it
-    // if some daemon serves different nodes under the same version, or if this daemon has served different nodes under
-    // a higher version.
+    // If some daemon already serves exactly these nodes, reuse its version. That is not possible in two cases, in which
+    // clients would ignore the list: some daemon serves different nodes under that same version, or this daemon has
+    // served different nodes under a higher version.
     let is_ignored = |version| {
         let mut different = served.clone().filter(|other| !is_same(other));
         different.any(|other| other.version() == version)

@@ -658,7 +658,8 @@ impl LoadedConfig {
         let tcp = given("port");
         let udp = given("udp-port");
         let listen = given("listen");
-        // In a configuration written for memcached, a Unix socket disables all other listeners.
+        // As in memcached, `-s` disables TCP and UDP if it comes from one of memcached's files, or if larderd was
+        // started under the name `memcached`.
         let is_alone = given("unix-socket") && !own("unix-socket");
         let keeps_tcp = if is_alone {
             own("port") || own("listen")

@@ -50,8 +50,9 @@ pub(super) fn launch(arguments: &[OsString]) -> io::Result<ExitCode> {
 
 /// Detaches from the terminal, and adopts the parent's process name. Must be called on the main thread.
 pub(super) fn detach() {
-    // The kernel names a process after the executed file, and `current_exe` resolves a symlink such as `memcached`.
-    // Tools like pgrep and killall look for the name of the symlink.
+    // The daemon may have been started through a symlink such as `memcached`, which is the name that pgrep and killall
+    // then look for. `launch` executes the symlink's target, so the kernel has given this child the target's name
+    // instead.
     let name = std::env::var_os(CHILD_VARIABLE).and_then(|name| CString::new(name.into_vec()).ok());
     if let Some(Err(error)) = name.as_deref().map(rustix::thread::set_name) {
         log::warn!("cannot set the process name  error={error}");

@@ -1,7 +1,7 @@
 //! The daemon process: startup, signal handling and shutdown.
 //!
 //! Start reading at [`run`], then `serve`, which has the whole lifecycle: bind the listeners, switch the user, restore
-//! the items, serve clients, then drain and persist.
+//! the items, serve clients, then finish the requests in progress and save the items.
 //!
 //! * `check`, `hash_password`: `--check-config` and `--hash-password`, which exit without serving.
 //! * `daemonize`, `pidfile`: background mode (`-d`) and the PID file (`-P`).
@@ -325,8 +325,8 @@ fn start(
     Ok((starting, admin))
 }
 
-/// Returns the stored listeners that are still configured. The others are closed first, because they could block the
-/// addresses of new listeners.
+/// Returns those listeners from systemd's file descriptor store that are still configured. The others are closed first,
+/// because they could block the addresses of new listeners.
 fn listeners(
     config: &Config,
     fd_store: Vec<StoredSocket>,

@@ -134,7 +134,7 @@ impl Stream {
 fn received(result: Result<usize, Errno>, room: usize) -> Received {
     match result {
         Ok(0) => Received::End,
-        // A short read means that the socket is drained, and the poll will report any new input.
+        // A short read means that the socket has no more input, and the poll will report any new input.
         Ok(count) => Received::Bytes {
             count,
             more: count == room,

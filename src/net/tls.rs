@@ -521,8 +521,8 @@ impl TlsStream {
         Certificate::parse(first).ok()?.subject().ok()
     }
 
-    /// Receives and decrypts until `room` is full or the socket is drained. If decrypted data may remain in rustls, the
-    /// result has `more` set, because the poll does not report such data.
+    /// Receives and decrypts until `room` is full or the socket has no more input. If decrypted data may remain in
+    /// rustls, the result has `more` set, because the poll does not report such data.
     pub(crate) fn receive(&mut self, socket: BorrowedFd<'_>, room: &mut [u8]) -> Received {
         let mut filled = 0;
         let mut drained = false;
@@ -615,7 +615,8 @@ impl TlsStream {
                         return bytes_or(filled, more, Received::Nothing);
                     }
                 }
-                // If earlier buffers were filled, report those bytes first. The next call gets this result again.
+                // If earlier buffers were filled, report those bytes first. An error or the end of the stream is not
+                // lost, because the next call reports it again.
                 other => return bytes_or(filled, other != Received::Nothing, other),
             }
         }

@@ -76,8 +76,8 @@ impl Options {
         if !key::is_size(key.len()) {
             return Err(ProtocolError::BadFormat);
         }
-        // Each flag takes at least two bytes including its space, so only a long line can have too many. Skip the
-        // counting for shorter lines.
+        // Count the flags only in a long line. Each flag takes at least two bytes including its space, so a short line
+        // cannot have too many.
         let count_max = META_TOKEN_COUNT_MAX - others;
         if flags.len() > 2 * count_max && Tokens::new(flags).count() > count_max {
             return Err(ProtocolError::TooManyFlags);

@@ -86,7 +86,8 @@ pub fn push_line(out: &mut Vec<u8>, value: u32) {
         out.extend_from_slice(CRLF);
         return;
     }
-    // Split into two numbers below 100, one in each half of a word. The tens digit of each is `number * 103 / 1024`.
+    // Split the value into its first two and its last two decimal digits, and put each pair into one half of a `u32`.
+    // Both halves are then divided by 10 at once, because `n / 10` equals `n * 103 / 1024` for any `n` below 100.
     let halves = (value / 100) | ((value % 100) << 16);
     let tens = ((halves * 103) >> 10) & 0x000f_000f;
     // One digit per byte, with the most significant digit in the lowest byte.

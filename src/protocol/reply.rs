@@ -35,8 +35,8 @@ impl ReplyStyle<'_> {
             }
             ReplyProtocol::Meta(flags) => {
                 let with_value = self.with_value && !self.is_same(hit.cas_before(), flags);
-                // Passing `hit` itself by reference would force it into memory. With a clone, it can stay in registers
-                // for the other protocols.
+                // Pass a clone, because taking the address of `hit` would force the compiler to keep it on the stack.
+                // This way `hit` can stay in registers in the text and binary arms.
                 meta::push_hit(out, flags, key.bytes, with_value, &hit.clone(), now);
                 return with_value;
             }

@@ -89,7 +89,7 @@ pub fn deleted(out: &mut Vec<u8>, key: &[u8], command: &str, class: u8, size: u3
 named_enum! {
     /// Effect of a command on an item, for `watch changes`.
     pub enum ItemAction {
-        /// The item got a new value, a stale mark or a new CAS value.
+        /// The item got a new value or a new CAS value, or was marked stale.
         Stored = "stored",
         /// The item got a new expiry.
         Touched = "touched",

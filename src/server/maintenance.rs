@@ -17,7 +17,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Initial sleep when the store has no work. It doubles until there is work again.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
-/// Shortest sleep between two steps, so that waiting workers can take the shard lock.
+/// Shortest sleep between two calls to `Store::maintenance`, so that waiting workers can take the shard lock.
 const STEP_PAUSE_MIN: Duration = Duration::from_micros(50);
 
 /// Longest sleep while clients are in `watch` mode or wait for a missing value (`--wait`). It bounds the delay in
@@ -66,8 +66,8 @@ pub(super) fn run(
             let process = ProcessInfo::of_daemon(std::process::id().into());
             health_log.update(shared, process, now);
         }
-        // Sleep in proportion to the duration of the step, so that maintenance uses at most half a core, or an eighth
-        // of a core while it compresses.
+        // Sleep in proportion to the time that the store maintenance above has taken. This limits the thread to half a
+        // core, or to an eighth of a core while it compresses values.
         pause = if shared.store.is_compressing() {
             7 * step.clamp(STEP_PAUSE_MIN, 2 * PAUSE_MIN)
         } else if more {

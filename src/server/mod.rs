@@ -75,7 +75,8 @@ pub struct BoundServer {
     cluster: Option<ListUpdater>,
     replication_credentials: ReplicationCredentials,
     tls: Option<Arc<ServerTls>>,
-    /// Certificates of the admin listener. They are refreshed together with `tls`: either both are replaced or neither.
+    /// Certificates of the admin listener. A refresh replaces them together with those in `tls`, and keeps both
+    /// unchanged if either fails to load.
     pub certificates: Option<Arc<ServerTls>>,
     /// Anonymous file in which items are stored (`--keep-memory`). It may still hold the items of an earlier process.
     /// No other process may use it while the server runs.

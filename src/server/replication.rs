@@ -31,12 +31,12 @@ use crate::start_error::StartError;
 /// Interval between requests to a peer, and between checks of the node list.
 const INTERVAL: Duration = Duration::from_millis(10);
 
-/// Request interval while a peer is unreachable or has nothing to replicate. A node considers contact lost if no
-/// request arrives for some time, so this interval must stay below that timeout.
+/// Request interval while a peer is unreachable or has nothing to replicate. The requests double as heartbeats, so this
+/// interval must stay below the timeout after which the peer considers this node unreachable.
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Timeout for connecting to a peer, and for a request. It is short because nodes that start at the same time do not
-/// answer each other yet, and would hold up each other's startup.
+/// Timeout for connecting to a peer, and for a request. It is short because a node does not answer requests while it is
+/// starting. With a long timeout, nodes that start at the same time would hold each other up.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Request timeout during the initial sync. It is longer, because a failed request would leave items missing.

@@ -105,7 +105,8 @@ mod tests {
         mailbox.begin_reading();
         heartbeat.add(1);
         assert_eq!(stuck(7), [""; 0]);
-        // Both threads had responded by second 7 and were woken again, so their timeout runs from then.
+        // The check at second 7 found that both threads had responded, and woke them again. Their timeout therefore
+        // counts from second 7.
         assert_eq!(stuck(11), [""; 0]);
         assert_eq!(stuck(12), ["worker", "maintenance"]);
     }

@@ -24,8 +24,8 @@ pub const CLUSTER_KEY: &[u8] = b"cluster";
 /// The key under which clients written for old ElastiCache servers read the node list, with a plain `get`.
 pub const RESERVED_KEY: &[u8] = b"AmazonElastiCache:cluster";
 
-/// Whether a `get` of this key asks for the node list. No item can be stored under [`RESERVED_KEY`], so callers only
-/// need to check after a cache miss.
+/// Whether a `get` of this key asks for the node list. No item can be stored under [`RESERVED_KEY`], so callers need
+/// this check only after a cache miss.
 pub fn is_reserved_key(key: &[u8]) -> bool {
     key == RESERVED_KEY
 }
@@ -274,8 +274,9 @@ impl ConfigEndpoint {
         &self.node
     }
 
-    /// Sets where the node list comes from. Must be called before clients are served, because the first published list
-    /// may have any version. A client that had already read the default list would accept only a higher version.
+    /// Sets where the node list comes from. Must be called before clients are served. The first published list may have
+    /// any version, and a client that had already read the initial one-node list would ignore it unless that version is
+    /// higher.
     pub fn set_source(&self, source: ListSource) {
         self.writer.lock().source = source;
     }

@@ -215,9 +215,9 @@ pub struct Placement {
     /// Key prefixes that are not hashed, longest first.
     unhashed: Vec<Vec<u8>>,
     labels: Vec<String>,
-    /// The points of the consistent hash ring, sorted, each with the index of its node. Jump hash has no ring, and uses
-    /// this field to map bucket numbers to nodes, which it orders by name (natural sort). Empty for the other
-    /// algorithms without a ring.
+    /// The points of the consistent hash ring, sorted, each with the index of its node. Empty for algorithms without a
+    /// ring, except for jump hash. There, each entry maps a bucket number to a node, with the nodes in natural order of
+    /// their names (`loki-2` before `loki-10`).
     points: Vec<(u32, usize)>,
     /// The hash ring to use while one node is down. Only weighted ketama needs it, because its number of points per
     /// node depends on the node count. `None` if removing one node does not change that number.
@@ -305,8 +305,8 @@ impl Placement {
 
     /// The part of the key that the client hashes: what remains after stripping the longest matching unhashed prefix.
     fn hashed_part<'k>(&self, key: &'k [u8]) -> &'k [u8] {
-        // A key that equals a prefix leaves nothing to hash. pymemcache does hash that empty remainder. libmemcached
-        // rejects empty keys, so it cannot have added the prefix, and the whole key is hashed.
+        // Stripping the prefix from a key that equals it leaves an empty string. pymemcache hashes that empty string.
+        // libmemcached rejects empty keys, so for libmemcached the match is a coincidence, and the whole key is hashed.
         let can_be_empty = matches!(self.client, Client::Pymemcache | Client::PymemcacheNames);
         let rests = self
             .unhashed

@@ -144,7 +144,7 @@ pub enum SettingKind {
     Optional(&'static str, &'static str),
     /// No value on the command line; yes or no in the environment and the file.
     Switch,
-    /// yes, no, or no value, which means yes. Under `-o` the prefix `no_` means no.
+    /// Takes `yes` or `no`. Without a value, the option means `yes`. Under `-o` the prefix `no_` means no.
     Toggle,
     /// Counted: `-vv` is 2.
     Count,
@@ -198,7 +198,7 @@ impl Setting {
         }
     }
 
-    /// Value of the option if it is written without one.
+    /// The value that is implied when the option is given without a value.
     pub fn implied(&self) -> Option<&'static str> {
         match self.kind {
             SettingKind::Switch | SettingKind::Toggle => Some("yes"),

@@ -94,8 +94,8 @@ pub(super) fn check_after_switch(config: &Config, user: DaemonUser, report: &mut
     }
 }
 
-/// Reports a failed file check as an error. It is only a warning if the file may be usable under systemd, which creates
-/// the unit's directories and can run the daemon as another user.
+/// Reports a failed file check as an error. The failure is only a warning if starting under systemd may fix it, because
+/// systemd creates the unit's directories and can run the daemon as another user.
 fn record(
     option: &str,
     path: &Path,

@@ -88,8 +88,9 @@ impl LineRefusal {
     }
 }
 
-/// An unfinished `get` or `gets` may exceed the line limit, since its keys are served as they
-/// arrive. Returns the position of the keys, and true for `gets`.
+/// Recognizes the start of a `get` or `gets` line that has not arrived completely. Such a line may exceed the line size
+/// limit, because its keys are served as they arrive. Returns the offset of the first key, and whether the command is
+/// `gets`.
 pub fn endless_get(input: &[u8]) -> Option<(usize, bool)> {
     const SPACES_MAX: usize = 100;
     let spaces = input
@@ -373,8 +374,9 @@ fn get<'a>(
     other(name, OtherCommand::Keys(list), false, line)
 }
 
-/// Returns whether any word exceeds the key size limit. Instead of tokenizing, this jumps to the last space in each
-/// window that is one byte longer than the longest key.
+/// Returns whether any word exceeds the key size limit. For speed, this does not split the words. It looks at the next
+/// `KEY_SIZE_MAX + 1` bytes: if they contain no space, a word is too long, and otherwise the search continues after
+/// their last space.
 fn has_long_word(mut words: &[u8]) -> bool {
     while words.len() > KEY_SIZE_MAX {
         match memrchr(b' ', &words[..=KEY_SIZE_MAX]) {
@@ -405,9 +407,11 @@ fn data_size(token: &[u8]) -> Option<u32> {
     u32::try_from(size).ok()
 }
 
-/// Rejects a storage line without a usable length, and closes the connection because a data block of unknown size may
-/// follow. The connection stays open only if the line has at most one argument and that argument is not a number. A
-/// number could be the length in a request whose key is empty.
+/// Rejects a storage command whose line has no usable data length.
+///
+/// The connection is normally closed, because a data block of unknown size may follow. It stays open only if the line
+/// has no argument, or a single argument that is not a number. A single number could be the data length of a request
+/// whose key is empty.
 #[cold]
 fn without_length(mut arguments: Tokens<'_>) -> LineRefusal {
     let key = arguments.next().unwrap_or_default();

@@ -6,8 +6,9 @@
 //! copies <bytes>\r\n<data>\r\n          COPIES <bytes>\r\n<data>\r\n
 //! ```
 //!
-//! A connection starts with the first form as a probe, because a server that does not know the command would execute
-//! the contents of a data block as commands.
+//! A node first sends the bare `copies` line, to probe whether its peer knows the command. Sending a data block right
+//! away would be unsafe, because a server that does not know the command would execute the block's contents as
+//! commands.
 
 use super::{CRLF, Tokens, data_size};
 use crate::limits::COPY_MESSAGE_SIZE_MAX;

@@ -84,8 +84,8 @@ impl ConnectionLimit {
         self.open.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Counts a closed connection, and wakes the acceptor if it is waiting for one. Connections that were accepted
-    /// `above_limit` were never counted, so they are ignored.
+    /// Counts a closed connection, and wakes the acceptor if it is waiting for a free slot. Does nothing for a
+    /// connection that was accepted above the limit (`above_limit`), because such a connection was never counted.
     pub(in crate::server) fn release(&self, above_limit: bool) {
         if above_limit {
             return;

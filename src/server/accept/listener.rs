@@ -171,7 +171,8 @@ fn bind_each(
     option: &'static str,
     mut bind: impl FnMut(SocketAddr, &Listen) -> io::Result<SocketAddr>,
 ) -> Result<(), StartError> {
-    // With port 0, later addresses first try the ephemeral port that the first address got.
+    // The ephemeral port that the kernel chose for the first address with port 0. Further addresses with port 0 try the
+    // same port first.
     let mut chosen = None;
     let mut bound_any = false;
     // The addresses bound so far, as they were configured: port 0 is not replaced by the ephemeral port.
@@ -307,7 +308,8 @@ pub(in crate::server) fn resolve(listen: &Listen) -> Result<Vec<SocketAddr>, Sta
     Ok(addresses)
 }
 
-/// Binds a TCP or UDP socket, unless `fd_store` has it. Also returns its address.
+/// Returns a TCP or UDP socket for `address`, and the address that it is bound to. A socket that systemd has kept open
+/// for that address (`fd_store`) is reused.
 fn bind_ip(
     kind: Type,
     address: SocketAddr,
@@ -348,7 +350,7 @@ fn open(kind: Type, address: SocketAddr) -> io::Result<Socket> {
     if kind == Type::STREAM {
         socket.set_reuse_address(true)?;
     } else {
-        // Not essential: a smaller buffer is only slower.
+        // Ignore a failure, because the socket also works with a smaller buffer, only more slowly.
         let _ = socket.set_send_buffer_size(DATAGRAM_SEND_BUFFER_SIZE);
     }
     socket.bind(&address.into())?;

@@ -1,8 +1,8 @@
 //! Accepting connections: the acceptor thread accepts each one and assigns it to the least loaded worker.
 //!
-//! Listeners are edge-triggered. A listener stays `ready` until `accept` finds its queue empty, and a paused acceptor
-//! is not woken for connections that are already queued. Neither the connection limit nor running out of descriptors
-//! can therefore cause a busy loop.
+//! Listeners are edge-triggered. The acceptor remembers that a listener is `ready` until `accept` finds its queue
+//! empty. While the acceptor is paused, by the connection limit or for lack of descriptors, connections that are
+//! already queued raise no further events, so a pause cannot cause a busy loop.
 //!
 //! Start reading at `Acceptor::run`. `listener.rs` binds the sockets, unless `socket_activation.rs` gets them from
 //! systemd. `connection_limit.rs` enforces `-c`, and `operator_access.rs` lets operators in above that limit. TLS
@@ -38,7 +38,7 @@ use listener::Listener;
 use operator_access::{CHECK_INTERVAL, OperatorAccess};
 
 pub(super) struct Acceptor {
-    /// The only message that arrives here is the one to stop.
+    /// The acceptor receives only one kind of message, which tells it to stop.
     inbox: Inbox,
     shared: Arc<Shared>,
     server: Arc<RunningServer>,
@@ -206,14 +206,15 @@ impl Acceptor {
         Halt::BatchLimit
     }
 
-    /// Rejects one client with the spare descriptor. Returns the reason to stop accepting, if any.
+    /// Closes the spare descriptor, so that one client can be accepted and sent an error although descriptors have run
+    /// out. Returns the reason to stop accepting, if any.
     fn reject_without_descriptor(&mut self, index: usize) -> Option<Halt> {
         self.spare = None;
         let listener = &self.listeners[index].socket;
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
         let halt = match rustix::net::accept_with(listener, flags) {
-            // The queue was empty all along. The earlier `accept` could not report that, because it fails for lack of a
-            // descriptor before it checks the queue.
+            // No client was waiting. The earlier `accept` reported a lack of descriptors anyway, because the kernel
+            // allocates a descriptor before it checks the accept queue.
             Err(Errno::AGAIN) => Some(Halt::Empty),
             Err(error) => Some(self.pause(&error.into())),
             // The socket is closed at the end of this arm, which frees its descriptor for the spare again.

@@ -1,8 +1,8 @@
 //! Operator access: lets operators in while the connection limit (`-c`) is reached.
 //!
 //! Every client above the limit is sent an error. A few of these connections are kept open briefly and accept only
-//! operator commands, see `Session::serve_operators_only`. A new connection evicts one that has sent no command, so
-//! that clients that keep reconnecting cannot lock operators out.
+//! operator commands, see `Session::serve_operators_only`. When too many of them are open, a new connection evicts one
+//! that has sent no command. Clients that keep reconnecting therefore cannot lock operators out.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +59,7 @@ impl OperatorAccess {
 
     /// Closes clients that have timed out.
     pub(in crate::server) fn close_idle(&mut self, server: &RunningServer, now_s: u32) {
-        // Once a connection is closed, this list holds the only reference to it.
+        // Forget closed connections, which are recognized by this list holding their last `Arc`.
         self.clients.retain(|client| Arc::strong_count(client) > 1);
         for client in &self.clients {
             let (since_s, timeout_s) = if is_silent(client) {

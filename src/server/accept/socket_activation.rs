@@ -54,7 +54,8 @@ fn entries(config: &Config) -> Vec<ListenEntry> {
         return Vec::new();
     }
     let entries = config.tcp_listen().into_iter().map(|listen| ListenEntry {
-        // An unknown host name matches no socket. `check_missing` reports it if the entry has options.
+        // An entry whose host name does not resolve matches no socket. `check_missing` reports such an entry if it sets
+        // a protocol, a TLS mode or a tag.
         addresses: resolve(&listen).unwrap_or_default(),
         listen,
         served: false,

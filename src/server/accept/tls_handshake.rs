@@ -80,7 +80,7 @@ impl HandshakeThread {
 
     /// Returns after [`WorkerMessage::Stop`], with all connections closed.
     pub(in crate::server) fn run(mut self) {
-        // Not essential: ignore errors.
+        // Ignore a failure to lower the priority, because handshakes work at any priority.
         let _ = rustix::process::nice(NICENESS);
         let mut events = Events::with_capacity(EVENT_COUNT);
         while !self.stopping {

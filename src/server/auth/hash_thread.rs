@@ -4,7 +4,8 @@
 //! must not keep other clients from authenticating, so requests are not served in FIFO order, see
 //! [`HashRequest::rank`].
 //!
-//! **Invariant:** a request holds only a weak reference to its job, so no hash is computed for a closed connection.
+//! **Invariant:** no hash is computed for a closed connection. The connection owns the `HashJob`, and a queued request
+//! holds only a `Weak` pointer to it.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -58,7 +59,7 @@ fn take_next(requests: &mut Vec<HashRequest>) -> Option<HashRequest> {
 
 /// Runs until `stopped` is disconnected.
 pub(in crate::server) fn run(incoming: &Receiver<HashRequest>, stopped: &Receiver<()>) {
-    // Each connection has one request at most.
+    // The connection limit bounds this queue, because each connection has at most one request.
     let mut requests = Vec::new();
     while stopped.try_recv() != Err(TryRecvError::Disconnected) {
         requests.extend(incoming.try_iter());

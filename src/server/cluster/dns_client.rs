@@ -28,15 +28,16 @@ const THREAD_COUNT: usize = 16;
 /// Maximum number of SRV targets that are resolved. An ElastiCache cluster has at most 300 nodes.
 const HOST_COUNT_MAX: usize = 1000;
 
-/// Buffer size for a UDP reply, in bytes. It allows for servers that send more than larderd asks for.
+/// Buffer size for a UDP reply, in bytes. It is larger than the reply size that larderd advertises, because some
+/// servers exceed that size.
 const DATAGRAM_SIZE_MAX: usize = 4096;
 
 const PORT: u16 = 53;
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
-/// Why a lookup failed. The message omits the queried name, so that a failing name server produces the same message for
-/// every name.
+/// Why a lookup failed. The message omits the queried name. A failing name server thus produces the same message for
+/// every name, and that message is logged only once.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum LookupError {
     /// The name does not exist or has no address.
@@ -50,8 +51,9 @@ pub(super) enum LookupError {
 /// The name servers used for one lookup.
 struct NameServers {
     addresses: Vec<SocketAddr>,
-    /// Whether to try EDNS first, which allows longer UDP replies. Some servers omit addresses from a short reply, but
-    /// others, and some firewalls, drop EDNS queries. This is cleared when a retry without EDNS succeeds.
+    /// Whether to try EDNS first. EDNS allows longer UDP replies, which matters because some servers omit addresses
+    /// from a short reply. Other servers and some firewalls drop EDNS queries, so this flag is cleared when a retry
+    /// without EDNS succeeds.
     have_edns: Cell<bool>,
 }
 

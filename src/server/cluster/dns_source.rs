@@ -1,9 +1,9 @@
 //! Node list from DNS, looked up at startup, periodically, and on SIGHUP. A lookup that fails or returns too few nodes
 //! leaves the list unchanged. `crate::cluster::version` describes how daemons agree on the list's version.
 //!
-//! The names can come from a file (`--cluster-dns-names`), such as the pod names of a StatefulSet. A listed node then
-//! stays on the list until its name is removed from the file, even while it has no address, because clients would
-//! otherwise remap its keys twice. A new name is listed only once it resolves.
+//! The names can come from a file (`--cluster-dns-names`), such as the pod names of a StatefulSet. A node then stays on
+//! the list until its name is removed from the file, even while the name does not resolve. Otherwise clients would
+//! remap the node's keys twice: when it disappears, and when it returns. A new name is listed only once it resolves.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -85,9 +85,8 @@ impl DnsSource {
 
     /// Looks up the nodes and returns their list, plus a warning if some hosts did not resolve. Fails if there are too
     /// few nodes.
-    ///
-    /// A host that does not resolve keeps its last known address. If it never had one, it is listed only if the names
-    /// come from a file and [`is_listed`] allows it.
+    /// A host that does not resolve keeps its last known address. A host without any known address is listed only if
+    /// the names come from `--cluster-dns-names`, and [`is_listed`] is true for it.
     fn look_up(
         &self,
         last: Option<&NodeList>,

@@ -26,10 +26,11 @@ use crate::time::unix_us;
 /// Pause between two attempts to get the first list.
 const PAUSE_FIRST: Duration = Duration::from_millis(200);
 
-/// Number of poll intervals without a lease renewal after which a node counts as down.
+/// Number of poll intervals without a lease renewal after which etcd lets a node's lease expire, and the node counts as
+/// down.
 const LEASE_INTERVALS: u32 = 10;
 
-/// Shortest lease, in seconds, so that a busy host does not lose it.
+/// Minimum TTL of the etcd lease, in seconds. A busy host could fail to renew a shorter lease in time.
 const LEASE_MIN_S: u64 = 5;
 
 /// Maximum number of attempts at one edit of the list when it conflicts with edits by other nodes.
@@ -38,9 +39,9 @@ const ATTEMPTS_MAX: usize = 20;
 /// Maximum number of distinct errors logged during one etcd outage.
 const LOGGED_ERROR_COUNT_MAX: usize = 10;
 
-/// Each node writes its load to etcd at this interval times the number of nodes (counted as at least
-/// [`LOAD_NODES_MIN`]). The whole cluster thus writes at most three reports a minute. etcd keeps every write until it
-/// is compacted, and at that rate its default quota of 2 GiB lasts for years.
+/// Base interval of the load reports that each node writes to etcd. It is multiplied by the number of nodes, but at
+/// least by [`LOAD_NODES_MIN`], so the whole cluster writes at most three reports a minute. The rate matters because
+/// etcd keeps every write until it is compacted. At this rate, etcd's default quota of 2 GiB lasts for years.
 const LOAD_PAUSE: Duration = Duration::from_secs(20);
 const LOAD_NODES_MIN: usize = 3;
 
@@ -99,8 +100,10 @@ impl EtcdList {
         })
     }
 
-    /// Reads the list, and adds this node if necessary. After an error, joining is delayed by one interval: etcd may
-    /// have been restored from a backup, in which case nodes that have a newer list must write it back first.
+    /// Reads the node list from etcd, and adds this node to it if necessary.
+    ///
+    /// After a failed read, this node waits one more interval before it adds itself. etcd may have been restored from a
+    /// backup in the meantime, and the nodes that have a newer list must write that list back first.
     fn refresh(&mut self, list: &mut ServedList, endpoint: &ConfigEndpoint) {
         let is_joining = self.must_join && !self.last_read_failed;
         let edit = match is_joining {
@@ -110,8 +113,9 @@ impl EtcdList {
         };
         // Joining is attempted once. `change` sets `must_join` again if it finds this node missing from the list.
         self.must_join &= !is_joining;
-        // Renew this node's etcd lease, then update the list. Either can fail alone, because they need different
-        // permissions. During an outage, skip the update, which would only wait for the same timeouts again.
+        // Renew this node's etcd lease, then update the node list. The two requests need different etcd permissions, so
+        // one can fail while the other succeeds. If etcd is still unreachable, skip the update, which would only run
+        // into the same timeouts.
         let renewed = self.renew_lease();
         let changed = match &renewed {
             Err(error @ EtcdError::Unreachable(_)) if self.last_read_failed => Err(error.clone()),
@@ -127,8 +131,8 @@ impl EtcdList {
         self.record_error(list, endpoint, changed.and(renewed).err());
     }
 
-    /// Applies an edit to the list, retrying if another node changes it concurrently. Checks
-    /// `is_wanted` before each write.
+    /// Applies an edit to the list, retrying if another node changes it concurrently. The edit is abandoned if
+    /// `is_wanted`, which is called before each write, returns false.
     fn change(
         &mut self,
         list: &mut ServedList,
@@ -225,8 +229,9 @@ impl EtcdList {
         }
         self.is_removed = false;
         if is_running && let Some(lease) = self.lease {
-            // Leave standby only once this node has an etcd lease. Without one, it could not tell a deliberate removal
-            // from data loss in etcd, and would rejoin.
+            // Leave standby mode (`--standby`) only once this node has an etcd lease. A node without a lease cannot
+            // tell whether an administrator has removed it from the list or etcd has lost its data, so it would rejoin
+            // in both cases.
             self.is_standby = false;
             self.write_load(found, node_list, endpoint.node(), lease);
             return Ok(());

@@ -123,7 +123,7 @@ impl EtcdClient {
 
     /// Reads all keys with a prefix, and their values.
     pub(super) fn read(&mut self, prefix: &str) -> Result<HashMap<String, EtcdValue>, EtcdError> {
-        // `range_end` is exclusive: the prefix with its last byte increased.
+        // `range_end` is exclusive, so the prefix with its last byte incremented selects all keys with that prefix.
         let mut end = prefix.as_bytes().to_vec();
         if let Some(last) = end.last_mut() {
             *last += 1;
@@ -198,7 +198,8 @@ impl EtcdClient {
             self.token = None;
             self.current = (self.current + 1) % self.config.urls.len();
         }
-        // Start at the same member next time, so that the error stays the same and is logged only once.
+        // Let the next request start at the same etcd member as this one. During an outage every request then reports
+        // the same error, which is logged only once.
         self.current = first;
         let is_refused = |error: &EtcdError| matches!(error, EtcdError::Refused(_));
         let refused = errors.iter().position(is_refused);

@@ -1,9 +1,9 @@
 //! Node list from a file, which is read at startup, when it changes, and on SIGHUP. An invalid or missing file leaves
 //! the list unchanged, and the error is logged with the offending line.
 //!
-//! **Invariant:** a file without a `version` line uses its modification time, in seconds, as the version. `WatchedFile`
-//! reads the file only after that second has passed, so all daemons assign the version to the same content: the last
-//! one written in that second.
+//! **Invariant:** a file without a `version` line uses its modification time, in seconds, as the version. A file can be
+//! written several times within one second. `WatchedFile` reads it only after that second has passed, so all daemons
+//! see its final contents, and the same version means the same list everywhere.
 
 use std::time::Duration;
 

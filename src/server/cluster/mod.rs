@@ -170,8 +170,8 @@ impl ListUpdater {
         let thread = spawn("larder-cluster".to_owned(), run)?;
         Ok(ClusterThread {
             messages: sender,
-            // For files and DNS, shutdown does not join the thread, which may be waiting for a slow name server.
-            // Nothing is lost, because the next start reads the source again.
+            // If the list comes from a file or DNS, shutdown does not join the thread, which may be waiting for a slow
+            // name server. Nothing is lost, because the next start reads the file or DNS again.
             thread: match kind {
                 ClusterSource::None | ClusterSource::Etcd => Some(thread),
                 ClusterSource::File | ClusterSource::Dns => None,

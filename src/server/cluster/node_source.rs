@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::served_list::ServedList;
 use crate::cluster::{ConfigEndpoint, ListChange, NodeLoad};
 
-/// Interval between two checks of a file, or of the list that clients have set.
+/// How often the cluster thread checks whether the node list file, or the list that clients have set, has changed.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// This node could not be removed from the node list.

@@ -1,5 +1,5 @@
-//! Node list that clients have stored with `config set`. It is already being served, so this source only saves it to
-//! survive a restart.
+//! Node list that clients have stored with `config set`. Such a list is served as soon as it is set, so this source
+//! only writes it to the state file for the next start.
 
 use std::time::Duration;
 

@@ -16,7 +16,8 @@ use crate::util::text_file;
 /// Minimum age of a file before it is read. Any later write then gets a different modification time in whole seconds.
 const FILE_AGE_MIN: Duration = Duration::from_secs(1);
 
-/// How many times startup waits for [`FILE_AGE_MIN`], so that a constantly changing file cannot block it.
+/// Maximum number of times that startup waits for a file to reach [`FILE_AGE_MIN`]. Without this limit, a file that
+/// changes constantly would block startup.
 const WAIT_COUNT_MAX: usize = 3;
 
 /// The file metadata that is compared to detect a change.

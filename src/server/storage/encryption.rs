@@ -52,7 +52,7 @@ const SEALED_PART_SIZE: u64 = (PART_SIZE + TAG_SIZE) as u64;
 /// The secret in `ext_key_file`.
 pub(in crate::server) struct StorageSecret(Zeroizing<Vec<u8>>);
 
-/// Identifies a key without revealing it.
+/// Identifies an encryption key without revealing it.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(in crate::server) struct KeyId {
     salt: [u8; 32],

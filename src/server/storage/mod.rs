@@ -43,7 +43,7 @@ use snapshot::{ProgressReporter, Snapshots};
 use store_lease::LeaseEnd;
 use warm_restart::MemoryFile;
 
-/// How long shutdown waits for a thread to finish its file, which includes syncing the most recent writes to disk.
+/// How long shutdown waits for a storage thread to exit, which includes syncing the most recent writes to disk.
 const THREAD_EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -60,8 +60,8 @@ struct OpenItemFile {
     file: Arc<dyn ItemFile>,
     /// `None` if there is no thread, or if it was abandoned because its I/O hangs.
     thread: Option<JoinHandle<()>>,
-    /// Set once the file's thread has started or the file has been saved. The previous process's state must not be
-    /// written back after that.
+    /// Set once the file's thread has started or the file has been saved. From then on, the state that the previous
+    /// process saved is outdated, so a failed startup must not write it back.
     has_changed: bool,
 }
 

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::server::threads::{POLL_INTERVAL, log_hang, name_of};
 
-/// The right of one thread to use the store.
+/// Permission for one background thread to use the store. Shutdown can revoke it while the thread hangs in I/O.
 #[derive(Debug)]
 pub(in crate::server) struct StoreLease {
     /// How long shutdown waits for the thread's I/O.
@@ -52,7 +52,8 @@ impl StoreLease {
         *self.state.lock() = LeaseState::Ended;
     }
 
-    /// Runs I/O within [`Self::hold`]. Does not return if the lease is revoked.
+    /// Runs a file operation from within [`Self::hold`]. If shutdown revokes the lease during the operation, this parks
+    /// the thread forever instead of returning.
     pub(in crate::server) fn during_io<R>(&self, io: impl FnOnce() -> R) -> R {
         *self.state.lock() = LeaseState::Idle(Instant::now());
         let result = io();

@@ -7,10 +7,9 @@
 //!
 //! With `-e`, FILE is a named file. With `--keep-memory` it is anonymous: the service manager holds it while larderd is
 //! not running, and the contents of FILE.meta follow the last page, at an offset that is recorded in page 0.
-//!
-//! Before FILE.meta is used, it is removed, and FILE then gets a new generation number, so an old FILE.meta never
-//! matches a modified FILE. FILE.meta has a checksum for itself and one for each page. FILE is not synced to disk:
-//! after a power failure the checksums do not match, and the cache starts empty.
+//! Startup removes FILE.meta after reading it, and then writes a new generation number to FILE. An old FILE.meta
+//! therefore never matches a FILE that has since been modified. FILE.meta has a checksum for itself and one for each
+//! page. FILE is not synced to disk: after a power failure the checksums do not match, and the cache starts empty.
 //!
 //! **Invariant:** from [`MemoryFile::open`] until the items are saved, only this process can use FILE: it is locked,
 //! owned by our user and has mode 0600. The arena depends on that. An anonymous file is known only to the service
@@ -284,8 +283,8 @@ impl MemoryFile {
                 match atomic_file::remove(meta) {
                     Ok(()) => read,
                     Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-                    // Start with an empty cache. Restored items would change while FILE.meta still describes them, and
-                    // a start after a crash would find that outdated metadata.
+                    // Start with an empty cache. If the items were restored, clients would change them while the old
+                    // FILE.meta remains on disk, and a start after a crash would find that outdated metadata.
                     Err(error) => {
                         return Err(lost(format!("FILE.meta cannot be removed: {error}")));
                     }

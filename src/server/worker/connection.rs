@@ -16,8 +16,9 @@ use crate::net::stream::Stream;
 use crate::session::{CloseReason, ConnState, Context, Session, WaitLimit};
 use crate::stats::Counters;
 
-/// Initial value of `short_reads`: how many reads are kept short after a client has sent a large value, in case it
-/// sends another. One would not be enough, because a get that misses often precedes the next set.
+/// Number of reads that are limited to the size of a command line after a client has sent a large value; see
+/// `Connection::short_reads`. Limiting only one read would not be enough, because a get that misses often precedes the
+/// next large set.
 const SHORT_READ_COUNT: u8 = 8;
 
 pub(in crate::server) struct Connection {
@@ -44,7 +45,8 @@ pub(in crate::server) struct Connection {
     /// The buffer bytes and the number of buffers that this connection currently contributes to the gauges.
     counted_bytes: usize,
     counted_buffers: u8,
-    /// The session counts how often its user has changed. This is the count at the last update of the connection table.
+    /// The value of `Session::user_version` when the user name was last written to the connection table. A different
+    /// value means that the client has since authenticated as another user.
     pub(in crate::server) user_version: u8,
     published_state: Option<PackedState>,
 
@@ -81,7 +83,7 @@ pub(in crate::server) enum TimeoutKind {
     Output,
     /// The client sends nothing.
     Input,
-    /// The session's wait has reached its deadline, so the session must be driven again.
+    /// The session's wait has reached its deadline, so the session must run again.
     Wait,
 }
 
@@ -164,14 +166,14 @@ impl Connection {
     }
 
     /// Whether reading from the socket is paused because the session is suspended.
-    ///
-    /// Some waits allow reading, but only while the client keeps its side open. Reading the end of the stream would
-    /// close the connection before the reply is sent.
+    /// Some kinds of suspension (`WaitLimit::reads`) allow further reads, but only while the client keeps its side of
+    /// the connection open. Reading the end of the stream would close the connection before the reply is sent.
     pub(in crate::server) fn is_held(&self) -> bool {
         self.wait.is_some_and(|wait| !wait.reads || self.ended)
     }
 
-    /// Ends a wait because the session is about to be driven again. Time spent waiting does not count as idle time.
+    /// Ends the session's suspension, because the session is about to run again. Time spent waiting does not count as
+    /// idle time.
     pub(in crate::server) fn end_wait(&mut self, now_s: u32) {
         if self.wait.take().is_some() {
             self.active_s = now_s;

@@ -20,10 +20,10 @@ use crate::session::{
 use crate::stats::Counter;
 use crate::stats::recent::ClientLoad;
 
-/// Number of sockets reported in one step of a listing, which takes a few dozen microseconds.
+/// Number of sockets that one call to [`ConnectionTable::sockets`] reports, which takes a few dozen microseconds.
 const LISTED_PER_CALL: usize = 16;
 
-/// Sockets examined in one step of a search.
+/// Number of sockets that a scan of the table examines each time it takes the lock.
 const SEARCHED_PER_LOCK: usize = 256;
 
 /// The address that a socket is bound to.
@@ -561,8 +561,8 @@ impl ConnectionTable {
         }
         if let Some((host, (requests, _))) = hosts.iter().max_by_key(|(_, sums)| sums.0) {
             (load.busiest, load.busiest_requests) = match busiest {
-                // Normally the busiest host is reported. Report the busiest connection instead if all clients are on
-                // one host, or if that connection sent more than half as many requests as the busiest host.
+                // Report the busiest single connection instead of the busiest host in two cases: all clients are on one
+                // host, or that connection sent more than half as many requests as the busiest host.
                 (most, Some(info)) if most * 2 > *requests || hosts.len() == 1 => {
                     (info.address().trim_start_matches("tcp:").to_owned(), most)
                 }

@@ -22,7 +22,8 @@ const ITERATIONS_PER_SAMPLE: u32 = 32;
 pub(in crate::server) struct LatencySampler {
     /// Iterations left until the next sampled one.
     left: u32,
-    /// State of the random generator. A fixed interval could coincide with a client's request pattern.
+    /// State of the random generator that varies the sampling interval. A fixed interval could coincide with a client's
+    /// request pattern.
     random: u32,
     /// Set during a sampled event loop iteration: its start time, and the request counters as of the last request batch
     /// that finished.

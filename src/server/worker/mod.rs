@@ -76,8 +76,9 @@ pub(super) struct Worker {
     connections: Slab<Connection>,
     /// Connections with new events. Each gets a request batch in this iteration.
     ready: VecDeque<usize>,
-    /// Connections with work left after their request batch. Each iteration serves as many of them as there are in
-    /// `ready`, but at least [`BACKLOG_BATCHES_MIN`]. Heavy clients thus make progress without delaying light ones.
+    /// Connections with work left after their request batch. Each event loop iteration serves as many of these as it
+    /// serves from `ready`, but at least [`BACKLOG_BATCHES_MIN`]. Clients with long pipelines thus make progress
+    /// without delaying the others.
     backlog: VecDeque<usize>,
     /// Connections that receive log lines after `watch`.
     watchers: Vec<usize>,

@@ -226,8 +226,9 @@ impl RequestBatch<'_> {
                     flushes += 1;
                     continue;
                 }
-                // A large value has been sent completely. Continue if no request is left, which is the usual case. If
-                // more are pending, continue only up to a byte limit, so that other clients get served.
+                // A large value has been sent completely. Run the session again right away if it has no request left,
+                // which is the usual case. If more requests are pending, do so only until this batch has sent
+                // `OUTPUT_SIZE_HIGH` bytes, so that other clients get served.
                 Next::SendValue
                     if sent == Sent::All
                         && (consumed == input.len() && connection.session.is_idle()

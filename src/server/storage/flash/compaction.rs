@@ -1,7 +1,8 @@
 //! Reclaims pages of the flash tier by compacting fragmented pages and dropping the oldest ones.
 //!
-//! A page is compacted in small steps while memory has room for new items. Relocated values keep their age. If the file
-//! has no free page for them, they move back into memory instead, provided that they fit.
+//! A page is compacted in small steps while memory has room for new items. Relocating a value does not make it count as
+//! newer, so the oldest values are still dropped first. If the file has no free page for them, they move back into
+//! memory instead, provided that they fit.
 //!
 //! When no page is free, the oldest page is dropped in two cases:
 //!
@@ -27,7 +28,7 @@ const COMPACTED: [FlashBucket; 3] = [
     FlashBucket::Chunked,
 ];
 
-/// Bytes of a page that are read or relocated in one step, which takes about a millisecond.
+/// Bytes of a flash page that one call to `FlashWriter::compact` reads or relocates, which takes about a millisecond.
 const STEP_SIZE: u64 = 256 << 10;
 
 /// A bucket with at least this many flash pages always keeps one of them free, for compaction to write to.
@@ -71,7 +72,7 @@ impl BucketPages {
 }
 
 /// Returns the fragmentation threshold of a flash page that was filled with `size` bytes of values. The page counts as
-/// fragmented once its live bytes drop to this number.
+/// fragmented once the values that are still in use take no more than the returned number of bytes.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_precision_loss,
@@ -127,8 +128,8 @@ impl FlashWriter {
 
     /// Returns a free flash page for a bucket. If none is free and memory is full, this drops the oldest page and
     /// returns it. If none is free and memory has room, it returns `None`.
-    ///
-    /// The last free page is reserved for compaction. A bucket with few pages may use it while no page is fragmented.
+    /// The last free page is reserved, so that compaction has a page to write to. A bucket with fewer than
+    /// [`RESERVED_PAGE_MIN`] pages may use that page too, as long as none of its pages is fragmented.
     pub(super) fn take_page(&mut self, bucket: FlashBucket) -> Option<usize> {
         self.free_empty_pages();
         let buckets = self.buckets();
@@ -227,7 +228,8 @@ impl FlashWriter {
             if state.pages == 0 || state.free > 0 {
                 continue;
             }
-            // This bucket receives compacted values but has no free page, so compaction would lose them.
+            // Compaction writes the values that it relocates to this bucket. The bucket has no free page, so those
+            // values would be lost.
             if drop_oldest == DropOldest::No {
                 return Progress::Idle;
             }
@@ -312,7 +314,7 @@ impl FlashWriter {
         }
         let totals = store.totals();
         let used = totals.malloced_bytes - totals.free_pages * totals.page_size;
-        // Twice the size leaves room for keys, unused parts of chunks and new items.
+        // Require twice the size of the values, to leave room for their keys, for slab overhead and for new items.
         totals.memory_limit.saturating_sub(used) >= 2 * size + totals.memory_limit / 16
     }
 

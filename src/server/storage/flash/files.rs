@@ -12,8 +12,8 @@
 //! ```
 //!
 //! With `ext_key_file`, key and value are encrypted and followed by a tag of 16 bytes, which replaces the checksum.
-//!
-//! All integers are little-endian. Only the last page of a bucket has space after its last record.
+//! All integers are little-endian. Pages are grouped into buckets by the kind of value that they hold, and only the
+//! newest page of each bucket is still being filled.
 //!
 //! A clean shutdown appends the state of all pages to each file: [`MAGIC`], length, checksum, and [`SavedPages`]
 //! encoded with postcard. The next start removes that state, so after a crash there is none and the tier starts empty.
@@ -77,7 +77,7 @@ pub(super) struct PageFill {
     pub(super) values: u64,
 }
 
-/// The state that follows the pages of a file.
+/// What a flash file contains after its last page, where a clean shutdown saves the state of all pages.
 #[derive(Debug, Eq, PartialEq)]
 enum SavedState {
     /// The file is new, or the previous process crashed.
@@ -471,7 +471,7 @@ fn free_space(file: &File) -> Option<u64> {
     Some(system.f_bavail.saturating_mul(system.f_frsize))
 }
 
-/// Reads the state that follows the pages.
+/// Reads the page state that a clean shutdown has appended to a flash file.
 fn read_state(file: &File, pages_size: u64) -> SavedState {
     let mut magic = [0; MAGIC.len()];
     if file.read_exact_at(&mut magic, pages_size).is_err() {
@@ -499,8 +499,8 @@ pub(in crate::server) fn check(
             continue;
         };
         let size = wanted.size / config.page_size * config.page_size;
-        // Ignore the error if a running larderd has the file locked. A file whose configured size has changed is
-        // recognized as larderd's by its saved state, which is written only at shutdown.
+        // Ignore the error if a running larderd has the file locked. After a change of the configured size, the file is
+        // recognized as larderd's only by its saved page state, and a running larderd has not written that state yet.
         let is_in_use = || flock(&file, FlockOperation::NonBlockingLockShared).is_err();
         if let Err(error) = check_contents(&file, size, secret)
             && !is_in_use()

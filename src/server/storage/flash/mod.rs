@@ -5,8 +5,9 @@
 //!   larder-read-N   reads values for waiting requests; may hang                  this file
 //! ```
 //!
-//! The file format is in `files.rs`. References to values on flash are in `store/flash/mod.rs`, and requests that wait
-//! for a read in `session/flash/mod.rs`. Start reading at `FlashReader::open`, then `FlashWriter::step`.
+//! The file format is in `files.rs`. `store/flash/mod.rs` tracks where on flash the value of an item is, and
+//! `session/flash/mod.rs` suspends requests until their values have been read. Start reading at `FlashReader::open`,
+//! then `FlashWriter::step`.
 
 mod compaction;
 mod files;
@@ -54,7 +55,7 @@ type ReadRequest = Vec<Arc<FlashRead>>;
 pub(in crate::server) struct FlashReader {
     files: Arc<FlashFiles>,
     pub(in crate::server) tier: Arc<FlashTier>,
-    /// The writer thread's right to use the store, which shutdown revokes if that thread's I/O hangs.
+    /// Lets shutdown cut the writer thread off from the store if that thread hangs in I/O.
     lease: Arc<StoreLease>,
     sender: Sender<ReadRequest>,
     requests: Receiver<ReadRequest>,

@@ -40,7 +40,7 @@ fn the_oldest_values_go_first_when_the_file_is_full() {
         let key = format!("{number}");
         store.put(&store.key(key.as_bytes()), &Put::SET, &[b'v'; 4000], NOW);
         written_at[number] = at;
-        // A step moves 32 values at most.
+        // One call to `step` moves at most 32 values to flash.
         if at % 30 == 0 {
             writer.step(NOW);
         }

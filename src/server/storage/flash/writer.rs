@@ -83,13 +83,15 @@ pub(super) struct FlashWriter {
     pub(super) last_version: u32,
     /// The fill level of each page.
     pub(super) fills: Vec<PageFill>,
-    /// For each flash page, how recent its data is; lower is older. This is normally the page's version, which
-    /// increases with every page opened. A page filled by compaction inherits the highest entry of its source pages.
+    /// For each flash page, a sequence number that orders the pages by the age of their data; lower is older. It is
+    /// normally the page's version, which comes from a counter that is incremented whenever a page is opened. A page
+    /// filled by compaction inherits the highest number among the pages that its values came from.
     pub(super) ages: Vec<u32>,
     pub(super) compaction: Option<Compaction>,
     /// The last compaction had to relocate the whole page, so it gained no space.
     pub(super) was_compaction_futile: bool,
-    /// The bucket that had no free page, during this step, for values old enough to move to flash (`ext_item_age`).
+    /// Set if values have reached `ext_item_age` but could not be written, because this bucket had no free page. Each
+    /// call to [`Self::write_cold`] resets it.
     pub(super) overdue: Option<FlashBucket>,
     /// What has been read so far of the page being compacted.
     pub(super) content: Vec<u8>,
@@ -132,8 +134,8 @@ impl FlashWriter {
         lease: Arc<StoreLease>,
     ) -> Self {
         let saved = files.saved.as_ref();
-        // Without a saved state, start at a random version, so that stale references from an earlier
-        // run do not match new pages.
+        // Without a saved page state, start the page versions at a random number. Restored items may still point to
+        // flash pages of an earlier run, and must not match the versions of new pages.
         let random = || getrandom::u32().unwrap_or(0) >> 1;
         let fills = files.saved_fills();
         Self {
@@ -370,7 +372,7 @@ impl FlashWriter {
         self.space[page] || self.full_at[self.files.file_of(page)].is_none()
     }
 
-    /// Tries full disks again after a while.
+    /// Checks whether a file system that was full has room again, once every [`FULL_PAUSE`].
     fn retry_full_disks(&mut self) {
         for (file, full_at) in self.full_at.iter_mut().enumerate() {
             if full_at.is_some_and(|at| at.elapsed() >= FULL_PAUSE) {

@@ -61,13 +61,13 @@ pub(in crate::server) struct Snapshots {
     commands: Sender<SnapshotCommand>,
     received_commands: Receiver<SnapshotCommand>,
     stats: Mutex<SnapshotFacts>,
-    /// Set once the load step of startup has finished. A snapshot written earlier would replace the file with an
-    /// incomplete set of items.
+    /// Set once startup has loaded the snapshot, or has decided not to load it. A snapshot written earlier would
+    /// replace the file with an incomplete set of items.
     loaded: AtomicBool,
     /// The snapshot was not loaded completely, but a later start may succeed, so the file must be preserved.
     needed: AtomicBool,
     is_stopping: AtomicBool,
-    /// The snapshot thread's right to use the store, which shutdown revokes if that thread's I/O hangs.
+    /// Lets shutdown cut the snapshot thread off from the store if that thread hangs in I/O.
     lease: Arc<StoreLease>,
     /// The current snapshot file. It stays locked, so that a second process cannot load it and serve values that this
     /// process has since changed.
@@ -256,7 +256,8 @@ impl ItemFile for Snapshots {
         kept_unix_s: Option<i64>,
         may_continue: &dyn Fn() -> bool,
     ) -> ControlFlow<()> {
-        // `may_continue` also reports progress, and is called here only for that. A shutdown request is detected below.
+        // Call `may_continue` only for its side effect of reporting progress to the service manager. `load::load`
+        // checks for a shutdown request.
         may_continue();
         let Shared { store, clock, .. } = shared;
         let secret = self.secret.as_deref();
@@ -313,7 +314,7 @@ impl ItemFile for Snapshots {
         let _ = self.commands.send(SnapshotCommand::Stop);
     }
 
-    /// Writes the final snapshot. Does nothing if startup did not get past the load step.
+    /// Writes the final snapshot. Does nothing if startup was aborted before the previous snapshot had been loaded.
     fn save(&self, store: &Store, clock: &Clock, progress: &dyn Fn()) {
         if self.is_loaded() && !self.lease.is_revoked() {
             clock.tick();
@@ -336,7 +337,7 @@ impl ItemFile for Snapshots {
     }
 
     /// Unlocks the file. If the snapshot thread has hung, no final snapshot was written, so the outdated one is
-    /// removed. That is left until now because the removal may hang on the same disk.
+    /// removed. The removal comes this late in shutdown because it may hang on the same disk.
     fn close(&self) {
         if self.lease.is_revoked() {
             self.remove_outdated();

@@ -25,8 +25,8 @@ const SYNC_SIZE: u64 = 16 << 20;
 /// Shortest sleep for rate limiting. A shorter sleep is skipped.
 const PAUSE_MIN: Duration = Duration::from_micros(200);
 
-/// Without a rate limit, the thread works for this long and then sleeps for the same time. Sleeping after every step
-/// would mostly add wake-up latency.
+/// Without a rate limit, the thread works for this long and then sleeps for the same time. Shorter periods would waste
+/// most of the time on waking the thread.
 const WORK_MAX: Duration = Duration::from_millis(1);
 
 pub(super) const MODE: u32 = 0o600;
@@ -99,7 +99,8 @@ impl<'a> Pace<'a> {
         }
     }
 
-    /// Pauses after a step. `size` is the total number of bytes so far.
+    /// Sleeps as long as the rate limit requires, after a batch of items whose encoding started at `step_began`. `size`
+    /// is the size of the snapshot so far, in bytes.
     fn pause(&mut self, step_began: Instant, size: u64) -> Result<(), SaveError> {
         let now = Instant::now();
         match self {
@@ -172,8 +173,8 @@ impl<'s> SnapshotOutput<'s> {
             }
             self.new.file.sync_data()
         })?;
-        // Rename in a separate `during_io` call. If the sync hangs and shutdown revokes this thread's lease, the call
-        // above never returns, so the old snapshot is not replaced.
+        // Rename the file in a separate `during_io` call. If the sync above hangs and shutdown gives up on this thread,
+        // the first `during_io` never returns, so the old snapshot is not replaced.
         self.lease.during_io(|| {
             prepare();
             self.new.finish()
