@@ -1,11 +1,11 @@
 # Alerts on the metrics of larderd (--admin). Alerts named Memcached... also work with memcached_exporter. Adjust the
-# thresholds to your service. `rule` is the rule of `larder doctor` with the same threshold, or `none`.
+# thresholds to your service. `rule` is the check of `larder doctor` that has the same threshold, or `none`.
 #
-# LarderListsDiffer and larder:node_change are for each cluster. With several clusters in one job, one of the labels cluster,
-# namespace, app and app_kubernetes_io_instance must tell them apart. Pods of the Helm chart have the last one.
+# LarderListsDiffer and larder:node_change are evaluated per cluster. With several clusters in one job, one of the labels cluster,
+# namespace, app and app_kubernetes_io_instance must distinguish them. The Helm chart sets the last of these.
 groups:
-  # For autoscalers: 1 adds a node, -1 removes one, 0 changes nothing. A node is worth it if twice the memory saves 2 % of the
-  # gets a miss, and can go if half of the memory costs less than 0.5 %. docs/operations.md has the commands.
+  # For autoscalers: 1 adds a node, -1 removes one, 0 changes nothing. Add a node if doubling the memory would raise the hit
+  # ratio by more than 2 points, and remove one if halving it would cost less than 0.5. See docs/operations.md for the commands.
   - name: larder-size
     rules:
       - record: larder:node_change
@@ -28,7 +28,7 @@ groups:
 
   - name: larder
     rules:
-      # Of the last 10 minutes. Few gets have none.
+      # Over the last 10 minutes. Absent at one get per second or less.
       - record: memcached:hit_ratio
         expr: >-
           sum without (status) (rate(memcached_commands_total{command="get", status="hit"}[10m]))
@@ -75,7 +75,7 @@ groups:
           severity: warning
           rule: hits
         annotations:
-          summary: "The hit ratio of {{ $labels.instance }} fell to {{ $value | humanizePercentage }}: `larder doctor` names the cause"
+          summary: "The hit ratio of {{ $labels.instance }} fell to {{ $value | humanizePercentage }}: run `larder doctor` to find the cause"
           description: "The misses go on to the database behind the cache. Compare times to live with how long items are used; `larder monitor fetchers` shows misses."
 
       - alert: MemcachedHitRatioFell
@@ -87,7 +87,7 @@ groups:
           severity: critical
           rule: hits
         annotations:
-          summary: "The hit ratio of {{ $labels.instance }} fell to {{ $value | humanizePercentage }}: `larder doctor` names the cause"
+          summary: "The hit ratio of {{ $labels.instance }} fell to {{ $value | humanizePercentage }}: run `larder doctor` to find the cause"
           description: "The misses go on to the database behind the cache. Compare times to live with how long items are used; `larder monitor fetchers` shows misses."
 
       - alert: MemcachedOutOfMemoryErrors
@@ -107,7 +107,7 @@ groups:
           severity: warning
           rule: none
         annotations:
-          summary: "{{ $labels.instance }} is not ready for 5 minutes"
+          summary: "{{ $labels.instance }} has not been ready for 5 minutes"
           description: "It is loading a snapshot or shutting down. See /readyz."
 
       - alert: LarderConnectionsRejected
@@ -117,7 +117,7 @@ groups:
           severity: warning
           rule: connections
         annotations:
-          summary: "{{ $labels.instance }} refuses connections"
+          summary: "{{ $labels.instance }} is refusing connections"
           description: "Clients saw errors, or waited. Raise -c."
 
       - alert: LarderEvictsFreshItems
@@ -127,7 +127,7 @@ groups:
           severity: warning
           rule: evictions
         annotations:
-          summary: "{{ $labels.instance }} evicts items that were used {{ $value | humanizeDuration }} ago"
+          summary: "{{ $labels.instance }} is evicting items that were used {{ $value | humanizeDuration }} ago"
           description: "Items are evicted before clients can use them again. Raise -m, or add nodes."
 
       - alert: LarderSlow
@@ -139,7 +139,7 @@ groups:
           severity: warning
           rule: latency
         annotations:
-          summary: "{{ $labels.instance }}: p99 of get is {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }}: get p99 latency is {{ $value | humanizeDuration }}"
           description: "That is time in the daemon, without the network. Look for a busy CPU or swapping on the host, and for clients with long pipelines."
 
       - alert: LarderWorkerBusy
@@ -150,7 +150,7 @@ groups:
           rule: none
         annotations:
           summary: "Worker {{ $labels.worker }} of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of a core"
-          description: "Its clients wait for each other. `larder threads` shows if other workers are idle: then spread the requests over more connections. If all are busy, raise -t, or add nodes."
+          description: "Requests are queueing on this worker. If `larder threads` shows that other workers are idle, spread the requests over more connections. If all are busy, raise -t, or add nodes."
 
       - alert: LarderDescriptorsShort
         expr: memcached_process_open_fds / memcached_process_max_fds > 0.90
@@ -169,7 +169,7 @@ groups:
           severity: warning
           rule: logins
         annotations:
-          summary: "{{ $labels.instance }} refuses {{ $value | humanize }} logins per second"
+          summary: "{{ $labels.instance }} has {{ $value | humanize }} authentication failures per second"
           description: "A client has a wrong password, or someone guesses passwords. Correct the password of the client, or block its address."
 
       - alert: LarderCertificateEnds
@@ -243,7 +243,7 @@ groups:
           summary: "Nodes of {{ $labels.job }} {{ $labels.app_kubernetes_io_instance }} have different node lists"
           description: "Clients disagree about which node has a key. If they still do after a minute, run `larder cluster join` for one of the nodes again."
 
-      # A node change pauses copies for some minutes.
+      # Rebalancing pauses replication for a few minutes.
       - alert: LarderCopiesBehind
         expr: larder_copies_behind_seconds > 5
         for: 10m
@@ -251,7 +251,7 @@ groups:
           severity: warning
           rule: copies
         annotations:
-          summary: "Second copies of {{ $labels.instance }} are {{ $value | humanizeDuration }} behind"
+          summary: "The replication lag of {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           description: "If one of the two nodes is lost, its items are misses or old values. `larder cluster nodes` shows the node. If it is down, start it or a new host with its name: it takes its items back."
 
       - alert: LarderCopiesMisplaced
@@ -261,5 +261,5 @@ groups:
           severity: warning
           rule: copies
         annotations:
-          summary: "Clients of {{ $labels.instance }} look elsewhere than --copies expects"
+          summary: "Clients of {{ $labels.instance }} do not use the hashing scheme that --copies names"
           description: "Clients would not find the copies, so the items of a lost node are misses. `larder cluster clean --dry-run` shows how clients place keys: name them in --copies on all nodes."

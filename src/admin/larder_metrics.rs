@@ -28,7 +28,7 @@ pub(super) fn write(
     let (shared, now) = (&*state.shared, daemon.now);
     series! { page;
         Gauge "larder_build_info" "Version of larderd." { version = VERSION => 1 };
-        Gauge "larder_ready" "1: the daemon serves clients. 0: it starts or stops." = u8::from(state.phase() == Phase::Ready);
+        Gauge "larder_ready" "1 if the daemon is serving clients, 0 during startup and shutdown." = u8::from(state.phase() == Phase::Ready);
         Counter "larder_admin_requests_total" "Requests to the admin listener, answered or refused." = state.requests.get();
         Counter "larder_admin_denied_total" "Requests refused for a missing token or a wrong host." = state.denied.get();
     }
@@ -43,7 +43,7 @@ pub(super) fn write(
         sizing(page, &report);
     }
     series_of_each! { page; "slab" = class.id, for class in health::classes(shared, now);
-        Gauge "larder_slab_memory_bytes" "Memory of a slab class: items, unused ends of their chunks, free chunks, ends of pages." {
+        Gauge "larder_slab_memory_bytes" "Memory of a slab class by use: items, padding in their chunks, free chunks, and page headers and tails." {
             use = "items" => class.item_bytes, use = "rounding" => class.rounding_bytes,
             use = "free_chunks" => class.free_bytes, use = "page_ends" => health::page_end_bytes(&class),
         };
@@ -59,7 +59,7 @@ pub(super) fn write(
     }
     if let Some(flash) = &daemon.flash {
         series! { page;
-            Counter "larder_flash_write_errors_total" "Failed writes to flash. The values stay in memory." = flash.totals.write_errors;
+            Counter "larder_flash_write_errors_total" "Failed writes to flash. The values remain in memory." = flash.totals.write_errors;
             Counter "larder_flash_lost_values_total" "Values on flash that could not be read." = flash.totals.bad_reads;
         }
     }
@@ -71,11 +71,11 @@ fn workers(page: &mut Page, daemon: &DaemonReport) {
     let workers = &daemon.workers;
     series_of_each! { page; "worker" = id, for (id, worker) in workers.iter().enumerate();
         Gauge "larder_worker_connections" "Open connections of a worker." = worker.curr_connections.get();
-        Counter "larder_worker_connections_total" "Connections accepted for a worker." = worker.total_connections.get();
-        Counter "larder_worker_received_bytes_total" "Bytes that a worker received." = worker.bytes_read.get();
-        Counter "larder_worker_sent_bytes_total" "Bytes that a worker sent." = worker.bytes_written.get();
-        Counter "larder_worker_cpu_seconds_total" "CPU time of a worker, at most one second in each second." = Figure::Micros(worker.load.total().cpu_us);
-        Counter "larder_worker_yields_total" "Turns of a worker that ended at the limit of requests (-R)." = worker.conn_yields.get();
+        Counter "larder_worker_connections_total" "Connections assigned to a worker." = worker.total_connections.get();
+        Counter "larder_worker_received_bytes_total" "Bytes received by a worker." = worker.bytes_read.get();
+        Counter "larder_worker_sent_bytes_total" "Bytes sent by a worker." = worker.bytes_written.get();
+        Counter "larder_worker_cpu_seconds_total" "CPU time used by a worker. A rate of 1 means that it is saturated." = Figure::Micros(worker.load.total().cpu_us);
+        Counter "larder_worker_yields_total" "Request batches of a worker that were cut short by the request limit (-R)." = worker.conn_yields.get();
         Counter "larder_worker_commands_total" "Keys requested, values stored and keys touched by a worker." {
             command = "get" => worker.cmd_get.get(),
             command = "set" => worker.cmd_set.get(),
@@ -85,7 +85,7 @@ fn workers(page: &mut Page, daemon: &DaemonReport) {
 }
 
 fn durations(page: &mut Page, totals: &Totals) {
-    let help = "Time from the arrival of a request to its sent reply, measured on 1 of 32 passes of a worker.";
+    let help = "Time from the arrival of a request until its reply is sent, sampled in one of 32 event loop iterations.";
     let mut family = page.family("larder_command_duration_seconds", Histogram, help);
     for (command, times) in totals.latency.commands() {
         let command = ("command", command.name());
@@ -115,9 +115,9 @@ fn memory(page: &mut Page, daemon: &DaemonReport) {
         };
         Gauge "larder_connection_buffers" "Buffers of connections with a partial request or unsent output." = totals.buffers;
         Gauge "larder_compressed_items" "Items with a compressed value." = store.compressed_items;
-        Gauge "larder_compression_saves_bytes" "Memory that compression saves, in steps of 1 MiB." = store.compression_saves;
+        Gauge "larder_compression_saves_bytes" "Memory saved by compression, at a resolution of 1 MiB." = store.compression_saves;
         Counter "larder_pages_moved_total" "Pages moved between slab classes." = store.general.slabs_moved;
-        Counter "larder_page_move_evictions_total" "Items evicted because their page moved." = store.general.reassign_evictions;
+        Counter "larder_page_move_evictions_total" "Items evicted because their page was moved to another slab class." = store.general.reassign_evictions;
     }
 }
 
@@ -129,18 +129,18 @@ fn evictions(page: &mut Page, daemon: &DaemonReport, slabs: &SlabsReport) {
         Counter "larder_evictions_total" "Live items evicted: never fetched, active, or fetched once." {
             item = "unfetched" => unfetched, item = "active" => active, item = "fetched" => store.evicted - active - unfetched,
         };
-        Counter "larder_grace_fetches_total" "Requests for expired items in their grace period. hit: the old value was sent; miss: the client was chosen to compute the new one." {
+        Counter "larder_grace_fetches_total" "Requests for expired items in their grace period. hit: the stale value was served; miss: the client was chosen to recompute it." {
             result = "hit" => store.general.grace_hits, result = "miss" => store.general.grace_misses,
         };
-        Counter "larder_waits_total" "Gets that waited for a missing value. hit: another client has stored it; miss: in vain; refused: too many clients wait already." {
+        Counter "larder_waits_total" "Gets that waited for a missing value. hit: another client stored it; miss: the wait ended without a value; refused: too many clients were already waiting." {
             result = "hit" => locks.wait_hits, result = "miss" => locks.wait_misses, result = "refused" => locks.wait_refused,
         };
-        Gauge "larder_waiting_clients" "Clients that wait for a missing value." = locks.waiting_clients;
+        Gauge "larder_waiting_clients" "Clients currently waiting for a missing value." = locks.waiting_clients;
         Counter "larder_expired_unfetched_total" "Expired items that were never fetched." = store.expired_unfetched;
     }
     let evicting = slabs.slabs.iter().filter(|slab| slab.stats.evicted > 0);
     if let Some(idle_s) = evicting.map(|slab| slab.stats.evicted_time_s).min() {
-        series! { page; Gauge "larder_eviction_age_seconds" "Idle time of the item evicted last, in the class with the shortest. Absent before the first eviction." = idle_s; }
+        series! { page; Gauge "larder_eviction_age_seconds" "Idle time of the most recently evicted item, as the minimum over all slab classes. Absent before the first eviction." = idle_s; }
     }
 }
 
@@ -157,23 +157,23 @@ fn sampled(page: &mut Page, shared: &Shared, totals: &Totals, now: Now) {
         Gauge "larder_hottest_requests_per_second" "Requests for the hottest key or prefix, estimated from the last minute." {
             of = "key" => hottest.rate_tenths(key) / 10, of = "prefix" => hottest.rate_tenths(prefix) / 10,
         };
-        Gauge "larder_hottest_request_ratio" "Share of the hottest key or prefix in all requests." {
+        Gauge "larder_hottest_request_ratio" "Share of all requests that are for the hottest key or prefix." {
             of = "key" => share(key), of = "prefix" => share(prefix),
         };
     }
     let (hits, sets) = (&totals.ttl.hits, &totals.ttl.stores);
     let bands = TtlBucket::ALL;
     series_of_each! { page; "ttl" = band.name(), for band in bands;
-        Counter "larder_hits_by_ttl_total" "Hits by remaining time to live, estimated from samples." = hits[band as usize];
-        Counter "larder_sets_by_ttl_total" "Values stored by time to live, estimated from samples." = sets[band as usize];
+        Counter "larder_hits_by_ttl_total" "Hits by remaining TTL, estimated from samples." = hits[band as usize];
+        Counter "larder_sets_by_ttl_total" "Values stored, by TTL, estimated from samples." = sets[band as usize];
     }
 }
 
 fn sizing(page: &mut Page, report: &SizingReport) {
     let times = |size: &SizeEstimate| f64::from(size.percent) / 100.0;
     series_of_each! { page; "memory" = times(size), for size in &report.sizes;
-        Gauge "larder_estimated_hit_ratio" "Hit ratio that this server would have with this multiple of its memory. Absent before a thousand gets." = format!("{:.3}", size.hit_ratio);
-        Gauge "larder_estimated_misses_per_second" "Missed gets with this multiple of the memory." = format!("{:.1}", size.misses_per_s);
+        Gauge "larder_estimated_hit_ratio" "Hit ratio that this server would have with this multiple of its memory. Absent until 1,000 gets have been served." = format!("{:.3}", size.hit_ratio);
+        Gauge "larder_estimated_misses_per_second" "Misses per second that this server would have with this multiple of its memory." = format!("{:.1}", size.misses_per_s);
     }
 }
 
@@ -185,13 +185,13 @@ fn requests(page: &mut Page, totals: &Totals) {
         Counter "larder_get_misses_total" "Misses by reason." {
             reason = "absent" => absent, reason = "expired" => totals.get_expired, reason = "flushed" => totals.get_flushed,
         };
-        Counter "larder_refused_requests_total" "Requests refused: no permission, over the rate limit of a user (rate=), or no memory." {
+        Counter "larder_refused_requests_total" "Requests refused by an ACL, by a user's rate limit (rate=), or for lack of buffer memory." {
             reason = "denied" => totals.denied_requests, reason = "limited" => totals.limited_requests,
             reason = "read_buffers" => totals.read_buf_oom, reason = "reply_memory" => totals.response_obj_oom,
         };
-        Counter "larder_logins_total" "Login attempts." = totals.auth_cmds;
-        Counter "larder_login_failures_total" "Failed logins." = totals.auth_errors;
-        Counter "larder_connections_closed_total" "Connections closed at a time limit: idle, not logged in, or slow to read replies." {
+        Counter "larder_logins_total" "Authentication attempts." = totals.auth_cmds;
+        Counter "larder_login_failures_total" "Authentication failures." = totals.auth_errors;
+        Counter "larder_connections_closed_total" "Connections closed by a timeout: idle, not authenticated, or too slow to read replies." {
             reason = "idle" => totals.idle_kicks, reason = "login" => totals.login_timeouts, reason = "slow" => totals.slow_client_closed,
         };
     }
@@ -202,7 +202,7 @@ fn tls(page: &mut Page, daemon: &DaemonReport) {
         return;
     };
     series! { page;
-        Counter "larder_tls_sessions_total" "TLS handshakes without a resumed session." = totals.ssl_new_sessions;
+        Counter "larder_tls_sessions_total" "Full TLS handshakes, without session resumption." = totals.ssl_new_sessions;
         Counter "larder_tls_errors_total" "TLS errors, by phase." {
             during = "handshake" => totals.ssl_handshake_errors, during = "connection" => totals.ssl_proto_errors,
         };
@@ -217,8 +217,8 @@ fn snapshots(page: &mut Page, snapshot: &SnapshotFacts) {
     series! { page;
         Counter "larder_snapshots_total" "Snapshots written." = snapshot.taken;
         Counter "larder_snapshot_failures_total" "Failed snapshots." = snapshot.failures;
-        Gauge "larder_snapshot_in_progress" "1: a snapshot is being written." = u8::from(snapshot.taking);
-        Gauge "larder_snapshot_restored_items" "Items restored from a snapshot at the start." = snapshot.restored_items;
+        Gauge "larder_snapshot_in_progress" "1 while a snapshot is being written." = u8::from(snapshot.taking);
+        Gauge "larder_snapshot_restored_items" "Items restored from a snapshot at startup." = snapshot.restored_items;
         Gauge "larder_snapshot_last_timestamp_seconds" "Unix time of the last snapshot; 0 before the first." = last.unix_s;
         Gauge "larder_snapshot_last_duration_seconds" "Duration of the last snapshot." = last_s;
         Gauge "larder_snapshot_last_items" "Items in the last snapshot." = last.items;
@@ -234,17 +234,17 @@ fn cluster(page: &mut Page, cluster: &ClusterReport) {
             state = "self" => count(NodeHealth::Itself), state = "reachable" => count(NodeHealth::Reachable),
             state = "unreachable" => count(NodeHealth::Unreachable), state = "unknown" => count(NodeHealth::Unknown),
         };
-        Gauge "larder_cluster_source_up" "0: the source of the node list fails, and the last list is served." = u8::from(cluster.source_error.is_none());
-        Gauge "larder_cluster_config_version" "Version of the node list. It only grows." = cluster.version;
+        Gauge "larder_cluster_source_up" "0 if the source of the node list is failing, in which case the last known list is served." = u8::from(cluster.source_error.is_none());
+        Gauge "larder_cluster_config_version" "Version of the node list. It never decreases." = cluster.version;
         Counter "larder_cluster_config_requests_total" "Requests for the node list or another entry of `config`." = cluster.gets;
     }
     if let Some(copies) = &cluster.copies {
         let each = nodes.iter().filter_map(|node| node.copies);
         let behind = each.clone().map(|it| it.behind).max().unwrap_or_default();
         series! { page;
-            Gauge "larder_copies_behind_seconds" "Age of the second copies (--copies) with the node that is furthest behind." = Figure::Micros(u64::try_from(behind.as_micros()).unwrap_or(u64::MAX));
-            Gauge "larder_copies_waiting_changes" "Changed keys that other nodes have not confirmed." = each.map(|it| it.waiting_count).sum::<usize>();
-            Gauge "larder_copies_misplaced_rules" "Rules of --copies whose keys are not where their client would put them." = copies.misplaced.len();
+            Gauge "larder_copies_behind_seconds" "Replication lag (--copies) of the slowest peer." = Figure::Micros(u64::try_from(behind.as_micros()).unwrap_or(u64::MAX));
+            Gauge "larder_copies_waiting_changes" "Changed keys that peers have not yet acknowledged." = each.map(|it| it.waiting_count).sum::<usize>();
+            Gauge "larder_copies_misplaced_rules" "Replication rules (--copies) whose hashing scheme does not match where clients write their keys." = copies.misplaced.len();
         }
     }
 }
@@ -254,7 +254,7 @@ fn process(page: &mut Page, daemon: &DaemonReport) {
     let DaemonReport { now, server, .. } = daemon;
     series! { page;
         Counter "memcached_process_cpu_seconds_total" "CPU time of the process." = Figure::Micros(server.user_us + server.system_us);
-        Gauge "memcached_process_start_time_seconds" "Unix time of the start." = now.unix_s - i64::from(now.uptime_s);
+        Gauge "memcached_process_start_time_seconds" "Start time of the process, in Unix time." = now.unix_s - i64::from(now.uptime_s);
     }
     if let Some((virtual_size, resident_size)) = sizes() {
         series! { page;
@@ -266,7 +266,7 @@ fn process(page: &mut Page, daemon: &DaemonReport) {
         series! { page; Gauge "memcached_process_open_fds" "Open file descriptors." = open.count(); }
     }
     if let Some(limit) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
-        series! { page; Gauge "memcached_process_max_fds" "Limit of open file descriptors." = limit; }
+        series! { page; Gauge "memcached_process_max_fds" "Maximum number of open file descriptors." = limit; }
     }
 }
 

@@ -61,7 +61,7 @@ const PAGES: &[Route<PageHandler>] = routes! {
     "/api/v1/slow" "slow log, newest first: `stats slow`" |call| group(call, Stats::Slow, &[("", "slow", "number")]);
     "/api/v1/threads" "load of each worker: `stats threads`" |call| group(call, Stats::Threads, &[("", "threads", "worker")]);
     "/api/v1/cluster" "nodes of the cluster: `stats cluster`" |call| json(&api::cluster(call.state));
-    "/api/v1/settings" "settings in force and their sources" |call| json(&api::settings(call.state));
+    "/api/v1/settings" "current settings and their sources" |call| json(&api::settings(call.state));
     "/api/v1/history" "last minute and ?span=15m by second, ?span=1h by 10 seconds, ?span=24h by minute" |call| history(call.state, call.request);
     "/api/v1/page" "parts of the web page; their format may change" parts;
 };

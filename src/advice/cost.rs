@@ -44,11 +44,11 @@ pub(super) fn cost(fix: &str) -> String {
     restart.extend(fix.contains("LimitNOFILE").then_some("LimitNOFILE"));
     match restart.as_slice() {
         [] if settings.is_empty() => String::new(),
-        [] => "; then `systemctl reload larderd`: items stay".to_owned(),
+        [] => "; then `systemctl reload larderd`, which keeps all items".to_owned(),
         names => {
             let verb = if names.len() == 1 { "needs" } else { "need" };
             let names = names.join(", ");
-            format!("; {names} {verb} a restart: all items are lost unless keep-memory is set")
+            format!("; {names} {verb} a restart, which empties the cache unless keep-memory is set")
         }
     }
 }
@@ -60,24 +60,24 @@ mod tests {
     #[test]
     fn a_fix_says_if_its_settings_need_a_restart() {
         let restart = |names: &str| {
-            format!("; {names} a restart: all items are lost unless keep-memory is set")
+            format!("; {names} a restart, which empties the cache unless keep-memory is set")
         };
-        let reload = "; then `systemctl reload larderd`: items stay".to_owned();
+        let reload = "; then `systemctl reload larderd`, which keeps all items".to_owned();
         for (fix, cost_of_it) in [
-            ("add nodes, or memory to this host", String::new()),
+            ("add nodes, or add memory to this host", String::new()),
             (
-                "set LimitNOFILE=256 in the unit, or ulimit -n 256",
+                "set LimitNOFILE=256 in the systemd unit, or use ulimit -n 256",
                 restart("LimitNOFILE needs"),
             ),
             ("raise -m: this host has room for 9 MiB", reload.clone()),
             (
-                "let items live longer; --grace PREFIX=SECONDS returns them",
+                "use longer TTLs, or set --grace PREFIX=SECONDS",
                 reload.clone(),
             ),
             ("set -o slab_reassign,slab_automove=1", reload.clone()),
             ("remove -o no_lru_crawler", reload),
             (
-                "lower -m, or add memory; -k locks it in memory",
+                "lower -m, or add memory; -k prevents swapping",
                 restart("-k needs"),
             ),
             (

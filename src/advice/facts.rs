@@ -27,7 +27,7 @@ impl EventCounts {
         self.recent + self.total > 0 && !is_solved
     }
 
-    /// Describes the counts, as in `12 in the last 5 minutes, 34 in all` or `34 in all, the last 3 days ago`.
+    /// Describes the counts, as in `12 in the last 5 minutes, 34 in total` or `34 in total, most recently 3 days ago`.
     pub(crate) fn words(&self, period_s: u64) -> String {
         let all = count(self.total);
         let recent = count(self.recent);
@@ -36,9 +36,12 @@ impl EventCounts {
             _ if self.recent > 0 && self.recent >= self.total => {
                 format!("{recent} in the last {period}")
             }
-            _ if self.recent > 0 => format!("{recent} in the last {period}, {all} in all"),
-            Some(last_s) => format!("{all} in all, the last {} ago", duration_words(last_s)),
-            None => format!("{all} since the start"),
+            _ if self.recent > 0 => format!("{recent} in the last {period}, {all} in total"),
+            Some(last_s) => format!(
+                "{all} in total, most recently {} ago",
+                duration_words(last_s)
+            ),
+            None => format!("{all} since startup"),
         }
     }
 }

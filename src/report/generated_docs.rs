@@ -37,24 +37,24 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
             ),
             (
                 "login_timeouts",
-                "connections closed because the client did not log in",
+                "connections closed because the client did not authenticate in time",
             ),
-            ("denied_requests", "requests without the permission"),
+            ("denied_requests", "requests denied by an ACL"),
             (
                 "limited_requests",
-                "requests above the rate limit of a user",
+                "requests refused by a user's rate limit",
             ),
             ("page_size", "size of a page, in bytes"),
-            ("free_pages", "pages without a slab class"),
+            ("free_pages", "pages not assigned to a slab class"),
             ("malloced_bytes", "memory of all pages"),
             ("index_bytes", "memory of the index"),
             (
                 "reassign_evictions",
-                "items evicted because their page moved",
+                "items evicted because their page was moved to another slab class",
             ),
             (
                 "grace_hits`, `grace_misses",
-                "gets in a grace period that got the old value, and those that compute the new one",
+                "gets in a grace period that were served the stale value, and those chosen to recompute it",
             ),
             (
                 "flushed_prefixes",
@@ -62,16 +62,16 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
             ),
             (
                 "compressed_items`, `compression_saves",
-                "items with a compressed value, and the bytes that this saves, in steps of 1 MiB",
+                "items with a compressed value, and the bytes saved, at a resolution of 1 MiB",
             ),
             (
                 "wait_hits`, `wait_misses`, `wait_refused",
-                "gets that waited for a value and got it, waited in vain, or could not wait",
+                "gets that waited for a value and got it, waited and did not get it, or were not allowed to wait",
             ),
-            ("waiting_clients", "clients that wait for a value now"),
+            ("waiting_clients", "clients currently waiting for a value"),
             (
                 "wait_futile_prefixes",
-                "prefixes of `--wait` whose values are seldom stored in time",
+                "prefixes of `--wait` whose values are rarely stored before the wait times out",
             ),
             ("slab_sizes", "`yes` with `-o slab_sizes`"),
             (
@@ -80,7 +80,7 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
             ),
             (
                 "snapshot_restored_items",
-                "items from a snapshot at the start",
+                "items restored from a snapshot at startup",
             ),
             (
                 "snapshot_last_time`, `snapshot_last_ms`, `snapshot_last_items`, `snapshot_last_bytes",
@@ -104,7 +104,7 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
         "slow",
         &[
             ("threshold_us", "`-o slow_log_us`"),
-            ("slow_turns", "turns that took as long or longer"),
+            ("slow_turns", "request batches that took at least that long"),
         ],
     ),
     (
@@ -113,30 +113,30 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
             ("source", "`none`, `etcd`, `file` or `dns`"),
             (
                 "source_error",
-                "reason why the source fails, and the last list is served",
+                "error from the source; the last known list is served meanwhile",
             ),
             ("config_version", "version of the node list"),
             ("config_bytes", "size of the node list"),
             ("nodes", "number of nodes"),
-            ("copies", "rules of `--copies`"),
+            ("copies", "replication rules (`--copies`)"),
             (
                 "copies_misplaced",
-                "those whose keys clients change on other nodes than expected",
+                "rules whose hashing scheme does not match where clients write their keys",
             ),
             (
                 "copies_paused",
-                "`yes` while a node change has dropped the copies",
+                "`yes` while rebalancing has paused replication and dropped the replicas",
             ),
             (
                 "copies_skipped",
-                "times that a value was not copied, because it is above 1 MiB or on flash",
+                "times that a value was not replicated because it is larger than 1 MiB or on flash",
             ),
             (
                 "cmd_config_get",
                 "requests for the list, or another entry of `config`",
             ),
-            ("cmd_config_set", "changes of these"),
-            ("curr_config", "number of these"),
+            ("cmd_config_set", "changes to `config` entries"),
+            ("curr_config", "number of `config` entries"),
         ],
     ),
     (
@@ -144,7 +144,7 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
         &[
             (
                 "sampled_one_in",
-                "requests of which one is sampled (`-o hot_key_sample`)",
+                "one in this many requests is sampled (`-o hot_key_sample`)",
             ),
             ("window_s", "seconds that the samples cover"),
             ("samples", "number of samples"),
@@ -172,9 +172,9 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
                 "compressible_percent",
                 "items that the same memory would hold if the remaining values were compressed too, in percent; absent without a dictionary",
             ),
-            ("sampled_one_in", "keys of which one is followed"),
-            ("sampled_keys", "number of these"),
-            ("gets_per_s", "mean of the last hours"),
+            ("sampled_one_in", "one in this many keys is tracked"),
+            ("sampled_keys", "number of tracked keys"),
+            ("gets_per_s", "mean over the last few hours"),
         ],
     ),
     (
@@ -190,7 +190,7 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
         &[
             (
                 "sampled_one_in",
-                "requests of which one is sampled, for hits and sets",
+                "one in this many requests is sampled, for hits and sets",
             ),
             ("sampled_items", "size of the sample for items and memory"),
         ],
@@ -201,17 +201,20 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
             ("items", "number of items"),
             ("memory_bytes", "memory of their pages"),
             ("item_bytes", "items with headers"),
-            ("rounding_bytes", "unused ends of their chunks"),
+            ("rounding_bytes", "padding at the end of their chunks"),
             ("free_bytes", "free chunks"),
-            ("page_end_bytes", "headers and ends of pages"),
+            ("page_end_bytes", "page headers and unused page tails"),
             (
                 "<class>:chunk_size",
                 "largest item of a slab class. Each class also has the fields above",
             ),
-            ("free_page_bytes", "pages without a class"),
+            (
+                "free_page_bytes",
+                "memory of the pages not assigned to a slab class",
+            ),
             (
                 "advice:<n>",
-                "change that saves memory, or that nothing is to be gained",
+                "a change that would save memory, or a statement that there is nothing to gain",
             ),
         ],
     ),

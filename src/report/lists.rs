@@ -33,22 +33,22 @@ pub(crate) const CLIENTS: List = List {
     },
     row: "id",
     columns: columns! {
-        "id" "ID" "with which `larder clients kill` closes the connection";
+        "id" "ID" "connection ID, as accepted by `larder clients kill`";
         "addr" "Address" "host and port of the client";
-        "user" "User" "name of its login; - without one";
-        "last_command" "Command" "its last one";
-        "requests_per_s" "Requests/s" "in the last seconds";
-        "requests" "Requests" "since it connected; a multiget is one";
-        "bytes_read" "Received" "by the server, without TLS overhead";
-        "bytes_written" "Sent" "by the server, without TLS overhead";
+        "user" "User" "authenticated user; - for an anonymous client";
+        "last_command" "Command" "most recent command";
+        "requests_per_s" "Requests/s" "over the last few seconds";
+        "requests" "Requests" "total for this connection; a multiget counts as one";
+        "bytes_read" "Received" "bytes received by the server, excluding TLS overhead";
+        "bytes_written" "Sent" "bytes sent by the server, excluding TLS overhead";
         "idle_s" "Idle" "time since its last request";
         "age_s" "Age" "time since it connected";
         "protocol" "Protocol" "ascii or binary; negotiating before the first byte";
-        "tls" "TLS" "the connection is encrypted";
+        "tls" "TLS" "whether the connection is encrypted";
         "worker" "Worker" "thread that serves it";
         "listen_addr" "" "address to which it connected";
         "fd" "" "file descriptor in the server";
-        "state" "" "name of the state in memcached";
+        "state" "" "connection state, using memcached's names";
         "buffer_bytes" "" "memory for a partial request and unsent replies";
     },
     ..LIST
@@ -61,7 +61,7 @@ pub(crate) const CONNECTIONS: List = List {
         "id" "ID" "file descriptor";
         "addr" "Address" "host and port of the client";
         "listen_addr" "Listener" "address to which it connected";
-        "state" "State" "name of the state in memcached";
+        "state" "State" "connection state, using memcached's names";
         "secs_since_last_cmd" "Idle" "time since its last request";
     },
     ..CLIENTS
@@ -70,9 +70,9 @@ pub(crate) const CONNECTIONS: List = List {
 pub(crate) const SLOW_LOG: List = List {
     id: "slow",
     title: "Slow log",
-    about: "An entry is one turn of a connection: the requests that were read at once, and their replies. Command and key are those of the \
-            first request. The setting slow_log_us is the threshold in microseconds; 0 disables the log.",
-    empty: "No slow turns.",
+    about: "Each entry is a request batch: the requests that were read from a connection at once, and their replies. Command and key are \
+            those of the first request. The setting slow_log_us is the threshold in microseconds; 0 disables the log.",
+    empty: "No slow requests.",
     summary: |report, shown| {
         let (all, threshold_us) = (report.number("slow_turns"), report.number("threshold_us"));
         if threshold_us == 0 {
@@ -84,24 +84,24 @@ pub(crate) const SLOW_LOG: List = List {
             format!("{shown} of ")
         };
         format!(
-            "Turns that took {} or longer, newest first: {part}{}.",
+            "Request batches that took {} or longer, newest first: {part}{}.",
             duration_us(threshold_us as f64),
             count(all)
         )
     },
     row: "number",
     columns: columns! {
-        "time" "Ago" "time since the end of the turn; in JSON its Unix time";
-        "duration_us" "Took" "time to read, execute and send, also while another process had the core";
-        "waited_us" "Waited" "time in the queue of the worker before that";
-        "command" "Command" "the first one";
-        "key" "Key" "the first one; none with -X";
-        "requests" "Requests" "number in this turn";
+        "time" "Ago" "time since the batch finished; a Unix time in JSON";
+        "duration_us" "Took" "wall-clock time to read, execute and reply, including any time that the worker was descheduled";
+        "waited_us" "Waited" "time spent queued behind the worker's other connections";
+        "command" "Command" "first command of the batch";
+        "key" "Key" "first key of the batch; hidden with -X";
+        "requests" "Requests" "number of requests in the batch";
         "bytes_read" "Received" "size of the requests";
         "bytes_written" "Sent" "size of the replies";
         "addr" "Address" "host and port of the client";
-        "user" "User" "name of its login";
-        "client" "Client" "its ID in `larder clients`";
+        "user" "User" "authenticated user";
+        "client" "Client" "connection ID in `larder clients`";
         "worker" "Worker" "thread that served it";
     },
 };
@@ -116,23 +116,23 @@ pub(crate) const HOT_KEYS: List = List {
         match one_in {
             0 => "Hot keys are disabled: -o hot_key_sample=0.".to_owned(),
             _ => format!(
-                "Estimated from one request in {one_in}: {} samples of the last {window}.",
+                "Estimated from one request in {one_in}: {} samples in the last {window}.",
                 count(samples)
             ),
         }
     },
     columns: columns! {
-        "key" "Key" "the most requested first";
-        "prefix" "Prefix" "the part of keys before the delimiter (-D)";
-        "subtotal" "Subtotal" "yes for a prefix that is split: its parts follow, so skip this row in sums";
-        "requests_per_s" "Requests/s" "all requests for it";
-        "share_percent" "Share" "of the requests for all keys";
-        "hits_per_s" "Hits/s" "reads that found it";
-        "misses_per_s" "Misses/s" "reads that did not find it";
-        "writes_per_s" "Writes/s" "requests that stored a value, incr and decr";
-        "deletes_per_s" "Deletes/s" "requests that deleted it";
-        "value_size_max" "Largest value" "of those sampled";
-        "samples" "" "number of sampled requests for it";
+        "key" "Key" "sorted by request rate";
+        "prefix" "Prefix" "the part of the key before the delimiter (-D)";
+        "subtotal" "Subtotal" "yes if the prefix is broken down in the following rows; skip this row when summing";
+        "requests_per_s" "Requests/s" "requests of any kind";
+        "share_percent" "Share" "share of all requests";
+        "hits_per_s" "Hits/s" "reads that found a value";
+        "misses_per_s" "Misses/s" "reads that found no value";
+        "writes_per_s" "Writes/s" "storage commands, incr and decr";
+        "deletes_per_s" "Deletes/s" "delete commands";
+        "value_size_max" "Largest value" "size of the largest sampled value";
+        "samples" "" "number of sampled requests";
     },
     ..LIST
 };
@@ -140,7 +140,7 @@ pub(crate) const HOT_KEYS: List = List {
 pub(crate) const HOT_PREFIXES: List = List {
     id: "hot-prefixes",
     title: "Hot prefixes",
-    about: "Keys grouped by the part before the delimiter (-D). A prefix with more than 80 % is split.",
+    about: "Keys grouped by the part before the delimiter (-D). A prefix with a share above 80 % is broken down further.",
     empty: "No prefixes.",
     summary: LIST.summary,
     ..HOT_KEYS
@@ -158,12 +158,12 @@ pub(crate) const BIG_KEYS: List = List {
         _ => String::new(),
     },
     columns: columns! {
-        "key" "Key" "the largest item first";
-        "size" "Memory" "of the item, with its key and header";
+        "key" "Key" "sorted by size, largest first";
+        "size" "Memory" "size of the item, including its key and header";
         "value_size" "Value" "size of the value";
-        "ttl_s" "TTL" "time until it expires; in JSON -1 for never";
+        "ttl_s" "TTL" "time until it expires; -1 in JSON if it never does";
         "idle_s" "Idle" "time since its last access";
-        "fetched" "Fetched" "it was read since it was stored";
+        "fetched" "Fetched" "whether it has been read since it was stored";
         "class" "Class" "its slab class";
     },
     ..LIST
@@ -172,27 +172,27 @@ pub(crate) const BIG_KEYS: List = List {
 pub(crate) const WORKERS: List = List {
     id: "workers",
     title: "Workers",
-    about: "A worker is a thread that serves clients. A connection stays with its worker.",
+    about: "A worker is a thread that serves clients. Each connection is served by one worker for its whole lifetime.",
     empty: "No workers.",
     row: "worker",
     columns: columns! {
-        "worker" "Worker" "its number";
-        "busy_percent_10s" "CPU" "share of a core, in the last 10 seconds";
-        "busy_percent_1m" "CPU 1 min" "in the last minute";
-        "requests_per_s_10s" "Requests/s" "in the last 10 seconds";
-        "curr_connections" "Connections" "open now";
-        "bytes_read" "Received" "since the start";
-        "bytes_written" "Sent" "since the start";
-        "requests_per_turn" "Requests/turn" "length of pipelines";
-        "turns_per_pass" "Turns/pass" "clients served after each poll; if high, they wait for each other";
-        "conn_yields" "Yields" "turns that ended at the limit of requests (-R)";
+        "worker" "Worker" "worker number";
+        "busy_percent_10s" "CPU" "share of one core over the last 10 seconds";
+        "busy_percent_1m" "CPU 1 min" "share of one core over the last minute";
+        "requests_per_s_10s" "Requests/s" "over the last 10 seconds";
+        "curr_connections" "Connections" "currently open connections";
+        "bytes_read" "Received" "bytes received since startup";
+        "bytes_written" "Sent" "bytes sent since startup";
+        "requests_per_turn" "Requests/turn" "mean number of requests in a batch, which is the pipeline depth";
+        "turns_per_pass" "Turns/pass" "request batches per event loop iteration; a high value means that clients are queueing";
+        "conn_yields" "Yields" "request batches cut short by the request limit (-R)";
         "buffer_bytes" "Buffers" "memory for unread requests and unsent replies";
         "name" "" "name of the thread";
         "requests_per_s_1m" "" "requests per second, in the last minute";
-        "requests" "" "requests since the start";
-        "turns" "" "clients served since the start";
-        "passes" "" "polls since the start";
-        "total_connections" "" "connections since the start";
+        "requests" "" "requests since startup";
+        "turns" "" "request batches since startup";
+        "passes" "" "event loop iterations since startup";
+        "total_connections" "" "connections since startup";
         "buffers" "" "connections with a partial request or unsent replies";
     },
     ..LIST
@@ -201,20 +201,20 @@ pub(crate) const WORKERS: List = List {
 pub(crate) const LATENCY: List = List {
     id: "latency",
     title: "Latency",
-    about: "Time from the arrival of a request to its sent reply, measured on 1 of 32 passes of a worker, since the start or the last \
-            stats reset.",
+    about: "Time from the arrival of a request until its reply is sent, sampled in one of 32 event loop iterations, since startup or \
+            the last stats reset.",
     empty: "No samples yet.",
     row: "command",
     columns: columns! {
-        "command" "Command" "get is each read, set each write";
-        "samples" "Samples" "requests that were measured";
-        "mean_us" "Mean" "of all samples";
-        "min_us" "Min" "the fastest";
-        "p50_us" "p50" "half of them took less";
-        "p90_us" "p90" "90 % took less";
-        "p99_us" "p99" "99 % took less";
-        "p999_us" "p99.9" "99.9 % took less";
-        "max_us" "Max" "the slowest";
+        "command" "Command" "get covers all reads, and set all writes";
+        "samples" "Samples" "number of sampled requests";
+        "mean_us" "Mean" "mean latency";
+        "min_us" "Min" "lowest latency";
+        "p50_us" "p50" "median latency";
+        "p90_us" "p90" "90th percentile";
+        "p99_us" "p99" "99th percentile";
+        "p999_us" "p99.9" "99.9th percentile";
+        "max_us" "Max" "highest latency";
     },
     ..LIST
 };
@@ -224,17 +224,17 @@ pub(crate) const LATENCY: List = List {
 pub(crate) const TOP: List = List {
     title: "Servers",
     columns: columns! {
-        "server" "Server" "its address";
+        "server" "Server" "address of the server";
         "gets_per_s" "Gets/s" "keys read";
         "sets_per_s" "Sets/s" "values stored";
         "hit_percent" "Hit ratio" "share of gets that found their key";
-        "get_p99_us" "Get p99" "latency in larderd that 99 % of the gets since its start were below";
+        "get_p99_us" "Get p99" "server-side p99 latency of gets since startup; larderd only";
         "memory_percent" "Memory" "share of the limit (-m) in use";
         "evictions_per_s" "Evictions/s" "items removed to make room";
-        "in_bytes_per_s" "Received" "by the server";
-        "out_bytes_per_s" "Sent" "by the server";
+        "in_bytes_per_s" "Received" "bytes received by the server";
+        "out_bytes_per_s" "Sent" "bytes sent by the server";
         "connections" "Clients" "open connections";
-        "items" "Items" "stored now";
+        "items" "Items" "items currently stored";
     },
     ..LIST
 };
@@ -242,12 +242,12 @@ pub(crate) const TOP: List = List {
 pub(crate) const SIZES: List = List {
     id: "sizes",
     title: "Hit ratio with less or more memory",
-    empty: "Too few requests: the estimate needs a thousand gets.",
+    empty: "Too few requests: the estimate needs 1,000 gets.",
     summary: |report, _| {
         let sampled = match report.number("sampled_one_in") {
             0 => String::new(),
             one_in => format!(
-                "Estimated from the requests of the last hours, for one key in {}.",
+                "Estimated from the last few hours of requests, sampling one key in {}.",
                 count(one_in)
             ),
         };
@@ -269,10 +269,10 @@ pub(crate) const SIZES: List = List {
     },
     row: "percent",
     columns: columns! {
-        "percent" "Size" "compared with the present limit (-m)";
-        "memory_bytes" "Memory" "the limit";
+        "percent" "Size" "relative to the current memory limit (-m)";
+        "memory_bytes" "Memory" "memory limit";
         "hit_percent" "Hit ratio" "share of gets that would find their key";
-        "misses_per_s" "Misses/s" "gets that would not";
+        "misses_per_s" "Misses/s" "gets that would miss";
     },
     ..LIST
 };
@@ -280,19 +280,19 @@ pub(crate) const SIZES: List = List {
 pub(crate) const PREFIX_MEMORY: List = List {
     id: "prefix-memory",
     title: "Memory by key prefix",
-    about: "Keys grouped by the part before the delimiter (-D). A prefix with more than 80 % is split.",
+    about: "Keys grouped by the part before the delimiter (-D). A prefix with a share above 80 % is broken down further.",
     empty: "No items.",
     summary: |report, _| match report.number("sampled_items") {
         0 => String::new(),
         items => format!("Estimated from {} items.", count(items)),
     },
     columns: columns! {
-        "prefix" "Prefix" "none for keys without a delimiter";
-        "subtotal" "Subtotal" "yes for a prefix that is split: its parts follow, so skip this row in sums";
-        "memory_percent" "Share" "of the memory of all items";
-        "memory_bytes" "Memory" "of its items";
-        "items" "Items" "their number";
-        "hit_percent" "Hit ratio" "of sampled reads in the last minute";
+        "prefix" "Prefix" "empty for keys without a delimiter";
+        "subtotal" "Subtotal" "yes if the prefix is broken down in the following rows; skip this row when summing";
+        "memory_percent" "Share" "share of all item memory";
+        "memory_bytes" "Memory" "memory used by its items";
+        "items" "Items" "number of items";
+        "hit_percent" "Hit ratio" "hit ratio of the reads sampled in the last minute";
         "mean_idle_s" "Idle" "mean time since the last access";
     },
     ..LIST
@@ -306,12 +306,12 @@ pub(crate) const CLUSTER: List = List {
         let version = report.number("config_version");
         let misplaced = report.get("copies_misplaced");
         let misplaced = misplaced.map(|rules| {
-            format!(" Clients look elsewhere than --copies {rules} expects: see `larder doctor`.")
+            format!(" Clients do not use the hashing scheme that --copies {rules} names: see `larder doctor`.")
         });
         let list = match (report.word("source"), report.get("source_error")) {
             (_, Some(error)) => {
                 format!(
-                    "Node list version {version}, states may have changed: its source fails: {error}."
+                    "Node list version {version}, possibly out of date because its source is failing: {error}."
                 )
             }
             ("none", _) if shown < 2 => {
@@ -326,7 +326,7 @@ pub(crate) const CLUSTER: List = List {
                     node.get("state") != Some("unreachable") && node.get("admin") == Some("")
                 });
                 let reason = if has_no_page {
-                    " A node without a link has its admin page off or on 127.0.0.1, which other hosts cannot open (--admin)."
+                    " A node without a link has its admin page (--admin) disabled or bound to 127.0.0.1, which other hosts cannot reach."
                 } else {
                     ""
                 };
@@ -340,18 +340,18 @@ pub(crate) const CLUSTER: List = List {
     },
     columns: columns! {
         "name" "Node" "name that clients use";
-        "ip" "IP" "its address";
-        "port" "Port" "its TCP port";
-        "state" "State" "as this node sees it";
-        "since" "Since" "time in this state; in JSON the Unix time of its begin";
-        "copies" "Copies" "of the keys that it shares with this node (--copies): current, filling, unproven, paused, other-settings or apart";
-        "copies_behind_us" "Behind" "time since both nodes had all changes of the other one";
-        "copies_waiting" "Waiting" "keys that clients have changed here, and that it has not confirmed";
-        "requests_per_s" "Requests/s" "gets, stores and others, in the last minute";
+        "ip" "IP" "IP address";
+        "port" "Port" "TCP port";
+        "state" "State" "reachability as seen from this node";
+        "since" "Since" "time in this state; in JSON, the Unix time of the last state change";
+        "copies" "Copies" "state of replication (--copies) with this node: current, filling, unproven, paused, other-settings or apart";
+        "copies_behind_us" "Behind" "replication lag: time since the two nodes were last in sync";
+        "copies_waiting" "Waiting" "keys changed on this node that the peer has not yet acknowledged";
+        "requests_per_s" "Requests/s" "requests of any kind, over the last minute";
         "hit_percent" "Hit ratio" "share of gets that found their key";
         "memory_percent" "Memory" "share of the limit (-m) in use";
-        "admin" "Admin page" "its address";
-        "copies_error" "" "why the last request for copies has failed";
+        "admin" "Admin page" "URL of the node's admin page";
+        "copies_error" "" "error of the last failed replication request";
     },
     ..LIST
 };
@@ -364,14 +364,14 @@ pub(crate) const SLAB_CLASSES: List = List {
     empty: "No items.",
     row: "class",
     columns: columns! {
-        "class" "Class" "its number in `stats slabs`";
+        "class" "Class" "class ID in `stats slabs`";
         "chunk_size" "Max item" "largest item of the class";
-        "number" "Items" "their number";
-        "memory_bytes" "Memory" "pages of the class";
-        "used_percent" "Chunks used" "share that holds items";
+        "number" "Items" "number of items";
+        "memory_bytes" "Memory" "size of the class's pages";
+        "used_percent" "Chunks used" "share of chunks that hold an item";
         "age" "Oldest item" "time since its last access";
-        "get_hits" "Hits" "since the start";
-        "evicted" "Evictions" "since the start";
+        "get_hits" "Hits" "since startup";
+        "evicted" "Evictions" "since startup";
     },
     ..LIST
 };
@@ -388,13 +388,13 @@ pub(crate) const TTL: List = List {
     },
     row: "ttl",
     columns: columns! {
-        "ttl" "TTL" "time until the expiry";
+        "ttl" "TTL" "time until expiry";
         "hits_percent" "Hits" "share of all hits";
         "sets_percent" "Sets" "share of all sets";
         "items_percent" "Items" "share of all items";
         "bytes_percent" "Memory" "share of the memory of all items";
-        "hits" "" "estimated hits with this time left, since the start";
-        "sets" "" "estimated sets with this time to live, since the start";
+        "hits" "" "estimated hits with this remaining TTL, since startup";
+        "sets" "" "estimated sets with this TTL, since startup";
     },
     ..LIST
 };
@@ -402,8 +402,8 @@ pub(crate) const TTL: List = List {
 pub(crate) const GRACE: List = List {
     id: "grace",
     title: "Cache stampedes",
-    about: "Two clients compute a missing value. Others get the old one after its expiry (--grace), or wait for the new one (--wait).",
-    empty: "No key prefix has a grace period (--grace) or lets clients wait (--wait).",
+    about: "Only two clients recompute a missing value. The others are served the stale value (--grace), or wait for the new one (--wait).",
+    empty: "No key prefix uses stale-while-revalidate (--grace) or request coalescing (--wait).",
     summary: |report, _| {
         let names = [
             "grace_hits",
@@ -412,17 +412,17 @@ pub(crate) const GRACE: List = List {
             "wait_misses",
             "waiting_clients",
         ];
-        let [old, computed, awaited, in_vain, waiting] =
+        let [stale, computed, awaited, failed, waiting] =
             names.map(|name| count(report.number(name)));
         format!(
-            "Old values sent: {old}. Clients that had to compute an expired value: {computed}. Gets that waited for a value: {awaited}, \
-             in vain: {in_vain}, now: {waiting}."
+            "Stale values served: {stale}. Clients chosen to recompute: {computed}. Waits that got a value: {awaited}. \
+             Waits that did not: {failed}. Clients waiting now: {waiting}."
         )
     },
     columns: columns! {
-        "prefix" "Key prefix" "of the items";
-        "grace_s" "Grace period" "time after the expiry";
-        "wait_us" "Wait" "time until another client computes a missing value";
+        "prefix" "Key prefix" "keys that the rule applies to";
+        "grace_s" "Grace period" "how long a stale value is served after it expires";
+        "wait_us" "Wait" "how long clients wait before another one is chosen to compute the value";
     },
     ..LIST
 };
@@ -433,15 +433,15 @@ pub(crate) const FLASH: List = List {
     about: "Values in the files of ext_path.",
     empty: "All values are in memory. ext_path=FILE:SIZE adds a file on an SSD.",
     columns: columns! {
-        "extstore_objects_used" "Values" "in the files";
-        "extstore_bytes_used" "Size" "of the values";
+        "extstore_objects_used" "Values" "number of values on flash";
+        "extstore_bytes_used" "Size" "total size of the values";
         "extstore_limit_maxbytes" "Limit" "size of the files";
-        "extstore_pages_used" "Pages" "with values";
-        "extstore_pages_free" "Free pages" "without values";
-        "extstore_objects_read" "Reads" "since the start";
-        "extstore_objects_written" "Writes" "since the start";
-        "extstore_write_errors" "Write errors" "values that stayed in memory";
-        "badcrc_from_extstore" "Read errors" "values that were lost";
+        "extstore_pages_used" "Pages" "pages that hold values";
+        "extstore_pages_free" "Free pages" "pages that hold no values";
+        "extstore_objects_read" "Reads" "since startup";
+        "extstore_objects_written" "Writes" "since startup";
+        "extstore_write_errors" "Write errors" "failed writes, whose values remained in memory";
+        "badcrc_from_extstore" "Read errors" "failed reads, whose values were lost";
     },
     ..LIST
 };
@@ -473,8 +473,8 @@ pub(crate) const SETTINGS: List = List {
     empty: "All settings have their defaults.",
     columns: columns! {
         "name" "Setting" "name of the option";
-        "value" "Value" "in force";
-        "default" "Default" "without any configuration";
+        "value" "Value" "value currently in effect";
+        "default" "Default" "value if nothing is configured";
         "source" "Source" "file, option or variable that sets it";
     },
     ..LIST
@@ -492,13 +492,13 @@ pub(crate) const ITEM: List = List {
     title: "Item",
     columns: columns! {
         "key" "Key" "";
-        "size" "Memory" "with key and header";
-        "value_size" "Value" "its size";
+        "size" "Memory" "size of the item, including its key and header";
+        "value_size" "Value" "size of the value";
         "class" "Class" "slab class";
         "ttl_s" "TTL" "time until it expires";
         "idle_s" "Idle" "time since the last access";
-        "fetched" "Fetched" "it was read since it was stored";
-        "client_flags" "Client flags" "number that the client stored with it";
+        "fetched" "Fetched" "whether it has been read since it was stored";
+        "client_flags" "Client flags" "opaque flags that the client stored with the value";
     },
     ..LIST
 };

@@ -156,7 +156,7 @@ counters! {
     denied_requests: count,
     /// Requests refused by a user's rate limit.
     limited_requests: count,
-    limited_connections: count "Logins refused at the connection limit of a user (conns=).",
+    limited_connections: count "Authentications refused because the user was at its connection limit (conns=).",
     /// Connections closed because the client did not authenticate in time.
     login_timeouts: count,
     /// Connections closed by the idle timeout.

@@ -171,7 +171,7 @@ def the_chart_has_latency_and_events(browser):
             return page.eval("document.querySelector('#plot path').getAttribute('d').includes('L')")
 
         page.wait(is_measured, "a latency")
-        assert page.text("[data-tile=latency] .note").startswith("p99 of get"), page.text("[data-tile=latency]")
+        assert page.text("[data-tile=latency] .note").startswith("get p99"), page.text("[data-tile=latency]")
         events = texts("#events li")
         page.await_true(f"{events}.length === 3")
         limit, flush, start = page.eval(events)
@@ -409,7 +409,7 @@ def the_token_is_required(browser):
         is_live(page)
         assert page.text("#health") == "ready"
         # No client has sent a request yet.
-        assert page.text("#slow .empty") == "No slow turns."
+        assert page.text("#slow .empty") == "No slow requests."
         assert page.eval("document.querySelector('#slow table') === null")
 
 

@@ -225,7 +225,7 @@ fn size_sums_up_servers_and_names_the_prefixes_with_the_most_memory() {
         .each_ref()
         .map(|server| server.address().to_string());
     let too_few = larder_ok(&addresses[0], &["size"]);
-    assert!(too_few.contains("a thousand gets"), "{too_few}");
+    assert!(too_few.contains("1,000 gets"), "{too_few}");
     for server in &servers {
         let mut client = server.connect();
         client.ask(
@@ -359,7 +359,7 @@ fn slow_requests_are_listed_newest_first() {
     let text = larder_ok(&address, &["slow"]);
     let first = text.lines().next();
     assert!(
-        first.is_some_and(|line| line.starts_with("Turns that took 1 us or longer, ")),
+        first.is_some_and(|line| line.starts_with("Request batches that took 1 us or longer, ")),
         "{text}"
     );
     let get = text.lines().find(|line| line.contains(" get "));

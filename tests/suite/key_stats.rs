@@ -304,10 +304,15 @@ fn waste_suggests_better_slab_classes() {
     let seen = report(&mut client, "waste");
     let advice = &seen["advice:1"];
     assert!(
-        advice.starts_with("items of class ") && advice.contains("-f 1.50"),
+        advice.starts_with("class ")
+            && advice.contains(" on padding ")
+            && advice.contains("-f 1.50"),
         "{advice}"
     );
-    assert!(advice.contains("-o slab_sizes with one of 968"), "{advice}");
+    assert!(
+        advice.contains("-o slab_sizes with a class of 968"),
+        "{advice}"
+    );
 }
 
 #[test]

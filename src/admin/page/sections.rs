@@ -30,7 +30,7 @@ const CLIENT_COUNT_MAX: usize = 50;
 const CLASS_COLOURS: usize = 6;
 
 pub(super) const KEYS_NOT_SHOWN: &str =
-    "Keys are not shown: -X is set, or logins are required without --admin-token-file.";
+    "Keys are not shown: -X is set, or authentication is required without --admin-token-file.";
 
 /// Sections that are updated every second.
 pub(super) fn live(shared: &Shared, now: Now) -> Vec<Section> {

@@ -55,7 +55,7 @@ pub(super) fn tiles(history: &History, shared: &Shared) -> String {
             format!("{} gets, {} sets", short(now(Gets)), short(now(Sets))), all;
         "hits" "Hit ratio" = hit_ratio, "of gets, last minute", |point: &Point| point.of(Hits) / point.of(Gets);
         "latency" "Latency" = p99(GetP99),
-            format!("p99 of get; of set {}", p99(SetP99)), |point: &Point| point.of(GetP99);
+            format!("get p99; set p99 {}", p99(SetP99)), |point: &Point| point.of(GetP99);
         "items" "Items" = short(store.curr_items as f64),
             format!("{} stores since start", short(store.general.total_items as f64)), |point: &Point| point.of(Items);
         "memory" "Memory" = units::size(used as f64),

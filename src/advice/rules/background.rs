@@ -7,8 +7,8 @@ use crate::report::units::duration_words;
 
 pub(super) fn certificate(facts: &Facts, out: &mut Findings<'_>) {
     let (meaning, advice) = (
-        "clients refuse an expired certificate",
-        "replace the file, then send SIGHUP",
+        "clients reject an expired certificate",
+        "replace the certificate file, then send SIGHUP",
     );
     match (facts.certificate_expired_s, facts.certificate_days_left) {
         (Some(expired_s), _) => {
@@ -29,8 +29,8 @@ pub(super) fn certificate(facts: &Facts, out: &mut Findings<'_>) {
         .is_unresolved(facts.tls_refreshed_s)
     {
         let failures = facts.tls_refresh_failures.words(facts.period_s);
-        report! { out, Warning; "failed to read a new TLS certificate: {failures}"; "the old certificate stays in use";
-        "the log names the file and the error" }
+        report! { out, Warning; "failed reloads of the TLS certificate: {failures}"; "the previous certificate is still in use";
+        "see the log for the file name and the error" }
     }
 }
 
@@ -40,8 +40,8 @@ pub(super) fn snapshot(facts: &Facts, out: &mut Findings<'_>) {
         .is_unresolved(facts.snapshots.last_s)
     {
         let failures = facts.snapshot_failures.words(facts.period_s);
-        report! { out, Warning; "failed snapshots: {failures}"; "after a crash, only items of the last complete snapshot are restored";
-        "read the error in the log, and check the disk space" }
+        report! { out, Warning; "failed snapshots: {failures}"; "after a crash, only the items in the last successful snapshot are restored";
+        "see the log for the error, and check the free disk space" }
     }
 }
 
@@ -50,16 +50,16 @@ pub(super) fn flash(facts: &Facts, out: &mut Findings<'_>) {
         out.add(
             severity,
             format!("failed writes to flash: {writes}"),
-            "values stay in memory, so that others are evicted",
-            "read the error in the log, and check the space on the disk of ext_path",
+            "values that cannot be written remain in memory, which causes evictions",
+            "see the log for the error, and check the free space on the ext_path disk",
         );
     }
     if let Some((severity, reads)) = events(facts, &facts.flash_bad_reads, Warning) {
         out.add(
             severity,
-            format!("values on flash that could not be read: {reads}"),
-            "they were misses; a disk that changes data is failing",
-            "read the error in the log, and check the disk of ext_path",
+            format!("failed reads from flash: {reads}"),
+            "clients got misses for these values; corrupted data is a sign of a failing disk",
+            "see the log for the error, and check the health of the ext_path disk",
         );
     }
 }
@@ -71,26 +71,26 @@ pub(super) fn cluster(facts: &Facts, out: &mut Findings<'_>) {
     let findings_before = out.findings.len();
     let (nodes, unreachable) = (cluster.nodes, cluster.unreachable);
     if let Some(error) = &cluster.source_error {
-        report! { out, Warning; "the source of the node list fails: {error}"; "clients do not see changes of the list";
-        "start the source, and check --cluster-etcd and its user" }
+        report! { out, Warning; "cannot update the node list from its source: {error}"; "clients do not learn about added or removed nodes";
+        "make sure that the source is available, and check --cluster-etcd and its credentials" }
     }
-    let meaning = "clients still send requests to them, and miss";
-    let advice = "start them, or remove them: `larder cluster nodes`, `larder cluster leave NAME`";
+    let meaning = "clients still send requests to these nodes, and get misses";
+    let advice = "find them with `larder cluster nodes`, then restart them or remove them with `larder cluster leave NAME`";
     if unreachable > 0 {
-        report! { out, Critical; "{unreachable} of {nodes} nodes cannot be reached by this one"; meaning; advice }
+        report! { out, Critical; "{unreachable} of {nodes} nodes are unreachable from this node"; meaning; advice }
     }
     if !cluster.silent.is_empty() {
         let silent = cluster.silent.join(", ");
-        report! { out, Critical; "no answer from {silent}"; meaning; advice }
+        report! { out, Critical; "no response from {silent}"; meaning; advice }
     }
     if cluster.versions.len() > 1 {
         let versions: Vec<String> = cluster.versions.iter().map(ToString::to_string).collect();
         let versions = versions.join(", ");
         report! { out, Warning; "nodes serve different versions of the node list: {versions}";
-        "clients disagree about which node has a key";
-        "if they still do after a minute, run `larder cluster join` for one of the nodes again" }
+        "clients disagree about which node owns a key";
+        "if this lasts longer than a minute, run `larder cluster join` again for one of the nodes" }
     }
     if nodes > 1 && out.findings.len() == findings_before {
-        report! { out, Fine; "{nodes} nodes, one list" }
+        report! { out, Fine; "all {nodes} nodes serve the same node list" }
     }
 }

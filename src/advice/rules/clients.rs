@@ -11,7 +11,7 @@ fn more_files(facts: &Facts) -> Option<String> {
     // Leave headroom for listeners, epoll instances and the log.
     let wanted = (facts.connections_max + 100).next_power_of_two();
     (files_max < facts.connections_max)
-        .then(|| format!("set LimitNOFILE={wanted} in the unit, or ulimit -n {wanted}"))
+        .then(|| format!("set LimitNOFILE={wanted} in the systemd unit, or use ulimit -n {wanted}"))
 }
 
 fn more_connections(facts: &Facts) -> String {
@@ -30,7 +30,7 @@ pub(super) fn connections(facts: &Facts, out: &mut Findings<'_>) {
     let has_crowd = facts.connections_refused.recent > 0 && facts.crowd * 2 >= most;
     let client = facts.connections_refused.client.as_ref();
     let client = client.filter(|_| has_crowd);
-    let crowd = client.map_or_else(String::new, |client| format!(", most from {client}"));
+    let crowd = client.map_or_else(String::new, |client| format!(", mostly from {client}"));
     let fix = || {
         let more = more_connections(facts);
         match client {
@@ -42,15 +42,15 @@ pub(super) fn connections(facts: &Facts, out: &mut Findings<'_>) {
     let above = above.map(|(_, refused)| format!("{crowd}; refused: {refused}"));
     let above = above.unwrap_or_default();
     if now * 100 > most * 95 {
-        report! { out, Critical; "{now} of {most} connections{above}"; "the next clients are rejected, or wait"; fix() }
+        report! { out, Critical; "{now} of {most} connections{above}"; "at the limit, new connections are rejected or have to wait"; fix() }
     } else if now * 100 > most * 80 {
         report! { out, Warning; "{now} of {most} connections{above}";
-        "a restart of many clients at once may exceed the limit"; fix() }
+        "many clients reconnecting at once could exceed the limit"; fix() }
     } else if let Some((severity, refused)) = refused {
         out.add(
             severity,
-            format!("connections above the limit of {most}: {refused}{crowd}"),
-            "clients saw errors, or waited",
+            format!("connections refused at the limit of {most}: {refused}{crowd}"),
+            "clients got errors or had to wait",
             more_connections(facts),
         );
     } else if most > 0 {
@@ -64,29 +64,30 @@ pub(super) fn files(facts: &Facts, out: &mut Findings<'_>) {
     let (open, connections) = (process.files, facts.connections_max);
     match (process.files_max, more_files(facts)) {
         (Some(most), advice) if open * 10 > most * 9 => {
-            let advice =
-                advice.unwrap_or_else(|| "raise LimitNOFILE in the unit, or ulimit -n".into());
-            report! { out, Critical; "{open} of {most} files are open"; "without a free descriptor no client can connect"; advice }
+            let advice = advice.unwrap_or_else(|| {
+                "raise LimitNOFILE in the systemd unit, or use ulimit -n".into()
+            });
+            report! { out, Critical; "{open} of {most} file descriptors are in use"; "once file descriptors run out, no client can connect"; advice }
         }
         (Some(most), Some(advice)) => {
-            report! { out, Warning; "{most} files may be open, but -c allows {connections} connections";
-            "files run out before the connection limit is reached"; advice }
+            report! { out, Warning; "the open file limit is {most}, but -c allows {connections} connections";
+            "file descriptors will run out before the connection limit is reached"; advice }
         }
-        (Some(most), None) => report! { out, Fine; "{open} of {most} files are open" },
+        (Some(most), None) => report! { out, Fine; "{open} of {most} file descriptors are in use" },
         (None, _) => {}
     }
     let (backlog, most) = (settings.tcp_backlog, process.backlog_max);
     if most > 0 && most < backlog {
-        report! { out, Note; "-b is {backlog}, but the host allows a backlog of {most}";
-        "when more clients connect at once, some have to retry"; format!("sysctl net.core.somaxconn={backlog}") }
+        report! { out, Note; "-b is {backlog}, but the kernel limits the listen backlog to {most}";
+        "in a burst of new connections, some clients have to retry"; format!("sysctl net.core.somaxconn={backlog}") }
     }
 }
 
 pub(super) fn latency(facts: &Facts, out: &mut Findings<'_>) {
     if let Some(p99_us) = facts.get_p99_us.filter(|p99_us| *p99_us > 10_000) {
         let time = duration_us(p99_us as f64);
-        report! { out, Warning; "one get in a hundred takes {time} or longer"; "that is time in the daemon, without the network";
-        "look for a busy CPU or swapping on the host, and for clients with long pipelines" }
+        report! { out, Warning; "get p99 latency is {time}"; "this is time spent in the server, excluding the network";
+        "check the host for CPU contention and swapping, and look for clients that send long pipelines" }
     }
 }
 
@@ -100,14 +101,14 @@ pub(super) fn logins(facts: &Facts, out: &mut Findings<'_>) {
             Note
         };
         let client = failed.client.as_ref();
-        let client = client.map(|client| format!("; the last one from {client}"));
+        let client = client.map(|client| format!("; the latest from {client}"));
         let client = client.unwrap_or_default();
         let failed = failed.words(facts.period_s);
         out.add(
             severity,
-            format!("failed logins: {failed}{client}"),
-            "a client has a wrong password, or someone guesses passwords",
-            "correct the password of the client, or block its address",
+            format!("authentication failures: {failed}{client}"),
+            "a client has the wrong password, or someone is guessing passwords",
+            "correct the client's password, or block its address",
         );
     }
 }

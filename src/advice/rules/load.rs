@@ -23,7 +23,7 @@ fn source(facts: &Facts) -> Option<(String, String)> {
         let percent = rounded(facts.busiest_percent.floor());
         seen.push(format!("{percent} % are from {client}"));
         fixes.push(format!(
-            "`larder clients` shows this client, `larder clients kill {client}` closes it"
+            "inspect the client with `larder clients`, or disconnect it with `larder clients kill {client}`"
         ));
     }
     let is_large = |key: &&KeyTraffic| key.bytes_per_s >= KEY_BYTES_MIN;
@@ -32,25 +32,25 @@ fn source(facts: &Facts) -> Option<(String, String)> {
         let (key, percent) = (&hot.key, rounded(hot.percent.floor()));
         let bytes = size(hot.bytes_per_s);
         let bytes = if is_large(&hot) {
-            format!(", {bytes} a second")
+            format!(", {bytes} per second")
         } else {
             String::new()
         };
         seen.push(format!("{percent} % are for the key `{key}`{bytes}"));
         fixes.push(
-            "let clients keep the value of this key for some seconds: `larder hotkeys`".to_owned(),
+            "cache this key in the application for a few seconds; see `larder hotkeys`".to_owned(),
         );
     }
     (!seen.is_empty()).then(|| (seen.join(", "), fixes.join("; ")))
 }
 
 pub(super) fn load(facts: &Facts, out: &mut Findings<'_>) {
-    let meaning = "one source can slow down all other clients";
+    let meaning = "a single client or hot key can slow down all other clients";
     let source = source(facts);
     if let Some(rise) = facts.load_rise.filter(|rise| rise.now >= RATE_MIN) {
         let (before, now) = (rounded(rise.before), rounded(rise.now));
         let since = duration_words(rise.since_s);
-        let seen = format!("requests rose from {before} to {now} a second {since} ago");
+        let seen = format!("requests rose from {before} to {now} per second {since} ago");
         return match source {
             Some((source, fix)) => out.add(Warning, format!("{seen}: {source}"), meaning, fix),
             None => out.fine(format!("{seen}, from many clients")),
@@ -61,7 +61,7 @@ pub(super) fn load(facts: &Facts, out: &mut Findings<'_>) {
         let rate = rounded(rate);
         out.add(
             Note,
-            format!("{rate} requests a second: {source}"),
+            format!("{rate} requests per second: {source}"),
             meaning,
             fix,
         );
@@ -78,6 +78,6 @@ pub(super) fn reuse(facts: &Facts, out: &mut Findings<'_>) {
         let (opened, requests) = (count(opened), count(requests));
         let period = duration_words(facts.period_s);
         report! { out, Note; "{opened} connections were opened for {requests} requests in the last {period}";
-        "opening a connection takes longer than a request"; "let clients use persistent connections" }
+        "opening a connection takes longer than a request"; "configure clients to use persistent connections" }
     }
 }

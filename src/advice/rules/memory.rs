@@ -27,12 +27,12 @@ pub(super) fn more_memory(facts: &Facts) -> String {
     // Leave a tenth of the available memory free.
     let with_free = facts.memory_limit + process.host_available / 10 * 9;
     match memory_limit_max(&process).map(|most| most.min(with_free)) {
-        _ if process.swapped > 0 => "add nodes, or memory to this host".to_owned(),
+        _ if process.swapped > 0 => "add nodes, or add memory to this host".to_owned(),
         None => "raise -m, or add nodes".to_owned(),
         Some(most) if facts.memory_limit / 10 * 11 < most => {
             format!("raise -m: this host has room for {} MiB", count(most >> 20))
         }
-        Some(_) => "add nodes, or memory to this host".to_owned(),
+        Some(_) => "add nodes, or add memory to this host".to_owned(),
     }
 }
 
@@ -44,9 +44,9 @@ pub(super) fn memory(facts: &Facts, out: &mut Findings<'_>) {
         let lock = if is_locked {
             ""
         } else {
-            "; -k locks it in memory"
+            "; -k prevents swapping"
         };
-        report! { out, Warning; "{swapped} of its memory is swapped out"; "requests for these items wait for a disk";
+        report! { out, Warning; "{swapped} of the server's memory is swapped out"; "requests for swapped-out items have to wait for the disk";
         format!("lower -m, or add memory to this host{lock}") }
     }
     if let Some(most) = memory_limit_max(&process).filter(|most| facts.memory_limit > *most) {
@@ -112,13 +112,13 @@ fn evicted_age_s(facts: &Facts) -> Option<u64> {
 pub(super) fn evictions(facts: &Facts, out: &mut Findings<'_>) {
     let evictions = &facts.evictions;
     let Some((_, evicted)) = events(facts, evictions, Note) else {
-        return out.fine("no item has been evicted");
+        return out.fine("no items have been evicted");
     };
     if evictions.recent == 0 {
-        return report! { out, Fine; "no items are evicted now; {evicted}" };
+        return report! { out, Fine; "no recent evictions; {evicted}" };
     }
     let youngest_s = evicted_age_s(facts);
-    let last = youngest_s.map(|age_s| format!("; the last one {age_s} s after its last use"));
+    let last = youngest_s.map(|age_s| format!("; the latest had been idle for {age_s} s"));
     let last = last.unwrap_or_default();
     match memory_need(facts) {
         MemoryNeed::More if youngest_s.is_some_and(|age_s| age_s < FRESH_S) => {
@@ -126,11 +126,11 @@ pub(super) fn evictions(facts: &Facts, out: &mut Findings<'_>) {
             "items are evicted before clients can use them again"; more_memory(facts) }
         }
         MemoryNeed::More => report! { out, Note; "evicted items: {evicted}{last}";
-        "with more memory, more gets would be hits"; more_memory(facts) },
+        "more memory would raise the hit ratio"; more_memory(facts) },
         MemoryNeed::Unknown => report! { out, Note; "evicted items: {evicted}{last}";
-        "normal for a full cache; it costs hits if these items are still wanted"; "nothing yet: compare the hit ratio in some minutes" },
+        "this is normal for a full cache, but lowers the hit ratio if the items are still needed"; "nothing yet: check the hit ratio again in a few minutes" },
         MemoryNeed::Enough | MemoryNeed::Less => {
-            report! { out, Fine; "evicted items: {evicted}{last}; more memory would hardly bring hits" }
+            report! { out, Fine; "evicted items: {evicted}{last}; more memory would barely raise the hit ratio" }
         }
     }
     large_items_evicted_early(facts, out);
@@ -138,8 +138,8 @@ pub(super) fn evictions(facts: &Facts, out: &mut Findings<'_>) {
     // When memory is short, items are evicted before they can be read, so unread items are not the clients' fault.
     let is_short = memory_need(facts) == MemoryNeed::More;
     if unread >= 50 && evictions.total >= 1000 && !is_short {
-        report! { out, Note; "{unread} % of the evicted items had never been read"; "clients store many items that they do not use";
-        "store an item on its second miss, or with a short time to live" }
+        report! { out, Note; "{unread} % of the evicted items had never been read"; "clients store many items that they never read";
+        "store an item only on its second miss, or give it a short TTL" }
     }
 }
 
@@ -169,7 +169,7 @@ fn large_items_evicted_early(facts: &Facts, out: &mut Findings<'_>) {
     let (id, age_s, small_age_s) = (large.id, large.evicted_age_s, small.evicted_age_s);
     let (size, small_size) = (count(large.chunk_size), count(small.chunk_size));
     report! { out, Note; "items of up to {size} bytes (class {id}) are evicted after {age_s} s, those of {small_size} bytes after {small_age_s} s";
-    "larderd evicts large items sooner where many of them are never read, which also affects sessions of that size";
+    "larderd evicts sooner from classes of large items that are often never read, which also affects sessions of that size";
     "if large items are costly to lose, set `-o slab_automove_bias=0`" }
 }
 
@@ -188,13 +188,13 @@ pub(super) fn size(facts: &Facts, out: &mut Findings<'_>) {
         } else {
             format!("fall from {before} to {smaller} %")
         };
-        report! { out, Note; "with {half} MiB instead of {now} the hit ratio would {change}";
-        "half of the memory brings hardly a hit"; "lower -m, or use the memory for something else" }
+        report! { out, Note; "with {half} MiB instead of {now} MiB, the hit ratio would {change}";
+        "halving the memory would barely lower the hit ratio"; "lower -m and use the memory for something else" }
     } else if need == MemoryNeed::More && twice.hit_percent >= now.hit_percent + SIZE_GAIN {
-        report! { out, Note; "twice the memory would save {saved} misses per second: the hit ratio would rise from {before} to {larger} %";
-        "each miss is work for the database behind the cache"; more_memory(facts) }
+        report! { out, Note; "doubling the memory would save {saved} misses per second: the hit ratio would rise from {before} to {larger} %";
+        "every miss adds load to the database behind the cache"; more_memory(facts) }
     } else if need != MemoryNeed::Unknown {
-        report! { out, Fine; "half of the memory would cost {lost} misses per second, twice the memory would save {saved}" }
+        report! { out, Fine; "halving the memory would add {lost} misses per second, and doubling it would save {saved}" }
     }
 }
 
@@ -208,37 +208,37 @@ pub(super) fn compression(facts: &Facts, out: &mut Findings<'_>) {
         return;
     }
     let (whole, tenths) = (percent / 100, percent / 10 % 10);
-    report! { out, Note; "compressed, {whole}.{tenths} times as many items would fit into the same memory";
-    "items are evicted that could stay"; "set `-o compress`" }
+    report! { out, Note; "with compression, {whole}.{tenths} times as many items would fit into the same memory";
+    "items are being evicted that compression would make room for"; "set `-o compress`" }
 }
 
 pub(super) fn stores(facts: &Facts, out: &mut Findings<'_>) {
     let settings = facts.settings.as_ref();
-    let meaning = "clients got an error, and the old value is deleted";
+    let meaning = "clients got an error, and the key's previous value was deleted";
     let no_memory = &facts.store_no_memory;
     if no_memory.recent == 0 && no_memory.total > 0 {
         let refused = no_memory.words(facts.period_s);
-        report! { out, Fine; "values refused, out of memory: {refused}" }
+        report! { out, Fine; "writes rejected as out of memory: {refused}" }
     } else if let Some((severity, refused)) = events(facts, no_memory, Critical) {
         let more = more_memory(facts);
         let advice = match settings.map(|settings| settings.eviction) {
             Some(false) => format!("allow evictions (remove -M), or {more}"),
             _ => format!("{more}; large values need many pages at once"),
         };
-        let seen = format!("values refused, out of memory: {refused}");
+        let seen = format!("writes rejected as out of memory: {refused}");
         out.add(severity, seen, meaning, advice);
     }
     if let Some((_, too_large)) = events(facts, &facts.store_too_large, Note) {
         let most = settings.map_or(0, |settings| settings.item_size_max >> 10);
-        report! { out, Note; "values refused, larger than -I, {most} KiB: {too_large}"; meaning;
-        "raise -I, or let clients compress or split large values" }
+        report! { out, Note; "writes rejected as larger than -I ({most} KiB): {too_large}"; meaning;
+        "raise -I, or have clients compress or split large values" }
     }
     if let Some((severity, expired)) = events(facts, &facts.store_expired, Warning) {
         out.add(
             severity,
-            format!("values that had expired when they arrived: {expired}"),
-            "most likely their time to live was above 30 days: that is a date in 1970",
-            "let clients send at most 2592000 seconds, or the Unix time of the expiry",
+            format!("values that were already expired when stored: {expired}"),
+            "their TTL was probably longer than 30 days, which the protocol reads as a Unix time in 1970",
+            "send a TTL of at most 2592000 seconds, or the expiry as a Unix time",
         );
     }
 }

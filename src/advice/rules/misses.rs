@@ -28,7 +28,8 @@ fn miss_cause(facts: &Facts) -> (String, String) {
     if fall_s.is_none() && (1..SETTLED_AFTER_S).contains(&facts.uptime_s) {
         return (
             format!("the server started {} ago", duration_words(facts.uptime_s)),
-            "wait until the clients have filled the cache; with keep-memory, items survive the next restart".to_owned(),
+            "wait for the cache to warm up; with keep-memory, items survive the next restart"
+                .to_owned(),
         );
     }
     let flushes = &facts.flushes;
@@ -40,7 +41,7 @@ fn miss_cause(facts: &Facts) -> (String, String) {
         .is_some_and(|last_s| last_s <= since_s && (flushes.recent > 1 || !is_late(last_s)));
     if is_flushed || is_most(facts.get_flushed.recent) {
         let fix = match flushes.recent {
-            0 | 1 => "wait until the clients have filled the cache; -F disables flush_all",
+            0 | 1 => "wait for the cache to warm up; -F disables flush_all",
             _ => "stop the client that sends flush_all; -F disables the command",
         };
         return (flushed(facts), fix.to_owned());
@@ -61,8 +62,8 @@ fn miss_cause(facts: &Facts) -> (String, String) {
     if let Some(prefix) = prefix.filter(|prefix| is_changed && prefix.hit_percent < 5.0) {
         let (share, prefix) = (rounded(prefix.miss_percent), &prefix.prefix);
         return (
-            format!("{share} % of the misses are keys that begin with `{prefix}`, which has no hits"),
-            "a deploy may have changed the keys: compare key prefix and node list of the clients with those before".to_owned(),
+            format!("{share} % of the misses are for the prefix `{prefix}`, which has no hits"),
+            "a deploy may have changed the keys: check whether the clients' key prefix or node list has changed".to_owned(),
         );
     }
     if is_most(facts.evictions.recent) && memory_need(facts) == MemoryNeed::More {
@@ -75,38 +76,33 @@ fn miss_cause(facts: &Facts) -> (String, String) {
     if is_most(facts.get_expired.recent) {
         let share = percent(facts.get_expired.recent, misses);
         return (
-            format!("{share} % of the misses are expired items"),
-            "let items live longer; --grace PREFIX=SECONDS returns them while two clients compute the new value".to_owned(),
+            format!("{share} % of the misses are for expired items"),
+            "use longer TTLs, or set --grace PREFIX=SECONDS to serve stale values while two clients recompute them".to_owned(),
         );
     }
     if let Some(fall) = facts.hit_fall.filter(|_| is_more) {
         let (before, now) = (rounded(fall.gets_before), rounded(fall.gets));
         let client = facts.requests.client.as_ref();
         let client = client.filter(|_| facts.busiest_percent >= 50.0);
-        let client = client.map_or_else(String::new, |client| format!(", most from {client}"));
+        let client = client.map_or_else(String::new, |client| format!(", mostly from {client}"));
         let memory = match memory_need(facts) {
             MemoryNeed::More => "",
             _ => "; more memory would not help",
         };
         return (
             format!(
-                "gets rose from {before} to {now} a second{client}, for keys that are not in the cache"
+                "gets rose from {before} to {now} per second{client}, for keys that are not in the cache"
             ),
             format!(
-                "look for a crawler or a script that reads each key once: `larder clients`{memory}"
+                "use `larder clients` to look for a crawler or script that reads each key once{memory}"
             ),
         );
     }
     let seen = prefix.map_or_else(
-        || "no restart, flush, eviction or expiry explains them".to_owned(),
-        |prefix| {
-            format!(
-                "most of the misses are keys that begin with `{}`",
-                prefix.prefix
-            )
-        },
+        || "no restart, flush, eviction or expiry explains the misses".to_owned(),
+        |prefix| format!("most of the misses are for the prefix `{}`", prefix.prefix),
     );
-    let advice = "compare times to live with how long items are used; `larder monitor fetchers` shows misses";
+    let advice = "check that TTLs are as long as items are needed; `larder monitor fetchers` shows the keys that miss";
     (seen, advice.to_owned())
 }
 
@@ -114,8 +110,8 @@ fn miss_cause(facts: &Facts) -> (String, String) {
 fn stampede(key: &KeyTraffic) -> (String, String) {
     let (name, misses) = (&key.key, rounded(key.misses_per_s));
     (
-        format!("`{name}` is missed {misses} times a second: when it expires, many clients compute it at once"),
-        "--grace PREFIX=SECONDS returns the old value meanwhile, --wait PREFIX=MILLISECONDS lets the others wait".to_owned(),
+        format!("cache stampede on `{name}`, with {misses} misses per second: when it expires, many clients recompute it at once"),
+        "serve the stale value with --grace PREFIX=SECONDS, or coalesce requests with --wait PREFIX=MILLISECONDS".to_owned(),
     )
 }
 
@@ -123,24 +119,26 @@ fn flushed(facts: &Facts) -> String {
     let flushes = &facts.flushes;
     let client = match flushes.client.as_deref() {
         None => String::new(),
-        Some("") => " on the web page".to_owned(),
-        Some(client) => format!(" by {client}"),
+        Some("") => " from the admin page".to_owned(),
+        Some(client) => format!(" from {client}"),
     };
     let Some(last_s) = flushes.last_s else {
-        return "the items were flushed".to_owned();
+        return "the cache was flushed".to_owned();
     };
     let last = duration_words(last_s);
     match flushes.recent {
-        0 | 1 => format!("flush_all deleted all items {last} ago{client}"),
+        0 | 1 => format!("a flush_all{client} emptied the cache {last} ago"),
         count => {
             let period = duration_words(facts.period_s);
-            format!("{count} times flush_all in the last {period}, the last {last} ago{client}")
+            format!(
+                "{count} flush_all commands in the last {period}, most recently {last} ago{client}"
+            )
         }
     }
 }
 
 pub(super) fn hits(facts: &Facts, out: &mut Findings<'_>) {
-    let meaning = "the misses go on to the database behind the cache";
+    let meaning = "the misses add load to the database behind the cache";
     if let Some(fall) = facts.hit_fall {
         let severity = match fall.now {
             80.0.. => Note,
@@ -149,7 +147,7 @@ pub(super) fn hits(facts: &Facts, out: &mut Findings<'_>) {
         };
         let (before, now) = (rounded(fall.before), rounded(fall.now));
         let (since, (cause, fix)) = (duration_words(fall.since_s), miss_cause(facts));
-        let seen = format!("hits fell from {before} % to {now} % {since} ago: {cause}");
+        let seen = format!("the hit ratio fell from {before} % to {now} % {since} ago: {cause}");
         return out.add(severity, seen, meaning, fix);
     }
     let (found, missing) = (&facts.get_hits, &facts.get_misses);
@@ -160,7 +158,7 @@ pub(super) fn hits(facts: &Facts, out: &mut Findings<'_>) {
         (found.recent, recent, when)
     } else {
         let gets = found.total + missing.total;
-        (found.total, gets, "since the start".to_owned())
+        (found.total, gets, "since startup".to_owned())
     };
     if gets < GETS_MIN {
         return;
@@ -170,7 +168,7 @@ pub(super) fn hits(facts: &Facts, out: &mut Findings<'_>) {
     // There are too few recent gets to judge the hit ratio. Fall back to the totals since startup only if the server
     // cannot report recent counts.
     if !has_recent && facts.period_s >= HISTORY_S_MIN {
-        return report! { out, Fine; "few gets now; {share} % of {gets} keys were found {when}" };
+        return report! { out, Fine; "too few recent gets to judge; the hit ratio is {share} % over {gets} gets {when}" };
     }
     if let Some(key) = &facts.stampede {
         let (seen, fix) = stampede(key);
@@ -179,17 +177,17 @@ pub(super) fn hits(facts: &Facts, out: &mut Findings<'_>) {
     let severity = match share {
         0..50 => Warning,
         50..80 => Note,
-        _ => return report! { out, Fine; "{share} % of {gets} keys were found {when}" },
+        _ => return report! { out, Fine; "the hit ratio is {share} % over {gets} gets {when}" },
     };
     let (cause, fix) = miss_cause(facts);
-    let seen = format!("{share} % of {gets} keys were found {when}: {cause}");
+    let seen = format!("the hit ratio is {share} % over {gets} gets {when}: {cause}");
     out.add(severity, seen, meaning, fix);
 }
 
 pub(super) fn waiting(facts: &Facts, out: &mut Findings<'_>) {
     let prefixes = facts.wait_futile_prefixes;
     if prefixes > 0 {
-        report! { out, Note; "--wait has no effect for {prefixes} of its prefixes"; "most of their missing values are not stored in time, so \
-        all clients compute them"; "raise the time of --wait above that of the computation, or remove prefixes whose misses are normal" }
+        report! { out, Note; "--wait has no effect for {prefixes} of its prefixes"; "most waits time out before the value is stored, so \
+        every client computes it anyway"; "set the --wait timeout longer than it takes to compute a value, or remove prefixes for which misses are normal" }
     }
 }

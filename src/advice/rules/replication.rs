@@ -22,45 +22,45 @@ pub(super) fn copies(facts: &Facts, out: &mut Findings<'_>) {
         .filter(is_late)
         .max_by_key(|node| node.state);
     if let Some(misplaced) = &copies.misplaced {
-        report! { out, Warning; "keys are not on the nodes that --copies {misplaced} expects";
-        "clients would not find the copies, so the items of a lost node are misses";
-        "`larder cluster clean --dry-run` shows how clients place keys: name them in --copies on all nodes" }
+        report! { out, Warning; "clients do not use the hashing scheme that --copies {misplaced} names";
+        "replicas are not on the nodes that clients fail over to, so a node failure would cause misses";
+        "run `larder cluster clean --dry-run` to detect the clients' hashing scheme, and set it in --copies on all nodes" }
     } else if copies.nodes.is_empty() {
-        report! { out, Note; "this node is on no list with others"; "--copies has no effect";
+        report! { out, Note; "this node has no peers in its node list"; "--copies has no effect";
         "add nodes with `larder cluster join`, and check --advertise" }
     } else if copies
         .nodes
         .iter()
         .all(|node| node.state == Some(CopyState::Unproven))
     {
-        report! { out, Note; "no copies yet: clients have changed fewer than {PROOF_KEY_COUNT} keys of {rules} on any node";
-        "copies begin when requests have shown that the client is the right one";
-        "if applications are active, compare the prefix with `larder keys`" }
+        report! { out, Note; "replication has not started: no node has seen writes to {PROOF_KEY_COUNT} keys that match {rules}";
+        "replication starts once enough writes have confirmed the configured hashing scheme";
+        "if your application is running, check the prefix against the output of `larder keys`" }
     }
     if let Some(node) = worst {
         behind(node, out);
     }
     if copies.skipped > 0 {
         let skipped = count(copies.skipped);
-        report! { out, Note; "{skipped} values were not copied"; "values above 1 MiB and values on flash have no second copy";
-        "keep them smaller, or below ext_item_size" }
+        report! { out, Note; "{skipped} values were not replicated"; "values larger than 1 MiB and values on flash have no replica";
+        "keep values under 1 MiB, and under ext_item_size if you use flash" }
     }
     if out.findings.len() == findings_before {
-        report! { out, Fine; "{rules} has second copies" }
+        report! { out, Fine; "replication is healthy for {rules}" }
     }
 }
 
 fn behind(node: &ReplicationPeerMetrics, out: &mut Findings<'_>) {
     let (name, time) = (&node.name, duration_words(node.behind_s));
-    let meaning = "if one of the two nodes is lost, its items are misses or old values";
+    let meaning = "if either node fails, clients get misses or stale values for its keys";
     match node.state {
         Some(CopyState::Paused) => {
-            report! { out, Warning; "a node change has paused copies for {time}"; "the items of a lost node are misses";
-            "if `larder cluster join`, `leave` or `replace` was interrupted, repeat it, or run `larder cluster clean`" }
+            report! { out, Warning; "replication has been paused for {time} by rebalancing"; "if a node fails, its keys are misses";
+            "if `larder cluster join`, `leave` or `replace` was interrupted, run it again, or run `larder cluster clean`" }
         }
         Some(CopyState::OtherSettings) => {
-            report! { out, Warning; "{name} has had other settings for {time}"; "keys that it shares have no second copy";
-            "give all nodes the same --copies, the same node list, and a version of larderd with copies" }
+            report! { out, Warning; "the replication settings of {name} have differed from this node's for {time}"; "keys are not replicated between the two nodes";
+            "give all nodes the same --copies, the same node list, and a version of larderd that supports replication" }
         }
         _ => {
             let waiting = count(node.waiting);
@@ -68,8 +68,8 @@ fn behind(node: &ReplicationPeerMetrics, out: &mut Findings<'_>) {
                 .error
                 .as_ref()
                 .map_or(String::new(), |error| format!(": {error}"));
-            report! { out, Warning; "copies with {name} are {time} behind, {waiting} changes wait{cause}"; meaning;
-            "`larder cluster nodes` shows the node. If it is down, start it or a new host with its name: it takes its items back" }
+            report! { out, Warning; "replication lag with {name} is {time}, with {waiting} changes pending{cause}"; meaning;
+            "check the peer with `larder cluster nodes`. If it is down, restart it or start a new host under its name; it resyncs automatically" }
         }
     }
 }

@@ -13,13 +13,13 @@ pub(super) fn access(facts: &Facts, out: &mut Findings<'_>) {
     match (settings.login, settings.tls) {
         (false, tls) => {
             let tls = if tls { "" } else { ", with -Z for TLS" };
-            report! { out, Critical; "{address} can be used without a login";
-            "every host that reaches the port can read, change and delete all items";
-            format!("listen on a private address (-l), or require a login (-Y FILE{tls}); not needed if a firewall already restricts access") }
+            report! { out, Critical; "{address} is accessible without authentication";
+            "anyone who can reach the port can read, change and delete all items";
+            format!("listen on a private address (-l), or require authentication (-Y FILE{tls}); not needed if a firewall already restricts access") }
         }
-        (true, false) => report! { out, Warning; "{address} has a login but no TLS";
+        (true, false) => report! { out, Warning; "{address} requires authentication but not TLS";
         "passwords and items cross the network unencrypted"; "enable TLS: -Z -o ssl_chain_cert=FILE,ssl_key=FILE" },
-        (true, true) => report! { out, Fine; "{address} has a login and TLS" },
+        (true, true) => report! { out, Fine; "{address} requires authentication and TLS" },
     }
 }
 
@@ -28,7 +28,7 @@ pub(super) fn udp(facts: &Facts, out: &mut Findings<'_>) {
     let port = settings.public_udp_port;
     if port > 0 {
         report! { out, Critical; "UDP port {port} is open to other hosts";
-        "senders of UDP can be forged: such ports amplify attacks on other hosts"; "disable UDP: -U 0" }
+        "UDP source addresses can be spoofed, so the port can be abused for amplification attacks"; "disable UDP: -U 0" }
     }
 }
 
@@ -36,7 +36,7 @@ pub(super) fn threads(facts: &Facts, out: &mut Findings<'_>) {
     let (threads, process) = (facts.threads, facts.process.clone().unwrap_or_default());
     let cores = process.host_cores;
     if cores > 0 && threads > 2 * cores {
-        report! { out, Note; "{threads} threads on {cores} cores"; "more threads than cores do not add speed"; format!("-t {cores}") }
+        report! { out, Note; "{threads} threads on {cores} cores"; "having more threads than cores does not increase throughput"; format!("set -t {cores}") }
     }
 }
 
@@ -46,13 +46,13 @@ pub(super) fn settings(facts: &Facts, out: &mut Findings<'_>) {
     };
     // If values are being refused, the `stores` check already reports this.
     if !settings.eviction && facts.store_no_memory.recent == 0 {
-        report! { out, Note; "evictions are disabled (-M)"; "a full daemon refuses to store"; "remove -M unless clients expect such errors" }
+        report! { out, Note; "evictions are disabled (-M)"; "once the cache is full, writes fail with an out-of-memory error"; "remove -M unless clients expect such errors" }
     }
     if !settings.lru_threads {
         report! { out, Note; "the LRU crawler or the LRU maintainer is disabled";
         "expired items use memory until they are next requested"; "remove -o no_lru_crawler,no_lru_maintainer" }
     }
     if settings.flush_all && settings.public_address.is_some() {
-        report! { out, Note; "every client can delete all items with flush_all"; "one mistake empties the cache"; "disable the command: -F" }
+        report! { out, Note; "any client can delete all items with flush_all"; "one mistake empties the cache"; "disable the command: -F" }
     }
 }

@@ -35,21 +35,21 @@ pub(super) fn slabs(facts: &Facts, out: &mut Findings<'_>) {
         );
         if rounding >= worth && rounding * 10 >= used {
             let (share, size) = (percent(rounding, used), mib(rounding));
-            report! { out, Note; "items of class {id} leave {share} % of their chunks empty, {size}";
+            report! { out, Note; "class {id} wastes {share} % of its used chunks on padding ({size})";
             "this memory cannot hold other items"; better_sizes(class, facts.settings.as_ref()) }
         }
     }
     if !is_pressed {
-        report! { out, Fine; "nothing has been evicted or refused: memory is not short, and {in_use} % of the pages in use hold items" }
+        report! { out, Fine; "nothing has been evicted or refused: memory is not short, and items fill {in_use} % of the pages in use" }
     } else if out.findings.len() == findings_before {
-        report! { out, Fine; "nothing to gain: {in_use} % of the pages in use hold items" }
+        report! { out, Fine; "nothing to gain: items fill {in_use} % of the pages in use" }
     }
     let moved = facts.slabs_moved;
     // Many slab pages move between classes while a new cache fills up, so report this only after the warm-up.
     if moved > facts.uptime_s && facts.uptime_s >= SETTLED_AFTER_S {
         let moved = count(moved);
-        report! { out, Note; "{moved} pages moved between classes, more than one a second"; "the sizes of values change all the time";
-        "keep values of very different sizes in separate daemons" }
+        report! { out, Note; "{moved} pages moved between classes, more than one per second"; "the distribution of value sizes keeps changing";
+        "keep values of very different sizes on separate servers" }
     }
 }
 
@@ -63,15 +63,15 @@ fn idle_memory(
     let meaning = "other classes evict items while this memory is unused";
     match settings {
         Some(settings) if !settings.slab_reassign => {
-            report! { out, Warning; "class {id} holds {free} of its {memory} in chunks without an item"; meaning;
-            "set -o slab_reassign,slab_automove=1 to let pages move" }
+            report! { out, Warning; "class {id} holds {free} of its {memory} in free chunks"; meaning;
+            "set -o slab_reassign,slab_automove=1 so that pages can move between classes" }
         }
         Some(settings) if !settings.slab_automove => {
-            report! { out, Warning; "class {id} holds {free} of its {memory} in chunks without an item"; meaning;
+            report! { out, Warning; "class {id} holds {free} of its {memory} in free chunks"; meaning;
             format!("send `slabs automove 1`, or `slabs reassign {id} 0` to move one page") }
         }
         _ => {
-            report! { out, Note; "class {id} holds {free} of its {memory} in chunks without an item"; meaning;
+            report! { out, Note; "class {id} holds {free} of its {memory} in free chunks"; meaning;
             "nothing: its pages move to other classes automatically" }
         }
     }
@@ -81,7 +81,7 @@ fn idle_memory(
 fn better_sizes(class: &SlabClassMetrics, settings: Option<&ServerSettings>) -> String {
     let mean = (class.requested_bytes / class.items.max(1)).next_multiple_of(8);
     let room = class.chunk_size;
-    let items = format!("they have {mean} bytes on average, and room for {room}");
+    let items = format!("the items average {mean} bytes in chunks of {room}");
     match settings {
         Some(settings) if settings.slab_sizes => {
             format!("{items}; add {mean} to -o slab_sizes")
@@ -89,9 +89,9 @@ fn better_sizes(class: &SlabClassMetrics, settings: Option<&ServerSettings>) -> 
         Some(settings) if settings.growth_factor > GROWTH_FACTOR_MIN => {
             let factor = (1.0 + (settings.growth_factor - 1.0) / 2.0).max(GROWTH_FACTOR_MIN);
             format!(
-                "{items}; -f {factor:.2} makes finer classes, or -o slab_sizes with one of {mean}"
+                "{items}; use -f {factor:.2} for finer classes, or -o slab_sizes with a class of {mean}"
             )
         }
-        _ => format!("{items}; use -o slab_sizes with one of {mean}"),
+        _ => format!("{items}; use -o slab_sizes with a class of {mean}"),
     }
 }

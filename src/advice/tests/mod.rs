@@ -97,7 +97,7 @@ fn connections_are_limited_by_files_or_by_the_setting() {
     facts.process = files(99);
     assert_eq!(worst(&facts, "files"), Some(Warning));
     change_settings(&mut facts, |all| all.idle_timeout_s = 60);
-    let expected = "set LimitNOFILE=256 in the unit, or ulimit -n 256";
+    let expected = "set LimitNOFILE=256 in the systemd unit, or use ulimit -n 256";
     assert_eq!(advice(&facts, "connections"), expected);
 }
 
@@ -144,12 +144,12 @@ fn no_two_findings_ask_for_more_and_for_less_memory() {
     facts.process.as_mut().unwrap().host_available = 500 << 20;
     all_advise(&facts, "raise -m: this host has room for 1,474 MiB");
     facts.process.as_mut().unwrap().host_available = 50 << 20;
-    all_advise(&facts, "add nodes, or memory to this host");
+    all_advise(&facts, "add nodes, or add memory to this host");
     for short in [process(1 << 30, 0), process(2 << 30, 1 << 20)] {
         facts.process = short;
         assert_eq!(worst(&facts, "memory"), Some(Warning));
         assert!(advice(&facts, "memory").starts_with("lower -m"));
-        all_advise(&facts, "add nodes, or memory to this host");
+        all_advise(&facts, "add nodes, or add memory to this host");
     }
 }
 
@@ -253,15 +253,15 @@ fn misses_have_the_cause_that_left_a_trace() {
         assert!(found.advice.contains(fix), "{fix}: {}", found.advice);
     };
     // Add the causes in order of increasing priority, so that each one overrides the previous ones.
-    expect(&facts, "no restart, flush", "times to live");
+    expect(&facts, "no restart, flush", "check that TTLs");
     facts.missing_prefix = Some(PrefixTraffic {
         prefix: "v2".to_owned(),
         miss_percent: 98.0,
         hit_percent: 0.0,
     });
-    expect(&facts, "begin with `v2`", "times to live");
+    expect(&facts, "for the prefix `v2`", "check that TTLs");
     facts.get_expired = recent(5000);
-    expect(&facts, "50 % of the misses are expired", "--grace");
+    expect(&facts, "50 % of the misses are for expired", "--grace");
     facts.evictions = recent(5000);
     facts.sizes = sizes([10.0, 20.0, 30.0]);
     expect(&facts, "evicted items: 5,000", "raise -m");
@@ -272,7 +272,7 @@ fn misses_have_the_cause_that_left_a_trace() {
         ..HitRatioDrop::default()
     };
     facts.hit_fall = Some(fall);
-    let expected = "98 % of the misses are keys that begin with `v2`, which has no hits";
+    let expected = "98 % of the misses are for the prefix `v2`, which has no hits";
     expect(&facts, expected, "a deploy");
     facts.flushes = EventCounts {
         recent: 10,
@@ -287,7 +287,7 @@ fn misses_have_the_cause_that_left_a_trace() {
     (facts.flushes.recent, facts.flushes.last_s) = (10, Some(2));
     facts.flushes.client = Some("192.0.2.7:5".to_owned());
     let expected =
-        "10 times flush_all in the last 5 minutes, the last 2 seconds ago by 192.0.2.7:5";
+        "10 flush_all commands in the last 5 minutes, most recently 2 seconds ago from 192.0.2.7:5";
     expect(&facts, expected, "-F");
     facts.uptime_s = 60;
     expect(&facts, expected, "-F");
@@ -338,11 +338,11 @@ fn the_last_minutes_count_and_totals_are_an_addition() {
         assert_eq!(worst(&facts, rule), Some(severity), "{rule}");
     }
     let seen = |facts: &Facts| find(facts, "connections").expect("a finding").seen;
-    let expected = "connections above the limit of 100: 34 in all, the last 3 days ago";
+    let expected = "connections refused at the limit of 100: 34 in total, most recently 3 days ago";
     assert_eq!(seen(&facts), expected);
     facts.connections_refused.recent = 2;
     assert_eq!(worst(&facts, "connections"), Some(Warning));
-    let expected = "connections above the limit of 100: 2 in the last 5 minutes, 34 in all";
+    let expected = "connections refused at the limit of 100: 2 in the last 5 minutes, 34 in total";
     assert_eq!(seen(&facts), expected);
 }
 
@@ -359,7 +359,7 @@ fn a_fall_of_the_hit_ratio_is_the_first_finding() {
             ..HitRatioDrop::default()
         });
         assert_eq!(worst(&facts, "hits"), Some(severity));
-        let expected = format!("hits fell from 99 % to {now} % 3 minutes ago");
+        let expected = format!("the hit ratio fell from 99 % to {now} % 3 minutes ago");
         let found = find(&facts, "hits").expect("a finding");
         assert!(found.seen.starts_with(&expected), "{}", found.seen);
     }
@@ -544,10 +544,10 @@ fn memory_without_items_is_reported_when_memory_is_short() {
     let mut calm = class(10, 9, 30);
     calm.classes[0].evicted = 0;
     assert!(seen(&calm).starts_with("nothing has been evicted or refused"));
-    let expected = "nothing to gain: 95 % of the pages in use hold items";
+    let expected = "nothing to gain: items fill 95 % of the pages in use";
     assert_eq!(seen(&class(60, 2, 1)), expected);
     let mut idle = class(30, 1, 30);
-    assert!(seen(&idle).starts_with("class 8 holds 30.0 MiB of its 61.0 MiB in chunks without"));
+    assert!(seen(&idle).starts_with("class 8 holds 30.0 MiB of its 61.0 MiB in free chunks"));
     assert_eq!(worst(&idle, "slabs"), Some(Note));
     change_settings(&mut idle, |all| all.slab_automove = false);
     assert_eq!(worst(&idle, "slabs"), Some(Warning));
@@ -560,9 +560,9 @@ fn memory_without_items_is_reported_when_memory_is_short() {
 fn finer_classes_are_advised_by_the_option_in_use() {
     let mut loose = class(50, 10, 1);
     let finding = find(&loose, "slabs").expect("a finding");
-    let expected = "items of class 8 leave 16 % of their chunks empty, 10.0 MiB";
+    let expected = "class 8 wastes 16 % of its used chunks on padding (10.0 MiB)";
     assert_eq!(finding.seen, expected);
-    for expected in ["-f 1.12", "-o slab_sizes with one of 408"] {
+    for expected in ["-f 1.12", "-o slab_sizes with a class of 408"] {
         assert!(finding.advice.contains(expected), "{}", finding.advice);
     }
     change_settings(&mut loose, |all| all.growth_factor = 1.08);

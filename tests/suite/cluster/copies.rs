@@ -467,10 +467,15 @@ fn a_lost_node_and_one_without_copies_are_reported() {
     );
     assert_eq!(cluster.servers[0].connect().stat("curr_items"), 200);
     let metric = "larder_copies_behind_seconds";
-    await_report(&cluster.servers[0], "behind, 1 changes wait", metric, 5.0);
+    await_report(&cluster.servers[0], ", with 1 changes pending", metric, 5.0);
     cluster.flags.clear();
     cluster.start(1);
-    await_report(&cluster.servers[0], "has had other settings", metric, 5.0);
+    await_report(
+        &cluster.servers[0],
+        "have differed from this node",
+        metric,
+        5.0,
+    );
     let [with, without] = [0, 1].map(|index| thread_count(cluster.servers[index].pid()));
     assert_eq!(with - without, 2);
     assert_eq!(cluster.servers[1].connect().stat("curr_items"), 0);
@@ -482,10 +487,13 @@ fn a_wrong_client_name_is_reported_and_deletes_nothing() {
     let keys = cluster.fill("1");
     let (first, finding) = (
         &cluster.servers[0],
-        "not on the nodes that --copies s:=libmemcached expects",
+        "do not use the hashing scheme that --copies s:=libmemcached names",
     );
     await_report(first, finding, "larder_copies_misplaced_rules", 0.0);
-    assert!(larder_ok(&name(first), &["cluster", "nodes"]).contains("Clients look elsewhere"));
+    assert!(
+        larder_ok(&name(first), &["cluster", "nodes"])
+            .contains("Clients do not use the hashing scheme")
+    );
     cluster.await_states("unproven");
     assert_eq!(first.connect().stat("curr_items"), keys.len() as u64);
 }

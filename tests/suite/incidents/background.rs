@@ -17,7 +17,7 @@ fn a_certificate_that_expires() {
     let words = [
         "the TLS certificate expired",
         "ago",
-        "replace the file",
+        "replace the certificate file",
         "SIGHUP",
     ];
     site.expect_cause(&words, |_| ());

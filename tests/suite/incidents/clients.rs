@@ -17,15 +17,15 @@ fn the_connection_limit() {
         client.expect("ERROR Too many open connections\r\n");
     }
     let words = [
-        "30 of 30 connections, most from 127.0.0.1; refused: ",
+        "30 of 30 connections, mostly from 127.0.0.1; refused: ",
         "larder clients kill 127.0.0.1",
         "-c",
     ];
     site.expect_cause(&words, Site::pass_ten_seconds);
     drop(crowd);
     let words = [
-        "connections above the limit of 30: ",
-        "most from 127.0.0.1",
+        "connections refused at the limit of 30: ",
+        "mostly from 127.0.0.1",
         "-c",
     ];
     site.expect_cause(&words, Site::pass_ten_seconds);
@@ -95,8 +95,8 @@ fn a_wrong_password() {
     site.login = &[("LARDER_USER", "app"), ("LARDER_PASSWORD", "new-password")];
     site.pass_good_time();
     let words = [
-        "failed logins:",
-        "the last one from 127.0.0.1 user=",
+        "authentication failures:",
+        "the latest from 127.0.0.1 user=",
         "password",
     ];
     site.expect_cause(&words, |site| {

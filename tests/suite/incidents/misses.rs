@@ -19,9 +19,9 @@ fn request_and_store(client: &mut Client, keys: impl Iterator<Item = String>) {
 #[test]
 fn a_deploy_with_a_new_key_prefix() {
     let words = [
-        "hits fell from 100 % to 0 %",
+        "the hit ratio fell from 100 % to 0 %",
         "seconds ago",
-        "begin with",
+        "for the prefix",
         "v2",
         "deploy",
     ];
@@ -31,7 +31,7 @@ fn a_deploy_with_a_new_key_prefix() {
 /// Both versions share the prefix `shop`, whose subtotal must not be taken for the cause.
 #[test]
 fn a_deploy_with_a_new_version_behind_a_common_prefix() {
-    let words = ["100 % of the misses are keys that begin with", "shop:v2"];
+    let words = ["100 % of the misses are for the prefix", "shop:v2"];
     let mut site = Site::start_with_good_past(&[]);
     // Afterwards, the samples of the hot keys have only the new prefix.
     for _ in 0..6 {
@@ -45,9 +45,9 @@ fn a_client_that_sends_flush_all_again_and_again() {
     let mut site = Site::start_with_good_past(&[]);
     let mut script = site.server.connect();
     let words = [
-        "hits fell from 100 % to 0 %",
-        "times flush_all",
-        "by 127.0.0.1:",
+        "the hit ratio fell from 100 % to 0 %",
+        "flush_all commands",
+        "ago from 127.0.0.1:",
         "-F",
     ];
     site.expect_cause(&words, |site| {
@@ -85,11 +85,14 @@ fn many_clients_that_compute_a_popular_page_when_it_expires() {
 fn too_little_memory() {
     let mut site = Site::start_with_good_past(&["-m", "8"]);
     let mut client = site.server.connect();
-    site.expect_cause(&["hits fell from 100 %", "evicted", "raise -m"], |site| {
-        // 12 MiB.
-        request_and_store(&mut client, (0..1500).map(|number| format!("new:{number}")));
-        site.request_pages("page");
-    });
+    site.expect_cause(
+        &["the hit ratio fell from 100 %", "evicted", "raise -m"],
+        |site| {
+            // 12 MiB.
+            request_and_store(&mut client, (0..1500).map(|number| format!("new:{number}")));
+            site.request_pages("page");
+        },
+    );
 }
 
 #[test]
@@ -97,7 +100,11 @@ fn a_crawler_that_reads_each_key_once() {
     let mut site = Site::start_with_good_past(&["-m", "8"]);
     let mut crawler = site.server.connect();
     let mut round = 0;
-    let words = ["hits fell from 100 %", "from 127.0.0.1:", "crawler"];
+    let words = [
+        "the hit ratio fell from 100 %",
+        "from 127.0.0.1:",
+        "crawler",
+    ];
     let text = site.expect_cause(&words, |site| {
         round += 1;
         let keys = (0..1500).map(|number| format!("page:{round}-{number}"));

@@ -1,5 +1,5 @@
-//! Incidents on a server with a long good past: the first finding names the cause and the cure. `debugtime` moves the
-//! clock of the server.
+//! Incidents on a server with a long healthy history: the first diagnosis must name the cause and the fix.
+//! `debugtime` moves the clock of the server.
 
 mod background;
 mod clients;
@@ -142,7 +142,7 @@ impl Site {
 
 /// The machine of the tests may be slow.
 fn is_latency(finding: &str) -> bool {
-    finding.contains("one get in a hundred takes")
+    finding.contains("get p99 latency is")
 }
 
 /// Rows of a table of the page, each as one text.
