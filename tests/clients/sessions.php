@@ -1,5 +1,5 @@
 <?php
-// Sessions of PHP with its default settings. tests/suite/cluster/copies.rs describes arguments, input and output.
+// Sessions of PHP with its default settings. tests/suite/cluster/replication.rs describes arguments, input and output.
 declare(strict_types=1);
 
 ini_set("session.save_handler", "memcached");

@@ -1,6 +1,6 @@
 """Sessions with pymemcache or pylibmc, and the settings of docs/discovery.md.
 
-tests/suite/cluster/copies.rs describes arguments, input and output. The first argument names the library.
+tests/suite/cluster/replication.rs describes arguments, input and output. The first argument names the library.
 """
 
 import os

@@ -1,4 +1,4 @@
-# Sessions with dalli and its default settings. tests/suite/cluster/copies.rs describes arguments, input and output.
+# Sessions with dalli and its default settings. tests/suite/cluster/replication.rs describes arguments, input and output.
 require "dalli"
 require "logger"
 

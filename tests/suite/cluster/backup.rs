@@ -9,7 +9,7 @@ use std::thread;
 use larder::cluster::placement::Client as Rules;
 use rustix::process::Signal;
 
-use super::moving::{cluster, fill, name, node};
+use super::rebalance::{cluster, fill, name, node};
 use crate::support::cli::{command, larder, larder_json, larder_ok};
 use crate::support::packet::{Packet, Reply, opcode};
 use crate::support::process::Running;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::copies::Sessions;
-use super::moving::name;
+use super::rebalance::name;
+use super::replication::Sessions;
 use super::sampling::sampled_json;
 use crate::support::cli::{larder_json, larder_ok};
 use crate::support::third_party::{needs, python};

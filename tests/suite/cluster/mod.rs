@@ -2,17 +2,17 @@
 
 mod application;
 mod backup;
-mod copies;
 mod etcd;
 mod etcd_access;
 mod file;
 mod fleet;
+mod hashing;
 mod host_names;
-mod moving;
-mod moving_failures;
-mod moving_items;
-mod moving_safety;
-mod placement;
+mod rebalance;
+mod rebalance_failures;
+mod rebalance_items;
+mod rebalance_safety;
+mod replication;
 mod sampling;
 
 use std::net::Ipv4Addr;

@@ -1,4 +1,4 @@
-//! `larder` login: SCRAM where possible, and no cleartext password over a network.
+//! Authentication of `larder`: SCRAM where possible, and no cleartext password over a network.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! `--wait`: two clients compute a missing value, and the others wait until it is stored.
+//! Stampede protection with `--wait`: two clients compute a missing value, and the others wait until it is stored.
 
 use std::net::{SocketAddr, UdpSocket};
 
@@ -212,7 +212,7 @@ fn a_reload_changes_the_prefixes() {
 fn computations(flags: &[&str], words: &[&str]) -> usize {
     let server = Server::start(&[&["-t", "2"], flags].concat());
     let port = server.address().port().to_string();
-    let script = root().join("tests/clients/waiting.py");
+    let script = root().join("tests/clients/coalescing.py");
     let (code, text) = run(python().arg(&script).arg(&port).args(words), "");
     assert_eq!(code, Some(0), "{words:?}: {text}");
     let count = text.trim().strip_prefix("computations: ");

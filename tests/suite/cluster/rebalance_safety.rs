@@ -1,5 +1,5 @@
-//! Node changes keep what clients write meanwhile, and bring back no old values: with two node lists at once, few
-//! requests, two operators, other clocks, wrong names of clients.
+//! Rebalancing keeps concurrent writes and never brings back stale values, even with two node lists in use, little
+//! traffic, two operators, skewed clocks, or the wrong hashing scheme.
 
 use std::net::SocketAddr;
 
@@ -8,7 +8,7 @@ use larder::cluster::{Node, NodeList};
 use rustix::process::Signal;
 
 use super::application::Application;
-use super::moving::{
+use super::rebalance::{
     RunningChange, await_items, await_nodes, cluster, connect, count, fill, name, node, owner,
 };
 use super::sampling::sampled_fails;

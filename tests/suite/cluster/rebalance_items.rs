@@ -1,4 +1,4 @@
-//! What node changes move, refuse and delete: properties of items, servers with limits, sources of the list.
+//! What rebalancing migrates, refuses and deletes: item metadata, servers with limits, and node list sources.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use super::application::Application;
 use super::fleet::Fleet;
-use super::moving::{
+use super::rebalance::{
     RunningChange, await_nodes, change, cluster, connect, count, fill, name, node, owner,
 };
 use super::sampling::{sampled, sampled_json, sampled_ok};

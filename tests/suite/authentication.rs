@@ -1,5 +1,5 @@
-//! Login: third-party clients, timeouts, password checks, and a matrix of modes, protocols and
-//! transports that must never serve data without the required login.
+//! Authentication: third-party clients, timeouts, password checks, and a matrix of modes, protocols and
+//! transports that must never serve data without the required authentication.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::unix::fs::PermissionsExt;

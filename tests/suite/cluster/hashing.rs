@@ -6,7 +6,7 @@ use std::time::Duration;
 use larder::cluster::placement::Client as Rules;
 use rustix::process::Signal;
 
-use super::moving::{RunningChange, cluster, name, node, owner};
+use super::rebalance::{RunningChange, cluster, name, node, owner};
 use super::sampling::{lacks_requests, sampled_fails, sampled_json, sampled_ok};
 use crate::support::cli::{larder, larder_json, larder_ok};
 use crate::support::process::wait_until;

@@ -1,4 +1,4 @@
-//! Problems that the log reports without a question: critical findings of the health rules, and failed logins.
+//! Problems that the server logs by itself: critical diagnoses of the health checks, and authentication failures.
 
 use crate::support::packet::Packet;
 use crate::support::process::wait_until;

@@ -1,4 +1,4 @@
-//! Second copies (`--copies`): real nodes that are killed, hang and restart, and real clients.
+//! Replication (`--copies`): real nodes that are killed, hang and restart, and real clients.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -7,7 +7,7 @@ use larder::cluster::placement::Client as Rules;
 use rustix::process::Signal;
 
 use super::application::Application;
-use super::moving::{change, connect, name, node, owner};
+use super::rebalance::{change, connect, name, node, owner};
 use crate::admin::{admin_address, get, scrape};
 use crate::support::authority::Authority;
 use crate::support::cli::{larder, larder_fails, larder_json, larder_ok};

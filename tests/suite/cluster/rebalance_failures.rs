@@ -1,10 +1,10 @@
-//! Node changes that are interrupted, or lose a node.
+//! Rebalancing that is interrupted, or during which a node fails.
 
 use larder::cluster::placement::Client as Rules;
 use rustix::process::Signal;
 
 use super::application::Application;
-use super::moving::{
+use super::rebalance::{
     REFRESH, RunningChange, await_items, await_nodes, check, cluster, count, fill, name, node,
     start_join,
 };
@@ -112,7 +112,7 @@ fn a_second_change_at_the_same_time_is_refused() {
 #[track_caller]
 fn repeat_without(lost: usize, is_published: bool) {
     let mut servers = vec![Server::start(&["-m", "64"]), Server::start(&["-m", "64"])];
-    super::moving::connect(&servers);
+    super::rebalance::connect(&servers);
     servers.push(Server::start(&["-m", "64"]));
     let keys = fill(Rules::Ketama, &[&servers[0], &servers[1]], "key", 3000);
     let first = name(&servers[0]);
