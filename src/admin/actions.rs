@@ -49,7 +49,8 @@ pub(super) fn cache_memlimit(state: &AdminState, request: &HttpRequest<'_>) -> A
 pub(super) fn client_kill(state: &AdminState, request: &HttpRequest<'_>) -> ActionResult {
     let client = request.parameter("client").unwrap_or_default();
     let server = &state.shared.server;
-    let (mut count, mut next) = (0, Some(CURSOR_START));
+    let mut count = 0;
+    let mut next = Some(CURSOR_START);
     while let Some(after) = next {
         let killed = server.kill(client, after).ok_or((
             HttpStatus::BadRequest,

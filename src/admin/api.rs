@@ -213,9 +213,8 @@ pub(super) fn clients(state: &AdminState, now: Now, after: u64, limit: usize) ->
     let mut all = object(&[("", "clients", "id")], |out| {
         clients.iter().for_each(|client| client.client(out));
     });
-    let last = clients
-        .last()
-        .filter(|_| chosen.matching > clients.len() as u64);
+    let has_next_page = chosen.matching > clients.len() as u64;
+    let last = if has_next_page { clients.last() } else { None };
     all["connected"] = chosen.connected.into();
     all["next"] = last.map(|client| client.id).into();
     all

@@ -212,7 +212,8 @@ fn load(path: &Path) -> Result<TokenHash, String> {
         .map_err(|error| wrong(format!("cannot be read: {error}")))?;
     let token = line.trim_ascii();
     if !ADMIN_TOKEN_SIZE.contains(&token.len()) || !token.iter().all(u8::is_ascii_graphic) {
-        let (low, high) = (ADMIN_TOKEN_SIZE.start(), ADMIN_TOKEN_SIZE.end());
+        let low = ADMIN_TOKEN_SIZE.start();
+        let high = ADMIN_TOKEN_SIZE.end();
         return Err(wrong(format!(
             "the first line must be a token of {low} to {high} characters without spaces, as from `openssl rand -hex 32`"
         )));

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use super::http::{self, HttpRequest, Method, Response};
+use super::http::{self, HttpRequest, Method, Persistence, Response};
 use crate::limits::{ADMIN_HEAD_SIZE_MAX, ADMIN_KEEP_ALIVE_S, ADMIN_REQUEST_TIMEOUT_S};
 use crate::net::socket::{Received, Sent};
 use crate::net::stream::Stream;
@@ -50,8 +50,7 @@ impl AdminConnection {
         }
     }
 
-    /// Returns true if the connection has timed out.
-    pub(super) fn is_due(&self, now: Instant) -> bool {
+    pub(super) fn has_timed_out(&self, now: Instant) -> bool {
         let is_idle = self.input.is_empty() && self.output.is_empty() && !self.draining;
         let limit_s = if is_idle {
             ADMIN_KEEP_ALIVE_S
@@ -77,13 +76,18 @@ impl AdminConnection {
             Ok(None) => return self.receive(now),
             Ok(Some((request, size))) => {
                 self.closing = !request.keep_alive;
-                let (is_head, response) = (request.method == Method::Head, answer(&request));
-                response.write(is_head, request.keep_alive, &mut self.output);
+                let response = answer(&request);
+                let persistence = if self.closing {
+                    Persistence::Close
+                } else {
+                    Persistence::KeepAlive
+                };
+                response.write(request.method, persistence, &mut self.output);
                 size
             }
             Err(status) => {
                 self.closing = true;
-                Response::refusal(status).write(false, false, &mut self.output);
+                Response::refusal(status).write(Method::Get, Persistence::Close, &mut self.output);
                 self.input.len()
             }
         };
@@ -202,16 +206,16 @@ mod tests {
     }
 
     #[test]
-    fn the_time_limit_counts_from_the_first_byte_of_a_head() {
+    fn the_timeout_counts_from_the_first_byte_of_a_head() {
         let (mut connection, client, now) = pair();
         let after = |seconds| now + Duration::from_secs(seconds);
-        assert!(!connection.is_due(after(ADMIN_KEEP_ALIVE_S - 1)));
-        assert!(connection.is_due(after(ADMIN_KEEP_ALIVE_S)));
+        assert!(!connection.has_timed_out(after(ADMIN_KEEP_ALIVE_S - 1)));
+        assert!(connection.has_timed_out(after(ADMIN_KEEP_ALIVE_S)));
         client.send(b"G").unwrap();
         assert_eq!(serve(&mut connection, after(20)), ConnectionFate::Wait);
         client.send(b"E").unwrap();
         assert_eq!(serve(&mut connection, after(25)), ConnectionFate::Wait);
-        assert!(!connection.is_due(after(20 + ADMIN_REQUEST_TIMEOUT_S - 1)));
-        assert!(connection.is_due(after(20 + ADMIN_REQUEST_TIMEOUT_S)));
+        assert!(!connection.has_timed_out(after(20 + ADMIN_REQUEST_TIMEOUT_S - 1)));
+        assert!(connection.has_timed_out(after(20 + ADMIN_REQUEST_TIMEOUT_S)));
     }
 }

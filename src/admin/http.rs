@@ -80,6 +80,13 @@ impl HttpStatus {
     }
 }
 
+/// What happens to the connection after a response, as announced in the `Connection` header.
+#[derive(Clone, Copy)]
+pub(super) enum Persistence {
+    KeepAlive,
+    Close,
+}
+
 /// A response without its headers.
 #[derive(Debug, Eq, PartialEq)]
 pub(super) struct Response {
@@ -117,8 +124,11 @@ impl Response {
         Self::text(status, format!("{words}\n"))
     }
 
-    pub(super) fn write(&self, is_head: bool, keep_alive: bool, out: &mut Vec<u8>) {
-        let connection = if keep_alive { "keep-alive" } else { "close" };
+    pub(super) fn write(&self, method: Method, persistence: Persistence, out: &mut Vec<u8>) {
+        let connection = match persistence {
+            Persistence::KeepAlive => "keep-alive",
+            Persistence::Close => "close",
+        };
         let head = format!(
             "HTTP/1.1 {}\r\nContent-Type: {}\r\nContent-Length: {}\r\nConnection: {connection}\r\n\
              Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n\
@@ -131,7 +141,7 @@ impl Response {
             self.status.header(),
         );
         out.extend_from_slice(head.as_bytes());
-        if !is_head {
+        if method != Method::Head {
             out.extend_from_slice(self.body.as_bytes());
         }
     }
@@ -336,9 +346,9 @@ mod tests {
     fn head_responses_have_the_length_but_no_body() {
         let answer = Response::text(HttpStatus::Ok, "seven b");
         let mut whole = Vec::new();
-        answer.write(false, true, &mut whole);
+        answer.write(Method::Get, Persistence::KeepAlive, &mut whole);
         let mut head = Vec::new();
-        answer.write(true, true, &mut head);
+        answer.write(Method::Head, Persistence::KeepAlive, &mut head);
         let text = String::from_utf8(head.clone()).unwrap();
         assert!(text.starts_with("HTTP/1.1 200 OK\r\n"), "{text}");
         assert!(text.contains("\r\nContent-Length: 7\r\n"), "{text}");

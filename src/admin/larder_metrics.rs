@@ -25,7 +25,8 @@ pub(super) fn write(
     daemon: &DaemonReport,
     slabs: &SlabsReport,
 ) {
-    let (shared, now) = (&*state.shared, daemon.now);
+    let shared = &*state.shared;
+    let now = daemon.now;
     series! { page;
         Gauge "larder_build_info" "Version of larderd." { version = VERSION => 1 };
         Gauge "larder_ready" "1 if the daemon is serving clients, 0 during startup and shutdown." = u8::from(state.phase() == Phase::Ready);
@@ -94,7 +95,8 @@ fn durations(page: &mut Page, totals: &Totals) {
             let labels = [command, ("le", le.trim_end_matches('0'))];
             family.series("_bucket", &labels, times.below(doublings));
         }
-        let (count, sum_ns) = (times.count(), times.sum_ns);
+        let count = times.count();
+        let sum_ns = times.sum_ns;
         let sum = format!("{}.{:09}", sum_ns / 1_000_000_000, sum_ns % 1_000_000_000);
         family
             .series("_bucket", &[command, ("le", "+Inf")], count)
@@ -122,7 +124,8 @@ fn memory(page: &mut Page, daemon: &DaemonReport) {
 }
 
 fn evictions(page: &mut Page, daemon: &DaemonReport, slabs: &SlabsReport) {
-    let (store, locks) = (&daemon.store, &daemon.miss_locks);
+    let store = &daemon.store;
+    let locks = &daemon.miss_locks;
     let active = store.evicted_active.min(store.evicted);
     let unfetched = store.evicted_unfetched.min(store.evicted - active);
     series! { page;
@@ -161,7 +164,8 @@ fn sampled(page: &mut Page, shared: &Shared, totals: &Totals, now: Now) {
             of = "key" => share(key), of = "prefix" => share(prefix),
         };
     }
-    let (hits, sets) = (&totals.ttl.hits, &totals.ttl.stores);
+    let hits = &totals.ttl.hits;
+    let sets = &totals.ttl.stores;
     let bands = TtlBucket::ALL;
     series_of_each! { page; "ttl" = band.name(), for band in bands;
         Counter "larder_hits_by_ttl_total" "Hits by remaining TTL, estimated from samples." = hits[band as usize];

@@ -124,7 +124,7 @@ impl BoundAdmin {
             socket,
             address,
             // A unix socket needs no TLS, because it is reachable only from this host.
-            tls: tls.filter(|_| path.is_none()),
+            tls: if path.is_none() { tls } else { None },
             path,
             file,
             auth: auth.map_err(StartError::new)?,
@@ -261,7 +261,7 @@ fn bind_address(address: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(domain, kind, Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;
     socket.bind(&address.into())?;
-    socket.listen(i32::try_from(BACKLOG).unwrap_or(i32::MAX))?;
+    socket.listen(BACKLOG.cast_signed())?;
     Ok(socket)
 }
 

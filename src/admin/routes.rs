@@ -130,7 +130,8 @@ fn keys(call: &Call<'_>, report: fn(&AdminState, Now) -> Value) -> Response {
 }
 
 fn parts(call: &Call<'_>) -> Response {
-    let (state, now) = (call.state, call.now);
+    let state = call.state;
+    let now = call.now;
     let parts = match (
         call.request.parameter("part"),
         call.request.parameter("key"),

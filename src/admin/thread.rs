@@ -62,6 +62,13 @@ pub(super) fn spawn(
     Ok((builder.spawn(move || thread.run())?, waker))
 }
 
+/// Whether the thread has work that no poll event will announce.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Work {
+    Pending,
+    Done,
+}
+
 struct AdminThread {
     poll: Poll,
     listener: Socket,
@@ -90,23 +97,25 @@ impl AdminThread {
                 break;
             }
             let now = Instant::now();
-            has_work = self.accept(now) | self.serve(now);
+            let accepting = self.accept(now);
+            let serving = self.serve(now);
+            has_work = accepting == Work::Pending || serving == Work::Pending;
             self.tick(now);
         }
     }
 
-    /// Accepts new connections. Returns true if more may be waiting.
-    fn accept(&mut self, now: Instant) -> bool {
+    /// Accepts up to [`ACCEPT_COUNT`] new connections.
+    fn accept(&mut self, now: Instant) -> Work {
         for _ in 0..ACCEPT_COUNT {
             match self.listener.accept() {
                 Ok((socket, client)) => self.register(socket, client.as_socket(), now),
                 // The client has left before it was accepted.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 // The backlog is empty, or we are out of file descriptors. The next tick retries.
-                Err(_) => return false,
+                Err(_) => return Work::Done,
             }
         }
-        true
+        Work::Pending
     }
 
     fn register(&mut self, socket: Socket, client: Option<SocketAddr>, now: Instant) {
@@ -144,11 +153,11 @@ impl AdminThread {
         }
     }
 
-    /// Serves each connection once, and closes those that have timed out. Returns true if any connection can make
-    /// progress without a new event.
-    fn serve(&mut self, now: Instant) -> bool {
-        let (state, auth) = (&self.state, &self.auth);
-        let mut has_work = false;
+    /// Serves each connection once, and closes those that have timed out.
+    fn serve(&mut self, now: Instant) -> Work {
+        let state = &self.state;
+        let auth = &self.auth;
+        let mut work = Work::Done;
         self.connections.retain_mut(|connection| {
             let client = connection.client;
             let fate = connection.serve(now, &|request| {
@@ -158,10 +167,12 @@ impl AdminThread {
                 }
                 response
             });
-            has_work |= fate == ConnectionFate::Again;
-            fate != ConnectionFate::Close && !connection.is_due(now)
+            if fate == ConnectionFate::Again {
+                work = Work::Pending;
+            }
+            fate != ConnectionFate::Close && !connection.has_timed_out(now)
         });
-        has_work
+        work
     }
 
     /// Checks once per tick whether any other thread is stuck.
@@ -178,7 +189,8 @@ fn log_change(level: Level, request: &HttpRequest<'_>, client: Option<SocketAddr
     let client = client.map_or_else(|| "unix:".to_owned(), |address| address.to_string());
     // Do not log the query string if it has a `prefix` parameter, because that reveals part of a cache key.
     let is_key = request.parameter("prefix").is_some();
-    let (path, query) = (request.path, if is_key { "" } else { request.query });
+    let path = request.path;
+    let query = if is_key { "" } else { request.query };
     log::log!(
         level,
         "changed through the admin listener  path={path} query={query:?} client={client}"

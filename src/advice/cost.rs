@@ -41,7 +41,9 @@ pub(super) fn cost(fix: &str) -> String {
         .map(|(name, _)| name.as_str())
         .collect();
     // `LimitNOFILE` also needs a restart. It belongs to the systemd unit, so larderd's table of settings lacks it.
-    restart.extend(fix.contains("LimitNOFILE").then_some("LimitNOFILE"));
+    if fix.contains("LimitNOFILE") {
+        restart.push("LimitNOFILE");
+    }
     match restart.as_slice() {
         [] if settings.is_empty() => String::new(),
         [] => "; then `systemctl reload larderd`, which keeps all items".to_owned(),

@@ -261,8 +261,12 @@ impl Facts {
     /// Collects the metrics by calling `stats` for each group. The callback returns an empty report if the server lacks
     /// the group or the user may not read it; the affected metrics are then left unknown.
     pub(crate) fn read<E>(mut stats: impl FnMut(&str) -> Result<Report, E>) -> Result<Self, E> {
-        let (report, settings, larder) = (stats("")?, stats("settings")?, stats("larder")?);
-        let (recent, sizing, cluster) = (stats("recent")?, stats("sizing")?, stats("cluster")?);
+        let report = stats("")?;
+        let settings = stats("settings")?;
+        let larder = stats("larder")?;
+        let recent = stats("recent")?;
+        let sizing = stats("sizing")?;
+        let cluster = stats("cluster")?;
         let classes = classes(&stats("slabs")?, &stats("items")?, &stats("waste")?);
         let general = |name| report.number(name);
         let event = |name: &str| EventCounts {
@@ -275,7 +279,8 @@ impl Facts {
         };
         let decimal = |name| recent.word(name).parse().unwrap_or(0.0);
         let hot = stats("hotkeys")?;
-        let (rejected, pauses) = (event("rejected_connections"), event("listen_disabled_num"));
+        let rejected = event("rejected_connections");
+        let pauses = event("listen_disabled_num");
         let no_memory = event("store_no_memory");
         let class_errors = classes.iter().map(|class| class.out_of_memory).sum();
         Ok(Self {
@@ -391,8 +396,12 @@ fn missing_prefix(hot: &Report) -> Option<PrefixTraffic> {
     let most = prefixes
         .iter()
         .max_by(|a, b| misses(a).total_cmp(&misses(b)))?;
-    let (missed, hits) = (misses(most), most.number("hits_per_s"));
-    let prefix = most.get("prefix").filter(|_| missed > 0.0)?;
+    let missed = misses(most);
+    let hits = most.number("hits_per_s");
+    let prefix = most.get("prefix")?;
+    if missed <= 0.0 {
+        return None;
+    }
     Some(PrefixTraffic {
         prefix: FigureKind::Prefix.text(prefix, 0)?,
         miss_percent: 100.0 * missed / all,
@@ -416,7 +425,9 @@ fn cluster_metrics(report: &Report) -> ClusterMetrics {
 fn replication_metrics(report: &Report) -> Option<ReplicationMetrics> {
     let node = |node: &ReportRow<'_>| {
         let number = |name| node.get(name)?.parse::<u64>().ok();
-        let (name, port, state) = (node.get("name")?, node.get("port")?, node.get("copies")?);
+        let name = node.get("name")?;
+        let port = node.get("port")?;
+        let state = node.get("copies")?;
         Some(ReplicationPeerMetrics {
             name: format!("{name}:{port}"),
             state: CopyState::ALL.into_iter().find(|it| it.name() == state),
@@ -497,10 +508,8 @@ fn classes(slabs: &Report, items: &Report, waste: &Report) -> Vec<SlabClassMetri
         let of_items = |name: &str| items.number(&format!("items:{id}:{name}"));
         let of_waste = |name: &str| waste.word(&format!("{id}:{name}")).parse::<u64>().ok();
         let chunk_size = of_slab("chunk_size");
-        let (used, free) = (
-            chunk_size * of_slab("used_chunks"),
-            chunk_size * of_slab("free_chunks"),
-        );
+        let used = chunk_size * of_slab("used_chunks");
+        let free = chunk_size * of_slab("free_chunks");
         let requested = of_items("mem_requested");
         SlabClassMetrics {
             id,

@@ -99,13 +99,12 @@ impl Findings<'_> {
         meaning: &'static str,
         advice: impl Into<String>,
     ) {
-        let (subject, seen, advice) = (self.subject, seen.into(), advice.into());
         self.findings.push(Finding {
             severity,
-            subject,
-            seen,
+            subject: self.subject,
+            seen: seen.into(),
             meaning,
-            advice,
+            advice: advice.into(),
         });
     }
 }

@@ -155,7 +155,8 @@ impl FigureKind {
         match self {
             Self::Time => number.map(|time| now as f64 - time),
             Self::Multiple => number,
-            _ => number.filter(|_| !self.is_text()),
+            _ if self.is_text() => None,
+            _ => number,
         }
     }
 

@@ -74,7 +74,8 @@ pub(crate) const SLOW_LOG: List = List {
             those of the first request. The setting slow_log_us is the threshold in microseconds; 0 disables the log.",
     empty: "No slow requests.",
     summary: |report, shown| {
-        let (all, threshold_us) = (report.number("slow_turns"), report.number("threshold_us"));
+        let all = report.number("slow_turns");
+        let threshold_us = report.number("threshold_us");
         if threshold_us == 0 {
             return "The slow log is disabled: -o slow_log_us=0.".to_owned();
         }
@@ -111,7 +112,8 @@ pub(crate) const HOT_KEYS: List = List {
     title: "Hot keys",
     empty: "No hot keys.",
     summary: |report, _| {
-        let (one_in, samples) = (report.number("sampled_one_in"), report.number("samples"));
+        let one_in = report.number("sampled_one_in");
+        let samples = report.number("samples");
         let window = duration_s(report.number("window_s"));
         match one_in {
             0 => "Hot keys are disabled: -o hot_key_sample=0.".to_owned(),

@@ -90,7 +90,8 @@ impl List {
             rows: empty_rows.collect(),
         };
         for definition in self.columns.iter().filter(|it| !it.title.is_empty()) {
-            let (name, kind) = (definition.figure, FigureKind::of(definition.figure));
+            let name = definition.figure;
+            let kind = FigureKind::of(definition.figure);
             let is_id = name == self.row;
             let value = |row: &ReportRow<'a>| if is_id { Some(row.id) } else { row.get(name) };
             if !rows.is_empty() && rows.iter().all(|row| value(row).is_none()) {

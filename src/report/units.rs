@@ -86,8 +86,10 @@ pub(crate) fn percent(part: f64, whole: f64) -> Option<String> {
 /// Parses a duration such as `90s`, `5m` or `1h 30m`. `M` is rejected: it would mean months, but users may intend `m`,
 /// since size suffixes accept either case.
 pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
-    let has_month = text.contains('M');
-    humantime::parse_duration(text).ok().filter(|_| !has_month)
+    if text.contains('M') {
+        return None;
+    }
+    humantime::parse_duration(text).ok()
 }
 
 /// Formats a number with three significant digits, in the smallest unit that keeps it below `step`.

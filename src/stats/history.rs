@@ -215,7 +215,8 @@ impl History {
         };
         let elapsed_s = elapsed_ms as f64 / 1000.0;
         let figures = HistoryFigure::ALL.map(|figure| {
-            let (now, before) = (reading[figure as usize], last[figure as usize]);
+            let now = reading[figure as usize];
+            let before = last[figure as usize];
             if figure.is_level() {
                 now as f64
             } else {
@@ -328,7 +329,8 @@ fn group_points<'p>(
     level: Level,
 ) -> Vec<PointGroup> {
     let mut groups = Vec::new();
-    let (mut sums, mut end_unix_s) = (PointSums::default(), None);
+    let mut sums = PointSums::default();
+    let mut end_unix_s = None;
     let mut points = points.rev().peekable();
     while let Some(point) = points.next() {
         let end = *end_unix_s.get_or_insert(point.unix_s);
@@ -365,7 +367,9 @@ fn find_fall(groups: &[PointGroup], now: f64, quarters: usize) -> Option<Change>
     let middle = f64::midpoint(before, now);
     // Find the start of the drop. Going back in time, add up how far each group is below the midpoint of the old and
     // new levels. The drop began where that sum peaks. This method ignores brief recoveries.
-    let (mut sum, mut largest, mut began_unix_s) = (0.0, 0.0, newest.began_unix_s);
+    let mut sum = 0.0;
+    let mut largest = 0.0;
+    let mut began_unix_s = newest.began_unix_s;
     for group in groups {
         sum += middle - group.level;
         if sum > largest {
@@ -496,7 +500,8 @@ mod tests {
     /// Builds a history with 100 gets per second. Each part is a duration in seconds and the hits per second during it.
     fn history_of_hits(parts: &[(u64, u64)]) -> History {
         let mut history = History::default();
-        let (mut second, mut all) = (1000, HistoryReading::default());
+        let mut second = 1000;
+        let mut all = HistoryReading::default();
         let mut readings = vec![(second, all)];
         for &(seconds, hits) in parts {
             for _ in 0..seconds {
@@ -575,7 +580,8 @@ mod tests {
     #[test]
     fn a_rise_of_the_load_has_its_begin() {
         let rise = |parts: &[(u64, u64)]| {
-            let (mut second, mut all) = (1000, HistoryReading::default());
+            let mut second = 1000;
+            let mut all = HistoryReading::default();
             let mut readings = vec![(second, all)];
             for &(seconds, gets) in parts {
                 for _ in 0..seconds {

@@ -145,8 +145,7 @@ impl Set {
         let slot = &mut self.slots[way];
         slot.samples = [0; KeyAccess::ALL.len()];
         slot.value_size = 0;
-        // A name has at most 250 bytes.
-        slot.name_size = u8::try_from(size).unwrap_or(u8::MAX);
+        slot.name_size = u8::try_from(size).expect("KEY_SIZE_MAX fits in a byte");
         slot.name[..size].copy_from_slice(&name[..size]);
         self.prints[way] = print;
         way

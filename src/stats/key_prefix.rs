@@ -119,7 +119,8 @@ mod tests {
 
     /// The counted prefixes of these keys, and the number of keys.
     fn counted(keys: impl Iterator<Item = String>) -> (HashMap<Box<[u8]>, Keys>, u64) {
-        let (mut found, mut total) = (HashMap::new(), 0);
+        let mut found = HashMap::new();
+        let mut total = 0;
         for key in keys {
             total += 1;
             count_prefixes(key.as_bytes(), b':', total, |prefix| {

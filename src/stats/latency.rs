@@ -182,13 +182,16 @@ impl Histogram<u64> {
     /// there are no samples.
     pub fn quantile_ns(&self, thousandths: u64) -> Option<u64> {
         let count = self.count();
+        if count == 0 {
+            return None;
+        }
         let rank = (count * thousandths).div_ceil(1000).max(1);
         let mut seen = 0;
         let bucket = self.buckets.iter().position(|&in_bucket| {
             seen += in_bucket;
             seen >= rank
         });
-        bucket.filter(|_| count > 0).map(upper_bound_ns)
+        bucket.map(upper_bound_ns)
     }
 }
 

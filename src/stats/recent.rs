@@ -177,14 +177,18 @@ impl RecentCounts {
         let now = &self.now;
         let first = self.readings.front().unwrap_or(now);
         let gets = now.gets.since(&first.gets);
-        let is_enough = gets.count() >= LATENCY_SAMPLES_MIN;
+        let get_p99_ns = if gets.count() >= LATENCY_SAMPLES_MIN {
+            gets.quantile_ns(990)
+        } else {
+            None
+        };
         RecentReport {
             period_s: now.uptime_s.saturating_sub(first.uptime_s),
             counts: std::array::from_fn(|index| now.counts[index] - first.counts[index]),
             last_s: self
                 .grew_s
                 .map(|grew_s| Some(now.uptime_s.saturating_sub(grew_s?))),
-            get_p99_ns: gets.quantile_ns(990).filter(|_| is_enough),
+            get_p99_ns,
         }
     }
 }

@@ -236,8 +236,11 @@ pub(super) fn hottest<'s>(
     now_s: u32,
     count_max: usize,
 ) -> HotKeyReport {
-    let (mut report, mut first_s) = (HotKeyReport::default(), now_s);
-    let (mut keys, mut prefixes, mut delimiter) = (Vec::new(), Vec::new(), 0);
+    let mut report = HotKeyReport::default();
+    let mut first_s = now_s;
+    let mut keys = Vec::new();
+    let mut prefixes = Vec::new();
+    let mut delimiter = 0;
     for sampler in samplers {
         Sampling {
             one_in: report.one_in,

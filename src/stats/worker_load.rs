@@ -96,7 +96,8 @@ impl RecentLoad {
         if last_s == 0 || begin_s >= last_s {
             return (WorkerLoad::default(), length_s);
         }
-        let (before, after) = (self.at(begin_s), self.at(last_s));
+        let before = self.at(begin_s);
+        let after = self.at(last_s);
         // Counters may have been reset in between.
         let work = WorkerLoad {
             cpu_us: after.cpu_us.saturating_sub(before.cpu_us),

@@ -61,7 +61,8 @@ pub(super) fn memory_map(segments: &[Segment]) -> String {
     let percent = |bytes: u64| 100.0 * bytes as f64 / whole.max(1) as f64;
     let mut before = 0;
     let drawn = segments.iter().map(|segment| {
-        let (begin, width) = (percent(before), percent(segment.bytes));
+        let begin = percent(before);
+let width = percent(segment.bytes);
         before += segment.bytes;
         let is_wide = width >= LETTER_PERCENT * segment.label.len() as f64;
         format!(

@@ -79,7 +79,9 @@ impl Section {
 
 impl Display for Section {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
-        let (id, title, note) = (self.list.id, self.list.title, prose(self.note.trim()));
+        let id = self.list.id;
+        let title = self.list.title;
+        let note = prose(self.note.trim());
         write!(
             out,
             r#"<section id="{id}"><h2 id="{id}-title">{title}</h2><p class="note">{note}</p>{}"#,
@@ -93,9 +95,11 @@ impl Display for Section {
             r#"<div class="wide" role="region" aria-labelledby="{id}-title"><table data-table="{id}"><thead><tr>"#
         )?;
         for column in &self.table.columns {
-            let (class, definition) = (class(column), column.definition);
+            let class = class(column);
+            let definition = column.definition;
             let about = definition.about.replace('`', "");
-            let (title, about) = (definition.title, Escaped(&about));
+            let title = definition.title;
+            let about = Escaped(&about);
             let figure = definition.figure;
             // The sort button is disabled until the script enables it.
             write!(

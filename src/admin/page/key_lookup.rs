@@ -26,7 +26,7 @@ pub(super) fn look_up(state: &AdminState, now: Now, key: Option<&[u8]>, has_toke
         ..Fetch::default()
     };
     let are_keys_shown = shared.start_config.admin_shows_keys();
-    let key = key.filter(|_| are_keys_shown);
+    let key = if are_keys_shown { key } else { None };
     let found = key.and_then(|key| {
         store.fetch(&store.key(key), now, &fetch, |fetched| match fetched {
             Fetched::Hit(hit) => Some((item(hit, now), ShownValue::of(hit, has_token))),
@@ -42,8 +42,8 @@ pub(super) fn look_up(state: &AdminState, now: Now, key: Option<&[u8]>, has_toke
         ShownValue::Note(note) => (note, String::new()),
         ShownValue::Copied(value) => ("", html(&value)),
         ShownValue::Pinned(pin) => match read(state, pin) {
-            (value, true) => ("The first 16 KiB of the value:", html(&value)),
-            (value, false) => ("", html(&value)),
+            ReadValue::Truncated(value) => ("The first 16 KiB of the value:", html(&value)),
+            ReadValue::Whole(value) => ("", html(&value)),
         },
     };
     let section = Section::new(&lists::ITEM, &report, &report.rows(""), now.unix_s);
@@ -89,18 +89,23 @@ fn item(hit: &Hit<'_>, now: Now) -> Report {
     })
 }
 
-/// Reads up to `VALUE_SIZE_MAX` bytes of a value, then releases the `pin` that keeps the value from being freed. Also
-/// returns whether the value was truncated.
-fn read(state: &AdminState, mut pin: Pin) -> (Vec<u8>, bool) {
+enum ReadValue {
+    Whole(Vec<u8>),
+    Truncated(Vec<u8>),
+}
+
+/// Reads up to `VALUE_SIZE_MAX` bytes of a value, then releases the `pin` that keeps the value from being freed.
+fn read(state: &AdminState, mut pin: Pin) -> ReadValue {
     let store = &state.shared.store;
     let mut value = Vec::new();
     store.read_pin(&mut pin, VALUE_SIZE_MAX, &mut value);
-    let is_cut = pin.remaining > 0;
+    let is_whole = pin.remaining == 0;
     store.unpin(pin);
-    if is_cut {
-        drop_partial_character(&mut value);
+    if is_whole {
+        return ReadValue::Whole(value);
     }
-    (value, is_cut)
+    drop_partial_character(&mut value);
+    ReadValue::Truncated(value)
 }
 
 /// Removes the incomplete UTF-8 sequence that truncation may leave at the end of a value.

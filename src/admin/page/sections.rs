@@ -61,11 +61,9 @@ pub(super) fn details(state: &AdminState, now: Now, can_change: bool) -> Vec<Sec
     let are_keys_shown = shared.start_config.admin_shows_keys();
     let group = |name| group_report(shared, now, name);
     let keys = |name| are_keys_shown.then(|| group(name));
-    let (hot, big, prefixes) = (
-        keys(Stats::HotKeys),
-        keys(Stats::BigKeys),
-        keys(Stats::Prefixes),
-    );
+    let hot = keys(Stats::HotKeys);
+    let big = keys(Stats::BigKeys);
+    let prefixes = keys(Stats::Prefixes);
     let [warnings, advice] = findings(shared, now);
     let [settings, all_settings] = settings(state, now);
     vec![
@@ -121,7 +119,8 @@ fn memory(shared: &Shared, now: Now) -> Section {
     let mut map = Vec::new();
     let classes = report(|out| {
         for slab in slabs.with_pages() {
-            let (stats, mut out) = (&slab.stats, out.row("", slab.id));
+            let stats = &slab.stats;
+            let mut out = out.row("", slab.id);
             let bytes = stats.memory_bytes;
             slab.memory(&mut out);
             if slab.items() > 0 {
@@ -184,7 +183,8 @@ fn sizes(shared: &Shared, now: Now) -> Section {
 fn grace(shared: &Shared, now: Now) -> Section {
     let report = report(|out| {
         DaemonReport::take(shared, now).larder(out);
-        let (grace, wait) = (shared.store.grace(), shared.wait());
+        let grace = shared.store.grace();
+        let wait = shared.wait();
         let mut prefixes: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (rules, name, factor) in [(&grace.periods, "grace_s", 1), (&*wait, "wait_us", 1000)] {
             for rule in rules.rules() {

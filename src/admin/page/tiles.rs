@@ -38,7 +38,8 @@ pub(super) fn tiles(history: &History, shared: &Shared) -> String {
     let per_s = |number: f64| format!("{}/s", units::short(number));
     let size_per_s = |bytes: f64| format!("{}/s", units::size(bytes.round()));
     let used = store.malloced_bytes - store.free_pages * store.page_size;
-    let (received, sent) = (now(Received), now(Sent));
+    let received = now(Received);
+    let sent = now(Sent);
     let all = |point: &Point| point.of(Gets) + point.of(Sets) + point.of(Others);
     let hit_ratio = units::percent(sum(Hits), sum(Gets)).unwrap_or_else(|| "-".to_owned());
     // Take the latency from the history with ten-second resolution, because a single second has few latency samples or

@@ -6,10 +6,8 @@ use crate::advice::{Facts, Findings};
 use crate::report::units::duration_words;
 
 pub(super) fn certificate(facts: &Facts, out: &mut Findings<'_>) {
-    let (meaning, advice) = (
-        "clients reject an expired certificate",
-        "replace the certificate file, then send SIGHUP",
-    );
+    let meaning = "clients reject an expired certificate";
+    let advice = "replace the certificate file, then send SIGHUP";
     match (facts.certificate_expired_s, facts.certificate_days_left) {
         (Some(expired_s), _) => {
             let expired = duration_words(expired_s);
@@ -69,7 +67,8 @@ pub(super) fn cluster(facts: &Facts, out: &mut Findings<'_>) {
         return;
     };
     let findings_before = out.findings.len();
-    let (nodes, unreachable) = (cluster.nodes, cluster.unreachable);
+    let nodes = cluster.nodes;
+    let unreachable = cluster.unreachable;
     if let Some(error) = &cluster.source_error {
         report! { out, Warning; "cannot update the node list from its source: {error}"; "clients do not learn about added or removed nodes";
         "make sure that the source is available, and check --cluster-etcd and its credentials" }

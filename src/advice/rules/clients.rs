@@ -25,12 +25,16 @@ fn more_connections(facts: &Facts) -> String {
 }
 
 pub(super) fn connections(facts: &Facts, out: &mut Findings<'_>) {
-    let (now, most) = (facts.connections, facts.connections_max);
+    let now = facts.connections;
+    let limit = facts.connections_max;
     let refused = events(facts, &facts.connections_refused, Warning);
-    let has_crowd = facts.connections_refused.recent > 0 && facts.crowd * 2 >= most;
-    let client = facts.connections_refused.client.as_ref();
-    let client = client.filter(|_| has_crowd);
-    let crowd = client.map_or_else(String::new, |client| format!(", mostly from {client}"));
+    // Blame a single client only if it held at least half of the allowed connections when one was refused.
+    let client = if facts.connections_refused.recent > 0 && facts.crowd * 2 >= limit {
+        facts.connections_refused.client.as_ref()
+    } else {
+        None
+    };
+    let source = client.map_or_else(String::new, |client| format!(", mostly from {client}"));
     let fix = || {
         let more = more_connections(facts);
         match client {
@@ -38,47 +42,52 @@ pub(super) fn connections(facts: &Facts, out: &mut Findings<'_>) {
             None => more,
         }
     };
-    let above = refused.as_ref();
-    let above = above.map(|(_, refused)| format!("{crowd}; refused: {refused}"));
-    let above = above.unwrap_or_default();
-    if now * 100 > most * 95 {
-        report! { out, Critical; "{now} of {most} connections{above}"; "at the limit, new connections are rejected or have to wait"; fix() }
-    } else if now * 100 > most * 80 {
-        report! { out, Warning; "{now} of {most} connections{above}";
+    let refusals = match &refused {
+        Some((_, refused)) => format!("{source}; refused: {refused}"),
+        None => String::new(),
+    };
+    if now * 100 > limit * 95 {
+        report! { out, Critical; "{now} of {limit} connections{refusals}"; "at the limit, new connections are rejected or have to wait"; fix() }
+    } else if now * 100 > limit * 80 {
+        report! { out, Warning; "{now} of {limit} connections{refusals}";
         "many clients reconnecting at once could exceed the limit"; fix() }
     } else if let Some((severity, refused)) = refused {
         out.add(
             severity,
-            format!("connections refused at the limit of {most}: {refused}{crowd}"),
+            format!("connections refused at the limit of {limit}: {refused}{source}"),
             "clients got errors or had to wait",
             more_connections(facts),
         );
-    } else if most > 0 {
-        report! { out, Fine; "{now} of {most} connections" }
+    } else if limit > 0 {
+        report! { out, Fine; "{now} of {limit} connections" }
     }
 }
 
 pub(super) fn files(facts: &Facts, out: &mut Findings<'_>) {
     let settings = facts.settings.clone().unwrap_or_default();
     let process = facts.process.clone().unwrap_or_default();
-    let (open, connections) = (process.files, facts.connections_max);
+    let open = process.files;
+    let connections = facts.connections_max;
     match (process.files_max, more_files(facts)) {
-        (Some(most), advice) if open * 10 > most * 9 => {
+        (Some(limit), advice) if open * 10 > limit * 9 => {
             let advice = advice.unwrap_or_else(|| {
                 "raise LimitNOFILE in the systemd unit, or use ulimit -n".into()
             });
-            report! { out, Critical; "{open} of {most} file descriptors are in use"; "once file descriptors run out, no client can connect"; advice }
+            report! { out, Critical; "{open} of {limit} file descriptors are in use"; "once file descriptors run out, no client can connect"; advice }
         }
-        (Some(most), Some(advice)) => {
-            report! { out, Warning; "the open file limit is {most}, but -c allows {connections} connections";
+        (Some(limit), Some(advice)) => {
+            report! { out, Warning; "the open file limit is {limit}, but -c allows {connections} connections";
             "file descriptors will run out before the connection limit is reached"; advice }
         }
-        (Some(most), None) => report! { out, Fine; "{open} of {most} file descriptors are in use" },
+        (Some(limit), None) => {
+            report! { out, Fine; "{open} of {limit} file descriptors are in use" }
+        }
         (None, _) => {}
     }
-    let (backlog, most) = (settings.tcp_backlog, process.backlog_max);
-    if most > 0 && most < backlog {
-        report! { out, Note; "-b is {backlog}, but the kernel limits the listen backlog to {most}";
+    let backlog = settings.tcp_backlog;
+    let limit = process.backlog_max;
+    if limit > 0 && limit < backlog {
+        report! { out, Note; "-b is {backlog}, but the kernel limits the listen backlog to {limit}";
         "in a burst of new connections, some clients have to retry"; format!("sysctl net.core.somaxconn={backlog}") }
     }
 }
@@ -92,7 +101,8 @@ pub(super) fn latency(facts: &Facts, out: &mut Findings<'_>) {
 }
 
 pub(super) fn logins(facts: &Facts, out: &mut Findings<'_>) {
-    let (all, failed) = (&facts.logins, &facts.logins_failed);
+    let all = &facts.logins;
+    let failed = &facts.logins_failed;
     let is_many = |all: u64, failed: u64| failed >= 20 && percent(failed, all.max(failed)) >= 10;
     if is_many(all.recent, failed.recent) || is_many(all.total, failed.total) {
         let severity = if is_many(all.recent, failed.recent) {
@@ -100,9 +110,10 @@ pub(super) fn logins(facts: &Facts, out: &mut Findings<'_>) {
         } else {
             Note
         };
-        let client = failed.client.as_ref();
-        let client = client.map(|client| format!("; the latest from {client}"));
-        let client = client.unwrap_or_default();
+        let client = match &failed.client {
+            Some(client) => format!("; the latest from {client}"),
+            None => String::new(),
+        };
         let failed = failed.words(facts.period_s);
         out.add(
             severity,

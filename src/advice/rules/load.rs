@@ -17,9 +17,11 @@ const KEY_BYTES_MIN: f64 = 50e6;
 
 /// Describes the dominant client and key, if there is either. Returns the description and the fix.
 fn source(facts: &Facts) -> Option<(String, String)> {
-    let (mut seen, mut fixes) = (Vec::new(), Vec::new());
-    let client = facts.requests.client.as_ref();
-    if let Some(client) = client.filter(|_| facts.busiest_percent >= CLIENT_PERCENT_MIN) {
+    let mut seen = Vec::new();
+    let mut fixes = Vec::new();
+    if let Some(client) = &facts.requests.client
+        && facts.busiest_percent >= CLIENT_PERCENT_MIN
+    {
         let percent = rounded(facts.busiest_percent.floor());
         seen.push(format!("{percent} % are from {client}"));
         fixes.push(format!(
@@ -29,7 +31,8 @@ fn source(facts: &Facts) -> Option<(String, String)> {
     let is_large = |key: &&KeyTraffic| key.bytes_per_s >= KEY_BYTES_MIN;
     let is_hot = |key: &&KeyTraffic| key.percent >= KEY_PERCENT_MIN || is_large(key);
     if let Some(hot) = facts.hottest_key.as_ref().filter(is_hot) {
-        let (key, percent) = (&hot.key, rounded(hot.percent.floor()));
+        let key = &hot.key;
+        let percent = rounded(hot.percent.floor());
         let bytes = size(hot.bytes_per_s);
         let bytes = if is_large(&hot) {
             format!(", {bytes} per second")
@@ -48,7 +51,8 @@ pub(super) fn load(facts: &Facts, out: &mut Findings<'_>) {
     let meaning = "a single client or hot key can slow down all other clients";
     let source = source(facts);
     if let Some(rise) = facts.load_rise.filter(|rise| rise.now >= RATE_MIN) {
-        let (before, now) = (rounded(rise.before), rounded(rise.now));
+        let before = rounded(rise.before);
+        let now = rounded(rise.now);
         let since = duration_words(rise.since_s);
         let seen = format!("requests rose from {before} to {now} per second {since} ago");
         return match source {
@@ -57,7 +61,9 @@ pub(super) fn load(facts: &Facts, out: &mut Findings<'_>) {
         };
     }
     let rate = facts.requests.recent as f64 / facts.period_s.max(1) as f64;
-    if let Some((source, fix)) = source.filter(|_| rate >= RATE_MIN) {
+    if let Some((source, fix)) = source
+        && rate >= RATE_MIN
+    {
         let rate = rounded(rate);
         out.add(
             Note,
@@ -72,10 +78,12 @@ pub(super) fn load(facts: &Facts, out: &mut Findings<'_>) {
 const REUSE_MIN: u64 = 2;
 
 pub(super) fn reuse(facts: &Facts, out: &mut Findings<'_>) {
-    let (opened, requests) = (facts.connections_opened.recent, facts.requests.recent);
+    let opened = facts.connections_opened.recent;
+    let requests = facts.requests.recent;
     // Up to one connection per second may just be a health check.
     if opened > facts.period_s.max(100) && requests > 0 && requests < opened * REUSE_MIN {
-        let (opened, requests) = (count(opened), count(requests));
+        let opened = count(opened);
+        let requests = count(requests);
         let period = duration_words(facts.period_s);
         report! { out, Note; "{opened} connections were opened for {requests} requests in the last {period}";
         "opening a connection takes longer than a request"; "configure clients to use persistent connections" }

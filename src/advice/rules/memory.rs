@@ -50,7 +50,8 @@ pub(super) fn memory(facts: &Facts, out: &mut Findings<'_>) {
         format!("lower -m, or add memory to this host{lock}") }
     }
     if let Some(most) = memory_limit_max(&process).filter(|most| facts.memory_limit > *most) {
-        let (limit, host) = (facts.memory_limit >> 20, process.host_memory >> 20);
+        let limit = facts.memory_limit >> 20;
+        let host = process.host_memory >> 20;
         report! { out, Warning; "-m is {limit} MiB, and this host or container has {host} MiB";
         "connections and the system need memory too"; format!("lower -m to {} or less", most >> 20) }
     }
@@ -151,8 +152,10 @@ const BIAS_FACTOR_MIN: u64 = 4;
 /// larderd does that on purpose (`slab_automove_bias`) in classes where many items are never read. However, such a
 /// class may also hold items that are costly to lose, such as user sessions.
 fn large_items_evicted_early(facts: &Facts, out: &mut Findings<'_>) {
-    let most_evicted = facts.classes.iter().max_by_key(|class| class.evicted);
-    let Some(small) = most_evicted.filter(|_| facts.is_larderd) else {
+    if !facts.is_larderd {
+        return;
+    }
+    let Some(small) = facts.classes.iter().max_by_key(|class| class.evicted) else {
         return;
     };
     let evicted_bytes = |class: &SlabClassMetrics| class.evicted as f64 * class.chunk_size as f64;
@@ -166,8 +169,11 @@ fn large_items_evicted_early(facts: &Facts, out: &mut Findings<'_>) {
     let Some(large) = early.max_by_key(|class| class.evicted) else {
         return;
     };
-    let (id, age_s, small_age_s) = (large.id, large.evicted_age_s, small.evicted_age_s);
-    let (size, small_size) = (count(large.chunk_size), count(small.chunk_size));
+    let id = large.id;
+    let age_s = large.evicted_age_s;
+    let small_age_s = small.evicted_age_s;
+    let size = count(large.chunk_size);
+    let small_size = count(small.chunk_size);
     report! { out, Note; "items of up to {size} bytes (class {id}) are evicted after {age_s} s, those of {small_size} bytes after {small_age_s} s";
     "larderd evicts sooner from classes of large items that are often never read, which also affects sessions of that size";
     "if large items are costly to lose, set `-o slab_automove_bias=0`" }
@@ -180,7 +186,9 @@ pub(super) fn size(facts: &Facts, out: &mut Findings<'_>) {
     let percent = |size: &SizingMetrics| format!("{:.1}", size.hit_percent);
     let saved = rounded((now.misses_per_s - twice.misses_per_s).max(0.0));
     let lost = rounded((half.misses_per_s - now.misses_per_s).max(0.0));
-    let (before, smaller, larger) = (percent(now), percent(half), percent(twice));
+    let before = percent(now);
+    let smaller = percent(half);
+    let larger = percent(twice);
     if need == MemoryNeed::Less {
         let [half, now] = [half, now].map(|size| rounded(size.memory / f64::from(1 << 20)));
         let change = if smaller == before {
@@ -207,7 +215,8 @@ pub(super) fn compression(facts: &Facts, out: &mut Findings<'_>) {
     if memory_need(facts) != MemoryNeed::More || percent < COMPRESSION_GAIN_MIN {
         return;
     }
-    let (whole, tenths) = (percent / 100, percent / 10 % 10);
+    let whole = percent / 100;
+    let tenths = percent / 10 % 10;
     report! { out, Note; "with compression, {whole}.{tenths} times as many items would fit into the same memory";
     "items are being evicted that compression would make room for"; "set `-o compress`" }
 }

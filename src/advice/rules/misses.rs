@@ -60,7 +60,8 @@ fn miss_cause(facts: &Facts) -> (String, String) {
     // A prefix with almost no hits suggests that a deploy changed the keys. Check this before evictions, because
     // storing the new keys also makes a full cache evict.
     if let Some(prefix) = prefix.filter(|prefix| is_changed && prefix.hit_percent < 5.0) {
-        let (share, prefix) = (rounded(prefix.miss_percent), &prefix.prefix);
+        let share = rounded(prefix.miss_percent);
+        let prefix = &prefix.prefix;
         return (
             format!("{share} % of the misses are for the prefix `{prefix}`, which has no hits"),
             "a deploy may have changed the keys: check whether the clients' key prefix or node list has changed".to_owned(),
@@ -80,11 +81,13 @@ fn miss_cause(facts: &Facts) -> (String, String) {
             "use longer TTLs, or set --grace PREFIX=SECONDS to serve stale values while two clients recompute them".to_owned(),
         );
     }
-    if let Some(fall) = facts.hit_fall.filter(|_| is_more) {
-        let (before, now) = (rounded(fall.gets_before), rounded(fall.gets));
-        let client = facts.requests.client.as_ref();
-        let client = client.filter(|_| facts.busiest_percent >= 50.0);
-        let client = client.map_or_else(String::new, |client| format!(", mostly from {client}"));
+    if is_more && let Some(fall) = facts.hit_fall {
+        let before = rounded(fall.gets_before);
+        let now = rounded(fall.gets);
+        let client = match &facts.requests.client {
+            Some(client) if facts.busiest_percent >= 50.0 => format!(", mostly from {client}"),
+            _ => String::new(),
+        };
         let memory = match memory_need(facts) {
             MemoryNeed::More => "",
             _ => "; more memory would not help",
@@ -108,7 +111,8 @@ fn miss_cause(facts: &Facts) -> (String, String) {
 
 /// Describes a cache stampede on `key`, and its fix.
 fn stampede(key: &KeyTraffic) -> (String, String) {
-    let (name, misses) = (&key.key, rounded(key.misses_per_s));
+    let name = &key.key;
+    let misses = rounded(key.misses_per_s);
     (
         format!("cache stampede on `{name}`, with {misses} misses per second: when it expires, many clients recompute it at once"),
         "serve the stale value with --grace PREFIX=SECONDS, or coalesce requests with --wait PREFIX=MILLISECONDS".to_owned(),
@@ -145,12 +149,15 @@ pub(super) fn hits(facts: &Facts, out: &mut Findings<'_>) {
             50.0.. => Warning,
             _ => Critical,
         };
-        let (before, now) = (rounded(fall.before), rounded(fall.now));
-        let (since, (cause, fix)) = (duration_words(fall.since_s), miss_cause(facts));
+        let before = rounded(fall.before);
+        let now = rounded(fall.now);
+        let since = duration_words(fall.since_s);
+        let (cause, fix) = miss_cause(facts);
         let seen = format!("the hit ratio fell from {before} % to {now} % {since} ago: {cause}");
         return out.add(severity, seen, meaning, fix);
     }
-    let (found, missing) = (&facts.get_hits, &facts.get_misses);
+    let found = &facts.get_hits;
+    let missing = &facts.get_misses;
     let recent = found.recent + missing.recent;
     let has_recent = recent >= GETS_MIN;
     let (hits, gets, when) = if has_recent {

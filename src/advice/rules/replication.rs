@@ -14,7 +14,8 @@ pub(super) fn copies(facts: &Facts, out: &mut Findings<'_>) {
     let Some(copies) = &facts.copies else {
         return;
     };
-    let (rules, findings_before) = (&copies.rules, out.findings.len());
+    let rules = &copies.rules;
+    let findings_before = out.findings.len();
     let is_late = |node: &&ReplicationPeerMetrics| node.behind_s > REPLICATION_LAG_MAX_S;
     let worst = copies
         .nodes
@@ -51,7 +52,8 @@ pub(super) fn copies(facts: &Facts, out: &mut Findings<'_>) {
 }
 
 fn behind(node: &ReplicationPeerMetrics, out: &mut Findings<'_>) {
-    let (name, time) = (&node.name, duration_words(node.behind_s));
+    let name = &node.name;
+    let time = duration_words(node.behind_s);
     let meaning = "if either node fails, clients get misses or stale values for its keys";
     match node.state {
         Some(CopyState::Paused) => {

@@ -33,7 +33,8 @@ pub(super) fn udp(facts: &Facts, out: &mut Findings<'_>) {
 }
 
 pub(super) fn threads(facts: &Facts, out: &mut Findings<'_>) {
-    let (threads, process) = (facts.threads, facts.process.clone().unwrap_or_default());
+    let threads = facts.threads;
+    let process = facts.process.clone().unwrap_or_default();
     let cores = process.host_cores;
     if cores > 0 && threads > 2 * cores {
         report! { out, Note; "{threads} threads on {cores} cores"; "having more threads than cores does not increase throughput"; format!("set -t {cores}") }

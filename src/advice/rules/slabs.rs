@@ -16,25 +16,26 @@ const GROWTH_FACTOR_MIN: f64 = 1.08;
 /// Reports slab classes that waste memory while the cache is short of it.
 pub(super) fn slabs(facts: &Facts, out: &mut Findings<'_>) {
     let sum = |of: fn(&SlabClassMetrics) -> u64| facts.classes.iter().map(of).sum::<u64>();
-    let (items, memory) = (
-        sum(|class| class.item_bytes),
-        sum(|class| class.memory_bytes),
-    );
+    let items = sum(|class| class.item_bytes);
+    let memory = sum(|class| class.memory_bytes);
     let in_use = percent(items, memory);
     let is_pressed = sum(|class| class.evicted + class.out_of_memory) > 0;
     let worth = facts.memory_limit / MEMORY_WORTH_ONE_IN;
     let findings_before = out.findings.len();
-    for class in facts.classes.iter().filter(|_| is_pressed) {
-        let (id, free, memory) = (class.id, class.free_bytes, class.memory_bytes);
+    // Waste only matters if the cache is short of memory.
+    let examined = if is_pressed { &facts.classes[..] } else { &[] };
+    for class in examined {
+        let id = class.id;
+        let free = class.free_bytes;
+        let memory = class.memory_bytes;
         if free >= worth && free * 4 >= memory {
             idle_memory(id, &mib(free), &mib(memory), facts.settings.as_ref(), out);
         }
-        let (rounding, used) = (
-            class.rounding_bytes,
-            class.item_bytes + class.rounding_bytes,
-        );
+        let rounding = class.rounding_bytes;
+        let used = class.item_bytes + class.rounding_bytes;
         if rounding >= worth && rounding * 10 >= used {
-            let (share, size) = (percent(rounding, used), mib(rounding));
+            let share = percent(rounding, used);
+            let size = mib(rounding);
             report! { out, Note; "class {id} wastes {share} % of its used chunks on padding ({size})";
             "this memory cannot hold other items"; better_sizes(class, facts.settings.as_ref()) }
         }

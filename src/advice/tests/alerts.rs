@@ -25,7 +25,8 @@ fn facts(alert: &str, value: f64) -> Facts {
             (facts.connections, facts.connections_max) = (count(1000.0), 1000)
         }
         "MemcachedHitRatioFell" => {
-            let (before, now) = (99.0, 100.0 * value);
+            let before = 99.0;
+            let now = 100.0 * value;
             facts.hit_fall = Some(HitRatioDrop {
                 before,
                 now,
@@ -114,7 +115,8 @@ fn generated_alerts_have_the_thresholds_severities_and_texts_of_their_rules() {
                 .unwrap_or_else(|| panic!("{name} has no {field}"))
                 .trim()
         };
-        let (rule, severity) = (field("rule:"), field("severity:"));
+        let rule = field("rule:");
+        let severity = field("severity:");
         // These alerts have no check, because a daemon cannot report them about itself.
         if rule == "none" {
             continue;

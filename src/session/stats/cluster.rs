@@ -58,7 +58,8 @@ impl ClusterReport {
     /// Builds the report for the nodes in `range` only.
     pub(crate) fn part(shared: &Shared, view: Arc<ConfigView>, range: Range<usize>) -> Self {
         let endpoint = &shared.endpoint;
-        let (states, copies) = (endpoint.states(), shared.copies.get());
+        let states = endpoint.states();
+        let copies = shared.copies.get();
         let report = |index: usize| {
             let node = &view.nodes()[index];
             let is_same =

@@ -20,13 +20,16 @@ pub(crate) struct FlashReport {
 
 impl FlashReport {
     pub(crate) fn take(tier: &FlashTier) -> Self {
-        let (mut pages_used, mut objects_used, mut bytes_used) = (0, 0, 0);
+        let mut pages_used = 0;
+        let mut objects_used = 0;
+        let mut bytes_used = 0;
         for page in tier.pages.states().filter(|page| page.version != 0) {
             pages_used += 1;
             objects_used += u64::from(page.objects);
             bytes_used += page.bytes;
         }
-        let (count, page_size) = (tier.pages.count() as u64, tier.pages.page_size());
+        let count = tier.pages.count() as u64;
+        let page_size = tier.pages.page_size();
         Self {
             totals: tier.counts.totals(),
             pages_free: count - pages_used,

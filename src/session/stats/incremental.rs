@@ -1,9 +1,10 @@
-//! Streams lists of sockets, cluster nodes and prefixes in pieces as the client reads them, so that a long list neither
-//! delays other clients nor needs a large buffer.
+//! Streams lists of sockets, cluster nodes and prefixes in batches as the client reads them, so that a long list
+//! neither delays other clients nor needs a large buffer.
 //!
 //! Each list has a cursor. Sockets that open or close during the listing may be missing; all others are listed exactly
 //! once.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use crate::protocol::ReplyFormat;
@@ -16,7 +17,7 @@ use crate::session::stats::cluster::ClusterReport;
 use crate::session::stats::writer::StatsWriter;
 use crate::session::{DatagramReply, Session};
 
-/// Maximum number of cluster nodes per piece.
+/// Maximum number of cluster nodes per batch.
 const NODE_COUNT_MAX: usize = 64;
 
 /// `stats clients` and `stats conns`.
@@ -26,13 +27,16 @@ pub(in crate::session) fn sockets(
     is_listed: fn(SocketKind) -> bool,
     write: fn(&ClientReport, &mut StatsWriter<'_>),
 ) {
-    let mut after = Some(CURSOR_START);
+    let mut after = CURSOR_START;
     start(session, format, move |ctx| {
-        let (sockets, next) = ctx.shared().server.connections(ctx.now(), after?);
+        let (sockets, next) = ctx.shared().server.connections(ctx.now(), after);
         let listed = sockets.iter().filter(|socket| is_listed(socket.kind));
         format.figures(ctx.out, |out| listed.for_each(|socket| write(socket, out)));
+        let Some(next) = next else {
+            return ControlFlow::Break(());
+        };
         after = next;
-        after.map(drop)
+        ControlFlow::Continue(())
     });
 }
 
@@ -42,7 +46,8 @@ pub(in crate::session) fn cluster(
     ctx: &RequestContext<'_>,
     format: ReplyFormat,
 ) {
-    let (view, mut shown) = (Arc::clone(&ctx.shared().endpoint.view()), 0);
+    let view = Arc::clone(&ctx.shared().endpoint.view());
+    let mut shown = 0;
     start(session, format, move |ctx| {
         let end = view.nodes().len().min(shown + NODE_COUNT_MAX);
         let part = ClusterReport::part(ctx.shared(), Arc::clone(&view), shown..end);
@@ -53,7 +58,11 @@ pub(in crate::session) fn cluster(
             part.nodes.iter().for_each(|node| node.write(out));
         });
         shown = end;
-        (end < view.nodes().len()).then_some(())
+        if end < view.nodes().len() {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        }
     });
 }
 
@@ -73,19 +82,22 @@ pub(in crate::session) fn prefixes(session: &mut Session, format: ReplyFormat) {
                 binary::reply::stat(ctx.out, reply_header, "detailed", &lines);
             }
         }
-        last = next?;
-        Some(())
+        let Some(next) = next else {
+            return ControlFlow::Break(());
+        };
+        last = next;
+        ControlFlow::Continue(())
     });
 }
 
-/// Starts a list. `step` writes a piece, and returns `None` after the last one.
+/// Starts streaming a list. `write_batch` is called repeatedly, and breaks once it has written the last batch.
 fn start(
     session: &mut Session,
     format: ReplyFormat,
-    mut step: impl FnMut(&mut RequestContext<'_>) -> Option<()> + Send + 'static,
+    mut write_batch: impl FnMut(&mut RequestContext<'_>) -> ControlFlow<()> + Send + 'static,
 ) {
     session.start_steps(DatagramReply::Joined, move |ctx| {
-        let is_done = step(ctx).is_none();
+        let is_done = write_batch(ctx).is_break();
         if is_done {
             format.done(ctx.out, reply::END);
         }

@@ -22,7 +22,7 @@ use crate::session::stats::daemon::DaemonReport;
 use crate::session::stats::incremental;
 use crate::session::stats::sizing::sizing;
 use crate::session::stats::slabs::SlabsReport;
-use crate::session::stats::workers;
+use crate::session::stats::workers::{self, Keys};
 use crate::session::stats::writer::{StatsWriter, report};
 use crate::session::watch::DETAIL;
 use crate::session::{Session, Shared};
@@ -80,7 +80,8 @@ pub(in crate::session) fn stats(
         }
         Stats::Unknown(_) => format.error(ctx.out, ProtocolError::Unknown, Status::NotFound),
         group => {
-            let (shared, now) = (ctx.shared(), ctx.now());
+            let shared = ctx.shared();
+            let now = ctx.now();
             format.list(ctx.out, |out| write(shared, now, group, out));
         }
     }
@@ -92,10 +93,12 @@ pub(crate) fn group_report(shared: &Shared, now: Now, group: Stats<'_>) -> Repor
 }
 
 /// Writes the whole report for `group` in one call, for the admin listener. Reports that list sockets or scan all items
-/// are not available here: only sessions produce them, in steps.
+/// are not available here: only sessions produce them, incrementally.
 pub(crate) fn write_group(shared: &Shared, now: Now, group: Stats<'_>, out: &mut StatsWriter<'_>) {
     match group {
-        Stats::Slow => workers::slow(shared, shared.start_config.admin_shows_keys(), out),
+        Stats::Slow if !shared.start_config.admin_shows_keys() => {
+            workers::slow(shared, Keys::Hidden, out)
+        }
         group => write(shared, now, group, out),
     }
 }
@@ -120,14 +123,14 @@ fn write(shared: &Shared, now: Now, group: Stats<'_>, out: &mut StatsWriter<'_>)
         Stats::Prefixes => prefix_memory::sample(shared, now, out),
         Stats::Threads => workers::threads(shared, now, out),
         Stats::Latency => workers::latencies(shared, out),
-        Stats::Slow => workers::slow(shared, true, out),
+        Stats::Slow => workers::slow(shared, Keys::Shown, out),
         Stats::Extstore => {
             if let Some(tier) = &shared.flash {
                 flash::pages(tier, out);
             }
         }
         Stats::Cluster => ClusterReport::take(shared).write(out),
-        // These are either streamed in steps or not reports at all.
+        // These subcommands are either streamed incrementally or not reports at all.
         Stats::Clients
         | Stats::Conns
         | Stats::Cachedump { .. }

@@ -48,7 +48,8 @@ pub(crate) fn threads(shared: &Shared, now: Now, out: &mut StatsWriter<'_>) {
                 work.requests / length_s,
             );
         }
-        let (turns, requests) = (worker.turns.get(), worker.requests.get());
+        let turns = worker.turns.get();
+        let requests = worker.requests.get();
         let ratio = |part: u64, of: u64| Figure::Tenths(part.saturating_mul(10) / of.max(1));
         out.add("turns_per_pass", ratio(turns, worker.passes.get()));
         out.add("requests_per_turn", ratio(requests, turns));
@@ -79,19 +80,30 @@ pub(crate) fn latency(times: &Histogram<u64>, out: &mut StatsWriter<'_>) {
     }
 }
 
+/// Whether a report may reveal cache keys.
+#[derive(Clone, Copy)]
+pub(crate) enum Keys {
+    Shown,
+    Hidden,
+}
+
 /// `stats slow`.
-pub(crate) fn slow(shared: &Shared, shows_keys: bool, out: &mut StatsWriter<'_>) {
+pub(crate) fn slow(shared: &Shared, keys: Keys, out: &mut StatsWriter<'_>) {
     let log = shared.registry.slow();
     out.add("threshold_us", shared.start_config.slow_log_us);
     out.add("slow_turns", log.count());
-    for turn in log.newest() {
-        let mut out = out.row("", turn.number);
-        out.add("time", turn.unix_s);
-        out.add("command", turn.command);
-        out.add("key", Figure::Key(if shows_keys { &turn.key } else { b"" }));
-        out.add("addr", turn.address.as_str());
-        out.add("user", turn.user.as_deref().unwrap_or("-"));
-        add_fields! { out, turn; duration_us waited_us requests bytes_read bytes_written client }
-        out.add("worker", turn.worker);
+    for batch in log.newest() {
+        let mut out = out.row("", batch.number);
+        out.add("time", batch.unix_s);
+        out.add("command", batch.command);
+        let key: &[u8] = match keys {
+            Keys::Shown => &batch.key,
+            Keys::Hidden => b"",
+        };
+        out.add("key", Figure::Key(key));
+        out.add("addr", batch.address.as_str());
+        out.add("user", batch.user.as_deref().unwrap_or("-"));
+        add_fields! { out, batch; duration_us waited_us requests bytes_read bytes_written client }
+        out.add("worker", batch.worker);
     }
 }

@@ -152,7 +152,8 @@ pub(crate) const fn yes_no(value: bool) -> &'static str {
 
 /// Calls `receive` with the name and the value of each line.
 fn lines(write: impl FnOnce(&mut StatsWriter<'_>), mut receive: impl FnMut(&str, &str)) {
-    let (mut line, mut value) = (String::new(), String::new());
+    let mut line = String::new();
+    let mut value = String::new();
     write(&mut StatsWriter::new(&mut |row, name, figure| {
         line.clear();
         value.clear();

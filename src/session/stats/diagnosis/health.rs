@@ -75,7 +75,8 @@ pub(crate) fn classes(shared: &Shared, now: Now) -> Vec<SlabClassMetrics> {
     });
     let slabs = SlabsReport::take(shared, now);
     let classes = slabs.with_pages().map(|slab| {
-        let (stats, items) = (&slab.stats, slab.items());
+        let stats = &slab.stats;
+        let items = slab.items();
         let (sample, expiries) = sampled.get(slab.id).copied().unwrap_or_default();
         let expiry_bytes = items * expiries / sample.max(1) * EXPIRY_SIZE;
         let item_bytes = (stats.item_bytes + expiry_bytes).min(stats.used_bytes);

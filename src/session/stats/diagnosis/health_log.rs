@@ -17,7 +17,9 @@ impl HealthLog {
         let mut facts = health::facts(shared, now);
         facts.process = process;
         // Keys and key prefixes must never appear in the log.
-        (facts.missing_prefix, facts.stampede, facts.hottest_key) = (None, None, None);
+        facts.missing_prefix = None;
+        facts.stampede = None;
+        facts.hottest_key = None;
         let mut findings = advice::examine(&facts);
         findings.retain(|finding| finding.severity == Severity::Critical);
         for new in findings.iter().filter(|new| !has(&self.0, new)) {

@@ -215,7 +215,8 @@ pub(crate) fn recent(shared: &Shared, now: Now, out: &mut StatsWriter<'_>) {
         }
     }
     let recent = shared.recent.lock();
-    let (load, (crowd, connections)) = (&recent.clients, &recent.crowd);
+    let load = &recent.clients;
+    let (crowd, connections) = &recent.crowd;
     if load.busiest_requests > 0 {
         let mut out = out.row("", RecentCounter::Requests.name());
         out.add("client", load.busiest.as_str());

@@ -1,8 +1,8 @@
 //! Reports about keys. Start reading in this file, which has `stats hotkeys`, `stats bigkeys` and `stats ttl`.
 //! `prefix_memory.rs` has `stats prefixes`, and `prefix_stats.rs` has the counters of `stats detail`.
 //!
-//! Hot keys and TTLs are estimated from samples. Big keys are found by scanning the largest slab classes in steps, and
-//! the worker serves other clients in between.
+//! Hot keys and TTLs are estimated from samples. Big keys are found by scanning the largest slab classes
+//! incrementally, so that the worker can serve other clients during the scan.
 
 pub(crate) mod prefix_memory;
 pub(in crate::session) mod prefix_stats;
@@ -56,7 +56,8 @@ fn hot_row(name_field: &str, hot: &HotKey, hottest: &HotKeyReport, out: &mut Sta
 /// `stats ttl`: the distribution of TTLs, estimated from samples of requests and items.
 pub(crate) fn ttl(shared: &Shared, now: Now, out: &mut StatsWriter<'_>) {
     let ttl = shared.registry.totals().ttl;
-    let (mut items, mut bytes) = (ByBand::<u64>::default(), ByBand::<u64>::default());
+    let mut items = ByBand::<u64>::default();
+    let mut bytes = ByBand::<u64>::default();
     let store = &shared.store;
     store.sample(now.uptime_s, ITEM_SAMPLE_COUNT, now, &mut |item| {
         let band = TtlBucket::of(item.expiry.ttl_s(now)) as usize;
@@ -99,7 +100,7 @@ pub(crate) fn big_keys(largest: &Largest, now: Now, out: &mut StatsWriter<'_>) {
     }
 }
 
-/// `stats bigkeys` in steps.
+/// Answers `stats bigkeys` with an incremental scan, which yields to other clients.
 pub(in crate::session) fn search(
     session: &mut Session,
     ctx: &RequestContext<'_>,
@@ -107,7 +108,8 @@ pub(in crate::session) fn search(
 ) {
     let mut search = Some(ctx.store().begin_search(BIG_KEY_COUNT));
     session.start_steps(DatagramReply::Refused, move |ctx| {
-        let (store, now) = (ctx.store(), ctx.now());
+        let store = ctx.store();
+        let now = ctx.now();
         let found = search.take_if(|search| store.search(search, now));
         let found = found.map(|search| store.end_search(search, now));
         if let Some(found) = &found {

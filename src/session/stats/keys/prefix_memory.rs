@@ -16,10 +16,10 @@ use crate::stats::key_prefix::{GroupTotal, count_prefixes, split_with_subtotal};
 use crate::store::{DumpCursor, ItemInfo};
 use crate::time::Now;
 
-/// Items visited in one step of a scan, under one lock.
+/// Number of items that a scan visits each time it takes a lock.
 const STEP_COUNT: usize = 256;
 
-/// Number of scan steps before the worker yields to other clients.
+/// Number of batches of [`STEP_COUNT`] items that a scan visits before the worker yields to other clients.
 const STEPS_MAX: usize = 4;
 
 /// The items of all keys with one prefix.
@@ -63,7 +63,8 @@ struct PrefixMemory {
 
 /// Estimates `stats prefixes` from a random sample, which takes about a millisecond.
 pub(crate) fn sample(shared: &Shared, now: Now, out: &mut StatsWriter<'_>) {
-    let (store, mut memory) = (&shared.store, PrefixMemory::new(shared));
+    let store = &shared.store;
+    let mut memory = PrefixMemory::new(shared);
     store.sample(now.uptime_s, PREFIX_SAMPLE_COUNT, now, &mut |item| {
         memory.add(item, now);
     });
@@ -81,7 +82,8 @@ impl PrefixMemory {
 
     fn add(&mut self, item: &ItemInfo<'_>, now: Now) {
         self.all.add(item, now);
-        let (found, mut count_max) = (&mut self.found, MEMORY_PREFIX_COUNT_MAX);
+        let found = &mut self.found;
+        let mut count_max = MEMORY_PREFIX_COUNT_MAX;
         let mut count = |prefix: &[u8]| {
             if found.len() < count_max && !found.contains_key(prefix) {
                 found.insert(prefix.into(), PrefixUse::default());
@@ -128,7 +130,8 @@ impl PrefixMemory {
             let mut requested = hottest.prefixes_with_subtotal();
             if let Some(hot) = requested.find(|hot| hot.name == *prefix) {
                 let of = |access| u64::from(hot.samples[access as usize]);
-                let (hits, misses) = (of(KeyAccess::Hit), of(KeyAccess::Miss));
+                let hits = of(KeyAccess::Hit);
+                let misses = of(KeyAccess::Miss);
                 if let Some(hit_tenths) = (1000 * hits).checked_div(hits + misses) {
                     out.add("hit_percent", Figure::Tenths(hit_tenths));
                 }
@@ -141,15 +144,17 @@ impl PrefixMemory {
     }
 }
 
-/// Computes `stats prefixes` exactly, by scanning all items in steps.
+/// Computes `stats prefixes` exactly, with an incremental scan of all items that yields to other clients.
 pub(in crate::session) fn scan(
     session: &mut Session,
     ctx: &RequestContext<'_>,
     format: ReplyFormat,
 ) {
-    let (mut cursor, mut memory) = (DumpCursor::default(), PrefixMemory::new(ctx.shared()));
+    let mut cursor = DumpCursor::default();
+    let mut memory = PrefixMemory::new(ctx.shared());
     session.start_steps(DatagramReply::Refused, move |ctx| {
-        let (shared, now) = (ctx.shared(), ctx.now());
+        let shared = ctx.shared();
+        let now = ctx.now();
         let mut visit = |item: &ItemInfo<'_>| memory.add(item, now);
         let is_done = (0..STEPS_MAX).any(|_| {
             shared

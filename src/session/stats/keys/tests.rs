@@ -113,7 +113,8 @@ fn hot_keys_are_sorted_and_expire_within_a_minute() {
 
 #[test]
 fn rates_are_extrapolated_from_sampled_requests() {
-    let (sampled, blind) = (server(10), server(0));
+    let sampled = server(10);
+    let blind = server(0);
     for server in [&sampled, &blind] {
         let mut client = server.client(1);
         client.request("set a 0 60 1\r\nx\r\n");
