@@ -11,7 +11,7 @@ use crate::session::stats::daemon::DaemonReport;
 use crate::session::stats::report::{Stats, write_group};
 use crate::session::stats::slabs::SlabsReport;
 use crate::session::stats::workers;
-use crate::session::stats::writer::{Figure, StatsWriter};
+use crate::session::stats::writer::{StatValue, StatsWriter};
 use crate::time::Now;
 use crate::util::key_text::key_text;
 
@@ -32,9 +32,9 @@ fn object(lists: &[(&str, &str, &str)], write: impl FnOnce(&mut StatsWriter<'_>)
         all[*array] = json!([]);
     }
     let mut last = None;
-    write(&mut StatsWriter::new(&mut |row, name, figure| {
+    write(&mut StatsWriter::new(&mut |row, name, stat| {
         let Some(row) = row else {
-            all[name] = value(figure);
+            all[name] = value(stat);
             return;
         };
         let Some((_, array, id_name)) = lists.iter().find(|(list, ..)| *list == row.list) else {
@@ -44,7 +44,7 @@ fn object(lists: &[(&str, &str, &str)], write: impl FnOnce(&mut StatsWriter<'_>)
             return;
         };
         if name.is_empty() {
-            rows.push(value(figure));
+            rows.push(value(stat));
             return;
         }
         if last.replace(row) != Some(row) {
@@ -54,20 +54,20 @@ fn object(lists: &[(&str, &str, &str)], write: impl FnOnce(&mut StatsWriter<'_>)
             });
         }
         if let Some(object) = rows.last_mut() {
-            object[name] = value(figure);
+            object[name] = value(stat);
         }
     }));
     all
 }
 
-fn value(figure: Figure<'_>) -> Value {
-    match figure {
-        Figure::Count(number) => number.into(),
-        Figure::Signed(number) => number.into(),
-        Figure::Tenths(tenths) => (tenths as f64 / 10.0).into(),
-        Figure::Micros(us) => (us as f64 / 1e6).into(),
-        Figure::Text(text) => text.into(),
-        Figure::Key(key) => key_text(key).into(),
+fn value(stat: StatValue<'_>) -> Value {
+    match stat {
+        StatValue::Count(number) => number.into(),
+        StatValue::Signed(number) => number.into(),
+        StatValue::Tenths(tenths) => (tenths as f64 / 10.0).into(),
+        StatValue::Micros(us) => (us as f64 / 1e6).into(),
+        StatValue::Text(text) => text.into(),
+        StatValue::Key(key) => key_text(key).into(),
     }
 }
 
@@ -84,7 +84,7 @@ pub(super) fn stats(state: &AdminState, now: Now) -> Value {
     })
 }
 
-pub(super) struct InForce {
+pub(super) struct EffectiveSetting {
     pub(super) name: &'static str,
     /// The setting's current value. Empty if larderd chooses it automatically; [`Self::default`] then describes how.
     pub(super) value: String,
@@ -96,7 +96,7 @@ pub(super) struct InForce {
     unit: &'static str,
 }
 
-impl InForce {
+impl EffectiveSetting {
     /// Appends the setting's unit to a numeric value, for display.
     pub(super) fn with_unit(&self, value: &str) -> String {
         let is_number = !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_digit());
@@ -123,7 +123,7 @@ fn unit(setting: &Setting) -> &'static str {
     }
 }
 
-pub(super) fn settings_in_force(state: &AdminState) -> Vec<InForce> {
+pub(super) fn effective_settings(state: &AdminState) -> Vec<EffectiveSetting> {
     let at_start = &state.shared.start_config;
     // Build this only once, because it queries the system for the number of cores.
     let default = Config::default();
@@ -139,7 +139,7 @@ pub(super) fn settings_in_force(state: &AdminState) -> Vec<InForce> {
         let default = setting
             .default
             .map_or_else(|| (setting.show)(&default), str::to_owned);
-        InForce {
+        EffectiveSetting {
             name: setting.name,
             // If the setting is unset, show its default as the value. Skip defaults that contain a space: those are
             // descriptions, not literal values such as an address.
@@ -159,7 +159,7 @@ pub(super) fn settings_in_force(state: &AdminState) -> Vec<InForce> {
 
 /// `/api/v1/settings`: all settings with their values and sources.
 pub(super) fn settings(state: &AdminState) -> Value {
-    let all = settings_in_force(state);
+    let all = effective_settings(state);
     let settings = all.iter().map(|setting| {
         json!({
             "name": setting.name,

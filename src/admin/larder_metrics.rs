@@ -10,7 +10,7 @@ use crate::session::stats::cluster::ClusterReport;
 use crate::session::stats::daemon::DaemonReport;
 use crate::session::stats::diagnosis::health;
 use crate::session::stats::slabs::SlabsReport;
-use crate::session::stats::writer::Figure;
+use crate::session::stats::writer::StatValue;
 use crate::session::{Shared, SnapshotFacts};
 use crate::stats::Totals;
 use crate::stats::hot_keys::HotKey;
@@ -75,7 +75,7 @@ fn workers(page: &mut Page, daemon: &DaemonReport) {
         Counter "larder_worker_connections_total" "Connections assigned to a worker." = worker.total_connections.get();
         Counter "larder_worker_received_bytes_total" "Bytes received by a worker." = worker.bytes_read.get();
         Counter "larder_worker_sent_bytes_total" "Bytes sent by a worker." = worker.bytes_written.get();
-        Counter "larder_worker_cpu_seconds_total" "CPU time used by a worker. A rate of 1 means that it is saturated." = Figure::Micros(worker.load.total().cpu_us);
+        Counter "larder_worker_cpu_seconds_total" "CPU time used by a worker. A rate of 1 means that it is saturated." = StatValue::Micros(worker.load.total().cpu_us);
         Counter "larder_worker_yields_total" "Request batches of a worker that were cut short by the request limit (-R)." = worker.conn_yields.get();
         Counter "larder_worker_commands_total" "Keys requested, values stored and keys touched by a worker." {
             command = "get" => worker.cmd_get.get(),
@@ -91,7 +91,7 @@ fn durations(page: &mut Page, totals: &Totals) {
     for (command, times) in totals.latency.commands() {
         let command = ("command", command.name());
         for doublings in 0..DOUBLING_COUNT {
-            let le = Figure::Micros(1 << doublings).to_string();
+            let le = StatValue::Micros(1 << doublings).to_string();
             let labels = [command, ("le", le.trim_end_matches('0'))];
             family.series("_bucket", &labels, times.below(doublings));
         }
@@ -246,7 +246,7 @@ fn cluster(page: &mut Page, cluster: &ClusterReport) {
         let each = nodes.iter().filter_map(|node| node.copies);
         let behind = each.clone().map(|it| it.behind).max().unwrap_or_default();
         series! { page;
-            Gauge "larder_copies_behind_seconds" "Replication lag (--copies) of the slowest peer." = Figure::Micros(u64::try_from(behind.as_micros()).unwrap_or(u64::MAX));
+            Gauge "larder_copies_behind_seconds" "Replication lag (--copies) of the slowest peer." = StatValue::Micros(u64::try_from(behind.as_micros()).unwrap_or(u64::MAX));
             Gauge "larder_copies_waiting_changes" "Changed keys that peers have not yet acknowledged." = each.map(|it| it.waiting_count).sum::<usize>();
             Gauge "larder_copies_misplaced_rules" "Replication rules (--copies) whose hashing scheme does not match where clients write their keys." = copies.misplaced.len();
         }
@@ -257,7 +257,7 @@ fn cluster(page: &mut Page, cluster: &ClusterReport) {
 fn process(page: &mut Page, daemon: &DaemonReport) {
     let DaemonReport { now, server, .. } = daemon;
     series! { page;
-        Counter "memcached_process_cpu_seconds_total" "CPU time of the process." = Figure::Micros(server.user_us + server.system_us);
+        Counter "memcached_process_cpu_seconds_total" "CPU time of the process." = StatValue::Micros(server.user_us + server.system_us);
         Gauge "memcached_process_start_time_seconds" "Start time of the process, in Unix time." = now.unix_s - i64::from(now.uptime_s);
     }
     if let Some((virtual_size, resident_size)) = sizes() {

@@ -7,7 +7,7 @@ use super::prometheus_text::{Page, series, series_of_each};
 use crate::session::stats::daemon::{DaemonReport, VERSION_COMPATIBLE};
 use crate::session::stats::flash::FlashReport;
 use crate::session::stats::slabs::{SlabReport, SlabsReport};
-use crate::session::stats::writer::Figure;
+use crate::session::stats::writer::StatValue;
 use crate::stats::Totals;
 
 pub(super) fn write(page: &mut Page, daemon: &DaemonReport, slabs: &SlabsReport) {
@@ -59,8 +59,8 @@ fn general(page: &mut Page, daemon: &DaemonReport) {
         Gauge "memcached_version" "Version of memcached that clients see." { version = VERSION_COMPATIBLE => 1 };
         Counter "memcached_uptime_seconds" "Time since startup." = now.uptime_s;
         Gauge "memcached_time_seconds" "Unix time of the daemon." = now.unix_s;
-        Counter "memcached_process_user_cpu_seconds_total" "CPU time in user mode." = Figure::Micros(server.user_us);
-        Counter "memcached_process_system_cpu_seconds_total" "CPU time in the kernel." = Figure::Micros(server.system_us);
+        Counter "memcached_process_user_cpu_seconds_total" "CPU time in user mode." = StatValue::Micros(server.user_us);
+        Counter "memcached_process_system_cpu_seconds_total" "CPU time in the kernel." = StatValue::Micros(server.system_us);
         Counter "memcached_read_bytes_total" "Bytes received from clients." = totals.bytes_read;
         Counter "memcached_written_bytes_total" "Bytes sent to clients." = totals.bytes_written;
         Gauge "memcached_current_connections" "Open connections." = server.curr_connections;

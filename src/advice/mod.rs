@@ -1,25 +1,31 @@
 //! Health checks that diagnose a daemon and suggest fixes.
 //!
-//! [`Facts`] holds the metrics and settings of a larderd or memcached. [`examine`] runs the checks in [`RULES`] on them
-//! and returns a diagnosis, a [`Finding`], for everything they report. The metrics come from `stats`, so `larder
-//! doctor` and the admin page always agree. The checks are pure functions that use no socket, file or clock, and a
-//! check whose inputs are unknown reports nothing.
+//! [`ServerMetrics`] holds the metrics and settings of a larderd or memcached. [`examine`] runs the checks in
+//! [`CHECKS`] on them and returns a diagnosis, a [`Diagnosis`], for everything they report. The metrics come from
+//! `stats`, so `larder doctor` and the admin page always agree. The checks are pure functions that use no socket, file
+//! or clock, and a check whose inputs are unknown reports nothing.
 //!
-//! `facts.rs` parses the stats, `rules/` has the checks, and `cost.rs` adds to each fix whether it needs a restart. The
-//! alerts in `packaging/prometheus` name the check that they mirror, and `tests/alerts.rs` compares their thresholds.
-//! Start reading at [`RULES`].
+//! `metrics.rs` parses the stats, `checks/` has the checks, and `cost.rs` adds to each fix whether it needs a restart.
+//! The alerts in `packaging/prometheus` name the check that they mirror, and `tests/alerts.rs` compares their
+//! thresholds. Start reading at [`CHECKS`].
 
+mod checks;
 mod cost;
-mod facts;
-mod rules;
+mod metrics;
 #[cfg(test)]
 mod tests;
 
 use std::collections::HashSet;
 
 use crate::named_enum::named_enum;
-pub(crate) use facts::{Facts, ServerSettings, SlabClassMetrics};
-pub(crate) use rules::RULES;
+pub(crate) use checks::CHECKS;
+pub(crate) use metrics::{ServerMetrics, ServerSettings, SlabClassMetrics};
+
+// The names that `larder doctor` and the tests of `config` still import.
+#[cfg(feature = "client")]
+pub(crate) use Diagnosis as Finding;
+#[cfg(any(test, feature = "client"))]
+pub(crate) use ServerMetrics as Facts;
 
 named_enum! {
     #[derive(Ord, PartialOrd)]
@@ -35,7 +41,7 @@ named_enum! {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Finding {
+pub(crate) struct Diagnosis {
     pub(crate) severity: Severity,
     /// The name of the check that produced this diagnosis.
     pub(crate) subject: &'static str,
@@ -48,46 +54,47 @@ pub(crate) struct Finding {
 }
 
 /// Checks that examine the configuration, and so never indicate an ongoing incident.
-const SETTING_RULES: [&str; 4] = ["access", "udp", "files", "settings"];
+const SETTING_CHECKS: [&str; 4] = ["access", "udp", "files", "settings"];
 
 /// Runs all checks. Returns incidents first, then risky settings, then notes, with the most severe first within each
 /// group.
-pub(crate) fn examine(facts: &Facts) -> Vec<Finding> {
-    let mut findings = apply_rules(facts);
-    findings.sort_by_key(|finding| {
+pub(crate) fn examine(metrics: &ServerMetrics) -> Vec<Diagnosis> {
+    let mut diagnoses = run_checks(metrics);
+    diagnoses.sort_by_key(|diagnosis| {
         let is_incident =
-            finding.severity > Severity::Note && !SETTING_RULES.contains(&finding.subject);
-        std::cmp::Reverse((is_incident, finding.severity))
+            diagnosis.severity > Severity::Note && !SETTING_CHECKS.contains(&diagnosis.subject);
+        std::cmp::Reverse((is_incident, diagnosis.severity))
     });
     // If several diagnoses suggest the same fix, keep only the first, which is the most urgent.
     let mut fixes = HashSet::new();
-    findings.retain(|finding| finding.advice.is_empty() || fixes.insert(finding.advice.clone()));
-    findings
+    diagnoses
+        .retain(|diagnosis| diagnosis.advice.is_empty() || fixes.insert(diagnosis.advice.clone()));
+    diagnoses
 }
 
-fn apply_rules(facts: &Facts) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    for &(subject, rule) in RULES {
-        let findings = &mut findings;
-        rule(facts, &mut Findings { subject, findings });
+fn run_checks(metrics: &ServerMetrics) -> Vec<Diagnosis> {
+    let mut diagnoses = Vec::new();
+    for &(subject, check) in CHECKS {
+        let diagnoses = &mut diagnoses;
+        check(metrics, &mut Diagnoses { subject, diagnoses });
     }
     // Append to each fix whether it needs a reload or a restart. These hints apply only to larderd, so they are omitted
     // for memcached. The Prometheus alerts do not include them either.
-    if facts.is_larderd {
-        for finding in &mut findings {
-            finding.advice += &cost::cost(&finding.advice);
+    if metrics.is_larderd {
+        for diagnosis in &mut diagnoses {
+            diagnosis.advice += &cost::cost(&diagnosis.advice);
         }
     }
-    findings
+    diagnoses
 }
 
 /// Collects the diagnoses of one check.
-pub(crate) struct Findings<'a> {
+pub(crate) struct Diagnoses<'a> {
     subject: &'static str,
-    findings: &'a mut Vec<Finding>,
+    diagnoses: &'a mut Vec<Diagnosis>,
 }
 
-impl Findings<'_> {
+impl Diagnoses<'_> {
     fn fine(&mut self, seen: impl Into<String>) {
         self.add(Severity::Fine, seen, "", "");
     }
@@ -99,7 +106,7 @@ impl Findings<'_> {
         meaning: &'static str,
         advice: impl Into<String>,
     ) {
-        self.findings.push(Finding {
+        self.diagnoses.push(Diagnosis {
             severity,
             subject: self.subject,
             seen: seen.into(),

@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn units_follow_from_the_names_of_figures() {
+    fn units_follow_from_the_names_of_fields() {
         for (name, value, expected) in [
             ("bytes_read", "2048", "2.00 KiB"),
             ("value_size_max", "7", "7 B"),

@@ -76,12 +76,12 @@ pub struct Point {
     /// Time of the reading.
     pub unix_s: i64,
     /// `f32` has seven significant digits, which is enough for a chart.
-    figures: ByMetric<f32>,
+    metrics: ByMetric<f32>,
 }
 
 impl Point {
-    pub fn of(&self, figure: HistoryFigure) -> f64 {
-        self.figures[figure as usize].into()
+    pub fn of(&self, metric: HistoryFigure) -> f64 {
+        self.metrics[metric as usize].into()
     }
 }
 
@@ -142,10 +142,10 @@ impl PointRing {
         }
     }
 
-    fn add(&mut self, figures: &ByMetric<f64>, latency: &LatencyTotals, unix_s: i64) {
+    fn add(&mut self, metrics: &ByMetric<f64>, latency: &LatencyTotals, unix_s: i64) {
         let (sums, count) = &mut self.pending;
-        for (sum, figure) in sums.iter_mut().zip(figures) {
-            *sum += figure;
+        for (sum, metric) in sums.iter_mut().zip(metrics) {
+            *sum += metric;
         }
         *count += 1;
         let is_due = match self.points.back() {
@@ -164,14 +164,14 @@ impl PointRing {
             clippy::cast_possible_truncation,
             reason = "seven digits are enough for a chart"
         )]
-        let mut figures = sums.map(|sum| (sum / count) as f32);
-        for (figure, command) in LATENCIES {
+        let mut metrics = sums.map(|sum| (sum / count) as f32);
+        for (metric, command) in LATENCIES {
             let times = latency.of(command).since(self.latency.of(command));
             let p99_us = times.quantile_ns(990).map(|ns| ns as f32 / 1000.0);
-            figures[figure as usize] = p99_us.unwrap_or(f32::NAN);
+            metrics[metric as usize] = p99_us.unwrap_or(f32::NAN);
         }
         self.latency.clone_from(latency);
-        self.points.push_back(Point { unix_s, figures });
+        self.points.push_back(Point { unix_s, metrics });
         self.pending = (ByMetric::default(), 0);
     }
 }
@@ -214,10 +214,10 @@ impl History {
             return;
         };
         let elapsed_s = elapsed_ms as f64 / 1000.0;
-        let figures = HistoryFigure::ALL.map(|figure| {
-            let now = reading[figure as usize];
-            let before = last[figure as usize];
-            if figure.is_level() {
+        let metrics = HistoryFigure::ALL.map(|metric| {
+            let now = reading[metric as usize];
+            let before = last[metric as usize];
+            if metric.is_level() {
                 now as f64
             } else {
                 // `stats reset` may have set counters to 0.
@@ -225,7 +225,7 @@ impl History {
             }
         });
         for ring in &mut self.rings {
-            ring.add(&figures, latency, unix_s);
+            ring.add(&metrics, latency, unix_s);
         }
     }
 
@@ -339,7 +339,7 @@ fn group_points<'p>(
             before.unix_s.min(point.unix_s - 1)
         });
         let seconds = (point.unix_s - began_unix_s) as f64;
-        let of = |figure| seconds * point.of(figure);
+        let of = |metric| seconds * point.of(metric);
         let gets = of(HistoryFigure::Gets);
         sums.seconds += seconds;
         sums.gets += gets;

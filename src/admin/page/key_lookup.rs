@@ -8,7 +8,7 @@ use crate::admin::state::AdminState;
 use crate::limits::COPY_ALONE_MAX;
 use crate::report::figures::Report;
 use crate::report::lists;
-use crate::session::stats::writer::{Figure, report, yes_no};
+use crate::session::stats::writer::{StatValue, report, yes_no};
 use crate::store::{Fetch, Fetched, FlashValue, Hit, Pin};
 use crate::time::Now;
 use crate::util::key_text::value_text;
@@ -78,7 +78,7 @@ impl ShownValue {
 fn item(hit: &Hit<'_>, now: Now) -> Report {
     report(|out| {
         let mut out = out.row("", 0_u64);
-        out.add("key", Figure::Key(hit.key()));
+        out.add("key", StatValue::Key(hit.key()));
         out.add("size", hit.size());
         out.add("value_size", hit.value_size());
         out.add("class", hit.class());

@@ -160,11 +160,11 @@ pub(super) fn history(state: &AdminState, span: Span, since_unix_s: i64) -> Valu
     let mut all = serde_json::Map::new();
     let times: Vec<i64> = points.iter().map(|point| point.unix_s).collect();
     all.insert("time".to_owned(), json!(times));
-    for figure in HistoryFigure::ALL {
-        let values = points.iter().map(|point| point.of(figure));
+    for metric in HistoryFigure::ALL {
+        let values = points.iter().map(|point| point.of(metric));
         // One decimal is enough for a chart.
         let values: Vec<f64> = values.map(|value| (value * 10.0).round() / 10.0).collect();
-        all.insert(figure.name().to_owned(), json!(values));
+        all.insert(metric.name().to_owned(), json!(values));
     }
     let (span_s, interval_s) = span.seconds();
     let (day_s, _) = Span::Day.seconds();

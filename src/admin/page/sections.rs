@@ -6,7 +6,7 @@ use super::drawings::{Segment, curve, memory_map};
 use super::html::Section;
 use crate::admin::api;
 use crate::admin::state::AdminState;
-use crate::advice::{self, Finding, Severity};
+use crate::advice::{self, Diagnosis, Severity};
 use crate::process_facts::ProcessInfo;
 use crate::report::figures::Report;
 use crate::report::{List, lists, units};
@@ -15,7 +15,7 @@ use crate::session::stats::diagnosis::health;
 use crate::session::stats::flash::FlashReport;
 use crate::session::stats::report::{Stats, group_report};
 use crate::session::stats::slabs::SlabsReport;
-use crate::session::stats::writer::{Figure, report};
+use crate::session::stats::writer::{StatValue, report};
 use crate::session::{Choice, Shared};
 use crate::store::ClassStats;
 use crate::time::Now;
@@ -64,7 +64,7 @@ pub(super) fn details(state: &AdminState, now: Now, can_change: bool) -> Vec<Sec
     let hot = keys(Stats::HotKeys);
     let big = keys(Stats::BigKeys);
     let prefixes = keys(Stats::Prefixes);
-    let [warnings, advice] = findings(shared, now);
+    let [warnings, advice] = diagnoses(shared, now);
     let [settings, all_settings] = settings(state, now);
     vec![
         warnings,
@@ -129,7 +129,7 @@ fn memory(shared: &Shared, now: Now) -> Section {
             out.add("memory_bytes", bytes);
             out.add(
                 "used_percent",
-                Figure::Tenths(1000 * stats.used_chunks / stats.total_chunks.max(1)),
+                StatValue::Tenths(1000 * stats.used_chunks / stats.total_chunks.max(1)),
             );
             let what = format!("class {}, up to {}", slab.id, size(stats.chunk_size.into()));
             map.push(segment(
@@ -194,7 +194,7 @@ fn grace(shared: &Shared, now: Now) -> Section {
         }
         for (index, (prefix, times)) in prefixes.into_iter().enumerate() {
             let mut out = out.row("grace", index);
-            out.add("prefix", Figure::Key(prefix));
+            out.add("prefix", StatValue::Key(prefix));
             for (name, time) in times {
                 out.add(name, time);
             }
@@ -216,7 +216,7 @@ fn clients(state: &AdminState, now: Now, can_close: bool) -> Section {
             client.client(out);
             if let Some(rate) = rates.of(client) {
                 out.row("", client.id)
-                    .add("requests_per_s", Figure::tenths(rate));
+                    .add("requests_per_s", StatValue::tenths(rate));
             }
         }
     });
@@ -227,22 +227,22 @@ fn clients(state: &AdminState, now: Now, can_close: bool) -> Section {
 }
 
 /// Runs the health checks, and returns one section for problems and one for notes.
-fn findings(shared: &Shared, now: Now) -> [Section; 2] {
-    let mut facts = health::facts(shared, now);
-    facts.process = ProcessInfo::of_daemon(facts.pid);
-    let findings = advice::examine(&facts);
+fn diagnoses(shared: &Shared, now: Now) -> [Section; 2] {
+    let mut metrics = health::metrics(shared, now);
+    metrics.process = ProcessInfo::of_daemon(metrics.pid);
+    let diagnoses = advice::examine(&metrics);
     [&lists::WARNINGS, &lists::ADVICE].map(|list| {
-        let is_warning = |finding: &&Finding| finding.severity > Severity::Note;
-        let is_shown = |finding: &&Finding| {
-            finding.severity > Severity::Fine && is_warning(finding) == (list.id == "warnings")
+        let is_warning = |diagnosis: &&Diagnosis| diagnosis.severity > Severity::Note;
+        let is_shown = |diagnosis: &&Diagnosis| {
+            diagnosis.severity > Severity::Fine && is_warning(diagnosis) == (list.id == "warnings")
         };
         let report = report(|out| {
-            for (index, finding) in findings.iter().filter(is_shown).enumerate() {
+            for (index, diagnosis) in diagnoses.iter().filter(is_shown).enumerate() {
                 let mut out = out.row("", index);
-                out.add("severity", finding.severity.name());
-                out.add("finding", finding.seen.as_str());
-                out.add("effect", finding.meaning);
-                out.add("advice", finding.advice.as_str());
+                out.add("severity", diagnosis.severity.name());
+                out.add("finding", diagnosis.seen.as_str());
+                out.add("effect", diagnosis.meaning);
+                out.add("advice", diagnosis.advice.as_str());
             }
         });
         section(list, &report, "", now)
@@ -251,7 +251,7 @@ fn findings(shared: &Shared, now: Now) -> [Section; 2] {
 
 /// Settings that were set explicitly, and all settings.
 fn settings(state: &AdminState, now: Now) -> [Section; 2] {
-    let all = api::settings_in_force(state);
+    let all = api::effective_settings(state);
     [(&lists::SETTINGS, false), (&lists::ALL_SETTINGS, true)].map(|(list, is_all)| {
         let shown = all
             .iter()

@@ -10,9 +10,9 @@ use crate::stats::history::HistoryFigure::{
 };
 use crate::stats::history::{History, Point, Span};
 
-/// Renders one tile. `figure` is the value including its unit, and `points` covers the last minute, oldest first.
-fn tile(id: &str, label: &str, figure: &str, note: &str, points: &[f64]) -> String {
-    let (number, unit) = figure.split_at(figure.find([' ', '/']).unwrap_or(figure.len()));
+/// Renders one tile. `value` is the value including its unit, and `points` covers the last minute, oldest first.
+fn tile(id: &str, label: &str, value: &str, note: &str, points: &[f64]) -> String {
+    let (number, unit) = value.split_at(value.find([' ', '/']).unwrap_or(value.len()));
     format!(
         r#"<label class="tile" data-tile="{id}"><input type="radio" name="chart" value="{id}" disabled><span class="name">{label}</span><span class="figure"><b>{number}</b> <i>{}</i></span><span class="note">{}</span>{}</label>"#,
         unit.trim_start(),
@@ -24,8 +24,8 @@ fn tile(id: &str, label: &str, figure: &str, note: &str, points: &[f64]) -> Stri
 /// Renders tiles. Each entry has an ID, a label, a value, a caption, and a function that extracts the sparkline's value
 /// from a point.
 macro_rules! tiles {
-    ($points:ident; $($id:literal $label:literal = $figure:expr, $note:expr, $point:expr;)*) => {
-        [$(tile($id, $label, &$figure, &$note, &$points.iter().copied().map($point).collect::<Vec<_>>())),*].concat()
+    ($points:ident; $($id:literal $label:literal = $value:expr, $note:expr, $point:expr;)*) => {
+        [$(tile($id, $label, &$value, &$note, &$points.iter().copied().map($point).collect::<Vec<_>>())),*].concat()
     };
 }
 
@@ -33,8 +33,8 @@ macro_rules! tiles {
 pub(super) fn tiles(history: &History, shared: &Shared) -> String {
     let store = shared.store.totals();
     let minute: Vec<&Point> = history.points(Span::Minute, 0).collect();
-    let sum = |figure| minute.iter().map(|point| point.of(figure)).sum::<f64>();
-    let now = |figure| history.last().map_or(0.0, |point| point.of(figure));
+    let sum = |metric| minute.iter().map(|point| point.of(metric)).sum::<f64>();
+    let now = |metric| history.last().map_or(0.0, |point| point.of(metric));
     let per_s = |number: f64| format!("{}/s", units::short(number));
     let size_per_s = |bytes: f64| format!("{}/s", units::size(bytes.round()));
     let used = store.malloced_bytes - store.free_pages * store.page_size;
@@ -45,8 +45,8 @@ pub(super) fn tiles(history: &History, shared: &Shared) -> String {
     // Take the latency from the history with ten-second resolution, because a single second has few latency samples or
     // none.
     let tens: Vec<&Point> = history.points(Span::Hour, 0).rev().take(6).collect();
-    let p99 = |figure| {
-        let mut newest_first = tens.iter().map(|point| point.of(figure));
+    let p99 = |metric| {
+        let mut newest_first = tens.iter().map(|point| point.of(metric));
         let p99_us = newest_first.find(|p99_us| p99_us.is_finite());
         p99_us.map_or_else(|| "-".to_owned(), units::duration_us)
     };

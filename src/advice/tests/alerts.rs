@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use super::find;
-use crate::advice::facts::{
+use crate::advice::metrics::{
     ClusterMetrics, EventCounts, HitRatioDrop, ReplicationMetrics, ReplicationPeerMetrics,
 };
-use crate::advice::{Facts, Finding, SlabClassMetrics};
+use crate::advice::{Diagnosis, ServerMetrics, SlabClassMetrics};
 use crate::process_facts::ProcessInfo;
 
 /// Builds metrics for which the alert's expression evaluates to `value`.
-fn facts(alert: &str, value: f64) -> Facts {
+fn metrics(alert: &str, value: f64) -> ServerMetrics {
     let count = |scale: f64| -> u64 {
         let text = format!("{:.0}", value * scale);
         text.parse().expect("a count")
@@ -19,49 +19,49 @@ fn facts(alert: &str, value: f64) -> Facts {
         recent: count(scale),
         ..EventCounts::default()
     };
-    let mut facts = Facts::default();
+    let mut metrics = ServerMetrics::default();
     match alert {
         "MemcachedConnectionLimitApproaching" => {
-            (facts.connections, facts.connections_max) = (count(1000.0), 1000)
+            (metrics.connections, metrics.connections_max) = (count(1000.0), 1000)
         }
         "MemcachedHitRatioFell" => {
             let before = 99.0;
             let now = 100.0 * value;
-            facts.hit_fall = Some(HitRatioDrop {
+            metrics.hit_ratio_drop = Some(HitRatioDrop {
                 before,
                 now,
                 since_s: 300,
                 ..HitRatioDrop::default()
             });
         }
-        "MemcachedOutOfMemoryErrors" => facts.store_no_memory = recent(1.0),
-        "LarderConnectionsRejected" => facts.connections_refused = recent(1.0),
+        "MemcachedOutOfMemoryErrors" => metrics.store_no_memory = recent(1.0),
+        "LarderConnectionsRejected" => metrics.connections_refused = recent(1.0),
         "LarderEvictsFreshItems" => {
             // The cache must have run long enough to get advice about memory.
-            (facts.uptime_s, facts.get_hits.total) = (3600, 1_000_000);
-            facts.evictions.recent = 1;
-            facts.classes = vec![SlabClassMetrics {
+            (metrics.uptime_s, metrics.get_hits.total) = (3600, 1_000_000);
+            metrics.evictions.recent = 1;
+            metrics.classes = vec![SlabClassMetrics {
                 evicted: 1,
                 evicted_age_s: count(1.0),
                 ..SlabClassMetrics::default()
             }];
         }
-        "LarderSlow" => facts.get_p99_us = Some(count(1e6)),
+        "LarderSlow" => metrics.get_p99_us = Some(count(1e6)),
         "LarderDescriptorsShort" => {
-            facts.process = Some(ProcessInfo {
+            metrics.process = Some(ProcessInfo {
                 files: count(1000.0),
                 files_max: Some(1000),
                 ..ProcessInfo::default()
             });
         }
         // The alert's threshold is a rate, whereas the check's is a count.
-        "LarderLoginFailures" => facts.logins_failed.recent = if value > 1.0 { 20 } else { 19 },
-        "LarderCertificateEnds" => facts.certificate_days_left = Some(count(1.0).cast_signed()),
-        "LarderCertificateNotTaken" => facts.tls_refresh_failures = recent(1.0),
-        "LarderSnapshotFails" => facts.snapshot_failures = recent(1.0),
-        "LarderFlashFails" => facts.flash_write_errors = recent(1.0),
+        "LarderLoginFailures" => metrics.auth_failures.recent = if value > 1.0 { 20 } else { 19 },
+        "LarderCertificateEnds" => metrics.certificate_days_left = Some(count(1.0).cast_signed()),
+        "LarderCertificateNotTaken" => metrics.tls_refresh_failures = recent(1.0),
+        "LarderSnapshotFails" => metrics.snapshot_failures = recent(1.0),
+        "LarderFlashFails" => metrics.flash_write_errors = recent(1.0),
         "LarderNodeUnreachable" => {
-            facts.cluster = Some(ClusterMetrics {
+            metrics.cluster = Some(ClusterMetrics {
                 nodes: 2,
                 unreachable: count(1.0),
                 ..ClusterMetrics::default()
@@ -69,7 +69,7 @@ fn facts(alert: &str, value: f64) -> Facts {
         }
         "LarderListsDiffer" => {
             let versions = if value > 1.0 { vec![1, 2] } else { vec![1] };
-            facts.cluster = Some(ClusterMetrics {
+            metrics.cluster = Some(ClusterMetrics {
                 nodes: 2,
                 versions,
                 ..ClusterMetrics::default()
@@ -77,23 +77,23 @@ fn facts(alert: &str, value: f64) -> Facts {
         }
         "LarderCopiesBehind" | "LarderCopiesMisplaced" => {
             let is_behind = alert == "LarderCopiesBehind";
-            facts.copies = Some(ReplicationMetrics {
+            metrics.replication = Some(ReplicationMetrics {
                 misplaced: (!is_behind && value > 0.0).then(String::new),
                 nodes: vec![ReplicationPeerMetrics {
-                    behind_s: if is_behind { count(1.0) } else { 0 },
+                    lag_s: if is_behind { count(1.0) } else { 0 },
                     ..ReplicationPeerMetrics::default()
                 }],
                 ..ReplicationMetrics::default()
             });
         }
-        other => panic!("no facts for {other}"),
+        other => panic!("no metrics for {other}"),
     }
-    facts
+    metrics
 }
 
 /// Why it matters and what to do, as two sentences.
-fn description(finding: &Finding) -> String {
-    let sentences = [finding.meaning, &finding.advice].map(|text| {
+fn description(diagnosis: &Diagnosis) -> String {
+    let sentences = [diagnosis.meaning, &diagnosis.advice].map(|text| {
         let (first, rest) = text.split_at(1);
         format!("{}{rest}.", first.to_uppercase())
     });
@@ -101,7 +101,7 @@ fn description(finding: &Finding) -> String {
 }
 
 #[test]
-fn generated_alerts_have_the_thresholds_severities_and_texts_of_their_rules() {
+fn generated_alerts_have_the_thresholds_severities_and_texts_of_their_checks() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/prometheus/larder.rules.yml");
     let text = std::fs::read_to_string(&path).expect("a file of this project");
     let mut updated = text.clone();
@@ -132,8 +132,8 @@ fn generated_alerts_have_the_thresholds_severities_and_texts_of_their_rules() {
             1.0
         };
         let sign = if words[at] == "<" { -1.0 } else { 1.0 };
-        let found = |value| find(&facts(name, value), rule);
-        let is_same = |finding: &Finding| finding.severity.name() == severity;
+        let found = |value| find(&metrics(name, value), rule);
+        let is_same = |diagnosis: &Diagnosis| diagnosis.severity.name() == severity;
         let beyond = found(threshold + sign * step).filter(is_same);
         let beyond = beyond.unwrap_or_else(|| panic!("{name} beyond {threshold}"));
         assert!(

@@ -2,13 +2,13 @@
 
 use proptest::prelude::*;
 
-use crate::advice::facts::{
+use crate::advice::metrics::{
     EventCounts, HitRatioDrop, KeyTraffic, LoadSurge, PrefixTraffic, SizingMetrics,
 };
-use crate::advice::{Facts, ServerSettings, SlabClassMetrics, examine};
+use crate::advice::{ServerMetrics, ServerSettings, SlabClassMetrics, examine};
 use crate::process_facts::ProcessInfo;
 
-/// How many random numbers [`facts`] consumes.
+/// How many random numbers [`metrics`] consumes.
 const NUMBER_COUNT: usize = 120;
 
 /// Settings that advice can raise or lower.
@@ -40,9 +40,9 @@ impl Numbers<'_> {
 }
 
 /// Builds metrics whose values lie on either side of the checks' thresholds.
-fn facts(numbers: &[usize]) -> Facts {
+fn metrics(numbers: &[usize]) -> ServerMetrics {
     let mut numbers = Numbers(numbers.iter());
-    let load = load_facts(&mut numbers);
+    let load = load_metrics(&mut numbers);
     let sizes = [50, 100, 200].map(|percent| SizingMetrics {
         percent,
         memory: f64::from(1 << 26),
@@ -95,7 +95,7 @@ fn facts(numbers: &[usize]) -> Facts {
         files_max: Some(numbers.one_of(&[100, 1024, 65_536])),
         ..ProcessInfo::default()
     };
-    Facts {
+    ServerMetrics {
         uptime_s: numbers.one_of(&[5, 599, 600, 86_400]),
         period_s: numbers.one_of(&[1, 300]),
         threads: numbers.one_of(&[1, 4, 64]),
@@ -115,7 +115,7 @@ fn facts(numbers: &[usize]) -> Facts {
         store_no_memory: numbers.event(),
         store_too_large: numbers.event(),
         get_p99_us: Some(numbers.one_of(&[100, 20_000])),
-        hit_fall: is_falling.then_some(fall),
+        hit_ratio_drop: is_falling.then_some(fall),
         missing_prefix: Some(prefix),
         settings: Some(settings),
         classes: vec![class],
@@ -126,7 +126,7 @@ fn facts(numbers: &[usize]) -> Facts {
 }
 
 /// Builds the metrics about clients, keys and background work.
-fn load_facts(numbers: &mut Numbers<'_>) -> Facts {
+fn load_metrics(numbers: &mut Numbers<'_>) -> ServerMetrics {
     let is_rising = numbers.one_of(&[0, 1]) == 1;
     let rise = LoadSurge {
         before: 100.0,
@@ -141,18 +141,18 @@ fn load_facts(numbers: &mut Numbers<'_>) -> Facts {
         writes_per_s: 10.0,
     };
     let is_stampede = numbers.one_of(&[0, 1]) == 1;
-    Facts {
+    ServerMetrics {
         requests: numbers.event(),
         connections_opened: numbers.event(),
-        logins_failed: numbers.event(),
+        auth_failures: numbers.event(),
         snapshots: numbers.event(),
         snapshot_failures: numbers.event(),
         flash_write_errors: numbers.event(),
         busiest_percent: numbers.one_of(&[10, 79, 80, 100]) as f64,
-        load_rise: is_rising.then_some(rise),
+        load_surge: is_rising.then_some(rise),
         stampede: is_stampede.then(|| key.clone()),
         hottest_key: Some(key),
-        ..Facts::default()
+        ..ServerMetrics::default()
     }
 }
 
@@ -160,25 +160,25 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(5000))]
 
     #[test]
-    fn no_two_findings_advise_the_opposite(
+    fn no_two_diagnoses_advise_the_opposite(
         numbers in proptest::collection::vec(0..1000_usize, NUMBER_COUNT),
     ) {
-        let facts = facts(&numbers);
-        let findings = examine(&facts);
-        let finds = |words: &str| findings.iter().any(|finding| finding.advice.contains(words));
+        let metrics = metrics(&numbers);
+        let diagnoses = examine(&metrics);
+        let finds = |words: &str| diagnoses.iter().any(|diagnosis| diagnosis.advice.contains(words));
         for setting in SETTINGS {
             let both = finds(&format!("raise {setting}")) && finds(&format!("lower {setting}"));
-            prop_assert!(!both, "{}: {:#?}", setting, findings);
+            prop_assert!(!both, "{}: {:#?}", setting, diagnoses);
         }
         let both = finds(LESS_MEMORY) && MORE_MEMORY.iter().any(|words| finds(words));
-        prop_assert!(!both, "{:#?}", findings);
+        prop_assert!(!both, "{:#?}", diagnoses);
         // If one diagnosis says that more memory would not help, as with misses caused by a web crawler, no other may
         // advise more memory.
         let both = finds("more memory would not help") && MORE_MEMORY.iter().any(|words| finds(words));
-        prop_assert!(!both, "{:#?}", findings);
+        prop_assert!(!both, "{:#?}", diagnoses);
         // A new cache must not get memory advice based on its evictions or hits.
-        if facts.uptime_s < 600 && facts.store_no_memory.recent == 0 {
-            prop_assert!(!finds("raise -m") && !finds(LESS_MEMORY), "{:#?}", findings);
+        if metrics.uptime_s < 600 && metrics.store_no_memory.recent == 0 {
+            prop_assert!(!finds("raise -m") && !finds(LESS_MEMORY), "{:#?}", diagnoses);
         }
     }
 }

@@ -6,31 +6,33 @@ mod alerts;
 mod contradictions;
 
 use super::Severity::{Critical, Fine, Note, Warning};
-use super::facts::{
+use super::metrics::{
     ClusterMetrics, EventCounts, HitRatioDrop, KeyTraffic, LoadSurge, PrefixTraffic, SizingMetrics,
 };
 use super::*;
 use crate::process_facts::ProcessInfo;
 use crate::report::figures::Report;
 
-fn worst(facts: &Facts, rule: &str) -> Option<Severity> {
-    find(facts, rule).map(|finding| finding.severity)
+fn worst(metrics: &ServerMetrics, check: &str) -> Option<Severity> {
+    find(metrics, check).map(|diagnosis| diagnosis.severity)
 }
 
 /// Returns the most severe diagnosis of a check.
-pub(super) fn find(facts: &Facts, rule: &str) -> Option<Finding> {
-    assert!(RULES.iter().any(|(known, _)| *known == rule), "{rule}");
-    let mut findings = apply_rules(facts);
-    findings.retain(|finding| finding.subject == rule);
-    findings.into_iter().max_by_key(|finding| finding.severity)
+pub(super) fn find(metrics: &ServerMetrics, check: &str) -> Option<Diagnosis> {
+    assert!(CHECKS.iter().any(|(known, _)| *known == check), "{check}");
+    let mut diagnoses = run_checks(metrics);
+    diagnoses.retain(|diagnosis| diagnosis.subject == check);
+    diagnoses
+        .into_iter()
+        .max_by_key(|diagnosis| diagnosis.severity)
 }
 
-fn advice(facts: &Facts, rule: &str) -> String {
-    find(facts, rule).expect("a finding").advice
+fn advice(metrics: &ServerMetrics, check: &str) -> String {
+    find(metrics, check).expect("a diagnosis").advice
 }
 
 /// Metrics of a new larderd that listens on all addresses, with `change` applied to its settings.
-fn with_settings(change: impl FnOnce(&mut ServerSettings)) -> Facts {
+fn with_settings(change: impl FnOnce(&mut ServerSettings)) -> ServerMetrics {
     let mut settings = ServerSettings {
         public_address: Some("0.0.0.0".to_owned()),
         eviction: true,
@@ -41,9 +43,9 @@ fn with_settings(change: impl FnOnce(&mut ServerSettings)) -> Facts {
         ..ServerSettings::default()
     };
     change(&mut settings);
-    Facts {
+    ServerMetrics {
         settings: Some(settings),
-        ..Facts::default()
+        ..ServerMetrics::default()
     }
 }
 
@@ -56,22 +58,22 @@ fn recent(count: u64) -> EventCounts {
     }
 }
 
-fn change_settings(facts: &mut Facts, change: impl FnOnce(&mut ServerSettings)) {
-    change(facts.settings.as_mut().expect("settings"));
+fn change_settings(metrics: &mut ServerMetrics, change: impl FnOnce(&mut ServerSettings)) {
+    change(metrics.settings.as_mut().expect("settings"));
 }
 
 #[test]
 fn a_public_address_needs_a_login_and_tls() {
-    assert_eq!(worst(&Facts::default(), "access"), None);
+    assert_eq!(worst(&ServerMetrics::default(), "access"), None);
     for (login, tls, severity) in [
         (false, false, Critical),
         (false, true, Critical),
         (true, false, Warning),
         (true, true, Fine),
     ] {
-        let facts = with_settings(|all| (all.login, all.tls) = (login, tls));
-        assert_eq!(worst(&facts, "access"), Some(severity));
-        assert_eq!(advice(&facts, "access").contains("-Z"), !tls);
+        let metrics = with_settings(|all| (all.login, all.tls) = (login, tls));
+        assert_eq!(worst(&metrics, "access"), Some(severity));
+        assert_eq!(advice(&metrics, "access").contains("-Z"), !tls);
     }
     let private = with_settings(|all| all.public_address = None);
     assert_eq!(worst(&private, "access"), Some(Fine));
@@ -82,28 +84,28 @@ fn a_public_address_needs_a_login_and_tls() {
 
 #[test]
 fn connections_are_limited_by_files_or_by_the_setting() {
-    let mut facts = with_settings(|_| {});
-    (facts.connections, facts.connections_max) = (81, 100);
+    let mut metrics = with_settings(|_| {});
+    (metrics.connections, metrics.connections_max) = (81, 100);
     let files = |files_max| {
         Some(ProcessInfo {
             files_max: Some(files_max),
             ..ProcessInfo::default()
         })
     };
-    facts.process = files(100);
-    assert_eq!(worst(&facts, "files"), Some(Fine));
+    metrics.process = files(100);
+    assert_eq!(worst(&metrics, "files"), Some(Fine));
     let expected = "raise -c; -o idle_timeout=SECONDS closes idle connections";
-    assert_eq!(advice(&facts, "connections"), expected);
-    facts.process = files(99);
-    assert_eq!(worst(&facts, "files"), Some(Warning));
-    change_settings(&mut facts, |all| all.idle_timeout_s = 60);
+    assert_eq!(advice(&metrics, "connections"), expected);
+    metrics.process = files(99);
+    assert_eq!(worst(&metrics, "files"), Some(Warning));
+    change_settings(&mut metrics, |all| all.idle_timeout_s = 60);
     let expected = "set LimitNOFILE=256 in the systemd unit, or use ulimit -n 256";
-    assert_eq!(advice(&facts, "connections"), expected);
+    assert_eq!(advice(&metrics, "connections"), expected);
 }
 
 /// A cache that has run for a day.
-fn settled() -> Facts {
-    Facts {
+fn settled() -> ServerMetrics {
+    ServerMetrics {
         uptime_s: 86_400,
         period_s: 300,
         memory_limit: 1 << 30,
@@ -111,13 +113,13 @@ fn settled() -> Facts {
             total: 1_000_000,
             ..EventCounts::default()
         },
-        ..Facts::default()
+        ..ServerMetrics::default()
     }
 }
 
 #[test]
-fn no_two_findings_ask_for_more_and_for_less_memory() {
-    let mut facts = Facts {
+fn no_two_diagnoses_ask_for_more_and_for_less_memory() {
+    let mut metrics = ServerMetrics {
         get_misses: recent(1000),
         evictions: recent(1000),
         store_no_memory: recent(1),
@@ -131,25 +133,25 @@ fn no_two_findings_ask_for_more_and_for_less_memory() {
             ..ProcessInfo::default()
         })
     };
-    let all_advise = |facts: &Facts, expected: &str| {
-        for rule in ["hits", "evictions", "stores"] {
-            assert!(advice(facts, rule).starts_with(expected), "{rule}");
+    let all_advise = |metrics: &ServerMetrics, expected: &str| {
+        for check in ["hits", "evictions", "stores"] {
+            assert!(advice(metrics, check).starts_with(expected), "{check}");
         }
     };
-    all_advise(&facts, "raise -m, or add nodes");
-    facts.process = process(2 << 30, 0);
-    assert_eq!(worst(&facts, "memory"), None);
-    all_advise(&facts, "raise -m: this host has room for 1,843 MiB");
+    all_advise(&metrics, "raise -m, or add nodes");
+    metrics.process = process(2 << 30, 0);
+    assert_eq!(worst(&metrics, "memory"), None);
+    all_advise(&metrics, "raise -m: this host has room for 1,843 MiB");
     // Other programs use the rest of the host's memory.
-    facts.process.as_mut().unwrap().host_available = 500 << 20;
-    all_advise(&facts, "raise -m: this host has room for 1,474 MiB");
-    facts.process.as_mut().unwrap().host_available = 50 << 20;
-    all_advise(&facts, "add nodes, or add memory to this host");
+    metrics.process.as_mut().unwrap().host_available = 500 << 20;
+    all_advise(&metrics, "raise -m: this host has room for 1,474 MiB");
+    metrics.process.as_mut().unwrap().host_available = 50 << 20;
+    all_advise(&metrics, "add nodes, or add memory to this host");
     for short in [process(1 << 30, 0), process(2 << 30, 1 << 20)] {
-        facts.process = short;
-        assert_eq!(worst(&facts, "memory"), Some(Warning));
-        assert!(advice(&facts, "memory").starts_with("lower -m"));
-        all_advise(&facts, "add nodes, or add memory to this host");
+        metrics.process = short;
+        assert_eq!(worst(&metrics, "memory"), Some(Warning));
+        assert!(advice(&metrics, "memory").starts_with("lower -m"));
+        all_advise(&metrics, "add nodes, or add memory to this host");
     }
 }
 
@@ -165,7 +167,7 @@ fn sizes(percents: [f64; 3]) -> Vec<SizingMetrics> {
 
 #[test]
 fn the_estimate_decides_about_memory_and_not_the_evictions() {
-    let mut facts = Facts {
+    let mut metrics = ServerMetrics {
         evictions: recent(1_000_000),
         classes: vec![SlabClassMetrics {
             evicted: 1_000_000,
@@ -175,26 +177,35 @@ fn the_estimate_decides_about_memory_and_not_the_evictions() {
         ..settled()
     };
     // There is no estimate yet, as with memcached.
-    assert_eq!(worst(&facts, "evictions"), Some(Warning));
+    assert_eq!(worst(&metrics, "evictions"), Some(Warning));
     for (percents, evictions, size, advised) in [
         ([70.0, 80.0, 81.0], Warning, Note, "raise -m"),
         ([79.0, 80.0, 80.9], Fine, Fine, ""),
         ([79.5, 80.0, 80.9], Fine, Note, "lower -m"),
     ] {
-        facts.sizes = sizes(percents);
-        assert_eq!(worst(&facts, "evictions"), Some(evictions), "{percents:?}");
-        assert_eq!(worst(&facts, "size"), Some(size), "{percents:?}");
-        assert!(advice(&facts, "size").starts_with(advised), "{percents:?}");
+        metrics.sizes = sizes(percents);
+        assert_eq!(
+            worst(&metrics, "evictions"),
+            Some(evictions),
+            "{percents:?}"
+        );
+        assert_eq!(worst(&metrics, "size"), Some(size), "{percents:?}");
+        assert!(
+            advice(&metrics, "size").starts_with(advised),
+            "{percents:?}"
+        );
     }
     // A new cache gets no advice about memory.
-    let is_about_memory = |facts: &Facts| {
-        let findings = examine(facts);
-        findings.iter().any(|finding| finding.advice.contains("-m"))
+    let is_about_memory = |metrics: &ServerMetrics| {
+        let diagnoses = examine(metrics);
+        diagnoses
+            .iter()
+            .any(|diagnosis| diagnosis.advice.contains("-m"))
     };
-    assert!(is_about_memory(&facts));
+    assert!(is_about_memory(&metrics));
     for (uptime_s, gets) in [(599, 1_000_000), (86_400, 4999)] {
-        (facts.uptime_s, facts.get_hits.total) = (uptime_s, gets);
-        assert!(!is_about_memory(&facts));
+        (metrics.uptime_s, metrics.get_hits.total) = (uptime_s, gets);
+        assert!(!is_about_memory(&metrics));
     }
 }
 
@@ -207,23 +218,23 @@ fn large_items_that_are_evicted_much_younger_point_to_the_size_bias() {
         evicted_age_s,
         ..SlabClassMetrics::default()
     };
-    let bias_finding = |is_larderd, small_age_s, large: SlabClassMetrics| {
-        let mut findings = examine(&Facts {
+    let bias_diagnosis = |is_larderd, small_age_s, large: SlabClassMetrics| {
+        let mut diagnoses = examine(&ServerMetrics {
             is_larderd,
             evictions: recent(100_000),
             classes: vec![class(9, 600, 100_000, small_age_s), large],
             ..settled()
         });
-        findings.retain(|finding| finding.advice.contains("-o slab_automove_bias=0"));
-        findings.pop()
+        diagnoses.retain(|diagnosis| diagnosis.advice.contains("-o slab_automove_bias=0"));
+        diagnoses.pop()
     };
-    let finding = bias_finding(true, 160, class(25, 20_000, 1000, 2)).expect("a finding");
-    assert_eq!((finding.subject, finding.severity), ("evictions", Note));
+    let diagnosis = bias_diagnosis(true, 160, class(25, 20_000, 1000, 2)).expect("a diagnosis");
+    assert_eq!((diagnosis.subject, diagnosis.severity), ("evictions", Note));
     let seen = "items of up to 20,000 bytes (class 25) are evicted after 2 s, those of 600 bytes after 160 s";
-    assert_eq!(finding.seen, seen);
-    assert!(finding.advice.contains("reload"), "{}", finding.advice);
+    assert_eq!(diagnosis.seen, seen);
+    assert!(diagnosis.advice.contains("reload"), "{}", diagnosis.advice);
     // memcached has no `slab_automove_bias`, so it gets no such diagnosis.
-    assert!(bias_finding(false, 160, class(25, 20_000, 1000, 2)).is_none());
+    assert!(bias_diagnosis(false, 160, class(25, 20_000, 1000, 2)).is_none());
     // Each pair of rows tests both sides of one threshold. In order: the ratio of the eviction ages, the absolute age,
     // the ratio of the item sizes, and the share of the evicted bytes.
     for (small_age_s, size, evicted, age_s, is_reported) in [
@@ -236,63 +247,63 @@ fn large_items_that_are_evicted_much_younger_point_to_the_size_bias() {
         (160, 20_000, 31, 2, true),
         (160, 20_000, 30, 2, false),
     ] {
-        let finding = bias_finding(true, small_age_s, class(25, size, evicted, age_s));
-        assert_eq!(finding.is_some(), is_reported, "{size} {evicted} {age_s}");
+        let diagnosis = bias_diagnosis(true, small_age_s, class(25, size, evicted, age_s));
+        assert_eq!(diagnosis.is_some(), is_reported, "{size} {evicted} {age_s}");
     }
 }
 
 #[test]
 fn misses_have_the_cause_that_left_a_trace() {
-    let mut facts = Facts {
+    let mut metrics = ServerMetrics {
         get_misses: recent(10_000),
         ..settled()
     };
-    let expect = |facts: &Facts, cause: &str, fix: &str| {
-        let found = find(facts, "hits").expect("a finding");
+    let expect = |metrics: &ServerMetrics, cause: &str, fix: &str| {
+        let found = find(metrics, "hits").expect("a diagnosis");
         assert!(found.seen.contains(cause), "{cause}: {}", found.seen);
         assert!(found.advice.contains(fix), "{fix}: {}", found.advice);
     };
     // Add the causes in order of increasing priority, so that each one overrides the previous ones.
-    expect(&facts, "no restart, flush", "check that TTLs");
-    facts.missing_prefix = Some(PrefixTraffic {
+    expect(&metrics, "no restart, flush", "check that TTLs");
+    metrics.missing_prefix = Some(PrefixTraffic {
         prefix: "v2".to_owned(),
         miss_percent: 98.0,
         hit_percent: 0.0,
     });
-    expect(&facts, "for the prefix `v2`", "check that TTLs");
-    facts.get_expired = recent(5000);
-    expect(&facts, "50 % of the misses are for expired", "--grace");
-    facts.evictions = recent(5000);
-    facts.sizes = sizes([10.0, 20.0, 30.0]);
-    expect(&facts, "evicted items: 5,000", "raise -m");
+    expect(&metrics, "for the prefix `v2`", "check that TTLs");
+    metrics.get_expired = recent(5000);
+    expect(&metrics, "50 % of the misses are for expired", "--grace");
+    metrics.evictions = recent(5000);
+    metrics.sizes = sizes([10.0, 20.0, 30.0]);
+    expect(&metrics, "evicted items: 5,000", "raise -m");
     let fall = HitRatioDrop {
         before: 99.0,
         now: 0.0,
         since_s: 180,
         ..HitRatioDrop::default()
     };
-    facts.hit_fall = Some(fall);
+    metrics.hit_ratio_drop = Some(fall);
     let expected = "98 % of the misses are for the prefix `v2`, which has no hits";
-    expect(&facts, expected, "a deploy");
-    facts.flushes = EventCounts {
+    expect(&metrics, expected, "a deploy");
+    metrics.flushes = EventCounts {
         recent: 10,
         total: 10,
         last_s: Some(241),
         client: None,
     };
-    expect(&facts, expected, "a deploy");
+    expect(&metrics, expected, "a deploy");
     // A single flush, 61 seconds after the hit ratio dropped, is too late to be the cause.
-    (facts.flushes.recent, facts.flushes.last_s) = (1, Some(119));
-    expect(&facts, expected, "a deploy");
-    (facts.flushes.recent, facts.flushes.last_s) = (10, Some(2));
-    facts.flushes.client = Some("192.0.2.7:5".to_owned());
+    (metrics.flushes.recent, metrics.flushes.last_s) = (1, Some(119));
+    expect(&metrics, expected, "a deploy");
+    (metrics.flushes.recent, metrics.flushes.last_s) = (10, Some(2));
+    metrics.flushes.client = Some("192.0.2.7:5".to_owned());
     let expected =
         "10 flush_all commands in the last 5 minutes, most recently 2 seconds ago from 192.0.2.7:5";
-    expect(&facts, expected, "-F");
-    facts.uptime_s = 60;
-    expect(&facts, expected, "-F");
-    facts.hit_fall = None;
-    expect(&facts, "the server started 60 seconds ago", "wait");
+    expect(&metrics, expected, "-F");
+    metrics.uptime_s = 60;
+    expect(&metrics, expected, "-F");
+    metrics.hit_ratio_drop = None;
+    expect(&metrics, "the server started 60 seconds ago", "wait");
 }
 
 #[test]
@@ -303,9 +314,9 @@ fn the_hit_ratio_is_checked_after_enough_requests() {
         (500, 500, Some(Note)),
         (800, 200, Some(Fine)),
     ] {
-        let mut facts = Facts::default();
-        (facts.get_hits, facts.get_misses) = (recent(get_hits), recent(get_misses));
-        assert_eq!(worst(&facts, "hits"), severity);
+        let mut metrics = ServerMetrics::default();
+        (metrics.get_hits, metrics.get_misses) = (recent(get_hits), recent(get_misses));
+        assert_eq!(worst(&metrics, "hits"), severity);
     }
 }
 
@@ -317,56 +328,56 @@ fn the_last_minutes_count_and_totals_are_an_addition() {
         last_s: Some(259_200),
         client: None,
     };
-    let mut facts = Facts {
+    let mut metrics = ServerMetrics {
         period_s: 300,
         connections_max: 100,
         connections_refused: past(34),
         evictions: past(5000),
-        logins: past(1000),
-        logins_failed: past(500),
+        auth_attempts: past(1000),
+        auth_failures: past(500),
         // There was an outage last week, and there are few gets now.
         get_hits: past(10),
         get_misses: past(1_000_000),
-        ..Facts::default()
+        ..ServerMetrics::default()
     };
-    for (rule, severity) in [
+    for (check, severity) in [
         ("connections", Note),
         ("evictions", Fine),
         ("logins", Note),
         ("hits", Fine),
     ] {
-        assert_eq!(worst(&facts, rule), Some(severity), "{rule}");
+        assert_eq!(worst(&metrics, check), Some(severity), "{check}");
     }
-    let seen = |facts: &Facts| find(facts, "connections").expect("a finding").seen;
+    let seen = |metrics: &ServerMetrics| find(metrics, "connections").expect("a diagnosis").seen;
     let expected = "connections refused at the limit of 100: 34 in total, most recently 3 days ago";
-    assert_eq!(seen(&facts), expected);
-    facts.connections_refused.recent = 2;
-    assert_eq!(worst(&facts, "connections"), Some(Warning));
+    assert_eq!(seen(&metrics), expected);
+    metrics.connections_refused.recent = 2;
+    assert_eq!(worst(&metrics, "connections"), Some(Warning));
     let expected = "connections refused at the limit of 100: 2 in the last 5 minutes, 34 in total";
-    assert_eq!(seen(&facts), expected);
+    assert_eq!(seen(&metrics), expected);
 }
 
 #[test]
-fn a_fall_of_the_hit_ratio_is_the_first_finding() {
-    let mut facts = with_settings(|_| {});
+fn a_fall_of_the_hit_ratio_is_the_first_diagnosis() {
+    let mut metrics = with_settings(|_| {});
     // A month with 99 % hits.
-    (facts.get_hits.total, facts.get_misses.total) = (99_000_000, 1_000_000);
+    (metrics.get_hits.total, metrics.get_misses.total) = (99_000_000, 1_000_000);
     for (now, severity) in [(80.0, Note), (0.0, Critical), (50.0, Warning)] {
-        facts.hit_fall = Some(HitRatioDrop {
+        metrics.hit_ratio_drop = Some(HitRatioDrop {
             before: 99.0,
             now,
             since_s: 180,
             ..HitRatioDrop::default()
         });
-        assert_eq!(worst(&facts, "hits"), Some(severity));
+        assert_eq!(worst(&metrics, "hits"), Some(severity));
         let expected = format!("the hit ratio fell from 99 % to {now} % 3 minutes ago");
-        let found = find(&facts, "hits").expect("a finding");
+        let found = find(&metrics, "hits").expect("a diagnosis");
         assert!(found.seen.starts_with(&expected), "{}", found.seen);
     }
     // The `access` check rates the open port as critical. It only concerns a setting, and the port may be firewalled,
     // so the drop in the hit ratio is still listed first.
-    assert_eq!(worst(&facts, "access"), Some(Critical));
-    assert_eq!(examine(&facts)[0].subject, "hits");
+    assert_eq!(worst(&metrics, "access"), Some(Critical));
+    assert_eq!(examine(&metrics)[0].subject, "hits");
 }
 
 #[test]
@@ -376,7 +387,7 @@ fn additional_gets_for_missing_keys_are_no_deploy() {
         miss_percent: 98.0,
         hit_percent: 0.0,
     };
-    let mut facts = Facts {
+    let mut metrics = ServerMetrics {
         get_misses: recent(10_000),
         missing_prefix: Some(prefix),
         ..settled()
@@ -384,26 +395,26 @@ fn additional_gets_for_missing_keys_are_no_deploy() {
     // There are 60 misses per second. The get rate has risen by 31 per second in the first case, which explains more
     // than half of the misses, and by only 29 in the second.
     for (gets_before, fix) in [(69.0, "crawler"), (71.0, "a deploy")] {
-        facts.hit_fall = Some(HitRatioDrop {
+        metrics.hit_ratio_drop = Some(HitRatioDrop {
             before: 99.0,
             now: 40.0,
             since_s: 60,
             gets_before,
             gets: 100.0,
         });
-        assert!(advice(&facts, "hits").contains(fix), "{gets_before}");
+        assert!(advice(&metrics, "hits").contains(fix), "{gets_before}");
     }
 }
 
 #[test]
 fn a_source_of_most_requests_is_a_warning_when_the_load_has_risen() {
-    let mut facts = Facts {
+    let mut metrics = ServerMetrics {
         period_s: 300,
         requests: recent(300_000),
-        ..Facts::default()
+        ..ServerMetrics::default()
     };
-    assert_eq!(worst(&facts, "load"), None);
-    facts.requests.client = Some("192.0.2.7:5".to_owned());
+    assert_eq!(worst(&metrics, "load"), None);
+    metrics.requests.client = Some("192.0.2.7:5".to_owned());
     let key = |percent, bytes_per_s| {
         Some(KeyTraffic {
             key: "page:1".to_owned(),
@@ -418,22 +429,22 @@ fn a_source_of_most_requests_is_a_warning_when_the_load_has_risen() {
         (10.0, key(50.0, 0.0), Some("larder hotkeys")),
         (10.0, key(1.0, 50e6), Some("larder hotkeys")),
     ] {
-        facts.busiest_percent = client_percent;
-        facts.hottest_key = hottest_key;
+        metrics.busiest_percent = client_percent;
+        metrics.hottest_key = hottest_key;
         for (now, severity) in [(999.0, Note), (1000.0, Warning)] {
-            facts.load_rise = Some(LoadSurge {
+            metrics.load_surge = Some(LoadSurge {
                 before: 10.0,
                 now,
                 since_s: 60,
             });
-            let found = find(&facts, "load").filter(|finding| finding.severity > Fine);
+            let found = find(&metrics, "load").filter(|diagnosis| diagnosis.severity > Fine);
             assert_eq!(found.as_ref().map(|it| it.severity), fix.map(|_| severity));
             assert!(found.is_none_or(|it| it.advice.contains(fix.unwrap_or_default())));
         }
     }
-    facts.requests.recent -= 1;
-    facts.load_rise = None;
-    assert_eq!(worst(&facts, "load"), None, "few requests");
+    metrics.requests.recent -= 1;
+    metrics.load_surge = None;
+    assert_eq!(worst(&metrics, "load"), None, "few requests");
 }
 
 #[test]
@@ -445,14 +456,14 @@ fn a_connection_for_each_request_is_reported() {
         // A memcached does not count requests.
         (301, 0, None),
     ] {
-        let facts = Facts {
+        let metrics = ServerMetrics {
             period_s: 300,
             connections_opened: recent(connections),
             requests: recent(requests),
-            ..Facts::default()
+            ..ServerMetrics::default()
         };
         assert_eq!(
-            worst(&facts, "reuse"),
+            worst(&metrics, "reuse"),
             severity,
             "{connections}, {requests}"
         );
@@ -474,50 +485,50 @@ fn a_failure_matters_until_the_next_success() {
         // An older larderd does not report when the failure happened.
         (None, Some(9), Some(Warning)),
     ] {
-        let mut facts = Facts {
+        let mut metrics = ServerMetrics {
             snapshot_failures: failed(failed_s),
             tls_refresh_failures: failed(failed_s),
             tls_refreshed_s: success_s,
-            ..Facts::default()
+            ..ServerMetrics::default()
         };
-        facts.snapshots.last_s = success_s;
-        assert_eq!(worst(&facts, "snapshot"), severity);
-        assert_eq!(worst(&facts, "certificate"), severity);
+        metrics.snapshots.last_s = success_s;
+        assert_eq!(worst(&metrics, "snapshot"), severity);
+        assert_eq!(worst(&metrics, "certificate"), severity);
     }
-    let mut facts = Facts {
+    let mut metrics = ServerMetrics {
         flash_write_errors: failed(Some(1000)),
-        ..Facts::default()
+        ..ServerMetrics::default()
     };
-    assert_eq!(worst(&facts, "flash"), Some(Note));
-    facts.flash_write_errors.recent = 1;
-    assert_eq!(worst(&facts, "flash"), Some(Warning));
+    assert_eq!(worst(&metrics, "flash"), Some(Note));
+    metrics.flash_write_errors.recent = 1;
+    assert_eq!(worst(&metrics, "flash"), Some(Warning));
 }
 
 #[test]
 fn a_value_that_was_refused_long_ago_needs_no_memory() {
-    let mut facts = Facts {
+    let mut metrics = ServerMetrics {
         sizes: sizes([80.0, 80.0, 80.0]),
         store_no_memory: recent(1),
         ..settled()
     };
-    assert!(advice(&facts, "stores").contains("raise -m"));
-    facts.store_no_memory.recent = 0;
-    assert_eq!(worst(&facts, "stores"), Some(Fine));
-    assert!(advice(&facts, "size").contains("lower -m"));
+    assert!(advice(&metrics, "stores").contains("raise -m"));
+    metrics.store_no_memory.recent = 0;
+    assert_eq!(worst(&metrics, "stores"), Some(Fine));
+    assert!(advice(&metrics, "size").contains("lower -m"));
 }
 
 #[test]
 fn disabled_evictions_are_reported_once() {
-    let mut facts = with_settings(|all| (all.public_address, all.eviction) = (None, false));
-    assert_eq!(worst(&facts, "settings"), Some(Note));
-    facts.store_no_memory = recent(1);
-    assert_eq!(worst(&facts, "settings"), None);
-    assert!(advice(&facts, "stores").contains("remove -M"));
+    let mut metrics = with_settings(|all| (all.public_address, all.eviction) = (None, false));
+    assert_eq!(worst(&metrics, "settings"), Some(Note));
+    metrics.store_no_memory = recent(1);
+    assert_eq!(worst(&metrics, "settings"), None);
+    assert!(advice(&metrics, "stores").contains("remove -M"));
 }
 
 /// Builds the metrics of a full cache that has a single slab class with 480-byte chunks. The arguments are the MiB
 /// taken by items, by padding at the end of used chunks, and by free chunks.
-fn class(items: u64, rounding: u64, free: u64) -> Facts {
+fn class(items: u64, rounding: u64, free: u64) -> ServerMetrics {
     let count = (items << 20) / 380;
     let class = SlabClassMetrics {
         id: 8,
@@ -531,7 +542,7 @@ fn class(items: u64, rounding: u64, free: u64) -> Facts {
         evicted: 1,
         ..SlabClassMetrics::default()
     };
-    Facts {
+    ServerMetrics {
         memory_limit: 64 << 20,
         classes: vec![class],
         ..with_settings(|_| {})
@@ -540,7 +551,7 @@ fn class(items: u64, rounding: u64, free: u64) -> Facts {
 
 #[test]
 fn memory_without_items_is_reported_when_memory_is_short() {
-    let seen = |facts: &Facts| find(facts, "slabs").expect("a finding").seen;
+    let seen = |metrics: &ServerMetrics| find(metrics, "slabs").expect("a diagnosis").seen;
     let mut calm = class(10, 9, 30);
     calm.classes[0].evicted = 0;
     assert!(seen(&calm).starts_with("nothing has been evicted or refused"));
@@ -559,11 +570,11 @@ fn memory_without_items_is_reported_when_memory_is_short() {
 #[test]
 fn finer_classes_are_advised_by_the_option_in_use() {
     let mut loose = class(50, 10, 1);
-    let finding = find(&loose, "slabs").expect("a finding");
+    let diagnosis = find(&loose, "slabs").expect("a diagnosis");
     let expected = "class 8 wastes 16 % of its used chunks on padding (10.0 MiB)";
-    assert_eq!(finding.seen, expected);
+    assert_eq!(diagnosis.seen, expected);
     for expected in ["-f 1.12", "-o slab_sizes with a class of 408"] {
-        assert!(finding.advice.contains(expected), "{}", finding.advice);
+        assert!(diagnosis.advice.contains(expected), "{}", diagnosis.advice);
     }
     change_settings(&mut loose, |all| all.growth_factor = 1.08);
     assert!(!advice(&loose, "slabs").contains("-f"));
@@ -584,18 +595,18 @@ fn a_cluster_is_fine_when_all_nodes_answer_and_agree() {
             versions,
             ..ClusterMetrics::default()
         };
-        let facts = Facts {
+        let metrics = ServerMetrics {
             cluster: Some(cluster),
-            ..Facts::default()
+            ..ServerMetrics::default()
         };
-        assert_eq!(worst(&facts, "cluster"), Some(severity));
+        assert_eq!(worst(&metrics, "cluster"), Some(severity));
     }
 }
 
 #[test]
 fn values_that_arrive_expired_are_explained() {
-    let facts = |expired: &str| {
-        Facts::read(|group| {
+    let metrics = |expired: &str| {
+        ServerMetrics::read(|group| {
             let value = ("store_expired".to_owned(), expired.to_owned());
             Ok::<_, ()>(Report(if group == "larder" {
                 vec![value]
@@ -604,8 +615,8 @@ fn values_that_arrive_expired_are_explained() {
             }))
         })
     };
-    assert_eq!(worst(&facts("0").unwrap(), "stores"), None);
-    let facts = facts("7").unwrap();
-    assert_eq!(worst(&facts, "stores"), Some(Note));
-    assert!(advice(&facts, "stores").contains("2592000"));
+    assert_eq!(worst(&metrics("0").unwrap(), "stores"), None);
+    let metrics = metrics("7").unwrap();
+    assert_eq!(worst(&metrics, "stores"), Some(Note));
+    assert!(advice(&metrics, "stores").contains("2592000"));
 }

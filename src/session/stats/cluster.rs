@@ -8,7 +8,7 @@ use crate::cluster::config_endpoint::{ConfigView, NodeHealth, NodeState};
 use crate::cluster::replication::CopyStatus;
 use crate::cluster::{Node, NodeLoad};
 use crate::session::Shared;
-use crate::session::stats::writer::{Figure, StatsWriter};
+use crate::session::stats::writer::{StatValue, StatsWriter};
 use crate::stats::history::HistoryFigure::{Gets, Hits, Limit, Others, Sets, Used};
 use crate::stats::history::{Point, Span};
 
@@ -153,7 +153,7 @@ impl Shared {
     pub fn load(&self) -> NodeLoad {
         let history = self.history.lock();
         let minute: Vec<&Point> = history.points(Span::Minute, 0).collect();
-        let sum = |figure| minute.iter().map(|point| point.of(figure)).sum::<f64>();
+        let sum = |metric| minute.iter().map(|point| point.of(metric)).sum::<f64>();
         let tenths = |part, whole| (1000.0 * sum(part) / sum(whole).max(1.0)).round() as u64;
         let requests = sum(Gets) + sum(Sets) + sum(Others);
         NodeLoad {
@@ -176,9 +176,9 @@ impl NodeReport {
         if let Some(load) = self.load {
             out.add("requests_per_s", load.requests_per_s);
             if let Some(tenths) = load.hit_tenths {
-                out.add("hit_percent", Figure::Tenths(tenths));
+                out.add("hit_percent", StatValue::Tenths(tenths));
             }
-            out.add("memory_percent", Figure::Tenths(load.memory_tenths));
+            out.add("memory_percent", StatValue::Tenths(load.memory_tenths));
         }
         if let Some(state) = &self.state {
             out.add("since", state.since_unix_s);

@@ -9,7 +9,7 @@ use crate::config::Config;
 use crate::config::render::stats_settings;
 use crate::session::stats::flash::FlashReport;
 use crate::session::stats::workers::workers;
-use crate::session::stats::writer::{Figure, StatsWriter, add_fields, yes_no};
+use crate::session::stats::writer::{StatValue, StatsWriter, add_fields, yes_no};
 use crate::session::watch::HubCounts;
 use crate::session::{MissLockCounts, ServerStats, Shared};
 use crate::stats::{Counters, Totals};
@@ -70,8 +70,8 @@ impl DaemonReport {
         // larderd does not use libevent, but clients may expect the field.
         out.add("libevent", "none");
         out.add("pointer_size", usize::BITS);
-        out.add("rusage_user", Figure::Micros(server.user_us));
-        out.add("rusage_system", Figure::Micros(server.system_us));
+        out.add("rusage_user", StatValue::Micros(server.user_us));
+        out.add("rusage_system", StatValue::Micros(server.system_us));
         out.add("max_connections", config.conn_limit);
         add_fields! { out, server; curr_connections total_connections }
         if config.maxconns_fast {

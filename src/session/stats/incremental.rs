@@ -31,7 +31,7 @@ pub(in crate::session) fn sockets(
     start(session, format, move |ctx| {
         let (sockets, next) = ctx.shared().server.connections(ctx.now(), after);
         let listed = sockets.iter().filter(|socket| is_listed(socket.kind));
-        format.figures(ctx.out, |out| listed.for_each(|socket| write(socket, out)));
+        format.fields(ctx.out, |out| listed.for_each(|socket| write(socket, out)));
         let Some(next) = next else {
             return ControlFlow::Break(());
         };
@@ -51,7 +51,7 @@ pub(in crate::session) fn cluster(
     start(session, format, move |ctx| {
         let end = view.nodes().len().min(shown + NODE_COUNT_MAX);
         let part = ClusterReport::part(ctx.shared(), Arc::clone(&view), shown..end);
-        format.figures(ctx.out, |out| {
+        format.fields(ctx.out, |out| {
             if shown == 0 {
                 part.totals(out);
             }

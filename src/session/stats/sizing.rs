@@ -1,7 +1,7 @@
 //! `stats sizing`: the estimated hit ratio at other memory limits.
 
 use crate::session::Shared;
-use crate::session::stats::writer::{Figure, StatsWriter};
+use crate::session::stats::writer::{StatValue, StatsWriter};
 
 /// `stats sizing`. The estimates are omitted until enough requests have been sampled.
 pub(crate) fn sizing(shared: &Shared, out: &mut StatsWriter<'_>) {
@@ -25,11 +25,11 @@ pub(crate) fn sizing(shared: &Shared, out: &mut StatsWriter<'_>) {
     };
     out.add("sampled_one_in", report.one_in);
     out.add("sampled_keys", report.keys);
-    out.add("gets_per_s", Figure::tenths(report.gets_per_s));
+    out.add("gets_per_s", StatValue::tenths(report.gets_per_s));
     for size in &report.sizes {
         let mut out = out.row("", size.percent);
         out.add("memory_bytes", size.memory);
-        out.add("hit_percent", Figure::tenths(100.0 * size.hit_ratio));
-        out.add("misses_per_s", Figure::tenths(size.misses_per_s));
+        out.add("hit_percent", StatValue::tenths(100.0 * size.hit_ratio));
+        out.add("misses_per_s", StatValue::tenths(size.misses_per_s));
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::session::Shared;
-use crate::session::stats::writer::{Figure, StatsWriter, add_fields};
+use crate::session::stats::writer::{StatValue, StatsWriter, add_fields};
 use crate::stats::Counters;
 use crate::stats::latency::Histogram;
 use crate::time::Now;
@@ -41,7 +41,7 @@ pub(crate) fn threads(shared: &Shared, now: Now, out: &mut StatsWriter<'_>) {
             let busy_thousandths = (work.cpu_us / 1000 / length_s).min(1000);
             out.add(
                 &format!("busy_percent_{period}"),
-                Figure::Tenths(busy_thousandths),
+                StatValue::Tenths(busy_thousandths),
             );
             out.add(
                 &format!("requests_per_s_{period}"),
@@ -50,7 +50,7 @@ pub(crate) fn threads(shared: &Shared, now: Now, out: &mut StatsWriter<'_>) {
         }
         let turns = worker.turns.get();
         let requests = worker.requests.get();
-        let ratio = |part: u64, of: u64| Figure::Tenths(part.saturating_mul(10) / of.max(1));
+        let ratio = |part: u64, of: u64| StatValue::Tenths(part.saturating_mul(10) / of.max(1));
         out.add("turns_per_pass", ratio(turns, worker.passes.get()));
         out.add("requests_per_turn", ratio(requests, turns));
         add_fields! { out, worker;
@@ -100,7 +100,7 @@ pub(crate) fn slow(shared: &Shared, keys: Keys, out: &mut StatsWriter<'_>) {
             Keys::Shown => &batch.key,
             Keys::Hidden => b"",
         };
-        out.add("key", Figure::Key(key));
+        out.add("key", StatValue::Key(key));
         out.add("addr", batch.address.as_str());
         out.add("user", batch.user.as_deref().unwrap_or("-"));
         add_fields! { out, batch; duration_us waited_us requests bytes_read bytes_written client }

@@ -13,7 +13,7 @@ use crate::stats::Counter;
 
 /// The value of a statistic. `Display` is its form in `stats`.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Figure<'a> {
+pub(crate) enum StatValue<'a> {
     Count(u64),
     Signed(i64),
     /// A number with one decimal.
@@ -25,7 +25,7 @@ pub(crate) enum Figure<'a> {
     Key(&'a [u8]),
 }
 
-impl Figure<'_> {
+impl StatValue<'_> {
     /// Rounds a positive number to a tenth.
     #[expect(
         clippy::cast_possible_truncation,
@@ -37,7 +37,7 @@ impl Figure<'_> {
     }
 }
 
-impl fmt::Display for Figure<'_> {
+impl fmt::Display for StatValue<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Self::Count(number) => write!(f, "{number}"),
@@ -54,25 +54,25 @@ impl fmt::Display for Figure<'_> {
     }
 }
 
-impl<'a> From<&'a str> for Figure<'a> {
+impl<'a> From<&'a str> for StatValue<'a> {
     fn from(text: &'a str) -> Self {
         Self::Text(text)
     }
 }
 
-impl From<i64> for Figure<'_> {
+impl From<i64> for StatValue<'_> {
     fn from(number: i64) -> Self {
         Self::Signed(number)
     }
 }
 
-impl From<&Counter> for Figure<'_> {
+impl From<&Counter> for StatValue<'_> {
     fn from(counter: &Counter) -> Self {
         Self::Count(counter.get())
     }
 }
 
-impl From<usize> for Figure<'_> {
+impl From<usize> for StatValue<'_> {
     fn from(number: usize) -> Self {
         Self::Count(number as u64)
     }
@@ -80,13 +80,13 @@ impl From<usize> for Figure<'_> {
 
 macro_rules! from_unsigned {
     ($($number:ty)*) => { $(
-        impl From<$number> for Figure<'_> {
+        impl From<$number> for StatValue<'_> {
             fn from(number: $number) -> Self {
                 Self::Count(number.into())
             }
         }
 
-        impl From<&$number> for Figure<'_> {
+        impl From<&$number> for StatValue<'_> {
             fn from(number: &$number) -> Self {
                 (*number).into()
             }
@@ -101,21 +101,21 @@ from_unsigned! { bool u8 u16 u32 u64 }
 pub(crate) struct StatsRow {
     /// Name of the list. Empty if the report has only one.
     pub(crate) list: &'static str,
-    pub(crate) id: Figure<'static>,
+    pub(crate) id: StatValue<'static>,
 }
 
 /// Receives the fields of a report.
 pub(crate) struct StatsWriter<'o> {
     row: Option<StatsRow>,
-    receive: &'o mut dyn FnMut(Option<StatsRow>, &str, Figure<'_>),
+    receive: &'o mut dyn FnMut(Option<StatsRow>, &str, StatValue<'_>),
 }
 
 impl<'o> StatsWriter<'o> {
-    pub(crate) fn new(receive: &'o mut dyn FnMut(Option<StatsRow>, &str, Figure<'_>)) -> Self {
+    pub(crate) fn new(receive: &'o mut dyn FnMut(Option<StatsRow>, &str, StatValue<'_>)) -> Self {
         Self { row: None, receive }
     }
 
-    pub(crate) fn add<'v>(&mut self, name: &str, value: impl Into<Figure<'v>>) {
+    pub(crate) fn add<'v>(&mut self, name: &str, value: impl Into<StatValue<'v>>) {
         (self.receive)(self.row, name, value.into());
     }
 
@@ -123,7 +123,7 @@ impl<'o> StatsWriter<'o> {
     pub(crate) fn row(
         &mut self,
         list: &'static str,
-        id: impl Into<Figure<'static>>,
+        id: impl Into<StatValue<'static>>,
     ) -> StatsWriter<'_> {
         let row = Some(StatsRow {
             list,
@@ -154,7 +154,7 @@ pub(crate) const fn yes_no(value: bool) -> &'static str {
 fn lines(write: impl FnOnce(&mut StatsWriter<'_>), mut receive: impl FnMut(&str, &str)) {
     let mut line = String::new();
     let mut value = String::new();
-    write(&mut StatsWriter::new(&mut |row, name, figure| {
+    write(&mut StatsWriter::new(&mut |row, name, stat| {
         line.clear();
         value.clear();
         // Writing to a string cannot fail.
@@ -164,7 +164,7 @@ fn lines(write: impl FnOnce(&mut StatsWriter<'_>), mut receive: impl FnMut(&str,
             Some(StatsRow { list, id }) if name.is_empty() => write!(line, "{list}:{id}"),
             Some(StatsRow { list, id }) => write!(line, "{list}:{id}:{name}"),
         };
-        let _ = write!(value, "{figure}");
+        let _ = write!(value, "{stat}");
         receive(&line, &value);
     }));
 }
@@ -180,7 +180,7 @@ pub(crate) fn report(write: impl FnOnce(&mut StatsWriter<'_>)) -> Report {
 
 impl ReplyFormat {
     /// Writes stats without the terminating `END`.
-    pub(in crate::session) fn figures(
+    pub(in crate::session) fn fields(
         self,
         out: &mut Vec<u8>,
         write: impl FnOnce(&mut StatsWriter<'_>),
@@ -194,7 +194,7 @@ impl ReplyFormat {
         out: &mut Vec<u8>,
         write: impl FnOnce(&mut StatsWriter<'_>),
     ) {
-        self.figures(out, write);
+        self.fields(out, write);
         self.done(out, reply::END);
     }
 }

@@ -4,7 +4,7 @@
 use std::convert::Infallible;
 
 use super::recent::recent;
-use crate::advice::{self, Facts, ServerSettings, SlabClassMetrics};
+use crate::advice::{self, ServerMetrics, ServerSettings, SlabClassMetrics};
 use crate::config::tls::verify;
 use crate::config::{Config, Listen};
 use crate::limits::{HOT_KEY_COUNT, ITEM_SAMPLE_COUNT, SLAB_CLASS_COUNT_MAX};
@@ -21,7 +21,7 @@ use crate::time::Now;
 const EXPIRY_SIZE: u64 = 4;
 
 /// Collects all input for the checks except the process information, which requires `/proc`.
-pub(crate) fn facts(shared: &Shared, now: Now) -> Facts {
+pub(crate) fn metrics(shared: &Shared, now: Now) -> ServerMetrics {
     let daemon = DaemonReport::take(shared, now);
     let stats = |group: &str| {
         Ok::<_, Infallible>(report(|out| match group {
@@ -39,26 +39,26 @@ pub(crate) fn facts(shared: &Shared, now: Now) -> Facts {
             _ => {}
         }))
     };
-    let Ok(mut facts) = Facts::read(stats);
-    facts.classes = classes(shared, now);
-    if let Some(settings) = &mut facts.settings {
+    let Ok(mut metrics) = ServerMetrics::read(stats);
+    metrics.classes = classes(shared, now);
+    if let Some(settings) = &mut metrics.settings {
         find_exposure(&daemon.config, settings);
     }
-    facts
+    metrics
 }
 
 /// Determines how the daemon is exposed to other hosts. `stats settings` does not show this per address.
-fn find_exposure(config: &Config, facts: &mut ServerSettings) {
+fn find_exposure(config: &Config, settings: &mut ServerSettings) {
     let is_public = |listen: &Listen| !listen.is_local();
     // Report the least protected public address. From weakest to strongest: plaintext, TLS, client certificates.
     let tcp = config.tcp_listen().into_iter().filter(is_public);
     let address = tcp.min_by_key(|listen| config.tls_of(listen));
     let certificates = address.as_ref().and_then(|listen| config.tls_of(listen));
     let udp = config.udp_listen().into_iter().find(is_public);
-    facts.public_address = address.map(|listen| listen.host);
-    facts.public_udp_port = udp.and_then(|listen| listen.port).unwrap_or(0);
-    facts.login = config.users_file().is_some() || certificates >= Some(verify::REQUIRE);
-    facts.tls = certificates.is_some();
+    settings.public_address = address.map(|listen| listen.host);
+    settings.public_udp_port = udp.and_then(|listen| listen.port).unwrap_or(0);
+    settings.login = config.users_file().is_some() || certificates >= Some(verify::REQUIRE);
+    settings.tls = certificates.is_some();
 }
 
 /// Memory of the slab classes that have pages.
@@ -122,22 +122,26 @@ pub(crate) fn waste(shared: &Shared, now: Now, out: &mut StatsWriter<'_>) {
         add_fields! { out, class; items memory_bytes item_bytes rounding_bytes free_bytes }
         out.add("page_end_bytes", page_end_bytes(class));
     }
-    let facts = facts(shared, now);
-    for class in &facts.classes {
+    let metrics = metrics(shared, now);
+    for class in &metrics.classes {
         let mut out = out.row("", class.id);
         out.add("chunk_size", class.chunk_size);
         memory(class, &mut out);
     }
-    memory(&total(&facts.classes), out);
+    memory(&total(&metrics.classes), out);
     let store = shared.store.totals();
     out.add("free_page_bytes", store.free_pages * store.page_size);
-    let findings = advice::examine(&facts).into_iter();
-    for (index, finding) in findings
-        .filter(|finding| finding.subject == "slabs")
+    let diagnoses = advice::examine(&metrics).into_iter();
+    for (index, diagnosis) in diagnoses
+        .filter(|diagnosis| diagnosis.subject == "slabs")
         .enumerate()
     {
-        let separator = if finding.advice.is_empty() { "" } else { ": " };
-        let line = [finding.seen.as_str(), separator, &finding.advice].concat();
+        let separator = if diagnosis.advice.is_empty() {
+            ""
+        } else {
+            ": "
+        };
+        let line = [diagnosis.seen.as_str(), separator, &diagnosis.advice].concat();
         out.row("advice", index + 1).add("", line.as_str());
     }
 }

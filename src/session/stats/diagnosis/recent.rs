@@ -4,7 +4,7 @@
 use crate::VERSION;
 use crate::report::units;
 use crate::session::flash::tier::FlashTotals;
-use crate::session::stats::writer::{Figure, StatsWriter};
+use crate::session::stats::writer::{StatValue, StatsWriter};
 use crate::session::{ServerStats, Shared};
 use crate::stats::Totals;
 use crate::stats::events::{EventKind, EventLog};
@@ -64,11 +64,11 @@ impl ServerReading {
             RecentCounter::LoginsFailed => totals.auth_errors,
             RecentCounter::ConnectionsOpened => server.total_connections,
             RecentCounter::Requests => totals.requests,
-            RecentCounter::Snapshots => server.snapshot.map_or(0, |facts| facts.taken),
-            RecentCounter::SnapshotFailures => server.snapshot.map_or(0, |facts| facts.failures),
-            RecentCounter::TlsRefreshFailures => {
-                server.tls.map_or(0, |facts| facts.refresh_failures)
+            RecentCounter::Snapshots => server.snapshot.map_or(0, |snapshot| snapshot.taken),
+            RecentCounter::SnapshotFailures => {
+                server.snapshot.map_or(0, |snapshot| snapshot.failures)
             }
+            RecentCounter::TlsRefreshFailures => server.tls.map_or(0, |tls| tls.refresh_failures),
             RecentCounter::FlashWriteErrors => flash.write_errors,
             RecentCounter::FlashBadReads => flash.bad_reads,
         })
@@ -88,7 +88,7 @@ impl ServerReading {
             + totals.incr_misses
             + totals.decr_hits
             + totals.decr_misses;
-        HistoryFigure::ALL.map(|figure| match figure {
+        HistoryFigure::ALL.map(|metric| match metric {
             HistoryFigure::Gets => totals.cmd_get,
             HistoryFigure::Hits => totals.get_hits,
             HistoryFigure::Sets => totals.cmd_set,
@@ -181,16 +181,16 @@ pub(crate) fn recent(shared: &Shared, now: Now, out: &mut StatsWriter<'_>) {
     let history = shared.history.lock();
     let age_s = |change: &Change| (now.unix_s - change.began_unix_s).max(0);
     if let Some(fall) = history.hit_fall() {
-        let percent = |ratio: f64| Figure::tenths(100.0 * ratio);
+        let percent = |ratio: f64| StatValue::tenths(100.0 * ratio);
         out.add("hit_percent_before", percent(fall.before));
         out.add("hit_percent", percent(fall.now));
         out.add("hit_fall_s", age_s(&fall));
-        out.add("gets_per_s_before", Figure::tenths(fall.gets_before));
-        out.add("gets_per_s", Figure::tenths(fall.gets));
+        out.add("gets_per_s_before", StatValue::tenths(fall.gets_before));
+        out.add("gets_per_s", StatValue::tenths(fall.gets));
     }
     if let Some(rise) = history.load_rise() {
-        out.add("requests_per_s_before", Figure::tenths(rise.before));
-        out.add("requests_per_s", Figure::tenths(rise.now));
+        out.add("requests_per_s_before", StatValue::tenths(rise.before));
+        out.add("requests_per_s", StatValue::tenths(rise.now));
         out.add("request_rise_s", age_s(&rise));
     }
     drop(history);
@@ -221,7 +221,7 @@ pub(crate) fn recent(shared: &Shared, now: Now, out: &mut StatsWriter<'_>) {
         let mut out = out.row("", RecentCounter::Requests.name());
         out.add("client", load.busiest.as_str());
         let percent = 100.0 * load.busiest_requests as f64 / load.requests as f64;
-        out.add("client_percent", Figure::tenths(percent));
+        out.add("client_percent", StatValue::tenths(percent));
     }
     if *connections > 0 {
         let mut out = out.row("", RecentCounter::ConnectionsRefused.name());

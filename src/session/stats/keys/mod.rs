@@ -13,7 +13,7 @@ use crate::limits::{BIG_KEY_COUNT, ITEM_SAMPLE_COUNT};
 use crate::protocol::ReplyFormat;
 use crate::report::figures::SUBTOTAL;
 use crate::session::request_context::RequestContext;
-use crate::session::stats::writer::{Figure, StatsWriter, add_fields, yes_no};
+use crate::session::stats::writer::{StatValue, StatsWriter, add_fields, yes_no};
 use crate::session::{DatagramReply, Session, Shared};
 use crate::stats::hot_keys::{HotKey, KeyAccess};
 use crate::stats::sampler::{ByBand, HotKeyReport, TtlBucket};
@@ -38,13 +38,13 @@ pub(crate) fn hot_keys(hottest: &HotKeyReport, out: &mut StatsWriter<'_>) {
 
 /// Writes the row for a key or prefix. `name_field` is the field under which its name is written.
 fn hot_row(name_field: &str, hot: &HotKey, hottest: &HotKeyReport, out: &mut StatsWriter<'_>) {
-    out.add(name_field, Figure::Key(&hot.name));
+    out.add(name_field, StatValue::Key(&hot.name));
     let total = hot.total();
-    let rate = |samples| Figure::Tenths(hottest.rate_tenths(samples));
+    let rate = |samples| StatValue::Tenths(hottest.rate_tenths(samples));
     out.add("requests_per_s", rate(total));
     out.add(
         "share_percent",
-        Figure::Tenths(hottest.share_thousandths(total)),
+        StatValue::Tenths(hottest.share_thousandths(total)),
     );
     for (access, samples) in KeyAccess::ALL.into_iter().zip(hot.samples) {
         out.add(access.name(), rate(samples.into()));
@@ -69,7 +69,8 @@ pub(crate) fn ttl(shared: &Shared, now: Now, out: &mut StatsWriter<'_>) {
     for band in TtlBucket::ALL {
         let mut out = out.row("", band.name());
         let of = |counts: &ByBand<u64>| counts[band as usize];
-        let share = |counts| Figure::Tenths(1000 * of(counts) / counts.iter().sum::<u64>().max(1));
+        let share =
+            |counts| StatValue::Tenths(1000 * of(counts) / counts.iter().sum::<u64>().max(1));
         out.add("hits", of(&ttl.hits));
         out.add("hits_percent", share(&ttl.hits));
         out.add("sets", of(&ttl.stores));
@@ -92,7 +93,7 @@ pub(crate) fn big_keys(largest: &Largest, now: Now, out: &mut StatsWriter<'_>) {
     out.add("complete", yes_no(largest.complete));
     for (index, item) in largest.items.iter().enumerate() {
         let mut out = out.row("key", index + 1);
-        out.add("key", Figure::Key(&item.key));
+        out.add("key", StatValue::Key(&item.key));
         add_fields! { out, item; size value_size class }
         out.add("idle_s", now.uptime_s.saturating_sub(item.last_access_s));
         out.add("ttl_s", item.expiry.ttl_s(now).map_or(-1, i64::from));

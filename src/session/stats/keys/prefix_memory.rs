@@ -9,7 +9,7 @@ use crate::limits::{MEMORY_PREFIX_COUNT, MEMORY_PREFIX_COUNT_MAX, PREFIX_SAMPLE_
 use crate::protocol::ReplyFormat;
 use crate::report::figures::SUBTOTAL;
 use crate::session::request_context::RequestContext;
-use crate::session::stats::writer::{Figure, StatsWriter};
+use crate::session::stats::writer::{StatValue, StatsWriter};
 use crate::session::{DatagramReply, Session, Shared};
 use crate::stats::hot_keys::KeyAccess;
 use crate::stats::key_prefix::{GroupTotal, count_prefixes, split_with_subtotal};
@@ -122,18 +122,18 @@ impl PrefixMemory {
         let hottest = shared.registry.hottest(now.uptime_s, MEMORY_PREFIX_COUNT);
         for (index, (prefix, used)) in prefixes.into_iter().enumerate() {
             let mut out = out.row("prefix", index + 1);
-            out.add("prefix", Figure::Key(prefix));
+            out.add("prefix", StatValue::Key(prefix));
             out.add("items", scaled(used.items));
             out.add("memory_bytes", scaled(used.memory_bytes));
             let share = 1000 * used.memory_bytes / self.all.memory_bytes.max(1);
-            out.add("memory_percent", Figure::Tenths(share));
+            out.add("memory_percent", StatValue::Tenths(share));
             let mut requested = hottest.prefixes_with_subtotal();
             if let Some(hot) = requested.find(|hot| hot.name == *prefix) {
                 let of = |access| u64::from(hot.samples[access as usize]);
                 let hits = of(KeyAccess::Hit);
                 let misses = of(KeyAccess::Miss);
                 if let Some(hit_tenths) = (1000 * hits).checked_div(hits + misses) {
-                    out.add("hit_percent", Figure::Tenths(hit_tenths));
+                    out.add("hit_percent", StatValue::Tenths(hit_tenths));
                 }
             }
             out.add("mean_idle_s", used.idle_s / used.items.max(1));

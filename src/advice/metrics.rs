@@ -8,7 +8,7 @@ use crate::report::units::{count, duration_words};
 /// How often an event has occurred, recently and in total.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EventCounts {
-    /// Count within the last [`Facts::period_s`] seconds.
+    /// Count within the last [`ServerMetrics::period_s`] seconds.
     pub(crate) recent: u64,
     /// Count since startup.
     pub(crate) total: u64,
@@ -28,7 +28,7 @@ impl EventCounts {
     }
 
     /// Describes the counts, as in `12 in the last 5 minutes, 34 in total` or `34 in total, most recently 3 days ago`.
-    pub(crate) fn words(&self, period_s: u64) -> String {
+    pub(crate) fn describe(&self, period_s: u64) -> String {
         let all = count(self.total);
         let recent = count(self.recent);
         let period = duration_words(period_s);
@@ -91,7 +91,7 @@ pub(crate) struct PrefixTraffic {
 
 /// A daemon's metrics and settings. Plain counters are totals since startup; 0 and `None` mean unknown.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Facts {
+pub(crate) struct ServerMetrics {
     /// False for memcached.
     pub(crate) is_larderd: bool,
     pub(crate) uptime_s: u64,
@@ -104,13 +104,13 @@ pub(crate) struct Facts {
     pub(crate) connections_max: u64,
     pub(crate) connections_refused: EventCounts,
     /// The largest number of connections that a single client held at the moment when the server refused a connection.
-    pub(crate) crowd: u64,
+    pub(crate) client_connections_max: u64,
     pub(crate) connections_opened: EventCounts,
     /// Requests received, counting each text command line or binary packet as one. The `client` field names the client
     /// that sent the most in the last few seconds.
     pub(crate) requests: EventCounts,
     pub(crate) busiest_percent: f64,
-    pub(crate) load_rise: Option<LoadSurge>,
+    pub(crate) load_surge: Option<LoadSurge>,
     pub(crate) hottest_key: Option<KeyTraffic>,
     /// A key in a cache stampede: many clients miss it and then store it.
     pub(crate) stampede: Option<KeyTraffic>,
@@ -121,7 +121,7 @@ pub(crate) struct Facts {
     /// Misses caused by expired items and by flushed items.
     pub(crate) get_expired: EventCounts,
     pub(crate) get_flushed: EventCounts,
-    pub(crate) hit_fall: Option<HitRatioDrop>,
+    pub(crate) hit_ratio_drop: Option<HitRatioDrop>,
     /// `flush_all` commands.
     pub(crate) flushes: EventCounts,
     /// The key prefix with the most misses.
@@ -136,8 +136,8 @@ pub(crate) struct Facts {
     /// Values stored with an expiry time in the past.
     pub(crate) store_expired: EventCounts,
     pub(crate) slabs_moved: u64,
-    pub(crate) logins: EventCounts,
-    pub(crate) logins_failed: EventCounts,
+    pub(crate) auth_attempts: EventCounts,
+    pub(crate) auth_failures: EventCounts,
     pub(crate) watcher_lines_lost: u64,
     /// Number of key prefixes for which request coalescing (`--wait`) is ineffective: clients that wait for a missing
     /// value usually time out before it is stored.
@@ -163,7 +163,7 @@ pub(crate) struct Facts {
     pub(crate) compressed_items_percent: u64,
     pub(crate) cluster: Option<ClusterMetrics>,
     /// The state of replication; `None` without `--copies`.
-    pub(crate) copies: Option<ReplicationMetrics>,
+    pub(crate) replication: Option<ReplicationMetrics>,
     /// Only available when the checks run on the daemon's host.
     pub(crate) process: Option<ProcessInfo>,
 }
@@ -252,12 +252,12 @@ pub(crate) struct ReplicationMetrics {
 pub(crate) struct ReplicationPeerMetrics {
     pub(crate) name: String,
     pub(crate) state: Option<CopyState>,
-    pub(crate) behind_s: u64,
-    pub(crate) waiting: u64,
+    pub(crate) lag_s: u64,
+    pub(crate) pending_changes: u64,
     pub(crate) error: Option<String>,
 }
 
-impl Facts {
+impl ServerMetrics {
     /// Collects the metrics by calling `stats` for each group. The callback returns an empty report if the server lacks
     /// the group or the user may not read it; the affected metrics are then left unknown.
     pub(crate) fn read<E>(mut stats: impl FnMut(&str) -> Result<Report, E>) -> Result<Self, E> {
@@ -296,11 +296,11 @@ impl Facts {
                 total: rejected.total + pauses.total,
                 ..rejected
             },
-            crowd: recent.number("rejected_connections:client_connections"),
+            client_connections_max: recent.number("rejected_connections:client_connections"),
             connections_opened: event("total_connections"),
             requests: event("requests"),
             busiest_percent: decimal("requests:client_percent"),
-            load_rise: recent.get("request_rise_s").map(|since_s| LoadSurge {
+            load_surge: recent.get("request_rise_s").map(|since_s| LoadSurge {
                 before: decimal("requests_per_s_before"),
                 now: decimal("requests_per_s"),
                 since_s: since_s.parse().unwrap_or(0),
@@ -314,7 +314,7 @@ impl Facts {
             get_flushed: event("get_flushed"),
             flushes: event("flush_all"),
             missing_prefix: missing_prefix(&hot),
-            hit_fall: recent.get("hit_fall_s").map(|since_s| HitRatioDrop {
+            hit_ratio_drop: recent.get("hit_fall_s").map(|since_s| HitRatioDrop {
                 before: decimal("hit_percent_before"),
                 now: decimal("hit_percent"),
                 since_s: since_s.parse().unwrap_or(0),
@@ -331,8 +331,8 @@ impl Facts {
             store_too_large: event("store_too_large"),
             store_expired: event("store_expired"),
             slabs_moved: general("slabs_moved"),
-            logins: event("auth_cmds"),
-            logins_failed: event("auth_errors"),
+            auth_attempts: event("auth_cmds"),
+            auth_failures: event("auth_errors"),
             watcher_lines_lost: general("log_worker_dropped") + general("log_watcher_skipped"),
             wait_futile_prefixes: larder.number("wait_futile_prefixes"),
             snapshots: event("snapshots"),
@@ -355,7 +355,7 @@ impl Facts {
                 _ => sizing.number("compressed_items_percent"),
             },
             cluster: (!cluster.0.is_empty()).then(|| cluster_metrics(&cluster)),
-            copies: replication_metrics(&cluster),
+            replication: replication_metrics(&cluster),
             process: None,
         })
     }
@@ -431,8 +431,8 @@ fn replication_metrics(report: &Report) -> Option<ReplicationMetrics> {
         Some(ReplicationPeerMetrics {
             name: format!("{name}:{port}"),
             state: CopyState::ALL.into_iter().find(|it| it.name() == state),
-            behind_s: number("copies_behind_us")? / 1_000_000,
-            waiting: number("copies_waiting")?,
+            lag_s: number("copies_behind_us")? / 1_000_000,
+            pending_changes: number("copies_waiting")?,
             error: node.get("copies_error").map(str::to_owned),
         })
     };
@@ -540,8 +540,8 @@ mod tests {
     #[test]
     fn addresses_other_than_loopback_are_public() {
         let public = |words: &[(&str, &str)]| {
-            let facts = server_settings(&report(words), &Report::default());
-            (facts.public_address, facts.public_udp_port)
+            let metrics = server_settings(&report(words), &Report::default());
+            (metrics.public_address, metrics.public_udp_port)
         };
         let all = || Some("every address".to_owned());
         assert_eq!(public(&[("inter", "NULL"), ("udpport", "1")]), (all(), 1));

@@ -2,21 +2,21 @@
 
 use super::{events, percent};
 use crate::advice::Severity::{Critical, Note, Warning};
-use crate::advice::{Facts, Findings};
+use crate::advice::{Diagnoses, ServerMetrics};
 use crate::report::units::duration_us;
 
 /// Suggests raising the open file limit, if it is below the connection limit.
-fn more_files(facts: &Facts) -> Option<String> {
-    let files_max = facts.process.as_ref()?.files_max?;
+fn more_files(metrics: &ServerMetrics) -> Option<String> {
+    let files_max = metrics.process.as_ref()?.files_max?;
     // Leave headroom for listeners, epoll instances and the log.
-    let wanted = (facts.connections_max + 100).next_power_of_two();
-    (files_max < facts.connections_max)
+    let wanted = (metrics.connections_max + 100).next_power_of_two();
+    (files_max < metrics.connections_max)
         .then(|| format!("set LimitNOFILE={wanted} in the systemd unit, or use ulimit -n {wanted}"))
 }
 
-fn more_connections(facts: &Facts) -> String {
-    let mut advice = more_files(facts).unwrap_or_else(|| "raise -c".to_owned());
-    if let Some(settings) = &facts.settings
+fn more_connections(metrics: &ServerMetrics) -> String {
+    let mut advice = more_files(metrics).unwrap_or_else(|| "raise -c".to_owned());
+    if let Some(settings) = &metrics.settings
         && settings.idle_timeout_s == 0
     {
         advice.push_str("; -o idle_timeout=SECONDS closes idle connections");
@@ -24,19 +24,20 @@ fn more_connections(facts: &Facts) -> String {
     advice
 }
 
-pub(super) fn connections(facts: &Facts, out: &mut Findings<'_>) {
-    let now = facts.connections;
-    let limit = facts.connections_max;
-    let refused = events(facts, &facts.connections_refused, Warning);
+pub(super) fn connections(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let now = metrics.connections;
+    let limit = metrics.connections_max;
+    let refused = events(metrics, &metrics.connections_refused, Warning);
     // Blame a single client only if it held at least half of the allowed connections when one was refused.
-    let client = if facts.connections_refused.recent > 0 && facts.crowd * 2 >= limit {
-        facts.connections_refused.client.as_ref()
-    } else {
-        None
-    };
+    let client =
+        if metrics.connections_refused.recent > 0 && metrics.client_connections_max * 2 >= limit {
+            metrics.connections_refused.client.as_ref()
+        } else {
+            None
+        };
     let source = client.map_or_else(String::new, |client| format!(", mostly from {client}"));
     let fix = || {
-        let more = more_connections(facts);
+        let more = more_connections(metrics);
         match client {
             Some(client) => format!("`larder clients kill {client}` closes them, or {more}"),
             None => more,
@@ -56,19 +57,19 @@ pub(super) fn connections(facts: &Facts, out: &mut Findings<'_>) {
             severity,
             format!("connections refused at the limit of {limit}: {refused}{source}"),
             "clients got errors or had to wait",
-            more_connections(facts),
+            more_connections(metrics),
         );
     } else if limit > 0 {
         report! { out, Fine; "{now} of {limit} connections" }
     }
 }
 
-pub(super) fn files(facts: &Facts, out: &mut Findings<'_>) {
-    let settings = facts.settings.clone().unwrap_or_default();
-    let process = facts.process.clone().unwrap_or_default();
+pub(super) fn files(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let settings = metrics.settings.clone().unwrap_or_default();
+    let process = metrics.process.clone().unwrap_or_default();
     let open = process.files;
-    let connections = facts.connections_max;
-    match (process.files_max, more_files(facts)) {
+    let connections = metrics.connections_max;
+    match (process.files_max, more_files(metrics)) {
         (Some(limit), advice) if open * 10 > limit * 9 => {
             let advice = advice.unwrap_or_else(|| {
                 "raise LimitNOFILE in the systemd unit, or use ulimit -n".into()
@@ -92,17 +93,17 @@ pub(super) fn files(facts: &Facts, out: &mut Findings<'_>) {
     }
 }
 
-pub(super) fn latency(facts: &Facts, out: &mut Findings<'_>) {
-    if let Some(p99_us) = facts.get_p99_us.filter(|p99_us| *p99_us > 10_000) {
+pub(super) fn latency(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    if let Some(p99_us) = metrics.get_p99_us.filter(|p99_us| *p99_us > 10_000) {
         let time = duration_us(p99_us as f64);
         report! { out, Warning; "get p99 latency is {time}"; "this is time spent in the server, excluding the network";
         "check the host for CPU contention and swapping, and look for clients that send long pipelines" }
     }
 }
 
-pub(super) fn logins(facts: &Facts, out: &mut Findings<'_>) {
-    let all = &facts.logins;
-    let failed = &facts.logins_failed;
+pub(super) fn authentication(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let all = &metrics.auth_attempts;
+    let failed = &metrics.auth_failures;
     let is_many = |all: u64, failed: u64| failed >= 20 && percent(failed, all.max(failed)) >= 10;
     if is_many(all.recent, failed.recent) || is_many(all.total, failed.total) {
         let severity = if is_many(all.recent, failed.recent) {
@@ -114,7 +115,7 @@ pub(super) fn logins(facts: &Facts, out: &mut Findings<'_>) {
             Some(client) => format!("; the latest from {client}"),
             None => String::new(),
         };
-        let failed = failed.words(facts.period_s);
+        let failed = failed.describe(metrics.period_s);
         out.add(
             severity,
             format!("authentication failures: {failed}{client}"),
@@ -124,8 +125,8 @@ pub(super) fn logins(facts: &Facts, out: &mut Findings<'_>) {
     }
 }
 
-pub(super) fn watchers(facts: &Facts, out: &mut Findings<'_>) {
-    let lost = facts.watcher_lines_lost;
+pub(super) fn watchers(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let lost = metrics.watcher_lines_lost;
     if lost > 0 {
         report! { out, Note; "{lost} log lines for watchers were dropped"; "`larder monitor` and other watchers miss events";
         "raise -o watcher_logbuf_size and worker_logbuf_size" }

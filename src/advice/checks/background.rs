@@ -2,13 +2,13 @@
 
 use super::events;
 use crate::advice::Severity::{Critical, Warning};
-use crate::advice::{Facts, Findings};
+use crate::advice::{Diagnoses, ServerMetrics};
 use crate::report::units::duration_words;
 
-pub(super) fn certificate(facts: &Facts, out: &mut Findings<'_>) {
+pub(super) fn certificate(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let meaning = "clients reject an expired certificate";
     let advice = "replace the certificate file, then send SIGHUP";
-    match (facts.certificate_expired_s, facts.certificate_days_left) {
+    match (metrics.certificate_expired_s, metrics.certificate_days_left) {
         (Some(expired_s), _) => {
             let expired = duration_words(expired_s);
             report! { out, Critical; "the TLS certificate expired {expired} ago"; meaning; advice }
@@ -22,29 +22,29 @@ pub(super) fn certificate(facts: &Facts, out: &mut Findings<'_>) {
         }
         (None, Some(days)) => report! { out, Fine; "the TLS certificate expires in {days} days" },
     }
-    if facts
+    if metrics
         .tls_refresh_failures
-        .is_unresolved(facts.tls_refreshed_s)
+        .is_unresolved(metrics.tls_refreshed_s)
     {
-        let failures = facts.tls_refresh_failures.words(facts.period_s);
+        let failures = metrics.tls_refresh_failures.describe(metrics.period_s);
         report! { out, Warning; "failed reloads of the TLS certificate: {failures}"; "the previous certificate is still in use";
         "see the log for the file name and the error" }
     }
 }
 
-pub(super) fn snapshot(facts: &Facts, out: &mut Findings<'_>) {
-    if facts
+pub(super) fn snapshot(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    if metrics
         .snapshot_failures
-        .is_unresolved(facts.snapshots.last_s)
+        .is_unresolved(metrics.snapshots.last_s)
     {
-        let failures = facts.snapshot_failures.words(facts.period_s);
+        let failures = metrics.snapshot_failures.describe(metrics.period_s);
         report! { out, Warning; "failed snapshots: {failures}"; "after a crash, only the items in the last successful snapshot are restored";
         "see the log for the error, and check the free disk space" }
     }
 }
 
-pub(super) fn flash(facts: &Facts, out: &mut Findings<'_>) {
-    if let Some((severity, writes)) = events(facts, &facts.flash_write_errors, Warning) {
+pub(super) fn flash(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    if let Some((severity, writes)) = events(metrics, &metrics.flash_write_errors, Warning) {
         out.add(
             severity,
             format!("failed writes to flash: {writes}"),
@@ -52,7 +52,7 @@ pub(super) fn flash(facts: &Facts, out: &mut Findings<'_>) {
             "see the log for the error, and check the free space on the ext_path disk",
         );
     }
-    if let Some((severity, reads)) = events(facts, &facts.flash_bad_reads, Warning) {
+    if let Some((severity, reads)) = events(metrics, &metrics.flash_bad_reads, Warning) {
         out.add(
             severity,
             format!("failed reads from flash: {reads}"),
@@ -62,11 +62,11 @@ pub(super) fn flash(facts: &Facts, out: &mut Findings<'_>) {
     }
 }
 
-pub(super) fn cluster(facts: &Facts, out: &mut Findings<'_>) {
-    let Some(cluster) = &facts.cluster else {
+pub(super) fn cluster(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let Some(cluster) = &metrics.cluster else {
         return;
     };
-    let findings_before = out.findings.len();
+    let diagnoses_before = out.diagnoses.len();
     let nodes = cluster.nodes;
     let unreachable = cluster.unreachable;
     if let Some(error) = &cluster.source_error {
@@ -89,7 +89,7 @@ pub(super) fn cluster(facts: &Facts, out: &mut Findings<'_>) {
         "clients disagree about which node owns a key";
         "if this lasts longer than a minute, run `larder cluster join` again for one of the nodes" }
     }
-    if nodes > 1 && out.findings.len() == findings_before {
+    if nodes > 1 && out.diagnoses.len() == diagnoses_before {
         report! { out, Fine; "all {nodes} nodes serve the same node list" }
     }
 }

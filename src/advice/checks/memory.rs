@@ -2,8 +2,8 @@
 
 use super::{events, mib, percent};
 use crate::advice::Severity::{Critical, Note, Warning};
-use crate::advice::facts::SizingMetrics;
-use crate::advice::{Facts, Findings, SlabClassMetrics};
+use crate::advice::metrics::SizingMetrics;
+use crate::advice::{Diagnoses, ServerMetrics, SlabClassMetrics};
 use crate::process_facts::ProcessInfo;
 use crate::report::units::{count, rounded};
 
@@ -22,22 +22,22 @@ fn memory_limit_max(host: &ProcessInfo) -> Option<u64> {
 }
 
 /// Suggests how to get more memory for items: raise `-m` if the host has room, otherwise add hardware.
-pub(super) fn more_memory(facts: &Facts) -> String {
-    let process = facts.process.clone().unwrap_or_default();
+pub(super) fn more_memory(metrics: &ServerMetrics) -> String {
+    let process = metrics.process.clone().unwrap_or_default();
     // Leave a tenth of the available memory free.
-    let with_free = facts.memory_limit + process.host_available / 10 * 9;
+    let with_free = metrics.memory_limit + process.host_available / 10 * 9;
     match memory_limit_max(&process).map(|most| most.min(with_free)) {
         _ if process.swapped > 0 => "add nodes, or add memory to this host".to_owned(),
         None => "raise -m, or add nodes".to_owned(),
-        Some(most) if facts.memory_limit / 10 * 11 < most => {
+        Some(most) if metrics.memory_limit / 10 * 11 < most => {
             format!("raise -m: this host has room for {} MiB", count(most >> 20))
         }
         Some(_) => "add nodes, or add memory to this host".to_owned(),
     }
 }
 
-pub(super) fn memory(facts: &Facts, out: &mut Findings<'_>) {
-    let process = facts.process.clone().unwrap_or_default();
+pub(super) fn memory(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let process = metrics.process.clone().unwrap_or_default();
     if process.swapped > 0 {
         let swapped = mib(process.swapped);
         let is_locked = process.locked > 0;
@@ -49,8 +49,8 @@ pub(super) fn memory(facts: &Facts, out: &mut Findings<'_>) {
         report! { out, Warning; "{swapped} of the server's memory is swapped out"; "requests for swapped-out items have to wait for the disk";
         format!("lower -m, or add memory to this host{lock}") }
     }
-    if let Some(most) = memory_limit_max(&process).filter(|most| facts.memory_limit > *most) {
-        let limit = facts.memory_limit >> 20;
+    if let Some(most) = memory_limit_max(&process).filter(|most| metrics.memory_limit > *most) {
+        let limit = metrics.memory_limit >> 20;
         let host = process.host_memory >> 20;
         report! { out, Warning; "-m is {limit} MiB, and this host or container has {host} MiB";
         "connections and the system need memory too"; format!("lower -m to {} or less", most >> 20) }
@@ -74,70 +74,71 @@ const SIZE_GAIN: f64 = 1.0;
 const SIZE_LOSS: f64 = 0.5;
 
 /// Returns the estimates for half, the current, and twice the memory.
-fn sizes(facts: &Facts) -> Option<[&SizingMetrics; 3]> {
-    let find = |percent| facts.sizes.iter().find(|size| size.percent == percent);
+fn sizes(metrics: &ServerMetrics) -> Option<[&SizingMetrics; 3]> {
+    let find = |percent| metrics.sizes.iter().find(|size| size.percent == percent);
     Some([find(50)?, find(100)?, find(200)?])
 }
 
-pub(super) fn memory_need(facts: &Facts) -> MemoryNeed {
+pub(super) fn memory_need(metrics: &ServerMetrics) -> MemoryNeed {
     // Out-of-memory errors are direct evidence, so no estimate is needed.
-    if facts.store_no_memory.recent > 0 {
+    if metrics.store_no_memory.recent > 0 {
         return MemoryNeed::More;
     }
-    let gets = facts.get_hits.total + facts.get_misses.total;
-    if facts.uptime_s < SETTLED_AFTER_S || gets < SETTLED_GETS {
+    let gets = metrics.get_hits.total + metrics.get_misses.total;
+    if metrics.uptime_s < SETTLED_AFTER_S || gets < SETTLED_GETS {
         return MemoryNeed::Unknown;
     }
-    match sizes(facts) {
+    match sizes(metrics) {
         Some([_, now, twice]) if twice.hit_percent >= now.hit_percent + SIZE_GAIN => {
             MemoryNeed::More
         }
         // The estimate is averaged over hours, so do not trust it after a recent drop in the hit ratio.
         Some([half, now, _])
-            if half.hit_percent + SIZE_LOSS >= now.hit_percent && facts.hit_fall.is_none() =>
+            if half.hit_percent + SIZE_LOSS >= now.hit_percent
+                && metrics.hit_ratio_drop.is_none() =>
         {
             MemoryNeed::Less
         }
         Some(_) => MemoryNeed::Enough,
-        None if evicted_age_s(facts).is_some_and(|age_s| age_s < FRESH_S) => MemoryNeed::More,
+        None if evicted_age_s(metrics).is_some_and(|age_s| age_s < FRESH_S) => MemoryNeed::More,
         None => MemoryNeed::Unknown,
     }
 }
 
 /// Each slab class reports how long its most recently evicted item had been idle. Returns the shortest of these times.
-fn evicted_age_s(facts: &Facts) -> Option<u64> {
-    let pressed = facts.classes.iter().filter(|class| class.evicted > 0);
+fn evicted_age_s(metrics: &ServerMetrics) -> Option<u64> {
+    let pressed = metrics.classes.iter().filter(|class| class.evicted > 0);
     pressed.map(|class| class.evicted_age_s).min()
 }
 
-pub(super) fn evictions(facts: &Facts, out: &mut Findings<'_>) {
-    let evictions = &facts.evictions;
-    let Some((_, evicted)) = events(facts, evictions, Note) else {
+pub(super) fn evictions(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let evictions = &metrics.evictions;
+    let Some((_, evicted)) = events(metrics, evictions, Note) else {
         return out.fine("no items have been evicted");
     };
     if evictions.recent == 0 {
         return report! { out, Fine; "no recent evictions; {evicted}" };
     }
-    let youngest_s = evicted_age_s(facts);
+    let youngest_s = evicted_age_s(metrics);
     let last = youngest_s.map(|age_s| format!("; the latest had been idle for {age_s} s"));
     let last = last.unwrap_or_default();
-    match memory_need(facts) {
+    match memory_need(metrics) {
         MemoryNeed::More if youngest_s.is_some_and(|age_s| age_s < FRESH_S) => {
             report! { out, Warning; "evicted items: {evicted}{last}";
-            "items are evicted before clients can use them again"; more_memory(facts) }
+            "items are evicted before clients can use them again"; more_memory(metrics) }
         }
         MemoryNeed::More => report! { out, Note; "evicted items: {evicted}{last}";
-        "more memory would raise the hit ratio"; more_memory(facts) },
+        "more memory would raise the hit ratio"; more_memory(metrics) },
         MemoryNeed::Unknown => report! { out, Note; "evicted items: {evicted}{last}";
         "this is normal for a full cache, but lowers the hit ratio if the items are still needed"; "nothing yet: check the hit ratio again in a few minutes" },
         MemoryNeed::Enough | MemoryNeed::Less => {
             report! { out, Fine; "evicted items: {evicted}{last}; more memory would barely raise the hit ratio" }
         }
     }
-    large_items_evicted_early(facts, out);
-    let unread = percent(facts.evicted_unfetched, evictions.total);
+    large_items_evicted_early(metrics, out);
+    let unread = percent(metrics.evicted_unfetched, evictions.total);
     // When memory is short, items are evicted before they can be read, so unread items are not the clients' fault.
-    let is_short = memory_need(facts) == MemoryNeed::More;
+    let is_short = memory_need(metrics) == MemoryNeed::More;
     if unread >= 50 && evictions.total >= 1000 && !is_short {
         report! { out, Note; "{unread} % of the evicted items had never been read"; "clients store many items that they never read";
         "store an item only on its second miss, or give it a short TTL" }
@@ -151,16 +152,16 @@ const BIAS_FACTOR_MIN: u64 = 4;
 /// Reports a slab class whose large items are evicted much sooner than the small items that make up most evictions.
 /// larderd does that on purpose (`slab_automove_bias`) in classes where many items are never read. However, such a
 /// class may also hold items that are costly to lose, such as user sessions.
-fn large_items_evicted_early(facts: &Facts, out: &mut Findings<'_>) {
-    if !facts.is_larderd {
+fn large_items_evicted_early(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    if !metrics.is_larderd {
         return;
     }
-    let Some(small) = facts.classes.iter().max_by_key(|class| class.evicted) else {
+    let Some(small) = metrics.classes.iter().max_by_key(|class| class.evicted) else {
         return;
     };
     let evicted_bytes = |class: &SlabClassMetrics| class.evicted as f64 * class.chunk_size as f64;
-    let all_bytes: f64 = facts.classes.iter().map(evicted_bytes).sum();
-    let early = facts.classes.iter().filter(|class| {
+    let all_bytes: f64 = metrics.classes.iter().map(evicted_bytes).sum();
+    let early = metrics.classes.iter().filter(|class| {
         class.chunk_size / BIAS_FACTOR_MIN >= small.chunk_size
             && class.evicted_age_s < FRESH_S.min(small.evicted_age_s / BIAS_FACTOR_MIN)
             // Ignore classes that rarely evict: the age that they report may come from an eviction long ago.
@@ -179,8 +180,8 @@ fn large_items_evicted_early(facts: &Facts, out: &mut Findings<'_>) {
     "if large items are costly to lose, set `-o slab_automove_bias=0`" }
 }
 
-pub(super) fn size(facts: &Facts, out: &mut Findings<'_>) {
-    let (Some([half, now, twice]), need) = (sizes(facts), memory_need(facts)) else {
+pub(super) fn size(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let (Some([half, now, twice]), need) = (sizes(metrics), memory_need(metrics)) else {
         return;
     };
     let percent = |size: &SizingMetrics| format!("{:.1}", size.hit_percent);
@@ -200,7 +201,7 @@ pub(super) fn size(facts: &Facts, out: &mut Findings<'_>) {
         "halving the memory would barely lower the hit ratio"; "lower -m and use the memory for something else" }
     } else if need == MemoryNeed::More && twice.hit_percent >= now.hit_percent + SIZE_GAIN {
         report! { out, Note; "doubling the memory would save {saved} misses per second: the hit ratio would rise from {before} to {larger} %";
-        "every miss adds load to the database behind the cache"; more_memory(facts) }
+        "every miss adds load to the database behind the cache"; more_memory(metrics) }
     } else if need != MemoryNeed::Unknown {
         report! { out, Fine; "halving the memory would add {lost} misses per second, and doubling it would save {saved}" }
     }
@@ -210,9 +211,9 @@ pub(super) fn size(facts: &Facts, out: &mut Findings<'_>) {
 /// constant is a percentage of the number of items that fit now.
 const COMPRESSION_GAIN_MIN: u64 = 130;
 
-pub(super) fn compression(facts: &Facts, out: &mut Findings<'_>) {
-    let percent = facts.compressed_items_percent;
-    if memory_need(facts) != MemoryNeed::More || percent < COMPRESSION_GAIN_MIN {
+pub(super) fn compression(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let percent = metrics.compressed_items_percent;
+    if memory_need(metrics) != MemoryNeed::More || percent < COMPRESSION_GAIN_MIN {
         return;
     }
     let whole = percent / 100;
@@ -221,15 +222,15 @@ pub(super) fn compression(facts: &Facts, out: &mut Findings<'_>) {
     "items are being evicted that compression would make room for"; "set `-o compress`" }
 }
 
-pub(super) fn stores(facts: &Facts, out: &mut Findings<'_>) {
-    let settings = facts.settings.as_ref();
+pub(super) fn stores(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let settings = metrics.settings.as_ref();
     let meaning = "clients got an error, and the key's previous value was deleted";
-    let no_memory = &facts.store_no_memory;
+    let no_memory = &metrics.store_no_memory;
     if no_memory.recent == 0 && no_memory.total > 0 {
-        let refused = no_memory.words(facts.period_s);
+        let refused = no_memory.describe(metrics.period_s);
         report! { out, Fine; "writes rejected as out of memory: {refused}" }
-    } else if let Some((severity, refused)) = events(facts, no_memory, Critical) {
-        let more = more_memory(facts);
+    } else if let Some((severity, refused)) = events(metrics, no_memory, Critical) {
+        let more = more_memory(metrics);
         let advice = match settings.map(|settings| settings.eviction) {
             Some(false) => format!("allow evictions (remove -M), or {more}"),
             _ => format!("{more}; large values need many pages at once"),
@@ -237,12 +238,12 @@ pub(super) fn stores(facts: &Facts, out: &mut Findings<'_>) {
         let seen = format!("writes rejected as out of memory: {refused}");
         out.add(severity, seen, meaning, advice);
     }
-    if let Some((_, too_large)) = events(facts, &facts.store_too_large, Note) {
+    if let Some((_, too_large)) = events(metrics, &metrics.store_too_large, Note) {
         let most = settings.map_or(0, |settings| settings.item_size_max >> 10);
         report! { out, Note; "writes rejected as larger than -I ({most} KiB): {too_large}"; meaning;
         "raise -I, or have clients compress or split large values" }
     }
-    if let Some((severity, expired)) = events(facts, &facts.store_expired, Warning) {
+    if let Some((severity, expired)) = events(metrics, &metrics.store_expired, Warning) {
         out.add(
             severity,
             format!("values that were already expired when stored: {expired}"),

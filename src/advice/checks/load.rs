@@ -1,8 +1,8 @@
 //! Checks of the load: a single client or key that dominates the traffic, and clients that do not reuse connections.
 
 use crate::advice::Severity::{Note, Warning};
-use crate::advice::facts::KeyTraffic;
-use crate::advice::{Facts, Findings};
+use crate::advice::metrics::KeyTraffic;
+use crate::advice::{Diagnoses, ServerMetrics};
 use crate::report::units::{count, duration_words, rounded, size};
 
 /// Minimum requests per second at which a dominant client or key is worth reporting.
@@ -16,13 +16,13 @@ const KEY_PERCENT_MIN: f64 = 50.0;
 const KEY_BYTES_MIN: f64 = 50e6;
 
 /// Describes the dominant client and key, if there is either. Returns the description and the fix.
-fn source(facts: &Facts) -> Option<(String, String)> {
+fn source(metrics: &ServerMetrics) -> Option<(String, String)> {
     let mut seen = Vec::new();
     let mut fixes = Vec::new();
-    if let Some(client) = &facts.requests.client
-        && facts.busiest_percent >= CLIENT_PERCENT_MIN
+    if let Some(client) = &metrics.requests.client
+        && metrics.busiest_percent >= CLIENT_PERCENT_MIN
     {
-        let percent = rounded(facts.busiest_percent.floor());
+        let percent = rounded(metrics.busiest_percent.floor());
         seen.push(format!("{percent} % are from {client}"));
         fixes.push(format!(
             "inspect the client with `larder clients`, or disconnect it with `larder clients kill {client}`"
@@ -30,7 +30,7 @@ fn source(facts: &Facts) -> Option<(String, String)> {
     }
     let is_large = |key: &&KeyTraffic| key.bytes_per_s >= KEY_BYTES_MIN;
     let is_hot = |key: &&KeyTraffic| key.percent >= KEY_PERCENT_MIN || is_large(key);
-    if let Some(hot) = facts.hottest_key.as_ref().filter(is_hot) {
+    if let Some(hot) = metrics.hottest_key.as_ref().filter(is_hot) {
         let key = &hot.key;
         let percent = rounded(hot.percent.floor());
         let bytes = size(hot.bytes_per_s);
@@ -47,10 +47,10 @@ fn source(facts: &Facts) -> Option<(String, String)> {
     (!seen.is_empty()).then(|| (seen.join(", "), fixes.join("; ")))
 }
 
-pub(super) fn load(facts: &Facts, out: &mut Findings<'_>) {
+pub(super) fn load(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let meaning = "a single client or hot key can slow down all other clients";
-    let source = source(facts);
-    if let Some(rise) = facts.load_rise.filter(|rise| rise.now >= RATE_MIN) {
+    let source = source(metrics);
+    if let Some(rise) = metrics.load_surge.filter(|rise| rise.now >= RATE_MIN) {
         let before = rounded(rise.before);
         let now = rounded(rise.now);
         let since = duration_words(rise.since_s);
@@ -60,7 +60,7 @@ pub(super) fn load(facts: &Facts, out: &mut Findings<'_>) {
             None => out.fine(format!("{seen}, from many clients")),
         };
     }
-    let rate = facts.requests.recent as f64 / facts.period_s.max(1) as f64;
+    let rate = metrics.requests.recent as f64 / metrics.period_s.max(1) as f64;
     if let Some((source, fix)) = source
         && rate >= RATE_MIN
     {
@@ -77,14 +77,14 @@ pub(super) fn load(facts: &Facts, out: &mut Findings<'_>) {
 /// With fewer requests per connection than this, clients are not reusing their connections.
 const REUSE_MIN: u64 = 2;
 
-pub(super) fn reuse(facts: &Facts, out: &mut Findings<'_>) {
-    let opened = facts.connections_opened.recent;
-    let requests = facts.requests.recent;
+pub(super) fn reuse(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let opened = metrics.connections_opened.recent;
+    let requests = metrics.requests.recent;
     // Up to one connection per second may just be a health check.
-    if opened > facts.period_s.max(100) && requests > 0 && requests < opened * REUSE_MIN {
+    if opened > metrics.period_s.max(100) && requests > 0 && requests < opened * REUSE_MIN {
         let opened = count(opened);
         let requests = count(requests);
-        let period = duration_words(facts.period_s);
+        let period = duration_words(metrics.period_s);
         report! { out, Note; "{opened} connections were opened for {requests} requests in the last {period}";
         "opening a connection takes longer than a request"; "configure clients to use persistent connections" }
     }

@@ -1,11 +1,12 @@
 //! The checks of `larder doctor`, one file per subject.
 //!
-//! Each check is a function that reads `Facts` and adds diagnoses with the `report!` macro. Every check sees all
-//! metrics, so that it can avoid contradicting the advice of another. Start reading at `RULES`, which lists them all.
+//! Each check is a function that reads `ServerMetrics` and adds diagnoses with the `report!` macro. Every check sees
+//! all metrics, so that it can avoid contradicting the advice of another. Start reading at `CHECKS`, which lists them
+//! all.
 
 use super::Severity::Note;
-use super::facts::EventCounts;
-use super::{Facts, Findings, Severity};
+use super::metrics::EventCounts;
+use super::{Diagnoses, ServerMetrics, Severity};
 use crate::report::units::count;
 
 /// Adds a diagnosis. The arguments are the severity, the observation, why it matters, and the fix. `Fine` takes only
@@ -28,10 +29,10 @@ mod replication;
 mod settings;
 mod slabs;
 
-type Rule = fn(&Facts, &mut Findings<'_>);
+type Check = fn(&ServerMetrics, &mut Diagnoses<'_>);
 
 /// All checks by name. The name is the `subject` of the check's diagnoses, and the `rule` label of its alerts.
-pub(crate) const RULES: &[(&str, Rule)] = &[
+pub(crate) const CHECKS: &[(&str, Check)] = &[
     // This order breaks ties between equally severe diagnoses, so checks for incidents come first.
     ("hits", misses::hits),
     ("connections", clients::connections),
@@ -49,14 +50,14 @@ pub(crate) const RULES: &[(&str, Rule)] = &[
     ("stores", memory::stores),
     ("slabs", slabs::slabs),
     ("settings", settings::settings),
-    ("logins", clients::logins),
+    ("logins", clients::authentication),
     ("watchers", clients::watchers),
-    ("waiting", misses::waiting),
+    ("waiting", misses::request_coalescing),
     ("certificate", background::certificate),
     ("snapshot", background::snapshot),
     ("flash", background::flash),
     ("cluster", background::cluster),
-    ("copies", replication::copies),
+    ("copies", replication::replication),
 ];
 
 fn percent(part: u64, whole: u64) -> u64 {
@@ -70,8 +71,12 @@ fn mib(bytes: u64) -> String {
 
 /// Describes the event counts and picks a severity: `severity` if the event occurred recently, otherwise `Note`.
 /// Returns `None` if it never occurred.
-fn events(facts: &Facts, events: &EventCounts, severity: Severity) -> Option<(Severity, String)> {
+fn events(
+    metrics: &ServerMetrics,
+    events: &EventCounts,
+    severity: Severity,
+) -> Option<(Severity, String)> {
     let severity = if events.recent > 0 { severity } else { Note };
     let is_any = events.recent + events.total > 0;
-    is_any.then(|| (severity, events.words(facts.period_s)))
+    is_any.then(|| (severity, events.describe(metrics.period_s)))
 }

@@ -3,7 +3,7 @@
 use super::memory::SETTLED_AFTER_S;
 use super::{mib, percent};
 use crate::advice::Severity::{Note, Warning};
-use crate::advice::{Facts, Findings, ServerSettings, SlabClassMetrics};
+use crate::advice::{Diagnoses, ServerMetrics, ServerSettings, SlabClassMetrics};
 use crate::report::units::count;
 
 /// Wasted memory is only reported if it is at least the memory limit divided by this number.
@@ -14,22 +14,26 @@ const MEMORY_WORTH_ONE_IN: u64 = 50;
 const GROWTH_FACTOR_MIN: f64 = 1.08;
 
 /// Reports slab classes that waste memory while the cache is short of it.
-pub(super) fn slabs(facts: &Facts, out: &mut Findings<'_>) {
-    let sum = |of: fn(&SlabClassMetrics) -> u64| facts.classes.iter().map(of).sum::<u64>();
+pub(super) fn slabs(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let sum = |of: fn(&SlabClassMetrics) -> u64| metrics.classes.iter().map(of).sum::<u64>();
     let items = sum(|class| class.item_bytes);
     let memory = sum(|class| class.memory_bytes);
     let in_use = percent(items, memory);
-    let is_pressed = sum(|class| class.evicted + class.out_of_memory) > 0;
-    let worth = facts.memory_limit / MEMORY_WORTH_ONE_IN;
-    let findings_before = out.findings.len();
+    let is_short_of_memory = sum(|class| class.evicted + class.out_of_memory) > 0;
+    let worth = metrics.memory_limit / MEMORY_WORTH_ONE_IN;
+    let diagnoses_before = out.diagnoses.len();
     // Waste only matters if the cache is short of memory.
-    let examined = if is_pressed { &facts.classes[..] } else { &[] };
+    let examined = if is_short_of_memory {
+        &metrics.classes[..]
+    } else {
+        &[]
+    };
     for class in examined {
         let id = class.id;
         let free = class.free_bytes;
         let memory = class.memory_bytes;
         if free >= worth && free * 4 >= memory {
-            idle_memory(id, &mib(free), &mib(memory), facts.settings.as_ref(), out);
+            idle_memory(id, &mib(free), &mib(memory), metrics.settings.as_ref(), out);
         }
         let rounding = class.rounding_bytes;
         let used = class.item_bytes + class.rounding_bytes;
@@ -37,17 +41,17 @@ pub(super) fn slabs(facts: &Facts, out: &mut Findings<'_>) {
             let share = percent(rounding, used);
             let size = mib(rounding);
             report! { out, Note; "class {id} wastes {share} % of its used chunks on padding ({size})";
-            "this memory cannot hold other items"; better_sizes(class, facts.settings.as_ref()) }
+            "this memory cannot hold other items"; better_sizes(class, metrics.settings.as_ref()) }
         }
     }
-    if !is_pressed {
+    if !is_short_of_memory {
         report! { out, Fine; "nothing has been evicted or refused: memory is not short, and items fill {in_use} % of the pages in use" }
-    } else if out.findings.len() == findings_before {
+    } else if out.diagnoses.len() == diagnoses_before {
         report! { out, Fine; "nothing to gain: items fill {in_use} % of the pages in use" }
     }
-    let moved = facts.slabs_moved;
+    let moved = metrics.slabs_moved;
     // Many slab pages move between classes while a new cache fills up, so report this only after the warm-up.
-    if moved > facts.uptime_s && facts.uptime_s >= SETTLED_AFTER_S {
+    if moved > metrics.uptime_s && metrics.uptime_s >= SETTLED_AFTER_S {
         let moved = count(moved);
         report! { out, Note; "{moved} pages moved between classes, more than one per second"; "the distribution of value sizes keeps changing";
         "keep values of very different sizes on separate servers" }
@@ -59,7 +63,7 @@ fn idle_memory(
     free: &str,
     memory: &str,
     settings: Option<&ServerSettings>,
-    out: &mut Findings<'_>,
+    out: &mut Diagnoses<'_>,
 ) {
     let meaning = "other classes evict items while this memory is unused";
     match settings {

@@ -3,8 +3,8 @@
 use super::memory::{MemoryNeed, SETTLED_AFTER_S, memory_need, more_memory};
 use super::percent;
 use crate::advice::Severity::{Critical, Note, Warning};
-use crate::advice::facts::KeyTraffic;
-use crate::advice::{Facts, Findings};
+use crate::advice::metrics::KeyTraffic;
+use crate::advice::{Diagnoses, ServerMetrics};
 use crate::report::units::{count, duration_words, rounded};
 
 /// Minimum number of gets for a meaningful hit ratio.
@@ -19,40 +19,43 @@ const HISTORY_S_MIN: u64 = 60;
 const FLUSH_MARGIN_S: u64 = 60;
 
 /// Returns the most likely cause of the misses, and its fix. Causes with direct evidence are considered first.
-fn miss_cause(facts: &Facts) -> (String, String) {
-    let misses = facts.get_misses.recent;
+fn miss_cause(metrics: &ServerMetrics) -> (String, String) {
+    let misses = metrics.get_misses.recent;
     let is_most = |count: u64| count > 0 && 2 * count >= misses;
-    let fall_s = facts.hit_fall.map(|fall| fall.since_s);
+    let fall_s = metrics.hit_ratio_drop.map(|fall| fall.since_s);
     // Blame a cold cache after startup only if the hit ratio has not dropped: a drop shows that the cache was already
     // warm.
-    if fall_s.is_none() && (1..SETTLED_AFTER_S).contains(&facts.uptime_s) {
+    if fall_s.is_none() && (1..SETTLED_AFTER_S).contains(&metrics.uptime_s) {
         return (
-            format!("the server started {} ago", duration_words(facts.uptime_s)),
+            format!(
+                "the server started {} ago",
+                duration_words(metrics.uptime_s)
+            ),
             "wait for the cache to warm up; with keep-memory, items survive the next restart"
                 .to_owned(),
         );
     }
-    let flushes = &facts.flushes;
-    let since_s = fall_s.unwrap_or(facts.period_s) + FLUSH_MARGIN_S;
+    let flushes = &metrics.flushes;
+    let since_s = fall_s.unwrap_or(metrics.period_s) + FLUSH_MARGIN_S;
     // If the only recent flush came after the hit ratio dropped, that flush cannot have caused the drop.
     let is_late = |last_s| fall_s.is_some_and(|fall_s| last_s + FLUSH_MARGIN_S < fall_s);
     let is_flushed = flushes
         .last_s
         .is_some_and(|last_s| last_s <= since_s && (flushes.recent > 1 || !is_late(last_s)));
-    if is_flushed || is_most(facts.get_flushed.recent) {
+    if is_flushed || is_most(metrics.get_flushed.recent) {
         let fix = match flushes.recent {
             0 | 1 => "wait for the cache to warm up; -F disables flush_all",
             _ => "stop the client that sends flush_all; -F disables the command",
         };
-        return (flushed(facts), fix.to_owned());
+        return (flushed(metrics), fix.to_owned());
     }
-    let prefix = facts
+    let prefix = metrics
         .missing_prefix
         .as_ref()
         .filter(|prefix| prefix.miss_percent >= 50.0);
     // Determine whether a rise in the get rate explains at least half of the misses. If it does not, clients are
     // sending their usual traffic but asking for different keys.
-    let is_more = facts.hit_fall.is_some_and(|fall| {
+    let is_more = metrics.hit_ratio_drop.is_some_and(|fall| {
         let more = fall.gets - fall.gets_before;
         more > 0.0 && 2.0 * more >= fall.gets * (1.0 - fall.now / 100.0)
     });
@@ -67,28 +70,28 @@ fn miss_cause(facts: &Facts) -> (String, String) {
             "a deploy may have changed the keys: check whether the clients' key prefix or node list has changed".to_owned(),
         );
     }
-    if is_most(facts.evictions.recent) && memory_need(facts) == MemoryNeed::More {
-        let evicted = facts.evictions.words(facts.period_s);
-        return (format!("evicted items: {evicted}"), more_memory(facts));
+    if is_most(metrics.evictions.recent) && memory_need(metrics) == MemoryNeed::More {
+        let evicted = metrics.evictions.describe(metrics.period_s);
+        return (format!("evicted items: {evicted}"), more_memory(metrics));
     }
-    if let Some(key) = &facts.stampede {
+    if let Some(key) = &metrics.stampede {
         return stampede(key);
     }
-    if is_most(facts.get_expired.recent) {
-        let share = percent(facts.get_expired.recent, misses);
+    if is_most(metrics.get_expired.recent) {
+        let share = percent(metrics.get_expired.recent, misses);
         return (
             format!("{share} % of the misses are for expired items"),
             "use longer TTLs, or set --grace PREFIX=SECONDS to serve stale values while two clients recompute them".to_owned(),
         );
     }
-    if is_more && let Some(fall) = facts.hit_fall {
+    if is_more && let Some(fall) = metrics.hit_ratio_drop {
         let before = rounded(fall.gets_before);
         let now = rounded(fall.gets);
-        let client = match &facts.requests.client {
-            Some(client) if facts.busiest_percent >= 50.0 => format!(", mostly from {client}"),
+        let client = match &metrics.requests.client {
+            Some(client) if metrics.busiest_percent >= 50.0 => format!(", mostly from {client}"),
             _ => String::new(),
         };
-        let memory = match memory_need(facts) {
+        let memory = match memory_need(metrics) {
             MemoryNeed::More => "",
             _ => "; more memory would not help",
         };
@@ -119,8 +122,8 @@ fn stampede(key: &KeyTraffic) -> (String, String) {
     )
 }
 
-fn flushed(facts: &Facts) -> String {
-    let flushes = &facts.flushes;
+fn flushed(metrics: &ServerMetrics) -> String {
+    let flushes = &metrics.flushes;
     let client = match flushes.client.as_deref() {
         None => String::new(),
         Some("") => " from the admin page".to_owned(),
@@ -133,7 +136,7 @@ fn flushed(facts: &Facts) -> String {
     match flushes.recent {
         0 | 1 => format!("a flush_all{client} emptied the cache {last} ago"),
         count => {
-            let period = duration_words(facts.period_s);
+            let period = duration_words(metrics.period_s);
             format!(
                 "{count} flush_all commands in the last {period}, most recently {last} ago{client}"
             )
@@ -141,9 +144,9 @@ fn flushed(facts: &Facts) -> String {
     }
 }
 
-pub(super) fn hits(facts: &Facts, out: &mut Findings<'_>) {
+pub(super) fn hits(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let meaning = "the misses add load to the database behind the cache";
-    if let Some(fall) = facts.hit_fall {
+    if let Some(fall) = metrics.hit_ratio_drop {
         let severity = match fall.now {
             80.0.. => Note,
             50.0.. => Warning,
@@ -152,16 +155,16 @@ pub(super) fn hits(facts: &Facts, out: &mut Findings<'_>) {
         let before = rounded(fall.before);
         let now = rounded(fall.now);
         let since = duration_words(fall.since_s);
-        let (cause, fix) = miss_cause(facts);
+        let (cause, fix) = miss_cause(metrics);
         let seen = format!("the hit ratio fell from {before} % to {now} % {since} ago: {cause}");
         return out.add(severity, seen, meaning, fix);
     }
-    let found = &facts.get_hits;
-    let missing = &facts.get_misses;
+    let found = &metrics.get_hits;
+    let missing = &metrics.get_misses;
     let recent = found.recent + missing.recent;
     let has_recent = recent >= GETS_MIN;
     let (hits, gets, when) = if has_recent {
-        let when = format!("in the last {}", duration_words(facts.period_s));
+        let when = format!("in the last {}", duration_words(metrics.period_s));
         (found.recent, recent, when)
     } else {
         let gets = found.total + missing.total;
@@ -174,10 +177,10 @@ pub(super) fn hits(facts: &Facts, out: &mut Findings<'_>) {
     let gets = count(gets);
     // There are too few recent gets to judge the hit ratio. Fall back to the totals since startup only if the server
     // cannot report recent counts.
-    if !has_recent && facts.period_s >= HISTORY_S_MIN {
+    if !has_recent && metrics.period_s >= HISTORY_S_MIN {
         return report! { out, Fine; "too few recent gets to judge; the hit ratio is {share} % over {gets} gets {when}" };
     }
-    if let Some(key) = &facts.stampede {
+    if let Some(key) = &metrics.stampede {
         let (seen, fix) = stampede(key);
         return out.add(Warning, seen, meaning, fix);
     }
@@ -186,13 +189,13 @@ pub(super) fn hits(facts: &Facts, out: &mut Findings<'_>) {
         50..80 => Note,
         _ => return report! { out, Fine; "the hit ratio is {share} % over {gets} gets {when}" },
     };
-    let (cause, fix) = miss_cause(facts);
+    let (cause, fix) = miss_cause(metrics);
     let seen = format!("the hit ratio is {share} % over {gets} gets {when}: {cause}");
     out.add(severity, seen, meaning, fix);
 }
 
-pub(super) fn waiting(facts: &Facts, out: &mut Findings<'_>) {
-    let prefixes = facts.wait_futile_prefixes;
+pub(super) fn request_coalescing(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let prefixes = metrics.wait_futile_prefixes;
     if prefixes > 0 {
         report! { out, Note; "--wait has no effect for {prefixes} of its prefixes"; "most waits time out before the value is stored, so \
         every client computes it anyway"; "set the --wait timeout longer than it takes to compute a value, or remove prefixes for which misses are normal" }

@@ -1,10 +1,10 @@
 //! Checks for risky settings.
 
 use crate::advice::Severity::{Critical, Note, Warning};
-use crate::advice::{Facts, Findings};
+use crate::advice::{Diagnoses, ServerMetrics};
 
-pub(super) fn access(facts: &Facts, out: &mut Findings<'_>) {
-    let Some(settings) = &facts.settings else {
+pub(super) fn access(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let Some(settings) = &metrics.settings else {
         return;
     };
     let Some(address) = &settings.public_address else {
@@ -23,8 +23,8 @@ pub(super) fn access(facts: &Facts, out: &mut Findings<'_>) {
     }
 }
 
-pub(super) fn udp(facts: &Facts, out: &mut Findings<'_>) {
-    let settings = facts.settings.clone().unwrap_or_default();
+pub(super) fn udp(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let settings = metrics.settings.clone().unwrap_or_default();
     let port = settings.public_udp_port;
     if port > 0 {
         report! { out, Critical; "UDP port {port} is open to other hosts";
@@ -32,21 +32,21 @@ pub(super) fn udp(facts: &Facts, out: &mut Findings<'_>) {
     }
 }
 
-pub(super) fn threads(facts: &Facts, out: &mut Findings<'_>) {
-    let threads = facts.threads;
-    let process = facts.process.clone().unwrap_or_default();
+pub(super) fn threads(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let threads = metrics.threads;
+    let process = metrics.process.clone().unwrap_or_default();
     let cores = process.host_cores;
     if cores > 0 && threads > 2 * cores {
         report! { out, Note; "{threads} threads on {cores} cores"; "having more threads than cores does not increase throughput"; format!("set -t {cores}") }
     }
 }
 
-pub(super) fn settings(facts: &Facts, out: &mut Findings<'_>) {
-    let Some(settings) = &facts.settings else {
+pub(super) fn settings(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let Some(settings) = &metrics.settings else {
         return;
     };
     // If values are being refused, the `stores` check already reports this.
-    if !settings.eviction && facts.store_no_memory.recent == 0 {
+    if !settings.eviction && metrics.store_no_memory.recent == 0 {
         report! { out, Note; "evictions are disabled (-M)"; "once the cache is full, writes fail with an out-of-memory error"; "remove -M unless clients expect such errors" }
     }
     if !settings.lru_threads {
