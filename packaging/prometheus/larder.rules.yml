@@ -54,7 +54,7 @@ groups:
           rule: connections
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its connection limit"
-          description: "A restart of many clients at once may exceed the limit. Raise -c."
+          description: "Many clients reconnecting at once could exceed the limit. Raise -c."
 
       - alert: MemcachedConnectionLimitApproaching
         expr: memcached_current_connections / memcached_max_connections > 0.95
@@ -64,7 +64,7 @@ groups:
           rule: connections
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its connection limit"
-          description: "The next clients are rejected, or wait. Raise -c."
+          description: "At the limit, new connections are rejected or have to wait. Raise -c."
 
       - alert: MemcachedHitRatioFell
         expr: >-
@@ -76,7 +76,7 @@ groups:
           rule: hits
         annotations:
           summary: "The hit ratio of {{ $labels.instance }} fell to {{ $value | humanizePercentage }}: run `larder doctor` to find the cause"
-          description: "The misses go on to the database behind the cache. Compare times to live with how long items are used; `larder monitor fetchers` shows misses."
+          description: "The misses add load to the database behind the cache. Check that TTLs are as long as items are needed; `larder monitor fetchers` shows the keys that miss."
 
       - alert: MemcachedHitRatioFell
         expr: >-
@@ -88,7 +88,7 @@ groups:
           rule: hits
         annotations:
           summary: "The hit ratio of {{ $labels.instance }} fell to {{ $value | humanizePercentage }}: run `larder doctor` to find the cause"
-          description: "The misses go on to the database behind the cache. Compare times to live with how long items are used; `larder monitor fetchers` shows misses."
+          description: "The misses add load to the database behind the cache. Check that TTLs are as long as items are needed; `larder monitor fetchers` shows the keys that miss."
 
       - alert: MemcachedOutOfMemoryErrors
         expr: sum without (slab) (rate(memcached_slab_items_outofmemory_total[5m])) > 0
@@ -98,7 +98,7 @@ groups:
           rule: stores
         annotations:
           summary: "{{ $labels.instance }} cannot store values: out of memory"
-          description: "Clients got an error, and the old value is deleted. Raise -m, or add nodes; large values need many pages at once."
+          description: "Clients got an error, and the key's previous value was deleted. Raise -m, or add nodes; large values need many pages at once."
 
       - alert: LarderNotReady
         expr: larder_ready == 0
@@ -118,7 +118,7 @@ groups:
           rule: connections
         annotations:
           summary: "{{ $labels.instance }} is refusing connections"
-          description: "Clients saw errors, or waited. Raise -c."
+          description: "Clients got errors or had to wait. Raise -c."
 
       - alert: LarderEvictsFreshItems
         expr: larder_eviction_age_seconds < 60 and rate(memcached_items_evicted_total[15m]) > 0
@@ -140,7 +140,7 @@ groups:
           rule: latency
         annotations:
           summary: "{{ $labels.instance }}: get p99 latency is {{ $value | humanizeDuration }}"
-          description: "That is time in the daemon, without the network. Look for a busy CPU or swapping on the host, and for clients with long pipelines."
+          description: "This is time spent in the server, excluding the network. Check the host for CPU contention and swapping, and look for clients that send long pipelines."
 
       - alert: LarderWorkerBusy
         expr: rate(larder_worker_cpu_seconds_total[5m]) > 0.90
@@ -160,7 +160,7 @@ groups:
           rule: files
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors"
-          description: "Without a free descriptor no client can connect. Raise LimitNOFILE in the unit, or ulimit -n."
+          description: "Once file descriptors run out, no client can connect. Raise LimitNOFILE in the systemd unit, or use ulimit -n."
 
       - alert: LarderLoginFailures
         expr: rate(larder_login_failures_total[10m]) > 1
@@ -170,7 +170,7 @@ groups:
           rule: logins
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize }} authentication failures per second"
-          description: "A client has a wrong password, or someone guesses passwords. Correct the password of the client, or block its address."
+          description: "A client has the wrong password, or someone is guessing passwords. Correct the client's password, or block its address."
 
       - alert: LarderCertificateEnds
         expr: (larder_tls_certificate_not_after_timestamp_seconds - time()) / 86400 < 30
@@ -180,7 +180,7 @@ groups:
           rule: certificate
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanize }} days"
-          description: "Clients refuse an expired certificate. Replace the file, then send SIGHUP."
+          description: "Clients reject an expired certificate. Replace the certificate file, then send SIGHUP."
 
       - alert: LarderCertificateEnds
         expr: (larder_tls_certificate_not_after_timestamp_seconds - time()) / 86400 < 7
@@ -190,7 +190,7 @@ groups:
           rule: certificate
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanize }} days"
-          description: "Clients refuse an expired certificate. Replace the file, then send SIGHUP."
+          description: "Clients reject an expired certificate. Replace the certificate file, then send SIGHUP."
 
       - alert: LarderCertificateNotTaken
         expr: increase(larder_tls_refresh_failures_total[1h]) > 0
@@ -199,7 +199,7 @@ groups:
           rule: certificate
         annotations:
           summary: "{{ $labels.instance }} cannot read its new certificate"
-          description: "The old certificate stays in use. The log names the file and the error."
+          description: "The previous certificate is still in use. See the log for the file name and the error."
 
       - alert: LarderSnapshotFails
         expr: increase(larder_snapshot_failures_total[1h]) > 0
@@ -208,7 +208,7 @@ groups:
           rule: snapshot
         annotations:
           summary: "{{ $labels.instance }} cannot write its snapshot"
-          description: "After a crash, only items of the last complete snapshot are restored. Read the error in the log, and check the disk space."
+          description: "After a crash, only the items in the last successful snapshot are restored. See the log for the error, and check the free disk space."
 
       - alert: LarderFlashFails
         expr: increase(larder_flash_write_errors_total[1h]) + increase(larder_flash_lost_values_total[1h]) > 0
@@ -217,7 +217,7 @@ groups:
           rule: flash
         annotations:
           summary: "{{ $labels.instance }} cannot read or write its flash file"
-          description: "Values stay in memory, so that others are evicted. Read the error in the log, and check the space on the disk of ext_path."
+          description: "Values that cannot be written remain in memory, which causes evictions. See the log for the error, and check the free space on the ext_path disk."
 
       - alert: LarderNodeUnreachable
         expr: larder_cluster_nodes{state="unreachable"} > 0
@@ -227,7 +227,7 @@ groups:
           rule: cluster
         annotations:
           summary: "{{ $labels.instance }} cannot reach {{ $value }} nodes of its cluster"
-          description: "Clients still send requests to them, and miss. Start them, or remove them: `larder cluster nodes`, `larder cluster leave NAME`."
+          description: "Clients still send requests to these nodes, and get misses. Find them with `larder cluster nodes`, then restart them or remove them with `larder cluster leave NAME`."
 
       - alert: LarderListsDiffer
         expr: >-
@@ -241,7 +241,7 @@ groups:
           rule: cluster
         annotations:
           summary: "Nodes of {{ $labels.job }} {{ $labels.app_kubernetes_io_instance }} have different node lists"
-          description: "Clients disagree about which node has a key. If they still do after a minute, run `larder cluster join` for one of the nodes again."
+          description: "Clients disagree about which node owns a key. If this lasts longer than a minute, run `larder cluster join` again for one of the nodes."
 
       # Rebalancing pauses replication for a few minutes.
       - alert: LarderCopiesBehind
@@ -252,7 +252,7 @@ groups:
           rule: copies
         annotations:
           summary: "The replication lag of {{ $labels.instance }} is {{ $value | humanizeDuration }}"
-          description: "If one of the two nodes is lost, its items are misses or old values. `larder cluster nodes` shows the node. If it is down, start it or a new host with its name: it takes its items back."
+          description: "If either node fails, clients get misses or stale values for its keys. Check the peer with `larder cluster nodes`. If it is down, restart it or start a new host under its name; it resyncs automatically."
 
       - alert: LarderCopiesMisplaced
         expr: larder_copies_misplaced_rules > 0
@@ -262,4 +262,4 @@ groups:
           rule: copies
         annotations:
           summary: "Clients of {{ $labels.instance }} do not use the hashing scheme that --copies names"
-          description: "Clients would not find the copies, so the items of a lost node are misses. `larder cluster clean --dry-run` shows how clients place keys: name them in --copies on all nodes."
+          description: "Replicas are not on the nodes that clients fail over to, so a node failure would cause misses. Run `larder cluster clean --dry-run` to detect the clients' hashing scheme, and set it in --copies on all nodes."

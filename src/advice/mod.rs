@@ -1,9 +1,9 @@
 //! Health checks that diagnose a daemon and suggest fixes.
 //!
 //! [`ServerMetrics`] holds the metrics and settings of a larderd or memcached. [`examine`] runs the checks in
-//! [`CHECKS`] on them and returns a diagnosis, a [`Diagnosis`], for everything they report. The metrics come from
-//! `stats`, so `larder doctor` and the admin page always agree. The checks are pure functions that use no socket, file
-//! or clock, and a check whose inputs are unknown reports nothing.
+//! [`CHECKS`] on them and returns a [`Diagnosis`] for everything they report. The metrics come from `stats`, so `larder
+//! doctor` and the admin page always agree. The checks are pure functions that use no socket, file or clock, and a
+//! check whose inputs are unknown reports nothing.
 //!
 //! `metrics.rs` parses the stats, `checks/` has the checks, and `cost.rs` adds to each fix whether it needs a restart.
 //! The alerts in `packaging/prometheus` name the check that they mirror, and `tests/alerts.rs` compares their

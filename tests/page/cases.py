@@ -165,7 +165,7 @@ def the_chart_has_latency_and_events(browser):
         assert page.text("#chart-title") == "Latency (p99)"
 
         def is_measured():
-            # One turn in 32 is.
+            # Only one event loop iteration in 32 is measured.
             for _ in range(32):
                 send(b"get key:1\r\n", b"END\r\n")
             return page.eval("document.querySelector('#plot path').getAttribute('d').includes('L')")

@@ -10,7 +10,7 @@ use crate::stats::history::HistoryFigure::{
 };
 use crate::stats::history::{History, Point, Span};
 
-/// Renders one tile. `value` is the value including its unit, and `points` covers the last minute, oldest first.
+/// Renders one tile. `value` includes its unit, and `points` covers the last minute, oldest first.
 fn tile(id: &str, label: &str, value: &str, note: &str, points: &[f64]) -> String {
     let (number, unit) = value.split_at(value.find([' ', '/']).unwrap_or(value.len()));
     format!(
