@@ -246,12 +246,12 @@ image-test: rust $(IMAGE_ROOT) ## Test that the container image replaces memcach
 	$(SUDO) tests/package/offline-images.sh $(IMAGE_ROOT) target/make-run
 	$(SUDO) tests/package/image.sh podman localhost/larder-test localhost/larder-test-memcached $(ARGS)
 
-soak: fuzz ## Long tests: fuzzing, random traffic for an hour, 100 million commands on compressed items, node changes, copies, evictions, restarts under load, etcd clusters
+soak: fuzz ## Long tests: fuzzing, random traffic for an hour, 100 million commands on compressed items, rebalancing, replication, evictions, restarts under load, etcd clusters
 	seed=$$(date +%s); echo "PROPTEST_RNG_SEED=$$seed"; PROPTEST_RNG_SEED=$$seed PROPTEST_CASES=4000 $(CARGO) test --locked --lib store::tests::random
 	seed=$$(date +%s); echo "LARDER_SEED=$$seed"; LARDER_SEED=$$seed LARDER_NODE_CHANGES=$(NODE_CHANGES) \
 		$(CARGO) test --locked --release --lib clients_lose_nothing
 	seed=$$(date +%s); echo "LARDER_SEED=$$seed"; LARDER_SEED=$$seed LARDER_COPY_HISTORIES=100000 LARDER_COPY_NODE_CHANGES=10000 \
-		$(CARGO) test --locked --release --lib -- clients_read_no_old_values second_copies_bring
+		$(CARGO) test --locked --release --lib -- clients_read_no_old_values replication_adds_no_stale_values
 	LARDER_TRAFFIC_SECONDS=$(TRAFFIC_SECONDS) $(CARGO) test --locked --test suite traffic::random_traffic -- --nocapture
 	LARDER_TRAFFIC_COMMANDS=$(TRAFFIC_COMMANDS) $(CARGO) test --locked --release --test suite traffic::commands_on_cold -- --nocapture
 	LARDER_REFILL_MB=16,1024 LARDER_TEST_TIMEOUT_S=2400 \
