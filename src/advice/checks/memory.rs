@@ -219,7 +219,7 @@ pub(super) fn compression(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let whole = percent / 100;
     let tenths = percent / 10 % 10;
     report! { out, Note; "with compression, {whole}.{tenths} times as many items would fit into the same memory";
-    "items are being evicted that compression would make room for"; "set `-o compress`" }
+    "the cache is short of memory, and compression would make room for more items"; "set `-o compress`" }
 }
 
 pub(super) fn stores(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
