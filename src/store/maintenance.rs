@@ -12,6 +12,7 @@ use super::item::{self, ChunkKind, Flag, ItemHeader, Queue};
 use super::memory::arena::ItemHandle;
 use super::memory::slab::{NO_EXPIRY, Slabs};
 use super::shard::{DrainPurpose, DrainStep, PageTarget, Partial, Shard};
+use super::slot::Exempt;
 use super::{Crawl, MaintenanceState, ShardSlot, Store, WARM_PAGES};
 use crate::time::Now;
 
@@ -70,7 +71,7 @@ impl Store {
             .slots
             .iter()
             .map(|slot| {
-                let mut shard = slot.shard.lock();
+                let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
                 shard.force_sweep(classes);
                 shard.sweep.passes + 1
             })
@@ -100,7 +101,7 @@ impl Store {
             return Reassign::BadClass;
         };
         let pages = |slot: &ShardSlot| {
-            let shard = slot.shard.lock();
+            let shard = slot.lock(now);
             from.map_or_else(
                 || shard.data_pages(),
                 |class| shard.largest_chunk_class(class).0,
@@ -112,7 +113,7 @@ impl Store {
         };
         let mut has_begun = false;
         for _ in 0..MOVE_STEPS {
-            let mut shard = slot.shard.lock();
+            let mut shard = slot.lock(now);
             // A shard drains one page at a time, so a drain that is already running must finish first.
             if !has_begun && !shard.is_draining() {
                 has_begun = shard.begin_move(from, to, now);
@@ -154,8 +155,8 @@ impl Store {
         let shards = &self.slots[first..];
         let mut more = false;
         for slot in shards.iter().take(JUGGLE_STEPS) {
-            more |= slot.shard.lock().tidy(now);
-            more |= slot.shard.lock().juggle(now);
+            more |= slot.lock(now).tidy(now);
+            more |= slot.lock(now).juggle(now);
         }
         let is_round = shards.len() <= JUGGLE_STEPS;
         self.maintenance.lock().juggling = if is_round { 0 } else { first + JUGGLE_STEPS };
@@ -169,7 +170,7 @@ impl Store {
             if maintenance.balanced_s != now.uptime_s {
                 maintenance.balanced_s = now.uptime_s;
                 maintenance.balancing = Some((0, 0));
-                self.lock(0).begin_second(now);
+                self.lock(0, now).begin_second(now);
                 self.common.pool.begin_second();
             }
             maintenance.balancing
@@ -179,7 +180,7 @@ impl Store {
             let Some((number, moved)) = balancing else {
                 break;
             };
-            let step = self.lock(number).spare_page(now);
+            let step = self.lock(number, now).spare_page(now);
             balancing = match step {
                 DrainStep::Unfinished => Some((number, moved)),
                 DrainStep::Emptied(_) | DrainStep::Moved if moved + 1 < moved_max => {
@@ -188,7 +189,7 @@ impl Store {
                 DrainStep::Emptied(_) | DrainStep::Moved | DrainStep::Idle => {
                     let next = self.slots.get(number + 1);
                     next.map(|slot| {
-                        slot.shard.lock().begin_second(now);
+                        slot.lock(now).begin_second(now);
                         (number + 1, 0)
                     })
                 }
@@ -204,13 +205,13 @@ impl Store {
             return false;
         }
         let mut by_pages: Vec<&ShardSlot> = self.slots.iter().collect();
-        by_pages.sort_by_key(|slot| std::cmp::Reverse(slot.shard.lock().data_pages()));
+        by_pages.sort_by_key(|slot| std::cmp::Reverse(slot.lock(now).data_pages()));
         let mut by_pages = by_pages.into_iter();
         let mut slot = by_pages.next();
         let mut has_moved = false;
         for _ in 0..PAGE_STEPS {
             let Some(richest) = slot else { break };
-            let step = richest.shard.lock().yield_page(now);
+            let step = richest.lock(now).yield_page(now);
             has_moved |= step != DrainStep::Idle;
             match step {
                 DrainStep::Unfinished => {}
@@ -239,7 +240,7 @@ impl Store {
             return false;
         };
         for _ in 0..SWEEP_STEPS {
-            if self.lock(number).sweep(now) {
+            if self.lock(number, now).sweep(now) {
                 maintenance.sweeping = Some(number + 1).filter(|next| *next < self.slots.len());
                 break;
             }
@@ -249,7 +250,7 @@ impl Store {
                 .slots
                 .iter()
                 .zip(&crawl.until)
-                .all(|(slot, until)| slot.shard.lock().sweep.passes >= *until);
+                .all(|(slot, until)| slot.lock(now).sweep.passes >= *until);
             if done {
                 self.end_crawl(&mut maintenance, &crawl);
             }
@@ -264,7 +265,9 @@ impl Store {
         maintenance.crawl = None;
         let (mut checked, mut reclaimed) = (0, 0);
         for slot in &self.slots {
-            let (looked, freed) = slot.shard.lock().end_forced_sweep();
+            let (looked, freed) = slot
+                .lock_without_flush(Exempt::Bookkeeping)
+                .end_forced_sweep();
             checked += looked;
             reclaimed += freed;
         }
@@ -307,7 +310,6 @@ const SPARE_PAGES: u64 = 2;
 impl Shard {
     /// Frees expired items in the next few pages. Returns true when a pass is complete.
     pub(super) fn sweep(&mut self, now: Now) -> bool {
-        self.apply_due_flush(now);
         let mut work = 0;
         let chunk_classes = u16::try_from(self.queues.len()).unwrap_or(u16::MAX);
         if self.sweep.chunk_class == 0 && self.sweep.page == 0 {
@@ -458,7 +460,6 @@ impl Shard {
         if !self.lru.segmented || !self.lru.maintainer {
             return false;
         }
-        self.apply_due_flush(now);
         self.totals.maintainer_juggles += 1;
         let chunk_classes = u16::try_from(self.queues.len()).unwrap_or(u16::MAX);
         if self.sweep.to_juggle == 0 {
@@ -559,7 +560,6 @@ impl Shard {
     }
 
     pub(super) fn begin_second(&mut self, now: Now) {
-        self.apply_due_flush(now);
         let remembered = if self.is_s3_fifo() {
             self.queues.iter().map(Queues::total).sum()
         } else {
@@ -614,7 +614,6 @@ impl Shard {
     /// Starts moving a page between slab classes, or to the pool if `to` is zero. Returns false if no page is
     /// available.
     pub(super) fn begin_move(&mut self, from: Option<u8>, to: u8, now: Now) -> bool {
-        self.apply_due_flush(now);
         let purpose = DrainPurpose {
             to: match to {
                 0 => PageTarget::Pool,

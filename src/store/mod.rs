@@ -5,7 +5,7 @@
 //! `Store` in this file, then `shard.rs` and `ops/get.rs`.
 //!
 //! ```text
-//!   Store         hashes a key to a shard and locks it       this file
+//!   Store         hashes a key to a shard and locks it       this file, slot.rs
 //!    Shard        one partition of the keyspace              shard.rs
 //!     Index       tags and handles in 64-byte lines          index.rs
 //!     Queues      the LRU queues: HOT, WARM, COLD, TEMP      evict/lru.rs
@@ -45,6 +45,7 @@ mod memory;
 mod ops;
 mod shard;
 mod sizing;
+mod slot;
 pub mod snapshot;
 mod stampede;
 mod stats;
@@ -79,13 +80,13 @@ use crate::time::Now;
 use crate::util::host_memory::huge_page_size;
 use compress::state::CompressionState;
 use flush::prefixes::PrefixFlushes;
-use index::Root;
 use memory::arena::Arena;
 use memory::classes::{ChunkSizes, Classes};
 use memory::geometry::{Geometry, shard_count};
 use memory::page_pool::Pool;
 use shard::{Common, DrainStep, OutOfMemory, Shard};
 use sizing::simulation::Sizing;
+use slot::{Exempt, ShardSlot};
 
 /// Huge pages are used only if the memory limit is at least this many times the huge page size. In a smaller cache, the
 /// first item would allocate too much of the memory at once.
@@ -103,13 +104,6 @@ const SEEK_FAILURES_MAX: usize = 8;
 
 /// Free memory to keep prefaulted, in units of 64 KiB. [`Geometry::scaled`] converts it to a number of pages.
 const WARM_PAGES: u32 = 32;
-
-/// A shard and its lock. The alignment prevents false sharing between shards.
-#[repr(align(128))]
-struct ShardSlot {
-    shard: Mutex<Shard>,
-    root: Arc<Root>,
-}
 
 /// The keyspace, split into shards that are locked one at a time.
 ///
@@ -307,10 +301,7 @@ impl Store {
             .zip(0..)
             .map(|(memory, number)| {
                 let shard = Shard::new(number, &common, memory, config.lru, config.balance)?;
-                Some(ShardSlot {
-                    root: shard.index.root(),
-                    shard: Mutex::new(shard),
-                })
+                Some(ShardSlot::new(shard))
             })
             .collect();
         let slots = slots
@@ -347,8 +338,10 @@ impl Store {
         shard_of(hash.0, self.slots.len())
     }
 
-    fn lock(&self, number: usize) -> MutexGuard<'_, Shard> {
-        self.slots[number].shard.lock()
+    /// Locks a shard, and applies a delayed flush if one is due.
+    #[inline]
+    fn lock(&self, number: usize, now: Now) -> MutexGuard<'_, Shard> {
+        self.slots[number].lock(now)
     }
 
     #[inline]
@@ -400,14 +393,14 @@ impl Store {
         mut step: impl FnMut(&mut Shard) -> Result<R, OutOfMemory>,
     ) -> Result<R, OutOfMemory> {
         for _ in 0..OUT_OF_MEMORY_ATTEMPTS_MAX {
-            if let Ok(result) = step(&mut self.lock(number)) {
+            if let Ok(result) = step(&mut self.lock(number, now)) {
                 return Ok(result);
             }
             if !self.find_page(number, now) {
                 break;
             }
         }
-        step(&mut self.lock(number))
+        step(&mut self.lock(number, now))
     }
 
     /// Finds a page for a shard that is out of memory, releasing the lock between steps. Drops idle uploads as a last
@@ -415,15 +408,15 @@ impl Store {
     fn find_page(&self, number: usize, now: Now) -> bool {
         let own = &self.slots[number];
         own.free_flushed(now, &mut (0..flush::STEPS_MAX));
-        seek(|| own.shard.lock().seek_page(now))
+        seek(|| own.lock(now).seek_page(now))
             || self.evicts() && self.take_page_elsewhere(number, now)
-            || own.shard.lock().drop_idle_uploads(now)
+            || own.lock(now).drop_idle_uploads(now)
     }
 
     fn take_page_elsewhere(&self, number: usize, now: Now) -> bool {
         (1..self.slots.len()).any(|step| {
             let other = &self.slots[(number + step) & (self.slots.len() - 1)];
-            seek(|| other.shard.lock().yield_page(now))
+            seek(|| other.lock(now).yield_page(now))
         })
     }
 
@@ -444,7 +437,7 @@ impl Store {
     pub fn set_lru(&self, lru: LruConfig) {
         let old = std::mem::replace(&mut self.settings.lock().lru, lru);
         for slot in &self.slots {
-            slot.shard.lock().set_lru(lru);
+            slot.lock_without_flush(Exempt::Bookkeeping).set_lru(lru);
         }
         if lru.policy == LruPolicy::VolatileTtl && old.policy != lru.policy {
             self.requeue_all_by_expiry();
@@ -458,7 +451,8 @@ impl Store {
     pub fn set_balance(&self, balance: BalanceConfig) {
         self.settings.lock().balance = balance;
         for slot in &self.slots {
-            slot.shard.lock().set_balance(balance);
+            slot.lock_without_flush(Exempt::Bookkeeping)
+                .set_balance(balance);
         }
     }
 
@@ -472,7 +466,8 @@ impl Store {
         self.settings.lock().grace = grace.clone();
         let grace = Arc::new(grace.clone());
         for slot in &self.slots {
-            slot.shard.lock().set_grace(&grace);
+            slot.lock_without_flush(Exempt::Bookkeeping)
+                .set_grace(&grace);
         }
     }
 
@@ -506,7 +501,7 @@ impl Store {
     pub fn drain_events(&self, visit: &mut dyn FnMut(StoreEvent)) -> u64 {
         let mut lost = 0;
         for slot in &self.slots {
-            let (events, unseen) = slot.shard.lock().take_events();
+            let (events, unseen) = slot.lock_without_flush(Exempt::Bookkeeping).take_events();
             events.into_iter().for_each(&mut *visit);
             lost += unseen;
         }
@@ -518,7 +513,7 @@ impl Store {
     #[cfg(any(test, fuzzing))]
     pub fn check(&self) {
         for slot in &self.slots {
-            slot.shard.lock().check();
+            slot.lock_without_flush(Exempt::Test).check();
         }
     }
 }

@@ -4,6 +4,7 @@ use super::api::{ClassStats, DumpCursor, ItemInfo, SlabCounters, StoreCounters, 
 use super::compress::census::CompressedSums;
 use super::item::{ItemHeader, Queue};
 use super::shard::Shard;
+use super::slot::Exempt;
 use super::{Store, index};
 use crate::time::Now;
 
@@ -32,7 +33,7 @@ impl Store {
     ) -> bool {
         let mut shown = 0;
         while let Some(slot) = self.slots.get(cursor.shard as usize) {
-            let mut shard = slot.shard.lock();
+            let mut shard = slot.lock(now);
             if cursor.bucket == 0 {
                 if shown >= budget {
                     return false;
@@ -71,7 +72,7 @@ impl Store {
         let mut totals = StoreTotals::default();
         let mut buckets = 0;
         for slot in &self.slots {
-            let shard = slot.shard.lock();
+            let shard = slot.lock_without_flush(Exempt::Bookkeeping);
             shard.add_totals(&mut totals);
             buckets += u64::from(shard.index.buckets());
         }
@@ -109,7 +110,7 @@ impl Store {
         // chunk, so it must be left out of the conversion of pieces to chunks.
         let mut compressed = vec![CompressedSums::default(); stats.len()];
         for slot in &self.slots {
-            let shard = slot.shard.lock();
+            let shard = slot.lock(now);
             shard.add_class_stats(&mut stats, now);
             for (id, sums) in (0..).zip(&mut compressed) {
                 sums.merge(shard.census.owned(id));
@@ -128,7 +129,7 @@ impl Store {
     /// Resets the counters, as `stats reset` does. Gauges are not affected.
     pub fn reset_stats(&self) {
         for slot in &self.slots {
-            slot.shard.lock().reset_stats();
+            slot.lock_without_flush(Exempt::Bookkeeping).reset_stats();
         }
     }
 }
@@ -148,7 +149,6 @@ impl Shard {
         now: Now,
         visit: &mut dyn FnMut(&ItemInfo<'_>),
     ) {
-        self.apply_due_flush(now);
         self.index.for_each_in(low, bits, |handle| {
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);

@@ -242,7 +242,7 @@ impl Store {
         }
         let cursor = state.cursor.as_mut()?;
         let number = cursor.shard as usize;
-        let shard = self.lock(number);
+        let shard = self.lock(number, now);
         if cursor.bucket == 0 {
             // Freeze the number of hash bits when entering a shard, so that the cursor stays valid if the index grows.
             cursor.bits = shard.dump_bits();
@@ -278,7 +278,7 @@ impl Store {
                 let Some(compressed) = compressed else {
                     continue;
                 };
-                let mut shard = self.lock(shard);
+                let mut shard = self.lock(shard, now);
                 if shard.dictionaries.has(dictionary) {
                     shard.shrink_item(item, compressed.bytes, now);
                 }
@@ -289,7 +289,7 @@ impl Store {
     /// Compacts a shard's items and returns the emptied pages to the pool, in at most `steps` steps. Evicts nothing.
     pub(super) fn release_spare_pages(&self, shard: usize, steps: usize, now: Now) {
         for _ in 0..steps {
-            if self.lock(shard).release_spare_page(now) == DrainStep::Idle {
+            if self.lock(shard, now).release_spare_page(now) == DrainStep::Idle {
                 break;
             }
         }
@@ -334,7 +334,6 @@ impl Shard {
 
     /// Stores the compressed value of an item, if the item still has the same value and then fits a smaller chunk.
     fn shrink_item(&mut self, item: &VisitedItem, compressed: &[u8], now: Now) {
-        self.apply_due_flush(now);
         let Some(found) = self.find(&item.key, self.common.hash(&item.key)) else {
             return;
         };
@@ -374,7 +373,6 @@ impl Shard {
     /// Runs one step of emptying a page and returning it to the pool. Unlike [`Self::spare_page`], this takes a page
     /// from any chunk class whose free chunks add up to a whole page.
     fn release_spare_page(&mut self, now: Now) -> DrainStep {
-        self.apply_due_flush(now);
         let has_begun = self.is_draining()
             || self.chunk_class_ids().any(|chunk_class| {
                 let capacity = self.slabs.chunk_class(chunk_class).capacity;

@@ -1,6 +1,7 @@
 //! Tests of bulk loads without a maintenance thread, or with maintenance running at the worst moments.
 
 use super::*;
+use crate::store::slot::Exempt;
 use crate::store::testing::{self, NOW};
 use crate::store::tests::{SET, later, set, store, value};
 use crate::store::{PutStatus, StoreConfig};
@@ -84,7 +85,10 @@ fn the_working_set_of_a_running_server_stays_plain() {
         for number in 0..5500 {
             load_one(&store, &load, number, &record(0, number));
         }
-        let found = store.lock(0).find(b"hot", store.hash(b"hot").0).unwrap();
+        let found = store.slots[0]
+            .lock_without_flush(Exempt::Test)
+            .find(b"hot", store.hash(b"hot").0)
+            .unwrap();
         assert_eq!(
             found.header.has(crate::store::item::Mark::COMPRESSED),
             is_compressed

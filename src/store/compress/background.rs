@@ -79,7 +79,7 @@ impl Store {
         for _ in 0..STEPS {
             let slot = &self.slots[progress.shard];
             progress.shard = (progress.shard + 1) % self.slots.len();
-            let items = slot.shard.lock().next_cold_items(size_max, now);
+            let items = slot.lock(now).next_cold_items(size_max, now);
             let Some(mut items) = items else {
                 finished += 1;
                 if finished == self.slots.len() {
@@ -98,7 +98,7 @@ impl Store {
                 }
             });
             items.retain(|item| !item.compressed.is_empty());
-            slot.shard.lock().compress_items(&items, &dictionary, now);
+            slot.lock(now).compress_items(&items, &dictionary, now);
         }
         true
     }
@@ -107,7 +107,6 @@ impl Store {
 impl Shard {
     /// Collects the next batch of candidates for compression. Returns `None` if all cold items have been visited.
     fn next_cold_items(&mut self, size_max: u32, now: Now) -> Option<Vec<ColdItem>> {
-        self.apply_due_flush(now);
         let (mut items, mut visited) = (Vec::new(), 0);
         let chunk_classes = u16::try_from(self.queues.len()).unwrap_or(u16::MAX);
         for _ in 0..chunk_classes {
@@ -182,7 +181,6 @@ impl Shard {
         dictionary: &Arc<NumberedDictionary>,
         now: Now,
     ) {
-        self.apply_due_flush(now);
         for item in items {
             let chunk_class = usize::from(item.chunk_class);
             if !self.dictionaries.has(dictionary)

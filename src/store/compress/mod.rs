@@ -28,6 +28,7 @@ use super::item::{self, ItemHeader, ItemSpec, Mark, ValueForm};
 use super::memory::arena::ItemHandle;
 use super::ops::rewrite::Rewritten;
 use super::shard::{FoundItem, OutOfMemory, Shard};
+use super::slot::Exempt;
 use super::{KeyHash, ShardSlot, Store};
 use crate::time::Now;
 use lz4::{Dictionary, Effort};
@@ -105,7 +106,12 @@ impl Store {
     /// Estimates how many items would fit into the same memory with compression, as a percentage of the current count.
     /// Returns `None` if some values are already compressed, or if there are too few for an estimate.
     pub fn compression_gain(&self) -> Option<u64> {
-        let is_compressed = |slot: &ShardSlot| slot.shard.lock().dictionaries.items() > 0;
+        let is_compressed = |slot: &ShardSlot| {
+            slot.lock_without_flush(Exempt::Bookkeeping)
+                .dictionaries
+                .items()
+                > 0
+        };
         let gain = self.compression.renewal.lock().gain;
         gain.filter(|_| !self.slots.iter().any(is_compressed))
     }
@@ -147,7 +153,7 @@ impl Store {
         COMPRESSOR.with_borrow_mut(|compressor| {
             let is_wanted = compressor.earn_credit() && value.len() <= PUT_SIZE_MAX;
             if is_wanted {
-                let mut shard = self.slot(key.hash).shard.lock();
+                let mut shard = self.slot(key.hash).lock(now);
                 if let Ok(reply) = shard.put_in_free_chunk(key, put, value, now) {
                     return reply;
                 }
@@ -177,7 +183,7 @@ impl Store {
         if is_new_second {
             let current = self.compression.current.load_full();
             for slot in &self.slots {
-                let mut shard = slot.shard.lock();
+                let mut shard = slot.lock(now);
                 shard.dictionaries.free_unused(current.as_ref());
             }
         }
@@ -264,7 +270,11 @@ impl Store {
         let items = |number: &usize| -> u64 {
             let slots = self.slots.iter();
             slots
-                .map(|slot| slot.shard.lock().dictionaries.items_of(*number))
+                .map(|slot| {
+                    slot.lock_without_flush(Exempt::Bookkeeping)
+                        .dictionaries
+                        .items_of(*number)
+                })
                 .sum()
         };
         others.min_by_key(items).unwrap_or(0)
@@ -272,7 +282,12 @@ impl Store {
 
     fn is_unused(&self, number: usize) -> bool {
         let mut slots = self.slots.iter();
-        slots.all(|slot| slot.shard.lock().dictionaries.items_of(number) == 0)
+        slots.all(|slot| {
+            slot.lock_without_flush(Exempt::Bookkeeping)
+                .dictionaries
+                .items_of(number)
+                == 0
+        })
     }
 
     /// Decompresses some of the items that use a dictionary, so that its slot can be reused. Returns false once all
@@ -287,7 +302,7 @@ impl Store {
             let Some(slot) = self.slots.get(cursor.shard as usize) else {
                 return false;
             };
-            let mut shard = slot.shard.lock();
+            let mut shard = slot.lock(now);
             if cursor.bucket == 0 {
                 cursor.bits = shard.dump_bits();
             }
@@ -332,7 +347,7 @@ impl Store {
 
     /// Drops the current dictionary and any training in progress if there has been a `flush_all`.
     fn reset_dictionary_after_flush(&self, renewal: &mut Renewal, now: Now) {
-        let flushes = self.lock(0).flushes.all();
+        let flushes = self.lock(0, now).flushes.all();
         if flushes != renewal.flushes {
             *renewal = Renewal {
                 flushes,
@@ -349,7 +364,7 @@ impl Store {
         let (mut before, mut after) = (0, 0);
         for _ in 0..TRIAL_COUNT {
             let place = self.random_place(random);
-            let shard = self.lock(self.shard_number(KeyHash(place)));
+            let shard = self.lock(self.shard_number(KeyHash(place)), now);
             let Some((handle, header)) = shard.random_item(place, now, |_| true) else {
                 continue;
             };
@@ -374,12 +389,17 @@ impl Store {
 
     fn is_free(&self, number: usize) -> bool {
         let mut slots = self.slots.iter();
-        slots.all(|slot| slot.shard.lock().dictionaries.slots[number].is_none())
+        slots.all(|slot| {
+            slot.lock_without_flush(Exempt::Bookkeeping)
+                .dictionaries
+                .slots[number]
+                .is_none()
+        })
     }
 
     fn install(&self, dictionary: &Arc<NumberedDictionary>) {
         for slot in &self.slots {
-            let mut shard = slot.shard.lock();
+            let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
             shard.dictionaries.slots[dictionary.number] = Some(DictionarySlot {
                 dictionary: Arc::clone(dictionary),
                 items: 0,
@@ -401,7 +421,7 @@ impl Store {
         let (mut values, mut sampled) = (Vec::new(), 0);
         for _ in 0..SAMPLE_STEPS_MAX {
             let place = self.random_place(random);
-            let shard = self.lock(self.shard_number(KeyHash(place)));
+            let shard = self.lock(self.shard_number(KeyHash(place)), now);
             let found = shard.random_item(place, now, |size| SIZES.contains(&size));
             if let Some((handle, header)) = found
                 && let Some(value) = shard.sampled_value(handle, &header)
@@ -421,7 +441,7 @@ impl Store {
     pub(super) fn saved_dictionaries(&self) -> Vec<SavedDictionary> {
         let used = (0..DICTIONARY_COUNT).filter_map(|number| {
             self.slots.iter().find_map(|slot| {
-                let shard = slot.shard.lock();
+                let shard = slot.lock_without_flush(Exempt::Bookkeeping);
                 let slot = shard.dictionaries.slots[number].as_ref();
                 let slot = slot.filter(|slot| slot.items > 0)?;
                 Some(SavedDictionary {
@@ -555,7 +575,6 @@ impl Shard {
 
     /// Decompresses the items of one index bucket that use dictionary `number`.
     fn decompress_items(&mut self, number: usize, cursor: &DumpCursor, now: Now) {
-        self.apply_due_flush(now);
         let mut keys = Vec::new();
         self.index
             .for_each_in(cursor.bucket, cursor.bits, |handle| {

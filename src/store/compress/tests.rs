@@ -2,6 +2,7 @@
 
 use super::state::DICTIONARY_COUNT;
 use crate::store::memory::slab::Slabs;
+use crate::store::slot::Exempt;
 use crate::store::testing;
 use crate::store::testing::NOW;
 use crate::store::tests::{SET, later, run_maintenance, set, store, value};
@@ -11,7 +12,9 @@ use crate::time::{Expiry, Now};
 /// Exact number of bytes saved by compression. Clients only see a rounded number.
 fn exact_saves(store: &Store) -> u64 {
     let slots = store.slots.iter();
-    slots.map(|slot| slot.shard.lock().dictionaries.saves).sum()
+    slots
+        .map(|slot| slot.lock_without_flush(Exempt::Test).dictionaries.saves)
+        .sum()
 }
 
 /// 32 random hexadecimal digits.
@@ -247,7 +250,7 @@ fn a_page_can_get_another_use_between_two_steps() {
     let key = store.key(b"key");
     set(&store, b"key", &[b'v'; 100], later(1));
     {
-        let mut shard = store.lock(0);
+        let mut shard = store.slots[0].lock_without_flush(Exempt::Test);
         let item = shard.find(b"key", key.hash.0).unwrap().handle;
         let chunk_class = Slabs::chunk_class_of(&shard.memory, item);
         let chunk_size = store.common.classes.chunk_class(chunk_class).chunk_size;

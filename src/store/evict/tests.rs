@@ -1,5 +1,6 @@
 //! Tests of the eviction order, and of page moves between chunk classes.
 
+use crate::store::slot::Exempt;
 use crate::store::testing;
 use crate::store::testing::NOW;
 use crate::store::tests::{SET, later, run_maintenance, set, store, value};
@@ -377,9 +378,12 @@ fn a_new_item_is_stored_if_its_class_and_the_index_both_need_a_page() {
     };
     (0..100_000).for_each(set_new);
     assert!(store.totals().evicted > 0);
-    let pages = store.lock(0).index.pages();
+    let pages = store.slots[0]
+        .lock_without_flush(Exempt::Test)
+        .index
+        .pages();
     for number in 100_000.. {
-        let mut shard = store.lock(0);
+        let mut shard = store.slots[0].lock_without_flush(Exempt::Test);
         if shard.index.pages() > pages + 3 {
             break;
         }

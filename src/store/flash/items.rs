@@ -20,6 +20,7 @@ use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
 use crate::store::ops::rewrite::Rewritten;
 use crate::store::shard::{DrainPurpose, DrainStep, FoundItem, OutOfMemory, PageTarget, Shard};
+use crate::store::slot::Exempt;
 use crate::time::Now;
 
 /// Maximum number of items picked for flash per lock acquisition. Picked items are pinned and cannot be evicted, so
@@ -34,7 +35,8 @@ impl Store {
             let _ = self.common.flash.set(pages);
         }
         for slot in &self.slots {
-            slot.shard.lock().adopt_all_on_flash();
+            slot.lock_without_flush(Exempt::Restore)
+                .adopt_all_on_flash();
         }
     }
 
@@ -50,7 +52,7 @@ impl Store {
         keeps: bool,
         now: Now,
     ) -> Option<FlashPlace> {
-        let mut shard = self.slot(hash).shard.lock();
+        let mut shard = self.slot(hash).lock(now);
         let found = shard.find_any(key, hash, now)?;
         if !found.header.has(Mark::ON_FLASH) {
             if keeps {
@@ -74,13 +76,13 @@ impl Store {
         size_max: u64,
         now: Now,
     ) -> Vec<(PickedItem, Pin)> {
-        self.lock(shard).pick_for_flash(rule, size_max, now)
+        self.lock(shard, now).pick_for_flash(rule, size_max, now)
     }
 
     /// If free memory is short, returns one page to the pool from the space that was freed by moving values to flash.
     /// The result is true if a page was released.
     pub fn return_flash_pages(&self, shard: usize, now: Now) -> bool {
-        self.fill_pool(|| self.lock(shard).spare_page(now))
+        self.fill_pool(|| self.lock(shard, now).spare_page(now))
     }
 
     /// Whether enough memory pages are free for new items, so that the flash tier need not free any more.
@@ -93,7 +95,7 @@ impl Store {
     pub fn evict_from_flash(&self, now: Now) -> bool {
         let shards = 0..self.shard_count();
         shards.fold(false, |has_evicted, shard| {
-            has_evicted | self.fill_pool(|| self.lock(shard).evict_references(now))
+            has_evicted | self.fill_pool(|| self.lock(shard, now).evict_references(now))
         })
     }
 
@@ -150,7 +152,7 @@ impl Store {
     /// Reports how often the item whose value is at this place was requested. `None` if no item refers to the place.
     pub fn flash_use(&self, key: &[u8], place: &FlashPlace, now: Now) -> Option<ItemUse> {
         let hash = self.hash(key);
-        let mut shard = self.slot(hash).shard.lock();
+        let mut shard = self.slot(hash).lock(now);
         let header = shard.find_on_flash(key, hash, place, now)?.header;
         Some(ItemUse {
             unread: !header.is(Flag::FETCHED),
@@ -168,7 +170,7 @@ impl Store {
         now: Now,
     ) -> bool {
         let hash = self.hash(key);
-        let mut shard = self.slot(hash).shard.lock();
+        let mut shard = self.slot(hash).lock(now);
         let Some(found) = shard.find_on_flash(key, hash, from, now) else {
             return false;
         };
@@ -268,7 +270,6 @@ impl Shard {
 
     /// Finds a live item, or one in its grace period.
     fn find_any(&mut self, key: &[u8], hash: KeyHash, now: Now) -> Option<FoundItem> {
-        self.apply_due_flush(now);
         match self.find_live(&HashedKey::new(key, hash), now) {
             Ok(found) => Some(found),
             Err(_) => self.find_in_grace(key, hash.0),
@@ -443,7 +444,6 @@ impl Shard {
         now: Now,
     ) -> Result<bool, OutOfMemory> {
         let (key, hash) = (&*item.key, item.hash.0);
-        self.apply_due_flush(now);
         let Some(old) = self.find(key, hash) else {
             return Ok(false);
         };
@@ -786,7 +786,7 @@ mod tests {
         let picked = store.pick_for_flash(0, &RULE, 4 << 20, NOW);
         assert!(!picked.is_empty());
         for number in 0..store.shard_count() {
-            store.lock(number).flush(None, NOW);
+            store.lock(number, NOW).flush_all();
         }
         for (item, pin) in picked {
             let place = pages.reference(0, 0, pin.remaining);

@@ -26,6 +26,7 @@ use std::ops::Range;
 use super::api::PrefixLimit;
 use super::item::ItemHeader;
 use super::shard::Shard;
+use super::slot::Exempt;
 use super::{ShardSlot, Store};
 use crate::time::Now;
 use prefixes::PrefixFlushGuard;
@@ -37,7 +38,7 @@ pub(super) const STEPS_MAX: usize = 128;
 impl ShardSlot {
     /// Frees flushed items until none are left or `steps` is used up.
     pub(super) fn free_flushed(&self, now: Now, steps: &mut Range<usize>) {
-        while steps.next().is_some() && self.shard.lock().sweep_flushed(now) {}
+        while steps.next().is_some() && self.lock(now).sweep_flushed(now) {}
     }
 }
 
@@ -45,7 +46,11 @@ impl Store {
     /// Invalidates all items, either now or when uptime reaches the given second. A later flush replaces a pending one.
     pub fn flush(&self, at_uptime_s: Option<u32>, now: Now) {
         for slot in &self.slots {
-            slot.shard.lock().flush(at_uptime_s, now);
+            let mut shard = slot.lock(now);
+            match at_uptime_s {
+                Some(at_s) if at_s > now.uptime_s => shard.flushes.schedule(at_s),
+                _ => shard.flush_all(),
+            }
         }
         self.maintenance.lock().sweeping = Some(0);
     }
@@ -58,7 +63,7 @@ impl Store {
     pub fn clear(&self, now: Now) {
         self.flush(None, now);
         for slot in &self.slots {
-            while slot.shard.lock().sweep_flushed(now) {}
+            while slot.lock(now).sweep_flushed(now) {}
         }
     }
 
@@ -92,11 +97,15 @@ impl Store {
     }
 
     fn flush_prefix_now(&self, prefix: &[u8], turn: &mut PrefixFlushGuard<'_>) {
-        let serials = self.slots.iter().map(|slot| slot.shard.lock().serial);
+        let serials = self
+            .slots
+            .iter()
+            .map(|slot| slot.lock_without_flush(Exempt::Bookkeeping).serial);
         let serial = serials.max().unwrap_or(0) + 1;
         turn.add(prefix, serial);
         for slot in &self.slots {
-            slot.shard.lock().flush_prefixes(serial);
+            slot.lock_without_flush(Exempt::Bookkeeping)
+                .flush_prefixes(serial);
         }
     }
 
@@ -110,9 +119,9 @@ impl Store {
             return;
         }
         for slot in &self.slots {
-            let mut shard = slot.shard.lock();
+            let mut shard = slot.lock(now);
             if shard.flushes.at_s() != 0 {
-                shard.flush(None, now);
+                shard.flush_all();
             }
         }
         self.maintenance.lock().sweeping = Some(0);
@@ -130,36 +139,26 @@ impl Store {
     /// background sweep.
     pub(super) fn forget_prefixes(&self) {
         if !self.common.prefixes.is_empty() {
-            let swept = self
-                .slots
-                .iter()
-                .map(|slot| slot.shard.lock().flushes.prefixes_swept());
+            let swept = self.slots.iter().map(|slot| {
+                slot.lock_without_flush(Exempt::Bookkeeping)
+                    .flushes
+                    .prefixes_swept()
+            });
             self.common.prefixes.forget(swept.min().unwrap_or(0));
         }
     }
 }
 
 impl Shard {
-    /// Invalidates all items, now or at a later second of uptime.
-    pub(super) fn flush(&mut self, at_uptime_s: Option<u32>, now: Now) {
-        match at_uptime_s {
-            Some(at_s) if at_s > now.uptime_s => self.flushes.schedule(at_s),
-            _ => {
-                let bytes = self.stats.iter().map(|stats| stats.mem_requested).sum();
-                let items = self.index.len() as u64;
-                self.flushes.flush_all(self.serial, items, bytes);
-                self.restart_sweep();
-                self.note_flush();
-            }
-        }
-    }
-
-    /// Applies a delayed flush if it is due. Every request calls this first.
-    #[inline]
-    pub(super) fn apply_due_flush(&mut self, now: Now) {
-        if self.flushes.is_due(now) {
-            self.flush(None, now);
-        }
+    /// Invalidates all items, and cancels a delayed flush.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn flush_all(&mut self) {
+        let bytes = self.stats.iter().map(|stats| stats.mem_requested).sum();
+        let items = self.index.len() as u64;
+        self.flushes.flush_all(self.serial, items, bytes);
+        self.restart_sweep();
+        self.note_flush();
     }
 
     /// Records a prefix flush: items up to this serial number must be checked against the table of flushed prefixes.

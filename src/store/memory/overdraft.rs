@@ -21,7 +21,7 @@ impl Store {
         value: &[u8],
         now: Now,
     ) -> Option<PutReply> {
-        let shard = &mut *self.slot(key.hash).shard.lock();
+        let shard = &mut *self.slot(key.hash).lock(now);
         if shard.evicts() {
             return None;
         }

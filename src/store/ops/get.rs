@@ -11,6 +11,7 @@ use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
 use crate::store::shard::{FoundItem, OutOfMemory, PinState, Shard};
 use crate::store::sizing::simulation::AccessKind;
+use crate::store::slot::Exempt;
 use crate::store::{OUT_OF_MEMORY_ATTEMPTS_MAX, Store};
 use crate::time::{Expiry, Now};
 
@@ -266,7 +267,7 @@ impl Store {
         now: Now,
         visit: impl FnOnce(&Hit<'_>) -> R,
     ) -> Option<R> {
-        let mut shard = self.slot(key.hash).shard.lock();
+        let mut shard = self.slot(key.hash).lock_without_flush(Exempt::FastRead);
         let hit = shard.settled_hit(key, now)?;
         let result = visit(&hit);
         if hit.pinned.get() {
@@ -291,7 +292,7 @@ impl Store {
         let mut may_create = true;
         let mut attempts = 0;
         loop {
-            let mut shard = self.slot(key.hash).shard.lock();
+            let mut shard = self.slot(key.hash).lock(now);
             if let Ok(mut fetched) = shard.fetch(key, now, fetch, may_create) {
                 let result = visit(&mut fetched);
                 if let Some(handle) = fetched.pinned() {
@@ -321,15 +322,14 @@ impl Store {
         if attempts < OUT_OF_MEMORY_ATTEMPTS_MAX && self.find_page(number, now) {
             return true;
         }
-        let mut shard = self.lock(number);
+        let mut shard = self.lock(number, now);
         shard.evict_after_failed_touch(key, now);
         false
     }
 
     /// Whether the key has no value to serve, not even a stale one in its grace period.
     pub fn is_missing(&self, key: &HashedKey<'_>, now: Now) -> bool {
-        let mut shard = self.slot(key.hash).shard.lock();
-        shard.apply_due_flush(now);
+        let mut shard = self.slot(key.hash).lock(now);
         shard.find_live(key, now).is_err() && shard.find_in_grace(key.bytes, key.hash.0).is_none()
     }
 
@@ -340,8 +340,7 @@ impl Store {
         now: Now,
         visit: impl FnOnce(Option<ItemInfo<'_>>) -> R,
     ) -> R {
-        let mut shard = self.slot(key.hash).shard.lock();
-        shard.apply_due_flush(now);
+        let mut shard = self.slot(key.hash).lock(now);
         let found = shard.find_live(key, now).ok();
         visit(found.map(|found| shard.info(found.handle, now)))
     }
@@ -508,7 +507,6 @@ impl Shard {
         fetch: &Fetch,
         may_create: bool,
     ) -> Result<Fetched<'_>, OutOfMemory> {
-        self.apply_due_flush(now);
         let hash = key.hash.0;
         match self.find_live_or_lost(key, now) {
             Ok(found) => {

@@ -62,7 +62,7 @@ impl Store {
         step: impl Fn(&mut Shard) -> Result<PutReply, OutOfMemory>,
     ) -> PutReply {
         let number = self.shard_number(key.hash);
-        let mut shard = self.slots[number].shard.lock();
+        let mut shard = self.slots[number].lock(now);
         let is_sampled = shard.is_sampled(key.hash);
         if !is_sampled && let Ok(reply) = step(&mut shard) {
             return reply;
@@ -84,10 +84,10 @@ impl Store {
         let number = self.shard_number(key.hash);
         let stored = self.with_memory(number, now, step);
         let reply = stored.unwrap_or_else(|OutOfMemory| {
-            self.lock(number)
+            self.lock(number, now)
                 .put_failed(key, put, value_size(value), PutStatus::NoMemory)
         });
-        self.lock(number).note_store(key, &reply, now);
+        self.lock(number, now).note_store(key, &reply, now);
         reply
     }
 
@@ -139,7 +139,6 @@ impl Shard {
         compressed: Option<&Compressed<'_>>,
         now: Now,
     ) -> Result<PutReply, OutOfMemory> {
-        self.apply_due_flush(now);
         let mut spec = self.put_spec(key, put, u32::try_from(value.len()).unwrap_or(u32::MAX));
         let Some(chunk_class) = self.common.classes.chunk_class_for(&spec) else {
             return Ok(self.put_failed(key, put, spec.value_size, PutStatus::TooLarge));
@@ -638,7 +637,6 @@ impl Shard {
         delete: &Delete,
         now: Now,
     ) -> Result<DeleteStatus, OutOfMemory> {
-        self.apply_due_flush(now);
         let hash = key.hash.0;
         let Ok(old) = self.find_live(key, now) else {
             if let Some(old) = self.find_in_grace(key.bytes, hash) {
@@ -719,7 +717,6 @@ impl Shard {
         request: &Arithmetic,
         now: Now,
     ) -> Result<Result<Counted, ArithmeticError>, OutOfMemory> {
-        self.apply_due_flush(now);
         let Ok(old) = self.find_live(key, now) else {
             let Some((expiry, initial)) = request.vivify else {
                 return Ok(Err(ArithmeticError::NotFound));

@@ -11,6 +11,7 @@ use crate::store::item::{ChunkKind, ItemHeader};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
 use crate::store::shard::Shard;
+use crate::store::slot::Exempt;
 use crate::store::{ShardSlot, Store};
 use crate::time::{Expiry, Now};
 
@@ -186,7 +187,7 @@ impl Store {
 
     fn compressed_class_max(&self) -> u8 {
         let of_shard = |slot: &ShardSlot| {
-            let shard = slot.shard.lock();
+            let shard = slot.lock_without_flush(Exempt::Bookkeeping);
             (1..=self.class_max()).rfind(|class| shard.census.owned(*class).items() > 0)
         };
         self.slots.iter().filter_map(of_shard).max().unwrap_or(0)
@@ -233,8 +234,7 @@ impl Store {
         now: Now,
         visit: &mut dyn FnMut(&ItemInfo<'_>),
     ) -> (usize, bool) {
-        let mut shard = self.lock(walk.shard);
-        shard.apply_due_flush(now);
+        let mut shard = self.lock(walk.shard, now);
         let chunk_classes = self.common.classes.chunk_classes_of(walk.class);
         let mut looked = 0;
         while looked < budget {

@@ -29,6 +29,7 @@ use crate::store::item::{ItemHeader, Mark, PIECE_HEADER_SIZE};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
 use crate::store::shard::{OutOfMemory, Shard};
+use crate::store::slot::Exempt;
 use crate::time::Now;
 
 /// Maximum chunks that one call sends or fills. This also bounds the duration of the system call.
@@ -48,7 +49,11 @@ impl Store {
         let classes = &self.common.classes;
         let logical =
             item::logical_size(key.bytes.len(), size, put.client_flags, classes.has_cas());
-        let refuse = |status| self.lock(number).put_failed(key, put, size, status).status;
+        let refuse = |status| {
+            self.lock(number, now)
+                .put_failed(key, put, size, status)
+                .status
+        };
         if logical > u64::from(self.item_size_max) {
             return Err(refuse(PutStatus::TooLarge));
         }
@@ -73,7 +78,7 @@ impl Store {
         match self.with_memory(number, now, |shard| shard.fill_upload(id, &mut rest, now)) {
             Ok(true) => Ok(()),
             Ok(false) | Err(OutOfMemory) => {
-                self.lock(number).fail_upload(id);
+                self.lock(number, now).fail_upload(id);
                 Err(PutStatus::NoMemory)
             }
         }
@@ -82,7 +87,7 @@ impl Store {
     /// Stores the uploaded value under the key and conditions given to [`Self::begin_upload`].
     pub fn finish_upload(&self, upload: Upload, now: Now) -> PutReply {
         let (number, id) = (upload.shard as usize, upload.id as usize);
-        let mut shard = self.lock(number);
+        let mut shard = self.lock(number, now);
         let is_held = shard.hold_upload(id);
         let is_sampled = is_held && shard.is_sampled(upload.hash);
         let sampled_key = is_sampled.then(|| shard.upload_key(id));
@@ -92,34 +97,34 @@ impl Store {
             false => Err(OutOfMemory),
         };
         let reply = stored.unwrap_or_else(|OutOfMemory| {
-            let mut shard = self.lock(number);
+            let mut shard = self.lock(number, now);
             shard.fail_upload(id);
             shard.abort_upload(id);
             PutReply::rejected(PutStatus::NoMemory, 0, 0)
         });
         if let Some(bytes) = sampled_key {
             let key = HashedKey::new(&bytes, upload.hash);
-            self.lock(number).note_store(&key, &reply, now);
+            self.lock(number, now).note_store(&key, &reply, now);
         }
         reply
     }
 
     pub fn abort_upload(&self, upload: Upload) {
-        let mut shard = self.lock(upload.shard as usize);
+        let mut shard = self.slots[upload.shard as usize].lock_without_flush(Exempt::Transfer);
         shard.abort_upload(upload.id as usize);
     }
 
     /// Appends up to `max` bytes of a pinned value to `out` and advances the pin.
     pub fn read_pin(&self, pin: &mut Pin, max: usize, out: &mut Vec<u8>) {
         out.reserve(max.min(pin.remaining as usize));
-        let mut shard = self.lock(pin.shard as usize);
+        let mut shard = self.slots[pin.shard as usize].lock_without_flush(Exempt::Transfer);
         let mut state = shard.pins[pin.id as usize];
         pin.remaining = shard.read_on(&mut state, pin.remaining, max, out);
         shard.pins[pin.id as usize] = state;
     }
 
     pub fn unpin(&self, pin: Pin) {
-        let mut shard = self.lock(pin.shard as usize);
+        let mut shard = self.slots[pin.shard as usize].lock_without_flush(Exempt::Transfer);
         shard.unpin(pin.id as usize);
     }
 }
@@ -137,7 +142,7 @@ impl Store {
     ) {
         let (number, id) = (pin.shard as usize, pin.id as usize);
         let mut parts = [IoSlice::new(&[]); PART_COUNT_MAX + 2];
-        let shard = self.lock(number);
+        let shard = self.slots[number].lock_without_flush(Exempt::Transfer);
         let (count, size) = shard.lend_pinned(id, pin.remaining, &mut parts[1..=PART_COUNT_MAX]);
         drop(shard);
         parts[0] = IoSlice::new(output);
@@ -155,7 +160,7 @@ impl Store {
             pin.remaining = 0;
             output.extend_from_slice(&tail[sent - size..]);
         } else {
-            let mut shard = self.lock(number);
+            let mut shard = self.slots[number].lock_without_flush(Exempt::Transfer);
             pin.remaining = shard.skip_pinned(id, pin.remaining, sent);
         }
     }
@@ -180,7 +185,7 @@ impl Store {
         }
         let mut parts = Vec::with_capacity(PART_COUNT_MAX + 1);
         if !self
-            .lock(number)
+            .lock(number, now)
             .lend_upload(id, waiting, &mut parts, PART_COUNT_MAX)
         {
             return None;
@@ -194,7 +199,7 @@ impl Store {
         let received = receive(&mut parts);
         drop(parts);
         let uploaded = received.min(lent_size);
-        self.lock(number).upload_received(id, uploaded, now);
+        self.lock(number, now).upload_received(id, uploaded, now);
         Some((uploaded, received - uploaded))
     }
 }
@@ -226,7 +231,6 @@ impl Shard {
         size: u32,
         now: Now,
     ) -> Result<usize, OutOfMemory> {
-        self.apply_due_flush(now);
         let spec = self.put_spec(key, put, size);
         let (head, tail) = self.build_head(&spec, key.bytes, now)?;
         let chunk_class = Slabs::chunk_class_of(&self.memory, head);
@@ -429,7 +433,6 @@ impl Shard {
         id: usize,
         now: Now,
     ) -> Result<PutReply, OutOfMemory> {
-        self.apply_due_flush(now);
         let state = self.uploads.get(id);
         debug_assert_eq!(
             state.missing, 0,

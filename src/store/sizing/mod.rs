@@ -41,13 +41,13 @@ impl Store {
         let mut is_busy = false;
         for slot in &self.slots {
             sampling.restart(sizing.sample_mask());
-            std::mem::swap(&mut slot.shard.lock().sampling, &mut sampling);
+            std::mem::swap(&mut slot.lock(now).sampling, &mut sampling);
             is_busy |= sampling.is_half_full();
             sizing.apply_all(&sampling, now);
         }
         if sizing.is_second_over(now) {
             if self.common.pool.is_nearly_full() {
-                let used = self.slots.iter().map(|slot| slot.shard.lock().used_size());
+                let used = self.slots.iter().map(|slot| slot.lock(now).used_size());
                 sizing.density = used.sum::<u64>() as f64 / memory_limit as f64;
             } else if let Some(percent) = self.compression_gain().filter(|_| self.compresses()) {
                 sizing.density = percent as f64 / 100.0;

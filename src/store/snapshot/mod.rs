@@ -164,7 +164,7 @@ impl Store {
         let cursor = &mut walk.cursor;
         let gathered = &mut walk.gathered;
         let (items, size) = (gathered.items, gathered.contents.len());
-        let mut shard = slot.shard.lock();
+        let mut shard = slot.lock(now);
         if cursor.bucket == 0 {
             // Freeze the number of hash bits when entering a shard, so that the cursor stays valid if the index grows.
             cursor.bits = shard.dump_bits();
@@ -231,8 +231,7 @@ impl Store {
             ..Trailer::default()
         };
         for slot in &self.slots {
-            let mut shard = slot.shard.lock();
-            shard.apply_due_flush(now);
+            let mut shard = slot.lock(now);
             end.serial = end.serial.max(shard.serial);
             end.flushed.push(shard.flushes.all());
             if shard.flushes.at_s() != 0 {
@@ -262,7 +261,6 @@ impl Shard {
     /// Collects the live items whose lowest `bits` hash bits equal `low`. Small values are copied at once, and the
     /// others are pinned to be copied later.
     pub(super) fn gather(&mut self, low: u32, bits: u32, now: Now, gathered: &mut Gathered) {
-        self.apply_due_flush(now);
         let mut handles = std::mem::take(&mut gathered.handles);
         self.index
             .for_each_in(low, bits, |handle| handles.push(handle));

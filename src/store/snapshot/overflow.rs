@@ -10,6 +10,7 @@ use super::super::item::ItemHeader;
 use super::super::shard::Shard;
 use super::format::SnapshotHeader;
 use crate::store::memory::arena::ItemHandle;
+use crate::store::slot::Exempt;
 use crate::time::Now;
 
 /// Buckets of the index whose items are sampled for the cutoff, in all shards together.
@@ -108,7 +109,7 @@ impl Overflow {
         let mut sample = Vec::new();
         let (mut used, mut free) = (0, 0);
         for slot in &store.slots {
-            let shard = slot.shard.lock();
+            let shard = slot.lock_without_flush(Exempt::Bookkeeping);
             for chunk_class in shard.chunk_class_ids() {
                 let chunk_size = store.common.classes.chunk_class(chunk_class).chunk_size as u64;
                 used += shard.slabs.chunk_class(chunk_class).used * chunk_size;
@@ -143,9 +144,9 @@ impl Overflow {
         };
         let mut deleted = 0;
         for number in 0..store.slots.len() {
-            let bits = store.lock(number).dump_bits();
+            let bits = store.lock(number, now).dump_bits();
             for bucket in 0..1 << bits {
-                let mut shard = store.lock(number);
+                let mut shard = store.lock(number, now);
                 deleted += shard.delete_below(cutoff, bucket, bits, self.start_s, now);
             }
             store.release_spare_pages(number, usize::MAX, now);

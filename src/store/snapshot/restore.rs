@@ -15,6 +15,7 @@ use super::overflow::{Overflow, Recency, RecentItems};
 use super::{IDLE_MAX_S, SERIALS_PER_S};
 use crate::store::GraceConfig;
 use crate::store::flush::prefixes::PrefixSet;
+use crate::store::slot::Exempt;
 use crate::time::{Expiry, FIRST_UPTIME_S, Now};
 
 /// Age in seconds (about a year) that is assumed for a snapshot whose real age is unknown. The age is used to skip all
@@ -268,7 +269,7 @@ impl<'s> Restorer<'s> {
     /// cutoff are skipped and counted as evicted.
     fn admit(&mut self, head: &SnapshotHeader, key: &HashedKey<'_>, now: Now) -> bool {
         if let Some(cutoff) = self.cutoff {
-            let shard = self.store.slot(key.hash).shard.lock();
+            let shard = self.store.slot(key.hash).lock(now);
             if shard.recency_of(head, self.shift.idle_s(head)) < cutoff {
                 self.restored.items += 1;
                 self.restored.evicted += 1;
@@ -351,7 +352,10 @@ impl<'s> Restorer<'s> {
         }
         self.restored.items += 1;
         let access_s = self.shift.start_s.wrapping_sub(self.shift.idle_s(head));
-        let mut shard = self.store.slot(key.hash).shard.lock();
+        let mut shard = self
+            .store
+            .slot(key.hash)
+            .lock_without_flush(Exempt::Restore);
         shard.settle(head, key, access_s);
     }
 
@@ -422,7 +426,7 @@ impl Store {
         let since = since + u64::from(second_us);
         let serial = shift.end.serial.saturating_add(since);
         for slot in &self.slots {
-            let mut shard = slot.shard.lock();
+            let mut shard = slot.lock_without_flush(Exempt::Restore);
             shard.serial = shard.serial.max(serial);
         }
     }
@@ -430,7 +434,7 @@ impl Store {
     /// Finishes a restore, and reschedules the delayed flush if the snapshot recorded one.
     pub fn end_restore_of(&self, shift: &TimeShift, now: Now) {
         for slot in &self.slots {
-            let mut shard = slot.shard.lock();
+            let mut shard = slot.lock(now);
             shard.restored_serial = shard.serial;
         }
         let at_s = shift.end.flush_at_unix_s;
@@ -447,9 +451,9 @@ impl Store {
     pub fn expire_restored_earlier(&self, by_s: u32, now: Now) {
         for slot in &self.slots {
             // Freeze the number of hash bits, so that the iteration stays valid if the index grows.
-            let bits = slot.shard.lock().dump_bits();
+            let bits = slot.lock(now).dump_bits();
             for bucket in 0..1 << bits {
-                slot.shard.lock().expire_earlier(bucket, bits, by_s, now);
+                slot.lock(now).expire_earlier(bucket, bits, by_s, now);
             }
         }
     }

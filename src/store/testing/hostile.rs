@@ -16,6 +16,7 @@ use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
 use crate::store::ops::rewrite::Rewritten;
 use crate::store::shard::{FoundItem, Shard};
+use crate::store::slot::Exempt;
 use crate::time::Now;
 
 /// Bytes at the start of a free chunk that link it into the free list.
@@ -41,7 +42,7 @@ impl Store {
     /// From now on, allocations may move, compress or evict the item that the request is working on.
     pub(in crate::store) fn make_hostile(&self) {
         for slot in &self.slots {
-            slot.shard.lock().hostile = Some(HostileAllocator {
+            slot.lock_without_flush(Exempt::Test).hostile = Some(HostileAllocator {
                 key: Vec::new(),
                 allocations: 0,
                 interferences: Interferences::default(),
@@ -53,7 +54,7 @@ impl Store {
     pub(in crate::store) fn interferences(&self) -> Interferences {
         let mut sum = Interferences::default();
         for slot in &self.slots {
-            if let Some(hostile) = &slot.shard.lock().hostile {
+            if let Some(hostile) = &slot.lock_without_flush(Exempt::Test).hostile {
                 sum.moved += hostile.interferences.moved;
                 sum.compressed += hostile.interferences.compressed;
                 sum.evicted += hostile.interferences.evicted;

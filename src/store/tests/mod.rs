@@ -885,3 +885,13 @@ fn appends_in_a_full_store_keep_it_consistent() {
         store.check();
     }
 }
+
+#[test]
+fn a_delayed_flush_that_is_due_is_not_replaced_by_a_later_one() {
+    let store = store(&testing::config(8));
+    set(&store, b"key", b"1", NOW);
+    store.flush(Some(later(1).uptime_s), NOW);
+    // Neither a request nor maintenance has locked the shard since the first flush became due.
+    store.flush(Some(later(100).uptime_s), later(1));
+    assert_eq!(value(&store, b"key", later(1)), Err(Miss::Flushed));
+}

@@ -37,6 +37,7 @@ use super::memory::geometry::Geometry;
 use super::memory::slab;
 use super::memory::slab::{NO_EXPIRY, Slabs};
 use super::shard::{Shard, hash_of};
+use super::slot::Exempt;
 use super::{Build, LruPolicy, Store, StoreConfig, StoreMemory};
 use crate::limits::KEY_SIZE_MAX;
 use crate::time::Now;
@@ -249,7 +250,7 @@ impl Store {
     pub fn restore_shard(&self, number: usize, saved: &StoreMeta) -> Result<(), Corruption> {
         let shard = saved.shards.get(number).ok_or(Corruption::Description)?;
         let slot = self.slots.get(number).ok_or(Corruption::Description)?;
-        let mut restored = slot.shard.lock();
+        let mut restored = slot.lock_without_flush(Exempt::Restore);
         restored.restore(shard, self.slots.len(), saved.fresh_at)
     }
 
@@ -268,7 +269,7 @@ impl Store {
     pub fn save_shard(&self, number: usize, now: Now) -> SavedShard {
         // Run delayed prefix flushes early, because the metadata cannot record them.
         self.flush_due_prefixes(u32::MAX);
-        let mut shard = self.lock(number);
+        let mut shard = self.lock(number, now);
         shard.finish_prefix_flushes(now);
         shard.save()
     }
