@@ -170,7 +170,7 @@ impl Store {
             if maintenance.balanced_s != now.uptime_s {
                 maintenance.balanced_s = now.uptime_s;
                 maintenance.balancing = Some((0, 0));
-                self.lock(0, now).begin_second(now);
+                self.lock(0, now).begin_second();
                 self.common.pool.begin_second();
             }
             maintenance.balancing
@@ -189,7 +189,7 @@ impl Store {
                 DrainStep::Emptied(_) | DrainStep::Moved | DrainStep::Idle => {
                     let next = self.slots.get(number + 1);
                     next.map(|slot| {
-                        slot.lock(now).begin_second(now);
+                        slot.lock(now).begin_second();
                         (number + 1, 0)
                     })
                 }
@@ -559,7 +559,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn begin_second(&mut self, now: Now) {
+    pub(super) fn begin_second(&mut self) {
         let remembered = if self.is_s3_fifo() {
             self.queues.iter().map(Queues::total).sum()
         } else {
@@ -619,7 +619,7 @@ impl Shard {
                 0 => PageTarget::Pool,
                 class => PageTarget::SlabClass(class),
             },
-            lossless: !self.evicts(),
+            evict: self.evict_setting(),
         };
         match from {
             Some(class) => {

@@ -84,7 +84,7 @@ use memory::arena::Arena;
 use memory::classes::{ChunkSizes, Classes};
 use memory::geometry::{Geometry, shard_count};
 use memory::page_pool::Pool;
-use shard::{Common, DrainStep, OutOfMemory, Shard};
+use shard::{AllocError, Common, DrainStep, Shard};
 use sizing::simulation::Sizing;
 use slot::{Exempt, ShardSlot};
 
@@ -390,11 +390,13 @@ impl Store {
         &self,
         number: usize,
         now: Now,
-        mut step: impl FnMut(&mut Shard) -> Result<R, OutOfMemory>,
-    ) -> Result<R, OutOfMemory> {
+        mut step: impl FnMut(&mut Shard) -> Result<R, AllocError>,
+    ) -> Result<R, AllocError> {
         for _ in 0..OUT_OF_MEMORY_ATTEMPTS_MAX {
-            if let Ok(result) = step(&mut self.lock(number, now)) {
-                return Ok(result);
+            let result = step(&mut self.lock(number, now));
+            match result {
+                Err(AllocError::OutOfMemory | AllocError::PagePending) => {}
+                Ok(_) | Err(AllocError::WouldEvict | AllocError::TooLarge) => return result,
             }
             if !self.find_page(number, now) {
                 break;

@@ -143,9 +143,34 @@ pub(super) struct FoundItem {
     pub(super) header: ItemHeader,
 }
 
-/// The shard has no memory left.
+/// Why a shard could not allocate memory for an item.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct OutOfMemory;
+// As wide as an `ItemHandle`, so that a `Result` of the two is returned in two registers.
+#[repr(u32)]
+pub(super) enum AllocError {
+    /// The shard could not free any memory. Another shard may have a page to give.
+    OutOfMemory,
+    /// A page is being emptied, which takes too long to finish under the lock. The caller must unlock and retry.
+    PagePending,
+    /// No memory is free, and the caller has passed [`Evict::No`].
+    WouldEvict,
+    /// The item exceeds the item size limit, or it is compressed and does not fit into one chunk.
+    TooLarge,
+}
+
+/// What happened to an item whose counters are being updated.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum LinkChange {
+    Linked,
+    Unlinked,
+}
+
+/// Whether live items may be evicted to make room.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Evict {
+    Yes,
+    No,
+}
 
 /// A page that is being drained.
 #[derive(Clone, Copy, Debug)]
@@ -167,15 +192,15 @@ pub(super) enum PageTarget {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct DrainPurpose {
     pub(super) to: PageTarget,
-    /// Evict nothing: the drain is cancelled if there is no free chunk to move an item to.
-    pub(super) lossless: bool,
+    /// With [`Evict::No`], the drain is cancelled if there is no free chunk to move an item to.
+    pub(super) evict: Evict,
 }
 
 impl DrainPurpose {
     /// A request needs memory.
     pub(super) const NEED: Self = Self {
         to: PageTarget::Request,
-        lossless: false,
+        evict: Evict::Yes,
     };
 }
 
@@ -414,10 +439,10 @@ impl Shard {
         let header = ItemHeader::read(chunk);
         let size = self.logical_size(&header, chunk);
         if header.has(Mark::ON_FLASH) {
-            self.count_on_flash(handle, &header, false);
+            self.count_on_flash(handle, &header, LinkChange::Unlinked);
         }
         if header.has(Mark::COMPRESSED) {
-            self.count_compressed(handle, false);
+            self.count_compressed(handle, LinkChange::Unlinked);
         }
         self.stats[usize::from(chunk_class)].mem_requested -= size;
         if self.is_flushed_by_flush_all(&header) {
@@ -481,6 +506,11 @@ impl Shard {
 
     pub(super) fn evicts(&self) -> bool {
         self.common.evict && self.lru.policy != LruPolicy::NoEviction
+    }
+
+    /// [`Self::evicts`] as an argument for functions that free memory.
+    pub(super) fn evict_setting(&self) -> Evict {
+        if self.evicts() { Evict::Yes } else { Evict::No }
     }
 
     pub(super) fn is_s3_fifo(&self) -> bool {
@@ -564,13 +594,13 @@ impl Shard {
         let expiry_s = header.expiry_s(chunk);
         let size = self.logical_size(&header, chunk);
         if header.has(Mark::ON_FLASH) {
-            self.count_on_flash(handle, &header, true);
+            self.count_on_flash(handle, &header, LinkChange::Linked);
         }
         let queue = self.entry_queue.of(expiry_s, now.uptime_s);
         item::set_kind(self.memory.item_header_mut(handle), ChunkKind::Linked);
         self.queues[usize::from(chunk_class)].push(&mut self.memory, queue, handle);
         if header.has(Mark::COMPRESSED) {
-            self.count_compressed(handle, true);
+            self.count_compressed(handle, LinkChange::Linked);
         }
         self.stats[usize::from(chunk_class)].mem_requested += size;
         self.totals.total_items += 1;

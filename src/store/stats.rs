@@ -33,7 +33,7 @@ impl Store {
     ) -> bool {
         let mut shown = 0;
         while let Some(slot) = self.slots.get(cursor.shard as usize) {
-            let mut shard = slot.lock(now);
+            let shard = slot.lock(now);
             if cursor.bucket == 0 {
                 if shown >= budget {
                     return false;
@@ -142,7 +142,7 @@ impl Shard {
 
     /// Visits the live items of the chosen slab classes whose lowest `bits` hash bits equal `low`.
     pub(super) fn dump(
-        &mut self,
+        &self,
         low: u32,
         bits: u32,
         classes: u64,

@@ -32,7 +32,7 @@ use super::compress::{Adoption, TrainingStep};
 use super::item::{Flag, ItemHeader, ValueForm};
 use super::memory::slab::Slabs;
 use super::ops::rewrite::Rewritten;
-use super::shard::{DrainStep, OutOfMemory, PageTarget, Shard};
+use super::shard::{DrainStep, PageTarget, Shard};
 use crate::time::Now;
 
 /// For each byte that the loader announces it will store, the compression pass may visit this many bytes of existing
@@ -366,7 +366,7 @@ impl Shard {
         ) {
             Ok(Rewritten::Moved(_) | Rewritten::Evicted) => {}
             // No chunk could be freed, for example because eviction is disabled. The item keeps its old form.
-            Err(OutOfMemory) => {}
+            Err(_) => {}
         }
     }
 

@@ -26,7 +26,7 @@ use crate::store::item::{ChunkKind, Flag, ItemHeader, Queue, ValueForm};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
 use crate::store::ops::rewrite::Rewritten;
-use crate::store::shard::{OutOfMemory, Shard};
+use crate::store::shard::Shard;
 use crate::time::Now;
 
 /// Maximum number of items compressed in one batch, with the shard unlocked. Each takes some tens of microseconds.
@@ -79,7 +79,7 @@ impl Store {
         for _ in 0..STEPS {
             let slot = &self.slots[progress.shard];
             progress.shard = (progress.shard + 1) % self.slots.len();
-            let items = slot.lock(now).next_cold_items(size_max, now);
+            let items = slot.lock(now).next_cold_items(size_max);
             let Some(mut items) = items else {
                 finished += 1;
                 if finished == self.slots.len() {
@@ -106,7 +106,7 @@ impl Store {
 
 impl Shard {
     /// Collects the next batch of candidates for compression. Returns `None` if all cold items have been visited.
-    fn next_cold_items(&mut self, size_max: u32, now: Now) -> Option<Vec<ColdItem>> {
+    fn next_cold_items(&mut self, size_max: u32) -> Option<Vec<ColdItem>> {
         let (mut items, mut visited) = (Vec::new(), 0);
         let chunk_classes = u16::try_from(self.queues.len()).unwrap_or(u16::MAX);
         for _ in 0..chunk_classes {
@@ -227,7 +227,7 @@ impl Shard {
             now,
         ) {
             Ok(Rewritten::Moved(handle)) => handle,
-            Ok(Rewritten::Evicted) | Err(OutOfMemory) => return None,
+            Ok(Rewritten::Evicted) | Err(_) => return None,
         };
         let chunk_class = usize::from(Slabs::chunk_class_of(&self.memory, handle));
         let next = ItemHeader::read(self.memory.at(handle)).next;

@@ -27,7 +27,9 @@ use super::api::{DumpCursor, HashedKey, Put, PutReply};
 use super::item::{self, ItemHeader, ItemSpec, Mark, ValueForm};
 use super::memory::arena::ItemHandle;
 use super::ops::rewrite::Rewritten;
-use super::shard::{FoundItem, OutOfMemory, Shard};
+use super::shard::Evict;
+use super::shard::LinkChange;
+use super::shard::{AllocError, FoundItem, Shard};
 use super::slot::Exempt;
 use super::{KeyHash, ShardSlot, Store};
 use crate::time::Now;
@@ -482,17 +484,16 @@ impl Store {
 }
 
 impl Shard {
-    /// Like [`Self::put`], but fails instead of evicting.
+    /// Like [`Self::put`], but fails with [`AllocError::WouldEvict`] instead of evicting. The caller can then compress
+    /// the value and try again.
     fn put_in_free_chunk(
         &mut self,
         key: &HashedKey<'_>,
         put: &Put,
         value: &[u8],
         now: Now,
-    ) -> Result<PutReply, OutOfMemory> {
-        self.cold.no_evict = true;
-        let stored = self.put(key, put, value, now);
-        self.cold.no_evict = false;
+    ) -> Result<PutReply, AllocError> {
+        let stored = self.put_as(key, put, value, None, Evict::No, now);
         stored.inspect(|reply| self.note_store(key, reply, now))
     }
 
@@ -504,8 +505,8 @@ impl Shard {
         value: &[u8],
         compressed: Option<&Compressed<'_>>,
         now: Now,
-    ) -> Result<PutReply, OutOfMemory> {
-        self.put_as(key, put, value, compressed, now)
+    ) -> Result<PutReply, AllocError> {
+        self.put_as(key, put, value, compressed, Evict::Yes, now)
     }
 
     /// Whether this shard can store the compressed value: its dictionary must still be installed, and the item must fit
@@ -527,7 +528,7 @@ impl Shard {
         compressed: &Compressed<'_>,
         old: Option<&FoundItem>,
         now: Now,
-    ) -> Result<ItemHandle, OutOfMemory> {
+    ) -> Result<ItemHandle, AllocError> {
         let spec = ItemSpec {
             value_size: super::value_size(compressed.bytes),
             ..*spec
@@ -539,7 +540,7 @@ impl Shard {
         {
             let saves_before = self.dictionaries.saves;
             if old.header.has(Mark::COMPRESSED) {
-                self.count_compressed(old.handle, false);
+                self.count_compressed(old.handle, LinkChange::Unlinked);
             }
             self.overwrite(old, &spec, chunk_class, key.bytes, compressed.bytes, now);
             item::set_mark(
@@ -547,30 +548,30 @@ impl Shard {
                 Mark::COMPRESSED,
                 true,
             );
-            self.count_compressed(old.handle, true);
+            self.count_compressed(old.handle, LinkChange::Linked);
             // `overwrite` has counted the compressed sizes, but clients must see the uncompressed ones.
             let stats = &mut self.stats[usize::from(chunk_class)];
             stats.mem_requested = stats.mem_requested + self.dictionaries.saves - saves_before;
             return Ok(old.handle);
         }
-        let handle = self.build(&spec, key.bytes, compressed.bytes, now)?;
+        let handle = self.build(&spec, key.bytes, compressed.bytes, Evict::Yes, now)?;
         item::set_mark(self.memory.item_header_mut(handle), Mark::COMPRESSED, true);
         self.link_over(handle, key.bytes, key.hash.0, now)?;
         Ok(handle)
     }
 
-    /// Updates the counters when a compressed item is linked (`is_added`) or unlinked.
+    /// Updates the counters when a compressed item is linked or unlinked.
     #[cold]
-    pub(super) fn count_compressed(&mut self, handle: ItemHandle, is_added: bool) {
+    pub(super) fn count_compressed(&mut self, handle: ItemHandle, change: LinkChange) {
         let entry = self.census_entry(handle);
-        if is_added {
+        if change == LinkChange::Linked {
             self.census.add(&entry);
         } else {
             self.census.remove(&entry);
         }
         let chunk = self.memory.at(handle);
         let compressed = ItemHeader::read(chunk).inline_value(chunk);
-        self.dictionaries.count(compressed, is_added);
+        self.dictionaries.count(compressed, change);
     }
 
     /// Decompresses the items of one index bucket that use dictionary `number`.
@@ -600,7 +601,7 @@ impl Shard {
                 Ok(Rewritten::Moved(_) | Rewritten::Evicted) => {}
                 // The item stays compressed, so the dictionary's slot stays in use. A later retraining that needs a
                 // slot tries again.
-                Err(OutOfMemory) => {}
+                Err(_) => {}
             }
         }
     }

@@ -29,6 +29,7 @@ use super::training::DictionaryTrainer;
 use crate::limits::COMPRESSED_VALUE_SIZE_MAX;
 use crate::store::api::DumpCursor;
 use crate::store::memory::arena::ItemHandle;
+use crate::store::shard::LinkChange;
 
 /// Value sizes that are eligible for compression. Smaller values shrink too little.
 pub(in crate::store) const SIZES: RangeInclusive<usize> = 48..=COMPRESSED_VALUE_SIZE_MAX;
@@ -115,14 +116,14 @@ impl Dictionaries {
         slot.is_some_and(|slot| Arc::ptr_eq(&slot.dictionary, dictionary))
     }
 
-    /// Updates the counters when a compressed item is linked (`is_added`) or unlinked.
+    /// Updates the counters when a compressed item is linked or unlinked.
     #[cold]
-    pub(in crate::store) fn count(&mut self, compressed: &[u8], is_added: bool) {
+    pub(in crate::store) fn count(&mut self, compressed: &[u8], change: LinkChange) {
         let saves = u64::from(size_of(compressed)) - compressed.len() as u64;
         let slot = self.slots[number_of(compressed)].as_mut();
         debug_assert!(slot.is_some(), "the slot of an item has a dictionary");
         if let Some(slot) = slot {
-            if is_added {
+            if change == LinkChange::Linked {
                 slot.items += 1;
                 self.saves += saves;
             } else {
@@ -259,8 +260,6 @@ pub(in crate::store) struct ColdWalk {
     /// Per chunk class, the last item visited. All items from there to the tail have been visited too. The handle may
     /// be stale, because the item can leave its queue.
     pub(in crate::store) checked: Vec<ItemHandle>,
-    /// Forbids eviction for the value that is being stored, because the caller can compress it instead.
-    pub(in crate::store) no_evict: bool,
 }
 
 impl ColdWalk {
@@ -268,7 +267,6 @@ impl ColdWalk {
         Self {
             chunk_class: 0,
             checked: vec![ItemHandle::NONE; chunk_classes],
-            no_evict: false,
         }
     }
 }

@@ -17,7 +17,8 @@ use super::config::LruPolicy;
 use super::item::{self, Flag, ItemHeader, Mark, Queue};
 use super::memory::arena::ItemHandle;
 use super::memory::slab::Slabs;
-use super::shard::{DrainPurpose, DrainStep, OutOfMemory, SearchBackoff, Shard};
+use super::shard::Evict;
+use super::shard::{AllocError, DrainPurpose, DrainStep, SearchBackoff, Shard};
 use crate::time::{Expiry, Now};
 use size_weights::ShardUsage;
 
@@ -93,12 +94,14 @@ fn is_recent(idle_s: u32, earlier_idle_s: u32) -> bool {
 }
 
 impl Shard {
-    /// Allocates a chunk, freeing memory if necessary.
+    /// Allocates a chunk. With [`Evict::Yes`], frees memory if necessary, as far as the eviction policy allows. With
+    /// [`Evict::No`], uses only a chunk or page that is already free.
     pub(super) fn allocate(
         &mut self,
         chunk_class: u16,
+        evict: Evict,
         now: Now,
-    ) -> Result<ItemHandle, OutOfMemory> {
+    ) -> Result<ItemHandle, AllocError> {
         #[cfg(any(test, fuzzing))]
         self.interfere(now);
         if let Some(handle) = self.slabs.allocate(&mut self.memory, chunk_class) {
@@ -112,12 +115,12 @@ impl Shard {
         for attempt in 0..ATTEMPTS_MAX {
             if let Some(page) = self.ready_page() {
                 self.slabs.add_page(&mut self.memory, chunk_class, page);
-            } else if self.cold.no_evict {
-                return Err(OutOfMemory);
+            } else if evict == Evict::No {
+                return Err(AllocError::WouldEvict);
             } else {
-                match self.reclaim(chunk_class, now, attempt == 0) {
+                match self.reclaim(chunk_class, attempt, now) {
                     Reclaimed::Made => {}
-                    Reclaimed::Later => return Err(OutOfMemory),
+                    Reclaimed::Later => return Err(AllocError::PagePending),
                     Reclaimed::None => break,
                 }
             }
@@ -126,11 +129,11 @@ impl Shard {
             }
             // The freed chunks may all be in the page that is being drained.
             if attempt >= DRAIN_ATTEMPTS_MAX && self.is_draining() {
-                return Err(OutOfMemory);
+                return Err(AllocError::PagePending);
             }
         }
         self.totals.malloc_fails += 1;
-        Err(OutOfMemory)
+        Err(AllocError::OutOfMemory)
     }
 
     /// Takes a free page, if one is available without evicting or moving anything.
@@ -148,7 +151,7 @@ impl Shard {
 
     /// Frees a chunk of a chunk class, or adds a page to it. If a page is being drained, each call advances the drain
     /// by one step. Until the page is free, the chunk class evicts its own items.
-    fn reclaim(&mut self, chunk_class: u16, now: Now, first: bool) -> Reclaimed {
+    fn reclaim(&mut self, chunk_class: u16, attempt: usize, now: Now) -> Reclaimed {
         // Use spare pages of other chunk classes before evicting.
         if !self.is_draining()
             && !self.begin_spare(Some(chunk_class))
@@ -171,7 +174,7 @@ impl Shard {
         if self.is_worth_waiting_for(chunk_class) {
             return Reclaimed::Later;
         }
-        if first {
+        if attempt == 0 {
             self.stats[usize::from(chunk_class)].direct_reclaims += 1;
         }
         if self.evict_one(chunk_class, now) {
@@ -681,11 +684,11 @@ impl Shard {
         hash: u64,
         handle: ItemHandle,
         now: Now,
-    ) -> Result<(), OutOfMemory> {
+    ) -> Result<(), AllocError> {
         if !self.index.insert(hash, handle) {
             self.reserve_index(now)?;
             if !self.index.insert(hash, handle) {
-                return Err(OutOfMemory);
+                return Err(AllocError::OutOfMemory);
             }
         }
         // Two splits per insertion keep up with any rate of growth, and bound the work.
@@ -705,11 +708,17 @@ impl Shard {
     }
 
     /// Ensures that the next insertion finds an overflow line.
-    pub(super) fn reserve_index(&mut self, now: Now) -> Result<(), OutOfMemory> {
+    pub(super) fn reserve_index(&mut self, now: Now) -> Result<(), AllocError> {
         #[cfg(any(test, fuzzing))]
         self.interfere(now);
         if self.index.wants_page() {
-            let page = self.index_page(now).ok_or(OutOfMemory)?;
+            let Some(page) = self.index_page(now) else {
+                return Err(if self.is_draining() {
+                    AllocError::PagePending
+                } else {
+                    AllocError::OutOfMemory
+                });
+            };
             self.index.add_overflow_page(&mut self.memory, page);
         }
         Ok(())

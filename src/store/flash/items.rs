@@ -19,7 +19,9 @@ use crate::store::item::{ChunkKind, Flag, ItemHeader, ItemSpec, Mark, Queue, Val
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
 use crate::store::ops::rewrite::Rewritten;
-use crate::store::shard::{DrainPurpose, DrainStep, FoundItem, OutOfMemory, PageTarget, Shard};
+use crate::store::shard::Evict;
+use crate::store::shard::LinkChange;
+use crate::store::shard::{AllocError, DrainPurpose, DrainStep, FoundItem, PageTarget, Shard};
 use crate::store::slot::Exempt;
 use crate::time::Now;
 
@@ -178,11 +180,11 @@ impl Store {
             shard.remove(hash.0, found);
             return true;
         };
-        shard.count_on_flash(found.handle, &found.header, false);
+        shard.count_on_flash(found.handle, &found.header, LinkChange::Unlinked);
         let at = found.header.value_at();
         let chunk = shard.memory.at_mut(found.handle);
         chunk[at..at + FlashPlace::SIZE as usize].copy_from_slice(&to.to_bytes());
-        shard.count_on_flash(found.handle, &found.header, true);
+        shard.count_on_flash(found.handle, &found.header, LinkChange::Linked);
         true
     }
 }
@@ -209,16 +211,16 @@ impl Shard {
         FlashPlace::read(header.inline_value(self.memory.at(handle)))
     }
 
-    /// Updates the flash page's counters when a reference is linked (`is_added`) or unlinked.
+    /// Updates the flash page's counters when a reference is linked or unlinked.
     #[cold]
     pub(in crate::store) fn count_on_flash(
         &self,
         handle: ItemHandle,
         header: &ItemHeader,
-        is_added: bool,
+        change: LinkChange,
     ) {
         if let Some(pages) = self.flash_pages() {
-            pages.count_value(&self.place_at(handle, header), is_added);
+            pages.count_value(&self.place_at(handle, header), change);
         }
     }
 
@@ -226,7 +228,7 @@ impl Shard {
     pub(in crate::store) fn adopt_on_flash(&mut self, handle: ItemHandle) {
         let header = ItemHeader::read(self.memory.at(handle));
         if !self.is_lost(handle, &header) {
-            self.count_on_flash(handle, &header, true);
+            self.count_on_flash(handle, &header, LinkChange::Linked);
         } else if let Some((hash, found)) = self.find_at(handle, header) {
             self.remove(hash, found);
         }
@@ -436,13 +438,13 @@ impl Shard {
         (item, self.pin_at(handle))
     }
 
-    /// Has no effect if it returns [`OutOfMemory`].
+    /// Has no effect if it returns an error.
     fn move_to_flash(
         &mut self,
         item: &PickedItem,
         place: FlashPlace,
         now: Now,
-    ) -> Result<bool, OutOfMemory> {
+    ) -> Result<bool, AllocError> {
         let (key, hash) = (&*item.key, item.hash.0);
         let Some(old) = self.find(key, hash) else {
             return Ok(false);
@@ -508,7 +510,7 @@ impl Shard {
                 .max_by_key(|chunk_class| self.tail_idle_s(*chunk_class, now));
             let purpose = DrainPurpose {
                 to: PageTarget::Pool,
-                lossless: false,
+                evict: Evict::Yes,
             };
             if !oldest.is_some_and(|chunk_class| self.begin_drain_from(chunk_class, purpose)) {
                 return DrainStep::Idle;
@@ -519,12 +521,12 @@ impl Shard {
 
     /// Reserves a chunk of `chunk_class` for a reference to flash. Evicting another reference for it would gain
     /// nothing. So if no chunk is free, this takes a memory page from `values`, the chunk class of the value being
-    /// replaced. Returns [`OutOfMemory`] until that page has been emptied.
+    /// replaced. Returns [`AllocError::PagePending`] until that page has been emptied.
     pub(in crate::store) fn reserve_chunk(
         &mut self,
         chunk_class: u16,
         values: u16,
-    ) -> Result<(), OutOfMemory> {
+    ) -> Result<(), AllocError> {
         if chunk_class == values || self.reserve_free_chunk(chunk_class) {
             return Ok(());
         }
@@ -532,7 +534,11 @@ impl Shard {
         let has_page = self.slabs.chunk_class(values).pages >= 2;
         let is_coming =
             self.is_draining() || has_page && self.begin_drain_from(values, DrainPurpose::NEED);
-        if is_coming { Err(OutOfMemory) } else { Ok(()) }
+        if is_coming {
+            Err(AllocError::PagePending)
+        } else {
+            Ok(())
+        }
     }
 
     /// Reserves a chunk for the reference that will replace this item, without evicting anything.
@@ -587,7 +593,7 @@ impl Shard {
         item::copy_state(chunk, &old.header);
         item::set_mark(chunk, Mark::ON_FLASH, true);
         let header = ItemHeader::read(self.memory.at(old.handle));
-        self.count_on_flash(old.handle, &header, true);
+        self.count_on_flash(old.handle, &header, LinkChange::Linked);
         self.use_for_references(page, now);
         true
     }

@@ -26,6 +26,7 @@ use super::api::KeyHash;
 #[expect(deprecated, reason = "released names")]
 pub use super::compat::{FlashPolicy, FlashRef, FlashUse};
 use super::memory::arena::word;
+use super::shard::LinkChange;
 use crate::named_enum::named_enum;
 use crate::time::Now;
 
@@ -289,13 +290,13 @@ impl FlashPages {
     }
 
     /// Updates a page's counters when a reference to one of its values is added or removed.
-    pub(super) fn count_value(&self, place: &FlashPlace, is_added: bool) {
+    pub(super) fn count_value(&self, place: &FlashPlace, change: LinkChange) {
         if !self.is_current(place) {
             return;
         }
         let page = &self.pages[self.position(place).0];
         let size = u64::from(place.size);
-        if is_added {
+        if change == LinkChange::Linked {
             page.objects.fetch_add(1, Ordering::Relaxed);
             page.bytes.fetch_add(size, Ordering::Relaxed);
             return;
@@ -351,9 +352,9 @@ mod tests {
         let place = pages.reference(1, 128, 5000);
         assert_eq!(pages.position(&place), (1, 128));
         assert_eq!(FlashPlace::read(&place.to_bytes()), place);
-        pages.count_value(&place, true);
-        pages.count_value(&place, true);
-        pages.count_value(&place, false);
+        pages.count_value(&place, LinkChange::Linked);
+        pages.count_value(&place, LinkChange::Linked);
+        pages.count_value(&place, LinkChange::Unlinked);
         let state = pages.states().nth(1).unwrap();
         assert_eq!(
             (state.objects, state.bytes, state.bucket),
@@ -363,7 +364,7 @@ mod tests {
         assert_eq!(pages.free(1), (1, 5000));
         pages.open(1, 8, FlashBucket::Default);
         assert!(!pages.is_current(&place));
-        pages.count_value(&place, false);
+        pages.count_value(&place, LinkChange::Unlinked);
         assert_eq!(pages.states().nth(1).unwrap().objects, 0);
     }
 

@@ -19,6 +19,7 @@ use super::slab::Slabs;
 use crate::store::api::StoreEvent;
 use crate::store::item;
 use crate::store::item::{ChunkKind, ItemHeader, Mark, Queue};
+use crate::store::shard::Evict;
 use crate::store::shard::{DrainPurpose, DrainStep, PageDrain, PageTarget, Shard};
 use crate::time::Now;
 
@@ -197,7 +198,15 @@ impl Shard {
     /// Begins to drain the emptiest page of a chunk class. Evicts nothing.
     pub(in crate::store) fn begin_lossless(&mut self, chunk_class: u16, to: PageTarget) -> bool {
         let page = self.emptiest_page(chunk_class);
-        page != 0 && self.begin_drain(page, chunk_class, DrainPurpose { to, lossless: true })
+        page != 0
+            && self.begin_drain(
+                page,
+                chunk_class,
+                DrainPurpose {
+                    to,
+                    evict: Evict::No,
+                },
+            )
     }
 
     /// The page with the fewest items, among the first [`PAGES_COMPARED_MAX`].
@@ -347,7 +356,7 @@ impl Shard {
             self.rescue(handle, drain, now, Self::relocate_item)
         };
         if rescue == Rescue::Impossible {
-            if drain.purpose.lossless {
+            if drain.purpose.evict == Evict::No {
                 return None;
             }
             self.totals.reassign_evictions += 1;
@@ -369,7 +378,7 @@ impl Shard {
         let used = self.slabs.chunk_class(drain.chunk_class).used;
         let (rescue, _) = self.rescue(handle, drain, now, Self::relocate_piece);
         if rescue == Rescue::Impossible {
-            if drain.purpose.lossless {
+            if drain.purpose.evict == Evict::No {
                 return None;
             }
             self.totals.reassign_evictions += 1;
@@ -395,7 +404,7 @@ impl Shard {
             if relocate(self, handle, chunk_class) {
                 return (Rescue::Done, evicted);
             }
-            if drain.purpose.lossless || !self.evict_one(chunk_class, now) {
+            if drain.purpose.evict == Evict::No || !self.evict_one(chunk_class, now) {
                 return (Rescue::Impossible, evicted);
             }
             self.totals.reassign_evictions += 1;
@@ -476,7 +485,7 @@ impl Shard {
         if let Some(page) = self.held_page {
             return DrainStep::Emptied(page);
         }
-        let step = self.drain_any_page(self.evicts(), now);
+        let step = self.drain_any_page(self.evict_setting(), now);
         if let DrainStep::Emptied(page) = step {
             self.held_page = Some(page);
         }
@@ -487,7 +496,7 @@ impl Shard {
     pub(in crate::store) fn yield_page(&mut self, now: Now) -> DrainStep {
         let step = match self.held_page.take() {
             Some(page) => DrainStep::Emptied(page),
-            None => self.drain_any_page(true, now),
+            None => self.drain_any_page(Evict::Yes, now),
         };
         self.give_emptied(step)
     }
@@ -500,10 +509,10 @@ impl Shard {
         step
     }
 
-    fn drain_any_page(&mut self, may_evict: bool, now: Now) -> DrainStep {
+    fn drain_any_page(&mut self, evict: Evict, now: Now) -> DrainStep {
         let is_draining = self.is_draining()
             || self.begin_spare(None)
-            || may_evict && self.begin_reassign(None, DrainPurpose::NEED, now);
+            || evict == Evict::Yes && self.begin_reassign(None, DrainPurpose::NEED, now);
         if is_draining {
             self.drain_step(now)
         } else {

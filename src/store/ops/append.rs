@@ -11,7 +11,8 @@ use crate::store::item;
 use crate::store::item::{Flag, ItemHeader, ItemSpec, Mark, PIECE_HEADER_SIZE};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
-use crate::store::shard::{FoundItem, OutOfMemory, PinState, Shard};
+use crate::store::shard::Evict;
+use crate::store::shard::{AllocError, FoundItem, PinState, Shard};
 use crate::time::Now;
 
 impl Shard {
@@ -33,7 +34,7 @@ impl Shard {
         old: &FoundItem,
         added: AppendedPart<'_>,
         now: Now,
-    ) -> Result<PutReply, OutOfMemory> {
+    ) -> Result<PutReply, AllocError> {
         let chunk = self.memory.at(old.handle);
         let mut spec = old.header.spec(chunk);
         let added_size = self.added_size(added);
@@ -69,7 +70,7 @@ impl Shard {
             self.overwrite(old, &spec, chunk_class, key.bytes, &joined, now);
             return Ok(self.stored(old.handle, class));
         }
-        let build = |shard: &mut Self| shard.build(&spec, key.bytes, &joined, now);
+        let build = |shard: &mut Self| shard.build(&spec, key.bytes, &joined, Evict::Yes, now);
         let handle = self.while_pinned(old, build)?;
         self.link_over(handle, key.bytes, key.hash.0, now)?;
         Ok(self.stored(handle, class))
@@ -93,13 +94,13 @@ impl Shard {
             && Slabs::chunk_class_of(&self.memory, old.handle) == chunk_class
     }
 
-    /// Writes the added bytes at the end of a chunked value. On [`OutOfMemory`] nothing has changed.
+    /// Writes the added bytes at the end of a chunked value. On an error, nothing has changed.
     fn grow(
         &mut self,
         head: ItemHandle,
         added: AppendedPart<'_>,
         now: Now,
-    ) -> Result<(), OutOfMemory> {
+    ) -> Result<(), AllocError> {
         let mut tail = self.tail_of(head);
         let last = tail.last;
         let grown = match added {
@@ -121,7 +122,7 @@ impl Shard {
         tail: &mut PutTail,
         upload: usize,
         now: Now,
-    ) -> Result<(), OutOfMemory> {
+    ) -> Result<(), AllocError> {
         let source = self.upload_head(upload);
         let header = ItemHeader::read(self.memory.at(source));
         let mut at = PinState::at_start(source, &header);

@@ -9,7 +9,7 @@ use crate::store::item;
 use crate::store::item::{ChunkKind, Flag, ItemHeader, Mark, PIECE_HEADER_SIZE, Queue};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
-use crate::store::shard::{FoundItem, OutOfMemory, PinState, Shard};
+use crate::store::shard::{AllocError, FoundItem, PinState, Shard};
 use crate::store::sizing::simulation::AccessKind;
 use crate::store::slot::Exempt;
 use crate::store::{OUT_OF_MEMORY_ATTEMPTS_MAX, Store};
@@ -498,7 +498,7 @@ impl Shard {
         is_it.then(|| Hit::read(self, handle, chunk, header, now))
     }
 
-    /// Finds an item, creates it on a miss if requested, and records the access. On [`OutOfMemory`], nothing that a
+    /// Finds an item, creates it on a miss if requested, and records the access. On an error, nothing that a
     /// client can see has changed.
     pub(in crate::store) fn fetch(
         &mut self,
@@ -506,7 +506,7 @@ impl Shard {
         now: Now,
         fetch: &Fetch,
         may_create: bool,
-    ) -> Result<Fetched<'_>, OutOfMemory> {
+    ) -> Result<Fetched<'_>, AllocError> {
         let hash = key.hash.0;
         match self.find_live_or_lost(key, now) {
             Ok(found) => {
@@ -556,7 +556,7 @@ impl Shard {
         hash: u64,
         now: Now,
         fetch: &Fetch,
-    ) -> Result<Fetched<'_>, OutOfMemory> {
+    ) -> Result<Fetched<'_>, AllocError> {
         let FoundItem {
             mut handle,
             header: before,
@@ -627,7 +627,7 @@ impl Shard {
         now: Now,
         fetch: &Fetch,
         expiry: Expiry,
-    ) -> Result<Fetched<'_>, OutOfMemory> {
+    ) -> Result<Fetched<'_>, AllocError> {
         let handle = self.create(key, expiry, fetch.assign_cas, &[], now)?;
         let chunk = self.memory.at_mut(handle);
         item::set_mark(chunk, Mark::TOKEN_SENT, true);

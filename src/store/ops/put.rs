@@ -12,7 +12,8 @@ use crate::store::item;
 use crate::store::item::{Flag, ItemHeader, ItemSpec, Mark, PIECE_HEADER_SIZE, Queue};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
-use crate::store::shard::{FoundItem, OutOfMemory, Shard};
+use crate::store::shard::Evict;
+use crate::store::shard::{AllocError, FoundItem, Shard};
 use crate::store::sizing::simulation::AccessKind;
 use crate::store::{Store, value_size};
 use crate::time::{Expiry, Now};
@@ -59,7 +60,7 @@ impl Store {
         put: &Put,
         value: &[u8],
         now: Now,
-        step: impl Fn(&mut Shard) -> Result<PutReply, OutOfMemory>,
+        step: impl Fn(&mut Shard) -> Result<PutReply, AllocError>,
     ) -> PutReply {
         let number = self.shard_number(key.hash);
         let mut shard = self.slots[number].lock(now);
@@ -79,11 +80,11 @@ impl Store {
         put: &Put,
         value: &[u8],
         now: Now,
-        step: impl Fn(&mut Shard) -> Result<PutReply, OutOfMemory>,
+        step: impl Fn(&mut Shard) -> Result<PutReply, AllocError>,
     ) -> PutReply {
         let number = self.shard_number(key.hash);
         let stored = self.with_memory(number, now, step);
-        let reply = stored.unwrap_or_else(|OutOfMemory| {
+        let reply = stored.unwrap_or_else(|_| {
             self.lock(number, now)
                 .put_failed(key, put, value_size(value), PutStatus::NoMemory)
         });
@@ -117,7 +118,7 @@ impl Store {
 }
 
 impl Shard {
-    /// Stores a complete value. On [`OutOfMemory`] nothing has changed, and the caller must either free memory and
+    /// Stores a complete value. On an error, nothing has changed, and the caller must either free memory and
     /// retry, or call [`Self::put_failed`].
     pub(in crate::store) fn put(
         &mut self,
@@ -125,11 +126,12 @@ impl Shard {
         put: &Put,
         value: &[u8],
         now: Now,
-    ) -> Result<PutReply, OutOfMemory> {
-        self.put_as(key, put, value, None, now)
+    ) -> Result<PutReply, AllocError> {
+        self.put_as(key, put, value, None, Evict::Yes, now)
     }
 
     /// Like [`Self::put`], but stores the compressed form in `compressed` if one is given and the shard accepts it.
+    /// `evict` applies only to a value that is stored uncompressed, and not to an append or prepend.
     #[inline(always)]
     pub(in crate::store) fn put_as(
         &mut self,
@@ -137,8 +139,9 @@ impl Shard {
         put: &Put,
         value: &[u8],
         compressed: Option<&Compressed<'_>>,
+        evict: Evict,
         now: Now,
-    ) -> Result<PutReply, OutOfMemory> {
+    ) -> Result<PutReply, AllocError> {
         let mut spec = self.put_spec(key, put, u32::try_from(value.len()).unwrap_or(u32::MAX));
         let Some(chunk_class) = self.common.classes.chunk_class_for(&spec) else {
             return Ok(self.put_failed(key, put, spec.value_size, PutStatus::TooLarge));
@@ -172,11 +175,11 @@ impl Shard {
                 (handle, self.serial_at(handle))
             }
             (None, Some(_)) => {
-                let handle = self.store_over(&spec, key.bytes, key.hash.0, value, now)?;
+                let handle = self.store_over(&spec, key.bytes, key.hash.0, value, evict, now)?;
                 (handle, self.serial_at(handle))
             }
             (None, None) => {
-                let handle = self.store_new(&spec, key.bytes, key.hash.0, value, now)?;
+                let handle = self.store_new(&spec, key.bytes, key.hash.0, value, evict, now)?;
                 (handle, self.serial_at(handle))
             }
         };
@@ -365,14 +368,14 @@ impl Shard {
         assign_cas: Option<u64>,
         value: &[u8],
         now: Now,
-    ) -> Result<ItemHandle, OutOfMemory> {
+    ) -> Result<ItemHandle, AllocError> {
         let put = Put {
             expiry,
             assign_cas,
             ..Put::SET
         };
         let spec = self.put_spec(key, &put, value_size(value));
-        self.store_new(&spec, key.bytes, key.hash.0, value, now)
+        self.store_new(&spec, key.bytes, key.hash.0, value, Evict::Yes, now)
     }
 
     /// Stores an item whose key has no live item.
@@ -382,13 +385,14 @@ impl Shard {
         key: &[u8],
         hash: u64,
         value: &[u8],
+        evict: Evict,
         now: Now,
-    ) -> Result<ItemHandle, OutOfMemory> {
+    ) -> Result<ItemHandle, AllocError> {
         if self.grace.is_some() {
             // The new item may replace one that is in its grace period.
-            return self.store_over(spec, key, hash, value, now);
+            return self.store_over(spec, key, hash, value, evict, now);
         }
-        let handle = self.build(spec, key, value, now)?;
+        let handle = self.build(spec, key, value, evict, now)?;
         self.link_new(handle, hash, now)?;
         Ok(handle)
     }
@@ -399,7 +403,7 @@ impl Shard {
         handle: ItemHandle,
         hash: u64,
         now: Now,
-    ) -> Result<(), OutOfMemory> {
+    ) -> Result<(), AllocError> {
         if let Err(short) = self.insert(hash, handle, now) {
             self.free_chunks(handle);
             return Err(short);
@@ -422,9 +426,10 @@ impl Shard {
         key: &[u8],
         hash: u64,
         value: &[u8],
+        evict: Evict,
         now: Now,
-    ) -> Result<ItemHandle, OutOfMemory> {
-        let handle = self.build(spec, key, value, now)?;
+    ) -> Result<ItemHandle, AllocError> {
+        let handle = self.build(spec, key, value, evict, now)?;
         self.link_over(handle, key, hash, now)?;
         Ok(handle)
     }
@@ -436,7 +441,7 @@ impl Shard {
         key: &[u8],
         hash: u64,
         now: Now,
-    ) -> Result<(), OutOfMemory> {
+    ) -> Result<(), AllocError> {
         match self.find(key, hash) {
             Some(old) => {
                 self.replace(&old, handle, now);
@@ -453,15 +458,20 @@ impl Shard {
         self.link(handle, now);
     }
 
-    /// Writes a detached item with its value.
+    /// Writes a detached item with its value. [`Evict::No`] requires a value that fits into one chunk.
     pub(in crate::store) fn build(
         &mut self,
         spec: &ItemSpec,
         key: &[u8],
         value: &[u8],
+        evict: Evict,
         now: Now,
-    ) -> Result<ItemHandle, OutOfMemory> {
-        let (handle, mut tail) = self.build_head(spec, key, now)?;
+    ) -> Result<ItemHandle, AllocError> {
+        let (handle, mut tail) = self.build_head(spec, key, evict, now)?;
+        debug_assert!(
+            evict == Evict::Yes || value.len() <= tail.left,
+            "further chunks may evict"
+        );
         if let (_, Err(short)) = self.fill(handle, &mut tail, value, now) {
             self.free_chunks(handle);
             return Err(short);
@@ -478,7 +488,7 @@ impl Shard {
         tail: &mut PutTail,
         bytes: &[u8],
         now: Now,
-    ) -> (usize, Result<(), OutOfMemory>) {
+    ) -> (usize, Result<(), AllocError>) {
         let mut written = 0;
         while written < bytes.len() {
             if tail.left == 0 {
@@ -505,16 +515,17 @@ impl Shard {
         &mut self,
         spec: &ItemSpec,
         key: &[u8],
+        evict: Evict,
         now: Now,
-    ) -> Result<(ItemHandle, PutTail), OutOfMemory> {
+    ) -> Result<(ItemHandle, PutTail), AllocError> {
         #[cfg(any(test, fuzzing))]
         self.take_in_hand(key);
         let chunk_class = self
             .common
             .classes
             .chunk_class_for(spec)
-            .ok_or(OutOfMemory)?;
-        let handle = self.allocate(chunk_class, now)?;
+            .ok_or(AllocError::TooLarge)?;
+        let handle = self.allocate(chunk_class, evict, now)?;
         let chunk_size = self.common.classes.chunk_class(chunk_class).chunk_size;
         let inline_size = if spec.physical_size() <= chunk_size {
             spec.value_size as usize
@@ -548,9 +559,9 @@ impl Shard {
         head: ItemHandle,
         last: ItemHandle,
         now: Now,
-    ) -> Result<(), OutOfMemory> {
+    ) -> Result<(), AllocError> {
         let chunk_class = Slabs::chunk_class_of(&self.memory, head);
-        let piece = self.allocate(chunk_class, now)?;
+        let piece = self.allocate(chunk_class, Evict::Yes, now)?;
         item::write_piece(self.memory.at_mut(piece), last, head);
         if last == head {
             let header = ItemHeader::read(self.memory.at(head));
@@ -571,7 +582,7 @@ impl Shard {
         expiry: Expiry,
         assign_cas: Option<u64>,
         now: Now,
-    ) -> Result<ItemHandle, OutOfMemory> {
+    ) -> Result<ItemHandle, AllocError> {
         let chunk = self.memory.at(handle);
         let mut spec = ItemHeader::read(chunk).spec(chunk);
         spec.set_expiry(expiry.uptime_s());
@@ -587,7 +598,7 @@ impl Shard {
         hash: u64,
         spec: &ItemSpec,
         now: Now,
-    ) -> Result<ItemHandle, OutOfMemory> {
+    ) -> Result<ItemHandle, AllocError> {
         let header = ItemHeader::read(self.memory.at(handle));
         let handle = if header.has_room_for(spec) {
             header.set_fields(self.memory.start_mut(handle, header.key_at()), spec);
@@ -608,7 +619,7 @@ impl Shard {
         hash: u64,
         spec: &ItemSpec,
         now: Now,
-    ) -> Result<ItemHandle, OutOfMemory> {
+    ) -> Result<ItemHandle, AllocError> {
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
         let key = header.key(chunk).to_vec();
@@ -624,7 +635,7 @@ impl Shard {
             return Ok(handle);
         }
         // With the added fields, the item may no longer fit in a single chunk.
-        let to = self.build(spec, &key, &value, now)?;
+        let to = self.build(spec, &key, &value, Evict::Yes, now)?;
         item::copy_state(self.memory.at_mut(to), &header);
         self.link_over(to, &key, hash, now)?;
         self.totals.total_items -= 1;
@@ -636,7 +647,7 @@ impl Shard {
         key: &HashedKey<'_>,
         delete: &Delete,
         now: Now,
-    ) -> Result<DeleteStatus, OutOfMemory> {
+    ) -> Result<DeleteStatus, AllocError> {
         let hash = key.hash.0;
         let Ok(old) = self.find_live(key, now) else {
             if let Some(old) = self.find_in_grace(key.bytes, hash) {
@@ -674,7 +685,7 @@ impl Shard {
         old: &FoundItem,
         cas: u64,
         now: Now,
-    ) -> Result<ItemHandle, OutOfMemory> {
+    ) -> Result<ItemHandle, AllocError> {
         let spec = ItemSpec {
             key_size: key.bytes.len(),
             value_size: 0,
@@ -684,7 +695,7 @@ impl Shard {
             assigned_cas: Some(delete.assign_cas.filter(|cas| *cas != 0).unwrap_or(cas)),
             binary_key: old.header.has(Mark::BINARY_KEY),
         };
-        self.store_over(&spec, key.bytes, key.hash.0, &[], now)
+        self.store_over(&spec, key.bytes, key.hash.0, &[], Evict::Yes, now)
     }
 
     /// Marks an item stale and gives it a new cas. An item written by [`Self::drop_value`] already has the fields that
@@ -695,7 +706,7 @@ impl Shard {
         delete: &Delete,
         handle: ItemHandle,
         now: Now,
-    ) -> Result<(), OutOfMemory> {
+    ) -> Result<(), AllocError> {
         let chunk = self.memory.at(handle);
         let mut spec = ItemHeader::read(chunk).spec(chunk);
         spec.assigned_cas = delete.assign_cas.filter(|cas| *cas != 0);
@@ -716,7 +727,7 @@ impl Shard {
         key: &HashedKey<'_>,
         request: &Arithmetic,
         now: Now,
-    ) -> Result<Result<Counted, ArithmeticError>, OutOfMemory> {
+    ) -> Result<Result<Counted, ArithmeticError>, AllocError> {
         let Ok(old) = self.find_live(key, now) else {
             let Some((expiry, initial)) = request.vivify else {
                 return Ok(Err(ArithmeticError::NotFound));
@@ -762,7 +773,7 @@ impl Shard {
         }
     }
 
-    /// Overwrites the old value with a number, padded with spaces to the old length as in memcached. On [`OutOfMemory`]
+    /// Overwrites the old value with a number, padded with spaces to the old length as in memcached. On an error,
     /// nothing has changed, so a retry does not apply the delta twice.
     fn write_number(
         &mut self,
@@ -771,7 +782,7 @@ impl Shard {
         old: &FoundItem,
         value: u64,
         now: Now,
-    ) -> Result<ItemHandle, OutOfMemory> {
+    ) -> Result<ItemHandle, AllocError> {
         let mut digits = itoa::Buffer::new();
         let text = digits.format(value).as_bytes();
         let mut spec = old.header.spec(self.memory.at(old.handle));
@@ -801,7 +812,7 @@ impl Shard {
                     self.overwrite(old, &spec, chunk_class, key.bytes, &padded, now);
                     old.handle
                 }
-                _ => self.store_over(&spec, key.bytes, key.hash.0, &padded, now)?,
+                _ => self.store_over(&spec, key.bytes, key.hash.0, &padded, Evict::Yes, now)?,
             };
             let header = self.memory.item_header_mut(handle);
             item::set_flag(header, Flag::FETCHED, old.header.is(Flag::FETCHED));

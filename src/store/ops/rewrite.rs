@@ -14,7 +14,8 @@ use crate::store::item;
 use crate::store::item::{ItemHeader, Mark, ValueForm};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
-use crate::store::shard::{OutOfMemory, Shard};
+use crate::store::shard::Evict;
+use crate::store::shard::{AllocError, Shard};
 use crate::time::Now;
 
 /// What happened to an item that was rewritten. Its old handle is invalid in both cases.
@@ -29,7 +30,7 @@ pub(in crate::store) enum Rewritten {
 
 impl Shard {
     /// Replaces the value of an item by another form of the same value. The CAS, the expiry and the access time are
-    /// kept. After [`OutOfMemory`] the item still has its old form, but it may have been moved or evicted.
+    /// kept. After an error, the item still has its old form, but it may have been moved or evicted.
     pub(in crate::store) fn replace_value(
         &mut self,
         old: ItemHandle,
@@ -38,20 +39,20 @@ impl Shard {
         value: &[u8],
         form: ValueForm,
         now: Now,
-    ) -> Result<Rewritten, OutOfMemory> {
+    ) -> Result<Rewritten, AllocError> {
         let chunk = self.memory.at(old);
         let mut spec = ItemHeader::read(chunk).spec(chunk);
         spec.value_size = crate::store::value_size(value);
         spec.with_expiry = spec.expiry_s != 0 || !self.common.evict;
         if form == ValueForm::Compressed && !self.common.classes.stays_in_one_chunk(&spec) {
-            return Err(OutOfMemory);
+            return Err(AllocError::TooLarge);
         }
         if let ValueForm::OnFlash(_) = form
             && let Some(chunk_class) = self.common.classes.chunk_class_for(&spec)
         {
             self.reserve_chunk(chunk_class, Slabs::chunk_class_of(&self.memory, old))?;
         }
-        let handle = self.build(&spec, key, value, now)?;
+        let handle = self.build(&spec, key, value, Evict::Yes, now)?;
         // The shard has been locked throughout, so an item with this key is the same one, wherever it is now.
         let Some(current) = self.find(key, hash) else {
             self.free_chunks(handle);
@@ -77,7 +78,7 @@ impl Shard {
         value: &[u8],
         form: ValueForm,
         now: Now,
-    ) -> Result<Rewritten, OutOfMemory> {
+    ) -> Result<Rewritten, AllocError> {
         let queue = ItemHeader::read(self.memory.at(old)).queue();
         let rewritten = self.replace_value(old, key, self.common.hash(key), value, form, now)?;
         if let Rewritten::Moved(handle) = rewritten {

@@ -234,7 +234,7 @@ impl Store {
         now: Now,
         visit: &mut dyn FnMut(&ItemInfo<'_>),
     ) -> (usize, bool) {
-        let mut shard = self.lock(walk.shard, now);
+        let shard = self.lock(walk.shard, now);
         let chunk_classes = self.common.classes.chunk_classes_of(walk.class);
         let mut looked = 0;
         while looked < budget {

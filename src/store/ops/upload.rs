@@ -28,7 +28,8 @@ use crate::store::item;
 use crate::store::item::{ItemHeader, Mark, PIECE_HEADER_SIZE};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
-use crate::store::shard::{OutOfMemory, Shard};
+use crate::store::shard::Evict;
+use crate::store::shard::{AllocError, Shard};
 use crate::store::slot::Exempt;
 use crate::time::Now;
 
@@ -58,7 +59,7 @@ impl Store {
             return Err(refuse(PutStatus::TooLarge));
         }
         let begun = self.with_memory(number, now, |shard| shard.begin_upload(key, put, size, now));
-        let id = begun.map_err(|OutOfMemory| refuse(PutStatus::NoMemory))?;
+        let id = begun.map_err(|_| refuse(PutStatus::NoMemory))?;
         Ok(Upload {
             shard: u32::try_from(number).unwrap_or(u32::MAX),
             id: u32::try_from(id).unwrap_or(u32::MAX),
@@ -77,7 +78,7 @@ impl Store {
         let mut rest = bytes;
         match self.with_memory(number, now, |shard| shard.fill_upload(id, &mut rest, now)) {
             Ok(true) => Ok(()),
-            Ok(false) | Err(OutOfMemory) => {
+            Ok(false) | Err(_) => {
                 self.lock(number, now).fail_upload(id);
                 Err(PutStatus::NoMemory)
             }
@@ -94,9 +95,9 @@ impl Store {
         drop(shard);
         let stored = match is_held {
             true => self.with_memory(number, now, |shard| shard.finish_upload(id, now)),
-            false => Err(OutOfMemory),
+            false => Err(AllocError::OutOfMemory),
         };
-        let reply = stored.unwrap_or_else(|OutOfMemory| {
+        let reply = stored.unwrap_or_else(|_| {
             let mut shard = self.lock(number, now);
             shard.fail_upload(id);
             shard.abort_upload(id);
@@ -230,9 +231,9 @@ impl Shard {
         put: &Put,
         size: u32,
         now: Now,
-    ) -> Result<usize, OutOfMemory> {
+    ) -> Result<usize, AllocError> {
         let spec = self.put_spec(key, put, size);
-        let (head, tail) = self.build_head(&spec, key.bytes, now)?;
+        let (head, tail) = self.build_head(&spec, key.bytes, Evict::Yes, now)?;
         let chunk_class = Slabs::chunk_class_of(&self.memory, head);
         self.slabs.prefetch_next(&self.memory, chunk_class);
         Ok(self.uploads.add(UploadState {
@@ -301,7 +302,7 @@ impl Shard {
         id: usize,
         rest: &mut &[u8],
         now: Now,
-    ) -> Result<bool, OutOfMemory> {
+    ) -> Result<bool, AllocError> {
         let state = self.uploads.get_mut(id);
         state.progress_s = state.progress_s.max(now.uptime_s);
         let bytes = &rest[..rest.len().min(state.missing as usize)];
@@ -325,7 +326,7 @@ impl Shard {
         waiting: usize,
         part_count: usize,
         now: Now,
-    ) -> Result<bool, OutOfMemory> {
+    ) -> Result<bool, AllocError> {
         let state = self.uploads.get_mut(id);
         state.progress_s = now.uptime_s;
         let state = *state;
@@ -432,7 +433,7 @@ impl Shard {
         &mut self,
         id: usize,
         now: Now,
-    ) -> Result<PutReply, OutOfMemory> {
+    ) -> Result<PutReply, AllocError> {
         let state = self.uploads.get(id);
         debug_assert_eq!(
             state.missing, 0,
@@ -481,7 +482,7 @@ impl Shard {
                 self.uploads.remove(id);
                 match self.link_over(state.head, key.bytes, key.hash.0, now) {
                     Ok(()) => Ok(self.stored(state.head, class)),
-                    Err(OutOfMemory) => {
+                    Err(_) => {
                         let put = Put {
                             drop_on_failure: true,
                             ..put

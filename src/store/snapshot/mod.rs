@@ -231,7 +231,7 @@ impl Store {
             ..Trailer::default()
         };
         for slot in &self.slots {
-            let mut shard = slot.lock(now);
+            let shard = slot.lock(now);
             end.serial = end.serial.max(shard.serial);
             end.flushed.push(shard.flushes.all());
             if shard.flushes.at_s() != 0 {

@@ -36,6 +36,7 @@ use super::memory::classes::{ChunkSizes, Classes};
 use super::memory::geometry::Geometry;
 use super::memory::slab;
 use super::memory::slab::{NO_EXPIRY, Slabs};
+use super::shard::LinkChange;
 use super::shard::{Shard, hash_of};
 use super::slot::Exempt;
 use super::{Build, LruPolicy, Store, StoreConfig, StoreMemory};
@@ -427,7 +428,7 @@ impl Shard {
                 if !self.knows_dictionary(handle, &header) {
                     return Err(Corruption::Item);
                 }
-                self.count_compressed(handle, true);
+                self.count_compressed(handle, LinkChange::Linked);
             }
             let chunk = self.memory.at(handle);
             let size = self.logical_size(&header, chunk);
