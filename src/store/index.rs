@@ -25,6 +25,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use zerocopy::FromZeros;
 
 use super::memory::arena::{Arena, ItemHandle, LINE_WORDS, ShardMemory};
+use super::memory::ids::PageId;
 
 /// Slots in a line.
 const SLOTS: u32 = 12;
@@ -184,14 +185,14 @@ pub(super) struct Index {
 
 impl Index {
     /// Creates an index in `page`, which `memory` must own. Returns `None` if the list of pages cannot be allocated.
-    pub(super) fn new(memory: &mut ShardMemory, page: u32) -> Option<Self> {
+    pub(super) fn new(memory: &mut ShardMemory, page: PageId) -> Option<Self> {
         let arena = Arc::clone(memory.arena());
         memory.make_index(page);
         let geometry = arena.geometry();
         // The index needs at most a quarter of all pages, even if items are as small as 20 bytes.
         let directory = (geometry.page_count as usize / 4).max(16);
         let pages = <[AtomicU32]>::new_box_zeroed_with_elems(directory).ok()?;
-        pages[0].store(page, Ordering::Release);
+        pages[0].store(page.number(), Ordering::Release);
         // Start with half of the page in use, which leaves the other half for bucket splits.
         let lines = arena.lines_per_page();
         let index = Self {
@@ -283,11 +284,11 @@ impl Index {
     }
 
     /// Adds a page for overflow lines. `memory` must own it.
-    pub(super) fn add_overflow_page(&mut self, memory: &mut ShardMemory, page: u32) {
+    pub(super) fn add_overflow_page(&mut self, memory: &mut ShardMemory, page: PageId) {
         memory.make_index(page);
         self.pages += 1;
         let lines = self.root.arena.lines_per_page();
-        self.fresh_line = page * lines;
+        self.fresh_line = page.number() * lines;
         self.fresh_lines = lines;
     }
 
@@ -405,10 +406,10 @@ impl Index {
     }
 
     /// Adds a page for the next buckets. `memory` must own it.
-    pub(super) fn add_bucket_page(&mut self, memory: &mut ShardMemory, page: u32) {
+    pub(super) fn add_bucket_page(&mut self, memory: &mut ShardMemory, page: PageId) {
         memory.make_index(page);
         self.pages += 1;
-        self.root.pages[self.next_run()].store(page, Ordering::Release);
+        self.root.pages[self.next_run()].store(page.number(), Ordering::Release);
     }
 
     /// Grows an empty index to the bucket count that it had before a warm restart. The `page` callback allocates the
@@ -417,7 +418,7 @@ impl Index {
         &mut self,
         memory: &mut ShardMemory,
         buckets: u32,
-        mut page: impl FnMut(&mut ShardMemory) -> Option<u32>,
+        mut page: impl FnMut(&mut ShardMemory) -> Option<PageId>,
     ) -> bool {
         debug_assert_eq!(self.items, 0, "items would be in the wrong buckets");
         let lines = self.root.arena.lines_per_page();

@@ -10,6 +10,7 @@ use super::api::{Reassign, StoreEvent};
 use super::evict::lru::Queues;
 use super::item::{self, ChunkKind, Flag, ItemHeader, Queue};
 use super::memory::arena::ItemHandle;
+use super::memory::ids::{ChunkClassId, PageId};
 use super::memory::slab::{NO_EXPIRY, Slabs};
 use super::shard::{DrainPurpose, DrainStep, PageTarget, Partial, Shard};
 use super::slot::Exempt;
@@ -311,8 +312,7 @@ impl Shard {
     /// Frees expired items in the next few pages. Returns true when a pass is complete.
     pub(super) fn sweep(&mut self, now: Now) -> bool {
         let mut work = 0;
-        let chunk_classes = u16::try_from(self.queues.len()).unwrap_or(u16::MAX);
-        if self.sweep.chunk_class == 0 && self.sweep.page == 0 {
+        if self.sweep.chunk_class == ChunkClassId::FIRST && self.sweep.page.is_none() {
             self.flushes.begin_pass(now);
             // When a flash page is dropped, the items whose values it held still occupy memory. Search for these items
             // only if memory is nearly full. Until then, each is freed when a client requests it.
@@ -327,14 +327,14 @@ impl Shard {
             // The saved page may have been reassigned since the last step. In that case, restart at the first page of
             // the chunk class.
             let page = match self.sweep.page {
-                page if page != 0 && self.owns(page, self.sweep.chunk_class) => page,
+                page if !page.is_none() && self.owns(page, self.sweep.chunk_class) => page,
                 _ => {
                     self.sweep.partial = None;
                     self.slabs.newest_page(self.sweep.chunk_class)
                 }
             };
-            let mut next = 0;
-            if page != 0 {
+            let mut next = PageId::NONE;
+            if !page.is_none() {
                 self.sweep.page = page;
                 next = Slabs::older_page(&self.memory, page);
                 if !self.sweep_page(page, &mut work, now) {
@@ -342,9 +342,9 @@ impl Shard {
                 }
             }
             self.sweep.page = next;
-            if next == 0 {
-                self.sweep.chunk_class += 1;
-                if self.sweep.chunk_class >= chunk_classes {
+            if next.is_none() {
+                self.sweep.chunk_class = self.sweep.chunk_class.next();
+                if !self.queues.has(self.sweep.chunk_class) {
                     self.end_pass(now);
                     return true;
                 }
@@ -363,8 +363,8 @@ impl Shard {
             let earliest_s = partial.header_expiry_s.min(partial.earliest_s);
             Slabs::lower_earliest_expiry(&mut self.memory, partial.chunks.page(), earliest_s);
         }
-        self.sweep.chunk_class = 0;
-        self.sweep.page = 0;
+        self.sweep.chunk_class = ChunkClassId::FIRST;
+        self.sweep.page = PageId::NONE;
     }
 
     fn end_pass(&mut self, now: Now) {
@@ -375,8 +375,8 @@ impl Shard {
     }
 
     /// Frees the expired items of a page and adds the cost to `work`. Returns false if the page is not finished.
-    fn sweep_page(&mut self, page: u32, work: &mut usize, now: Now) -> bool {
-        let chunk_class = usize::from(self.sweep.chunk_class);
+    fn sweep_page(&mut self, page: PageId, work: &mut usize, now: Now) -> bool {
+        let chunk_class = self.sweep.chunk_class;
         let mut partial = match self.sweep.partial.take() {
             Some(partial) => partial,
             None => {
@@ -436,7 +436,7 @@ impl Shard {
         false
     }
 
-    pub(super) fn owns(&self, page: u32, chunk_class: u16) -> bool {
+    pub(super) fn owns(&self, page: PageId, chunk_class: ChunkClassId) -> bool {
         self.memory.owns(page) && self.memory.chunk_class(page) == chunk_class
     }
 
@@ -461,33 +461,32 @@ impl Shard {
             return false;
         }
         self.totals.maintainer_juggles += 1;
-        let chunk_classes = u16::try_from(self.queues.len()).unwrap_or(u16::MAX);
         if self.sweep.to_juggle == 0 {
-            self.sweep.to_juggle = chunk_classes;
+            self.sweep.to_juggle = self.queues.len();
         }
         let mut budget = JUGGLE_WORK;
         // Resume where the last step stopped, so that no chunk class is starved.
         while self.sweep.to_juggle > 0 {
             let chunk_class = self.sweep.juggled;
-            if self.queues[usize::from(chunk_class)].total() > 0 {
+            if self.queues[chunk_class].total() > 0 {
                 budget -= 1;
                 budget -= self.juggle_chunk_class(chunk_class, budget / MOVE_WORK, now) * MOVE_WORK;
                 if budget < MOVE_WORK + 1 {
                     return true;
                 }
             }
-            self.sweep.juggled = (chunk_class + 1) % chunk_classes;
+            self.sweep.juggled = self.queues.next_wrapping(chunk_class);
             self.sweep.to_juggle -= 1;
         }
         false
     }
 
-    fn juggle_chunk_class(&mut self, chunk_class: u16, budget: usize, now: Now) -> usize {
+    fn juggle_chunk_class(&mut self, chunk_class: ChunkClassId, budget: usize, now: Now) -> usize {
         if self.is_s3_fifo() || self.is_volatile_ttl() {
             // Under these eviction policies, items move between queues only when memory is needed.
             return self.expire_temp(chunk_class, budget, now);
         }
-        let queues = self.queues[usize::from(chunk_class)];
+        let queues = self.queues[chunk_class];
         // The limits of HOT and WARM are percentages of how many items the class's pages can hold, not of how many they
         // do hold. A cache that is not full therefore needs no moves.
         let pages = self.slabs.chunk_class(chunk_class);
@@ -506,7 +505,7 @@ impl Shard {
             let limit = share(percent);
             let limit_s = f64::from(cold_idle_s) * factor;
             while moves < budget {
-                let queues = &self.queues[usize::from(chunk_class)];
+                let queues = &self.queues[chunk_class];
                 let tail = queues.tail(queue);
                 if tail.is_none() {
                     break;
@@ -523,7 +522,7 @@ impl Shard {
         }
         // Move active items out of COLD, so that a request does not have to.
         while moves < budget {
-            let tail = self.queues[usize::from(chunk_class)].tail(Queue::Cold);
+            let tail = self.queues[chunk_class].tail(Queue::Cold);
             if tail.is_none() || !ItemHeader::read(self.memory.at(tail)).is(Flag::ACTIVE) {
                 break;
             }
@@ -533,10 +532,10 @@ impl Shard {
         moves + self.expire_temp(chunk_class, budget - moves, now)
     }
 
-    fn expire_temp(&mut self, chunk_class: u16, budget: usize, now: Now) -> usize {
+    fn expire_temp(&mut self, chunk_class: ChunkClassId, budget: usize, now: Now) -> usize {
         let mut freed = 0;
         while freed < budget {
-            let tail = self.queues[usize::from(chunk_class)].tail(Queue::Temp);
+            let tail = self.queues[chunk_class].tail(Queue::Temp);
             if tail.is_none() {
                 break;
             }
@@ -567,7 +566,7 @@ impl Shard {
         };
         self.ghosts.resize(remembered as usize);
         // Allow another attempt at the page whose drain last failed.
-        self.stuck_page = 0;
+        self.stuck_page = PageId::NONE;
         self.stalest_chunk_class = None;
         self.update_size_weights();
     }
@@ -591,14 +590,14 @@ impl Shard {
     }
 
     /// Whether the chunk class has more free chunks than it needs for new items.
-    pub(super) fn has_surplus_page(&self, chunk_class: u16) -> bool {
+    pub(super) fn has_surplus_page(&self, chunk_class: ChunkClassId) -> bool {
         let pages = self.slabs.chunk_class(chunk_class);
         let spare = u64::from(pages.capacity) * SPARE_PAGES + u64::from(pages.capacity) / 2;
         pages.pages > 2 && self.slabs.free_chunks(chunk_class) > spare
     }
 
     /// Returns the page count and the id of the chunk class that has the most pages within a slab class.
-    pub(super) fn largest_chunk_class(&self, class: u8) -> (u32, u16) {
+    pub(super) fn largest_chunk_class(&self, class: u8) -> (u32, ChunkClassId) {
         let chunk_classes = self.common.classes.chunk_classes_of(class);
         let pages = |chunk_class| self.slabs.chunk_class(chunk_class).pages;
         let each = chunk_classes.map(|chunk_class| (pages(chunk_class), chunk_class));
@@ -634,11 +633,10 @@ impl Shard {
     }
 
     /// Chooses which chunk class of a slab class receives a reassigned page: the one with the most chunks in use.
-    pub(super) fn target_chunk_class(&self, class: u8) -> u16 {
+    pub(super) fn target_chunk_class(&self, class: u8) -> ChunkClassId {
         let chunk_classes = self.common.classes.chunk_classes_of(class);
-        let last = chunk_classes.end.saturating_sub(1);
         chunk_classes
             .max_by_key(|chunk_class| self.slabs.chunk_class(*chunk_class).used)
-            .unwrap_or(last)
+            .unwrap_or(ChunkClassId::FIRST)
     }
 }

@@ -83,6 +83,7 @@ use flush::prefixes::PrefixFlushes;
 use memory::arena::Arena;
 use memory::classes::{ChunkSizes, Classes};
 use memory::geometry::{Geometry, shard_count};
+use memory::ids::PageId;
 use memory::page_pool::Pool;
 use shard::{AllocError, Common, DrainStep, Shard};
 use sizing::simulation::Sizing;
@@ -206,7 +207,7 @@ struct Build {
     geometry: Option<Geometry>,
     chunk_sizes: Option<ChunkSizes>,
     /// The pages that hold items, each with the number of its shard.
-    owners: Option<Vec<(u32, usize)>>,
+    owners: Option<Vec<(PageId, usize)>>,
 }
 
 #[inline]

@@ -23,6 +23,7 @@ use super::index::{Index, Slot};
 use super::item::{self, ChunkKind, Flag, ItemHeader, Mark, Queue};
 use super::memory::arena::{ItemHandle, ShardMemory};
 use super::memory::classes::Classes;
+use super::memory::ids::{ByChunkClass, ChunkClassId, ChunkClassIds, PageId};
 use super::memory::page_pool::Pool;
 use super::memory::slab::{ChunksOf, Slabs};
 use super::ops::upload_state::Uploads;
@@ -75,10 +76,8 @@ pub(super) struct Shard {
     pub(super) memory: ShardMemory,
     pub(super) index: Index,
     pub(super) slabs: Slabs,
-    /// Indexed by chunk class.
-    pub(super) queues: Vec<Queues>,
-    /// Indexed by chunk class.
-    pub(super) stats: Vec<SlabCounters>,
+    pub(super) queues: ByChunkClass<Queues>,
+    pub(super) stats: ByChunkClass<SlabCounters>,
     pub(super) totals: StoreCounters,
     /// The shard's write counter. Each write increments it, and stores the result in the item as its serial number.
     pub(super) serial: u64,
@@ -101,13 +100,13 @@ pub(super) struct Shard {
     pub(super) uploads: Uploads,
     /// A chunk class that can probably give up a page without evicting anything. This hint is updated when a chunk is
     /// freed.
-    pub(super) spare_chunk_class: Option<u16>,
+    pub(super) spare_chunk_class: Option<ChunkClassId>,
     /// The page that is being drained.
     pub(super) drain: Option<PageDrain>,
     /// The page whose drain last failed, because one of its items could not be moved.
-    pub(super) stuck_page: u32,
+    pub(super) stuck_page: PageId,
     /// A page that was freed for a request that ran out of memory. It is held until that request is retried.
-    pub(super) held_page: Option<u32>,
+    pub(super) held_page: Option<PageId>,
     pub(super) events: Vec<StoreEvent>,
     pub(super) events_lost: u64,
     /// Sampled accesses for the simulation in `sizing/mod.rs`.
@@ -115,9 +114,8 @@ pub(super) struct Shard {
     pub(super) sweep: Sweep,
     /// The chunk class that the last search chose to take a page from, and how long its next eviction candidates had
     /// been idle at that time. Cached to avoid repeating the search.
-    pub(super) stalest_chunk_class: Option<(u16, u32)>,
-    /// Indexed by chunk class.
-    pub(super) search_backoffs: Vec<SearchBackoff>,
+    pub(super) stalest_chunk_class: Option<(ChunkClassId, u32)>,
+    pub(super) search_backoffs: ByChunkClass<SearchBackoff>,
     /// Recently evicted keys, for policies that need them.
     pub(super) ghosts: Ghosts,
     /// A warm restart has restored items whose value is on flash.
@@ -175,7 +173,7 @@ pub(super) enum Evict {
 /// A page that is being drained.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PageDrain {
-    pub(super) chunk_class: u16,
+    pub(super) chunk_class: ChunkClassId,
     /// The chunks that were not visited yet.
     pub(super) chunks: ChunksOf,
     pub(super) purpose: DrainPurpose,
@@ -207,7 +205,7 @@ impl DrainPurpose {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(in crate::store) enum DrainStep {
     /// This page is free and in no chunk class.
-    Emptied(u32),
+    Emptied(PageId),
     /// The page was given to [`DrainPurpose::to`].
     Moved,
     /// There is more to do.
@@ -230,9 +228,9 @@ pub(in crate::store) struct PinState {
 /// Progress of the maintenance of a shard.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Sweep {
-    pub(super) chunk_class: u16,
-    /// The next page to sweep. Zero means the first page of the chunk class.
-    pub(super) page: u32,
+    pub(super) chunk_class: ChunkClassId,
+    /// The next page to sweep. [`PageId::NONE`] means the first page of the chunk class.
+    pub(super) page: PageId,
     /// Progress within that page, if it is partly swept.
     pub(super) partial: Option<Partial>,
     /// How many flash pages had been dropped at the start of this pass, and at the start of the last completed pass. If
@@ -246,8 +244,8 @@ pub(in crate::store) struct Sweep {
     pub(super) forced_checked: u64,
     pub(super) forced_reclaimed: u64,
     /// The chunk class whose LRU queues will be balanced next, and the number of classes left in this round.
-    pub(super) juggled: u16,
-    pub(super) to_juggle: u16,
+    pub(super) juggled: ChunkClassId,
+    pub(super) to_juggle: usize,
 }
 
 /// A page whose sweep is not finished.
@@ -281,8 +279,8 @@ impl Shard {
                     .map(|chunk_class| chunk_class.chunk_size),
                 page_size,
             ),
-            queues: vec![Queues::EMPTY; chunk_classes.len()],
-            stats: vec![SlabCounters::default(); chunk_classes.len()],
+            queues: chunk_classes.with_each(Queues::EMPTY),
+            stats: chunk_classes.with_each(SlabCounters::default()),
             totals: StoreCounters::default(),
             common: Arc::clone(common),
             memory,
@@ -298,24 +296,28 @@ impl Shard {
             size_weights: SizeWeights::new(&common.classes, balance.size_bias),
             dictionaries: Dictionaries::default(),
             census: CompressedCensus::new(common.classes.max()),
-            cold: ColdWalk::new(chunk_classes.len()),
+            cold: ColdWalk::new(&common.classes),
             pins: Slab::new(),
             uploads: Uploads::default(),
             spare_chunk_class: None,
             drain: None,
-            stuck_page: 0,
+            stuck_page: PageId::NONE,
             held_page: None,
             events: Vec::new(),
             events_lost: 0,
             sampling: AccessSample::new(common.shard_count),
             sweep: Sweep::default(),
             stalest_chunk_class: None,
-            search_backoffs: vec![SearchBackoff::default(); chunk_classes.len()],
+            search_backoffs: chunk_classes.with_each(SearchBackoff::default()),
             ghosts: Ghosts::default(),
             restored_references: false,
             #[cfg(any(test, fuzzing))]
             hostile: None,
         })
+    }
+
+    pub(super) fn chunk_class_ids(&self) -> ChunkClassIds {
+        self.queues.ids()
     }
 
     pub(super) fn set_lru(&mut self, lru: LruConfig) {
@@ -444,11 +446,11 @@ impl Shard {
         if header.has(Mark::COMPRESSED) {
             self.count_compressed(handle, LinkChange::Unlinked);
         }
-        self.stats[usize::from(chunk_class)].mem_requested -= size;
+        self.stats[chunk_class].mem_requested -= size;
         if self.is_flushed_by_flush_all(&header) {
             self.flushes.count_freed(size);
         }
-        self.queues[usize::from(chunk_class)].unlink(&mut self.memory, handle);
+        self.queues[chunk_class].unlink(&mut self.memory, handle);
         if header.has(Mark::PINNED) {
             item::set_kind(self.memory.item_header_mut(handle), ChunkKind::Detached);
         } else {
@@ -467,7 +469,7 @@ impl Shard {
 
     pub(super) fn free_pieces(&mut self, first: ItemHandle) {
         let mut piece = first;
-        let mut last_page = 0;
+        let mut last_page = PageId::NONE;
         while !piece.is_none() {
             let page = self.memory.arena().page_of(piece);
             if page != last_page {
@@ -499,7 +501,7 @@ impl Shard {
     }
 
     /// Whether the chunk class has at least two pages' worth of free chunks: one to keep and one to spare.
-    pub(super) fn has_spare(&self, chunk_class: u16) -> bool {
+    pub(super) fn has_spare(&self, chunk_class: ChunkClassId) -> bool {
         self.slabs.free_chunks(chunk_class)
             >= 2 * u64::from(self.slabs.chunk_class(chunk_class).capacity)
     }
@@ -547,7 +549,7 @@ impl Shard {
             self.census.remove(&entry);
             self.census.add(&CensusEntry { queue: to, ..entry });
         }
-        let queues = &mut self.queues[usize::from(Slabs::chunk_class_of(&self.memory, handle))];
+        let queues = &mut self.queues[Slabs::chunk_class_of(&self.memory, handle)];
         queues.unlink(&mut self.memory, handle);
         queues.push(&mut self.memory, to, handle);
     }
@@ -583,7 +585,7 @@ impl Shard {
         } else {
             Slabs::chunk_class_of(&self.memory, handle)
         };
-        &mut self.stats[usize::from(chunk_class)]
+        &mut self.stats[chunk_class]
     }
 
     /// Links a detached item, which is in the index, into its queue.
@@ -598,11 +600,11 @@ impl Shard {
         }
         let queue = self.entry_queue.of(expiry_s, now.uptime_s);
         item::set_kind(self.memory.item_header_mut(handle), ChunkKind::Linked);
-        self.queues[usize::from(chunk_class)].push(&mut self.memory, queue, handle);
+        self.queues[chunk_class].push(&mut self.memory, queue, handle);
         if header.has(Mark::COMPRESSED) {
             self.count_compressed(handle, LinkChange::Linked);
         }
-        self.stats[usize::from(chunk_class)].mem_requested += size;
+        self.stats[chunk_class].mem_requested += size;
         self.totals.total_items += 1;
         Slabs::record_expiry(&mut self.memory, handle, expiry_s);
     }

@@ -172,7 +172,7 @@ impl Shard {
         wanted.any(|class| {
             let chunk_classes = self.common.classes.chunk_classes_of(class);
             let in_chunks: u64 = chunk_classes
-                .map(|id| u64::from(self.queues[usize::from(id)].total()))
+                .map(|id| u64::from(self.queues[id].total()))
                 .sum();
             in_chunks > self.census.hosted(class).items() || self.census.owned(class).items() > 0
         })
@@ -186,7 +186,7 @@ impl Shard {
         totals.compression_saves += self.dictionaries.saves;
         totals.index_bytes +=
             u64::from(self.index.pages()) * self.memory.arena().page_size() as u64;
-        for stats in &self.stats {
+        for stats in self.stats.iter() {
             totals.counters.add(stats);
         }
         totals.counters.mem_requested -= flushed_bytes;
@@ -195,7 +195,10 @@ impl Shard {
     /// Adds this shard's stats to `classes`. Compressed items contribute only their age here.
     fn add_class_stats(&self, classes: &mut [ClassStats], now: Now) {
         let chunk_classes = self.common.classes.chunk_classes();
-        for (number, (chunk_class, stats)) in (0..).zip(chunk_classes.iter().zip(&self.stats)) {
+        for (number, (chunk_class, stats)) in chunk_classes
+            .ids()
+            .zip(chunk_classes.iter().zip(self.stats.iter()))
+        {
             let class = &mut classes[usize::from(chunk_class.class)];
             let pages = self.slabs.chunk_class(number);
             let capacity = u64::from(pages.capacity);
@@ -208,11 +211,10 @@ impl Shard {
             class.memory_bytes += u64::from(pages.pages) * page_size;
             class.used_bytes += pages.used * chunk_size;
             class.free_bytes += self.slabs.free_chunks(number) * chunk_size;
-            let items = u64::from(self.queues[usize::from(number)].total());
+            let items = u64::from(self.queues[number].total());
             class.item_bytes += stats.mem_requested - items * self.common.classes.saved();
             for queue in Queue::ALL {
-                *class.number_mut(queue) +=
-                    u64::from(self.queues[usize::from(number)].count(queue));
+                *class.number_mut(queue) += u64::from(self.queues[number].count(queue));
             }
             class.counters.add(stats);
         }
@@ -235,7 +237,7 @@ impl Shard {
         hosts
             .chain([class])
             .flat_map(|host| self.common.classes.chunk_classes_of(host))
-            .map(|id| self.idle_at(self.queues[usize::from(id)].tail(queue), now))
+            .map(|id| self.idle_at(self.queues[id].tail(queue), now))
             .max()
             .unwrap_or(0)
     }
@@ -243,7 +245,7 @@ impl Shard {
     /// Resets the counters. Gauges are not affected.
     pub(super) fn reset_stats(&mut self) {
         self.totals = StoreCounters::default();
-        for stats in &mut self.stats {
+        for stats in self.stats.iter_mut() {
             *stats = SlabCounters {
                 mem_requested: stats.mem_requested,
                 ..SlabCounters::default()

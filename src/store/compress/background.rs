@@ -24,6 +24,7 @@ use crate::store::Store;
 use crate::store::item;
 use crate::store::item::{ChunkKind, Flag, ItemHeader, Queue, ValueForm};
 use crate::store::memory::arena::ItemHandle;
+use crate::store::memory::ids::ChunkClassId;
 use crate::store::memory::slab::Slabs;
 use crate::store::ops::rewrite::Rewritten;
 use crate::store::shard::Shard;
@@ -42,7 +43,7 @@ const STEPS: usize = 16;
 #[derive(Debug)]
 struct ColdItem {
     handle: ItemHandle,
-    chunk_class: u16,
+    chunk_class: ChunkClassId,
     client_flags: u32,
     value: Vec<u8>,
     compressed: Vec<u8>,
@@ -108,16 +109,15 @@ impl Shard {
     /// Collects the next batch of candidates for compression. Returns `None` if all cold items have been visited.
     fn next_cold_items(&mut self, size_max: u32) -> Option<Vec<ColdItem>> {
         let (mut items, mut visited) = (Vec::new(), 0);
-        let chunk_classes = u16::try_from(self.queues.len()).unwrap_or(u16::MAX);
-        for _ in 0..chunk_classes {
+        for _ in 0..self.queues.len() {
             let chunk_class = self.cold.chunk_class;
-            self.cold.chunk_class = (chunk_class + 1) % chunk_classes;
+            self.cold.chunk_class = self.queues.next_wrapping(chunk_class);
             while let Some(handle) = self.next_unchecked(chunk_class) {
                 if visited == VISITED_MAX || items.len() == ITEMS_MAX {
                     return Some(items);
                 }
                 visited += 1;
-                self.cold.checked[usize::from(chunk_class)] = handle;
+                self.cold.checked[chunk_class] = handle;
                 let chunk = self.memory.at(handle);
                 let header = ItemHeader::read(chunk);
                 let size = header.stored_size(chunk);
@@ -141,34 +141,34 @@ impl Shard {
 
     /// Resets the position of the background walk if it is at this item. Must be called before an item is evicted:
     /// otherwise a new item in the same chunk would be mistaken for the last one that the walk visited.
-    pub(in crate::store) fn forget_visit(&mut self, chunk_class: u16, handle: ItemHandle) {
-        let checked = &mut self.cold.checked[usize::from(chunk_class)];
+    pub(in crate::store) fn forget_visit(&mut self, chunk_class: ChunkClassId, handle: ItemHandle) {
+        let checked = &mut self.cold.checked[chunk_class];
         if *checked == handle {
             *checked = ItemHandle::NONE;
         }
     }
 
     /// The queue whose items are compressed: COLD, or WARM under the eviction policies that leave COLD empty.
-    fn cold_queue(&self, chunk_class: u16) -> Queue {
-        let is_empty = self.queues[usize::from(chunk_class)].count(Queue::Cold) == 0;
+    fn cold_queue(&self, chunk_class: ChunkClassId) -> Queue {
+        let is_empty = self.queues[chunk_class].count(Queue::Cold) == 0;
         match is_empty && (self.is_s3_fifo() || self.is_volatile_ttl()) {
             true => Queue::Warm,
             false => Queue::Cold,
         }
     }
 
-    fn next_unchecked(&self, chunk_class: u16) -> Option<ItemHandle> {
-        let checked = self.cold.checked[usize::from(chunk_class)];
+    fn next_unchecked(&self, chunk_class: ChunkClassId) -> Option<ItemHandle> {
+        let checked = self.cold.checked[chunk_class];
         let queue = self.cold_queue(chunk_class);
         let next = match self.is_in_queue(checked, chunk_class, queue) {
             true => ItemHeader::read(self.memory.at(checked)).prev,
-            false => self.queues[usize::from(chunk_class)].tail(queue),
+            false => self.queues[chunk_class].tail(queue),
         };
         (!next.is_none()).then_some(next)
     }
 
     /// Whether `handle` is an item in this queue. Accepts a stale handle whose chunk or page has been reused.
-    fn is_in_queue(&self, handle: ItemHandle, chunk_class: u16, queue: Queue) -> bool {
+    fn is_in_queue(&self, handle: ItemHandle, chunk_class: ChunkClassId, queue: Queue) -> bool {
         !handle.is_none()
             && self.slabs.is_chunk(&self.memory, handle, chunk_class)
             && item::kind_of(self.memory.chunk_header(handle)) == ChunkKind::Linked
@@ -182,7 +182,7 @@ impl Shard {
         now: Now,
     ) {
         for item in items {
-            let chunk_class = usize::from(item.chunk_class);
+            let chunk_class = item.chunk_class;
             if !self.dictionaries.has(dictionary)
                 || !self.is_in_queue(
                     item.handle,
@@ -229,7 +229,7 @@ impl Shard {
             Ok(Rewritten::Moved(handle)) => handle,
             Ok(Rewritten::Evicted) | Err(_) => return None,
         };
-        let chunk_class = usize::from(Slabs::chunk_class_of(&self.memory, handle));
+        let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
         let next = ItemHeader::read(self.memory.at(handle)).next;
         if next == self.cold.checked[chunk_class] {
             // Compression moved the item to the queue of a smaller chunk class. The item needs no second visit, so if

@@ -407,7 +407,9 @@ impl Store {
                 items: 0,
             });
             // Restart the background walk: items that did not shrink with the old dictionary may with this one.
-            shard.cold.checked.fill(ItemHandle::NONE);
+            for checked in shard.cold.checked.iter_mut() {
+                *checked = ItemHandle::NONE;
+            }
         }
     }
 
@@ -550,7 +552,7 @@ impl Shard {
             );
             self.count_compressed(old.handle, LinkChange::Linked);
             // `overwrite` has counted the compressed sizes, but clients must see the uncompressed ones.
-            let stats = &mut self.stats[usize::from(chunk_class)];
+            let stats = &mut self.stats[chunk_class];
             stats.mem_requested = stats.mem_requested + self.dictionaries.saves - saves_before;
             return Ok(old.handle);
         }

@@ -29,6 +29,8 @@ use super::training::DictionaryTrainer;
 use crate::limits::COMPRESSED_VALUE_SIZE_MAX;
 use crate::store::api::DumpCursor;
 use crate::store::memory::arena::ItemHandle;
+use crate::store::memory::classes::Classes;
+use crate::store::memory::ids::{ByChunkClass, ChunkClassId};
 use crate::store::shard::LinkChange;
 
 /// Value sizes that are eligible for compression. Smaller values shrink too little.
@@ -256,17 +258,17 @@ pub(in crate::store) struct ColdProgress {
 #[derive(Debug)]
 pub(in crate::store) struct ColdWalk {
     /// The next chunk class to visit.
-    pub(in crate::store) chunk_class: u16,
+    pub(in crate::store) chunk_class: ChunkClassId,
     /// Per chunk class, the last item visited. All items from there to the tail have been visited too. The handle may
     /// be stale, because the item can leave its queue.
-    pub(in crate::store) checked: Vec<ItemHandle>,
+    pub(in crate::store) checked: ByChunkClass<ItemHandle>,
 }
 
 impl ColdWalk {
-    pub(in crate::store) fn new(chunk_classes: usize) -> Self {
+    pub(in crate::store) fn new(classes: &Classes) -> Self {
         Self {
-            chunk_class: 0,
-            checked: vec![ItemHandle::NONE; chunk_classes],
+            chunk_class: ChunkClassId::FIRST,
+            checked: classes.chunk_classes().with_each(ItemHandle::NONE),
         }
     }
 }

@@ -257,7 +257,7 @@ fn a_page_can_get_another_use_between_two_steps() {
         let arena = shard.memory.arena();
         // Pretend that the walk stopped at the following chunk, which still holds bytes of a flushed value.
         let next = arena.handle_at(arena.page_of(item), arena.offset_of(item) + chunk_size);
-        shard.cold.checked[usize::from(chunk_class)] = next;
+        shard.cold.checked[chunk_class] = next;
     }
     store.compress_step(&mut store.compression.cold.lock(), later(1));
 }

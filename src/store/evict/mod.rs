@@ -16,6 +16,7 @@ use super::api::{HashedKey, StoreEvent};
 use super::config::LruPolicy;
 use super::item::{self, Flag, ItemHeader, Mark, Queue};
 use super::memory::arena::ItemHandle;
+use super::memory::ids::{ChunkClassId, PageId};
 use super::memory::slab::Slabs;
 use super::shard::Evict;
 use super::shard::{AllocError, DrainPurpose, DrainStep, SearchBackoff, Shard};
@@ -98,7 +99,7 @@ impl Shard {
     /// [`Evict::No`], uses only a chunk or page that is already free.
     pub(super) fn allocate(
         &mut self,
-        chunk_class: u16,
+        chunk_class: ChunkClassId,
         evict: Evict,
         now: Now,
     ) -> Result<ItemHandle, AllocError> {
@@ -137,7 +138,7 @@ impl Shard {
     }
 
     /// Takes a free page, if one is available without evicting or moving anything.
-    pub(super) fn ready_page(&mut self) -> Option<u32> {
+    pub(super) fn ready_page(&mut self) -> Option<PageId> {
         let held = self.held_page.take();
         let page = held.or_else(|| self.common.pool.take(&mut self.memory));
         if page.is_some()
@@ -151,7 +152,7 @@ impl Shard {
 
     /// Frees a chunk of a chunk class, or adds a page to it. If a page is being drained, each call advances the drain
     /// by one step. Until the page is free, the chunk class evicts its own items.
-    fn reclaim(&mut self, chunk_class: u16, attempt: usize, now: Now) -> Reclaimed {
+    fn reclaim(&mut self, chunk_class: ChunkClassId, attempt: usize, now: Now) -> Reclaimed {
         // Use spare pages of other chunk classes before evicting.
         if !self.is_draining()
             && !self.begin_spare(Some(chunk_class))
@@ -175,7 +176,7 @@ impl Shard {
             return Reclaimed::Later;
         }
         if attempt == 0 {
-            self.stats[usize::from(chunk_class)].direct_reclaims += 1;
+            self.stats[chunk_class].direct_reclaims += 1;
         }
         if self.evict_one(chunk_class, now) {
             return Reclaimed::Made;
@@ -191,8 +192,8 @@ impl Shard {
     }
 
     /// Seconds since the last access of the next item to evict.
-    pub(super) fn tail_idle_s(&self, chunk_class: u16, now: Now) -> Option<u32> {
-        let queues = &self.queues[usize::from(chunk_class)];
+    pub(super) fn tail_idle_s(&self, chunk_class: ChunkClassId, now: Now) -> Option<u32> {
+        let queues = &self.queues[chunk_class];
         [Queue::Cold, Queue::Hot, Queue::Warm]
             .into_iter()
             .map(|queue| queues.tail(queue))
@@ -200,8 +201,8 @@ impl Shard {
             .map(|tail| ItemHeader::read(self.memory.at(tail)).idle_s(now.uptime_s))
     }
 
-    fn age(&self, chunk_class: u16, now: Now) -> Age {
-        let queues = &self.queues[usize::from(chunk_class)];
+    fn age(&self, chunk_class: ChunkClassId, now: Now) -> Age {
+        let queues = &self.queues[chunk_class];
         let order = if self.is_s3_fifo() {
             [Queue::Cold, Queue::Warm, Queue::Hot]
         } else {
@@ -241,7 +242,7 @@ impl Shard {
     }
 
     /// An age multiplied by the weight of its chunk class. The class with the highest result gives up a page.
-    fn weigh(&self, chunk_class: u16, age: u64) -> f64 {
+    fn weigh(&self, chunk_class: ChunkClassId, age: u64) -> f64 {
         #[expect(clippy::cast_precision_loss, reason = "only ratios count")]
         let age = age as f64;
         let pages = || self.slab_class_pages(chunk_class);
@@ -250,7 +251,7 @@ impl Shard {
 
     /// Whether `chunk_class` should take a page from `victim`, because the eviction candidates of `victim` are much
     /// older.
-    fn is_staler(&self, victim: (u16, Age), chunk_class: (u16, Age)) -> bool {
+    fn is_staler(&self, victim: (ChunkClassId, Age), chunk_class: (ChunkClassId, Age)) -> bool {
         let ((victim, old), (chunk_class, young)) = (victim, chunk_class);
         if old.idle_s >= STEAL_AGE_MIN_S {
             let limit = self.weigh(victim, old.idle_s.into()) * self.balance.ratio;
@@ -268,7 +269,7 @@ impl Shard {
     }
 
     /// The number of pages in the whole slab class that this chunk class belongs to.
-    fn slab_class_pages(&self, chunk_class: u16) -> u64 {
+    fn slab_class_pages(&self, chunk_class: ChunkClassId) -> u64 {
         let classes = &self.common.classes;
         classes
             .chunk_classes_of(classes.chunk_class(chunk_class).class)
@@ -278,8 +279,8 @@ impl Shard {
 
     /// Whether the chunk class is still backing off after it found no class with older items to take a page from. The
     /// backoff ends early if a burst of writes has evicted the class's own old items.
-    fn is_search_backing_off(&self, chunk_class: u16, now: Now) -> bool {
-        let pause = self.search_backoffs[usize::from(chunk_class)];
+    fn is_search_backing_off(&self, chunk_class: ChunkClassId, now: Now) -> bool {
+        let pause = self.search_backoffs[chunk_class];
         let is_young = |idle_s| is_recent(idle_s, pause.idle_s);
         // Check the tail item before calling `age`, which examines several items. The tail usually decides the result.
         self.serial < pause.until_serial
@@ -288,7 +289,7 @@ impl Shard {
     }
 
     /// Finds a chunk class whose items are so much older that it should give a page to this one.
-    fn staler_chunk_class(&mut self, chunk_class: u16, now: Now) -> Option<u16> {
+    fn staler_chunk_class(&mut self, chunk_class: ChunkClassId, now: Now) -> Option<ChunkClassId> {
         if !self.balance.is_automatic() || self.is_search_backing_off(chunk_class, now) {
             return None;
         }
@@ -299,9 +300,9 @@ impl Shard {
             .protected_pages()
             .min(self.slab_class_pages(chunk_class));
         let keeps_permanent = self.is_volatile_ttl()
-            && (self.queues[usize::from(chunk_class)].count(Queue::Cold) > 0
+            && (self.queues[chunk_class].count(Queue::Cold) > 0
                 || self.can_wait_for_volatile(chunk_class));
-        let has_pages = |other: &u16| {
+        let has_pages = |other: &ChunkClassId| {
             *other != chunk_class
                 && self.slabs.chunk_class(*other).pages >= 2
                 && !(wants_values && self.has_references(*other))
@@ -310,7 +311,8 @@ impl Shard {
         };
         let own_age = self.age(chunk_class, now);
         let with_age = |id| (id, self.age(id, now));
-        let is_staler = |other: &(u16, Age)| self.is_staler(*other, (chunk_class, own_age));
+        let is_staler =
+            |other: &(ChunkClassId, Age)| self.is_staler(*other, (chunk_class, own_age));
         // Reuse the result of the last search until that class has run out of old items.
         let mut stalest = self.stalest_chunk_class;
         let last = stalest
@@ -331,7 +333,7 @@ impl Shard {
         }
         self.stalest_chunk_class = stalest;
         if victim.is_none() {
-            self.search_backoffs[usize::from(chunk_class)] = SearchBackoff {
+            self.search_backoffs[chunk_class] = SearchBackoff {
                 until_serial: self.serial + SEARCH_INTERVAL * compared,
                 idle_s: own_age.idle_s,
             };
@@ -340,7 +342,11 @@ impl Shard {
     }
 
     /// Sorts chunk classes by the weighted age of their next victims, the oldest first.
-    fn rank_by_age(&self, chunk_classes: impl Iterator<Item = u16>, now: Now) -> Vec<u16> {
+    fn rank_by_age(
+        &self,
+        chunk_classes: impl Iterator<Item = ChunkClassId>,
+        now: Now,
+    ) -> Vec<ChunkClassId> {
         let score = |id| {
             let age = self.age(id, now);
             let idle_s = if age.idle_s < STEAL_AGE_MIN_S {
@@ -360,14 +366,18 @@ impl Shard {
     }
 
     /// The first of the candidates that can give up a page without evicting recent items.
-    pub(super) fn first_with_old_page(&self, candidates: &[u16], now: Now) -> Option<u16> {
+    pub(super) fn first_with_old_page(
+        &self,
+        candidates: &[ChunkClassId],
+        now: Now,
+    ) -> Option<ChunkClassId> {
         let mut tried = candidates.iter().copied().take(OLD_PAGE_CLASSES_MAX);
         tried.find(|id| self.has_page_of_old_items(*id, now))
     }
 
     /// Whether this chunk class can give up a page by evicting only items that are roughly as old as its oldest.
     /// Checking the tail is not enough: a small class may consist of a few very old items and a burst of new ones.
-    fn has_page_of_old_items(&self, chunk_class: u16, now: Now) -> bool {
+    fn has_page_of_old_items(&self, chunk_class: ChunkClassId, now: Now) -> bool {
         let oldest_s = self.tail_idle_s(chunk_class, now).unwrap_or(0);
         if oldest_s < STEAL_AGE_MIN_S {
             return true;
@@ -375,7 +385,7 @@ impl Shard {
         let chunk_size = self.common.classes.chunk_class(chunk_class).chunk_size as u64;
         let capacity = u64::from(self.slabs.chunk_class(chunk_class).capacity);
         let mut missing = capacity.saturating_sub(self.slabs.free_chunks(chunk_class));
-        let queues = &self.queues[usize::from(chunk_class)];
+        let queues = &self.queues[chunk_class];
         let towards_head = |handle: &ItemHandle| {
             Some(ItemHeader::read(self.memory.at(*handle)).prev).filter(|prev| !prev.is_none())
         };
@@ -403,9 +413,9 @@ impl Shard {
     }
 
     /// Frees an expired item near an LRU tail. Used when eviction is disabled (`-M`).
-    fn reclaim_expired(&mut self, chunk_class: u16, now: Now) -> bool {
+    fn reclaim_expired(&mut self, chunk_class: ChunkClassId, now: Now) -> bool {
         for queue in Queue::ALL {
-            let mut handle = self.queues[usize::from(chunk_class)].tail(queue);
+            let mut handle = self.queues[chunk_class].tail(queue);
             for _ in 0..TAIL_ITEMS_MAX {
                 if handle.is_none() {
                     break;
@@ -431,7 +441,7 @@ impl Shard {
 
     /// Evicts one item of a chunk class according to the policy. Recently hit items at the tail move to another queue
     /// instead.
-    pub(super) fn evict_one(&mut self, chunk_class: u16, now: Now) -> bool {
+    pub(super) fn evict_one(&mut self, chunk_class: ChunkClassId, now: Now) -> bool {
         match self.lru.policy {
             LruPolicy::Segmented | LruPolicy::NoEviction => self.evict_segmented(chunk_class, now),
             LruPolicy::S3Fifo if !self.lru.segmented => self.evict_segmented(chunk_class, now),
@@ -443,10 +453,10 @@ impl Shard {
     /// S3-FIFO: evicts from HOT if it exceeds its share and its tail was not hit, otherwise from
     /// WARM, where a hit gives an item another round. COLD has items only after a change of the
     /// policy.
-    fn evict_s3fifo(&mut self, chunk_class: u16, now: Now) -> bool {
+    fn evict_s3fifo(&mut self, chunk_class: ChunkClassId, now: Now) -> bool {
         // This terminates because an active item at a tail is moved away and loses its active flag.
         for _ in 0..4 * TAIL_ITEMS_MAX {
-            let queues = &self.queues[usize::from(chunk_class)];
+            let queues = &self.queues[chunk_class];
             let hot = u64::from(queues.count(Queue::Hot)) * 100;
             let part = u64::from(queues.total()) * u64::from(self.lru.hot_percent / 2);
             let queue = if queues.count(Queue::Cold) > 0 {
@@ -483,7 +493,7 @@ impl Shard {
     /// Evicts an item with a TTL. If this chunk class has none, it prefers to wait for a page of such items from
     /// another class. Evicting an item without a TTL is the last resort. HOT and TEMP are searched too, because they
     /// still hold items shortly after a policy change.
-    fn evict_volatile_ttl(&mut self, chunk_class: u16, now: Now) -> bool {
+    fn evict_volatile_ttl(&mut self, chunk_class: ChunkClassId, now: Now) -> bool {
         [Queue::Cold, Queue::Temp, Queue::Hot]
             .into_iter()
             .any(|queue| self.evict_soonest(chunk_class, queue, now))
@@ -493,9 +503,9 @@ impl Shard {
 
     /// Samples items at the tail of a queue and evicts the one that expires first. The other sampled items move to the
     /// head, so that the next call samples different ones. Returns false if no sampled item has a TTL.
-    fn evict_soonest(&mut self, chunk_class: u16, queue: Queue, now: Now) -> bool {
+    fn evict_soonest(&mut self, chunk_class: ChunkClassId, queue: Queue, now: Now) -> bool {
         let mut soonest: Option<(u32, ItemHandle)> = None;
-        let mut next = self.queues[usize::from(chunk_class)].tail(queue);
+        let mut next = self.queues[chunk_class].tail(queue);
         // Pinned items cannot be evicted, so extend the sample by their number.
         for _ in 0..VOLATILE_ITEMS_MAX + self.pins.len() {
             if next.is_none() {
@@ -522,15 +532,15 @@ impl Shard {
     }
 
     /// Whether a page can be taken from this chunk class without evicting permanent items.
-    pub(super) fn has_volatile_page(&self, chunk_class: u16) -> bool {
+    pub(super) fn has_volatile_page(&self, chunk_class: ChunkClassId) -> bool {
         let pages = self.slabs.chunk_class(chunk_class);
-        let volatile = self.queues[usize::from(chunk_class)].count(Queue::Cold);
+        let volatile = self.queues[chunk_class].count(Queue::Cold);
         self.is_volatile_ttl() && pages.pages >= 2 && volatile >= pages.capacity
     }
 
     /// Under `volatile-ttl`, whether this chunk class can wait for a page from another class instead of evicting an
     /// item without a TTL. False if this class is itself being drained, because its items have nowhere else to go.
-    fn can_wait_for_volatile(&self, chunk_class: u16) -> bool {
+    fn can_wait_for_volatile(&self, chunk_class: ChunkClassId) -> bool {
         match self.drain {
             Some(drain) => drain.chunk_class != chunk_class,
             None => {
@@ -543,14 +553,14 @@ impl Shard {
     }
 
     /// memcached's policy: evicts COLD's tail, unless it was hit.
-    fn evict_segmented(&mut self, chunk_class: u16, now: Now) -> bool {
+    fn evict_segmented(&mut self, chunk_class: ChunkClassId, now: Now) -> bool {
         if self.evict_from(chunk_class, Queue::Cold, now) {
             return true;
         }
         // COLD has nothing to evict: move items there.
         for queue in [Queue::Hot, Queue::Warm] {
             for _ in 0..TAIL_ITEMS_MAX {
-                let tail = self.queues[usize::from(chunk_class)].tail(queue);
+                let tail = self.queues[chunk_class].tail(queue);
                 if tail.is_none() {
                     break;
                 }
@@ -570,8 +580,8 @@ impl Shard {
     }
 
     /// Evicts from the tail of one queue. Items that were hit move to WARM instead.
-    fn evict_from(&mut self, chunk_class: u16, queue: Queue, now: Now) -> bool {
-        let mut handle = self.queues[usize::from(chunk_class)].tail(queue);
+    fn evict_from(&mut self, chunk_class: ChunkClassId, queue: Queue, now: Now) -> bool {
+        let mut handle = self.queues[chunk_class].tail(queue);
         for checked in 0..TAIL_ITEMS_MAX {
             if handle.is_none() {
                 return false;
@@ -580,7 +590,7 @@ impl Shard {
             let header = ItemHeader::read(chunk);
             let ahead = header.prev;
             if header.has(Mark::PINNED) {
-                self.stats[usize::from(chunk_class)].lru_tail_pinned += 1;
+                self.stats[chunk_class].lru_tail_pinned += 1;
             } else if self.is_dead(&header, chunk, now) {
                 self.free_expired_at(handle, header);
                 return true;
@@ -635,7 +645,7 @@ impl Shard {
         });
     }
 
-    pub(super) fn evict(&mut self, chunk_class: u16, handle: ItemHandle, now: Now) {
+    pub(super) fn evict(&mut self, chunk_class: ChunkClassId, handle: ItemHandle, now: Now) {
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
         let expiry_s = header.expiry_s(chunk);
@@ -733,7 +743,7 @@ impl Shard {
     }
 
     /// Gets a page for the index from the pool, or by draining a page of items. Returns `None` if no page is free yet.
-    fn index_page(&mut self, now: Now) -> Option<u32> {
+    fn index_page(&mut self, now: Now) -> Option<PageId> {
         if let Some(page) = self.ready_page() {
             return Some(page);
         }

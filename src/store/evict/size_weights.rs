@@ -16,6 +16,7 @@
 
 use crate::limits::SLAB_CLASS_COUNT_MAX;
 use crate::store::memory::classes::Classes;
+use crate::store::memory::ids::{ByChunkClass, ChunkClassId};
 use crate::time::Now;
 
 /// Credit that a slab class loses when one of its items is evicted unread. The first hit of an item earns one.
@@ -79,8 +80,7 @@ pub(in crate::store) struct ShardUsage {
 #[derive(Debug)]
 pub(in crate::store) struct SizeWeights {
     bias: f64,
-    /// By chunk class.
-    chunk_weights: Vec<ChunkWeight>,
+    chunk_weights: ByChunkClass<ChunkWeight>,
     /// By slab class.
     credits: [i16; SLAB_CLASS_COUNT_MAX],
     /// The weight of an item whose size is the mean item size of the shard.
@@ -147,13 +147,13 @@ impl SizeWeights {
     /// weight loses pages sooner. `slab_class_pages` returns the page count of its slab class.
     pub(in crate::store) fn weight(
         &self,
-        chunk_class: u16,
+        chunk_class: ChunkClassId,
         slab_class_pages: impl FnOnce() -> u64,
     ) -> f64 {
         let ChunkWeight {
             by_size,
             slab_class,
-        } = self.chunk_weights[usize::from(chunk_class)];
+        } = self.chunk_weights[chunk_class];
         if !self.has_credit(slab_class) {
             by_size
         } else if by_size > self.large_weight {
@@ -166,20 +166,20 @@ impl SizeWeights {
     }
 
     #[inline]
-    pub(in crate::store) fn record_first_hit(&mut self, chunk_class: u16) {
-        self.add_credit(self.chunk_weights[usize::from(chunk_class)].slab_class, 1);
+    pub(in crate::store) fn record_first_hit(&mut self, chunk_class: ChunkClassId) {
+        self.add_credit(self.chunk_weights[chunk_class].slab_class, 1);
     }
 
     /// Records the eviction of an item that was never read, `idle_s` seconds after it was stored.
     #[inline]
     pub(in crate::store) fn record_unread_eviction(
         &mut self,
-        chunk_class: u16,
+        chunk_class: ChunkClassId,
         hash: u64,
         idle_s: u32,
         now: Now,
     ) {
-        let weight = self.chunk_weights[usize::from(chunk_class)];
+        let weight = self.chunk_weights[chunk_class];
         if weight.by_size > self.large_weight && !self.has_credit(weight.slab_class) {
             self.add_ghost(weight, hash, idle_s, now);
         }
@@ -250,9 +250,9 @@ impl SizeWeights {
 mod tests {
     use super::*;
 
-    const SMALL: u16 = 0;
-    const MEDIUM: u16 = 1;
-    const LARGE: u16 = 2;
+    const SMALL: ChunkClassId = ChunkClassId::new(0);
+    const MEDIUM: ChunkClassId = ChunkClassId::new(1);
+    const LARGE: ChunkClassId = ChunkClassId::new(2);
 
     const HASH: u64 = 0x1234_5678_9abc_def0;
 
@@ -280,7 +280,7 @@ mod tests {
         [SMALL, MEDIUM, LARGE].map(|class| weights.weight(class, || pages).round())
     }
 
-    fn exhaust_credit(weights: &mut SizeWeights, chunk_class: u16) {
+    fn exhaust_credit(weights: &mut SizeWeights, chunk_class: ChunkClassId) {
         for hash in 0..1000 {
             weights.record_unread_eviction(chunk_class, hash, 1, at(0));
         }

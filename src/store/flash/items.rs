@@ -17,6 +17,7 @@ use crate::store::api::{HashedKey, KeyHash, Pin};
 use crate::store::item;
 use crate::store::item::{ChunkKind, Flag, ItemHeader, ItemSpec, Mark, Queue, ValueForm};
 use crate::store::memory::arena::ItemHandle;
+use crate::store::memory::ids::{ChunkClassId, PageId};
 use crate::store::memory::slab::Slabs;
 use crate::store::ops::rewrite::Rewritten;
 use crate::store::shard::Evict;
@@ -313,11 +314,11 @@ impl Shard {
     ) -> Vec<(PickedItem, Pin)> {
         let short = self.common.pool.is_short() && !self.is_full_of_references();
         if let Some(pages) = self.flash_pages() {
-            pages.set_vacated_page(0);
+            pages.set_vacated_page(PageId::NONE);
             pages.set_short(short);
         }
         let (mut picked, mut size) = (Vec::new(), 0);
-        let mut chunk_classes: Vec<u16> = self
+        let mut chunk_classes: Vec<ChunkClassId> = self
             .chunk_class_ids()
             .filter(|chunk_class| {
                 let class = self.common.classes.chunk_class(*chunk_class).class;
@@ -343,7 +344,7 @@ impl Shard {
                 if full && queue != Queue::Cold && !picked.is_empty() {
                     break;
                 }
-                let mut handle = self.queues[usize::from(chunk_class)].tail(queue);
+                let mut handle = self.queues[chunk_class].tail(queue);
                 for _ in 0..TAIL_ITEMS_MAX {
                     if handle.is_none() || size >= size_max || picked.len() >= PICKED_COUNT_MAX {
                         break;
@@ -372,8 +373,8 @@ impl Shard {
     }
 
     /// Whether the oldest items of a chunk class can become references without evicting anything.
-    fn has_room_for_references(&self, chunk_class: u16) -> bool {
-        let queues = &self.queues[usize::from(chunk_class)];
+    fn has_room_for_references(&self, chunk_class: ChunkClassId) -> bool {
+        let queues = &self.queues[chunk_class];
         let tails = [Queue::Cold, Queue::Hot, Queue::Warm].map(|queue| queues.tail(queue));
         let pool = self.common.pool.state();
         let mut tails = tails.into_iter().filter(|tail| !tail.is_none());
@@ -387,8 +388,13 @@ impl Shard {
     }
 
     /// Picks all values in one memory page for flash, preferably in the page that has the oldest item.
-    fn pick_page(&mut self, chunk_class: u16, now: Now, picked: &mut Vec<(PickedItem, Pin)>) {
-        let tail = self.queues[usize::from(chunk_class)].tail(Queue::Cold);
+    fn pick_page(
+        &mut self,
+        chunk_class: ChunkClassId,
+        now: Now,
+        picked: &mut Vec<(PickedItem, Pin)>,
+    ) {
+        let tail = self.queues[chunk_class].tail(Queue::Cold);
         let mut page = match tail.is_none() {
             true => self.slabs.oldest_page(chunk_class),
             false => self.memory.arena().page_of(tail),
@@ -402,14 +408,14 @@ impl Shard {
                 return;
             }
             page = Slabs::newer_page(&self.memory, page);
-            if page == 0 {
+            if page.is_none() {
                 page = self.slabs.oldest_page(chunk_class);
             }
         }
     }
 
     /// The items that have a value in this memory page. Returns `None` if any of them cannot move to flash.
-    fn values_of(&self, page: u32, now: Now) -> Option<Vec<ItemHandle>> {
+    fn values_of(&self, page: PageId, now: Now) -> Option<Vec<ItemHandle>> {
         let mut items = Vec::new();
         for head in self.used_chunks(page).map(|chunk| self.owner_of(chunk)) {
             let chunk = self.memory.at(head);
@@ -460,8 +466,10 @@ impl Shard {
         }
         let bucket = self.flash_pages().map(|pages| pages.bucket(&place) as u8);
         if !self.evicts() && !self.reserve_losslessly(old.handle, &old.header) {
-            let page = self.flash_pages().map_or(0, FlashPages::vacated_page);
-            return Ok(page != 0
+            let page = self
+                .flash_pages()
+                .map_or(PageId::NONE, FlashPages::vacated_page);
+            return Ok(!page.is_none()
                 && self.replace_with_reference_in_place(&old, key, place, bucket, page, now));
         }
         let form = ValueForm::OnFlash(bucket);
@@ -476,7 +484,7 @@ impl Shard {
     }
 
     /// Whether this chunk class is small enough to be one that stores references to flash.
-    pub(in crate::store) fn has_references(&self, chunk_class: u16) -> bool {
+    pub(in crate::store) fn has_references(&self, chunk_class: ChunkClassId) -> bool {
         let chunk_size = self.common.classes.chunk_class(chunk_class).chunk_size;
         self.common.flash.get().is_some() && chunk_size <= REFERENCE_ITEM_SIZE_MAX
     }
@@ -505,7 +513,7 @@ impl Shard {
                 .chunk_class_ids()
                 .filter(|&chunk_class| {
                     self.slabs.chunk_class(chunk_class).pages >= 2
-                        && is_on_flash(self.queues[usize::from(chunk_class)].tail(Queue::Cold))
+                        && is_on_flash(self.queues[chunk_class].tail(Queue::Cold))
                 })
                 .max_by_key(|chunk_class| self.tail_idle_s(*chunk_class, now));
             let purpose = DrainPurpose {
@@ -524,8 +532,8 @@ impl Shard {
     /// replaced. Returns [`AllocError::PagePending`] until that page has been emptied.
     pub(in crate::store) fn reserve_chunk(
         &mut self,
-        chunk_class: u16,
-        values: u16,
+        chunk_class: ChunkClassId,
+        values: ChunkClassId,
     ) -> Result<(), AllocError> {
         if chunk_class == values || self.reserve_free_chunk(chunk_class) {
             return Ok(());
@@ -549,7 +557,7 @@ impl Shard {
     }
 
     /// Ensures that a chunk class has a free chunk, adding a free page if needed. Returns false if no page is free.
-    fn reserve_free_chunk(&mut self, chunk_class: u16) -> bool {
+    fn reserve_free_chunk(&mut self, chunk_class: ChunkClassId) -> bool {
         if self.slabs.free_chunks(chunk_class) == 0 {
             let Some(page) = self.ready_page() else {
                 return false;
@@ -575,7 +583,7 @@ impl Shard {
         key: &[u8],
         place: FlashPlace,
         bucket: Option<u8>,
-        page: u32,
+        page: PageId,
         now: Now,
     ) -> bool {
         let chunk = self.memory.at(old.handle);
@@ -599,7 +607,7 @@ impl Shard {
     }
 
     /// If a memory page contains only references, converts it to a chunk class of their size.
-    fn use_for_references(&mut self, page: u32, now: Now) {
+    fn use_for_references(&mut self, page: PageId, now: Now) {
         if self.is_draining()
             || !self
                 .used_chunks(page)

@@ -26,6 +26,7 @@ use super::api::KeyHash;
 #[expect(deprecated, reason = "released names")]
 pub use super::compat::{FlashPolicy, FlashRef, FlashUse};
 use super::memory::arena::word;
+use super::memory::ids::PageId;
 use super::shard::LinkChange;
 use crate::named_enum::named_enum;
 use crate::time::Now;
@@ -197,12 +198,12 @@ impl FlashPages {
         self.is_short() && freed_s != 0 && now.uptime_s.saturating_sub(freed_s) <= MEMORY_WAIT_MAX_S
     }
 
-    pub(super) fn vacated_page(&self) -> u32 {
-        self.vacated_page.load(Ordering::Relaxed)
+    pub(super) fn vacated_page(&self) -> PageId {
+        PageId::new(self.vacated_page.load(Ordering::Relaxed))
     }
 
-    pub(super) fn set_vacated_page(&self, page: u32) {
-        self.vacated_page.store(page, Ordering::Relaxed);
+    pub(super) fn set_vacated_page(&self, page: PageId) {
+        self.vacated_page.store(page.number(), Ordering::Relaxed);
     }
 
     pub(super) fn drops(&self) -> u64 {

@@ -49,6 +49,7 @@ use rustix::param::page_size as kernel_page_size;
 use zerocopy::FromZeros;
 
 use super::geometry::Geometry;
+use super::ids::{ChunkClassId, PageId};
 
 /// An offset in the arena, in units of the chunk alignment (the "grain", 4 bytes or more). Zero means no item.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
@@ -112,7 +113,7 @@ pub(in crate::store) struct Arena {
 #[derive(Clone, Copy, Debug)]
 struct PageEntry {
     owner: u16,
-    chunk_class: u16,
+    chunk_class: ChunkClassId,
     /// Zero until the owner has split the page.
     chunk_size: u32,
 }
@@ -121,7 +122,7 @@ impl PageEntry {
     const fn of(owner: u16) -> Self {
         Self {
             owner,
-            chunk_class: 0,
+            chunk_class: ChunkClassId::FIRST,
             chunk_size: 0,
         }
     }
@@ -131,13 +132,15 @@ impl PageEntry {
     const fn unpack(word: u64) -> Self {
         Self {
             owner: word as u16,
-            chunk_class: (word >> 16) as u16,
+            chunk_class: ChunkClassId::new((word >> 16) as u16),
             chunk_size: (word >> 32) as u32,
         }
     }
 
     const fn pack(self) -> u64 {
-        self.owner as u64 | (self.chunk_class as u64) << 16 | (self.chunk_size as u64) << 32
+        self.owner as u64
+            | (self.chunk_class.number() as u64) << 16
+            | (self.chunk_size as u64) << 32
     }
 }
 
@@ -221,8 +224,8 @@ impl Arena {
         1 << self.geometry.page_shift
     }
 
-    pub(in crate::store) fn page_of(&self, handle: ItemHandle) -> u32 {
-        handle.0 >> self.handle_shift
+    pub(in crate::store) fn page_of(&self, handle: ItemHandle) -> PageId {
+        PageId::new(handle.0 >> self.handle_shift)
     }
 
     /// The handle for an offset in a page. `offset` must be a multiple of the chunk alignment (the grain).
@@ -230,10 +233,11 @@ impl Arena {
         clippy::cast_possible_truncation,
         reason = "pages hold fewer than 2^32 bytes"
     )]
-    pub(in crate::store) fn handle_at(&self, page: u32, offset: usize) -> ItemHandle {
+    pub(in crate::store) fn handle_at(&self, page: PageId, offset: usize) -> ItemHandle {
         let grain_shift = self.geometry.grain_shift;
         ItemHandle(
-            (page << (self.geometry.page_shift - grain_shift)) + (offset as u32 >> grain_shift),
+            (page.number() << (self.geometry.page_shift - grain_shift))
+                + (offset as u32 >> grain_shift),
         )
     }
 
@@ -249,7 +253,7 @@ impl Arena {
     /// index page.
     #[inline]
     pub(in crate::store) fn line(&self, line: u32) -> &[AtomicU32; LINE_WORDS] {
-        let page = line >> (self.geometry.page_shift - 6);
+        let page = PageId::new(line >> (self.geometry.page_shift - 6));
         let owner = self.entry(page, Ordering::Acquire).owner;
         assert!(owner & OWNER_INDEX != 0, "line {line} is in no index page");
         let start = self
@@ -281,8 +285,8 @@ impl Arena {
 
     /// Prefetches 64 bytes at an offset in a page.
     #[inline]
-    pub(in crate::store) fn prefetch_in_page(&self, page: u32, offset: usize) {
-        self.prefetch_address(((page as usize) << self.geometry.page_shift) + offset);
+    pub(in crate::store) fn prefetch_in_page(&self, page: PageId, offset: usize) {
+        self.prefetch_address((page.index() << self.geometry.page_shift) + offset);
     }
 
     #[inline]
@@ -301,7 +305,7 @@ impl Arena {
     }
 
     /// Returns the memory of a page to the system, if the geometry allows it. Panics if the page is not in the pool.
-    pub(in crate::store) fn discard(&self, page: u32) {
+    pub(in crate::store) fn discard(&self, page: PageId) {
         // Keep the memory if our pages are smaller than kernel pages. The kernel would round the range up, and so also
         // discard neighbouring pages that are in use.
         if !self.geometry.can_discard() {
@@ -313,7 +317,7 @@ impl Arena {
             // huge pages, which allocates the discarded memory again.
             let _ = self.memory.advise(Advice::NoHugePage);
         }
-        let start = (page as usize) << self.geometry.page_shift;
+        let start = page.index() << self.geometry.page_shift;
         let advice = match self.file {
             None => UncheckedAdvice::DontNeed,
             Some(_) => UncheckedAdvice::Remove,
@@ -345,13 +349,13 @@ impl Arena {
 
     /// Commits a page, or allocates disk space for it, before it is written. A write to a page that has no backing
     /// space would crash the process. Returns false if the page must not be used.
-    pub(in crate::store) fn claim(&self, page: u32) -> bool {
+    pub(in crate::store) fn claim(&self, page: PageId) -> bool {
         let Some(file) = &self.file else {
-            return self.commit(page + 1).is_ok();
+            return self.commit(page.number() + 1).is_ok();
         };
         // The kernel writes whole kernel pages.
         let size = self.page_size().max(kernel_page_size()) as u64;
-        let start = (u64::from(page) << self.geometry.page_shift) / size * size;
+        let start = (u64::from(page.number()) << self.geometry.page_shift) / size * size;
         match fallocate(file, FallocateFlags::empty(), start, size) {
             // If the file system cannot preallocate, accept the risk, as memcached does.
             Ok(()) | Err(Errno::OPNOTSUPP) => true,
@@ -360,8 +364,8 @@ impl Arena {
     }
 
     /// Prefaults a page, so that a worker does not take the page fault later.
-    pub(in crate::store) fn populate(&self, page: u32) {
-        let start = (page as usize) << self.geometry.page_shift;
+    pub(in crate::store) fn populate(&self, page: PageId) {
+        let start = page.index() << self.geometry.page_shift;
         // Prefaulting does not change the page's content. Errors are ignored: an older kernel rejects this advice, and
         // then allocates the page on first use.
         let _ = self
@@ -370,13 +374,13 @@ impl Arena {
     }
 
     #[inline]
-    fn entry(&self, page: u32, order: Ordering) -> PageEntry {
-        PageEntry::unpack(self.pages[page as usize].load(order))
+    fn entry(&self, page: PageId, order: Ordering) -> PageEntry {
+        PageEntry::unpack(self.pages[page.index()].load(order))
     }
 
-    fn change_owner(&self, page: u32, from: u16, to: u16) {
+    fn change_owner(&self, page: PageId, from: u16, to: u16) {
         let entry = self.entry(page, Ordering::Relaxed);
-        let changed = self.pages[page as usize].compare_exchange(
+        let changed = self.pages[page.index()].compare_exchange(
             entry.pack(),
             PageEntry::of(to).pack(),
             Ordering::AcqRel,
@@ -492,21 +496,24 @@ impl ShardMemory {
 
     /// The bytes before the first chunk of a page.
     #[inline]
-    pub(in crate::store) fn page_header(&self, page: u32) -> &[u8; PAGE_HEADER_SIZE] {
+    pub(in crate::store) fn page_header(&self, page: PageId) -> &[u8; PAGE_HEADER_SIZE] {
         let start = self.page_start(page).cast::<[u8; PAGE_HEADER_SIZE]>();
         // SAFETY: as in `at`. No chunk begins in these bytes.
         unsafe { &*start }
     }
 
     #[inline]
-    pub(in crate::store) fn page_header_mut(&mut self, page: u32) -> &mut [u8; PAGE_HEADER_SIZE] {
+    pub(in crate::store) fn page_header_mut(
+        &mut self,
+        page: PageId,
+    ) -> &mut [u8; PAGE_HEADER_SIZE] {
         let start = self.page_start(page).cast::<[u8; PAGE_HEADER_SIZE]>();
         // SAFETY: as in `page_header`, and `self` is borrowed mutably for the lifetime of the result.
         unsafe { &mut *start }
     }
 
     /// A whole page. No part of it may be lent for writing.
-    pub(in crate::store) fn page(&self, page: u32) -> &[u8] {
+    pub(in crate::store) fn page(&self, page: PageId) -> &[u8] {
         let start = self.page_start(page);
         // SAFETY: as in `at`.
         unsafe { std::slice::from_raw_parts(start, self.arena.page_size()) }
@@ -544,47 +551,52 @@ impl ShardMemory {
     }
 
     #[inline]
-    fn page_start(&self, page: u32) -> *mut u8 {
+    fn page_start(&self, page: PageId) -> *mut u8 {
         assert!(self.owns(page), "page {page} is not ours");
-        let address = (page as usize) << self.arena.geometry.page_shift;
+        let address = page.index() << self.arena.geometry.page_shift;
         self.arena.memory.as_mut_ptr().wrapping_add(address)
     }
 
     #[inline]
-    pub(in crate::store) fn chunk_class(&self, page: u32) -> u16 {
+    pub(in crate::store) fn chunk_class(&self, page: PageId) -> ChunkClassId {
         self.arena.entry(page, Ordering::Relaxed).chunk_class
     }
 
     /// Sets the size of the chunks that [`Self::at`] returns.
-    pub(in crate::store) fn split_page(&mut self, page: u32, chunk_class: u16, chunk_size: usize) {
+    pub(in crate::store) fn split_page(
+        &mut self,
+        page: PageId,
+        chunk_class: ChunkClassId,
+        chunk_size: usize,
+    ) {
         assert!(self.owns(page), "page {page} is not ours");
         let entry = PageEntry {
             owner: self.id,
             chunk_class,
             chunk_size: u32::try_from(chunk_size).unwrap_or(0),
         };
-        self.arena.pages[page as usize].store(entry.pack(), Ordering::Relaxed);
+        self.arena.pages[page.index()].store(entry.pack(), Ordering::Relaxed);
     }
 
     #[inline]
-    pub(in crate::store) fn owns(&self, page: u32) -> bool {
+    pub(in crate::store) fn owns(&self, page: PageId) -> bool {
         self.arena.entry(page, Ordering::Relaxed).owner == self.id
     }
 
     /// Makes this shard the owner of a free page. Called by the pool, under its lock.
-    pub(in crate::store) fn take(&mut self, page: u32) {
-        let committed = self.arena.commit(page + 1);
+    pub(in crate::store) fn take(&mut self, page: PageId) {
+        let committed = self.arena.commit(page.number() + 1);
         committed.expect("the pool claims a page before it lends it");
         self.arena.change_owner(page, OWNER_POOL, self.id);
     }
 
     /// Hands the ownership of a page back to the pool. Called by the pool, under its lock.
-    pub(in crate::store) fn give(&mut self, page: u32) {
+    pub(in crate::store) fn give(&mut self, page: PageId) {
         self.arena.change_owner(page, self.id, OWNER_POOL);
     }
 
     /// Turns a page into an index page, permanently. Its lines keep their old content.
-    pub(in crate::store) fn make_index(&mut self, page: u32) {
+    pub(in crate::store) fn make_index(&mut self, page: PageId) {
         self.arena
             .change_owner(page, self.id, self.id | OWNER_INDEX);
     }
@@ -617,12 +629,15 @@ mod tests {
     fn a_shard_reads_its_own_pages_and_no_others() {
         let arena = arena();
         let mut shard_memories = shard_memories(&arena, 2);
-        shard_memories[0].take(3);
-        shard_memories[0].split_page(3, 9, 96);
-        let handle = arena.handle_at(3, 128);
+        shard_memories[0].take(PageId::new(3));
+        shard_memories[0].split_page(PageId::new(3), ChunkClassId::new(9), 96);
+        let handle = arena.handle_at(PageId::new(3), 128);
         shard_memories[0].at_mut(handle)[..3].copy_from_slice(b"abc");
         assert_eq!(&shard_memories[0].at(handle)[..3], b"abc");
-        assert_eq!(shard_memories[0].chunk_class(3), 9);
+        assert_eq!(
+            shard_memories[0].chunk_class(PageId::new(3)),
+            ChunkClassId::new(9)
+        );
         let other = shard_memories.pop().unwrap();
         let stolen =
             std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| other.at(handle).len()));
@@ -633,27 +648,35 @@ mod tests {
     fn an_access_ends_with_its_chunk_and_its_page() {
         let arena = arena();
         let mut memory = shard_memories(&arena, 1).pop().unwrap();
-        memory.take(3);
-        assert_eq!(memory.at(arena.handle_at(3, 64)).len(), 0);
-        memory.split_page(3, 0, 96);
-        assert_eq!(memory.at(arena.handle_at(3, 64)).len(), 96);
-        assert_eq!(memory.at_mut(arena.handle_at(3, (1 << 16) - 40)).len(), 40);
+        memory.take(PageId::new(3));
+        assert_eq!(memory.at(arena.handle_at(PageId::new(3), 64)).len(), 0);
+        memory.split_page(PageId::new(3), ChunkClassId::new(0), 96);
+        assert_eq!(memory.at(arena.handle_at(PageId::new(3), 64)).len(), 96);
+        assert_eq!(
+            memory
+                .at_mut(arena.handle_at(PageId::new(3), (1 << 16) - 40))
+                .len(),
+            40
+        );
     }
 
     #[test]
     fn lent_bytes_are_used_while_the_shard_uses_the_rest_of_the_page() {
         let arena = arena();
         let mut memory = shard_memories(&arena, 1).pop().unwrap();
-        memory.take(3);
-        memory.split_page(3, 0, 96);
-        let (sent, received) = (arena.handle_at(3, 64), arena.handle_at(3, 160));
+        memory.take(PageId::new(3));
+        memory.split_page(PageId::new(3), ChunkClassId::new(0), 96);
+        let (sent, received) = (
+            arena.handle_at(PageId::new(3), 64),
+            arena.handle_at(PageId::new(3), 160),
+        );
         memory.at_mut(sent)[16..].fill(1);
         let source = memory.lend(sent, 16..96);
         let target = memory.lend_mut(received, 16..96);
         std::thread::scope(|scope| {
             scope.spawn(|| target.copy_from_slice(source));
-            memory.at_mut(arena.handle_at(3, 256)).fill(2);
-            memory.page_header_mut(3).fill(3);
+            memory.at_mut(arena.handle_at(PageId::new(3), 256)).fill(2);
+            memory.page_header_mut(PageId::new(3)).fill(3);
             assert_eq!(memory.chunk_header(received), &[0; 16]);
         });
         assert_eq!(&memory.at(received)[16..], [1; 80]);
@@ -667,12 +690,12 @@ mod tests {
     fn a_page_given_back_and_discarded_reads_as_zero() {
         let arena = arena();
         let mut memory = shard_memories(&arena, 1).pop().unwrap();
-        memory.take(1);
-        memory.page_header_mut(1).fill(7);
-        memory.give(1);
-        arena.discard(1);
-        memory.take(1);
-        assert!(memory.page(1).iter().all(|byte| *byte == 0));
+        memory.take(PageId::new(1));
+        memory.page_header_mut(PageId::new(1)).fill(7);
+        memory.give(PageId::new(1));
+        arena.discard(PageId::new(1));
+        memory.take(PageId::new(1));
+        assert!(memory.page(PageId::new(1)).iter().all(|byte| *byte == 0));
     }
 
     /// The pages of a memory file can be smaller than a kernel page. Discarding one must not erase the others in the
@@ -690,12 +713,12 @@ mod tests {
         ] {
             let arena = Arc::new(arena.unwrap());
             let mut memory = shard_memories(&arena, 1).pop().unwrap();
-            for page in [1, 3] {
+            for page in [1, 3].map(PageId::new) {
                 memory.take(page);
                 memory.page_header_mut(page).fill(7);
             }
-            arena.discard(2);
-            for page in [1, 3] {
+            arena.discard(PageId::new(2));
+            for page in [1, 3].map(PageId::new) {
                 assert_eq!(memory.page_header(page), &[7; PAGE_HEADER_SIZE]);
             }
         }
@@ -708,32 +731,32 @@ mod tests {
         let map = || Arc::new(Arena::on_file(file.try_clone().unwrap(), geometry, false).unwrap());
         let arena = map();
         let mut memory = shard_memories(&arena, 1).pop().unwrap();
-        for page in [1, 2] {
+        for page in [1, 2].map(PageId::new) {
             assert!(arena.claim(page));
             memory.take(page);
             memory.page_header_mut(page).fill(7);
         }
-        memory.give(2);
-        arena.discard(2);
+        memory.give(PageId::new(2));
+        arena.discard(PageId::new(2));
         drop((memory, arena));
         let arena = map();
         let mut memory = shard_memories(&arena, 1).pop().unwrap();
-        memory.take(1);
-        memory.take(2);
-        assert_eq!(memory.page_header(1), &[7; PAGE_HEADER_SIZE]);
-        assert!(memory.page(2).iter().all(|byte| *byte == 0));
+        memory.take(PageId::new(1));
+        memory.take(PageId::new(2));
+        assert_eq!(memory.page_header(PageId::new(1)), &[7; PAGE_HEADER_SIZE]);
+        assert!(memory.page(PageId::new(2)).iter().all(|byte| *byte == 0));
     }
 
     #[test]
     fn index_pages_are_accessible_only_as_atomics() {
         let arena = arena();
         let mut memory = shard_memories(&arena, 1).pop().unwrap();
-        memory.take(2);
-        memory.make_index(2);
+        memory.take(PageId::new(2));
+        memory.make_index(PageId::new(2));
         let line = arena.lines_per_page() * 2 + 5;
         arena.line(line)[7].store(9, Ordering::Relaxed);
         assert_eq!(arena.line(line)[7].load(Ordering::Relaxed), 9);
-        let handle = arena.handle_at(2, 0);
+        let handle = arena.handle_at(PageId::new(2), 0);
         let bytes =
             std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| memory.at(handle).len()));
         assert!(bytes.is_err());
@@ -742,8 +765,8 @@ mod tests {
     #[test]
     fn handles_and_offsets_convert_both_ways() {
         let arena = arena();
-        let handle = arena.handle_at(5, 4096);
-        assert_eq!(arena.page_of(handle), 5);
+        let handle = arena.handle_at(PageId::new(5), 4096);
+        assert_eq!(arena.page_of(handle), PageId::new(5));
         assert_eq!(arena.offset_of(handle), 4096);
     }
 }

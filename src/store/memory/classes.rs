@@ -10,6 +10,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::arena::PAGE_HEADER_SIZE;
+use super::ids::{ByChunkClass, ChunkClassId, ChunkClassIds};
 use crate::limits::SLAB_CLASS_COUNT_MAX;
 use crate::store::config::StoreConfig;
 use crate::store::item;
@@ -80,8 +81,8 @@ pub(in crate::store) struct ChunkClass {
 /// The chunk classes of one slab class.
 #[derive(Clone, Copy, Debug, Default)]
 struct Range {
-    first: u16,
-    end: u16,
+    first: ChunkClassId,
+    end: ChunkClassId,
     /// Items up to this many bytes use the first chunk class.
     smallest: usize,
     /// Start and length of this slab class's entries in [`Classes::fitting`], which cover the items above `smallest`.
@@ -93,12 +94,12 @@ struct Range {
 pub(in crate::store) struct Classes {
     /// Largest logical size of each slab class; index 0 is unused.
     wire_sizes: Vec<u32>,
-    chunk_classes: Vec<ChunkClass>,
+    chunk_classes: ByChunkClass<ChunkClass>,
     /// By slab class; index 0 is unused.
     ranges: Vec<Range>,
     /// Lookup table from item size to chunk class. Each slab class has a section, with one entry per step of the chunk
     /// alignment.
-    fitting: Vec<u16>,
+    fitting: Vec<ChunkClassId>,
     /// The slab class of each logical size up to 8 KiB, in steps of 8 bytes.
     small: Vec<u8>,
     grain_shift: u32,
@@ -163,7 +164,7 @@ impl Classes {
         let mut chunk_classes = Vec::new();
         let mut fitting = Vec::new();
         let mut ranges = vec![Range::default()];
-        let bound = |index: usize| u16::try_from(index).unwrap_or(u16::MAX);
+        let bound = |index: usize| ChunkClassId::new(u16::try_from(index).unwrap_or(u16::MAX));
         for class in 1..wire_sizes.len() {
             let first = chunk_classes.len();
             let largest = wire_sizes[class] as usize - saved + OPTIONAL_SIZE_MAX;
@@ -228,7 +229,7 @@ impl Classes {
             cas: config.cas,
             item_size_max: config.item_size_max,
             wire_sizes,
-            chunk_classes,
+            chunk_classes: chunk_classes.into_iter().collect(),
             ranges,
             fitting,
             grain_shift: grain.trailing_zeros(),
@@ -287,7 +288,7 @@ impl Classes {
 
     /// `None` if the item is too large for this store.
     #[inline(always)]
-    pub(in crate::store) fn chunk_class_for(&self, spec: &ItemSpec) -> Option<u16> {
+    pub(in crate::store) fn chunk_class_for(&self, spec: &ItemSpec) -> Option<ChunkClassId> {
         let logical_size = spec.logical_size(self.cas);
         if logical_size > u64::from(self.item_size_max) {
             return None;
@@ -302,7 +303,7 @@ impl Classes {
             return Some(self.fitting[range.fitting_at + step]);
         }
         // Anything larger is chunked, and goes to the last chunk class of its slab class.
-        Some(range.end - 1)
+        Some(range.end.previous())
     }
 
     /// Whether an item fits in one chunk, even if a later request adds optional fields. Compressed items require this.
@@ -320,7 +321,7 @@ impl Classes {
     pub(in crate::store) fn fingerprint(&self) -> u32 {
         let mut numbers = vec![PAGE_HEADER_SIZE, usize::from(self.cas)];
         numbers.extend(self.wire_sizes.iter().map(|size| *size as usize));
-        for chunk_class in &self.chunk_classes {
+        for chunk_class in self.chunk_classes.iter() {
             let ChunkClass {
                 class,
                 chunk_size,
@@ -348,33 +349,36 @@ impl Classes {
         }
     }
 
-    pub(in crate::store) fn chunk_classes(&self) -> &[ChunkClass] {
+    pub(in crate::store) fn chunk_classes(&self) -> &ByChunkClass<ChunkClass> {
         &self.chunk_classes
     }
 
     #[inline]
-    pub(in crate::store) fn chunk_class(&self, id: u16) -> &ChunkClass {
-        &self.chunk_classes[usize::from(id)]
+    pub(in crate::store) fn chunk_class(&self, id: ChunkClassId) -> &ChunkClass {
+        &self.chunk_classes[id]
     }
 
     /// The chunk classes of a slab class.
-    pub(in crate::store) fn chunk_classes_of(&self, class: u8) -> std::ops::Range<u16> {
+    pub(in crate::store) fn chunk_classes_of(&self, class: u8) -> ChunkClassIds {
         self.ranges
             .get(usize::from(class))
-            .map_or(0..0, |range| range.first..range.end)
+            .map_or_else(ChunkClassIds::default, |range| ChunkClassIds {
+                start: range.first,
+                end: range.end,
+            })
     }
 
     /// Size of the pieces of a slab class for chunked values. `None` for other classes.
     pub(in crate::store) fn piece_size(&self, class: u8) -> Option<usize> {
         let mut chunk_classes = self.chunk_classes_of(class);
         let last = chunk_classes.next_back()?;
-        let last = self.chunk_classes[usize::from(last)];
+        let last = self.chunk_classes[last];
         last.chunked.then_some(last.chunk_size)
     }
 
     /// Bytes of value in one piece.
-    pub(in crate::store) fn piece_room(&self, chunk_class: u16) -> usize {
-        self.chunk_classes[usize::from(chunk_class)].chunk_size - PIECE_HEADER_SIZE
+    pub(in crate::store) fn piece_room(&self, chunk_class: ChunkClassId) -> usize {
+        self.chunk_classes[chunk_class].chunk_size - PIECE_HEADER_SIZE
     }
 }
 
@@ -483,8 +487,12 @@ mod tests {
                     let found = classes.chunk_class(chunk_class);
                     assert_eq!(found.class, classes.class_of_item(20, value_size, 0));
                     assert!(found.chunked || found.chunk_size >= spec.physical_size());
-                    let smaller = classes.chunk_classes_of(found.class).start..chunk_class;
-                    let holds = |chunk_class: u16| classes.chunk_class(chunk_class).chunk_size;
+                    let smaller = ChunkClassIds {
+                        end: chunk_class,
+                        ..classes.chunk_classes_of(found.class)
+                    };
+                    let holds =
+                        |chunk_class: ChunkClassId| classes.chunk_class(chunk_class).chunk_size;
                     assert!(
                         smaller
                             .into_iter()
@@ -507,7 +515,7 @@ mod tests {
                     counts.push(room / size);
                     assert!(room / (size + 4) < room / size, "{size} could be larger");
                 }
-                let last = classes.chunk_classes_of(class).end - 1;
+                let last = classes.chunk_classes_of(class).end.previous();
                 let chunked = classes.chunk_class(last).chunked;
                 counts.truncate(counts.len() - usize::from(chunked));
                 assert!(
@@ -526,7 +534,7 @@ mod tests {
             let page_size = 1 << geometry.page_shift;
             let grain = 1 << geometry.grain_shift;
             let classes = Classes::new(&config, page_size, grain, ChunkSizes::for_pages(512));
-            for chunk_class in &classes.chunk_classes {
+            for chunk_class in classes.chunk_classes.iter() {
                 let size = chunk_class.chunk_size;
                 assert!(
                     (grain..page_size).contains(&size),

@@ -6,6 +6,7 @@
 //!
 //! * `arena.rs`: the mapping and page ownership. This is the only file with `unsafe` code.
 //! * `geometry.rs`: the shard count, page size and handle granularity for a memory limit.
+//! * `ids.rs`: the ids of pages and chunk classes.
 //! * `page_pool.rs`: the free pages and the memory limit.
 //! * `classes.rs`: slab classes and chunk sizes.
 //! * `slab.rs`: allocation of chunks within pages.
@@ -15,6 +16,7 @@
 pub(super) mod arena;
 pub(super) mod classes;
 pub(super) mod geometry;
+pub(super) mod ids;
 pub(super) mod overdraft;
 pub(super) mod page_mover;
 pub(super) mod page_pool;

@@ -15,6 +15,7 @@
 //! found, changed and freed as usual, no items are added to it, and every chunk that the drain has visited is free.
 
 use super::arena::ItemHandle;
+use super::ids::{ChunkClassId, PageId};
 use super::slab::Slabs;
 use crate::store::api::StoreEvent;
 use crate::store::item;
@@ -76,12 +77,12 @@ impl Shard {
     }
 
     #[cfg(any(test, fuzzing))]
-    pub(in crate::store) fn drained_page(&self) -> Option<u32> {
+    pub(in crate::store) fn drained_page(&self) -> Option<PageId> {
         self.drain.map(|drain| drain.chunks.page())
     }
 
     /// Whether a page will be free soon, so that this chunk class should wait for it instead of evicting.
-    pub(in crate::store) fn is_worth_waiting_for(&self, chunk_class: u16) -> bool {
+    pub(in crate::store) fn is_worth_waiting_for(&self, chunk_class: ChunkClassId) -> bool {
         self.drain.is_some_and(|drain| {
             drain.purpose.to == PageTarget::Request
                 && drain.chunk_class != chunk_class
@@ -93,8 +94,8 @@ impl Shard {
     /// of its items is being sent or uploaded.
     pub(in crate::store) fn begin_drain(
         &mut self,
-        page: u32,
-        chunk_class: u16,
+        page: PageId,
+        chunk_class: ChunkClassId,
         purpose: DrainPurpose,
     ) -> bool {
         debug_assert!(self.drain.is_none(), "one page at a time");
@@ -117,7 +118,7 @@ impl Shard {
 
     /// Starts draining a page of a chunk class that has spare chunks. The page's items move into those chunks, so
     /// nothing is evicted.
-    pub(in crate::store) fn begin_spare(&mut self, wanting: Option<u16>) -> bool {
+    pub(in crate::store) fn begin_spare(&mut self, wanting: Option<ChunkClassId>) -> bool {
         let Some(chunk_class) = self.spare_chunk_class else {
             return false;
         };
@@ -134,11 +135,11 @@ impl Shard {
     /// `volatile-ttl`, prefers a class that has a page's worth of items with a TTL.
     pub(in crate::store) fn begin_reassign(
         &mut self,
-        spared: Option<u16>,
+        spared: Option<ChunkClassId>,
         purpose: DrainPurpose,
         now: Now,
     ) -> bool {
-        let mut best: Vec<(bool, bool, u32, u32, u16)> = self
+        let mut best: Vec<(bool, bool, u32, u32, ChunkClassId)> = self
             .chunk_class_ids()
             .filter(|chunk_class| {
                 Some(*chunk_class) != spared && self.slabs.chunk_class(*chunk_class).pages > 0
@@ -155,13 +156,13 @@ impl Shard {
         best.truncate(CHUNK_CLASSES_TRIED_MAX);
         // Among the top candidates, which are ranked only by age, prefer one that can give up a page without evicting a
         // recently stored item.
-        let kind = |(is_volatile, has_values, ..): &(bool, bool, u32, u32, u16)| {
+        let kind = |(is_volatile, has_values, ..): &(bool, bool, u32, u32, ChunkClassId)| {
             (*is_volatile, *has_values)
         };
         let alike = best
             .iter()
             .take_while(|other| kind(other) == kind(&best[0]));
-        let alike: Vec<u16> = alike.map(|(.., id)| *id).collect();
+        let alike: Vec<ChunkClassId> = alike.map(|(.., id)| *id).collect();
         let preferred = self.first_with_old_page(&alike, now);
         let mut victims = preferred
             .into_iter()
@@ -172,10 +173,10 @@ impl Shard {
     /// Starts draining a page of a chunk class: the page that holds its oldest item, or else any page that is not busy.
     pub(in crate::store) fn begin_drain_from(
         &mut self,
-        victim: u16,
+        victim: ChunkClassId,
         purpose: DrainPurpose,
     ) -> bool {
-        let tail = self.queues[usize::from(victim)].tail(Queue::Cold);
+        let tail = self.queues[victim].tail(Queue::Cold);
         if !tail.is_none() {
             let page = self.memory.arena().page_of(tail);
             if self.begin_drain(page, victim, purpose) {
@@ -184,7 +185,7 @@ impl Shard {
         }
         let mut page = self.slabs.oldest_page(victim);
         for _ in 0..PAGES_TRIED_MAX {
-            if page == 0 {
+            if page.is_none() {
                 break;
             }
             if self.begin_drain(page, victim, purpose) {
@@ -196,9 +197,13 @@ impl Shard {
     }
 
     /// Begins to drain the emptiest page of a chunk class. Evicts nothing.
-    pub(in crate::store) fn begin_lossless(&mut self, chunk_class: u16, to: PageTarget) -> bool {
+    pub(in crate::store) fn begin_lossless(
+        &mut self,
+        chunk_class: ChunkClassId,
+        to: PageTarget,
+    ) -> bool {
         let page = self.emptiest_page(chunk_class);
-        page != 0
+        !page.is_none()
             && self.begin_drain(
                 page,
                 chunk_class,
@@ -210,11 +215,12 @@ impl Shard {
     }
 
     /// The page with the fewest items, among the first [`PAGES_COMPARED_MAX`].
-    fn emptiest_page(&self, chunk_class: u16) -> u32 {
+    fn emptiest_page(&self, chunk_class: ChunkClassId) -> PageId {
         let mut page = self.slabs.newest_page(chunk_class);
-        let (mut best, mut best_used) = (0, u32::MAX);
+        let mut best = PageId::NONE;
+        let mut best_used = u32::MAX;
         for _ in 0..PAGES_COMPARED_MAX {
-            if page == 0 {
+            if page.is_none() {
                 break;
             }
             let used = Slabs::used_in(&self.memory, page);
@@ -273,7 +279,7 @@ impl Shard {
             return DrainStep::Idle;
         }
         self.drain = None;
-        self.stuck_page = 0;
+        self.stuck_page = PageId::NONE;
         self.slabs.remove_closed_page(&mut self.memory, page);
         self.totals.slabs_moved += 1;
         let class = match drain.purpose.to {
@@ -302,7 +308,7 @@ impl Shard {
     }
 
     /// The chunks of a page that are in use.
-    pub(in crate::store) fn used_chunks(&self, page: u32) -> impl Iterator<Item = ItemHandle> {
+    pub(in crate::store) fn used_chunks(&self, page: PageId) -> impl Iterator<Item = ItemHandle> {
         let mut chunks = self.slabs.chunks_of(&self.memory, page);
         std::iter::from_fn(move || chunks.next(&self.memory))
             .filter(|handle| item::kind_of(self.memory.chunk_header(*handle)) != ChunkKind::Free)
@@ -318,7 +324,7 @@ impl Shard {
     }
 
     /// Whether the page holds the first chunk of a value that is being uploaded or sent.
-    fn has_busy_item(&self, page: u32) -> bool {
+    fn has_busy_item(&self, page: PageId) -> bool {
         let sent = self.pins.iter().map(|(_, pin)| pin.head);
         let uploaded = self.uploads.iter().map(|(_, upload)| upload.head);
         let mut heads = sent.chain(uploaded);
@@ -397,7 +403,7 @@ impl Shard {
         handle: ItemHandle,
         drain: &PageDrain,
         now: Now,
-        relocate: fn(&mut Self, ItemHandle, u16) -> bool,
+        relocate: fn(&mut Self, ItemHandle, ChunkClassId) -> bool,
     ) -> (Rescue, usize) {
         let chunk_class = drain.chunk_class;
         for evicted in 0..RESCUE_EVICTIONS_MAX {
@@ -416,7 +422,11 @@ impl Shard {
     }
 
     /// Copies an item to a free chunk in another page. False if there is none.
-    pub(in crate::store) fn relocate_item(&mut self, from: ItemHandle, chunk_class: u16) -> bool {
+    pub(in crate::store) fn relocate_item(
+        &mut self,
+        from: ItemHandle,
+        chunk_class: ChunkClassId,
+    ) -> bool {
         let chunk = self.memory.at(from);
         let header = ItemHeader::read(chunk);
         let pieces = header.first_piece(chunk);
@@ -429,7 +439,7 @@ impl Shard {
         if let Some(slot) = self.slot_of(hash, from) {
             self.index.replace(slot, to);
         }
-        self.queues[usize::from(chunk_class)].moved(&mut self.memory, from, to);
+        self.queues[chunk_class].moved(&mut self.memory, from, to);
         if !pieces.is_none() {
             item::set_piece_prev(self.memory.at_mut(pieces), to);
         }
@@ -456,7 +466,7 @@ impl Shard {
     }
 
     /// Copies a piece to a free chunk in another page. False if there is none.
-    fn relocate_piece(&mut self, from: ItemHandle, chunk_class: u16) -> bool {
+    fn relocate_piece(&mut self, from: ItemHandle, chunk_class: ChunkClassId) -> bool {
         let Some(to) = self.slabs.allocate(&mut self.memory, chunk_class) else {
             return false;
         };

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 
 use super::arena::{Arena, ShardMemory};
 use super::geometry::Geometry;
+use super::ids::PageId;
 
 /// While the store grows, at most `1 / AHEAD_SHARE` of the memory limit is prefaulted in advance.
 const AHEAD_SHARE: u32 = 8;
@@ -28,15 +29,15 @@ pub(in crate::store) struct Pool {
 #[derive(Debug)]
 struct PageLists {
     /// Free pages that have been used before and are still resident.
-    warm: Vec<u32>,
+    warm: Vec<PageId>,
     /// Free pages that were prefaulted ahead of their first use.
-    ahead: Vec<u32>,
+    ahead: Vec<PageId>,
     /// Pages above the limit, whose memory is about to be returned to the system.
-    condemned: Vec<u32>,
+    condemned: Vec<PageId>,
     /// Pages whose memory has been returned to the system.
-    cold: Vec<u32>,
+    cold: Vec<PageId>,
     /// The first page that was never used.
-    fresh: u32,
+    fresh: PageId,
     lent: u32,
     /// Number of pages that were recently lent to a shard for the first time, a measure of how fast the store grows. It
     /// is halved every second.
@@ -66,7 +67,7 @@ impl Pool {
                 condemned: Vec::new(),
                 cold: Vec::new(),
                 // Page 0 is never lent: handle 0 means "none".
-                fresh: 1,
+                fresh: PageId::new(1),
                 lent: 0,
                 recent: 0,
                 limit: lendable(limit),
@@ -80,32 +81,36 @@ impl Pool {
     pub(in crate::store) fn lend_restored_pages(
         &self,
         shards: &mut [ShardMemory],
-        owners: &[(u32, usize)],
+        owners: &[(PageId, usize)],
     ) -> bool {
         let mut state = self.state.lock();
         let geometry = self.arena.geometry();
         let mut owner_of = std::collections::BTreeMap::new();
         for (page, owner) in owners {
             let is_free = owner_of.insert(*page, *owner).is_none();
-            if !is_free || *page == 0 || *page >= geometry.page_count || *owner >= shards.len() {
+            if !is_free
+                || page.is_none()
+                || page.number() >= geometry.page_count
+                || *owner >= shards.len()
+            {
                 return false;
             }
         }
         for (page, owner) in &owner_of {
             // No shard owns the pages between the previous restored page and this one, so release them.
-            for unused in state.fresh..*page {
+            for unused in (state.fresh.number()..page.number()).map(PageId::new) {
                 self.arena.discard(unused);
                 state.cold.push(unused);
             }
             shards[*owner].take(*page);
-            state.fresh = page + 1;
+            state.fresh = page.next();
             state.lent += 1;
         }
         true
     }
 
     /// Lends a page to a shard. Returns `None` at the memory limit.
-    pub(in crate::store) fn take(&self, memory: &mut ShardMemory) -> Option<u32> {
+    pub(in crate::store) fn take(&self, memory: &mut ShardMemory) -> Option<PageId> {
         let mut state = self.state.lock();
         if state.lent >= state.limit {
             return None;
@@ -114,7 +119,7 @@ impl Pool {
     }
 
     /// Like [`Self::take`], but may exceed the limit by up to [`OVERDRAFT_PAGES`] pages.
-    pub(in crate::store) fn take_above_limit(&self, memory: &mut ShardMemory) -> Option<u32> {
+    pub(in crate::store) fn take_above_limit(&self, memory: &mut ShardMemory) -> Option<PageId> {
         let mut state = self.state.lock();
         if state.lent >= state.limit.saturating_add(OVERDRAFT_PAGES) {
             return None;
@@ -124,7 +129,7 @@ impl Pool {
         Some(page)
     }
 
-    fn lend(&self, state: &mut PageLists, memory: &mut ShardMemory) -> Option<u32> {
+    fn lend(&self, state: &mut PageLists, memory: &mut ShardMemory) -> Option<PageId> {
         let page = match state.warm.pop() {
             Some(page) => page,
             None => {
@@ -143,12 +148,13 @@ impl Pool {
 
     /// Takes a page that is not resident yet. Prefers addresses that have been used before, because the kernel may back
     /// the whole of a partly used range with memory.
-    fn take_nonresident(&self, state: &mut PageLists) -> Option<u32> {
+    fn take_nonresident(&self, state: &mut PageLists) -> Option<PageId> {
         let page = match state.cold.pop() {
             Some(page) => page,
-            None if state.fresh < self.arena.geometry().page_count => {
-                state.fresh += 1;
-                state.fresh - 1
+            None if state.fresh.number() < self.arena.geometry().page_count => {
+                let page = state.fresh;
+                state.fresh = page.next();
+                page
             }
             None => return None,
         };
@@ -161,7 +167,7 @@ impl Pool {
 
     /// Takes a page back from a shard. If the pool is above the limit, the page's memory will be returned to the
     /// system.
-    pub(in crate::store) fn give(&self, memory: &mut ShardMemory, page: u32) {
+    pub(in crate::store) fn give(&self, memory: &mut ShardMemory, page: PageId) {
         let mut state = self.state.lock();
         memory.give(page);
         state.lent -= 1;
@@ -315,6 +321,6 @@ mod tests {
             pool.set_limit(10);
             while pool.discard_some(8) {}
         }
-        assert!(pool.state.lock().fresh <= 101);
+        assert!(pool.state.lock().fresh <= PageId::new(101));
     }
 }

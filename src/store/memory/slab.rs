@@ -17,6 +17,7 @@
 //! can be removed without a search.
 
 use super::arena::{ItemHandle, PAGE_HEADER_SIZE, ShardMemory, set_word, word};
+use super::ids::{ByChunkClass, ChunkClassId, PageId};
 use crate::store::item;
 use crate::store::item::ChunkKind;
 
@@ -42,10 +43,10 @@ pub(in crate::store) const NO_EXPIRY: u32 = u32::MAX;
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::store) struct ChunkClassPages {
     chunk_size: usize,
-    partial: u32,
+    partial: PageId,
     /// The newest page. The older ones are linked through their headers.
-    first: u32,
-    last: u32,
+    first: PageId,
+    last: PageId,
     pub(in crate::store) pages: u32,
     /// Chunks in use.
     pub(in crate::store) used: u64,
@@ -84,14 +85,23 @@ pub(in crate::store) struct KindCounts {
 /// All pages of a shard that hold items.
 #[derive(Debug)]
 pub(in crate::store) struct Slabs {
-    chunk_classes: Vec<ChunkClassPages>,
+    chunk_classes: ByChunkClass<ChunkClassPages>,
 }
 
-fn field(memory: &ShardMemory, page: u32, at: usize) -> u32 {
+fn field(memory: &ShardMemory, page: PageId, at: usize) -> u32 {
     word(memory.page_header(page), at)
 }
 
-fn set_field(memory: &mut ShardMemory, page: u32, at: usize, value: u32) {
+/// Reads a header field that links to another page.
+fn link(memory: &ShardMemory, page: PageId, at: usize) -> PageId {
+    PageId::new(field(memory, page, at))
+}
+
+fn set_link(memory: &mut ShardMemory, page: PageId, at: usize, to: PageId) {
+    set_field(memory, page, at, to.number());
+}
+
+fn set_field(memory: &mut ShardMemory, page: PageId, at: usize, value: u32) {
     set_word(memory.page_header_mut(page), at, value);
 }
 
@@ -119,12 +129,12 @@ impl Slabs {
         }
     }
 
-    pub(in crate::store) fn chunk_class(&self, chunk_class: u16) -> &ChunkClassPages {
-        &self.chunk_classes[usize::from(chunk_class)]
+    pub(in crate::store) fn chunk_class(&self, chunk_class: ChunkClassId) -> &ChunkClassPages {
+        &self.chunk_classes[chunk_class]
     }
 
     /// The number of free chunks, excluding those of a page that is being drained.
-    pub(in crate::store) fn free_chunks(&self, chunk_class: u16) -> u64 {
+    pub(in crate::store) fn free_chunks(&self, chunk_class: ChunkClassId) -> u64 {
         let chunk_class = self.chunk_class(chunk_class);
         u64::from(chunk_class.pages) * u64::from(chunk_class.capacity)
             - chunk_class.used
@@ -132,7 +142,10 @@ impl Slabs {
     }
 
     #[inline]
-    pub(in crate::store) fn chunk_class_of(memory: &ShardMemory, handle: ItemHandle) -> u16 {
+    pub(in crate::store) fn chunk_class_of(
+        memory: &ShardMemory,
+        handle: ItemHandle,
+    ) -> ChunkClassId {
         memory.chunk_class(memory.arena().page_of(handle))
     }
 
@@ -140,11 +153,11 @@ impl Slabs {
     pub(in crate::store) fn allocate(
         &mut self,
         memory: &mut ShardMemory,
-        chunk_class: u16,
+        chunk_class: ChunkClassId,
     ) -> Option<ItemHandle> {
-        let list = &mut self.chunk_classes[usize::from(chunk_class)];
+        let list = &mut self.chunk_classes[chunk_class];
         let page = list.partial;
-        if page == 0 {
+        if page.is_none() {
             return None;
         }
         list.used += 1;
@@ -183,8 +196,8 @@ impl Slabs {
     pub(in crate::store) fn prefetch_page(
         &self,
         memory: &ShardMemory,
-        page: u32,
-        chunk_class: u16,
+        page: PageId,
+        chunk_class: ChunkClassId,
     ) {
         let ChunkClassPages {
             chunk_size,
@@ -199,9 +212,9 @@ impl Slabs {
     }
 
     /// [`Self::prefetch_page`] for the page of the next allocation.
-    pub(in crate::store) fn prefetch_next(&self, memory: &ShardMemory, chunk_class: u16) {
+    pub(in crate::store) fn prefetch_next(&self, memory: &ShardMemory, chunk_class: ChunkClassId) {
         let page = self.chunk_class(chunk_class).partial;
-        if page != 0 {
+        if !page.is_none() {
             self.prefetch_page(memory, page, chunk_class);
         }
     }
@@ -211,10 +224,10 @@ impl Slabs {
         &mut self,
         memory: &mut ShardMemory,
         handle: ItemHandle,
-    ) -> Option<u32> {
+    ) -> Option<PageId> {
         let arena = memory.arena();
         let (page, offset) = (arena.page_of(handle), arena.offset_of(handle));
-        let list = &mut self.chunk_classes[usize::from(memory.chunk_class(page))];
+        let list = &mut self.chunk_classes[memory.chunk_class(page)];
         let header = memory.page_header_mut(page);
         let free = word(header, FREE);
         let used = word(header, USED) - 1;
@@ -242,10 +255,10 @@ impl Slabs {
     pub(in crate::store) fn add_page(
         &mut self,
         memory: &mut ShardMemory,
-        chunk_class: u16,
-        page: u32,
+        chunk_class: ChunkClassId,
+        page: PageId,
     ) {
-        let list = &mut self.chunk_classes[usize::from(chunk_class)];
+        let list = &mut self.chunk_classes[chunk_class];
         memory.split_page(page, chunk_class, list.chunk_size);
         let header = memory.page_header_mut(page);
         header.fill(0);
@@ -257,13 +270,13 @@ impl Slabs {
     }
 
     /// Adds a page as the newest of its chunk class.
-    fn enter_page(&mut self, memory: &mut ShardMemory, page: u32) {
-        let list = &mut self.chunk_classes[usize::from(memory.chunk_class(page))];
-        set_field(memory, page, PAGE_NEXT, list.first);
-        if list.first == 0 {
+    fn enter_page(&mut self, memory: &mut ShardMemory, page: PageId) {
+        let list = &mut self.chunk_classes[memory.chunk_class(page)];
+        set_link(memory, page, PAGE_NEXT, list.first);
+        if list.first.is_none() {
             list.last = page;
         } else {
-            set_field(memory, list.first, PAGE_PREV, page);
+            set_link(memory, list.first, PAGE_PREV, page);
         }
         list.first = page;
         list.pages += 1;
@@ -275,11 +288,11 @@ impl Slabs {
     pub(in crate::store) fn adopt_page(
         &mut self,
         memory: &mut ShardMemory,
-        chunk_class: u16,
-        page: u32,
+        chunk_class: ChunkClassId,
+        page: PageId,
         fresh_at: usize,
     ) -> Option<KindCounts> {
-        let list = &mut self.chunk_classes[usize::from(chunk_class)];
+        let list = &mut self.chunk_classes[chunk_class];
         let step = list.chunk_size;
         let fresh = field(memory, page, fresh_at) as usize;
         let ever_used = fresh.checked_sub(PAGE_HEADER_SIZE)?;
@@ -329,11 +342,11 @@ impl Slabs {
         &self,
         memory: &ShardMemory,
         handle: ItemHandle,
-        chunk_class: u16,
+        chunk_class: ChunkClassId,
     ) -> bool {
         let arena = memory.arena();
         let page = arena.page_of(handle);
-        if page >= arena.geometry().page_count
+        if page.number() >= arena.geometry().page_count
             || !memory.owns(page)
             || memory.chunk_class(page) != chunk_class
         {
@@ -346,49 +359,46 @@ impl Slabs {
     }
 
     /// Removes a page with its chunks from its chunk class.
-    pub(in crate::store) fn remove_page(&mut self, memory: &mut ShardMemory, page: u32) {
+    pub(in crate::store) fn remove_page(&mut self, memory: &mut ShardMemory, page: PageId) {
         if field(memory, page, LISTED) != 0 {
             self.unlist(memory, page);
         }
-        let chunk_class = usize::from(memory.chunk_class(page));
-        let (next, prev) = (
-            field(memory, page, PAGE_NEXT),
-            field(memory, page, PAGE_PREV),
-        );
+        let chunk_class = memory.chunk_class(page);
+        let (next, prev) = (link(memory, page, PAGE_NEXT), link(memory, page, PAGE_PREV));
         let list = &mut self.chunk_classes[chunk_class];
         list.pages -= 1;
         list.used -= u64::from(field(memory, page, USED));
-        if prev == 0 {
+        if prev.is_none() {
             list.first = next;
         } else {
-            set_field(memory, prev, PAGE_NEXT, next);
+            set_link(memory, prev, PAGE_NEXT, next);
         }
-        if next == 0 {
+        if next.is_none() {
             list.last = prev;
         } else {
-            set_field(memory, next, PAGE_PREV, prev);
+            set_link(memory, next, PAGE_PREV, prev);
         }
     }
 
     /// Stops allocation from a page that is about to be drained. Only one page is closed at a time.
-    pub(in crate::store) fn close_page(&mut self, memory: &mut ShardMemory, page: u32) {
+    pub(in crate::store) fn close_page(&mut self, memory: &mut ShardMemory, page: PageId) {
         if field(memory, page, LISTED) != 0 {
             self.unlist(memory, page);
         }
         // Mark the page as closed. Because `LISTED` is then nonzero, freeing a chunk does not put the page back on the
         // list of pages with free chunks.
         set_field(memory, page, LISTED, CLOSED);
-        let list = &mut self.chunk_classes[usize::from(memory.chunk_class(page))];
+        let list = &mut self.chunk_classes[memory.chunk_class(page)];
         list.closed_free = list.capacity - field(memory, page, USED);
     }
 
-    pub(in crate::store) fn is_closed(&self, memory: &ShardMemory, page: u32) -> bool {
+    pub(in crate::store) fn is_closed(&self, memory: &ShardMemory, page: PageId) -> bool {
         field(memory, page, LISTED) == CLOSED
     }
 
     /// Makes the free chunks of a closed page available again.
-    pub(in crate::store) fn reopen_page(&mut self, memory: &mut ShardMemory, page: u32) {
-        let list = &mut self.chunk_classes[usize::from(memory.chunk_class(page))];
+    pub(in crate::store) fn reopen_page(&mut self, memory: &mut ShardMemory, page: PageId) {
+        let list = &mut self.chunk_classes[memory.chunk_class(page)];
         list.closed_free = 0;
         let full = field(memory, page, USED) == list.capacity;
         set_field(memory, page, LISTED, 0);
@@ -398,45 +408,45 @@ impl Slabs {
     }
 
     /// Removes a closed and empty page from its chunk class.
-    pub(in crate::store) fn remove_closed_page(&mut self, memory: &mut ShardMemory, page: u32) {
-        self.chunk_classes[usize::from(memory.chunk_class(page))].closed_free = 0;
+    pub(in crate::store) fn remove_closed_page(&mut self, memory: &mut ShardMemory, page: PageId) {
+        self.chunk_classes[memory.chunk_class(page)].closed_free = 0;
         set_field(memory, page, LISTED, 0);
         self.remove_page(memory, page);
     }
 
-    /// The oldest page of a chunk class, or zero if it has none.
-    pub(in crate::store) fn oldest_page(&self, chunk_class: u16) -> u32 {
+    /// The oldest page of a chunk class, or [`PageId::NONE`] if it has none.
+    pub(in crate::store) fn oldest_page(&self, chunk_class: ChunkClassId) -> PageId {
         self.chunk_class(chunk_class).last
     }
 
-    /// The newest page of a chunk class, or zero if it has none.
-    pub(in crate::store) fn newest_page(&self, chunk_class: u16) -> u32 {
+    /// The newest page of a chunk class, or [`PageId::NONE`] if it has none.
+    pub(in crate::store) fn newest_page(&self, chunk_class: ChunkClassId) -> PageId {
         self.chunk_class(chunk_class).first
     }
 
-    /// The next older page of the same chunk class; zero at the end.
-    pub(in crate::store) fn older_page(memory: &ShardMemory, page: u32) -> u32 {
-        field(memory, page, PAGE_NEXT)
+    /// The next older page of the same chunk class, or [`PageId::NONE`] at the end.
+    pub(in crate::store) fn older_page(memory: &ShardMemory, page: PageId) -> PageId {
+        link(memory, page, PAGE_NEXT)
     }
 
-    /// The next newer page of the same chunk class; zero at the end.
-    pub(in crate::store) fn newer_page(memory: &ShardMemory, page: u32) -> u32 {
-        field(memory, page, PAGE_PREV)
+    /// The next newer page of the same chunk class, or [`PageId::NONE`] at the end.
+    pub(in crate::store) fn newer_page(memory: &ShardMemory, page: PageId) -> PageId {
+        link(memory, page, PAGE_PREV)
     }
 
     /// Chunks in use.
-    pub(in crate::store) fn used_in(memory: &ShardMemory, page: u32) -> u32 {
+    pub(in crate::store) fn used_in(memory: &ShardMemory, page: PageId) -> u32 {
         field(memory, page, USED)
     }
 
     /// A lower bound on the expiry of the items in a page.
-    pub(in crate::store) fn earliest_expiry_s(memory: &ShardMemory, page: u32) -> u32 {
+    pub(in crate::store) fn earliest_expiry_s(memory: &ShardMemory, page: PageId) -> u32 {
         field(memory, page, EXPIRY)
     }
 
     pub(in crate::store) fn set_earliest_expiry(
         memory: &mut ShardMemory,
-        page: u32,
+        page: PageId,
         expiry_s: u32,
     ) {
         set_field(memory, page, EXPIRY, expiry_s);
@@ -458,7 +468,7 @@ impl Slabs {
     #[inline]
     pub(in crate::store) fn lower_earliest_expiry(
         memory: &mut ShardMemory,
-        page: u32,
+        page: PageId,
         expiry_s: u32,
     ) {
         if expiry_s < field(memory, page, EXPIRY) {
@@ -467,8 +477,8 @@ impl Slabs {
     }
 
     /// The chunks of a page that were ever used.
-    pub(in crate::store) fn chunks_of(&self, memory: &ShardMemory, page: u32) -> ChunksOf {
-        let chunk_class = usize::from(memory.chunk_class(page));
+    pub(in crate::store) fn chunks_of(&self, memory: &ShardMemory, page: PageId) -> ChunksOf {
+        let chunk_class = memory.chunk_class(page);
         ChunksOf {
             page,
             offset: PAGE_HEADER_SIZE,
@@ -477,29 +487,29 @@ impl Slabs {
         }
     }
 
-    fn list(&mut self, memory: &mut ShardMemory, page: u32) {
-        let chunk_class = usize::from(memory.chunk_class(page));
+    fn list(&mut self, memory: &mut ShardMemory, page: PageId) {
+        let chunk_class = memory.chunk_class(page);
         let first = self.chunk_classes[chunk_class].partial;
-        set_field(memory, page, PARTIAL_NEXT, first);
-        set_field(memory, page, PARTIAL_PREV, 0);
+        set_link(memory, page, PARTIAL_NEXT, first);
+        set_link(memory, page, PARTIAL_PREV, PageId::NONE);
         set_field(memory, page, LISTED, 1);
-        if first != 0 {
-            set_field(memory, first, PARTIAL_PREV, page);
+        if !first.is_none() {
+            set_link(memory, first, PARTIAL_PREV, page);
         }
         self.chunk_classes[chunk_class].partial = page;
     }
 
-    fn unlist(&mut self, memory: &mut ShardMemory, page: u32) {
-        let chunk_class = usize::from(memory.chunk_class(page));
-        let next = field(memory, page, PARTIAL_NEXT);
-        let prev = field(memory, page, PARTIAL_PREV);
-        if prev == 0 {
+    fn unlist(&mut self, memory: &mut ShardMemory, page: PageId) {
+        let chunk_class = memory.chunk_class(page);
+        let next = link(memory, page, PARTIAL_NEXT);
+        let prev = link(memory, page, PARTIAL_PREV);
+        if prev.is_none() {
             self.chunk_classes[chunk_class].partial = next;
         } else {
-            set_field(memory, prev, PARTIAL_NEXT, next);
+            set_link(memory, prev, PARTIAL_NEXT, next);
         }
-        if next != 0 {
-            set_field(memory, next, PARTIAL_PREV, prev);
+        if !next.is_none() {
+            set_link(memory, next, PARTIAL_PREV, prev);
         }
         set_field(memory, page, LISTED, 0);
     }
@@ -507,14 +517,14 @@ impl Slabs {
 
 #[derive(Clone, Copy, Debug)]
 pub(in crate::store) struct ChunksOf {
-    page: u32,
+    page: PageId,
     offset: usize,
     end: usize,
     step: usize,
 }
 
 impl ChunksOf {
-    pub(in crate::store) fn page(&self) -> u32 {
+    pub(in crate::store) fn page(&self) -> PageId {
         self.page
     }
 

@@ -10,6 +10,7 @@ use crate::store::api::{HashedKey, Put, PutMode, PutReply, PutStatus};
 use crate::store::item;
 use crate::store::item::{Flag, ItemHeader, ItemSpec, Mark, PIECE_HEADER_SIZE};
 use crate::store::memory::arena::ItemHandle;
+use crate::store::memory::ids::ChunkClassId;
 use crate::store::memory::slab::Slabs;
 use crate::store::shard::Evict;
 use crate::store::shard::{AllocError, FoundItem, PinState, Shard};
@@ -87,7 +88,7 @@ impl Shard {
     }
 
     /// Whether the added bytes can be written after the old value, without moving it.
-    fn can_grow(&self, put: &Put, old: &FoundItem, chunk_class: u16) -> bool {
+    fn can_grow(&self, put: &Put, old: &FoundItem, chunk_class: ChunkClassId) -> bool {
         put.mode == PutMode::Append
             && old.header.is_chunked()
             && !old.header.has(Mark::PINNED)
@@ -157,7 +158,7 @@ impl Shard {
     /// Updates the header and the stats after an append in place. Clients see the result as a newly stored item.
     fn record_growth(&mut self, old: &FoundItem, spec: &ItemSpec, now: Now) {
         let serial = self.next_serial();
-        let chunk_class = usize::from(Slabs::chunk_class_of(&self.memory, old.handle));
+        let chunk_class = Slabs::chunk_class_of(&self.memory, old.handle);
         let old_size = self.logical_size(&old.header, self.memory.at(old.handle));
         let new_size = spec.logical_size(self.common.classes.has_cas());
         let stats = &mut self.stats[chunk_class];

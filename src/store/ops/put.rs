@@ -11,6 +11,7 @@ use crate::store::compress::state::Compressed;
 use crate::store::item;
 use crate::store::item::{Flag, ItemHeader, ItemSpec, Mark, PIECE_HEADER_SIZE, Queue};
 use crate::store::memory::arena::ItemHandle;
+use crate::store::memory::ids::ChunkClassId;
 use crate::store::memory::slab::Slabs;
 use crate::store::shard::Evict;
 use crate::store::shard::{AllocError, FoundItem, Shard};
@@ -261,7 +262,7 @@ impl Shard {
         if status == PutStatus::NoMemory
             && let Some(chunk_class) = classes.chunk_class_for(&self.put_spec(key, put, value_size))
         {
-            self.stats[usize::from(chunk_class)].out_of_memory += 1;
+            self.stats[chunk_class].out_of_memory += 1;
         }
         if put.drop_on_failure
             && let Some(old) = self.find(key.bytes, key.hash.0)
@@ -311,7 +312,7 @@ impl Shard {
         &self,
         old: &FoundItem,
         spec: &ItemSpec,
-        chunk_class: u16,
+        chunk_class: ChunkClassId,
         now: Now,
     ) -> bool {
         old.header.is_replaceable() && self.has_place_for(old, spec, chunk_class, now)
@@ -322,7 +323,7 @@ impl Shard {
         &self,
         old: &FoundItem,
         spec: &ItemSpec,
-        chunk_class: u16,
+        chunk_class: ChunkClassId,
         now: Now,
     ) -> bool {
         Slabs::chunk_class_of(&self.memory, old.handle) == chunk_class
@@ -338,7 +339,7 @@ impl Shard {
         &mut self,
         old: &FoundItem,
         spec: &ItemSpec,
-        chunk_class: u16,
+        chunk_class: ChunkClassId,
         key: &[u8],
         value: &[u8],
         now: Now,
@@ -350,7 +351,7 @@ impl Shard {
             old.header.client_flags(chunk),
         );
         let old_size = item::logical_size(key.len(), old_size, old_flags, false);
-        let stats = &mut self.stats[usize::from(chunk_class)];
+        let stats = &mut self.stats[chunk_class];
         // The cas is left out of both sizes, because it cancels out.
         stats.mem_requested = stats.mem_requested + spec.logical_size(false) - old_size;
         spec.write_over(chunk, key, old.header.queue(), now.uptime_s, serial);

@@ -9,6 +9,7 @@ use crate::store::api::{DumpCursor, ItemInfo};
 use crate::store::item;
 use crate::store::item::{ChunkKind, ItemHeader};
 use crate::store::memory::arena::ItemHandle;
+use crate::store::memory::ids::PageId;
 use crate::store::memory::slab::Slabs;
 use crate::store::shard::Shard;
 use crate::store::slot::Exempt;
@@ -86,10 +87,10 @@ impl ClassWalk {
 struct PageWalk {
     class: u8,
     shard: usize,
-    /// The current chunk class, as an offset from the first chunk class of the slab class.
-    chunk_class: u16,
-    /// The next page; zero is the start of the chunk class.
-    page: u32,
+    /// Number of chunk classes of the slab class that are finished in this shard.
+    chunk_classes_done: usize,
+    /// The next page, or [`PageId::NONE`] at the start of the chunk class.
+    page: PageId,
     /// Chunks of that page that were visited.
     chunk: usize,
 }
@@ -99,8 +100,8 @@ impl PageWalk {
         Self {
             class,
             shard: 0,
-            chunk_class: 0,
-            page: 0,
+            chunk_classes_done: 0,
+            page: PageId::NONE,
             chunk: 0,
         }
     }
@@ -238,19 +239,19 @@ impl Store {
         let chunk_classes = self.common.classes.chunk_classes_of(walk.class);
         let mut looked = 0;
         while looked < budget {
-            let chunk_class = chunk_classes.start + walk.chunk_class;
-            if !chunk_classes.contains(&chunk_class) {
-                (walk.shard, walk.chunk_class) = (walk.shard + 1, 0);
+            let Some(chunk_class) = chunk_classes.clone().nth(walk.chunk_classes_done) else {
+                walk.shard += 1;
+                walk.chunk_classes_done = 0;
                 break;
-            }
+            };
             // The saved page may have been reassigned since the last step. In that case, restart at the first page of
             // the chunk class.
-            if walk.page == 0 || !shard.owns(walk.page, chunk_class) {
+            if walk.page.is_none() || !shard.owns(walk.page, chunk_class) {
                 walk.page = shard.slabs.newest_page(chunk_class);
                 walk.chunk = 0;
             }
-            if walk.page == 0 {
-                walk.chunk_class += 1;
+            if walk.page.is_none() {
+                walk.chunk_classes_done += 1;
                 continue;
             }
             let mut chunks = shard.slabs.chunks_of(&shard.memory, walk.page);
@@ -260,8 +261,8 @@ impl Store {
                 let Some(handle) = chunks.next(&shard.memory) else {
                     walk.page = Slabs::older_page(&shard.memory, walk.page);
                     walk.chunk = 0;
-                    if walk.page == 0 {
-                        walk.chunk_class += 1;
+                    if walk.page.is_none() {
+                        walk.chunk_classes_done += 1;
                     }
                     break;
                 };

@@ -14,7 +14,7 @@ impl Shard {
         let mut queued = HashSet::new();
         let mut flushed = (0, 0);
         let mut census = CompressedCensus::new(self.common.classes.max());
-        for (chunk_class, queues) in self.queues.iter().enumerate() {
+        for (chunk_class, queues) in self.chunk_class_ids().zip(self.queues.iter()) {
             let mut requested = 0;
             for queue in Queue::ALL {
                 let mut count = 0;
@@ -30,10 +30,7 @@ impl Shard {
                         assert_eq!(self.entry_queue.of(expiry_s, 0), queue);
                     }
                     assert_eq!(header.prev, before);
-                    assert_eq!(
-                        usize::from(Slabs::chunk_class_of(&self.memory, handle)),
-                        chunk_class
-                    );
+                    assert_eq!(Slabs::chunk_class_of(&self.memory, handle), chunk_class);
                     assert!(queued.insert(handle), "an item is queued twice");
                     let size = self.logical_size(&header, chunk);
                     requested += size;
@@ -90,7 +87,7 @@ impl Shard {
         for chunk_class in self.chunk_class_ids() {
             let (mut pages, mut used, mut free) = (0, 0, 0);
             let mut page = self.slabs.newest_page(chunk_class);
-            while page != 0 {
+            while !page.is_none() {
                 let mut here = 0;
                 let mut chunks = self.slabs.chunks_of(&self.memory, page);
                 while let Some(handle) = chunks.next(&self.memory) {

@@ -13,6 +13,7 @@ use crate::store::compress::state::{Compressor, SIZES};
 use crate::store::item;
 use crate::store::item::{ChunkKind, Mark, ValueForm};
 use crate::store::memory::arena::ItemHandle;
+use crate::store::memory::ids::ChunkClassId;
 use crate::store::memory::slab::Slabs;
 use crate::store::ops::rewrite::Rewritten;
 use crate::store::shard::{FoundItem, Shard};
@@ -128,7 +129,7 @@ impl Shard {
         matches!(rewritten, Ok(Rewritten::Moved(_)))
     }
 
-    fn poison_if_free(&mut self, handle: ItemHandle, chunk_class: u16) {
+    fn poison_if_free(&mut self, handle: ItemHandle, chunk_class: ChunkClassId) {
         if self.slabs.is_chunk(&self.memory, handle, chunk_class)
             && item::kind_of(self.memory.chunk_header(handle)) == ChunkKind::Free
         {

@@ -34,6 +34,7 @@ use super::item::{self, ChunkKind, ItemHeader, Mark, PIECE_HEADER_SIZE, Queue};
 use super::memory::arena::{ItemHandle, PAGE_HEADER_SIZE};
 use super::memory::classes::{ChunkSizes, Classes};
 use super::memory::geometry::Geometry;
+use super::memory::ids::{ChunkClassId, PageId};
 use super::memory::slab;
 use super::memory::slab::{NO_EXPIRY, Slabs};
 use super::shard::LinkChange;
@@ -124,8 +125,8 @@ pub struct SavedShard {
 
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 pub(super) struct SavedPage {
-    pub(super) page: u32,
-    pub(super) chunk_class: u16,
+    pub(super) page: PageId,
+    pub(super) chunk_class: ChunkClassId,
     /// CRC-32 of the page.
     pub(super) checksum: u32,
 }
@@ -133,7 +134,7 @@ pub(super) struct SavedPage {
 /// A queue that is not empty.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 pub(super) struct SavedQueue {
-    pub(super) chunk_class: u16,
+    pub(super) chunk_class: ChunkClassId,
     pub(super) queue: u8,
     pub(super) head: u32,
     pub(super) tail: u32,
@@ -183,7 +184,7 @@ impl StoreMeta {
     }
 
     /// Lists each page with the number of its shard.
-    fn owners(&self) -> Vec<(u32, usize)> {
+    fn owners(&self) -> Vec<(PageId, usize)> {
         let shards = self.shards.iter().enumerate();
         let pages =
             shards.flat_map(|(number, shard)| shard.pages.iter().map(move |p| (p.page, number)));
@@ -312,7 +313,7 @@ impl Shard {
         };
         for chunk_class in self.chunk_class_ids() {
             let mut page = self.slabs.oldest_page(chunk_class);
-            while page != 0 {
+            while !page.is_none() {
                 let checksum = self.checksum(page);
                 saved.pages.push(SavedPage {
                     page,
@@ -322,7 +323,7 @@ impl Shard {
                 page = Slabs::newer_page(&self.memory, page);
             }
             for queue in Queue::ALL {
-                let queues = &self.queues[usize::from(chunk_class)];
+                let queues = &self.queues[chunk_class];
                 if queues.count(queue) != 0 {
                     saved.queues.push(SavedQueue {
                         chunk_class,
@@ -352,12 +353,11 @@ impl Shard {
         }
         (self.serial, self.restored_serial) = (saved.serial, saved.serial);
         self.flushes = FlushMarks::restored(saved.flushed, saved.flush_at_s);
-        let chunk_classes = self.queues.len();
-        let mut linked = vec![0_u64; chunk_classes];
+        let mut linked = self.queues.with_each(0_u64);
         let mut pieces = 0_u64;
         // Adopt all pages first, because the chunks of a large value may be in any of them.
         for page in &saved.pages {
-            if usize::from(page.chunk_class) >= chunk_classes {
+            if !linked.has(page.chunk_class) {
                 return Err(Corruption::Description);
             }
             if self.checksum(page.page) != page.checksum {
@@ -367,7 +367,7 @@ impl Shard {
                 .slabs
                 .adopt_page(&mut self.memory, page.chunk_class, page.page, fresh_at)
                 .ok_or(Corruption::Item)?;
-            linked[usize::from(page.chunk_class)] += u64::from(counts.linked);
+            linked[page.chunk_class] += u64::from(counts.linked);
             pieces += u64::from(counts.pieces);
         }
         for page in &saved.pages {
@@ -378,9 +378,10 @@ impl Shard {
             return Err(Corruption::Chain);
         }
         for queue in &saved.queues {
-            let linked = linked
-                .get_mut(usize::from(queue.chunk_class))
-                .ok_or(Corruption::Description)?;
+            if !linked.has(queue.chunk_class) {
+                return Err(Corruption::Description);
+            }
+            let linked = &mut linked[queue.chunk_class];
             self.restore_queue(queue)?;
             *linked = linked
                 .checked_sub(u64::from(queue.count))
@@ -394,11 +395,7 @@ impl Shard {
         Ok(())
     }
 
-    pub(super) fn chunk_class_ids(&self) -> std::ops::Range<u16> {
-        0..u16::try_from(self.queues.len()).unwrap_or(u16::MAX)
-    }
-
-    fn checksum(&self, page: u32) -> u32 {
+    fn checksum(&self, page: PageId) -> u32 {
         crc32fast::hash(self.memory.page(page))
     }
 
@@ -432,7 +429,7 @@ impl Shard {
             }
             let chunk = self.memory.at(handle);
             let size = self.logical_size(&header, chunk);
-            self.stats[usize::from(page.chunk_class)].mem_requested += size;
+            self.stats[page.chunk_class].mem_requested += size;
             if self.is_flushed_by_flush_all(&header) {
                 self.flushes.count(size);
             }
@@ -462,7 +459,7 @@ impl Shard {
         &self,
         handle: ItemHandle,
         header: &ItemHeader,
-        chunk_class: u16,
+        chunk_class: ChunkClassId,
     ) -> Result<u64, Corruption> {
         let shape = self.common.classes.chunk_class(chunk_class);
         let is_whole = (1..=KEY_SIZE_MAX).contains(&header.key_size())
@@ -509,7 +506,7 @@ impl Shard {
         let queue = *Queue::ALL
             .get(usize::from(saved.queue))
             .ok_or(Corruption::Description)?;
-        if self.queues[usize::from(saved.chunk_class)].count(queue) != 0 {
+        if self.queues[saved.chunk_class].count(queue) != 0 {
             return Err(Corruption::Description);
         }
         let (mut before, mut handle) = (ItemHandle::NONE, ItemHandle(saved.head));
@@ -531,7 +528,7 @@ impl Shard {
         if !handle.is_none() || before != ItemHandle(saved.tail) || saved.count == 0 {
             return Err(Corruption::Chain);
         }
-        let queues = &mut self.queues[usize::from(saved.chunk_class)];
+        let queues = &mut self.queues[saved.chunk_class];
         queues.adopt(
             queue,
             ItemHandle(saved.head),

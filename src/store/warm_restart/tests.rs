@@ -213,7 +213,7 @@ fn with_changed_bytes(change: impl Fn(&mut [u8], usize) -> bool) -> Option<Corru
     let mut page_bytes = vec![0; 1 << page_shift];
     let mut changed = false;
     for page in saved.pages_mut() {
-        let at = u64::from(page.page) << page_shift;
+        let at = u64::from(page.page.number()) << page_shift;
         file.read_exact_at(&mut page_bytes, at).unwrap();
         let chunk_size = store
             .common
@@ -335,7 +335,7 @@ proptest! {
         let mut byte = [0];
         file.read_exact_at(&mut byte, at).unwrap();
         file.write_all_at(&[byte[0] ^ mask], at).unwrap();
-        let is_of_items = saved.pages().any(|page| u64::from(page.page) == at >> saved.page_shift);
+        let is_of_items = saved.pages().any(|page| u64::from(page.page.number()) == at >> saved.page_shift);
         match restore(&config(), &file, &saved) {
             Err(OpenError::Damage(corruption)) => {
                 assert_eq!(corruption, Corruption::Page);
