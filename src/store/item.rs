@@ -37,6 +37,8 @@ pub(super) use super::api::LruQueue as Queue;
 use super::compress;
 use super::flash::FlashPlace;
 use super::memory::arena::{CHUNK_HEADER_SIZE, ITEM_HEADER_SIZE, ItemHandle, set_word, word};
+use super::uptime::Uptime;
+use crate::time::Expiry;
 
 /// Bytes before the optional fields.
 pub(super) const HEADER_SIZE: usize = ITEM_HEADER_SIZE;
@@ -130,8 +132,8 @@ pub(super) struct ItemSpec {
     pub(super) value_size: u32,
     /// Zero is not stored, and takes no space.
     pub(super) client_flags: u32,
-    /// Expiry in seconds of uptime. Zero means never, and needs no field.
-    pub(super) expiry_s: u32,
+    /// [`Expiry::NEVER`] needs no field.
+    pub(super) expiry: Expiry,
     /// Reserve a field for the expiry. Always true if the item has an expiry.
     pub(super) with_expiry: bool,
     /// A cas chosen by the client.
@@ -142,9 +144,9 @@ pub(super) struct ItemSpec {
 
 impl ItemSpec {
     /// Sets the expiry and reserves its field.
-    pub(super) fn set_expiry(&mut self, expiry_s: u32) {
-        self.expiry_s = expiry_s;
-        self.with_expiry |= expiry_s != 0;
+    pub(super) fn set_expiry(&mut self, expiry: Expiry) {
+        self.expiry = expiry;
+        self.with_expiry |= expiry != Expiry::NEVER;
     }
 
     /// The size that memcached would count.
@@ -179,7 +181,7 @@ impl ItemSpec {
         chunk: &mut [u8],
         key: &[u8],
         inline_size: usize,
-        now_s: u32,
+        now: Uptime,
         serial: u32,
     ) {
         self.write_as(
@@ -187,7 +189,7 @@ impl ItemSpec {
             chunk,
             key,
             inline_size,
-            now_s,
+            now,
             serial,
         );
         set_next(chunk, ItemHandle::NONE);
@@ -202,11 +204,11 @@ impl ItemSpec {
         chunk: &mut [u8],
         key: &[u8],
         queue: Queue,
-        now_s: u32,
+        now: Uptime,
         serial: u32,
     ) {
         let shape = kind_bits(ChunkKind::Linked) | queue_bits(queue) | Flag::ACTIVE.0;
-        self.write_as(shape, chunk, key, self.value_size as usize, now_s, serial);
+        self.write_as(shape, chunk, key, self.value_size as usize, now, serial);
     }
 
     /// Writes the key and the header, except for the queue links.
@@ -217,15 +219,15 @@ impl ItemSpec {
         chunk: &mut [u8],
         key: &[u8],
         inline_size: usize,
-        now_s: u32,
+        now: Uptime,
         serial: u32,
     ) {
         let chunked = inline_size < self.value_size as usize;
-        let mut access = now_s & TIME_MASK;
+        let mut access = now.seconds() & TIME_MASK;
         let mut at = HEADER_SIZE;
         if self.with_expiry || chunked {
             shape |= Flag::EXPIRY.0;
-            set_word(chunk, at, self.expiry_s);
+            set_word(chunk, at, self.expiry.uptime_s());
             at += 4;
         }
         if self.client_flags != 0 {
@@ -370,15 +372,15 @@ pub(super) fn set_mark(chunk: &mut [u8], mark: Mark, on: bool) {
     );
 }
 
-pub(super) fn set_access(chunk: &mut [u8], now_s: u32) {
+pub(super) fn set_access(chunk: &mut [u8], time: Uptime) {
     let access = word(chunk, 4);
-    set_word(chunk, 4, access & !TIME_MASK | now_s & TIME_MASK);
+    set_word(chunk, 4, access & !TIME_MASK | time.seconds() & TIME_MASK);
 }
 
 /// Copies the serial number, the access time, the hit flags and the marks from another item's header.
 pub(super) fn copy_state(chunk: &mut [u8], from: &ItemHeader) {
     set_serial(chunk, from.serial);
-    set_access(chunk, from.access);
+    set_access(chunk, Uptime::at(from.access & TIME_MASK));
     for flag in [Flag::FETCHED, Flag::ACTIVE] {
         set_flag(chunk, flag, from.is(flag));
     }
@@ -446,8 +448,8 @@ impl ItemHeader {
 
     /// Seconds since the last access. The 24-bit timestamp wraps after 194 days.
     #[inline]
-    pub(super) fn idle_s(&self, now_s: u32) -> u32 {
-        now_s.wrapping_sub(self.access) & TIME_MASK
+    pub(super) fn idle_s(&self, now: Uptime) -> u32 {
+        now.seconds().wrapping_sub(self.access) & TIME_MASK
     }
 
     #[inline]
@@ -486,13 +488,12 @@ impl ItemHeader {
         &chunk[at..at + self.inline_size()]
     }
 
-    /// Expiry in seconds of uptime. Zero means never.
     #[inline]
-    pub(super) fn expiry_s(&self, chunk: &[u8]) -> u32 {
+    pub(super) fn expiry(&self, chunk: &[u8]) -> Expiry {
         if self.is(Flag::EXPIRY) {
-            word(chunk, HEADER_SIZE)
+            Expiry::at(word(chunk, HEADER_SIZE))
         } else {
-            0
+            Expiry::NEVER
         }
     }
 
@@ -531,7 +532,7 @@ impl ItemHeader {
 
     /// Whether the header has the fields that `spec` needs.
     pub(super) fn has_room_for(&self, spec: &ItemSpec) -> bool {
-        (self.has_expiry() || spec.expiry_s == 0)
+        (self.has_expiry() || spec.expiry == Expiry::NEVER)
             && (self.has_cas_room() || spec.assigned_cas.is_none())
     }
 
@@ -539,7 +540,7 @@ impl ItemHeader {
     pub(super) fn set_fields(&self, chunk: &mut [u8], spec: &ItemSpec) {
         debug_assert!(self.has_room_for(spec), "no room for a field");
         if self.has_expiry() {
-            set_word(chunk, HEADER_SIZE, spec.expiry_s);
+            set_word(chunk, HEADER_SIZE, spec.expiry.uptime_s());
         }
         if self.has_cas_room() {
             let cas = spec.assigned_cas.unwrap_or(0);
@@ -627,10 +628,10 @@ impl ItemHeader {
     }
 
     /// A blank header with no hits. It serves as the previous state of an item that a fetch has just created.
-    pub(super) const fn unused(now_s: u32) -> Self {
+    pub(super) const fn unused(now: Uptime) -> Self {
         Self {
             shape: 0,
-            access: now_s & TIME_MASK,
+            access: now.seconds() & TIME_MASK,
             serial: 0,
             next: ItemHandle::NONE,
             prev: ItemHandle::NONE,
@@ -670,7 +671,7 @@ impl ItemHeader {
             key_size: self.key_size(),
             value_size: self.stored_size(chunk),
             client_flags: self.client_flags(chunk),
-            expiry_s: self.expiry_s(chunk),
+            expiry: self.expiry(chunk),
             with_expiry: self.has_expiry(),
             assigned_cas: self.assigned_cas(chunk),
             binary_key: self.has(Mark::BINARY_KEY),
@@ -684,7 +685,7 @@ mod tests {
 
     fn written(spec: ItemSpec, key: &[u8], inline_size: usize) -> Vec<u8> {
         let mut chunk = vec![0xee; 200];
-        spec.write(&mut chunk, key, inline_size, 77, 9);
+        spec.write(&mut chunk, key, inline_size, Uptime::at(77), 9);
         chunk
     }
 
@@ -692,7 +693,7 @@ mod tests {
         key_size: 3,
         value_size: 5,
         client_flags: 0,
-        expiry_s: 0,
+        expiry: Expiry::NEVER,
         with_expiry: false,
         assigned_cas: None,
         binary_key: false,
@@ -711,7 +712,7 @@ mod tests {
             let spec = ItemSpec {
                 value_size: if bits & 8 == 0 { 5 } else { 70_000 },
                 client_flags: if bits & 1 == 0 { 0 } else { 0xdead_beef },
-                expiry_s: if bits & 2 == 0 { 0 } else { 1234 },
+                expiry: Expiry::at(if bits & 2 == 0 { 0 } else { 1234 }),
                 with_expiry: bits & 2 != 0,
                 assigned_cas: (bits & 4 != 0).then_some(0x1122_3344_5566_7788),
                 ..PLAIN
@@ -720,12 +721,12 @@ mod tests {
             let header = ItemHeader::read(&chunk);
             assert_eq!(header.key(&chunk), b"key");
             assert_eq!(header.client_flags(&chunk), spec.client_flags);
-            assert_eq!(header.expiry_s(&chunk), spec.expiry_s);
+            assert_eq!(header.expiry(&chunk), spec.expiry);
             assert_eq!(header.assigned_cas(&chunk), spec.assigned_cas);
             assert_eq!(header.stored_size(&chunk), spec.value_size);
             assert_eq!(header.inline_size(), 5);
-            assert_eq!(header.spec(&chunk).expiry_s, spec.expiry_s);
-            assert_eq!(header.idle_s(80), 3);
+            assert_eq!(header.spec(&chunk).expiry, spec.expiry);
+            assert_eq!(header.idle_s(Uptime::at(80)), 3);
             assert_eq!(header.serial, 9);
             assert_eq!(header.value_at(), spec.prefix_size(bits & 8 != 0));
             assert_eq!(kind_of(&chunk), ChunkKind::Detached);
@@ -739,7 +740,7 @@ mod tests {
         set_queue(&mut chunk, Queue::Temp);
         set_flag(&mut chunk, Flag::ACTIVE, true);
         set_mark(&mut chunk, Mark::STALE, true);
-        set_access(&mut chunk, 0x0200_0005);
+        set_access(&mut chunk, Uptime::at(0x0200_0005));
         set_next(&mut chunk, ItemHandle(7));
         set_prev(&mut chunk, ItemHandle(8));
         let header = ItemHeader::read(&chunk);
@@ -747,7 +748,11 @@ mod tests {
         assert_eq!(header.queue(), Queue::Temp);
         assert!(header.is(Flag::ACTIVE) && !header.is(Flag::FETCHED));
         assert!(header.has(Mark::STALE) && !header.has(Mark::PINNED));
-        assert_eq!(header.idle_s(0x0200_0007), 2, "the time wraps at 24 bits");
+        assert_eq!(
+            header.idle_s(Uptime::at(0x0200_0007)),
+            2,
+            "the time wraps at 24 bits"
+        );
         assert_eq!((header.next, header.prev), (ItemHandle(7), ItemHandle(8)));
         assert_eq!(header.key(&chunk), b"key");
         set_flag(&mut chunk, Flag::ACTIVE, false);

@@ -14,6 +14,7 @@ use super::memory::ids::{ChunkClassId, PageId};
 use super::memory::slab::{NO_EXPIRY, Slabs};
 use super::shard::{DrainPurpose, DrainStep, PageTarget, Partial, Shard};
 use super::slot::Exempt;
+use super::uptime::Uptime;
 use super::{Crawl, MaintenanceState, ShardSlot, Store, WARM_PAGES};
 use crate::time::Now;
 
@@ -133,7 +134,7 @@ impl Store {
     /// Runs one bounded step of maintenance. Returns true if more work is pending. Each lock is held for tens of
     /// microseconds.
     pub fn maintenance(&self, now: Now) -> bool {
-        self.flush_due_prefixes(now.uptime_s);
+        self.flush_due_prefixes(now.uptime());
         let mut more = self.shed_excess(now);
         let pool = &self.common.pool;
         let geometry = pool.geometry();
@@ -168,8 +169,8 @@ impl Store {
     fn balance_step(&self, now: Now) -> bool {
         let mut balancing = {
             let mut maintenance = self.maintenance.lock();
-            if maintenance.balanced_s != now.uptime_s {
-                maintenance.balanced_s = now.uptime_s;
+            if maintenance.balanced_at != now.uptime() {
+                maintenance.balanced_at = now.uptime();
                 maintenance.balancing = Some((0, 0));
                 self.lock(0, now).begin_second();
                 self.common.pool.begin_second();
@@ -233,8 +234,8 @@ impl Store {
             maintenance.sweeping = None;
             return false;
         }
-        if maintenance.sweeping.is_none() && (maintenance.swept_s != now.uptime_s || crawling) {
-            maintenance.swept_s = now.uptime_s;
+        if maintenance.sweeping.is_none() && (maintenance.swept_at != now.uptime() || crawling) {
+            maintenance.swept_at = now.uptime();
             maintenance.sweeping = Some(0);
         }
         let Some(number) = maintenance.sweeping else {
@@ -360,8 +361,8 @@ impl Shard {
         {
             // The sweep reset this page's earliest expiry when it entered the page. Restore it, because the items that
             // were not visited may expire that early.
-            let earliest_s = partial.header_expiry_s.min(partial.earliest_s);
-            Slabs::lower_earliest_expiry(&mut self.memory, partial.chunks.page(), earliest_s);
+            let earliest = partial.header_expiry.min(partial.earliest);
+            Slabs::lower_earliest_expiry(&mut self.memory, partial.chunks.page(), earliest);
         }
         self.sweep.chunk_class = ChunkClassId::FIRST;
         self.sweep.page = PageId::NONE;
@@ -383,8 +384,8 @@ impl Shard {
                 let class = self.common.classes.chunk_classes()[chunk_class].class;
                 let forced = self.sweep.forced & (1 << class) != 0
                     || self.sweep.flash_drops != self.sweep.flash_drops_at_start;
-                let header_expiry_s = Slabs::earliest_expiry_s(&self.memory, page);
-                if header_expiry_s > now.uptime_s && !self.flushes.is_ending() && !forced {
+                let header_expiry = Slabs::earliest_expiry(&self.memory, page);
+                if header_expiry > now.uptime() && !self.flushes.is_ending() && !forced {
                     *work += 1;
                     return true;
                 }
@@ -392,8 +393,8 @@ impl Shard {
                 Slabs::set_earliest_expiry(&mut self.memory, page, NO_EXPIRY);
                 Partial {
                     chunks: self.slabs.chunks_of(&self.memory, page),
-                    header_expiry_s,
-                    earliest_s: NO_EXPIRY,
+                    header_expiry,
+                    earliest: NO_EXPIRY,
                 }
             }
         };
@@ -404,7 +405,7 @@ impl Shard {
             .end_with(&self.slabs.chunks_of(&self.memory, page));
         while *work < SWEEP_WORK {
             let Some(handle) = partial.chunks.next(&self.memory) else {
-                Slabs::lower_earliest_expiry(&mut self.memory, page, partial.earliest_s);
+                Slabs::lower_earliest_expiry(&mut self.memory, page, partial.earliest);
                 return true;
             };
             *work += 1;
@@ -415,7 +416,7 @@ impl Shard {
             self.counters_of(handle, &header).crawler_items_checked += 1;
             self.sweep.forced_checked += 1;
             let chunk = self.memory.at(handle);
-            let end_s = self.end_s(&header, chunk);
+            let expiry = self.expiry_with_grace(&header, chunk);
             if self.is_dead(&header, chunk, now) || self.is_lost(handle, &header) {
                 *work += FREE_WORK + header.stored_size(chunk) as usize / FREE_SIZE;
                 self.counters_of(handle, &header).crawler_reclaimed += 1;
@@ -426,8 +427,8 @@ impl Shard {
                     return true;
                 }
             } else {
-                if end_s != 0 {
-                    partial.earliest_s = partial.earliest_s.min(end_s);
+                if let Some(end) = Uptime::of_expiry(expiry) {
+                    partial.earliest = partial.earliest.min(end);
                 }
                 self.requeue(handle, now);
             }
@@ -554,7 +555,7 @@ impl Shard {
         if handle.is_none() {
             0
         } else {
-            ItemHeader::read(self.memory.at(handle)).idle_s(now.uptime_s)
+            ItemHeader::read(self.memory.at(handle)).idle_s(now.uptime())
         }
     }
 

@@ -27,8 +27,8 @@
 //! * `sizing/`: estimates of the hit ratio at other memory limits.
 //! * `testing/` and `tests/`: the model test, invariant checks, and tests of the whole store.
 //!
-//! `api.rs` has the request and reply types, `config.rs` the settings, `maintenance.rs` the background work, `stats.rs`
-//! the stats and item listings, and `compat.rs` the deprecated names.
+//! `api.rs` has the request and reply types, `config.rs` the settings, `uptime.rs` the type for points in time,
+//! `maintenance.rs` the background work, `stats.rs` the stats and item listings, and `compat.rs` the deprecated names.
 
 mod api;
 mod bulk_load;
@@ -53,6 +53,7 @@ mod stats;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod uptime;
 mod warm_restart;
 
 use std::fs::File;
@@ -88,6 +89,7 @@ use memory::page_pool::Pool;
 use shard::{AllocError, Common, DrainStep, Shard};
 use sizing::simulation::Sizing;
 use slot::{Exempt, ShardSlot};
+use uptime::Uptime;
 
 /// Huge pages are used only if the memory limit is at least this many times the huge page size. In a smaller cache, the
 /// first item would allocate too much of the memory at once.
@@ -133,9 +135,9 @@ pub struct Store {
 /// Progress of the maintenance of a store.
 #[derive(Debug, Default)]
 struct MaintenanceState {
-    /// When the last expiry sweep and the last round of page balancing ran, in seconds of uptime.
-    swept_s: u32,
-    balanced_s: u32,
+    /// When the last expiry sweep and the last round of page balancing ran.
+    swept_at: Uptime,
+    balanced_at: Uptime,
     /// The shard that is returning its spare pages to the pool, and how many it has returned in this second.
     balancing: Option<(usize, u32)>,
     /// The shard that the expiry sweep visits next. `None` between passes.

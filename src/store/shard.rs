@@ -29,6 +29,7 @@ use super::memory::slab::{ChunksOf, Slabs};
 use super::ops::upload_state::Uploads;
 use super::sizing::simulation::AccessSample;
 use super::stampede::computing_clients::ComputingClients;
+use super::uptime::Uptime;
 use crate::time::{Expiry, Now};
 
 /// Maximum number of buffered events. Further events are dropped and counted.
@@ -253,9 +254,9 @@ pub(in crate::store) struct Sweep {
 pub(super) struct Partial {
     pub(super) chunks: ChunksOf,
     /// The earliest expiry in the page header when the sweep of the page started.
-    pub(super) header_expiry_s: u32,
+    pub(super) header_expiry: Uptime,
     /// The earliest expiry of the visited items.
-    pub(super) earliest_s: u32,
+    pub(super) earliest: Uptime,
 }
 
 impl Shard {
@@ -365,8 +366,8 @@ impl Shard {
         self.record_flushed_item(hash, &found.header);
         // `store_expired` counts items that had already expired when they were stored. They are counted here, when they
         // are freed, so that a set needs no extra check.
-        let expiry_s = self.expiry_at(found.handle, &found.header);
-        self.totals.store_expired += u64::from(expiry_s == Expiry::PAST_DATE.uptime_s());
+        let expiry = self.expiry_at(found.handle, &found.header);
+        self.totals.store_expired += u64::from(expiry == Expiry::PAST_DATE);
         let stats = self.counters_of(found.handle, &found.header);
         stats.reclaimed += 1;
         if !found.header.is(Flag::FETCHED) {
@@ -535,7 +536,7 @@ impl Shard {
     fn requeue_by_expiry(&mut self, handle: ItemHandle, now: Now) {
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
-        let queue = self.entry_queue.of(header.expiry_s(chunk), now.uptime_s);
+        let queue = self.entry_queue.of(header.expiry(chunk), now.uptime());
         if queue != header.queue() {
             self.change_queue(handle, queue);
         }
@@ -593,12 +594,12 @@ impl Shard {
         let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
-        let expiry_s = header.expiry_s(chunk);
+        let expiry = header.expiry(chunk);
         let size = self.logical_size(&header, chunk);
         if header.has(Mark::ON_FLASH) {
             self.count_on_flash(handle, &header, LinkChange::Linked);
         }
-        let queue = self.entry_queue.of(expiry_s, now.uptime_s);
+        let queue = self.entry_queue.of(expiry, now.uptime());
         item::set_kind(self.memory.item_header_mut(handle), ChunkKind::Linked);
         self.queues[chunk_class].push(&mut self.memory, queue, handle);
         if header.has(Mark::COMPRESSED) {
@@ -606,7 +607,7 @@ impl Shard {
         }
         self.stats[chunk_class].mem_requested += size;
         self.totals.total_items += 1;
-        Slabs::record_expiry(&mut self.memory, handle, expiry_s);
+        Slabs::record_expiry(&mut self.memory, handle, expiry);
     }
 
     pub(super) fn record(&mut self, event: impl FnOnce(&Self) -> StoreEvent) {

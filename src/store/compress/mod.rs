@@ -31,6 +31,7 @@ use super::shard::Evict;
 use super::shard::LinkChange;
 use super::shard::{AllocError, FoundItem, Shard};
 use super::slot::Exempt;
+use super::uptime::Uptime;
 use super::{KeyHash, ShardSlot, Store};
 use crate::time::Now;
 use lz4::{Dictionary, Effort};
@@ -93,7 +94,7 @@ impl Store {
         // Wait for the current step of background compression to finish.
         let _step = self.compression.cold.lock();
         self.compression.size_max.store(size_max, Ordering::Relaxed);
-        self.compression.renewal.lock().next_s = 0;
+        self.compression.renewal.lock().next_at = Uptime::MIN;
         if size_max == 0 {
             self.compression.in_put.store(false, Ordering::Relaxed);
             self.compression.current.store(None);
@@ -176,11 +177,11 @@ impl Store {
     /// After `flush_all` the current dictionary is retired, because it contains text from flushed values.
     pub(super) fn renew_dictionary(&self, now: Now) -> bool {
         let mut renewal = self.compression.renewal.lock();
-        let is_new_second = renewal.checked_s != now.uptime_s;
+        let is_new_second = renewal.checked_at != now.uptime();
         if !is_new_second && renewal.text.is_none() && renewal.emptied.is_none() {
             return false;
         }
-        renewal.checked_s = now.uptime_s;
+        renewal.checked_at = now.uptime();
         self.reset_dictionary_after_flush(&mut renewal, now);
         if is_new_second {
             let current = self.compression.current.load_full();
@@ -194,13 +195,13 @@ impl Store {
                 return true;
             }
             if self.is_unused(*number) {
-                renewal.next_s = now.uptime_s;
+                renewal.next_at = now.uptime();
             }
             renewal.emptied = None;
             return false;
         }
         let is_tried = match renewal.text.take() {
-            None if now.uptime_s < renewal.next_s => return false,
+            None if now.uptime() < renewal.next_at => return false,
             None => match self.random_values(usize::MAX, SAMPLED_SIZE, &mut renewal.random, now) {
                 Some(values) => {
                     renewal.text = Some(DictionaryTrainer::new(values));
@@ -222,7 +223,7 @@ impl Store {
             None if !self.compresses() => (renewal.pause_s * 2).clamp(2, RENEWAL_S),
             None => (renewal.pause_s * 2).clamp(1, FIRST_PAUSE_MAX_S),
         };
-        renewal.next_s = now.uptime_s + renewal.pause_s;
+        renewal.next_at = now.uptime().plus_s(renewal.pause_s);
         false
     }
 
@@ -353,7 +354,7 @@ impl Store {
         if flushes != renewal.flushes {
             *renewal = Renewal {
                 flushes,
-                checked_s: now.uptime_s,
+                checked_at: now.uptime(),
                 random: renewal.random,
                 ..Renewal::default()
             };

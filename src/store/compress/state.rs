@@ -32,6 +32,7 @@ use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::classes::Classes;
 use crate::store::memory::ids::{ByChunkClass, ChunkClassId};
 use crate::store::shard::LinkChange;
+use crate::store::uptime::Uptime;
 
 /// Value sizes that are eligible for compression. Smaller values shrink too little.
 pub(in crate::store) const SIZES: RangeInclusive<usize> = 48..=COMPRESSED_VALUE_SIZE_MAX;
@@ -276,9 +277,9 @@ impl ColdWalk {
 /// State of the periodic retraining of the dictionary.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Renewal {
-    pub(in crate::store) checked_s: u32,
-    /// Time of the next attempt, in seconds of uptime.
-    pub(in crate::store) next_s: u32,
+    pub(in crate::store) checked_at: Uptime,
+    /// Time of the next attempt.
+    pub(in crate::store) next_at: Uptime,
     /// Delay before the next attempt. Doubles with each failure.
     pub(in crate::store) pause_s: u32,
     /// The serial number recorded by the most recent `flush_all` that training has seen. It is compared with the

@@ -28,6 +28,8 @@ use crate::store::config::{LruConfig, LruPolicy};
 use crate::store::item;
 use crate::store::item::{ItemHeader, Queue};
 use crate::store::memory::arena::{ItemHandle, ShardMemory};
+use crate::store::uptime::Uptime;
+use crate::time::Expiry;
 
 /// The queue that an item enters.
 #[derive(Clone, Copy, Debug)]
@@ -57,10 +59,10 @@ impl EntryQueue {
     }
 
     #[inline]
-    pub(in crate::store) fn of(&self, expiry_s: u32, now_s: u32) -> Queue {
+    pub(in crate::store) fn of(&self, expiry: Expiry, now: Uptime) -> Queue {
         match self.expiring {
             Some((limit_s, queue))
-                if expiry_s != 0 && expiry_s.saturating_sub(now_s) <= limit_s =>
+                if Uptime::of_expiry(expiry).is_some_and(|at| at.since_s(now) <= limit_s) =>
             {
                 queue
             }

@@ -20,6 +20,7 @@ use super::memory::ids::{ChunkClassId, PageId};
 use super::memory::slab::Slabs;
 use super::shard::Evict;
 use super::shard::{AllocError, DrainPurpose, DrainStep, SearchBackoff, Shard};
+use super::uptime::Uptime;
 use crate::time::{Expiry, Now};
 use size_weights::ShardUsage;
 
@@ -198,7 +199,7 @@ impl Shard {
             .into_iter()
             .map(|queue| queues.tail(queue))
             .find(|tail| !tail.is_none())
-            .map(|tail| ItemHeader::read(self.memory.at(tail)).idle_s(now.uptime_s))
+            .map(|tail| ItemHeader::read(self.memory.at(tail)).idle_s(now.uptime()))
     }
 
     fn age(&self, chunk_class: ChunkClassId, now: Now) -> Age {
@@ -216,7 +217,7 @@ impl Shard {
                 break;
             };
             let header = ItemHeader::read(self.memory.at(handle));
-            age.idle_s = age.idle_s.max(header.idle_s(now.uptime_s));
+            age.idle_s = age.idle_s.max(header.idle_s(now.uptime()));
             if !header.is(Flag::FETCHED) {
                 let stores = self.serial - self.serial_of(header.serial);
                 age.stores = age.stores.max(stores);
@@ -403,7 +404,7 @@ impl Shard {
             // An item that was hit recently keeps its position in the queue, so its idle time says nothing about its
             // neighbours.
             let was_hit = header.is(Flag::FETCHED) || header.is(Flag::ACTIVE);
-            if !was_hit && is_recent(header.idle_s(now.uptime_s), oldest_s) {
+            if !was_hit && is_recent(header.idle_s(now.uptime()), oldest_s) {
                 return false;
             }
             missing =
@@ -504,7 +505,7 @@ impl Shard {
     /// Samples items at the tail of a queue and evicts the one that expires first. The other sampled items move to the
     /// head, so that the next call samples different ones. Returns false if no sampled item has a TTL.
     fn evict_soonest(&mut self, chunk_class: ChunkClassId, queue: Queue, now: Now) -> bool {
-        let mut soonest: Option<(u32, ItemHandle)> = None;
+        let mut soonest: Option<(Uptime, ItemHandle)> = None;
         let mut next = self.queues[chunk_class].tail(queue);
         // Pinned items cannot be evicted, so extend the sample by their number.
         for _ in 0..VOLATILE_ITEMS_MAX + self.pins.len() {
@@ -515,14 +516,13 @@ impl Shard {
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);
             next = header.prev;
-            let end_s = self.end_s(&header, chunk);
-            if end_s != 0
+            if let Some(end) = Uptime::of_expiry(self.expiry_with_grace(&header, chunk))
                 && !header.has(Mark::PINNED)
-                && soonest.is_none_or(|(least_s, _)| end_s < least_s)
+                && soonest.is_none_or(|(earliest, _)| end < earliest)
             {
-                soonest = Some((end_s, handle));
+                soonest = Some((end, handle));
             }
-            let entry_queue = self.entry_queue.of(header.expiry_s(chunk), now.uptime_s);
+            let entry_queue = self.entry_queue.of(header.expiry(chunk), now.uptime());
             self.change_queue(handle, entry_queue);
         }
         if let Some((_, handle)) = soonest {
@@ -633,8 +633,8 @@ impl Shard {
             StoreEvent::Evicted {
                 key: header.key(chunk).into(),
                 fetched: header.is(Flag::FETCHED),
-                ttl_s: Expiry::at(header.expiry_s(chunk)).ttl_s(now),
-                idle_s: header.idle_s(now.uptime_s),
+                ttl_s: header.expiry(chunk).ttl_s(now),
+                idle_s: header.idle_s(now.uptime()),
                 class: shard
                     .common
                     .classes
@@ -648,12 +648,12 @@ impl Shard {
     pub(super) fn evict(&mut self, chunk_class: ChunkClassId, handle: ItemHandle, now: Now) {
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
-        let expiry_s = header.expiry_s(chunk);
-        let idle_s = header.idle_s(now.uptime_s);
+        let expiry = header.expiry(chunk);
+        let idle_s = header.idle_s(now.uptime());
         let stats = self.counters_of(handle, &header);
         stats.evicted += 1;
         stats.evicted_time_s = idle_s;
-        if expiry_s != 0 {
+        if expiry != Expiry::NEVER {
             stats.evicted_nonzero += 1;
         }
         if !header.is(Flag::FETCHED) {

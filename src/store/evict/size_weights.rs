@@ -17,6 +17,7 @@
 use crate::limits::SLAB_CLASS_COUNT_MAX;
 use crate::store::memory::classes::Classes;
 use crate::store::memory::ids::{ByChunkClass, ChunkClassId};
+use crate::store::uptime::Uptime;
 use crate::time::Now;
 
 /// Credit that a slab class loses when one of its items is evicted unread. The first hit of an item earns one.
@@ -54,9 +55,9 @@ struct Ghost {
     /// Bits of the key's hash that select neither the shard nor the entry.
     tag: u16,
     slab_class: u8,
-    /// When this record expires, in seconds of uptime: the time until which the item would have stayed in the cache if
-    /// it had been of the mean size. Zero in an empty entry.
-    expiry_s: u32,
+    /// When this record expires: the time until which the item would have stayed in the cache if
+    /// it had been of the mean size. [`Uptime::MIN`] in an empty entry.
+    expires_at: Uptime,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -194,7 +195,7 @@ impl SizeWeights {
         let (entry, tag) = self.ghost_entry(hash);
         if let Some(ghost) = self.ghosts.get_mut(entry)
             && ghost.tag == tag
-            && now.uptime_s < ghost.expiry_s
+            && now.uptime() < ghost.expires_at
         {
             let slab_class = std::mem::take(ghost).slab_class;
             self.add_credit(slab_class, UNREAD_COST + 1);
@@ -230,7 +231,7 @@ impl SizeWeights {
         self.ghosts[entry] = Ghost {
             tag,
             slab_class: weight.slab_class,
-            expiry_s: now.uptime_s.saturating_add(early_s),
+            expires_at: now.uptime().plus_s(early_s),
         };
     }
 

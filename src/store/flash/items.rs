@@ -24,7 +24,7 @@ use crate::store::shard::Evict;
 use crate::store::shard::LinkChange;
 use crate::store::shard::{AllocError, DrainPurpose, DrainStep, FoundItem, PageTarget, Shard};
 use crate::store::slot::Exempt;
-use crate::time::Now;
+use crate::time::{Expiry, Now};
 
 /// Maximum number of items picked for flash per lock acquisition. Picked items are pinned and cannot be evicted, so
 /// this must be less than the number of items that eviction examines at the tail of a queue.
@@ -303,7 +303,7 @@ impl Shard {
     /// value from moving to flash for about a second.
     fn is_kept(header: &ItemHeader, now: Now) -> bool {
         // Accept an idle time of one second, because the clock may have ticked right after the access.
-        header.is(Flag::ACTIVE) && header.idle_s(now.uptime_s) <= 1
+        header.is(Flag::ACTIVE) && header.idle_s(now.uptime()) <= 1
     }
 
     fn pick_for_flash(
@@ -351,7 +351,7 @@ impl Shard {
                     }
                     let chunk = self.memory.at(handle);
                     let header = ItemHeader::read(chunk);
-                    if header.idle_s(now.uptime_s) < idle_min_s {
+                    if header.idle_s(now.uptime()) < idle_min_s {
                         break;
                     }
                     if header.has(Mark::ON_FLASH) && !self.has_references(chunk_class) {
@@ -437,7 +437,7 @@ impl Shard {
         let header = ItemHeader::read(chunk);
         let item = PickedItem {
             key: header.key(chunk).into(),
-            expiry_s: header.expiry_s(chunk),
+            expiry_s: header.expiry(chunk).uptime_s(),
             hash: KeyHash(self.hash_at(handle)),
             serial: self.serial_of(header.serial),
         };
@@ -571,7 +571,7 @@ impl Shard {
     fn reference_spec(&self, header: &ItemHeader, chunk: &[u8]) -> ItemSpec {
         let mut spec = header.spec(chunk);
         spec.value_size = FlashPlace::SIZE;
-        spec.with_expiry = spec.expiry_s != 0 || !self.common.evict;
+        spec.with_expiry = spec.expiry != Expiry::NEVER || !self.common.evict;
         spec
     }
 

@@ -1,6 +1,7 @@
 //! The flush state of a shard: the serial numbers up to which items are flushed, and what the sweep has yet to free.
 //! See `mod.rs` for the design.
 
+use crate::store::uptime::Uptime;
 use crate::time::Now;
 
 /// Minimum interval between full sweeps caused by prefix flushes, in seconds. An application may flush prefixes
@@ -24,25 +25,25 @@ pub(in crate::store) struct FlushMarks {
     /// Number and size of the items that a full flush has invalidated but not yet freed. Stats exclude them.
     items: u64,
     bytes: u64,
-    /// Time of a delayed flush, in seconds of uptime; zero means none.
-    at_s: u32,
+    /// Time of a delayed flush. [`Uptime::MIN`] means none, which is cheaper to test on every request than an `Option`.
+    due_at: Uptime,
     /// Set if the current pass of the background sweep visits all items. Such a pass frees everything that was flushed
     /// before it started.
     ends_flushes: bool,
     marks_at_start: Marks,
     /// Prefix flushes up to this serial number are complete: all their items are freed.
     prefixes_swept: u64,
-    /// Earliest start of the next full sweep for prefix flushes, in seconds of uptime.
-    prefixes_due_s: u32,
+    /// Earliest start of the next full sweep for prefix flushes.
+    prefixes_due_at: Uptime,
 }
 
 impl FlushMarks {
     /// Restores the state from a memory file. The caller then adds the flushed items with [`Self::count`].
-    pub(in crate::store) fn restored(all: u64, at_s: u32) -> Self {
+    pub(in crate::store) fn restored(all: u64, due_at: Uptime) -> Self {
         Self {
             marks: Marks { all, prefixes: 0 },
             is_pending: all != 0,
-            at_s,
+            due_at,
             ..Self::default()
         }
     }
@@ -52,9 +53,9 @@ impl FlushMarks {
         self.marks.all
     }
 
-    /// Time of a delayed flush, in seconds of uptime; zero means none.
-    pub(in crate::store) fn at_s(&self) -> u32 {
-        self.at_s
+    /// The time of a delayed flush, if one is scheduled.
+    pub(in crate::store) fn scheduled(&self) -> Option<Uptime> {
+        (self.due_at != Uptime::MIN).then_some(self.due_at)
     }
 
     /// Number and size of the items that a full flush has invalidated but not yet freed.
@@ -65,7 +66,7 @@ impl FlushMarks {
     /// Whether no flushed items remain and no delayed flush is scheduled.
     #[inline(always)]
     pub(in crate::store) fn is_idle(&self) -> bool {
-        self.at_s == 0 && !self.is_pending
+        self.due_at == Uptime::MIN && !self.is_pending
     }
 
     #[inline(always)]
@@ -75,17 +76,18 @@ impl FlushMarks {
 
     #[inline(always)]
     pub(in crate::store) fn is_due(&self, now: Now) -> bool {
-        self.at_s != 0 && self.at_s <= now.uptime_s
+        self.due_at != Uptime::MIN && self.due_at <= now.uptime()
     }
 
-    pub(in crate::store) fn schedule(&mut self, at_s: u32) {
-        self.at_s = at_s;
+    pub(in crate::store) fn schedule(&mut self, due_at: Uptime) {
+        self.due_at = due_at;
     }
 
     /// Records a full flush. `serial` is the newest serial number in use.
     pub(in crate::store) fn flush_all(&mut self, serial: u64, items: u64, bytes: u64) {
         self.marks.all = serial;
-        (self.is_pending, self.at_s) = (true, 0);
+        self.is_pending = true;
+        self.due_at = Uptime::MIN;
         (self.items, self.bytes) = (items, bytes);
     }
 
@@ -122,7 +124,7 @@ impl FlushMarks {
     /// Called when the background sweep starts a pass. Decides whether the pass must visit all items in order to free
     /// flushed ones.
     pub(in crate::store) fn begin_pass(&mut self, now: Now) {
-        let is_prefix_due = now.uptime_s >= self.prefixes_due_s;
+        let is_prefix_due = now.uptime() >= self.prefixes_due_at;
         self.ends_flushes = self.is_pending && (self.items > 0 || is_prefix_due);
         self.marks_at_start = self.marks;
     }
@@ -139,7 +141,7 @@ impl FlushMarks {
         }
         if self.prefixes_swept != self.marks_at_start.prefixes {
             self.prefixes_swept = self.marks_at_start.prefixes;
-            self.prefixes_due_s = now.uptime_s + PREFIX_SWEEP_INTERVAL_S;
+            self.prefixes_due_at = now.uptime().plus_s(PREFIX_SWEEP_INTERVAL_S);
         }
         self.is_pending = self.marks != self.marks_at_start;
     }
@@ -155,6 +157,6 @@ impl FlushMarks {
 
     /// Lets the next pass sweep for prefixes without waiting for `PREFIX_SWEEP_INTERVAL_S`.
     pub(in crate::store) fn expedite_prefix_sweep(&mut self) {
-        self.prefixes_due_s = 0;
+        self.prefixes_due_at = Uptime::MIN;
     }
 }

@@ -27,6 +27,7 @@ use super::api::PrefixLimit;
 use super::item::ItemHeader;
 use super::shard::Shard;
 use super::slot::Exempt;
+use super::uptime::Uptime;
 use super::{ShardSlot, Store};
 use crate::time::Now;
 use prefixes::PrefixFlushGuard;
@@ -48,7 +49,7 @@ impl Store {
         for slot in &self.slots {
             let mut shard = slot.lock(now);
             match at_uptime_s {
-                Some(at_s) if at_s > now.uptime_s => shard.flushes.schedule(at_s),
+                Some(at_s) if at_s > now.uptime_s => shard.flushes.schedule(Uptime::at(at_s)),
                 _ => shard.flush_all(),
             }
         }
@@ -90,7 +91,7 @@ impl Store {
             return Err(PrefixLimit);
         }
         match at_uptime_s {
-            Some(at_s) if at_s > now.uptime_s => turn.schedule(prefix, at_s),
+            Some(at_s) if at_s > now.uptime_s => turn.schedule(prefix, Uptime::at(at_s)),
             _ => self.flush_prefix_now(prefix, &mut turn),
         }
         Ok(())
@@ -120,17 +121,17 @@ impl Store {
         }
         for slot in &self.slots {
             let mut shard = slot.lock(now);
-            if shard.flushes.at_s() != 0 {
+            if shard.flushes.scheduled().is_some() {
                 shard.flush_all();
             }
         }
         self.maintenance.lock().sweeping = Some(0);
     }
 
-    /// Runs the delayed prefix flushes that are due by this second of uptime.
-    pub(super) fn flush_due_prefixes(&self, until_s: u32) {
+    /// Runs the delayed prefix flushes that are due by this time.
+    pub(super) fn flush_due_prefixes(&self, until: Uptime) {
         let mut turn = self.common.prefixes.turn();
-        for prefix in turn.take_due(until_s) {
+        for prefix in turn.take_due(until) {
             self.flush_prefix_now(&prefix, &mut turn);
         }
     }

@@ -7,6 +7,7 @@ use ahash::RandomState;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::limits::FLUSHED_PREFIX_COUNT_MAX;
+use crate::store::uptime::Uptime;
 
 /// Flushed prefixes of a store. Lock order: a shard, then the table.
 #[derive(Debug, Default)]
@@ -18,10 +19,10 @@ pub(in crate::store) struct PrefixFlushes {
 /// Delayed prefix flushes.
 #[derive(Debug, Default)]
 struct PendingFlushes {
-    /// When each prefix is due, in seconds of uptime.
-    due_s: HashMap<Box<[u8]>, u32, RandomState>,
-    /// The earliest time in `due_s`.
-    next_s: u32,
+    /// When each prefix is due.
+    due_at: HashMap<Box<[u8]>, Uptime, RandomState>,
+    /// The earliest time in `due_at`.
+    next_at: Uptime,
 }
 
 #[derive(Debug, Default)]
@@ -75,31 +76,36 @@ pub(in crate::store) struct PrefixFlushGuard<'f> {
 
 impl PrefixFlushGuard<'_> {
     pub(in crate::store) fn has_room(&self) -> bool {
-        self.pending.due_s.len() + self.table.read().count() < FLUSHED_PREFIX_COUNT_MAX
+        self.pending.due_at.len() + self.table.read().count() < FLUSHED_PREFIX_COUNT_MAX
     }
 
-    /// Schedules a flush of this prefix for the given second of uptime.
-    pub(in crate::store) fn schedule(&mut self, prefix: &[u8], at_s: u32) {
-        if self.pending.due_s.is_empty() || at_s < self.pending.next_s {
-            self.pending.next_s = at_s;
+    /// Schedules a flush of this prefix for the given time.
+    pub(in crate::store) fn schedule(&mut self, prefix: &[u8], at: Uptime) {
+        if self.pending.due_at.is_empty() || at < self.pending.next_at {
+            self.pending.next_at = at;
         }
-        self.pending.due_s.insert(prefix.into(), at_s);
+        self.pending.due_at.insert(prefix.into(), at);
     }
 
     /// Cancels the delayed flush of this prefix. Returns false if there was none.
     pub(in crate::store) fn cancel(&mut self, prefix: &[u8]) -> bool {
-        self.pending.due_s.remove(prefix).is_some()
+        self.pending.due_at.remove(prefix).is_some()
     }
 
-    /// Removes and returns the prefixes that are due by this second of uptime.
-    pub(in crate::store) fn take_due(&mut self, until_s: u32) -> Vec<Box<[u8]>> {
+    /// Removes and returns the prefixes that are due by this time.
+    pub(in crate::store) fn take_due(&mut self, until: Uptime) -> Vec<Box<[u8]>> {
         let pending = &mut *self.pending;
-        if pending.due_s.is_empty() || pending.next_s > until_s {
+        if pending.due_at.is_empty() || pending.next_at > until {
             return Vec::new();
         }
-        let due = pending.due_s.extract_if(|_, at_s| *at_s <= until_s);
+        let due = pending.due_at.extract_if(|_, at| *at <= until);
         let due = due.map(|(prefix, _)| prefix).collect();
-        pending.next_s = pending.due_s.values().copied().min().unwrap_or(0);
+        pending.next_at = pending
+            .due_at
+            .values()
+            .copied()
+            .min()
+            .unwrap_or(Uptime::MIN);
         due
     }
 
@@ -129,7 +135,7 @@ impl PrefixFlushes {
 
     /// Number of flushed and scheduled prefixes. Both count towards the limit.
     pub(in crate::store) fn count(&self) -> usize {
-        self.pending.lock().due_s.len() + self.table.read().count()
+        self.pending.lock().due_at.len() + self.table.read().count()
     }
 
     /// Drops the previous generation of prefixes once all its items are freed. `swept` is the serial number up to which
@@ -162,7 +168,7 @@ impl PrefixFlushes {
         let table = self.table.read();
         let flushed = [&table.current, &table.previous];
         let flushed = flushed.into_iter().flat_map(|set| &set.flushed);
-        let pending = pending.due_s.keys().map(|prefix| (prefix, &u64::MAX));
+        let pending = pending.due_at.keys().map(|prefix| (prefix, &u64::MAX));
         let all = flushed.chain(pending);
         all.map(|(prefix, serial)| (prefix.clone(), *serial))
             .collect()

@@ -429,6 +429,7 @@ mod tests {
     use super::super::geometry::Geometry;
     use super::*;
     use crate::store::testing;
+    use crate::time::Expiry;
 
     fn classes(growth: f64) -> Classes {
         let chosen = ChunkSizes {
@@ -443,7 +444,7 @@ mod tests {
             key_size,
             value_size,
             client_flags: 0,
-            expiry_s: 0,
+            expiry: Expiry::NEVER,
             with_expiry: false,
             assigned_cas: None,
             binary_key: false,
@@ -476,10 +477,11 @@ mod tests {
         for growth in [1.02, 1.06, 1.25, 4.0] {
             let classes = classes(growth);
             for value_size in (0..20_000).step_by(7).chain([500_000, 1_048_000]) {
-                for (expiry_s, assigned_cas) in [(0, None), (9, None), (9, Some(1))] {
+                for (expiry, assigned_cas) in [(0, None), (9, None), (9, Some(1))] {
+                    let expiry = Expiry::at(expiry);
                     let spec = ItemSpec {
-                        expiry_s,
-                        with_expiry: expiry_s != 0,
+                        expiry,
+                        with_expiry: expiry != Expiry::NEVER,
                         assigned_cas,
                         ..spec(20, value_size)
                     };

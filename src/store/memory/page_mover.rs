@@ -448,8 +448,8 @@ impl Shard {
             item::set_piece_owner(self.memory.at_mut(piece), to);
             piece = item::piece_next(self.memory.at(piece));
         }
-        let expiry_s = header.expiry_s(self.memory.at(to));
-        Slabs::record_expiry(&mut self.memory, to, expiry_s);
+        let expiry = header.expiry(self.memory.at(to));
+        Slabs::record_expiry(&mut self.memory, to, expiry);
         self.free_chunk(from);
         self.totals.reassign_rescues += 1;
         true

@@ -20,6 +20,8 @@ use super::arena::{ItemHandle, PAGE_HEADER_SIZE, ShardMemory, set_word, word};
 use super::ids::{ByChunkClass, ChunkClassId, PageId};
 use crate::store::item;
 use crate::store::item::ChunkKind;
+use crate::store::uptime::Uptime;
+use crate::time::Expiry;
 
 const USED: usize = 0;
 const FREE: usize = 4;
@@ -37,7 +39,7 @@ const PREFETCHED_CHUNKS_MAX: usize = 8;
 const CLOSED: u32 = 2;
 
 /// Value of `EXPIRY` if no item of the page expires.
-pub(in crate::store) const NO_EXPIRY: u32 = u32::MAX;
+pub(in crate::store) const NO_EXPIRY: Uptime = Uptime::MAX;
 
 /// The pages of one chunk class.
 #[derive(Clone, Copy, Debug, Default)]
@@ -264,7 +266,7 @@ impl Slabs {
         header.fill(0);
         set_word(header, FREE, list.all_free());
         set_word(header, FRESH, narrow(PAGE_HEADER_SIZE));
-        set_word(header, EXPIRY, NO_EXPIRY);
+        set_word(header, EXPIRY, NO_EXPIRY.seconds());
         self.enter_page(memory, page);
         self.list(memory, page);
     }
@@ -327,7 +329,7 @@ impl Slabs {
         set_word(header, USED, used);
         set_word(header, FREE, free);
         set_word(header, FRESH, narrow(fresh));
-        set_word(header, EXPIRY, NO_EXPIRY);
+        set_word(header, EXPIRY, NO_EXPIRY.seconds());
         let full = used == list.capacity;
         self.enter_page(memory, page);
         if !full {
@@ -440,39 +442,39 @@ impl Slabs {
     }
 
     /// A lower bound on the expiry of the items in a page.
-    pub(in crate::store) fn earliest_expiry_s(memory: &ShardMemory, page: PageId) -> u32 {
-        field(memory, page, EXPIRY)
+    pub(in crate::store) fn earliest_expiry(memory: &ShardMemory, page: PageId) -> Uptime {
+        Uptime::at(field(memory, page, EXPIRY))
     }
 
     pub(in crate::store) fn set_earliest_expiry(
         memory: &mut ShardMemory,
         page: PageId,
-        expiry_s: u32,
+        time: Uptime,
     ) {
-        set_field(memory, page, EXPIRY, expiry_s);
+        set_field(memory, page, EXPIRY, time.seconds());
     }
 
     #[inline]
     pub(in crate::store) fn record_expiry(
         memory: &mut ShardMemory,
         handle: ItemHandle,
-        expiry_s: u32,
+        expiry: Expiry,
     ) {
-        if expiry_s == 0 {
+        let Some(time) = Uptime::of_expiry(expiry) else {
             return;
-        }
+        };
         let page = memory.arena().page_of(handle);
-        Self::lower_earliest_expiry(memory, page, expiry_s);
+        Self::lower_earliest_expiry(memory, page, time);
     }
 
     #[inline]
     pub(in crate::store) fn lower_earliest_expiry(
         memory: &mut ShardMemory,
         page: PageId,
-        expiry_s: u32,
+        time: Uptime,
     ) {
-        if expiry_s < field(memory, page, EXPIRY) {
-            set_field(memory, page, EXPIRY, expiry_s);
+        if time < Self::earliest_expiry(memory, page) {
+            set_field(memory, page, EXPIRY, time.seconds());
         }
     }
 

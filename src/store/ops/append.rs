@@ -169,7 +169,7 @@ impl Shard {
         header.set_value_size(chunk, spec.value_size);
         header.set_fields(chunk, spec);
         item::set_serial(chunk, serial);
-        item::set_access(chunk, now.uptime_s);
+        item::set_access(chunk, now.uptime());
         item::set_flag(chunk, Flag::FETCHED, false);
         item::set_flag(chunk, Flag::ACTIVE, true);
         for mark in [Mark::STALE, Mark::TOKEN_SENT] {

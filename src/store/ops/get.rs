@@ -12,6 +12,7 @@ use crate::store::memory::slab::Slabs;
 use crate::store::shard::{AllocError, FoundItem, PinState, Shard};
 use crate::store::sizing::simulation::AccessKind;
 use crate::store::slot::Exempt;
+use crate::store::uptime::Uptime;
 use crate::store::{OUT_OF_MEMORY_ATTEMPTS_MAX, Store};
 use crate::time::{Expiry, Now};
 
@@ -59,8 +60,8 @@ pub struct Hit<'s> {
     /// The header before this fetch.
     before: ItemHeader,
     /// Expiry and cas before this fetch, if it has changed them.
-    fields_before: Option<(u32, u64)>,
-    now_s: u32,
+    fields_before: Option<(Expiry, u64)>,
+    now: Uptime,
     created: bool,
     won: bool,
     /// Pin the item after this fetch.
@@ -89,7 +90,7 @@ impl<'s> Hit<'s> {
             header,
             before: header,
             fields_before: None,
-            now_s: now.uptime_s,
+            now: now.uptime(),
             created: false,
             won: false,
             pinned: Cell::new(false),
@@ -186,14 +187,14 @@ impl Hit<'_> {
     /// The expiry after any touch by this fetch.
     #[inline]
     pub fn expiry(&self) -> Expiry {
-        Expiry::at(self.header.expiry_s(self.chunk))
+        self.header.expiry(self.chunk)
     }
 
     /// The expiry before any touch by this fetch.
     #[inline]
     pub fn expiry_before(&self) -> Expiry {
         match self.fields_before {
-            Some((expiry_s, _)) => Expiry::at(expiry_s),
+            Some((expiry, _)) => expiry,
             None => self.expiry(),
         }
     }
@@ -205,7 +206,7 @@ impl Hit<'_> {
 
     #[inline]
     pub fn idle_before_s(&self) -> u32 {
-        self.before.idle_s(self.now_s)
+        self.before.idle_s(self.now)
     }
 
     /// This fetch created the item (`N`).
@@ -350,16 +351,16 @@ impl Shard {
     /// Whether the item was flushed, or has expired and is not in its grace period.
     #[inline]
     pub(in crate::store) fn is_dead(&self, header: &ItemHeader, chunk: &[u8], now: Now) -> bool {
-        Expiry::at(self.end_s(header, chunk)).is_past(now) || self.is_flushed(chunk)
+        self.expiry_with_grace(header, chunk).is_past(now) || self.is_flushed(chunk)
     }
 
-    /// The expiry in seconds of uptime, where zero means never. Reads the chunk only if the item has an expiry.
+    /// The expiry of an item. Reads the chunk only if the item has an expiry.
     #[inline(always)]
-    pub(in crate::store) fn expiry_at(&self, handle: ItemHandle, header: &ItemHeader) -> u32 {
+    pub(in crate::store) fn expiry_at(&self, handle: ItemHandle, header: &ItemHeader) -> Expiry {
         if header.has_expiry() {
-            header.expiry_s(self.memory.at(handle))
+            header.expiry(self.memory.at(handle))
         } else {
-            0
+            Expiry::NEVER
         }
     }
 
@@ -410,8 +411,8 @@ impl Shard {
         let Some(found) = self.find_key(key) else {
             return Err(Miss::Absent);
         };
-        let expiry_s = self.expiry_at(found.handle, &found.header);
-        let miss = if Expiry::at(expiry_s).is_past(now) {
+        let expiry = self.expiry_at(found.handle, &found.header);
+        let miss = if expiry.is_past(now) {
             Miss::Expired
         } else if self.is_flushed(self.memory.at(found.handle)) {
             Miss::Flushed
@@ -494,7 +495,7 @@ impl Shard {
         let is_it = header.is_settled()
             && header.key_size() == key.bytes.len()
             && header.key(chunk) == key.bytes
-            && !Expiry::at(header.expiry_s(chunk)).is_past(now);
+            && !header.expiry(chunk).is_past(now);
         is_it.then(|| Hit::read(self, handle, chunk, header, now))
     }
 
@@ -566,7 +567,7 @@ impl Shard {
         let mut won = false;
         if fetch.recache && !before.has(Mark::TOKEN_SENT) {
             let short = fetch.recache_below_s.is_some_and(|below_s| {
-                let expiry = Expiry::at(self.expiry_at(handle, &before));
+                let expiry = self.expiry_at(handle, &before);
                 expiry.ttl_s(now).is_some_and(|ttl_s| ttl_s < below_s)
             });
             won = short || before.has(Mark::STALE);
@@ -607,12 +608,12 @@ impl Shard {
                 Flag::FETCHED
             };
             item::set_flag(chunk, flag, true);
-            item::set_access(chunk, now.uptime_s);
+            item::set_access(chunk, now.uptime());
             return;
         }
         item::set_flag(chunk, Flag::FETCHED, true);
-        if header.idle_s(now.uptime_s) >= FLAT_BUMP_INTERVAL_S {
-            item::set_access(chunk, now.uptime_s);
+        if header.idle_s(now.uptime()) >= FLAT_BUMP_INTERVAL_S {
+            item::set_access(chunk, now.uptime());
             // A touch may have rewritten the item since `header` was read.
             let header = ItemHeader::read(self.memory.at(handle));
             self.change_queue(handle, header.queue());
@@ -634,7 +635,7 @@ impl Shard {
         // The item is created by a fetch, which counts as its first hit unless the client asked for no LRU bump.
         item::set_flag(chunk, Flag::FETCHED, !fetch.no_bump);
         Ok(Fetched::Hit(Hit {
-            before: ItemHeader::unused(now.uptime_s),
+            before: ItemHeader::unused(now.uptime()),
             created: true,
             won: true,
             ..Hit::new(self, handle, now)
@@ -648,8 +649,8 @@ impl Shard {
         ItemInfo {
             key: header.key(chunk),
             binary_key: header.has(Mark::BINARY_KEY),
-            expiry: Expiry::at(header.expiry_s(chunk)),
-            last_access_s: now.uptime_s.saturating_sub(header.idle_s(now.uptime_s)),
+            expiry: header.expiry(chunk),
+            last_access_s: now.uptime_s.saturating_sub(header.idle_s(now.uptime())),
             cas: self.cas_of(&header, chunk),
             fetched: header.is(Flag::FETCHED),
             class: self.common.classes.class_of(size),

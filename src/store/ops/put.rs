@@ -163,7 +163,7 @@ impl Shard {
         };
         let token_sent = old.is_some_and(|old| old.header.has(Mark::TOKEN_SENT));
         if let (true, Some(old)) = (stale, old) {
-            spec.set_expiry(old.header.expiry_s(self.memory.at(old.handle)));
+            spec.set_expiry(old.header.expiry(self.memory.at(old.handle)));
         }
         let compressed = compressed.filter(|compressed| self.accepts_compressed(&spec, compressed));
         let (handle, serial) = match (compressed, old) {
@@ -287,7 +287,7 @@ impl Shard {
             key_size: key.bytes.len(),
             value_size,
             client_flags: put.client_flags,
-            expiry_s: expiry.uptime_s(),
+            expiry,
             // An item without a TTL still needs an expiry field in two cases. With `invalidate`, it may inherit the old
             // item's expiry. With eviction disabled, a later touch must not need more memory.
             with_expiry: put.invalidate || !self.common.evict || expiry != Expiry::NEVER,
@@ -329,7 +329,7 @@ impl Shard {
         Slabs::chunk_class_of(&self.memory, old.handle) == chunk_class
             && !self.common.classes.chunk_class(chunk_class).chunked
             && (self.entry_queue.is_fixed()
-                || self.entry_queue.of(spec.expiry_s, now.uptime_s) == old.header.queue())
+                || self.entry_queue.of(spec.expiry, now.uptime()) == old.header.queue())
     }
 
     /// Overwrites an item with another that has the same key. The item keeps its position in the LRU queue but is
@@ -354,10 +354,10 @@ impl Shard {
         let stats = &mut self.stats[chunk_class];
         // The cas is left out of both sizes, because it cancels out.
         stats.mem_requested = stats.mem_requested + spec.logical_size(false) - old_size;
-        spec.write_over(chunk, key, old.header.queue(), now.uptime_s, serial);
+        spec.write_over(chunk, key, old.header.queue(), now.uptime(), serial);
         let at = spec.prefix_size(false);
         chunk[at..at + value.len()].copy_from_slice(value);
-        Slabs::record_expiry(&mut self.memory, old.handle, spec.expiry_s);
+        Slabs::record_expiry(&mut self.memory, old.handle, spec.expiry);
         self.totals.total_items += 1;
     }
 
@@ -535,7 +535,7 @@ impl Shard {
         };
         let serial = self.next_serial();
         let chunk = self.memory.at_mut(handle);
-        spec.write(chunk, key, inline_size, now.uptime_s, serial);
+        spec.write(chunk, key, inline_size, now.uptime(), serial);
         let tail = PutTail {
             last: handle,
             offset: spec.prefix_size(inline_size < spec.value_size as usize),
@@ -586,7 +586,7 @@ impl Shard {
     ) -> Result<ItemHandle, AllocError> {
         let chunk = self.memory.at(handle);
         let mut spec = ItemHeader::read(chunk).spec(chunk);
-        spec.set_expiry(expiry.uptime_s());
+        spec.set_expiry(expiry);
         spec.assigned_cas = assign_cas.filter(|cas| *cas != 0).or(spec.assigned_cas);
         self.set_fields(handle, hash, &spec, now)
     }
@@ -607,7 +607,7 @@ impl Shard {
         } else {
             self.rewrite(handle, hash, spec, now)?
         };
-        Slabs::record_expiry(&mut self.memory, handle, spec.expiry_s);
+        Slabs::record_expiry(&mut self.memory, handle, spec.expiry);
         self.requeue(handle, now);
         Ok(handle)
     }
@@ -629,7 +629,7 @@ impl Shard {
         let chunk_size = self.common.classes.chunk_class(chunk_class).chunk_size;
         if spec.physical_size() <= chunk_size && !header.has(Mark::PINNED) {
             let chunk = self.memory.at_mut(handle);
-            spec.write_over(chunk, &key, header.queue(), now.uptime_s, header.serial);
+            spec.write_over(chunk, &key, header.queue(), now.uptime(), header.serial);
             let at = spec.prefix_size(false);
             chunk[at..at + value.len()].copy_from_slice(&value);
             item::copy_state(chunk, &header);
@@ -691,7 +691,7 @@ impl Shard {
             key_size: key.bytes.len(),
             value_size: 0,
             client_flags: delete.client_flags.unwrap_or(0),
-            expiry_s: delete.touch.map_or(0, Expiry::uptime_s),
+            expiry: delete.touch.unwrap_or(Expiry::NEVER),
             with_expiry: !self.common.evict || delete.touch.is_some(),
             assigned_cas: Some(delete.assign_cas.filter(|cas| *cas != 0).unwrap_or(cas)),
             binary_key: old.header.has(Mark::BINARY_KEY),
@@ -712,7 +712,7 @@ impl Shard {
         let mut spec = ItemHeader::read(chunk).spec(chunk);
         spec.assigned_cas = delete.assign_cas.filter(|cas| *cas != 0);
         if let Some(expiry) = delete.touch {
-            spec.set_expiry(expiry.uptime_s());
+            spec.set_expiry(expiry);
         }
         let handle = self.set_fields(handle, key.hash.0, &spec, now)?;
         let serial = self.next_serial();
@@ -789,7 +789,7 @@ impl Shard {
         let mut spec = old.header.spec(self.memory.at(old.handle));
         spec.assigned_cas = request.assign_cas.filter(|cas| *cas != 0);
         if let Some(expiry) = request.touch {
-            spec.set_expiry(expiry.uptime_s());
+            spec.set_expiry(expiry);
         }
         let size = old.header.plain_size(self.memory.at(old.handle)) as usize;
         let fits = text.len() <= size;
@@ -801,7 +801,7 @@ impl Shard {
             let at = old.header.value_at();
             chunk[at..at + text.len()].copy_from_slice(text);
             chunk[at + text.len()..at + size].fill(b' ');
-            Slabs::record_expiry(&mut self.memory, old.handle, spec.expiry_s);
+            Slabs::record_expiry(&mut self.memory, old.handle, spec.expiry);
             self.requeue(old.handle, now);
             old.handle
         } else {
@@ -831,7 +831,7 @@ impl Shard {
     pub(in crate::store) fn promote(&mut self, handle: ItemHandle, now: Now) {
         let chunk = self.memory.item_header_mut(handle);
         item::set_flag(chunk, Flag::ACTIVE, true);
-        item::set_access(chunk, now.uptime_s);
+        item::set_access(chunk, now.uptime());
     }
 
     fn counted(&self, handle: ItemHandle, value: u64, created: bool) -> Counted {
@@ -841,7 +841,7 @@ impl Shard {
         Counted {
             value,
             cas: self.cas_of(&header, chunk),
-            expiry: Expiry::at(header.expiry_s(chunk)),
+            expiry: header.expiry(chunk),
             client_flags: header.client_flags(chunk),
             class: self.common.classes.class_of(size),
             created,

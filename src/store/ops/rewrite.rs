@@ -16,7 +16,7 @@ use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
 use crate::store::shard::Evict;
 use crate::store::shard::{AllocError, Shard};
-use crate::time::Now;
+use crate::time::{Expiry, Now};
 
 /// What happened to an item that was rewritten. Its old handle is invalid in both cases.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -43,7 +43,7 @@ impl Shard {
         let chunk = self.memory.at(old);
         let mut spec = ItemHeader::read(chunk).spec(chunk);
         spec.value_size = crate::store::value_size(value);
-        spec.with_expiry = spec.expiry_s != 0 || !self.common.evict;
+        spec.with_expiry = spec.expiry != Expiry::NEVER || !self.common.evict;
         if form == ValueForm::Compressed && !self.common.classes.stays_in_one_chunk(&spec) {
             return Err(AllocError::TooLarge);
         }

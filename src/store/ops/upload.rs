@@ -31,6 +31,7 @@ use crate::store::memory::slab::Slabs;
 use crate::store::shard::Evict;
 use crate::store::shard::{AllocError, Shard};
 use crate::store::slot::Exempt;
+use crate::store::uptime::Uptime;
 use crate::time::Now;
 
 /// Maximum chunks that one call sends or fills. This also bounds the duration of the system call.
@@ -238,7 +239,7 @@ impl Shard {
         self.slabs.prefetch_next(&self.memory, chunk_class);
         Ok(self.uploads.add(UploadState {
             head,
-            progress_s: now.uptime_s,
+            progress_at: now.uptime(),
             tail,
             missing: spec.value_size,
             hash: key.hash,
@@ -254,7 +255,7 @@ impl Shard {
     /// been dropped.
     pub(in crate::store) fn hold_upload(&mut self, id: usize) -> bool {
         let state = self.uploads.get_mut(id);
-        state.progress_s = u32::MAX;
+        state.progress_at = Uptime::MAX;
         !state.head.is_none()
     }
 
@@ -275,7 +276,7 @@ impl Shard {
     pub(in crate::store) fn drop_idle_uploads(&mut self, now: Now) -> bool {
         let is_paused = |state: &UploadState| {
             !state.head.is_none()
-                && now.uptime_s.saturating_sub(state.progress_s) >= UPLOAD_IDLE_TIMEOUT_S
+                && now.uptime().since_s(state.progress_at) >= UPLOAD_IDLE_TIMEOUT_S
         };
         let uploads = self.uploads.iter();
         let paused: Vec<usize> = uploads
@@ -304,7 +305,7 @@ impl Shard {
         now: Now,
     ) -> Result<bool, AllocError> {
         let state = self.uploads.get_mut(id);
-        state.progress_s = state.progress_s.max(now.uptime_s);
+        state.progress_at = state.progress_at.max(now.uptime());
         let bytes = &rest[..rest.len().min(state.missing as usize)];
         if state.head.is_none() || !self.count_upload(id, bytes.len(), now) {
             return Ok(false);
@@ -328,7 +329,7 @@ impl Shard {
         now: Now,
     ) -> Result<bool, AllocError> {
         let state = self.uploads.get_mut(id);
-        state.progress_s = now.uptime_s;
+        state.progress_at = now.uptime();
         let state = *state;
         if state.head.is_none() {
             return Ok(false);
@@ -365,7 +366,7 @@ impl Shard {
         if state.head.is_none() {
             return false;
         }
-        state.progress_s = u32::MAX;
+        state.progress_at = Uptime::MAX;
         let state = *state;
         let (mut tail, mut left) = (state.tail, state.missing as usize);
         let mut expected = state.expected(waiting);
@@ -404,7 +405,7 @@ impl Shard {
             left -= taken;
         }
         state.count_received(size);
-        state.progress_s = now.uptime_s;
+        state.progress_at = now.uptime();
         *self.uploads.get_mut(id) = state;
     }
 
@@ -473,7 +474,7 @@ impl Shard {
                 let chunk = self.memory.at_mut(state.head);
                 header.set_fields(chunk, &spec);
                 item::set_serial(chunk, serial);
-                item::set_access(chunk, now.uptime_s);
+                item::set_access(chunk, now.uptime());
                 if let (true, Some(old)) = (stale, old) {
                     item::set_mark(chunk, Mark::STALE, true);
                     let token_sent = old.header.has(Mark::TOKEN_SENT);

@@ -7,14 +7,15 @@ use slab::Slab;
 
 use crate::store::api::{KeyHash, Put};
 use crate::store::memory::arena::ItemHandle;
+use crate::store::uptime::Uptime;
 
 /// A large value that is still being received. Its key is stored in the partly written item, `head`.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::store) struct UploadState {
     /// None if the upload was dropped.
     pub(in crate::store) head: ItemHandle,
-    /// When the last byte arrived, in seconds of uptime. `u32::MAX` if the upload must not be dropped.
-    pub(in crate::store) progress_s: u32,
+    /// When the last byte arrived. [`Uptime::MAX`] if the upload must not be dropped.
+    pub(in crate::store) progress_at: Uptime,
     pub(in crate::store) tail: PutTail,
     /// Bytes not received yet.
     pub(in crate::store) missing: u32,

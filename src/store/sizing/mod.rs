@@ -25,7 +25,7 @@ use super::api::{HashedKey, KeyHash, PutReply, PutStatus};
 use super::item::ItemHeader;
 use super::memory::arena::ItemHandle;
 use super::shard::Shard;
-use crate::time::Now;
+use crate::time::{Expiry, Now};
 use simulation::{AccessKind, AccessSample, SampledAccess, SizingReport};
 
 /// Index overhead per item, in bytes.
@@ -117,7 +117,7 @@ impl Shard {
         self.sampling.note(SampledAccess {
             hash,
             size: 0,
-            expiry_s: 0,
+            expiry: Expiry::NEVER,
             kind,
         });
     }
@@ -125,14 +125,14 @@ impl Shard {
     fn record_item_access(&mut self, hash: KeyHash, handle: ItemHandle, kind: AccessKind) {
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
-        let expiry_s = header.expiry_s(chunk);
+        let expiry = header.expiry(chunk);
         let saved = header.plain_size(chunk) - header.stored_size(chunk);
         self.sampling.note(SampledAccess {
             hash,
             size: self
                 .memory_size(handle, &header)
                 .saturating_add(saved + INDEX_SIZE),
-            expiry_s,
+            expiry,
             kind,
         });
     }

@@ -15,6 +15,8 @@ use std::collections::{HashMap, VecDeque};
 
 use ahash::RandomState;
 
+use crate::time::{Expiry, Now};
+
 /// Sizes of the caches, in percent of the memory limit.
 pub(in crate::store) const SIZE_PERCENTS: BySize<u32> = [25, 50, 100, 200, 400];
 
@@ -77,8 +79,8 @@ pub(in crate::store) struct SampledItem {
     size: u32,
     /// The TTL that the client stores the item with; zero means unlimited.
     ttl_s: u32,
-    /// Expiry time in each simulated cache, in seconds of uptime; zero means never.
-    expiry_s: BySize<u32>,
+    /// Expiry time in each simulated cache.
+    expiry: BySize<Expiry>,
     zone: usize,
     /// Set after a miss in the real store, which means that a client is about to store the item again.
     is_missed: bool,
@@ -134,29 +136,28 @@ impl NestedLru {
         self.zones.iter().map(|zone| zone.used).sum()
     }
 
-    /// Simulates a read, and returns which caches had a hit. `size` and `expiry_s` describe the item in the real store;
+    /// Simulates a read, and returns which caches had a hit. `size` and `expiry` describe the item in the real store;
     /// `size` is zero if the real store had a miss.
     pub(in crate::store) fn read(
         &mut self,
         hash: SampleHash,
         size: u32,
-        expiry_s: u32,
-        now_s: u32,
+        expiry: Expiry,
+        now: Now,
     ) -> BySize<bool> {
         let Some(mut item) = self.remove(hash) else {
             if size != 0 {
-                self.store(hash, size, expiry_s, now_s);
+                self.store(hash, size, expiry, now);
             }
             return BySize::default();
         };
-        let hits = std::array::from_fn(|cache| {
-            item.zone <= cache && (item.expiry_s[cache] == 0 || item.expiry_s[cache] > now_s)
-        });
+        let hits =
+            std::array::from_fn(|cache| item.zone <= cache && !item.expiry[cache].is_past(now));
         // Assume that after a miss the client stores the item again with the same TTL.
-        for (expiry_s, _) in item.expiry_s.iter_mut().zip(hits).filter(|it| !it.1) {
-            *expiry_s = match item.ttl_s {
-                0 => 0,
-                ttl_s => now_s.saturating_add(ttl_s),
+        for (expiry, _) in item.expiry.iter_mut().zip(hits).filter(|it| !it.1) {
+            *expiry = match item.ttl_s {
+                0 => Expiry::NEVER,
+                ttl_s => Expiry::at(now.uptime_s.saturating_add(ttl_s)),
             };
         }
         item.is_missed = size == 0;
@@ -171,26 +172,26 @@ impl NestedLru {
         &mut self,
         hash: SampleHash,
         size: u32,
-        expiry_s: u32,
-        now_s: u32,
+        expiry: Expiry,
+        now: Now,
     ) {
         let missed = self.remove(hash).filter(|before| before.is_missed);
         let item = SampledItem {
             accessed: 0,
             size,
-            ttl_s: expiry_s.saturating_sub(now_s),
+            ttl_s: expiry.ttl_s(now).unwrap_or(0),
             // If the client is storing the item again after a miss in the real store, keep the simulated expiry times.
             // `read` has already restarted the TTL in the simulated caches that missed.
-            expiry_s: missed.map_or([expiry_s; SIZE_COUNT], |before| before.expiry_s),
+            expiry: missed.map_or([expiry; SIZE_COUNT], |before| before.expiry),
             zone: 0,
             is_missed: false,
         };
         self.push(hash, item);
     }
 
-    pub(in crate::store) fn touch(&mut self, hash: SampleHash, expiry_s: u32) {
+    pub(in crate::store) fn touch(&mut self, hash: SampleHash, expiry: Expiry) {
         if let Some(item) = self.items.get_mut(&hash) {
-            item.expiry_s = [expiry_s; SIZE_COUNT];
+            item.expiry = [expiry; SIZE_COUNT];
         }
     }
 
@@ -254,11 +255,11 @@ impl NestedLru {
     }
 
     /// Removes items that have expired in every cache, and items whose sampling level is below `level`.
-    pub(in crate::store) fn retain(&mut self, level: u32, now_s: u32) {
+    pub(in crate::store) fn retain(&mut self, level: u32, now: Now) {
         let zones = &mut self.zones;
         self.items.retain(|hash, item| {
-            let is_live = |expiry_s: &u32| *expiry_s == 0 || *expiry_s > now_s;
-            let keep = hash.level() >= level && item.expiry_s.iter().any(is_live);
+            let is_live = |expiry: &Expiry| !expiry.is_past(now);
+            let keep = hash.level() >= level && item.expiry.iter().any(is_live);
             if !keep {
                 zones[item.zone].used -= u64::from(item.size);
             }

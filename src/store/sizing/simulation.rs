@@ -2,7 +2,8 @@
 
 use super::nested_lru::{BySize, NestedLru, SIZE_PERCENTS, SampleHash};
 use crate::store::api::KeyHash;
-use crate::time::Now;
+use crate::store::uptime::Uptime;
+use crate::time::{Expiry, Now};
 
 /// Index of the current memory limit in [`SIZE_PERCENTS`].
 pub(in crate::store) const CURRENT_SIZE: usize = 2;
@@ -86,7 +87,7 @@ pub(in crate::store) struct SampledAccess {
     pub(in crate::store) hash: KeyHash,
     /// Bytes in memory. Zero if there is no item.
     pub(in crate::store) size: u32,
-    pub(in crate::store) expiry_s: u32,
+    pub(in crate::store) expiry: Expiry,
     pub(in crate::store) kind: AccessKind,
 }
 
@@ -142,7 +143,7 @@ pub(in crate::store) struct Sizing {
     /// Counters at the last call of [`Self::count_gets`].
     gets: u64,
     hits: u64,
-    tidied_s: u32,
+    tidied_at: Uptime,
 }
 
 impl Default for Sizing {
@@ -155,7 +156,7 @@ impl Default for Sizing {
             window: Window::default(),
             gets: 0,
             hits: 0,
-            tidied_s: 0,
+            tidied_at: Uptime::MIN,
         }
     }
 }
@@ -181,7 +182,7 @@ impl Sizing {
         for note in &sampling.notes {
             let hash = SampleHash::new(note.hash.0);
             if hash.level() >= self.shift {
-                self.apply(hash, note, now.uptime_s);
+                self.apply(hash, note, now);
             }
         }
         while self.caches.count() > ITEM_COUNT_MAX {
@@ -189,20 +190,20 @@ impl Sizing {
         }
     }
 
-    fn apply(&mut self, hash: SampleHash, note: &SampledAccess, now_s: u32) {
-        let SampledAccess { size, expiry_s, .. } = *note;
+    fn apply(&mut self, hash: SampleHash, note: &SampledAccess, now: Now) {
+        let SampledAccess { size, expiry, .. } = *note;
         match note.kind {
             AccessKind::Read => {
-                let hits = self.caches.read(hash, size, expiry_s, now_s);
+                let hits = self.caches.read(hash, size, expiry, now);
                 for (misses, _) in self.window.misses.iter_mut().zip(hits).filter(|it| !it.1) {
                     *misses += f64::from(1_u32 << self.shift);
                 }
             }
             AccessKind::Touch => {
-                self.caches.read(hash, size, expiry_s, now_s);
-                self.caches.touch(hash, expiry_s);
+                self.caches.read(hash, size, expiry, now);
+                self.caches.touch(hash, expiry);
             }
-            AccessKind::Store if size != 0 => self.caches.store(hash, size, expiry_s, now_s),
+            AccessKind::Store if size != 0 => self.caches.store(hash, size, expiry, now),
             // A set with size zero means that the item expired immediately.
             AccessKind::Store | AccessKind::Delete => _ = self.caches.remove(hash),
             AccessKind::FlushAll => self.caches.clear(),
@@ -210,13 +211,13 @@ impl Sizing {
     }
 
     pub(in crate::store) fn is_second_over(&self, now: Now) -> bool {
-        self.tidied_s != now.uptime_s
+        self.tidied_at != now.uptime()
     }
 
     /// Removes expired items, and adjusts the sampling rate.
     pub(in crate::store) fn tidy(&mut self, memory_limit: u64, now: Now) {
-        self.tidied_s = now.uptime_s;
-        self.caches.retain(self.shift, now.uptime_s);
+        self.tidied_at = now.uptime();
+        self.caches.retain(self.shift, now);
         let count = self.caches.count();
         let mean_size = self.caches.used() / count.max(1) as u64 / LARGE_ITEM_SIZE;
         let shift_min = self.shift_min.saturating_sub(mean_size.max(1).ilog2());
@@ -234,7 +235,7 @@ impl Sizing {
     /// Halves the sampling rate.
     fn halve(&mut self, now: Now) {
         self.shift += 1;
-        self.caches.retain(self.shift, now.uptime_s);
+        self.caches.retain(self.shift, now);
     }
 
     pub(in crate::store) fn count_gets(&mut self, gets: u64, hits: u64, seconds: f64) {

@@ -37,6 +37,7 @@ use super::api::{DumpCursor, HashedKey, Pin};
 use super::item::{self, Flag, ItemHeader, Mark, Queue};
 use super::memory::arena::ItemHandle;
 use super::shard::Shard;
+use super::uptime::Uptime;
 use crate::limits::COPY_SIZE_MAX;
 use crate::time::Now;
 use format::{BLOCK_SIZE, BLOCK_SIZE_MAX, Blocks, HEAD_SIZE_MAX, RecordKind};
@@ -88,7 +89,7 @@ pub(super) struct Gathered {
     pub(super) items: u64,
     pub(super) pinned: Vec<Pinned>,
     /// Uptime at the start of the snapshot. All idle times are measured at that moment, so that they are comparable.
-    began_s: u32,
+    began_at: Uptime,
     /// Scratch buffer for the item handles of one index bucket, reused to avoid allocations.
     pub(super) handles: Vec<ItemHandle>,
 }
@@ -139,7 +140,7 @@ impl Store {
             cursor: DumpCursor::default(),
             shard_done: false,
             gathered: Gathered {
-                began_s: now.uptime_s,
+                began_at: now.uptime(),
                 ..Gathered::default()
             },
             blocks: Blocks::new(self.has_flash()),
@@ -234,8 +235,8 @@ impl Store {
             let shard = slot.lock(now);
             end.serial = end.serial.max(shard.serial);
             end.flushed.push(shard.flushes.all());
-            if shard.flushes.at_s() != 0 {
-                let at = now.unix_of(shard.flushes.at_s());
+            if let Some(due_at) = shard.flushes.scheduled() {
+                let at = now.unix_of(due_at.seconds());
                 end.flush_at_unix_s = u64::try_from(at).unwrap_or(0);
             }
         }
@@ -271,7 +272,7 @@ impl Shard {
                 continue;
             }
             let mut head = self.head_of(&header, chunk, now);
-            let elapsed_s = now.uptime_s.saturating_sub(gathered.began_s);
+            let elapsed_s = now.uptime().since_s(gathered.began_at);
             head.idle_s = head.idle_s.saturating_sub(elapsed_s);
             let is_small = head.value_size as usize <= UNPINNED_VALUE_SIZE_MAX;
             // A compressed value cannot be pinned, so it is always copied here. Such values are small.
@@ -302,10 +303,10 @@ impl Shard {
         marks.add(ItemFlags::FETCHED, header.is(Flag::FETCHED));
         marks.add(ItemFlags::ACTIVE, header.is(Flag::ACTIVE));
         marks.add(ItemFlags::ON_FLASH, header.has(Mark::ON_FLASH));
-        let expiry_unix_s = match header.expiry_s(chunk) {
-            0 => 0,
+        let expiry_unix_s = match Uptime::of_expiry(header.expiry(chunk)) {
+            None => 0,
             // The conversion fails only for a time before 1970, and no live item expires that early.
-            uptime_s => u64::try_from(now.unix_of(uptime_s)).unwrap_or(1),
+            Some(at) => u64::try_from(now.unix_of(at.seconds())).unwrap_or(1),
         };
         SnapshotHeader {
             marks,
@@ -313,7 +314,7 @@ impl Shard {
             value_size: header.plain_size(chunk),
             client_flags: header.client_flags(chunk),
             expiry_unix_s,
-            idle_s: header.idle_s(now.uptime_s),
+            idle_s: header.idle_s(now.uptime()),
             serial: self.serial_of(header.serial),
             assigned_cas: header.assigned_cas(chunk).unwrap_or(0),
         }
@@ -329,7 +330,7 @@ impl Shard {
 
     /// Restores the state of an item that was just stored from a snapshot: serial number if possible, time of the last
     /// access, marks and queue.
-    fn settle(&mut self, head: &SnapshotHeader, key: &HashedKey<'_>, access_s: u32) {
+    fn settle(&mut self, head: &SnapshotHeader, key: &HashedKey<'_>, accessed_at: Uptime) {
         let Some(found) = self.find(key.bytes, key.hash.0) else {
             // The item has been evicted since it was stored.
             return;
@@ -343,7 +344,7 @@ impl Shard {
         if has_serial {
             item::set_serial(chunk, low);
         }
-        item::set_access(chunk, access_s);
+        item::set_access(chunk, accessed_at);
         item::set_flag(chunk, Flag::FETCHED, head.marks.has(ItemFlags::FETCHED));
         item::set_flag(chunk, Flag::ACTIVE, head.marks.has(ItemFlags::ACTIVE));
         item::set_mark(chunk, Mark::STALE, head.marks.has(ItemFlags::STALE));

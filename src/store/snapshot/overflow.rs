@@ -11,7 +11,8 @@ use super::super::shard::Shard;
 use super::format::SnapshotHeader;
 use crate::store::memory::arena::ItemHandle;
 use crate::store::slot::Exempt;
-use crate::time::Now;
+use crate::store::uptime::Uptime;
+use crate::time::{Expiry, Now};
 
 /// Buckets of the index whose items are sampled for the cutoff, in all shards together.
 const SAMPLED_BUCKETS: usize = 4096;
@@ -44,7 +45,7 @@ pub(super) struct Overflow {
     read: u64,
     raised_at: u64,
     /// Uptime at the start of the load.
-    start_s: u32,
+    started_at: Uptime,
     /// The store's eviction count at the last check.
     evictions: u64,
     /// Items that are less recent than this are not kept.
@@ -60,12 +61,12 @@ pub(super) struct RecentItems {
 }
 
 impl Overflow {
-    pub(super) fn new(store: &Store, total: u64, start_s: u32) -> Self {
+    pub(super) fn new(store: &Store, total: u64, started_at: Uptime) -> Self {
         Self {
             total,
             read: 0,
             raised_at: 0,
-            start_s,
+            started_at,
             evictions: store.totals().counters.evicted,
             cutoff: None,
         }
@@ -120,7 +121,7 @@ impl Overflow {
                 shard.index.for_each_in(bucket, bits, |handle| {
                     let header = ItemHeader::read(shard.memory.at(handle));
                     let size = u64::from(shard.memory_size(handle, &header));
-                    sample.push((shard.recency_at(handle, self.start_s), size));
+                    sample.push((shard.recency_at(handle, self.started_at), size));
                 });
             }
         }
@@ -147,7 +148,7 @@ impl Overflow {
             let bits = store.lock(number, now).dump_bits();
             for bucket in 0..1 << bits {
                 let mut shard = store.lock(number, now);
-                deleted += shard.delete_below(cutoff, bucket, bits, self.start_s, now);
+                deleted += shard.delete_below(cutoff, bucket, bits, self.started_at, now);
             }
             store.release_spare_pages(number, usize::MAX, now);
         }
@@ -156,12 +157,12 @@ impl Overflow {
 }
 
 impl Shard {
-    fn recency_at(&self, handle: ItemHandle, start_s: u32) -> Recency {
+    fn recency_at(&self, handle: ItemHandle, started_at: Uptime) -> Recency {
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
         Recency {
-            is_protected: self.is_volatile_ttl() && header.expiry_s(chunk) == 0,
-            used_s: u32::MAX - header.idle_s(start_s.wrapping_add(HORIZON_S)),
+            is_protected: self.is_volatile_ttl() && header.expiry(chunk) == Expiry::NEVER,
+            used_s: u32::MAX - header.idle_s(started_at.plus_s(HORIZON_S)),
             serial: self.serial_of(header.serial),
         }
     }
@@ -185,12 +186,12 @@ impl Shard {
         cutoff: Recency,
         bucket: u32,
         bits: u32,
-        start_s: u32,
+        started_at: Uptime,
         now: Now,
     ) -> u64 {
         let mut handles = Vec::new();
         self.index.for_each_in(bucket, bits, |handle| {
-            if self.recency_at(handle, start_s) < cutoff {
+            if self.recency_at(handle, started_at) < cutoff {
                 handles.push(handle);
             }
         });

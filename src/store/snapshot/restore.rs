@@ -16,6 +16,7 @@ use super::{IDLE_MAX_S, SERIALS_PER_S};
 use crate::store::GraceConfig;
 use crate::store::flush::prefixes::PrefixSet;
 use crate::store::slot::Exempt;
+use crate::store::uptime::Uptime;
 use crate::time::{Expiry, FIRST_UPTIME_S, Now};
 
 /// Age in seconds (about a year) that is assumed for a snapshot whose real age is unknown. The age is used to skip all
@@ -40,7 +41,7 @@ pub struct TimeShift {
     /// used as the current time.
     offset_s: i64,
     /// Uptime at the start of the load.
-    start_s: u32,
+    started_at: Uptime,
 }
 
 impl TimeShift {
@@ -55,7 +56,7 @@ impl TimeShift {
             flushed_prefixes,
             gone_s: now.unix_s.saturating_sub(ended_unix_s),
             offset_s: now.unix_s.max(ended_unix_s) - i64::from(now.uptime_s),
-            start_s: now.uptime_s,
+            started_at: now.uptime(),
         }
     }
 
@@ -169,7 +170,7 @@ impl<'s> Restorer<'s> {
     pub fn new(store: &'s Store, shift: &'s TimeShift) -> Self {
         let shared = SharedRestore {
             load: BulkLoad::new(ActiveItems::Compress),
-            overflow: Mutex::new(Overflow::new(store, shift.end.items, shift.start_s)),
+            overflow: Mutex::new(Overflow::new(store, shift.end.items, shift.started_at)),
         };
         Self::sharing(store, shift, Arc::new(shared))
     }
@@ -351,12 +352,17 @@ impl<'s> Restorer<'s> {
             return self.refused(status);
         }
         self.restored.items += 1;
-        let access_s = self.shift.start_s.wrapping_sub(self.shift.idle_s(head));
+        let accessed_at = Uptime::at(
+            self.shift
+                .started_at
+                .seconds()
+                .wrapping_sub(self.shift.idle_s(head)),
+        );
         let mut shard = self
             .store
             .slot(key.hash)
             .lock_without_flush(Exempt::Restore);
-        shard.settle(head, key, access_s);
+        shard.settle(head, key, accessed_at);
     }
 
     fn refused(&mut self, status: PutStatus) {
@@ -467,7 +473,7 @@ impl Shard {
         for handle in handles {
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);
-            let expiry_s = header.expiry_s(chunk);
+            let expiry_s = header.expiry(chunk).uptime_s();
             if expiry_s <= FIRST_UPTIME_S || self.serial_of(header.serial) > self.restored_serial {
                 continue;
             }

@@ -29,24 +29,24 @@ impl Shard {
         self.grace = (!grace.periods.rules().is_empty()).then(|| Arc::clone(grace));
     }
 
-    /// The time at which an item can be freed, in seconds of uptime: its expiry plus its grace period. Zero means
-    /// never.
+    /// The time at which an item can be freed: its expiry plus its grace period.
     ///
     /// Two kinds of item get no grace period. One had already expired when it was stored, as with a negative expiry,
     /// which is a way for a client to delete it. The other is an empty placeholder created by `mg` with `N`, which has
     /// no stale value to serve.
     #[inline]
-    pub(in crate::store) fn end_s(&self, header: &ItemHeader, chunk: &[u8]) -> u32 {
-        let expiry_s = header.expiry_s(chunk);
+    pub(in crate::store) fn expiry_with_grace(&self, header: &ItemHeader, chunk: &[u8]) -> Expiry {
+        let expiry = header.expiry(chunk);
         match &self.grace {
-            Some(grace) if expiry_s > Expiry::PAST_DATE.uptime_s() => {
+            Some(grace) if expiry > Expiry::PAST_DATE => {
                 let is_placeholder = header.has(Mark::TOKEN_SENT)
                     && !header.has(Mark::STALE)
                     && header.stored_size(chunk) == 0;
                 let grace_s = grace.grace_s(header.key(chunk));
-                expiry_s.saturating_add(if is_placeholder { 0 } else { grace_s })
+                let grace_s = if is_placeholder { 0 } else { grace_s };
+                Expiry::at(expiry.uptime_s().saturating_add(grace_s))
             }
-            _ => expiry_s,
+            _ => expiry,
         }
     }
 
@@ -104,7 +104,7 @@ impl Shard {
         let role = fetch.in_grace;
         let FoundItem { handle, header, .. } = found;
         let retry_s = self.grace.as_ref().map_or(0, |grace| grace.retry_s);
-        let is_computed = header.has(Mark::TOKEN_SENT) && header.idle_s(now.uptime_s) < retry_s;
+        let is_computed = header.has(Mark::TOKEN_SENT) && header.idle_s(now.uptime()) < retry_s;
         let won = match role {
             GraceRole::None | GraceRole::Reader => false,
             GraceRole::Getter => !is_computed || self.joins(header.serial, fetch.client),
@@ -114,7 +114,7 @@ impl Shard {
         item::set_mark(chunk, Mark::STALE, true);
         if won && !is_computed {
             item::set_mark(chunk, Mark::TOKEN_SENT, true);
-            item::set_access(chunk, now.uptime_s);
+            item::set_access(chunk, now.uptime());
             self.computed.retain(|(serial, _)| *serial != header.serial);
             if role == GraceRole::Getter {
                 self.computed.truncate(RECOMPUTED_ITEMS_MAX - 1);

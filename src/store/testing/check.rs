@@ -8,6 +8,7 @@ use crate::store::item::{ChunkKind, ItemHeader, Mark, Queue};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
 use crate::store::shard::Shard;
+use crate::store::uptime::Uptime;
 
 impl Shard {
     pub(in crate::store) fn check(&self) {
@@ -26,8 +27,8 @@ impl Shard {
                     assert_eq!(item::kind_of(chunk), ChunkKind::Linked);
                     assert_eq!(header.queue(), queue);
                     if self.is_volatile_ttl() {
-                        let expiry_s = header.expiry_s(chunk);
-                        assert_eq!(self.entry_queue.of(expiry_s, 0), queue);
+                        let expiry = header.expiry(chunk);
+                        assert_eq!(self.entry_queue.of(expiry, Uptime::MIN), queue);
                     }
                     assert_eq!(header.prev, before);
                     assert_eq!(Slabs::chunk_class_of(&self.memory, handle), chunk_class);

@@ -40,6 +40,7 @@ use super::memory::slab::{NO_EXPIRY, Slabs};
 use super::shard::LinkChange;
 use super::shard::{Shard, hash_of};
 use super::slot::Exempt;
+use super::uptime::Uptime;
 use super::{Build, LruPolicy, Store, StoreConfig, StoreMemory};
 use crate::limits::KEY_SIZE_MAX;
 use crate::time::Now;
@@ -270,7 +271,7 @@ impl Store {
     /// Takes as long as reading all items.
     pub fn save_shard(&self, number: usize, now: Now) -> SavedShard {
         // Run delayed prefix flushes early, because the metadata cannot record them.
-        self.flush_due_prefixes(u32::MAX);
+        self.flush_due_prefixes(Uptime::MAX);
         let mut shard = self.lock(number, now);
         shard.finish_prefix_flushes(now);
         shard.save()
@@ -307,7 +308,7 @@ impl Shard {
         let mut saved = SavedShard {
             serial: self.serial,
             flushed: self.flushes.all(),
-            flush_at_s: self.flushes.at_s(),
+            flush_at_s: self.flushes.scheduled().map_or(0, Uptime::seconds),
             buckets: self.index.buckets(),
             ..SavedShard::default()
         };
@@ -352,7 +353,7 @@ impl Shard {
             return Err(Corruption::NoMemory);
         }
         (self.serial, self.restored_serial) = (saved.serial, saved.serial);
-        self.flushes = FlushMarks::restored(saved.flushed, saved.flush_at_s);
+        self.flushes = FlushMarks::restored(saved.flushed, Uptime::at(saved.flush_at_s));
         let mut linked = self.queues.with_each(0_u64);
         let mut pieces = 0_u64;
         // Adopt all pages first, because the chunks of a large value may be in any of them.
@@ -402,7 +403,7 @@ impl Shard {
     /// Validates the items of a page and adds them to the index. Returns the total number of pieces (the additional
     /// chunks of large values) that belong to these items.
     fn restore_page(&mut self, page: &SavedPage, shards: usize) -> Result<u64, Corruption> {
-        let mut earliest_s = NO_EXPIRY;
+        let mut earliest = NO_EXPIRY;
         let mut pieces = 0;
         let mut chunks = self.slabs.chunks_of(&self.memory, page.page);
         while let Some(handle) = chunks.next(&self.memory) {
@@ -417,9 +418,8 @@ impl Shard {
             if super::shard_of(hash, shards) != self.number as usize {
                 return Err(Corruption::Item);
             }
-            let expiry_s = header.expiry_s(chunk);
-            if expiry_s != 0 {
-                earliest_s = earliest_s.min(expiry_s);
+            if let Some(expiry) = Uptime::of_expiry(header.expiry(chunk)) {
+                earliest = earliest.min(expiry);
             }
             if header.has(Mark::COMPRESSED) {
                 if !self.knows_dictionary(handle, &header) {
@@ -436,7 +436,7 @@ impl Shard {
             self.restored_references |= header.has(Mark::ON_FLASH);
             self.enter(hash, handle)?;
         }
-        Slabs::set_earliest_expiry(&mut self.memory, page.page, earliest_s);
+        Slabs::set_earliest_expiry(&mut self.memory, page.page, earliest);
         Ok(pieces)
     }
 
