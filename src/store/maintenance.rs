@@ -11,11 +11,12 @@ use super::evict::lru::Queues;
 use super::item::{self, ChunkKind, Flag, ItemHeader, Queue};
 use super::memory::arena::ItemHandle;
 use super::memory::ids::{ChunkClassId, PageId};
-use super::memory::slab::{NO_EXPIRY, Slabs};
-use super::shard::{DrainPurpose, DrainStep, PageTarget, Partial, Shard};
+use super::memory::page_mover::{DrainPurpose, DrainStep, PageTarget};
+use super::memory::slab::{ChunksOf, NO_EXPIRY, Slabs};
+use super::shard::Shard;
 use super::slot::Exempt;
 use super::uptime::Uptime;
-use super::{Crawl, MaintenanceState, ShardSlot, Store, WARM_PAGES};
+use super::{ShardSlot, Store, WARM_PAGES};
 use crate::time::Now;
 
 /// Memory prefaulted per maintenance call, in units of 64 KiB.
@@ -41,6 +42,88 @@ const MOVE_STEPS: usize = 16;
 /// Maximum spare memory that a shard returns to the page pool per second, in units of 64 KiB. This amounts to a few
 /// megabytes, as in memcached.
 const SPARE_PAGES_MAX: u32 = 64;
+
+/// Progress of the maintenance of a store.
+#[derive(Debug, Default)]
+pub(super) struct MaintenanceState {
+    /// When the last expiry sweep and the last round of page balancing ran.
+    swept_at: Uptime,
+    balanced_at: Uptime,
+    /// The shard that is returning its spare pages to the pool, and how many it has returned in this second.
+    balancing: Option<(usize, u32)>,
+    /// The shard that the expiry sweep visits next. `None` between passes.
+    sweeping: Option<usize>,
+    /// The shard whose LRU queues will be balanced next.
+    juggling: usize,
+    /// The scan for expired items that a client has requested (`lru_crawler crawl`), if one is running.
+    crawl: Option<Crawl>,
+    crawler_starts: u64,
+    events: Vec<StoreEvent>,
+}
+
+impl MaintenanceState {
+    /// Starts a new pass of the expiry sweep at the first shard, without waiting for the next second.
+    pub(super) fn restart_sweep(&mut self) {
+        self.sweeping = Some(0);
+    }
+
+    /// Whether a scan that a client has requested with `lru_crawler crawl` is running.
+    pub(super) fn is_crawling(&self) -> bool {
+        self.crawl.is_some()
+    }
+
+    pub(super) fn crawler_starts(&self) -> u64 {
+        self.crawler_starts
+    }
+
+    /// Removes and returns the events that maintenance has recorded for `watch`.
+    pub(super) fn drain_events(&mut self) -> impl Iterator<Item = StoreEvent> {
+        self.events.drain(..)
+    }
+}
+
+/// A scan for expired items that a client requested with `lru_crawler crawl`.
+#[derive(Clone, Debug)]
+struct Crawl {
+    classes: u64,
+    /// For each shard, a number of passes of the expiry sweep. The crawl is finished when every shard's pass counter
+    /// has reached its number.
+    until: Vec<u64>,
+}
+
+/// Progress of the expiry sweep and of LRU queue balancing within one shard.
+#[derive(Debug, Default)]
+pub(super) struct Sweep {
+    chunk_class: ChunkClassId,
+    /// The next page to sweep. [`PageId::NONE`] means the first page of the chunk class.
+    page: PageId,
+    /// Progress within that page, if it is partly swept.
+    partial: Option<Partial>,
+    /// How many flash pages had been dropped at the start of this pass, and at the start of the last completed pass. If
+    /// the counts differ, some items have lost their values. This pass then visits every memory page to find them.
+    flash_drops_at_start: u64,
+    flash_drops: u64,
+    passes: u64,
+    /// Bitmask of the slab classes in which the sweep must visit every item, as for `lru_crawler crawl`. In other
+    /// classes it skips pages in which nothing has expired.
+    forced: u64,
+    forced_checked: u64,
+    forced_reclaimed: u64,
+    /// The chunk class whose LRU queues will be balanced next.
+    juggled: ChunkClassId,
+    /// The number of chunk classes whose LRU queues are still to be balanced in this round.
+    to_juggle: usize,
+}
+
+/// A page whose sweep is not finished.
+#[derive(Clone, Copy, Debug)]
+struct Partial {
+    chunks: ChunksOf,
+    /// The earliest expiry in the page header when the sweep of the page started.
+    header_expiry: Uptime,
+    /// The earliest expiry of the visited items.
+    earliest: Uptime,
+}
 
 impl Store {
     pub fn set_crawler(&self, enabled: bool) {
@@ -565,10 +648,8 @@ impl Shard {
         } else {
             0
         };
-        self.ghosts.resize(remembered as usize);
-        // Allow another attempt at the page whose drain last failed.
-        self.stuck_page = PageId::NONE;
-        self.stalest_chunk_class = None;
+        self.eviction.begin_second(remembered as usize);
+        self.mover.begin_second();
         self.update_size_weights();
     }
 

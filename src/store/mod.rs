@@ -28,13 +28,15 @@
 //! * `testing/` and `tests/`: the model test, invariant checks, and tests of the whole store.
 //!
 //! `api.rs` has the request and reply types, `config.rs` the settings, `uptime.rs` the type for points in time,
-//! `maintenance.rs` the background work, `stats.rs` the stats and item listings, and `compat.rs` the deprecated names.
+//! `maintenance.rs` the background work, `events.rs` the events for `watch`, `stats.rs` the stats and item listings,
+//! and `compat.rs` the deprecated names.
 
 mod api;
 mod bulk_load;
 mod compat;
 mod compress;
 mod config;
+mod events;
 mod evict;
 pub mod flash;
 mod flush;
@@ -81,15 +83,17 @@ use crate::time::Now;
 use crate::util::host_memory::huge_page_size;
 use compress::state::CompressionState;
 use flush::prefixes::PrefixFlushes;
+use maintenance::MaintenanceState;
 use memory::arena::Arena;
 use memory::classes::{ChunkSizes, Classes};
 use memory::geometry::{Geometry, shard_count};
 use memory::ids::PageId;
+use memory::page_mover::DrainStep;
 use memory::page_pool::Pool;
-use shard::{AllocError, Common, DrainStep, Shard};
+use shard::{AllocError, Common, Shard};
 use sizing::simulation::Sizing;
 use slot::{Exempt, ShardSlot};
-use uptime::Uptime;
+use stampede::grace::StoreGrace;
 
 /// Huge pages are used only if the memory limit is at least this many times the huge page size. In a smaller cache, the
 /// first item would allocate too much of the memory at once.
@@ -125,45 +129,17 @@ pub struct Store {
     settings: Mutex<StoreSettings>,
     memory_limit: AtomicU64,
     crawler: AtomicBool,
-    has_grace: AtomicBool,
+    grace: StoreGrace,
 
     compression: CompressionState,
     maintenance: Mutex<MaintenanceState>,
     sizing: Mutex<Sizing>,
 }
 
-/// Progress of the maintenance of a store.
-#[derive(Debug, Default)]
-struct MaintenanceState {
-    /// When the last expiry sweep and the last round of page balancing ran.
-    swept_at: Uptime,
-    balanced_at: Uptime,
-    /// The shard that is returning its spare pages to the pool, and how many it has returned in this second.
-    balancing: Option<(usize, u32)>,
-    /// The shard that the expiry sweep visits next. `None` between passes.
-    sweeping: Option<usize>,
-    /// The shard whose LRU queues will be balanced next.
-    juggling: usize,
-    /// The scan for expired items that a client has requested (`lru_crawler crawl`), if one is running.
-    crawl: Option<Crawl>,
-    crawler_starts: u64,
-    events: Vec<StoreEvent>,
-}
-
-/// A scan for expired items that a client requested with `lru_crawler crawl`.
-#[derive(Clone, Debug)]
-struct Crawl {
-    classes: u64,
-    /// For each shard, a number of passes of the expiry sweep. The crawl is finished when every shard's pass counter
-    /// has reached its number.
-    until: Vec<u64>,
-}
-
 #[derive(Clone, Debug)]
 struct StoreSettings {
     lru: LruConfig,
     balance: BalanceConfig,
-    grace: GraceConfig,
 }
 
 impl std::fmt::Debug for Store {
@@ -322,11 +298,10 @@ impl Store {
             settings: Mutex::new(StoreSettings {
                 lru: config.lru,
                 balance: config.balance,
-                grace: GraceConfig::default(),
             }),
             memory_limit: AtomicU64::new(config.memory_limit),
             crawler: AtomicBool::new(config.crawler),
-            has_grace: AtomicBool::new(false),
+            grace: StoreGrace::default(),
             compression: CompressionState::default(),
             maintenance: Mutex::new(MaintenanceState::default()),
             sizing: Mutex::default(),
@@ -465,26 +440,6 @@ impl Store {
         self.settings.lock().balance
     }
 
-    pub fn set_grace(&self, grace: &GraceConfig) {
-        let has_rules = !grace.periods.rules().is_empty();
-        self.has_grace.store(has_rules, Ordering::Relaxed);
-        self.settings.lock().grace = grace.clone();
-        let grace = Arc::new(grace.clone());
-        for slot in &self.slots {
-            slot.lock_without_flush(Exempt::Bookkeeping)
-                .set_grace(&grace);
-        }
-    }
-
-    /// Whether any grace period (`--grace`) is configured.
-    pub fn has_grace(&self) -> bool {
-        self.has_grace.load(Ordering::Relaxed)
-    }
-
-    pub fn grace(&self) -> GraceConfig {
-        self.settings.lock().grace.clone()
-    }
-
     pub fn class_max(&self) -> u8 {
         self.common.classes.max()
     }
@@ -494,24 +449,6 @@ impl Store {
         self.common
             .classes
             .class_of_item(key_size, value_size, client_flags)
-    }
-
-    /// Turns the recording of events for [`Self::drain_events`] on or off.
-    pub fn record_events(&self, on: bool) {
-        self.common.record.store(on, Ordering::Relaxed);
-    }
-
-    /// Passes recorded events to `visit`, oldest first in each shard. Returns how many were dropped
-    /// because the buffer was full.
-    pub fn drain_events(&self, visit: &mut dyn FnMut(StoreEvent)) -> u64 {
-        let mut lost = 0;
-        for slot in &self.slots {
-            let (events, unseen) = slot.lock_without_flush(Exempt::Bookkeeping).take_events();
-            events.into_iter().for_each(&mut *visit);
-            lost += unseen;
-        }
-        self.maintenance.lock().events.drain(..).for_each(visit);
-        lost
     }
 
     /// Panics unless every structural invariant holds. O(items): for tests only.

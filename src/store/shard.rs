@@ -1,39 +1,37 @@
 //! Shard: a partition of the keyspace with its own index, pages and queues.
 //!
 //! All of this code runs under the shard lock. This file defines the struct and the helpers that all features share,
-//! such as linking and freeing items. The features add their own `impl Shard` blocks.
+//! such as linking and freeing items. The features add their own `impl Shard` blocks. Each feature keeps its state in
+//! one field of the struct, whose contents are private to that feature.
 
 use std::hash::{BuildHasher, Hasher};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use ahash::RandomState;
-use slab::Slab;
 
-use super::api::{SlabCounters, StoreCounters, StoreEvent};
-use super::compress::census::{CensusEntry, CompressedCensus};
-use super::compress::state::{ColdWalk, Dictionaries};
-use super::config::{BalanceConfig, GraceConfig, LruConfig, LruPolicy};
-use super::evict::lru::{EntryQueue, Ghosts, Queues};
-use super::evict::size_weights::SizeWeights;
-use super::flash::FlashPages;
+use super::api::{SlabCounters, StoreCounters};
+use super::compress::state::ShardCompression;
+use super::config::{BalanceConfig, LruConfig, LruPolicy};
+use super::events::EventBuffer;
+use super::evict::EvictionState;
+use super::evict::lru::{EntryQueue, Queues};
+use super::flash::{FlashPages, ShardFlash};
 use super::flush::marks::FlushMarks;
 use super::flush::prefixes::PrefixFlushes;
 use super::index::{Index, Slot};
 use super::item::{self, ChunkKind, Flag, ItemHeader, Mark, Queue};
+use super::maintenance::Sweep;
 use super::memory::arena::{ItemHandle, ShardMemory};
 use super::memory::classes::Classes;
 use super::memory::ids::{ByChunkClass, ChunkClassId, ChunkClassIds, PageId};
+use super::memory::page_mover::PageMover;
 use super::memory::page_pool::Pool;
-use super::memory::slab::{ChunksOf, Slabs};
-use super::ops::upload_state::Uploads;
+use super::memory::slab::Slabs;
+use super::ops::upload_state::Transfers;
 use super::sizing::simulation::AccessSample;
-use super::stampede::computing_clients::ComputingClients;
-use super::uptime::Uptime;
+use super::stampede::grace::ShardGrace;
 use crate::time::{Expiry, Now};
-
-/// Maximum number of buffered events. Further events are dropped and counted.
-pub(super) const EVENT_COUNT_MAX: usize = 4096;
 
 #[derive(Debug)]
 pub(super) struct Common {
@@ -88,50 +86,18 @@ pub(super) struct Shard {
     pub(super) lru: LruConfig,
     pub(super) entry_queue: EntryQueue,
     pub(super) balance: BalanceConfig,
-    /// `None` if no grace period is configured.
-    pub(super) grace: Option<Arc<GraceConfig>>,
-    /// The clients that are recomputing items in their grace period, keyed by the item's serial number.
-    pub(super) computed: Vec<(u32, ComputingClients)>,
-    pub(super) size_weights: SizeWeights,
-    /// The dictionaries of compressed values.
-    pub(super) dictionaries: Dictionaries,
-    pub(super) census: CompressedCensus,
-    pub(super) cold: ColdWalk,
-    pub(super) pins: Slab<PinState>,
-    pub(super) uploads: Uploads,
-    /// A chunk class that can probably give up a page without evicting anything. This hint is updated when a chunk is
-    /// freed.
-    pub(super) spare_chunk_class: Option<ChunkClassId>,
-    /// The page that is being drained.
-    pub(super) drain: Option<PageDrain>,
-    /// The page whose drain last failed, because one of its items could not be moved.
-    pub(super) stuck_page: PageId,
-    /// A page that was freed for a request that ran out of memory. It is held until that request is retried.
-    pub(super) held_page: Option<PageId>,
-    pub(super) events: Vec<StoreEvent>,
-    pub(super) events_lost: u64,
+    pub(super) grace: ShardGrace,
+    pub(super) eviction: EvictionState,
+    pub(super) compression: ShardCompression,
+    pub(super) transfers: Transfers,
+    pub(super) mover: PageMover,
+    pub(super) events: EventBuffer,
     /// Sampled accesses for the simulation in `sizing/mod.rs`.
     pub(super) sampling: AccessSample,
     pub(super) sweep: Sweep,
-    /// The chunk class that the last search chose to take a page from, and how long its next eviction candidates had
-    /// been idle at that time. Cached to avoid repeating the search.
-    pub(super) stalest_chunk_class: Option<(ChunkClassId, u32)>,
-    pub(super) search_backoffs: ByChunkClass<SearchBackoff>,
-    /// Recently evicted keys, for policies that need them.
-    pub(super) ghosts: Ghosts,
-    /// A warm restart has restored items whose value is on flash.
-    pub(super) restored_references: bool,
+    pub(super) flash: ShardFlash,
     #[cfg(any(test, fuzzing))]
     pub(super) hostile: Option<super::testing::hostile::HostileAllocator>,
-}
-
-/// A chunk class that needs memory searches for a class with older items, to take a page from it. If it finds none,
-/// this backoff delays its next search.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct SearchBackoff {
-    pub(super) until_serial: u64,
-    /// How long the searching class's own eviction candidates had been idle when the search failed.
-    pub(super) idle_s: u32,
 }
 
 /// An item found in the index.
@@ -171,94 +137,6 @@ pub(super) enum Evict {
     No,
 }
 
-/// A page that is being drained.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct PageDrain {
-    pub(super) chunk_class: ChunkClassId,
-    /// The chunks that were not visited yet.
-    pub(super) chunks: ChunksOf,
-    pub(super) purpose: DrainPurpose,
-}
-
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum PageTarget {
-    /// The page goes to the first request that needs one.
-    Request,
-    Pool,
-    SlabClass(u8),
-}
-
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct DrainPurpose {
-    pub(super) to: PageTarget,
-    /// With [`Evict::No`], the drain is cancelled if there is no free chunk to move an item to.
-    pub(super) evict: Evict,
-}
-
-impl DrainPurpose {
-    /// A request needs memory.
-    pub(super) const NEED: Self = Self {
-        to: PageTarget::Request,
-        evict: Evict::Yes,
-    };
-}
-
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::store) enum DrainStep {
-    /// This page is free and in no chunk class.
-    Emptied(PageId),
-    /// The page was given to [`DrainPurpose::to`].
-    Moved,
-    /// There is more to do.
-    Unfinished,
-    /// No page is being drained, or the drain was cancelled.
-    Idle,
-}
-
-/// Position in a value that is being sent.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct PinState {
-    pub(super) head: ItemHandle,
-    /// The chunk with the next byte.
-    pub(super) chunk: ItemHandle,
-    pub(super) offset: usize,
-    /// Bytes left in that chunk.
-    pub(super) left: usize,
-}
-
-/// Progress of the maintenance of a shard.
-#[derive(Debug, Default)]
-pub(in crate::store) struct Sweep {
-    pub(super) chunk_class: ChunkClassId,
-    /// The next page to sweep. [`PageId::NONE`] means the first page of the chunk class.
-    pub(super) page: PageId,
-    /// Progress within that page, if it is partly swept.
-    pub(super) partial: Option<Partial>,
-    /// How many flash pages had been dropped at the start of this pass, and at the start of the last completed pass. If
-    /// the counts differ, some items have lost their values. This pass then visits every memory page to find them.
-    pub(super) flash_drops_at_start: u64,
-    pub(super) flash_drops: u64,
-    pub(super) passes: u64,
-    /// Bitmask of the slab classes in which the sweep must visit every item, as for `lru_crawler crawl`. In other
-    /// classes it skips pages in which nothing has expired.
-    pub(super) forced: u64,
-    pub(super) forced_checked: u64,
-    pub(super) forced_reclaimed: u64,
-    /// The chunk class whose LRU queues will be balanced next, and the number of classes left in this round.
-    pub(super) juggled: ChunkClassId,
-    pub(super) to_juggle: usize,
-}
-
-/// A page whose sweep is not finished.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Partial {
-    pub(super) chunks: ChunksOf,
-    /// The earliest expiry in the page header when the sweep of the page started.
-    pub(super) header_expiry: Uptime,
-    /// The earliest expiry of the visited items.
-    pub(super) earliest: Uptime,
-}
-
 impl Shard {
     /// Takes one page for the index. `None` if the pool has none.
     pub(super) fn new(
@@ -292,26 +170,15 @@ impl Shard {
             lru,
             entry_queue: EntryQueue::new(&lru),
             balance,
-            grace: None,
-            computed: Vec::new(),
-            size_weights: SizeWeights::new(&common.classes, balance.size_bias),
-            dictionaries: Dictionaries::default(),
-            census: CompressedCensus::new(common.classes.max()),
-            cold: ColdWalk::new(&common.classes),
-            pins: Slab::new(),
-            uploads: Uploads::default(),
-            spare_chunk_class: None,
-            drain: None,
-            stuck_page: PageId::NONE,
-            held_page: None,
-            events: Vec::new(),
-            events_lost: 0,
+            grace: ShardGrace::default(),
+            eviction: EvictionState::new(&common.classes, balance.size_bias),
+            compression: ShardCompression::new(&common.classes),
+            transfers: Transfers::default(),
+            mover: PageMover::default(),
+            events: EventBuffer::default(),
             sampling: AccessSample::new(common.shard_count),
             sweep: Sweep::default(),
-            stalest_chunk_class: None,
-            search_backoffs: chunk_classes.with_each(SearchBackoff::default()),
-            ghosts: Ghosts::default(),
-            restored_references: false,
+            flash: ShardFlash::default(),
             #[cfg(any(test, fuzzing))]
             hostile: None,
         })
@@ -324,14 +191,6 @@ impl Shard {
     pub(super) fn set_lru(&mut self, lru: LruConfig) {
         self.lru = lru;
         self.entry_queue = EntryQueue::new(&lru);
-    }
-
-    pub(super) fn set_balance(&mut self, balance: BalanceConfig) {
-        if balance.size_bias != self.balance.size_bias {
-            self.size_weights
-                .set_bias(&self.common.classes, balance.size_bias);
-        }
-        self.balance = balance;
     }
 
     /// Reconstructs the 64-bit serial number of an item from its low half.
@@ -490,7 +349,7 @@ impl Shard {
         if !self.has_spare(chunk_class) {
             return;
         }
-        self.spare_chunk_class = Some(chunk_class);
+        self.mover.record_spare(chunk_class);
         // Return an empty page only if the chunk class keeps another page's worth of free chunks.
         // Otherwise an item that is stored and deleted repeatedly would move a page each time.
         if let Some(page) = empty
@@ -546,30 +405,11 @@ impl Shard {
     #[inline(always)]
     pub(super) fn change_queue(&mut self, handle: ItemHandle, to: Queue) {
         if ItemHeader::read(self.memory.at(handle)).has(Mark::COMPRESSED) {
-            let entry = self.census_entry(handle);
-            self.census.remove(&entry);
-            self.census.add(&CensusEntry { queue: to, ..entry });
+            self.count_compressed_move(handle, to);
         }
         let queues = &mut self.queues[Slabs::chunk_class_of(&self.memory, handle)];
         queues.unlink(&mut self.memory, handle);
         queues.push(&mut self.memory, to, handle);
-    }
-
-    /// Describes a compressed item for the per-class stats of compression.
-    #[inline(never)]
-    pub(super) fn census_entry(&self, handle: ItemHandle) -> CensusEntry {
-        let chunk = self.memory.at(handle);
-        let header = ItemHeader::read(chunk);
-        let classes = &self.common.classes;
-        let host = classes.chunk_class(Slabs::chunk_class_of(&self.memory, handle));
-        let logical_size = self.logical_size(&header, chunk);
-        CensusEntry {
-            class: classes.class_of(logical_size),
-            host: host.class,
-            queue: header.queue(),
-            logical_size,
-            chunk_size: host.chunk_size as u64,
-        }
     }
 
     /// The counters to update for this item: those of the slab class in which clients see it. For a compressed item,
@@ -608,25 +448,5 @@ impl Shard {
         self.stats[chunk_class].mem_requested += size;
         self.totals.total_items += 1;
         Slabs::record_expiry(&mut self.memory, handle, expiry);
-    }
-
-    pub(super) fn record(&mut self, event: impl FnOnce(&Self) -> StoreEvent) {
-        if !self.common.record.load(Ordering::Relaxed) {
-            return;
-        }
-        if self.events.len() < EVENT_COUNT_MAX {
-            let event = event(self);
-            self.events.push(event);
-        } else {
-            self.events_lost += 1;
-        }
-    }
-
-    /// Returns the events, and how many were dropped.
-    pub(super) fn take_events(&mut self) -> (Vec<StoreEvent>, u64) {
-        (
-            std::mem::take(&mut self.events),
-            std::mem::take(&mut self.events_lost),
-        )
     }
 }

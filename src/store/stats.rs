@@ -91,8 +91,8 @@ impl Store {
         totals.memory_limit = self.memory_limit();
         totals.index_power = wire_power(buckets);
         let maintenance = self.maintenance.lock();
-        totals.crawler_running = maintenance.crawl.is_some();
-        totals.crawler_starts = maintenance.crawler_starts;
+        totals.crawler_running = maintenance.is_crawling();
+        totals.crawler_starts = maintenance.crawler_starts();
         totals
     }
 
@@ -113,7 +113,7 @@ impl Store {
             let shard = slot.lock(now);
             shard.add_class_stats(&mut stats, now);
             for (id, sums) in (0..).zip(&mut compressed) {
-                sums.merge(shard.census.owned(id));
+                sums.merge(shard.compression.census().owned(id));
             }
         }
         let page_size = self.common.pool.page_size();
@@ -174,7 +174,8 @@ impl Shard {
             let in_chunks: u64 = chunk_classes
                 .map(|id| u64::from(self.queues[id].total()))
                 .sum();
-            in_chunks > self.census.hosted(class).items() || self.census.owned(class).items() > 0
+            in_chunks > self.compression.census().hosted(class).items()
+                || self.compression.census().owned(class).items() > 0
         })
     }
 
@@ -182,8 +183,8 @@ impl Shard {
         let (flushed_items, flushed_bytes) = self.flushes.left();
         totals.curr_items += self.index.len() as u64 - flushed_items;
         totals.general.add(&self.totals);
-        totals.compressed_items += self.dictionaries.items();
-        totals.compression_saves += self.dictionaries.saves;
+        totals.compressed_items += self.compression.dictionaries().items();
+        totals.compression_saves += self.compression.dictionaries().saved_bytes();
         totals.index_bytes +=
             u64::from(self.index.pages()) * self.memory.arena().page_size() as u64;
         for stats in self.stats.iter() {
@@ -219,7 +220,10 @@ impl Shard {
             class.counters.add(stats);
         }
         for (id, class) in (0..).zip(classes) {
-            class.remove_hosted(self.census.hosted(id), self.common.classes.saved());
+            class.remove_hosted(
+                self.compression.census().hosted(id),
+                self.common.classes.saved(),
+            );
             let hot_s = self.age_s(id, Queue::Hot, now);
             let warm_s = self.age_s(id, Queue::Warm, now);
             // The oldest items are usually in COLD, but COLD is empty in a cache that is not full.
@@ -232,8 +236,9 @@ impl Shard {
 
     /// The longest idle time at the tail of `queue`, across all chunk classes that hold items of this slab class.
     fn age_s(&self, class: u8, queue: Queue, now: Now) -> u32 {
-        let has_compressed = self.census.owned(class).queued[queue as usize] > 0;
-        let hosts = (0..class).filter(|host| has_compressed && self.census.may_host(*host, class));
+        let has_compressed = self.compression.census().owned(class).queued[queue as usize] > 0;
+        let hosts = (0..class)
+            .filter(|host| has_compressed && self.compression.census().may_host(*host, class));
         hosts
             .chain([class])
             .flat_map(|host| self.common.classes.chunk_classes_of(host))

@@ -30,9 +30,10 @@ use super::compress::lz4::Effort;
 use super::compress::state::{COMPRESSOR, NumberedDictionary, SIZES};
 use super::compress::{Adoption, TrainingStep};
 use super::item::{Flag, ItemHeader, ValueForm};
+use super::memory::page_mover::{DrainStep, PageTarget};
 use super::memory::slab::Slabs;
 use super::ops::rewrite::Rewritten;
-use super::shard::{DrainStep, PageTarget, Shard};
+use super::shard::Shard;
 use crate::time::Now;
 
 /// For each byte that the loader announces it will store, the compression pass may visit this many bytes of existing
@@ -140,7 +141,7 @@ impl Store {
             self.train_for(&mut state, now);
             return RoomStep::More;
         }
-        let Some(dictionary) = self.compression.current.load_full() else {
+        let Some(dictionary) = self.compression.owned_dictionary() else {
             state.budget = 0;
             return RoomStep::Done;
         };
@@ -157,7 +158,7 @@ impl Store {
         value: &[u8],
         now: Now,
     ) -> PutReply {
-        let current = self.compression.current.load();
+        let current = self.compression.dictionary();
         COMPRESSOR.with_borrow_mut(|compressor| {
             let compressed = match current.as_ref() {
                 Some(dictionary) if self.may_compress(put, value) => {
@@ -176,7 +177,7 @@ impl Store {
     pub(super) fn begin_bulk_pass(&self, now: Now) {
         let load = BulkLoad::new(ActiveItems::Compress);
         load.announce(1);
-        if let Some(dictionary) = self.compression.current.load_full() {
+        if let Some(dictionary) = self.compression.owned_dictionary() {
             let _ = self.pass_step(&load, load.state.lock(), &dictionary, now);
         }
     }
@@ -279,7 +280,7 @@ impl Store {
                     continue;
                 };
                 let mut shard = self.lock(shard, now);
-                if shard.dictionaries.has(dictionary) {
+                if shard.compression.dictionaries().has(dictionary) {
                     shard.shrink_item(item, compressed.bytes, now);
                 }
             }

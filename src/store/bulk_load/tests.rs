@@ -111,7 +111,7 @@ fn nothing_is_compressed_while_compression_is_off() {
 fn an_item_that_changes_during_a_step_keeps_its_new_value() {
     let store = compressing(2);
     store.compress_with(record(0, 0));
-    let dictionary = store.compression.current.load_full().unwrap();
+    let dictionary = store.compression.owned_dictionary().unwrap();
     let visited = |number| VisitedItem {
         key: key(number),
         client_flags: 0,

@@ -57,10 +57,12 @@ impl Store {
         let mut progress = compression.cold.lock();
         let pages = self.common.pool.state();
         // Hysteresis: start below 25% free memory and stop at 33%.
-        let was_short = compression.in_put.load(Ordering::Relaxed);
+        let was_short = compression.is_memory_short.load(Ordering::Relaxed);
         let wanted = pages.limit / if was_short { 3 } else { 4 };
         let is_short = self.compresses() && pages.limit.saturating_sub(pages.lent) < wanted;
-        compression.in_put.store(is_short, Ordering::Relaxed);
+        compression
+            .is_memory_short
+            .store(is_short, Ordering::Relaxed);
         progress.has_more = is_short && self.compress_step(&mut progress, now);
         progress.has_more
     }
@@ -70,8 +72,14 @@ impl Store {
         self.compression.cold.lock().has_more
     }
 
+    /// Runs one step of background compression, regardless of how much memory is free.
+    #[cfg(any(test, fuzzing))]
+    pub(in crate::store) fn force_compress_step(&self, now: Now) -> bool {
+        self.compress_step(&mut self.compression.cold.lock(), now)
+    }
+
     /// Does the work of [`Self::compress_cold_items`], without first checking whether free memory is short.
-    pub(in crate::store) fn compress_step(&self, progress: &mut ColdProgress, now: Now) -> bool {
+    pub(super) fn compress_step(&self, progress: &mut ColdProgress, now: Now) -> bool {
         let Some(dictionary) = self.compression.current.load_full() else {
             return false;
         };
@@ -110,14 +118,14 @@ impl Shard {
     fn next_cold_items(&mut self, size_max: u32) -> Option<Vec<ColdItem>> {
         let (mut items, mut visited) = (Vec::new(), 0);
         for _ in 0..self.queues.len() {
-            let chunk_class = self.cold.chunk_class;
-            self.cold.chunk_class = self.queues.next_wrapping(chunk_class);
+            let chunk_class = self.compression.cold.chunk_class;
+            self.compression.cold.chunk_class = self.queues.next_wrapping(chunk_class);
             while let Some(handle) = self.next_unchecked(chunk_class) {
                 if visited == VISITED_MAX || items.len() == ITEMS_MAX {
                     return Some(items);
                 }
                 visited += 1;
-                self.cold.checked[chunk_class] = handle;
+                self.compression.cold.checked[chunk_class] = handle;
                 let chunk = self.memory.at(handle);
                 let header = ItemHeader::read(chunk);
                 let size = header.stored_size(chunk);
@@ -142,7 +150,7 @@ impl Shard {
     /// Resets the position of the background walk if it is at this item. Must be called before an item is evicted:
     /// otherwise a new item in the same chunk would be mistaken for the last one that the walk visited.
     pub(in crate::store) fn forget_visit(&mut self, chunk_class: ChunkClassId, handle: ItemHandle) {
-        let checked = &mut self.cold.checked[chunk_class];
+        let checked = &mut self.compression.cold.checked[chunk_class];
         if *checked == handle {
             *checked = ItemHandle::NONE;
         }
@@ -158,7 +166,7 @@ impl Shard {
     }
 
     fn next_unchecked(&self, chunk_class: ChunkClassId) -> Option<ItemHandle> {
-        let checked = self.cold.checked[chunk_class];
+        let checked = self.compression.cold.checked[chunk_class];
         let queue = self.cold_queue(chunk_class);
         let next = match self.is_in_queue(checked, chunk_class, queue) {
             true => ItemHeader::read(self.memory.at(checked)).prev,
@@ -183,7 +191,7 @@ impl Shard {
     ) {
         for item in items {
             let chunk_class = item.chunk_class;
-            if !self.dictionaries.has(dictionary)
+            if !self.compression.dictionaries.has(dictionary)
                 || !self.is_in_queue(
                     item.handle,
                     item.chunk_class,
@@ -194,9 +202,9 @@ impl Shard {
             }
             let older = ItemHeader::read(self.memory.at(item.handle)).next;
             if self.compress_item(item, now).is_some()
-                && self.cold.checked[chunk_class] == item.handle
+                && self.compression.cold.checked[chunk_class] == item.handle
             {
-                self.cold.checked[chunk_class] = older;
+                self.compression.cold.checked[chunk_class] = older;
             }
         }
     }
@@ -231,10 +239,10 @@ impl Shard {
         };
         let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
         let next = ItemHeader::read(self.memory.at(handle)).next;
-        if next == self.cold.checked[chunk_class] {
+        if next == self.compression.cold.checked[chunk_class] {
             // Compression moved the item to the queue of a smaller chunk class. The item needs no second visit, so if
             // background compression has visited all older items in that queue, mark this one as visited too.
-            self.cold.checked[chunk_class] = handle;
+            self.compression.cold.checked[chunk_class] = handle;
         }
         Some(())
     }

@@ -24,8 +24,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::api::{DumpCursor, HashedKey, Put, PutReply};
-use super::item::{self, ItemHeader, ItemSpec, Mark, ValueForm};
+use super::item::{self, ItemHeader, ItemSpec, Mark, Queue, ValueForm};
 use super::memory::arena::ItemHandle;
+use super::memory::slab::Slabs;
 use super::ops::rewrite::Rewritten;
 use super::shard::Evict;
 use super::shard::LinkChange;
@@ -34,6 +35,7 @@ use super::slot::Exempt;
 use super::uptime::Uptime;
 use super::{KeyHash, ShardSlot, Store};
 use crate::time::Now;
+use census::CensusEntry;
 use lz4::{Dictionary, Effort};
 use state::{
     COMPRESSOR, Compressed, DICTIONARY_COUNT, DictionarySlot, NumberedDictionary, PREFIX_SIZE,
@@ -96,7 +98,9 @@ impl Store {
         self.compression.size_max.store(size_max, Ordering::Relaxed);
         self.compression.renewal.lock().next_at = Uptime::MIN;
         if size_max == 0 {
-            self.compression.in_put.store(false, Ordering::Relaxed);
+            self.compression
+                .is_memory_short
+                .store(false, Ordering::Relaxed);
             self.compression.current.store(None);
         }
     }
@@ -111,6 +115,7 @@ impl Store {
     pub fn compression_gain(&self) -> Option<u64> {
         let is_compressed = |slot: &ShardSlot| {
             slot.lock_without_flush(Exempt::Bookkeeping)
+                .compression
                 .dictionaries
                 .items()
                 > 0
@@ -187,7 +192,7 @@ impl Store {
             let current = self.compression.current.load_full();
             for slot in &self.slots {
                 let mut shard = slot.lock(now);
-                shard.dictionaries.free_unused(current.as_ref());
+                shard.compression.dictionaries.free_unused(current.as_ref());
             }
         }
         if let Some((number, cursor)) = &mut renewal.emptied {
@@ -275,6 +280,7 @@ impl Store {
             slots
                 .map(|slot| {
                     slot.lock_without_flush(Exempt::Bookkeeping)
+                        .compression
                         .dictionaries
                         .items_of(*number)
                 })
@@ -287,6 +293,7 @@ impl Store {
         let mut slots = self.slots.iter();
         slots.all(|slot| {
             slot.lock_without_flush(Exempt::Bookkeeping)
+                .compression
                 .dictionaries
                 .items_of(number)
                 == 0
@@ -310,7 +317,7 @@ impl Store {
                 cursor.bits = shard.dump_bits();
             }
             let is_done = cursor.bucket >> cursor.bits != 0;
-            if is_done || shard.dictionaries.items_of(number) == 0 {
+            if is_done || shard.compression.dictionaries.items_of(number) == 0 {
                 cursor.shard += 1;
                 cursor.bucket = 0;
                 continue;
@@ -394,6 +401,7 @@ impl Store {
         let mut slots = self.slots.iter();
         slots.all(|slot| {
             slot.lock_without_flush(Exempt::Bookkeeping)
+                .compression
                 .dictionaries
                 .slots[number]
                 .is_none()
@@ -403,12 +411,12 @@ impl Store {
     fn install(&self, dictionary: &Arc<NumberedDictionary>) {
         for slot in &self.slots {
             let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
-            shard.dictionaries.slots[dictionary.number] = Some(DictionarySlot {
+            shard.compression.dictionaries.slots[dictionary.number] = Some(DictionarySlot {
                 dictionary: Arc::clone(dictionary),
                 items: 0,
             });
             // Restart the background walk: items that did not shrink with the old dictionary may with this one.
-            for checked in shard.cold.checked.iter_mut() {
+            for checked in shard.compression.cold.checked.iter_mut() {
                 *checked = ItemHandle::NONE;
             }
         }
@@ -447,7 +455,7 @@ impl Store {
         let used = (0..DICTIONARY_COUNT).filter_map(|number| {
             self.slots.iter().find_map(|slot| {
                 let shard = slot.lock_without_flush(Exempt::Bookkeeping);
-                let slot = shard.dictionaries.slots[number].as_ref();
+                let slot = shard.compression.dictionaries.slots[number].as_ref();
                 let slot = slot.filter(|slot| slot.items > 0)?;
                 Some(SavedDictionary {
                     number: u8::try_from(number).unwrap_or(0),
@@ -519,7 +527,7 @@ impl Shard {
             value_size: super::value_size(compressed.bytes),
             ..*spec
         };
-        self.dictionaries.has(compressed.dictionary)
+        self.compression.dictionaries.has(compressed.dictionary)
             && self.common.classes.stays_in_one_chunk(&spec)
     }
 
@@ -541,7 +549,7 @@ impl Shard {
             && old.header.is_replaceable_by_compressed()
             && self.has_place_for(old, &spec, chunk_class, now)
         {
-            let saves_before = self.dictionaries.saves;
+            let saves_before = self.compression.dictionaries.saves;
             if old.header.has(Mark::COMPRESSED) {
                 self.count_compressed(old.handle, LinkChange::Unlinked);
             }
@@ -554,7 +562,8 @@ impl Shard {
             self.count_compressed(old.handle, LinkChange::Linked);
             // `overwrite` has counted the compressed sizes, but clients must see the uncompressed ones.
             let stats = &mut self.stats[chunk_class];
-            stats.mem_requested = stats.mem_requested + self.dictionaries.saves - saves_before;
+            stats.mem_requested =
+                stats.mem_requested + self.compression.dictionaries.saves - saves_before;
             return Ok(old.handle);
         }
         let handle = self.build(&spec, key.bytes, compressed.bytes, Evict::Yes, now)?;
@@ -568,13 +577,40 @@ impl Shard {
     pub(super) fn count_compressed(&mut self, handle: ItemHandle, change: LinkChange) {
         let entry = self.census_entry(handle);
         if change == LinkChange::Linked {
-            self.census.add(&entry);
+            self.compression.census.add(&entry);
         } else {
-            self.census.remove(&entry);
+            self.compression.census.remove(&entry);
         }
         let chunk = self.memory.at(handle);
         let compressed = ItemHeader::read(chunk).inline_value(chunk);
-        self.dictionaries.count(compressed, change);
+        self.compression.dictionaries.count(compressed, change);
+    }
+
+    /// Describes a compressed item for the per-class stats of compression.
+    #[inline(never)]
+    pub(super) fn census_entry(&self, handle: ItemHandle) -> CensusEntry {
+        let chunk = self.memory.at(handle);
+        let header = ItemHeader::read(chunk);
+        let classes = &self.common.classes;
+        let host = classes.chunk_class(Slabs::chunk_class_of(&self.memory, handle));
+        let logical_size = self.logical_size(&header, chunk);
+        CensusEntry {
+            class: classes.class_of(logical_size),
+            host: host.class,
+            queue: header.queue(),
+            logical_size,
+            chunk_size: host.chunk_size as u64,
+        }
+    }
+
+    /// Updates the counters when a compressed item is about to move to the queue `to`.
+    #[inline]
+    pub(super) fn count_compressed_move(&mut self, handle: ItemHandle, to: Queue) {
+        let entry = self.census_entry(handle);
+        self.compression.census.remove(&entry);
+        self.compression
+            .census
+            .add(&CensusEntry { queue: to, ..entry });
     }
 
     /// Decompresses the items of one index bucket that use dictionary `number`.
@@ -648,6 +684,6 @@ impl Shard {
         let compressed = header.inline_value(self.memory.at(handle));
         compressed.len() > PREFIX_SIZE
             && size_of(compressed) as usize > compressed.len()
-            && self.dictionaries.slots[number_of(compressed)].is_some()
+            && self.compression.dictionaries.slots[number_of(compressed)].is_some()
     }
 }

@@ -18,12 +18,13 @@ use std::cell::RefCell;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-use arc_swap::ArcSwapOption;
+use arc_swap::{ArcSwapOption, Guard};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::census::CompressedCensus;
 use super::lz4::{Dictionary, Effort};
 use super::training::DictionaryTrainer;
 use crate::limits::COMPRESSED_VALUE_SIZE_MAX;
@@ -57,8 +58,8 @@ const _: () = assert!(*SIZES.end() < 1 << 12, "sizes have 12 bits");
 
 /// A dictionary with the number of its slot.
 pub(in crate::store) struct NumberedDictionary {
-    pub(in crate::store) number: usize,
-    pub(in crate::store) dictionary: Dictionary,
+    pub(super) number: usize,
+    pub(super) dictionary: Dictionary,
 }
 
 impl fmt::Debug for NumberedDictionary {
@@ -72,7 +73,7 @@ impl fmt::Debug for NumberedDictionary {
 #[derive(Clone, Copy, Debug)]
 pub(in crate::store) struct Compressed<'v> {
     pub(in crate::store) bytes: &'v [u8],
-    pub(in crate::store) dictionary: &'v Arc<NumberedDictionary>,
+    pub(super) dictionary: &'v Arc<NumberedDictionary>,
 }
 
 /// The uncompressed size of a compressed value.
@@ -91,29 +92,39 @@ fn prefix_of(compressed: &[u8]) -> u16 {
 /// A dictionary of a saved store.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct SavedDictionary {
-    pub(in crate::store) number: u8,
+    pub(super) number: u8,
     /// Only read by release 0.4.0, which keeps compressing with this dictionary. Later releases train a new one,
     /// because the dictionaries of 0.4.0 contain text from individual values.
-    pub(in crate::store) is_current: bool,
-    pub(in crate::store) text: Vec<u8>,
+    pub(super) is_current: bool,
+    pub(super) text: Vec<u8>,
 }
 
 /// A dictionary that items of a shard may use.
 #[derive(Debug)]
-pub(in crate::store) struct DictionarySlot {
-    pub(in crate::store) dictionary: Arc<NumberedDictionary>,
-    pub(in crate::store) items: u64,
+pub(super) struct DictionarySlot {
+    pub(super) dictionary: Arc<NumberedDictionary>,
+    pub(super) items: u64,
 }
 
 /// The dictionaries of a shard.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Dictionaries {
-    pub(in crate::store) slots: [Option<DictionarySlot>; DICTIONARY_COUNT],
+    pub(super) slots: [Option<DictionarySlot>; DICTIONARY_COUNT],
     /// Total bytes saved by compression.
-    pub(in crate::store) saves: u64,
+    pub(super) saves: u64,
 }
 
 impl Dictionaries {
+    /// Total bytes saved by compression.
+    pub(in crate::store) fn saved_bytes(&self) -> u64 {
+        self.saves
+    }
+
+    #[cfg(any(test, fuzzing))]
+    pub(in crate::store) fn get(&self, number: usize) -> Option<&Arc<NumberedDictionary>> {
+        self.slots[number].as_ref().map(|slot| &slot.dictionary)
+    }
+
     pub(in crate::store) fn has(&self, dictionary: &Arc<NumberedDictionary>) -> bool {
         let slot = self.slots[dictionary.number].as_ref();
         slot.is_some_and(|slot| Arc::ptr_eq(&slot.dictionary, dictionary))
@@ -238,35 +249,58 @@ impl Compressor {
 #[derive(Debug, Default)]
 pub(in crate::store) struct CompressionState {
     /// Largest value that is compressed. Zero disables compression.
-    pub(in crate::store) size_max: AtomicU32,
+    pub(super) size_max: AtomicU32,
     /// Set while memory is short: a set then compresses its value if no chunk is free for it.
-    pub(in crate::store) in_put: AtomicBool,
+    pub(super) is_memory_short: AtomicBool,
     /// The dictionary that values are compressed with.
-    pub(in crate::store) current: ArcSwapOption<NumberedDictionary>,
-    pub(in crate::store) renewal: Mutex<Renewal>,
-    pub(in crate::store) cold: Mutex<ColdProgress>,
+    pub(super) current: ArcSwapOption<NumberedDictionary>,
+    pub(super) renewal: Mutex<Renewal>,
+    pub(super) cold: Mutex<ColdProgress>,
+}
+
+impl CompressionState {
+    /// Whether free memory is so short that a set compresses its value if no chunk is free for it.
+    #[inline(always)]
+    pub(in crate::store) fn is_memory_short(&self) -> bool {
+        self.is_memory_short.load(Ordering::Relaxed)
+    }
+
+    #[cfg(any(test, fuzzing))]
+    pub(in crate::store) fn set_memory_short(&self, is_short: bool) {
+        self.is_memory_short.store(is_short, Ordering::Relaxed);
+    }
+
+    /// The dictionary that values are compressed with, if one has been trained.
+    pub(in crate::store) fn dictionary(&self) -> Guard<Option<Arc<NumberedDictionary>>> {
+        self.current.load()
+    }
+
+    /// Like [`Self::dictionary`], for a caller that keeps the dictionary for longer than one request.
+    pub(in crate::store) fn owned_dictionary(&self) -> Option<Arc<NumberedDictionary>> {
+        self.current.load_full()
+    }
 }
 
 /// Store-wide progress of background compression; see `background.rs`.
 #[derive(Debug, Default)]
-pub(in crate::store) struct ColdProgress {
-    pub(in crate::store) has_more: bool,
+pub(super) struct ColdProgress {
+    pub(super) has_more: bool,
     /// The next shard to visit.
-    pub(in crate::store) shard: usize,
+    pub(super) shard: usize,
 }
 
 /// Progress of background compression within one shard.
 #[derive(Debug)]
-pub(in crate::store) struct ColdWalk {
+pub(super) struct ColdWalk {
     /// The next chunk class to visit.
-    pub(in crate::store) chunk_class: ChunkClassId,
+    pub(super) chunk_class: ChunkClassId,
     /// Per chunk class, the last item visited. All items from there to the tail have been visited too. The handle may
     /// be stale, because the item can leave its queue.
-    pub(in crate::store) checked: ByChunkClass<ItemHandle>,
+    pub(super) checked: ByChunkClass<ItemHandle>,
 }
 
 impl ColdWalk {
-    pub(in crate::store) fn new(classes: &Classes) -> Self {
+    fn new(classes: &Classes) -> Self {
         Self {
             chunk_class: ChunkClassId::FIRST,
             checked: classes.chunk_classes().with_each(ItemHandle::NONE),
@@ -276,24 +310,24 @@ impl ColdWalk {
 
 /// State of the periodic retraining of the dictionary.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Renewal {
-    pub(in crate::store) checked_at: Uptime,
+pub(super) struct Renewal {
+    pub(super) checked_at: Uptime,
     /// Time of the next attempt.
-    pub(in crate::store) next_at: Uptime,
+    pub(super) next_at: Uptime,
     /// Delay before the next attempt. Doubles with each failure.
-    pub(in crate::store) pause_s: u32,
+    pub(super) pause_s: u32,
     /// The serial number recorded by the most recent `flush_all` that training has seen. It is compared with the
     /// store's to detect a new flush.
-    pub(in crate::store) flushes: u64,
-    pub(in crate::store) random: u64,
+    pub(super) flushes: u64,
+    pub(super) random: u64,
     /// The training in progress for the next dictionary.
-    pub(in crate::store) text: Option<DictionaryTrainer>,
+    pub(super) text: Option<DictionaryTrainer>,
     /// The training in progress for a bulk load, which does not wait for maintenance.
-    pub(in crate::store) bulk_trainer: Option<DictionaryTrainer>,
+    pub(super) bulk_trainer: Option<DictionaryTrainer>,
     /// The dictionary whose items are being decompressed to free its slot, and the position of that scan.
-    pub(in crate::store) emptied: Option<(usize, DumpCursor)>,
+    pub(super) emptied: Option<(usize, DumpCursor)>,
     /// Estimated number of items that would fit with compression, as a percentage of the current count.
-    pub(in crate::store) gain: Option<u64>,
+    pub(super) gain: Option<u64>,
 }
 
 /// Size limit for the LZ4 block of this value. A larger block saves too little to be worth storing.
@@ -314,4 +348,32 @@ pub(in crate::store) fn total_compressed_size(
         }
     });
     sizes.sum()
+}
+
+/// The compression state of one shard.
+#[derive(Debug)]
+pub(in crate::store) struct ShardCompression {
+    /// The dictionaries of compressed values.
+    pub(super) dictionaries: Dictionaries,
+    pub(super) census: CompressedCensus,
+    pub(super) cold: ColdWalk,
+}
+
+impl ShardCompression {
+    pub(in crate::store) fn new(classes: &Classes) -> Self {
+        Self {
+            dictionaries: Dictionaries::default(),
+            census: CompressedCensus::new(classes.max()),
+            cold: ColdWalk::new(classes),
+        }
+    }
+
+    pub(in crate::store) fn dictionaries(&self) -> &Dictionaries {
+        &self.dictionaries
+    }
+
+    /// The counts of compressed items per slab class.
+    pub(in crate::store) fn census(&self) -> &CompressedCensus {
+        &self.census
+    }
 }

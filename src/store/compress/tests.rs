@@ -13,7 +13,12 @@ use crate::time::{Expiry, Now};
 fn exact_saves(store: &Store) -> u64 {
     let slots = store.slots.iter();
     slots
-        .map(|slot| slot.lock_without_flush(Exempt::Test).dictionaries.saves)
+        .map(|slot| {
+            slot.lock_without_flush(Exempt::Test)
+                .compression
+                .dictionaries
+                .saves
+        })
         .sum()
 }
 
@@ -257,7 +262,7 @@ fn a_page_can_get_another_use_between_two_steps() {
         let arena = shard.memory.arena();
         // Pretend that the walk stopped at the following chunk, which still holds bytes of a flushed value.
         let next = arena.handle_at(arena.page_of(item), arena.offset_of(item) + chunk_size);
-        shard.cold.checked[chunk_class] = next;
+        shard.compression.cold.checked[chunk_class] = next;
     }
     store.compress_step(&mut store.compression.cold.lock(), later(1));
 }

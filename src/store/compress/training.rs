@@ -20,7 +20,7 @@ const WORD_SIZE: usize = 8;
 const PARTS: u64 = 8;
 
 #[derive(Debug)]
-pub(in crate::store) struct DictionaryTrainer {
+pub(super) struct DictionaryTrainer {
     /// The sample, deduplicated because the same item can be sampled several times.
     values: Vec<Vec<u8>>,
     /// Words that occur in at least `SHARED_BY` values.
@@ -29,7 +29,7 @@ pub(in crate::store) struct DictionaryTrainer {
 }
 
 impl DictionaryTrainer {
-    pub(in crate::store) fn new(mut values: Vec<Vec<u8>>) -> Self {
+    pub(super) fn new(mut values: Vec<Vec<u8>>) -> Self {
         values.sort_unstable();
         values.dedup();
         Self {
@@ -41,7 +41,7 @@ impl DictionaryTrainer {
 
     /// Runs one of the `PARTS` counting steps, each of which covers a different subset of the words. Returns false
     /// after the last step.
-    pub(in crate::store) fn count_part(&mut self) -> bool {
+    pub(super) fn count_part(&mut self) -> bool {
         let part = self.counted_parts;
         let mut words = Vec::new();
         for (value, number) in self.values.iter().zip(0_u32..) {
@@ -58,7 +58,7 @@ impl DictionaryTrainer {
     }
 
     /// Builds the dictionary. Call it only after all parts have been counted.
-    pub(in crate::store) fn dictionary(&self) -> Dictionary {
+    pub(super) fn dictionary(&self) -> Dictionary {
         Dictionary::new(self.text())
     }
 

@@ -197,14 +197,14 @@ const LINE: usize = 8;
 
 /// The ghost queue. It allocates no memory until [`Self::resize`] is called.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Ghosts {
+pub(super) struct Ghosts {
     lines: Vec<[u16; LINE]>,
 }
 
 impl Ghosts {
     /// Makes room for at least this many keys, at two to four bytes each. The table is reallocated only if it is too
     /// small, or at least four times too large. Reallocating it drops all keys.
-    pub(in crate::store) fn resize(&mut self, keys: usize) {
+    pub(super) fn resize(&mut self, keys: usize) {
         let lines = match keys {
             0 => 0,
             _ => keys.div_ceil(LINE).next_power_of_two(),
@@ -225,7 +225,7 @@ impl Ghosts {
         Some((&mut self.lines[hash as usize & last], tag))
     }
 
-    pub(in crate::store) fn remember(&mut self, hash: u64) {
+    pub(super) fn remember(&mut self, hash: u64) {
         if let Some((line, tag)) = self.line_and_tag(hash) {
             line.copy_within(0..LINE - 1, 1);
             line[0] = tag;
@@ -233,7 +233,7 @@ impl Ghosts {
     }
 
     /// Removes the key. Returns false if it was not in the queue.
-    pub(in crate::store) fn recall(&mut self, hash: u64) -> bool {
+    pub(super) fn recall(&mut self, hash: u64) -> bool {
         let Some((line, tag)) = self.line_and_tag(hash) else {
             return false;
         };

@@ -13,16 +13,19 @@ pub(super) mod size_weights;
 mod tests;
 
 use super::api::{HashedKey, StoreEvent};
-use super::config::LruPolicy;
+use super::config::{BalanceConfig, LruPolicy};
 use super::item::{self, Flag, ItemHeader, Mark, Queue};
 use super::memory::arena::ItemHandle;
-use super::memory::ids::{ChunkClassId, PageId};
+use super::memory::classes::Classes;
+use super::memory::ids::{ByChunkClass, ChunkClassId, PageId};
+use super::memory::page_mover::{DrainPurpose, DrainStep};
 use super::memory::slab::Slabs;
 use super::shard::Evict;
-use super::shard::{AllocError, DrainPurpose, DrainStep, SearchBackoff, Shard};
+use super::shard::{AllocError, Shard};
 use super::uptime::Uptime;
 use crate::time::{Expiry, Now};
-use size_weights::ShardUsage;
+use lru::Ghosts;
+use size_weights::{ShardUsage, SizeWeights};
 
 /// Maximum items examined at an LRU tail to find one to evict.
 const TAIL_ITEMS_MAX: usize = 50;
@@ -95,7 +98,71 @@ fn is_recent(idle_s: u32, earlier_idle_s: u32) -> bool {
     earlier_idle_s >= STEAL_AGE_MIN_S && idle_s * RECENT_RATIO < earlier_idle_s
 }
 
+/// A chunk class that needs memory searches for a class with older items, to take a page from it. If it finds none,
+/// this backoff delays its next search.
+#[derive(Clone, Copy, Debug, Default)]
+struct SearchBackoff {
+    until_serial: u64,
+    /// How long the searching class's own eviction candidates had been idle when the search failed.
+    idle_s: u32,
+}
+
+/// What one shard remembers in order to choose the items and pages to evict.
+#[derive(Debug)]
+pub(super) struct EvictionState {
+    size_weights: SizeWeights,
+    /// The chunk class that the last search chose to take a page from, and how long its next eviction candidates had
+    /// been idle at that time. Cached to avoid repeating the search.
+    stalest_chunk_class: Option<(ChunkClassId, u32)>,
+    search_backoffs: ByChunkClass<SearchBackoff>,
+    /// Recently evicted keys, for policies that need them.
+    ghosts: Ghosts,
+}
+
+impl EvictionState {
+    pub(super) fn new(classes: &Classes, size_bias: f64) -> Self {
+        Self {
+            size_weights: SizeWeights::new(classes, size_bias),
+            stalest_chunk_class: None,
+            search_backoffs: classes.chunk_classes().with_each(SearchBackoff::default()),
+            ghosts: Ghosts::default(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn record_first_hit(&mut self, chunk_class: ChunkClassId) {
+        self.size_weights.record_first_hit(chunk_class);
+    }
+
+    #[inline]
+    pub(super) fn record_miss(&mut self, hash: u64, now: Now) {
+        self.size_weights.record_miss(hash, now);
+    }
+
+    /// Removes a key from the ghost queue of S3-FIFO. Returns false if the key was not evicted recently.
+    #[inline]
+    pub(super) fn take_ghost(&mut self, hash: u64) -> bool {
+        self.ghosts.recall(hash)
+    }
+
+    /// Sizes the ghost queue of S3-FIFO for `ghost_count` keys, and drops the cached result of the last search for a
+    /// chunk class to take a page from. Must be called once a second.
+    pub(super) fn begin_second(&mut self, ghost_count: usize) {
+        self.ghosts.resize(ghost_count);
+        self.stalest_chunk_class = None;
+    }
+}
+
 impl Shard {
+    pub(super) fn set_balance(&mut self, balance: BalanceConfig) {
+        if balance.size_bias != self.balance.size_bias {
+            self.eviction
+                .size_weights
+                .set_bias(&self.common.classes, balance.size_bias);
+        }
+        self.balance = balance;
+    }
+
     /// Allocates a chunk. With [`Evict::Yes`], frees memory if necessary, as far as the eviction policy allows. With
     /// [`Evict::No`], uses only a chunk or page that is already free.
     pub(super) fn allocate(
@@ -109,7 +176,7 @@ impl Shard {
         if let Some(handle) = self.slabs.allocate(&mut self.memory, chunk_class) {
             return Ok(handle);
         }
-        if self.held_page.is_some() && self.evicts() {
+        if self.mover.has_held_page() && self.evicts() {
             // If the index needs a page, let it have one first. Otherwise it might later drain a page of this chunk
             // class, and the displaced items would fill the page that was freed for this request.
             self.reserve_index(now)?;
@@ -140,7 +207,7 @@ impl Shard {
 
     /// Takes a free page, if one is available without evicting or moving anything.
     pub(super) fn ready_page(&mut self) -> Option<PageId> {
-        let held = self.held_page.take();
+        let held = self.mover.take_held_page();
         let page = held.or_else(|| self.common.pool.take(&mut self.memory));
         if page.is_some()
             && let Some(flash) = self.common.flash.get()
@@ -235,7 +302,7 @@ impl Shard {
         if self.common.flash.get().is_some() {
             return;
         }
-        self.size_weights.update(ShardUsage {
+        self.eviction.size_weights.update(ShardUsage {
             items: self.index.len() as u64,
             memory: u64::from(self.data_pages()) * self.common.pool.page_size(),
             small_class_pages: 2 * self.protected_pages(),
@@ -247,7 +314,7 @@ impl Shard {
         #[expect(clippy::cast_precision_loss, reason = "only ratios count")]
         let age = age as f64;
         let pages = || self.slab_class_pages(chunk_class);
-        age * self.size_weights.weight(chunk_class, pages)
+        age * self.eviction.size_weights.weight(chunk_class, pages)
     }
 
     /// Whether `chunk_class` should take a page from `victim`, because the eviction candidates of `victim` are much
@@ -281,7 +348,7 @@ impl Shard {
     /// Whether the chunk class is still backing off after it found no class with older items to take a page from. The
     /// backoff ends early if a burst of writes has evicted the class's own old items.
     fn is_search_backing_off(&self, chunk_class: ChunkClassId, now: Now) -> bool {
-        let pause = self.search_backoffs[chunk_class];
+        let pause = self.eviction.search_backoffs[chunk_class];
         let is_young = |idle_s| is_recent(idle_s, pause.idle_s);
         // Check the tail item before calling `age`, which examines several items. The tail usually decides the result.
         self.serial < pause.until_serial
@@ -315,7 +382,7 @@ impl Shard {
         let is_staler =
             |other: &(ChunkClassId, Age)| self.is_staler(*other, (chunk_class, own_age));
         // Reuse the result of the last search until that class has run out of old items.
-        let mut stalest = self.stalest_chunk_class;
+        let mut stalest = self.eviction.stalest_chunk_class;
         let last = stalest
             .filter(|(id, _)| has_pages(id))
             .and_then(|(id, found_idle_s)| {
@@ -332,9 +399,9 @@ impl Shard {
             stalest = found.map(|(id, age)| (id, age.idle_s));
             victim = found.filter(is_staler);
         }
-        self.stalest_chunk_class = stalest;
+        self.eviction.stalest_chunk_class = stalest;
         if victim.is_none() {
-            self.search_backoffs[chunk_class] = SearchBackoff {
+            self.eviction.search_backoffs[chunk_class] = SearchBackoff {
                 until_serial: self.serial + SEARCH_INTERVAL * compared,
                 idle_s: own_age.idle_s,
             };
@@ -482,7 +549,7 @@ impl Shard {
             } else {
                 if queue == Queue::Hot {
                     let hash = self.hash_at(tail);
-                    self.ghosts.remember(hash);
+                    self.eviction.ghosts.remember(hash);
                 }
                 self.evict(chunk_class, tail, now);
                 return true;
@@ -508,7 +575,7 @@ impl Shard {
         let mut soonest: Option<(Uptime, ItemHandle)> = None;
         let mut next = self.queues[chunk_class].tail(queue);
         // Pinned items cannot be evicted, so extend the sample by their number.
-        for _ in 0..VOLATILE_ITEMS_MAX + self.pins.len() {
+        for _ in 0..VOLATILE_ITEMS_MAX + self.transfers.pin_count() {
             if next.is_none() {
                 break;
             }
@@ -541,8 +608,8 @@ impl Shard {
     /// Under `volatile-ttl`, whether this chunk class can wait for a page from another class instead of evicting an
     /// item without a TTL. False if this class is itself being drained, because its items have nowhere else to go.
     fn can_wait_for_volatile(&self, chunk_class: ChunkClassId) -> bool {
-        match self.drain {
-            Some(drain) => drain.chunk_class != chunk_class,
+        match self.mover.drained_chunk_class() {
+            Some(drained) => drained != chunk_class,
             None => {
                 self.balance.is_automatic()
                     && self
@@ -666,7 +733,8 @@ impl Shard {
         self.record_eviction_event(handle, None, now);
         if let Some((hash, found)) = self.find_at(handle, header) {
             if !header.is(Flag::FETCHED) {
-                self.size_weights
+                self.eviction
+                    .size_weights
                     .record_unread_eviction(chunk_class, hash, idle_s, now);
             }
             self.remove(hash, found);

@@ -69,17 +69,17 @@ struct ChunkWeight {
 
 /// What a shard holds, measured once a second.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct ShardUsage {
-    pub(in crate::store) items: u64,
+pub(super) struct ShardUsage {
+    pub(super) items: u64,
     /// Bytes of the pages that hold items.
-    pub(in crate::store) memory: u64,
+    pub(super) memory: u64,
     /// A slab class with fewer pages than this counts as small, see `SMALL_CLASS_DISCOUNT`.
-    pub(in crate::store) small_class_pages: u64,
+    pub(super) small_class_pages: u64,
 }
 
 /// The weights of one shard. Until the first [`Self::update`], they depend on the size alone.
 #[derive(Debug)]
-pub(in crate::store) struct SizeWeights {
+pub(super) struct SizeWeights {
     bias: f64,
     chunk_weights: ByChunkClass<ChunkWeight>,
     /// By slab class.
@@ -99,7 +99,7 @@ pub(in crate::store) struct SizeWeights {
 }
 
 impl SizeWeights {
-    pub(in crate::store) fn new(classes: &Classes, bias: f64) -> Self {
+    pub(super) fn new(classes: &Classes, bias: f64) -> Self {
         let chunk_classes = classes.chunk_classes().iter();
         let sizes = chunk_classes.map(|class| (classes.item_size(class), class.class));
         Self::for_sizes(sizes, bias)
@@ -126,7 +126,7 @@ impl SizeWeights {
 
     /// Recomputes the weights for a new bias. The credits are kept, because they reflect which items clients read,
     /// whatever the bias.
-    pub(in crate::store) fn set_bias(&mut self, classes: &Classes, bias: f64) {
+    pub(super) fn set_bias(&mut self, classes: &Classes, bias: f64) {
         *self = Self {
             credits: self.credits,
             ..Self::new(classes, bias)
@@ -134,7 +134,7 @@ impl SizeWeights {
     }
 
     /// Recomputes the thresholds for large items and small slab classes from the shard's current contents.
-    pub(in crate::store) fn update(&mut self, usage: ShardUsage) {
+    pub(super) fn update(&mut self, usage: ShardUsage) {
         let mean_size = usage.memory as f64 / usage.items.max(1) as f64;
         let mean_size = mean_size.max(1.0);
         self.mean_weight = mean_size.powf(self.bias);
@@ -146,7 +146,7 @@ impl SizeWeights {
 
     /// The factor by which the age of a chunk class is multiplied when classes are compared. A class with a higher
     /// weight loses pages sooner. `slab_class_pages` returns the page count of its slab class.
-    pub(in crate::store) fn weight(
+    pub(super) fn weight(
         &self,
         chunk_class: ChunkClassId,
         slab_class_pages: impl FnOnce() -> u64,
@@ -167,13 +167,13 @@ impl SizeWeights {
     }
 
     #[inline]
-    pub(in crate::store) fn record_first_hit(&mut self, chunk_class: ChunkClassId) {
+    pub(super) fn record_first_hit(&mut self, chunk_class: ChunkClassId) {
         self.add_credit(self.chunk_weights[chunk_class].slab_class, 1);
     }
 
     /// Records the eviction of an item that was never read, `idle_s` seconds after it was stored.
     #[inline]
-    pub(in crate::store) fn record_unread_eviction(
+    pub(super) fn record_unread_eviction(
         &mut self,
         chunk_class: ChunkClassId,
         hash: u64,
@@ -191,7 +191,7 @@ impl SizeWeights {
     /// Records a miss. If the key was evicted early because of its size, its slab class gets back the credit that the
     /// eviction cost, plus the credit for the hit that it would have had.
     #[inline]
-    pub(in crate::store) fn record_miss(&mut self, hash: u64, now: Now) {
+    pub(super) fn record_miss(&mut self, hash: u64, now: Now) {
         let (entry, tag) = self.ghost_entry(hash);
         if let Some(ghost) = self.ghosts.get_mut(entry)
             && ghost.tag == tag

@@ -18,11 +18,12 @@ use crate::store::item;
 use crate::store::item::{ChunkKind, Flag, ItemHeader, ItemSpec, Mark, Queue, ValueForm};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::{ChunkClassId, PageId};
+use crate::store::memory::page_mover::{DrainPurpose, DrainStep, PageTarget};
 use crate::store::memory::slab::Slabs;
 use crate::store::ops::rewrite::Rewritten;
 use crate::store::shard::Evict;
 use crate::store::shard::LinkChange;
-use crate::store::shard::{AllocError, DrainPurpose, DrainStep, FoundItem, PageTarget, Shard};
+use crate::store::shard::{AllocError, FoundItem, Shard};
 use crate::store::slot::Exempt;
 use crate::time::{Expiry, Now};
 
@@ -259,7 +260,7 @@ impl Shard {
 
     /// [`Self::adopt_on_flash`] for all items, after a warm restart.
     pub(in crate::store) fn adopt_all_on_flash(&mut self) {
-        if !self.restored_references {
+        if !self.flash.has_restored_items {
             return;
         }
         let mut handles = Vec::new();

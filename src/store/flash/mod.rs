@@ -314,6 +314,20 @@ impl FlashPages {
     }
 }
 
+/// The flash state of one shard.
+#[derive(Debug, Default)]
+pub(super) struct ShardFlash {
+    /// A warm restart has restored items whose value is on flash. `Store::set_flash` must check each of them.
+    has_restored_items: bool,
+}
+
+impl ShardFlash {
+    /// Records that a warm restart has restored an item whose value is on flash.
+    pub(super) fn record_restored_item(&mut self) {
+        self.has_restored_items = true;
+    }
+}
+
 /// Criteria for moving a value to flash.
 #[derive(Clone, Copy, Debug)]
 pub struct PickRule {

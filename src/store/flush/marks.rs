@@ -79,12 +79,12 @@ impl FlushMarks {
         self.due_at != Uptime::MIN && self.due_at <= now.uptime()
     }
 
-    pub(in crate::store) fn schedule(&mut self, due_at: Uptime) {
+    pub(super) fn schedule(&mut self, due_at: Uptime) {
         self.due_at = due_at;
     }
 
     /// Records a full flush. `serial` is the newest serial number in use.
-    pub(in crate::store) fn flush_all(&mut self, serial: u64, items: u64, bytes: u64) {
+    pub(super) fn flush_all(&mut self, serial: u64, items: u64, bytes: u64) {
         self.marks.all = serial;
         self.is_pending = true;
         self.due_at = Uptime::MIN;
@@ -92,14 +92,14 @@ impl FlushMarks {
     }
 
     /// Records a prefix flush: items up to this serial number must be checked against the table of flushed prefixes.
-    pub(in crate::store) fn flush_prefixes(&mut self, serial: u64) {
+    pub(super) fn flush_prefixes(&mut self, serial: u64) {
         self.marks.prefixes = serial;
         self.is_pending = true;
     }
 
     /// Whether a full flush has invalidated the item with this serial number.
     #[inline]
-    pub(in crate::store) fn covers_all(&self, serial: u64) -> bool {
+    pub(super) fn covers_all(&self, serial: u64) -> bool {
         self.is_pending && serial <= self.marks.all
     }
 
@@ -146,17 +146,17 @@ impl FlushMarks {
         self.is_pending = self.marks != self.marks_at_start;
     }
 
-    pub(in crate::store) fn prefixes_swept(&self) -> u64 {
+    pub(super) fn prefixes_swept(&self) -> u64 {
         self.prefixes_swept
     }
 
     /// Whether items with a flushed prefix may still be in memory.
-    pub(in crate::store) fn awaits_prefixes(&self) -> bool {
+    pub(super) fn awaits_prefixes(&self) -> bool {
         self.prefixes_swept != self.marks.prefixes
     }
 
     /// Lets the next pass sweep for prefixes without waiting for `PREFIX_SWEEP_INTERVAL_S`.
-    pub(in crate::store) fn expedite_prefix_sweep(&mut self) {
+    pub(super) fn expedite_prefix_sweep(&mut self) {
         self.prefixes_due_at = Uptime::MIN;
     }
 }

@@ -53,7 +53,7 @@ impl Store {
                 _ => shard.flush_all(),
             }
         }
-        self.maintenance.lock().sweeping = Some(0);
+        self.maintenance.lock().restart_sweep();
     }
 
     /// Flushes all items and frees them immediately, for use before clients are served.
@@ -125,7 +125,7 @@ impl Store {
                 shard.flush_all();
             }
         }
-        self.maintenance.lock().sweeping = Some(0);
+        self.maintenance.lock().restart_sweep();
     }
 
     /// Runs the delayed prefix flushes that are due by this time.

@@ -69,18 +69,18 @@ impl PrefixTable {
 }
 
 /// A guard that serializes prefix flushes.
-pub(in crate::store) struct PrefixFlushGuard<'f> {
+pub(super) struct PrefixFlushGuard<'f> {
     table: &'f RwLock<PrefixTable>,
     pending: MutexGuard<'f, PendingFlushes>,
 }
 
 impl PrefixFlushGuard<'_> {
-    pub(in crate::store) fn has_room(&self) -> bool {
+    pub(super) fn has_room(&self) -> bool {
         self.pending.due_at.len() + self.table.read().count() < FLUSHED_PREFIX_COUNT_MAX
     }
 
     /// Schedules a flush of this prefix for the given time.
-    pub(in crate::store) fn schedule(&mut self, prefix: &[u8], at: Uptime) {
+    pub(super) fn schedule(&mut self, prefix: &[u8], at: Uptime) {
         if self.pending.due_at.is_empty() || at < self.pending.next_at {
             self.pending.next_at = at;
         }
@@ -88,12 +88,12 @@ impl PrefixFlushGuard<'_> {
     }
 
     /// Cancels the delayed flush of this prefix. Returns false if there was none.
-    pub(in crate::store) fn cancel(&mut self, prefix: &[u8]) -> bool {
+    pub(super) fn cancel(&mut self, prefix: &[u8]) -> bool {
         self.pending.due_at.remove(prefix).is_some()
     }
 
     /// Removes and returns the prefixes that are due by this time.
-    pub(in crate::store) fn take_due(&mut self, until: Uptime) -> Vec<Box<[u8]>> {
+    pub(super) fn take_due(&mut self, until: Uptime) -> Vec<Box<[u8]>> {
         let pending = &mut *self.pending;
         if pending.due_at.is_empty() || pending.next_at > until {
             return Vec::new();
@@ -117,7 +117,7 @@ impl PrefixFlushGuard<'_> {
 
 impl PrefixFlushes {
     /// Takes the lock for prefix flushes, waiting for any that is in progress.
-    pub(in crate::store) fn turn(&self) -> PrefixFlushGuard<'_> {
+    pub(super) fn turn(&self) -> PrefixFlushGuard<'_> {
         PrefixFlushGuard {
             pending: self.pending.lock(),
             table: &self.table,
@@ -140,7 +140,7 @@ impl PrefixFlushes {
 
     /// Drops the previous generation of prefixes once all its items are freed. `swept` is the serial number up to which
     /// every shard has completed its flushes.
-    pub(in crate::store) fn forget(&self, swept: u64) {
+    pub(super) fn forget(&self, swept: u64) {
         let mut table = self.table.write();
         if table.snapshots == 0 && table.previous.newest <= swept {
             let current = std::mem::take(&mut table.current);

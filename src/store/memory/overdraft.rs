@@ -26,8 +26,8 @@ impl Store {
             return None;
         }
         for _ in 0..ATTEMPTS {
-            if shard.held_page.is_none() {
-                shard.held_page = Some(self.common.pool.take_above_limit(&mut shard.memory)?);
+            if shard.mover.held_page.is_none() {
+                shard.mover.held_page = Some(self.common.pool.take_above_limit(&mut shard.memory)?);
             }
             if let Ok(reply) = shard.put(key, put, value, now) {
                 return Some(reply);

@@ -16,12 +16,12 @@
 
 use super::arena::ItemHandle;
 use super::ids::{ChunkClassId, PageId};
-use super::slab::Slabs;
+use super::slab::{ChunksOf, Slabs};
 use crate::store::api::StoreEvent;
 use crate::store::item;
 use crate::store::item::{ChunkKind, ItemHeader, Mark, Queue};
 use crate::store::shard::Evict;
-use crate::store::shard::{DrainPurpose, DrainStep, PageDrain, PageTarget, Shard};
+use crate::store::shard::Shard;
 use crate::time::Now;
 
 /// Work budget of one step under the shard lock, in visited chunks. It takes tens of microseconds.
@@ -71,19 +71,107 @@ enum Rescue {
     Impossible,
 }
 
+/// A page that is being drained.
+#[derive(Clone, Copy, Debug)]
+struct PageDrain {
+    chunk_class: ChunkClassId,
+    /// The chunks that were not visited yet.
+    chunks: ChunksOf,
+    purpose: DrainPurpose,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::store) enum PageTarget {
+    /// The page goes to the first request that needs one.
+    Request,
+    Pool,
+    SlabClass(u8),
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::store) struct DrainPurpose {
+    pub(in crate::store) to: PageTarget,
+    /// With [`Evict::No`], the drain is cancelled if there is no free chunk to move an item to.
+    pub(in crate::store) evict: Evict,
+}
+
+impl DrainPurpose {
+    /// A request needs memory.
+    pub(in crate::store) const NEED: Self = Self {
+        to: PageTarget::Request,
+        evict: Evict::Yes,
+    };
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::store) enum DrainStep {
+    /// This page is free and in no chunk class.
+    Emptied(PageId),
+    /// The page was given to [`DrainPurpose::to`].
+    Moved,
+    /// There is more to do.
+    Unfinished,
+    /// No page is being drained, or the drain was cancelled.
+    Idle,
+}
+
+/// The state of the page mover of one shard.
+#[derive(Debug, Default)]
+pub(in crate::store) struct PageMover {
+    /// A chunk class that can probably give up a page without evicting anything. This hint is updated when a chunk is
+    /// freed.
+    spare_chunk_class: Option<ChunkClassId>,
+    /// The page that is being drained.
+    drain: Option<PageDrain>,
+    /// The page whose drain last failed, because one of its items could not be moved.
+    stuck_page: PageId,
+    /// A page that was freed for a request that ran out of memory. It is held until that request is retried.
+    pub(super) held_page: Option<PageId>,
+}
+
+impl PageMover {
+    /// Records that a chunk class has enough free chunks to give up a page.
+    #[inline]
+    pub(in crate::store) fn record_spare(&mut self, chunk_class: ChunkClassId) {
+        self.spare_chunk_class = Some(chunk_class);
+    }
+
+    /// The chunk class of the page that is being drained.
+    pub(in crate::store) fn drained_chunk_class(&self) -> Option<ChunkClassId> {
+        self.drain.map(|drain| drain.chunk_class)
+    }
+
+    /// Whether a page is reserved for the retry of a request that ran out of memory.
+    #[inline]
+    pub(in crate::store) fn has_held_page(&self) -> bool {
+        self.held_page.is_some()
+    }
+
+    /// Takes the page that is reserved for the retry of a request that ran out of memory.
+    #[inline]
+    pub(in crate::store) fn take_held_page(&mut self) -> Option<PageId> {
+        self.held_page.take()
+    }
+
+    /// Allows another attempt at the page whose drain last failed. Must be called once a second.
+    pub(in crate::store) fn begin_second(&mut self) {
+        self.stuck_page = PageId::NONE;
+    }
+}
+
 impl Shard {
     pub(in crate::store) fn is_draining(&self) -> bool {
-        self.drain.is_some()
+        self.mover.drain.is_some()
     }
 
     #[cfg(any(test, fuzzing))]
     pub(in crate::store) fn drained_page(&self) -> Option<PageId> {
-        self.drain.map(|drain| drain.chunks.page())
+        self.mover.drain.map(|drain| drain.chunks.page())
     }
 
     /// Whether a page will be free soon, so that this chunk class should wait for it instead of evicting.
     pub(in crate::store) fn is_worth_waiting_for(&self, chunk_class: ChunkClassId) -> bool {
-        self.drain.is_some_and(|drain| {
+        self.mover.drain.is_some_and(|drain| {
             drain.purpose.to == PageTarget::Request
                 && drain.chunk_class != chunk_class
                 && Slabs::used_in(&self.memory, drain.chunks.page()) <= AWAITED_CHUNKS_MAX
@@ -98,17 +186,17 @@ impl Shard {
         chunk_class: ChunkClassId,
         purpose: DrainPurpose,
     ) -> bool {
-        debug_assert!(self.drain.is_none(), "one page at a time");
+        debug_assert!(self.mover.drain.is_none(), "one page at a time");
         let is_searched = self.slabs.chunk_class(chunk_class).capacity <= SEARCHED_CHUNKS_MAX;
         let is_busy = match is_searched {
             true => self.used_chunks(page).any(|chunk| self.must_stay(chunk)),
             false => self.has_busy_item(page),
         };
-        if page == self.stuck_page || is_busy {
+        if page == self.mover.stuck_page || is_busy {
             return false;
         }
         self.slabs.close_page(&mut self.memory, page);
-        self.drain = Some(PageDrain {
+        self.mover.drain = Some(PageDrain {
             chunk_class,
             chunks: self.slabs.chunks_of(&self.memory, page),
             purpose,
@@ -119,14 +207,14 @@ impl Shard {
     /// Starts draining a page of a chunk class that has spare chunks. The page's items move into those chunks, so
     /// nothing is evicted.
     pub(in crate::store) fn begin_spare(&mut self, wanting: Option<ChunkClassId>) -> bool {
-        let Some(chunk_class) = self.spare_chunk_class else {
+        let Some(chunk_class) = self.mover.spare_chunk_class else {
             return false;
         };
         let has_begun = Some(chunk_class) != wanting
             && self.has_spare(chunk_class)
             && self.begin_lossless(chunk_class, PageTarget::Request);
         if !has_begun {
-            self.spare_chunk_class = None;
+            self.mover.spare_chunk_class = None;
         }
         has_begun
     }
@@ -234,7 +322,7 @@ impl Shard {
 
     /// Continues the current drain: moves items to other pages, or evicts them.
     pub(in crate::store) fn drain_step(&mut self, now: Now) -> DrainStep {
-        let Some(mut drain) = self.drain else {
+        let Some(mut drain) = self.mover.drain else {
             return DrainStep::Idle;
         };
         let mut work = 0;
@@ -267,7 +355,7 @@ impl Shard {
                 drain.chunks = unvisited;
             }
         }
-        self.drain = Some(drain);
+        self.mover.drain = Some(drain);
         DrainStep::Unfinished
     }
 
@@ -278,8 +366,8 @@ impl Shard {
             self.cancel_drain();
             return DrainStep::Idle;
         }
-        self.drain = None;
-        self.stuck_page = PageId::NONE;
+        self.mover.drain = None;
+        self.mover.stuck_page = PageId::NONE;
         self.slabs.remove_closed_page(&mut self.memory, page);
         self.totals.slabs_moved += 1;
         let class = match drain.purpose.to {
@@ -301,9 +389,10 @@ impl Shard {
 
     /// Cancels the drain. The page stays in its chunk class.
     pub(in crate::store) fn cancel_drain(&mut self) {
-        if let Some(drain) = self.drain.take() {
-            self.stuck_page = drain.chunks.page();
-            self.slabs.reopen_page(&mut self.memory, self.stuck_page);
+        if let Some(drain) = self.mover.drain.take() {
+            self.mover.stuck_page = drain.chunks.page();
+            self.slabs
+                .reopen_page(&mut self.memory, self.mover.stuck_page);
         }
     }
 
@@ -325,9 +414,7 @@ impl Shard {
 
     /// Whether the page holds the first chunk of a value that is being uploaded or sent.
     fn has_busy_item(&self, page: PageId) -> bool {
-        let sent = self.pins.iter().map(|(_, pin)| pin.head);
-        let uploaded = self.uploads.iter().map(|(_, upload)| upload.head);
-        let mut heads = sent.chain(uploaded);
+        let mut heads = self.transfers.heads();
         heads.any(|head| self.memory.arena().page_of(head) == page)
     }
 
@@ -492,19 +579,19 @@ impl Shard {
     /// Runs one step of freeing a page for a request that ran out of memory and will be retried. After `Emptied`, the
     /// page is in `held_page`.
     pub(in crate::store) fn seek_page(&mut self, now: Now) -> DrainStep {
-        if let Some(page) = self.held_page {
+        if let Some(page) = self.mover.held_page {
             return DrainStep::Emptied(page);
         }
         let step = self.drain_any_page(self.evict_setting(), now);
         if let DrainStep::Emptied(page) = step {
-            self.held_page = Some(page);
+            self.mover.held_page = Some(page);
         }
         step
     }
 
     /// Frees a page for another shard or for the system, one step per call. After `Emptied`, the page is in the pool.
     pub(in crate::store) fn yield_page(&mut self, now: Now) -> DrainStep {
-        let step = match self.held_page.take() {
+        let step = match self.mover.held_page.take() {
             Some(page) => DrainStep::Emptied(page),
             None => self.drain_any_page(Evict::Yes, now),
         };
@@ -533,7 +620,7 @@ impl Shard {
     /// Cleans up after requests: releases a page that is still reserved for a retry, and continues an unfinished drain.
     /// Returns true if there is more to do.
     pub(in crate::store) fn tidy(&mut self, now: Now) -> bool {
-        if let Some(page) = self.held_page.take() {
+        if let Some(page) = self.mover.held_page.take() {
             self.common.pool.give(&mut self.memory, page);
         }
         let step = self.drain_step(now);

@@ -4,7 +4,7 @@
 //! chunked value instead fills its last piece and adds new ones, so that only the added bytes are copied.
 
 use super::put::AppendedPart;
-use super::upload_state::PutTail;
+use super::upload_state::{PinState, PutTail};
 use crate::limits::COPY_SIZE_MAX;
 use crate::store::api::{HashedKey, Put, PutMode, PutReply, PutStatus};
 use crate::store::item;
@@ -13,7 +13,7 @@ use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::ChunkClassId;
 use crate::store::memory::slab::Slabs;
 use crate::store::shard::Evict;
-use crate::store::shard::{AllocError, FoundItem, PinState, Shard};
+use crate::store::shard::{AllocError, FoundItem, Shard};
 use crate::time::Now;
 
 impl Shard {

@@ -4,12 +4,13 @@ use std::cell::Cell;
 use std::io::IoSlice;
 use std::ops::Range;
 
+use super::upload_state::PinState;
 use crate::store::api::{Fetch, FlashValue, GraceRole, HashedKey, ItemInfo, Miss, Pin};
 use crate::store::item;
 use crate::store::item::{ChunkKind, Flag, ItemHeader, Mark, PIECE_HEADER_SIZE, Queue};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
-use crate::store::shard::{AllocError, FoundItem, PinState, Shard};
+use crate::store::shard::{AllocError, FoundItem, Shard};
 use crate::store::sizing::simulation::AccessKind;
 use crate::store::slot::Exempt;
 use crate::store::uptime::Uptime;
@@ -153,7 +154,7 @@ impl Hit<'_> {
         self.pinned.set(true);
         // The pin does not exist yet: `Store::fetch` creates it afterwards, in the next vacant slot. Use that slot's
         // id.
-        let id = self.shard.pins.vacant_key();
+        let id = self.shard.transfers.pins.vacant_key();
         Pin {
             shard: self.shard.number,
             id: u32::try_from(id).unwrap_or(u32::MAX),
@@ -457,7 +458,7 @@ impl Shard {
     ) {
         let value = header.inline_value(self.memory.at(handle));
         if header.has(Mark::COMPRESSED) {
-            self.dictionaries.unpack(value, out);
+            self.compression.dictionaries().unpack(value, out);
             return;
         }
         out.extend_from_slice(value);
@@ -519,7 +520,7 @@ impl Shard {
                 self.hit(found, hash, now, fetch)
             }
             Err(miss) => {
-                self.size_weights.record_miss(hash, now);
+                self.eviction.record_miss(hash, now);
                 if miss == Miss::Expired
                     && fetch.in_grace != GraceRole::None
                     && let Some(found) = self.find_in_grace(key.bytes, hash)
@@ -598,7 +599,7 @@ impl Shard {
     pub(in crate::store) fn bump(&mut self, handle: ItemHandle, header: &ItemHeader, now: Now) {
         if !header.is(Flag::FETCHED) {
             let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
-            self.size_weights.record_first_hit(chunk_class);
+            self.eviction.record_first_hit(chunk_class);
         }
         let chunk = self.memory.item_header_mut(handle);
         if self.lru.segmented {
@@ -682,7 +683,9 @@ impl Shard {
             "compressed values are copied"
         );
         item::set_mark(self.memory.item_header_mut(handle), Mark::PINNED, true);
-        self.pins.insert(PinState::at_start(handle, &header))
+        self.transfers
+            .pins
+            .insert(PinState::at_start(handle, &header))
     }
 
     /// Appends up to `max` bytes of a value to `out`, and returns the number of bytes left. The value must not change
@@ -736,7 +739,7 @@ impl Shard {
         remaining: u32,
         parts: &mut [IoSlice<'a>],
     ) -> (usize, usize) {
-        let mut state = self.pins[id];
+        let mut state = self.transfers.pins[id];
         let (mut count, mut size) = (0, 0);
         while count < parts.len() && size < remaining as usize {
             let (chunk, part) = self.next_part(&mut state, remaining as usize - size);
@@ -749,19 +752,19 @@ impl Shard {
 
     /// Advances a pin past `size` bytes that have been sent. Returns the number of bytes left.
     pub(in crate::store) fn skip_pinned(&mut self, id: usize, remaining: u32, size: usize) -> u32 {
-        let mut state = self.pins[id];
+        let mut state = self.transfers.pins[id];
         let mut left = size;
         while left > 0 {
             left -= self.next_part(&mut state, left).1.len();
         }
-        self.pins[id] = state;
+        self.transfers.pins[id] = state;
         remaining.saturating_sub(u32::try_from(size).unwrap_or(remaining))
     }
 
     /// Releases a pin. If it was the item's last pin and the item has been replaced or deleted, frees the item.
     pub(in crate::store) fn unpin(&mut self, id: usize) {
-        let head = self.pins.remove(id).head;
-        if self.pins.iter().any(|(_, pin)| pin.head == head) {
+        let head = self.transfers.pins.remove(id).head;
+        if self.transfers.pins.iter().any(|(_, pin)| pin.head == head) {
             return;
         }
         if item::kind_of(self.memory.at(head)) == ChunkKind::Detached {

@@ -1,7 +1,5 @@
 //! Writes: put, delete, increment and decrement, and touch.
 
-use std::sync::atomic::Ordering;
-
 use super::upload_state::PutTail;
 use crate::store::api::{
     Arithmetic, ArithmeticError, Counted, Delete, DeleteStatus, HashedKey, Put, PutMode, PutReply,
@@ -45,7 +43,7 @@ pub(in crate::store) enum PutDecision {
 impl Store {
     #[inline(always)]
     pub fn put(&self, key: &HashedKey<'_>, put: &Put, value: &[u8], now: Now) -> PutReply {
-        if self.compression.in_put.load(Ordering::Relaxed) {
+        if self.compression.is_memory_short() {
             return self.put_under_memory_pressure(key, put, value, now);
         }
         self.put_by(key, put, value, now, move |shard| {
@@ -389,7 +387,7 @@ impl Shard {
         evict: Evict,
         now: Now,
     ) -> Result<ItemHandle, AllocError> {
-        if self.grace.is_some() {
+        if self.grace.is_enabled() {
             // The new item may replace one that is in its grace period.
             return self.store_over(spec, key, hash, value, evict, now);
         }
@@ -410,7 +408,7 @@ impl Shard {
             return Err(short);
         }
         self.link(handle, now);
-        if self.is_s3_fifo() && self.ghosts.recall(hash) {
+        if self.is_s3_fifo() && self.eviction.take_ghost(hash) {
             // S3-FIFO evicted this key recently (it is in the ghost queue) and it is needed again, so it skips HOT.
             if ItemHeader::read(self.memory.at(handle)).queue() == Queue::Hot {
                 self.move_to_queue(handle, Queue::Warm);

@@ -189,7 +189,8 @@ impl Store {
     fn compressed_class_max(&self) -> u8 {
         let of_shard = |slot: &ShardSlot| {
             let shard = slot.lock_without_flush(Exempt::Bookkeeping);
-            (1..=self.class_max()).rfind(|class| shard.census.owned(*class).items() > 0)
+            (1..=self.class_max())
+                .rfind(|class| shard.compression.census().owned(*class).items() > 0)
         };
         self.slots.iter().filter_map(of_shard).max().unwrap_or(0)
     }

@@ -20,13 +20,13 @@ fn now() -> Now {
 fn ready_to_compress() -> Store {
     let store = compressing(8);
     fill(&store, 0..PAGE_COUNT);
-    assert!(store.compression.current.load().is_some());
+    assert!(store.compression.dictionary().is_some());
     assert_eq!(store.totals().compressed_items, 0);
     store
 }
 
 fn compress_some(store: &Store) -> bool {
-    store.compress_step(&mut store.compression.cold.lock(), now())
+    store.force_compress_step(now())
 }
 
 fn compress_all(store: &Store) {

@@ -120,9 +120,9 @@ impl Store {
     pub fn read_pin(&self, pin: &mut Pin, max: usize, out: &mut Vec<u8>) {
         out.reserve(max.min(pin.remaining as usize));
         let mut shard = self.slots[pin.shard as usize].lock_without_flush(Exempt::Transfer);
-        let mut state = shard.pins[pin.id as usize];
+        let mut state = shard.transfers.pins[pin.id as usize];
         pin.remaining = shard.read_on(&mut state, pin.remaining, max, out);
-        shard.pins[pin.id as usize] = state;
+        shard.transfers.pins[pin.id as usize] = state;
     }
 
     pub fn unpin(&self, pin: Pin) {
@@ -237,7 +237,7 @@ impl Shard {
         let (head, tail) = self.build_head(&spec, key.bytes, Evict::Yes, now)?;
         let chunk_class = Slabs::chunk_class_of(&self.memory, head);
         self.slabs.prefetch_next(&self.memory, chunk_class);
-        Ok(self.uploads.add(UploadState {
+        Ok(self.transfers.uploads.add(UploadState {
             head,
             progress_at: now.uptime(),
             tail,
@@ -248,13 +248,13 @@ impl Shard {
     }
 
     pub(in crate::store) fn upload_head(&self, id: usize) -> ItemHandle {
-        self.uploads.get(id).head
+        self.transfers.uploads.get(id).head
     }
 
     /// Protects an upload from being dropped as idle while the store is working on it. Returns false if it has already
     /// been dropped.
     pub(in crate::store) fn hold_upload(&mut self, id: usize) -> bool {
-        let state = self.uploads.get_mut(id);
+        let state = self.transfers.uploads.get_mut(id);
         state.progress_at = Uptime::MAX;
         !state.head.is_none()
     }
@@ -262,13 +262,13 @@ impl Shard {
     /// Charges the next `size` bytes of an upload to the upload budget, and drops idle uploads if the budget is
     /// exceeded. Returns false if that does not free enough.
     fn count_upload(&mut self, id: usize, size: usize, now: Now) -> bool {
-        let state = self.uploads.get(id);
+        let state = self.transfers.uploads.get(id);
         let chunk = self.memory.at(state.head);
         let received = ItemHeader::read(chunk).stored_size(chunk) - state.missing;
         let size = received.saturating_add(u32::try_from(size).unwrap_or(u32::MAX));
         let limit = self.common.memory_per_shard() * SHARE_PERCENT / 100;
-        self.uploads.reserve(id, size, limit)
-            || self.drop_idle_uploads(now) && self.uploads.reserve(id, size, limit)
+        self.transfers.uploads.reserve(id, size, limit)
+            || self.drop_idle_uploads(now) && self.transfers.uploads.reserve(id, size, limit)
     }
 
     /// Drops idle uploads. Returns false if there are none.
@@ -278,14 +278,14 @@ impl Shard {
             !state.head.is_none()
                 && now.uptime().since_s(state.progress_at) >= UPLOAD_IDLE_TIMEOUT_S
         };
-        let uploads = self.uploads.iter();
+        let uploads = self.transfers.uploads.iter();
         let paused: Vec<usize> = uploads
             .filter(|(_, state)| is_paused(state))
             .map(|(id, _)| id)
             .collect();
         for id in &paused {
             self.fail_upload(*id);
-            let head = self.uploads.take_item(*id);
+            let head = self.transfers.uploads.take_item(*id);
             self.free_chunks(head);
         }
         !paused.is_empty()
@@ -304,17 +304,17 @@ impl Shard {
         rest: &mut &[u8],
         now: Now,
     ) -> Result<bool, AllocError> {
-        let state = self.uploads.get_mut(id);
+        let state = self.transfers.uploads.get_mut(id);
         state.progress_at = state.progress_at.max(now.uptime());
         let bytes = &rest[..rest.len().min(state.missing as usize)];
         if state.head.is_none() || !self.count_upload(id, bytes.len(), now) {
             return Ok(false);
         }
-        let mut state = self.uploads.get(id);
+        let mut state = self.transfers.uploads.get(id);
         let (taken, filled) = self.fill(state.head, &mut state.tail, bytes, now);
         *rest = &rest[taken..];
         state.count_received(taken);
-        *self.uploads.get_mut(id) = state;
+        *self.transfers.uploads.get_mut(id) = state;
         filled.map(|()| true)
     }
 
@@ -328,7 +328,7 @@ impl Shard {
         part_count: usize,
         now: Now,
     ) -> Result<bool, AllocError> {
-        let state = self.uploads.get_mut(id);
+        let state = self.transfers.uploads.get_mut(id);
         state.progress_at = now.uptime();
         let state = *state;
         if state.head.is_none() {
@@ -362,7 +362,7 @@ impl Shard {
         parts: &mut Vec<IoSliceMut<'a>>,
         part_count: usize,
     ) -> bool {
-        let state = self.uploads.get_mut(id);
+        let state = self.transfers.uploads.get_mut(id);
         if state.head.is_none() {
             return false;
         }
@@ -393,7 +393,7 @@ impl Shard {
 
     /// Advances an upload past the `size` bytes that were read into the buffers from `lend_upload`.
     pub(in crate::store) fn upload_received(&mut self, id: usize, size: usize, now: Now) {
-        let mut state = self.uploads.get(id);
+        let mut state = self.transfers.uploads.get(id);
         let mut left = size;
         while left > 0 {
             if state.tail.left == 0 {
@@ -406,19 +406,31 @@ impl Shard {
         }
         state.count_received(size);
         state.progress_at = now.uptime();
-        *self.uploads.get_mut(id) = state;
+        *self.transfers.uploads.get_mut(id) = state;
     }
 
     pub(in crate::store) fn abort_upload(&mut self, id: usize) {
-        let head = self.uploads.remove(id).head;
+        let head = self.transfers.uploads.remove(id).head;
         if !head.is_none() {
             self.free_chunks(head);
         }
     }
 
+    /// Aborts all uploads and releases all pins. Must be called only at shutdown, because their ids become invalid.
+    pub(in crate::store) fn abort_transfers(&mut self) {
+        let uploads: Vec<usize> = self.transfers.uploads.iter().map(|(id, _)| id).collect();
+        for id in uploads {
+            self.abort_upload(id);
+        }
+        let pins: Vec<usize> = self.transfers.pins.iter().map(|(id, _)| id).collect();
+        for id in pins {
+            self.unpin(id);
+        }
+    }
+
     /// Treats an upload that ran out of memory like a failed put.
     pub(in crate::store) fn fail_upload(&mut self, id: usize) {
-        let state = self.uploads.get(id);
+        let state = self.transfers.uploads.get(id);
         if state.head.is_none() {
             return;
         }
@@ -435,7 +447,7 @@ impl Shard {
         id: usize,
         now: Now,
     ) -> Result<PutReply, AllocError> {
-        let state = self.uploads.get(id);
+        let state = self.transfers.uploads.get(id);
         debug_assert_eq!(
             state.missing, 0,
             "an upload is finished when all of it is there"
@@ -480,7 +492,7 @@ impl Shard {
                     let token_sent = old.header.has(Mark::TOKEN_SENT);
                     item::set_mark(chunk, Mark::TOKEN_SENT, token_sent);
                 }
-                self.uploads.remove(id);
+                self.transfers.uploads.remove(id);
                 match self.link_over(state.head, key.bytes, key.hash.0, now) {
                     Ok(()) => Ok(self.stored(state.head, class)),
                     Err(_) => {

@@ -1,4 +1,5 @@
-//! The unfinished uploads of a shard, and the accounting of their memory. `upload.rs` fills them.
+//! The large values that a shard is sending or receiving, and the accounting of the memory of uploads. `upload.rs` does
+//! the transfers.
 //!
 //! **Invariant:** `bytes` is the sum of what [`Uploads::reserve`] has charged to the uploads that still have their
 //! item.
@@ -11,25 +12,25 @@ use crate::store::uptime::Uptime;
 
 /// A large value that is still being received. Its key is stored in the partly written item, `head`.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct UploadState {
+pub(super) struct UploadState {
     /// None if the upload was dropped.
-    pub(in crate::store) head: ItemHandle,
+    pub(super) head: ItemHandle,
     /// When the last byte arrived. [`Uptime::MAX`] if the upload must not be dropped.
-    pub(in crate::store) progress_at: Uptime,
-    pub(in crate::store) tail: PutTail,
+    pub(super) progress_at: Uptime,
+    pub(super) tail: PutTail,
     /// Bytes not received yet.
-    pub(in crate::store) missing: u32,
-    pub(in crate::store) hash: KeyHash,
-    pub(in crate::store) put: Put,
+    pub(super) missing: u32,
+    pub(super) hash: KeyHash,
+    pub(super) put: Put,
 }
 
 /// Position of the next byte in a growing value.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::store) struct PutTail {
-    pub(in crate::store) last: ItemHandle,
-    pub(in crate::store) offset: usize,
+    pub(super) last: ItemHandle,
+    pub(super) offset: usize,
     /// Free bytes in the chunk.
-    pub(in crate::store) left: usize,
+    pub(super) left: usize,
 }
 
 #[derive(Debug)]
@@ -40,25 +41,25 @@ struct CountedUpload {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::store) struct Uploads {
+pub(super) struct Uploads {
     all: Slab<CountedUpload>,
     bytes: u64,
 }
 
 impl Uploads {
-    pub(in crate::store) fn add(&mut self, state: UploadState) -> usize {
+    pub(super) fn add(&mut self, state: UploadState) -> usize {
         self.all.insert(CountedUpload { state, counted: 0 })
     }
 
-    pub(in crate::store) fn get(&self, id: usize) -> UploadState {
+    pub(super) fn get(&self, id: usize) -> UploadState {
         self.all[id].state
     }
 
-    pub(in crate::store) fn get_mut(&mut self, id: usize) -> &mut UploadState {
+    pub(super) fn get_mut(&mut self, id: usize) -> &mut UploadState {
         &mut self.all[id].state
     }
 
-    pub(in crate::store) fn remove(&mut self, id: usize) -> UploadState {
+    pub(super) fn remove(&mut self, id: usize) -> UploadState {
         let upload = self.all.remove(id);
         self.bytes -= u64::from(upload.counted);
         upload.state
@@ -66,7 +67,7 @@ impl Uploads {
 
     /// Drops an upload, and returns its partly filled item for the caller to free. The client gets an error when it
     /// next sends data.
-    pub(in crate::store) fn take_item(&mut self, id: usize) -> ItemHandle {
+    pub(super) fn take_item(&mut self, id: usize) -> ItemHandle {
         let upload = &mut self.all[id];
         self.bytes -= u64::from(std::mem::take(&mut upload.counted));
         std::mem::replace(&mut upload.state.head, ItemHandle::NONE)
@@ -74,7 +75,7 @@ impl Uploads {
 
     /// Raises the memory accounted to an upload to a total of `size` bytes. Returns false if all uploads together would
     /// exceed `limit`. The limit does not apply if this is the only upload.
-    pub(in crate::store) fn reserve(&mut self, id: usize, size: u32, limit: u64) -> bool {
+    pub(super) fn reserve(&mut self, id: usize, size: u32, limit: u64) -> bool {
         let is_alone = self.all.len() == 1;
         let counted = &mut self.all[id].counted;
         let more = size.saturating_sub(*counted);
@@ -86,7 +87,39 @@ impl Uploads {
         has_room
     }
 
-    pub(in crate::store) fn iter(&self) -> impl Iterator<Item = (usize, &UploadState)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (usize, &UploadState)> {
         self.all.iter().map(|(id, upload)| (id, &upload.state))
+    }
+}
+
+/// Position in a value that is being sent.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::store) struct PinState {
+    pub(super) head: ItemHandle,
+    /// The chunk with the next byte.
+    pub(super) chunk: ItemHandle,
+    pub(super) offset: usize,
+    /// Bytes left in that chunk.
+    pub(super) left: usize,
+}
+
+/// The large values that a shard is sending or receiving.
+#[derive(Debug, Default)]
+pub(in crate::store) struct Transfers {
+    pub(super) pins: Slab<PinState>,
+    pub(super) uploads: Uploads,
+}
+
+impl Transfers {
+    /// The number of values that are being sent. A value counts once for each recipient.
+    pub(in crate::store) fn pin_count(&self) -> usize {
+        self.pins.len()
+    }
+
+    /// The first chunk of each value that is being sent or received.
+    pub(in crate::store) fn heads(&self) -> impl Iterator<Item = ItemHandle> {
+        let sent = self.pins.iter().map(|(_, pin)| pin.head);
+        let uploaded = self.uploads.iter().map(|(_, upload)| upload.head);
+        sent.chain(uploaded)
     }
 }

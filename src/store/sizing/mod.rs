@@ -78,7 +78,7 @@ impl Shard {
             self.slabs.chunk_class(chunk_class).used * size as u64
         });
         chunks.sum::<u64>()
-            + self.dictionaries.saves
+            + self.compression.dictionaries().saved_bytes()
             + self.index.len() as u64 * u64::from(INDEX_SIZE)
     }
 

@@ -18,17 +18,17 @@ use ahash::RandomState;
 use crate::time::{Expiry, Now};
 
 /// Sizes of the caches, in percent of the memory limit.
-pub(in crate::store) const SIZE_PERCENTS: BySize<u32> = [25, 50, 100, 200, 400];
+pub(super) const SIZE_PERCENTS: BySize<u32> = [25, 50, 100, 200, 400];
 
 const SIZE_COUNT: usize = 5;
 
 /// One value per simulated cache size.
-pub(in crate::store) type BySize<T> = [T; SIZE_COUNT];
+pub(super) type BySize<T> = [T; SIZE_COUNT];
 
 /// Identifies a sampled key by 27 bits of its hash. Also holds the key's sampling level, which is derived from the
 /// hash. A key of level n is in the sample while the sampling rate is one in `2^n` or higher.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
-pub(in crate::store) struct SampleHash(u32);
+pub(super) struct SampleHash(u32);
 
 impl SampleHash {
     /// Sampling levels up to `FIRST_LEVELS` come from the hash bits starting at `FIRST_BIT`, which select neither the
@@ -41,7 +41,7 @@ impl SampleHash {
         clippy::cast_possible_truncation,
         reason = "parts of the hash are wanted"
     )]
-    pub(in crate::store) const fn new(hash: u64) -> Self {
+    pub(super) const fn new(hash: u64) -> Self {
         // Higher levels are derived from a remixed hash.
         let mixed = hash.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let level = match (hash >> Self::FIRST_BIT) as u8 {
@@ -54,13 +54,13 @@ impl SampleHash {
     }
 
     /// The key's sampling level. The key is in the sample while the sampling rate is one in `2^level` or higher.
-    pub(in crate::store) const fn level(self) -> u32 {
+    pub(super) const fn level(self) -> u32 {
         self.0 >> Self::LEVEL_SHIFT
     }
 
     /// A mask for testing whether a key is sampled: these hash bits are zero for every key whose sampling level is at
     /// least `level`.
-    pub(in crate::store) const fn mask(level: u32) -> u64 {
+    pub(super) const fn mask(level: u32) -> u64 {
         let levels = if level < Self::FIRST_LEVELS {
             level
         } else {
@@ -72,7 +72,7 @@ impl SampleHash {
 
 /// An item without its key and value.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct SampledItem {
+pub(super) struct SampledItem {
     /// Sequence number of the item's last access.
     accessed: u32,
     /// Size in memory, in bytes, including the index overhead.
@@ -95,7 +95,7 @@ struct Zone {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::store) struct NestedLru {
+pub(super) struct NestedLru {
     items: HashMap<SampleHash, SampledItem, RandomState>,
     zones: BySize<Zone>,
     /// Capacity of each simulated cache, in bytes.
@@ -104,41 +104,41 @@ pub(in crate::store) struct NestedLru {
 }
 
 impl NestedLru {
-    pub(in crate::store) fn resize(&mut self, limits: BySize<u64>) {
+    pub(super) fn resize(&mut self, limits: BySize<u64>) {
         self.limits = limits;
         self.evict();
     }
 
-    pub(in crate::store) fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         let limits = self.limits;
         *self = Self::default();
         self.limits = limits;
     }
 
-    pub(in crate::store) fn count(&self) -> usize {
+    pub(super) fn count(&self) -> usize {
         self.items.len()
     }
 
     /// Number of items in the simulated cache with this index.
-    pub(in crate::store) fn count_at(&self, cache: usize) -> usize {
+    pub(super) fn count_at(&self, cache: usize) -> usize {
         let items = self.items.values();
         items.filter(|item| item.zone <= cache).count()
     }
 
     /// Whether the simulated cache with this index has spare capacity, and so is not evicting.
-    pub(in crate::store) fn has_room(&self, cache: usize) -> bool {
+    pub(super) fn has_room(&self, cache: usize) -> bool {
         let used: u64 = self.zones[..=cache].iter().map(|zone| zone.used).sum();
         used < self.limits[cache] / 16 * 15
     }
 
     /// Bytes of all items.
-    pub(in crate::store) fn used(&self) -> u64 {
+    pub(super) fn used(&self) -> u64 {
         self.zones.iter().map(|zone| zone.used).sum()
     }
 
     /// Simulates a read, and returns which caches had a hit. `size` and `expiry` describe the item in the real store;
     /// `size` is zero if the real store had a miss.
-    pub(in crate::store) fn read(
+    pub(super) fn read(
         &mut self,
         hash: SampleHash,
         size: u32,
@@ -168,13 +168,7 @@ impl NestedLru {
         hits
     }
 
-    pub(in crate::store) fn store(
-        &mut self,
-        hash: SampleHash,
-        size: u32,
-        expiry: Expiry,
-        now: Now,
-    ) {
+    pub(super) fn store(&mut self, hash: SampleHash, size: u32, expiry: Expiry, now: Now) {
         let missed = self.remove(hash).filter(|before| before.is_missed);
         let item = SampledItem {
             accessed: 0,
@@ -189,13 +183,13 @@ impl NestedLru {
         self.push(hash, item);
     }
 
-    pub(in crate::store) fn touch(&mut self, hash: SampleHash, expiry: Expiry) {
+    pub(super) fn touch(&mut self, hash: SampleHash, expiry: Expiry) {
         if let Some(item) = self.items.get_mut(&hash) {
             item.expiry = [expiry; SIZE_COUNT];
         }
     }
 
-    pub(in crate::store) fn remove(&mut self, hash: SampleHash) -> Option<SampledItem> {
+    pub(super) fn remove(&mut self, hash: SampleHash) -> Option<SampledItem> {
         let item = self.items.remove(&hash)?;
         self.zones[item.zone].used -= u64::from(item.size);
         Some(item)
@@ -255,7 +249,7 @@ impl NestedLru {
     }
 
     /// Removes items that have expired in every cache, and items whose sampling level is below `level`.
-    pub(in crate::store) fn retain(&mut self, level: u32, now: Now) {
+    pub(super) fn retain(&mut self, level: u32, now: Now) {
         let zones = &mut self.zones;
         self.items.retain(|hash, item| {
             let is_live = |expiry: &Expiry| !expiry.is_past(now);

@@ -6,10 +6,10 @@ use crate::store::uptime::Uptime;
 use crate::time::{Expiry, Now};
 
 /// Index of the current memory limit in [`SIZE_PERCENTS`].
-pub(in crate::store) const CURRENT_SIZE: usize = 2;
+pub(super) const CURRENT_SIZE: usize = 2;
 
 /// Maximum number of items in the largest simulated cache. They fit a hash table of 8,192 slots of 48 bytes.
-pub(in crate::store) const ITEM_COUNT_MAX: usize = 7 << 10;
+pub(super) const ITEM_COUNT_MAX: usize = 7 << 10;
 
 /// Initially, one key in `2^SHIFT_START` is sampled. Small items are never sampled at a higher rate, which keeps the
 /// overhead below 1% even for small caches. Large items may be, because their requests take longer anyway.
@@ -52,15 +52,15 @@ impl AccessSample {
     }
 
     #[inline(always)]
-    pub(in crate::store) fn includes(&self, hash: KeyHash) -> bool {
+    pub(super) fn includes(&self, hash: KeyHash) -> bool {
         hash.0 & self.mask == 0
     }
 
-    pub(in crate::store) fn has_room(&self) -> bool {
+    pub(super) fn has_room(&self) -> bool {
         self.notes.len() < self.notes.capacity()
     }
 
-    pub(in crate::store) fn note(&mut self, note: SampledAccess) {
+    pub(super) fn note(&mut self, note: SampledAccess) {
         if note.kind == AccessKind::FlushAll {
             // A full flush makes the earlier accesses irrelevant.
             self.notes.clear();
@@ -71,24 +71,24 @@ impl AccessSample {
     }
 
     /// Clears the buffer and sets a new sampling mask.
-    pub(in crate::store) fn restart(&mut self, mask: u64) {
+    pub(super) fn restart(&mut self, mask: u64) {
         self.mask = mask;
         self.notes.clear();
     }
 
-    pub(in crate::store) fn is_half_full(&self) -> bool {
+    pub(super) fn is_half_full(&self) -> bool {
         self.notes.len() * 2 > self.notes.capacity()
     }
 }
 
 /// An access of a sampled key.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct SampledAccess {
-    pub(in crate::store) hash: KeyHash,
+pub(super) struct SampledAccess {
+    pub(super) hash: KeyHash,
     /// Bytes in memory. Zero if there is no item.
-    pub(in crate::store) size: u32,
-    pub(in crate::store) expiry: Expiry,
-    pub(in crate::store) kind: AccessKind,
+    pub(super) size: u32,
+    pub(super) expiry: Expiry,
+    pub(super) kind: AccessKind,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -133,12 +133,12 @@ struct Window {
 
 #[derive(Debug)]
 pub(in crate::store) struct Sizing {
-    pub(in crate::store) caches: NestedLru,
+    pub(super) caches: NestedLru,
     shift: u32,
     /// Lower bound of `shift`, where one key in `2^shift` is sampled. The bound is relaxed for large items.
-    pub(in crate::store) shift_min: u32,
+    pub(super) shift_min: u32,
     /// Uncompressed size of the items in a full store, as a fraction of the memory limit.
-    pub(in crate::store) density: f64,
+    pub(super) density: f64,
     window: Window,
     /// Counters at the last call of [`Self::count_gets`].
     gets: u64,
@@ -163,7 +163,7 @@ impl Default for Sizing {
 
 impl Sizing {
     /// See [`SampleHash::mask`].
-    pub(in crate::store) fn sample_mask(&self) -> u64 {
+    pub(super) fn sample_mask(&self) -> u64 {
         SampleHash::mask(self.shift)
     }
 
@@ -172,13 +172,13 @@ impl Sizing {
         clippy::cast_sign_loss,
         reason = "positive, and below the memory of the host"
     )]
-    pub(in crate::store) fn resize(&mut self, memory_limit: u64) {
+    pub(super) fn resize(&mut self, memory_limit: u64) {
         let memory = memory_limit as f64 * self.density / 100.0;
         let limits = SIZE_PERCENTS.map(|percent| (memory * f64::from(percent)) as u64);
         self.caches.resize(limits.map(|limit| limit >> self.shift));
     }
 
-    pub(in crate::store) fn apply_all(&mut self, sampling: &AccessSample, now: Now) {
+    pub(super) fn apply_all(&mut self, sampling: &AccessSample, now: Now) {
         for note in &sampling.notes {
             let hash = SampleHash::new(note.hash.0);
             if hash.level() >= self.shift {
@@ -210,12 +210,12 @@ impl Sizing {
         }
     }
 
-    pub(in crate::store) fn is_second_over(&self, now: Now) -> bool {
+    pub(super) fn is_second_over(&self, now: Now) -> bool {
         self.tidied_at != now.uptime()
     }
 
     /// Removes expired items, and adjusts the sampling rate.
-    pub(in crate::store) fn tidy(&mut self, memory_limit: u64, now: Now) {
+    pub(super) fn tidy(&mut self, memory_limit: u64, now: Now) {
         self.tidied_at = now.uptime();
         self.caches.retain(self.shift, now);
         let count = self.caches.count();
@@ -238,7 +238,7 @@ impl Sizing {
         self.caches.retain(self.shift, now);
     }
 
-    pub(in crate::store) fn count_gets(&mut self, gets: u64, hits: u64, seconds: f64) {
+    pub(super) fn count_gets(&mut self, gets: u64, hits: u64, seconds: f64) {
         if gets < self.gets || hits < self.hits {
             // The counters were reset.
             self.window = Window::default();
@@ -256,7 +256,7 @@ impl Sizing {
         (self.gets, self.hits) = (gets, hits);
     }
 
-    pub(in crate::store) fn report(&self, memory_limit: u64) -> Option<SizingReport> {
+    pub(super) fn report(&self, memory_limit: u64) -> Option<SizingReport> {
         let Window {
             seconds,
             gets,

@@ -9,24 +9,76 @@
 //! records when the token was issued.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
 
 use super::computing_clients::ComputingClients;
+use crate::store::Store;
 use crate::store::api::{Fetch, GraceRole, HashedKey, Miss, Put, PutMode};
 use crate::store::config::GraceConfig;
 use crate::store::item;
 use crate::store::item::{ItemHeader, Mark};
 use crate::store::ops::get::{Fetched, Hit};
 use crate::store::shard::{FoundItem, Shard};
+use crate::store::slot::Exempt;
 use crate::time::{Expiry, Now};
 
 /// Maximum number of items per shard whose recomputing clients are tracked. Beyond this, the oldest entry is dropped.
 const RECOMPUTED_ITEMS_MAX: usize = 16;
 
+/// The grace settings of a store. They can change at runtime.
+#[derive(Debug, Default)]
+pub(in crate::store) struct StoreGrace {
+    config: Mutex<GraceConfig>,
+    /// Whether `config` has any rule. Requests read this without taking the lock.
+    has_rules: AtomicBool,
+}
+
+/// The stale-while-revalidate state of one shard.
+#[derive(Debug, Default)]
+pub(in crate::store) struct ShardGrace {
+    /// `None` if no grace period is configured.
+    config: Option<Arc<GraceConfig>>,
+    /// The clients that are recomputing items in their grace period, keyed by the item's serial number.
+    computed: Vec<(u32, ComputingClients)>,
+}
+
+impl ShardGrace {
+    /// Whether any grace period is configured.
+    #[inline(always)]
+    pub(in crate::store) fn is_enabled(&self) -> bool {
+        self.config.is_some()
+    }
+}
+
+impl Store {
+    pub fn set_grace(&self, grace: &GraceConfig) {
+        let has_rules = !grace.periods.rules().is_empty();
+        self.grace.has_rules.store(has_rules, Ordering::Relaxed);
+        *self.grace.config.lock() = grace.clone();
+        let grace = Arc::new(grace.clone());
+        for slot in &self.slots {
+            slot.lock_without_flush(Exempt::Bookkeeping)
+                .set_grace(&grace);
+        }
+    }
+
+    /// Whether any grace period (`--grace`) is configured.
+    pub fn has_grace(&self) -> bool {
+        self.grace.has_rules.load(Ordering::Relaxed)
+    }
+
+    pub fn grace(&self) -> GraceConfig {
+        self.grace.config.lock().clone()
+    }
+}
+
 impl Shard {
     /// Sets the grace rules. Items whose grace period becomes shorter are freed when the sweep next visits their page,
     /// or when they are requested.
-    pub(in crate::store) fn set_grace(&mut self, grace: &Arc<GraceConfig>) {
-        self.grace = (!grace.periods.rules().is_empty()).then(|| Arc::clone(grace));
+    fn set_grace(&mut self, grace: &Arc<GraceConfig>) {
+        self.grace.config = (!grace.periods.rules().is_empty()).then(|| Arc::clone(grace));
     }
 
     /// The time at which an item can be freed: its expiry plus its grace period.
@@ -37,7 +89,7 @@ impl Shard {
     #[inline]
     pub(in crate::store) fn expiry_with_grace(&self, header: &ItemHeader, chunk: &[u8]) -> Expiry {
         let expiry = header.expiry(chunk);
-        match &self.grace {
+        match &self.grace.config {
             Some(grace) if expiry > Expiry::PAST_DATE => {
                 let is_placeholder = header.has(Mark::TOKEN_SENT)
                     && !header.has(Mark::STALE)
@@ -60,7 +112,10 @@ impl Shard {
     /// Finds an item in its grace period. Must be called after [`Self::find_live`] has missed, which frees an expired
     /// item unless it is in its grace period.
     pub(in crate::store) fn find_in_grace(&self, key: &[u8], hash: u64) -> Option<FoundItem> {
-        self.grace.as_ref().and_then(|_| self.find(key, hash))
+        self.grace
+            .config
+            .as_ref()
+            .and_then(|_| self.find(key, hash))
     }
 
     /// Finds the item that a put is checked against. A cas may also replace an item in its grace period. Otherwise a
@@ -87,7 +142,7 @@ impl Shard {
     /// must keep getting misses: applications often check the cache again after taking a lock, and would skip the
     /// recomputation on a hit.
     fn joins(&mut self, serial: u32, client: u64) -> bool {
-        let mut computed = self.computed.iter_mut();
+        let mut computed = self.grace.computed.iter_mut();
         let found = computed.find(|(other, _)| *other == serial);
         found.is_some_and(|(_, clients)| clients.admit(client))
     }
@@ -103,7 +158,7 @@ impl Shard {
     ) -> Fetched<'_> {
         let role = fetch.in_grace;
         let FoundItem { handle, header, .. } = found;
-        let retry_s = self.grace.as_ref().map_or(0, |grace| grace.retry_s);
+        let retry_s = self.grace.config.as_ref().map_or(0, |grace| grace.retry_s);
         let is_computed = header.has(Mark::TOKEN_SENT) && header.idle_s(now.uptime()) < retry_s;
         let won = match role {
             GraceRole::None | GraceRole::Reader => false,
@@ -115,10 +170,13 @@ impl Shard {
         if won && !is_computed {
             item::set_mark(chunk, Mark::TOKEN_SENT, true);
             item::set_access(chunk, now.uptime());
-            self.computed.retain(|(serial, _)| *serial != header.serial);
+            self.grace
+                .computed
+                .retain(|(serial, _)| *serial != header.serial);
             if role == GraceRole::Getter {
-                self.computed.truncate(RECOMPUTED_ITEMS_MAX - 1);
-                self.computed
+                self.grace.computed.truncate(RECOMPUTED_ITEMS_MAX - 1);
+                self.grace
+                    .computed
                     .insert(0, (header.serial, ComputingClients::default()));
                 self.joins(header.serial, fetch.client);
             }

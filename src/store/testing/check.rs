@@ -41,7 +41,7 @@ impl Shard {
                     if header.has(Mark::COMPRESSED) {
                         assert!(!header.is_chunked(), "a compressed value has pieces");
                         let entry = self.census_entry(handle);
-                        assert!(self.census.may_host(entry.host, entry.class));
+                        assert!(self.compression.census().may_host(entry.host, entry.class));
                         census.add(&entry);
                     }
                     self.check_pieces(handle);
@@ -59,8 +59,11 @@ impl Shard {
         assert_eq!(queued.len(), self.index.len());
         assert_eq!(self.flushes.left(), flushed);
         for class in 0..=self.common.classes.max() {
-            assert_eq!(self.census.owned(class), census.owned(class));
-            assert_eq!(self.census.hosted(class), census.hosted(class));
+            assert_eq!(self.compression.census().owned(class), census.owned(class));
+            assert_eq!(
+                self.compression.census().hosted(class),
+                census.hosted(class)
+            );
         }
         self.check_pages();
     }

@@ -108,13 +108,13 @@ impl Shard {
     /// Returns whether the item was compressed.
     fn compress_now(&mut self, found: &FoundItem, key: &[u8], now: Now) -> bool {
         let value = found.header.inline_value(self.memory.at(found.handle));
-        let Some(slot) = &self.dictionaries.slots[0] else {
+        let Some(dictionary) = self.compression.dictionaries().get(0) else {
             return false;
         };
         if !found.header.is_replaceable() || !SIZES.contains(&value.len()) {
             return false;
         }
-        let dictionary = Arc::clone(&slot.dictionary);
+        let dictionary = Arc::clone(dictionary);
         let mut compressor = Compressor::default();
         let Some(compressed) = compressor.pack(value, 0, &dictionary, Effort::Fast) else {
             return false;

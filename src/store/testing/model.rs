@@ -10,7 +10,6 @@
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::sync::atomic::Ordering;
 
 use crate::limits::COPY_ALONE_MAX;
 use crate::store::{
@@ -209,10 +208,9 @@ impl Model {
             if d % 16 == 3 {
                 self.store.begin_bulk_pass(self.now);
             }
-            compression.in_put.store(d & 3 != 0, Ordering::Relaxed);
+            compression.set_memory_short(d & 3 != 0);
             if self.pause == 0 {
-                self.store
-                    .compress_step(&mut compression.cold.lock(), self.now);
+                self.store.force_compress_step(self.now);
             }
             if d == 1 {
                 self.store

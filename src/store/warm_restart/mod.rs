@@ -297,14 +297,7 @@ impl Store {
 impl Shard {
     /// Aborts uploads, releases pins, and returns the shard's metadata. The shard must not be used afterwards.
     pub(super) fn save(&mut self) -> SavedShard {
-        let uploads: Vec<usize> = self.uploads.iter().map(|(id, _)| id).collect();
-        for id in uploads {
-            self.abort_upload(id);
-        }
-        let pins: Vec<usize> = self.pins.iter().map(|(id, _)| id).collect();
-        for id in pins {
-            self.unpin(id);
-        }
+        self.abort_transfers();
         let mut saved = SavedShard {
             serial: self.serial,
             flushed: self.flushes.all(),
@@ -433,7 +426,9 @@ impl Shard {
             if self.is_flushed_by_flush_all(&header) {
                 self.flushes.count(size);
             }
-            self.restored_references |= header.has(Mark::ON_FLASH);
+            if header.has(Mark::ON_FLASH) {
+                self.flash.record_restored_item();
+            }
             self.enter(hash, handle)?;
         }
         Slabs::set_earliest_expiry(&mut self.memory, page.page, earliest);
