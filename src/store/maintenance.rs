@@ -13,6 +13,7 @@ use super::memory::arena::ItemHandle;
 use super::memory::ids::{ChunkClassId, PageId};
 use super::memory::page_mover::{DrainPurpose, DrainStep, PageTarget};
 use super::memory::slab::{ChunksOf, NO_EXPIRY, Slabs};
+use super::progress::Progress;
 use super::shard::Shard;
 use super::slot::Exempt;
 use super::uptime::Uptime;
@@ -182,8 +183,9 @@ impl Store {
             _ if (1..=max).contains(&src) => u8::try_from(src).ok(),
             _ => return Reassign::BadClass,
         };
-        let Some(to) = u8::try_from(dst).ok().filter(|_| dst <= max) else {
-            return Reassign::BadClass;
+        let to = match u8::try_from(dst) {
+            Ok(to) if dst <= max => to,
+            _ => return Reassign::BadClass,
         };
         let pages = |slot: &ShardSlot| {
             let shard = slot.lock(now);
@@ -218,38 +220,39 @@ impl Store {
     /// microseconds.
     pub fn maintenance(&self, now: Now) -> bool {
         self.flush_due_prefixes(now.uptime());
-        let mut more = self.shed_excess(now);
+        let mut progress = self.shed_excess(now);
         let pool = &self.common.pool;
         let geometry = pool.geometry();
-        more |= pool.discard_some(geometry.scaled(DISCARD_STEP));
-        if !more {
+        progress |= pool.discard_some(geometry.scaled(DISCARD_STEP));
+        if progress.is_done() {
             let step = geometry.scaled(WARM_UP_STEP);
-            more |= pool.warm_up(geometry.scaled(WARM_PAGES), step);
+            progress |= pool.warm_up(geometry.scaled(WARM_PAGES), step);
         }
-        more |= self.renew_dictionary(now);
-        more |= self.compress_cold_items(now);
-        more |= self.simulate(now);
-        more |= self.sweep_step(now);
-        more |= self.juggle_step(now);
-        more | self.balance_step(now)
+        progress |= self.renew_dictionary(now);
+        progress |= self.compress_cold_items(now);
+        progress |= self.simulate(now);
+        progress |= self.sweep_step(now);
+        progress |= self.juggle_step(now);
+        progress |= self.balance_step(now);
+        progress.has_more()
     }
 
     /// Finishes page moves that requests have started, and balances the LRU queues.
-    fn juggle_step(&self, now: Now) -> bool {
+    fn juggle_step(&self, now: Now) -> Progress {
         let first = self.maintenance.lock().juggling;
         let shards = &self.slots[first..];
-        let mut more = false;
+        let mut progress = Progress::Done;
         for slot in shards.iter().take(JUGGLE_STEPS) {
-            more |= slot.lock(now).tidy(now);
-            more |= slot.lock(now).juggle(now);
+            progress |= slot.lock(now).tidy(now);
+            progress |= slot.lock(now).juggle(now);
         }
-        let is_round = shards.len() <= JUGGLE_STEPS;
-        self.maintenance.lock().juggling = if is_round { 0 } else { first + JUGGLE_STEPS };
-        more || !is_round
+        let ends_round = shards.len() <= JUGGLE_STEPS;
+        self.maintenance.lock().juggling = if ends_round { 0 } else { first + JUGGLE_STEPS };
+        if ends_round { progress } else { Progress::More }
     }
 
     /// Returns spare pages to the pool, one shard at a time and a limited number per second.
-    fn balance_step(&self, now: Now) -> bool {
+    fn balance_step(&self, now: Now) -> Progress {
         let mut balancing = {
             let mut maintenance = self.maintenance.lock();
             if maintenance.balanced_at != now.uptime() {
@@ -281,13 +284,13 @@ impl Store {
             };
         }
         self.maintenance.lock().balancing = balancing;
-        balancing.is_some()
+        Progress::more_if(balancing.is_some())
     }
 
     /// If the store is above its memory limit, takes pages back from the shards that have the most.
-    fn shed_excess(&self, now: Now) -> bool {
+    fn shed_excess(&self, now: Now) -> Progress {
         if self.common.pool.excess() == 0 {
-            return false;
+            return Progress::Done;
         }
         let mut by_pages: Vec<&ShardSlot> = self.slots.iter().collect();
         by_pages.sort_by_key(|slot| std::cmp::Reverse(slot.lock(now).data_pages()));
@@ -305,27 +308,27 @@ impl Store {
                 DrainStep::Emptied(_) => slot = by_pages.next(),
             }
         }
-        has_moved
+        Progress::more_if(has_moved)
     }
 
     /// Continues the expiry sweep. A new pass over all shards starts at most once per second, unless a client requests
     /// one.
-    fn sweep_step(&self, now: Now) -> bool {
+    fn sweep_step(&self, now: Now) -> Progress {
         let mut maintenance = self.maintenance.lock();
         let crawling = maintenance.crawl.is_some();
         if !self.crawler() && !crawling && self.common.prefixes.is_empty() {
             maintenance.sweeping = None;
-            return false;
+            return Progress::Done;
         }
         if maintenance.sweeping.is_none() && (maintenance.swept_at != now.uptime() || crawling) {
             maintenance.swept_at = now.uptime();
             maintenance.sweeping = Some(0);
         }
         let Some(number) = maintenance.sweeping else {
-            return false;
+            return Progress::Done;
         };
         for _ in 0..SWEEP_STEPS {
-            if self.lock(number, now).sweep(now) {
+            if self.lock(number, now).sweep(now).is_done() {
                 maintenance.sweeping = Some(number + 1).filter(|next| *next < self.slots.len());
                 break;
             }
@@ -343,12 +346,13 @@ impl Store {
         if maintenance.sweeping.is_none() {
             self.forget_prefixes();
         }
-        maintenance.sweeping.is_some()
+        Progress::more_if(maintenance.sweeping.is_some())
     }
 
     fn end_crawl(&self, maintenance: &mut MaintenanceState, crawl: &Crawl) {
         maintenance.crawl = None;
-        let (mut checked, mut reclaimed) = (0, 0);
+        let mut checked = 0;
+        let mut reclaimed = 0;
         for slot in &self.slots {
             let (looked, freed) = slot
                 .lock_without_flush(Exempt::Bookkeeping)
@@ -393,8 +397,9 @@ const MOVE_WORK: usize = 2;
 const SPARE_PAGES: u64 = 2;
 
 impl Shard {
-    /// Frees expired items in the next few pages. Returns true when a pass is complete.
-    pub(super) fn sweep(&mut self, now: Now) -> bool {
+    /// Frees expired items in the next few pages. The result is [`Progress::Done`] when a pass over all pages of the
+    /// shard is complete.
+    pub(super) fn sweep(&mut self, now: Now) -> Progress {
         let mut work = 0;
         if self.sweep.chunk_class == ChunkClassId::FIRST && self.sweep.page.is_none() {
             self.flushes.begin_pass(now);
@@ -406,7 +411,7 @@ impl Shard {
         }
         for _ in 0..SWEEP_PAGES_MAX {
             if work >= SWEEP_WORK {
-                return false;
+                return Progress::More;
             }
             // The saved page may have been reassigned since the last step. In that case, restart at the first page of
             // the chunk class.
@@ -421,8 +426,8 @@ impl Shard {
             if !page.is_none() {
                 self.sweep.page = page;
                 next = Slabs::older_page(&self.memory, page);
-                if !self.sweep_page(page, &mut work, now) {
-                    return false;
+                if self.sweep_page(page, &mut work, now).has_more() {
+                    return Progress::More;
                 }
             }
             self.sweep.page = next;
@@ -430,11 +435,11 @@ impl Shard {
                 self.sweep.chunk_class = self.sweep.chunk_class.next();
                 if !self.queues.has(self.sweep.chunk_class) {
                     self.end_pass(now);
-                    return true;
+                    return Progress::Done;
                 }
             }
         }
-        false
+        Progress::More
     }
 
     /// Restarts the expiry sweep of this shard from the beginning, so that it finds all flushed items.
@@ -458,8 +463,9 @@ impl Shard {
         self.flushes.end_pass(now);
     }
 
-    /// Frees the expired items of a page and adds the cost to `work`. Returns false if the page is not finished.
-    fn sweep_page(&mut self, page: PageId, work: &mut usize, now: Now) -> bool {
+    /// Frees the expired items of a page and adds the cost to `work`.  Stops early if the work budget of the step is
+    /// used up.
+    fn sweep_page(&mut self, page: PageId, work: &mut usize, now: Now) -> Progress {
         let chunk_class = self.sweep.chunk_class;
         let mut partial = match self.sweep.partial.take() {
             Some(partial) => partial,
@@ -470,7 +476,7 @@ impl Shard {
                 let header_expiry = Slabs::earliest_expiry(&self.memory, page);
                 if header_expiry > now.uptime() && !self.flushes.is_ending() && !forced {
                     *work += 1;
-                    return true;
+                    return Progress::Done;
                 }
                 // Reset the earliest expiry in the page header. Items stored during the sweep will lower it again.
                 Slabs::set_earliest_expiry(&mut self.memory, page, NO_EXPIRY);
@@ -489,7 +495,7 @@ impl Shard {
         while *work < SWEEP_WORK {
             let Some(handle) = partial.chunks.next(&self.memory) else {
                 Slabs::lower_earliest_expiry(&mut self.memory, page, partial.earliest);
-                return true;
+                return Progress::Done;
             };
             *work += 1;
             if item::kind_of(self.memory.chunk_header(handle)) != ChunkKind::Linked {
@@ -507,7 +513,7 @@ impl Shard {
                 self.free_expired_at(handle, header);
                 if !self.owns(page, self.sweep.chunk_class) {
                     // The page became empty and is in the pool.
-                    return true;
+                    return Progress::Done;
                 }
             } else {
                 if let Some(end) = Uptime::of_expiry(expiry) {
@@ -517,7 +523,7 @@ impl Shard {
             }
         }
         self.sweep.partial = Some(partial);
-        false
+        Progress::More
     }
 
     pub(super) fn owns(&self, page: PageId, chunk_class: ChunkClassId) -> bool {
@@ -539,10 +545,10 @@ impl Shard {
     }
 
     /// Moves items off the tails of HOT and WARM if those queues exceed their limits, and moves active items off the
-    /// tail of COLD. Returns true if there is more to do.
-    pub(super) fn juggle(&mut self, now: Now) -> bool {
+    /// tail of COLD.
+    pub(super) fn juggle(&mut self, now: Now) -> Progress {
         if !self.lru.segmented || !self.lru.maintainer {
-            return false;
+            return Progress::Done;
         }
         self.totals.maintainer_juggles += 1;
         if self.sweep.to_juggle == 0 {
@@ -556,13 +562,13 @@ impl Shard {
                 budget -= 1;
                 budget -= self.juggle_chunk_class(chunk_class, budget / MOVE_WORK, now) * MOVE_WORK;
                 if budget < MOVE_WORK + 1 {
-                    return true;
+                    return Progress::More;
                 }
             }
             self.sweep.juggled = self.queues.next_wrapping(chunk_class);
             self.sweep.to_juggle -= 1;
         }
-        false
+        Progress::Done
     }
 
     fn juggle_chunk_class(&mut self, chunk_class: ChunkClassId, budget: usize, now: Now) -> usize {

@@ -45,6 +45,7 @@ mod item;
 mod maintenance;
 mod memory;
 mod ops;
+mod progress;
 mod shard;
 mod sizing;
 mod slot;
@@ -249,7 +250,7 @@ impl Store {
         let common = Arc::new(Common {
             classes: Classes::new(
                 config,
-                usize::try_from(page_size).unwrap_or(usize::MAX),
+                usize::try_from(page_size).expect("a page has at most 1 MiB"),
                 1 << geometry.grain_shift,
                 chunk_sizes,
             ),

@@ -26,13 +26,14 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::Store;
 use super::api::{DumpCursor, HashedKey, Put, PutReply};
+use super::compress::Adoption;
 use super::compress::lz4::Effort;
 use super::compress::state::{COMPRESSOR, NumberedDictionary, SIZES};
-use super::compress::{Adoption, TrainingStep};
 use super::item::{Flag, ItemHeader, ValueForm};
 use super::memory::page_mover::{DrainStep, PageTarget};
 use super::memory::slab::Slabs;
 use super::ops::rewrite::Rewritten;
+use super::progress::Progress;
 use super::shard::Shard;
 use crate::time::Now;
 
@@ -216,7 +217,7 @@ impl Store {
             None => Adoption::IfBetter,
             Some(_) => Adoption::IfMuchBetter,
         };
-        if self.train_dictionary(adoption, now) == TrainingStep::Done {
+        if self.train_dictionary(adoption, now) == Progress::Done {
             let limit = self.memory_limit();
             let longest = (limit / 8).max(TRAINING_INTERVAL_SIZE);
             state.training_interval = (state.training_interval * 2).clamp(limit / 16, longest);

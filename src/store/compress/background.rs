@@ -27,6 +27,7 @@ use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::ChunkClassId;
 use crate::store::memory::slab::Slabs;
 use crate::store::ops::rewrite::Rewritten;
+use crate::store::progress::Progress;
 use crate::store::shard::Shard;
 use crate::time::Now;
 
@@ -50,9 +51,9 @@ struct ColdItem {
 }
 
 impl Store {
-    /// Compresses some cold items if free memory is short. Returns true if more work remains. Call it often: a store
+    /// Compresses some cold items if free memory is short.  Call it often: a store
     /// can fill up within a second.
-    pub(in crate::store) fn compress_cold_items(&self, now: Now) -> bool {
+    pub(in crate::store) fn compress_cold_items(&self, now: Now) -> Progress {
         let compression = &self.compression;
         let mut progress = compression.cold.lock();
         let pages = self.common.pool.state();
@@ -63,8 +64,8 @@ impl Store {
         compression
             .is_memory_short
             .store(is_short, Ordering::Relaxed);
-        progress.has_more = is_short && self.compress_step(&mut progress, now);
-        progress.has_more
+        progress.has_more = is_short && self.compress_step(&mut progress, now).has_more();
+        Progress::more_if(progress.has_more)
     }
 
     /// Whether the last maintenance call left cold items to compress.
@@ -74,14 +75,14 @@ impl Store {
 
     /// Runs one step of background compression, regardless of how much memory is free.
     #[cfg(any(test, fuzzing))]
-    pub(in crate::store) fn force_compress_step(&self, now: Now) -> bool {
+    pub(in crate::store) fn force_compress_step(&self, now: Now) -> Progress {
         self.compress_step(&mut self.compression.cold.lock(), now)
     }
 
     /// Does the work of [`Self::compress_cold_items`], without first checking whether free memory is short.
-    pub(super) fn compress_step(&self, progress: &mut ColdProgress, now: Now) -> bool {
+    pub(super) fn compress_step(&self, progress: &mut ColdProgress, now: Now) -> Progress {
         let Some(dictionary) = self.compression.current.load_full() else {
-            return false;
+            return Progress::Done;
         };
         let size_max = self.compression.size_max.load(Ordering::Relaxed);
         let mut finished = 0;
@@ -92,7 +93,7 @@ impl Store {
             let Some(mut items) = items else {
                 finished += 1;
                 if finished == self.slots.len() {
-                    return false;
+                    return Progress::Done;
                 }
                 continue;
             };
@@ -109,14 +110,15 @@ impl Store {
             items.retain(|item| !item.compressed.is_empty());
             slot.lock(now).compress_items(&items, &dictionary, now);
         }
-        true
+        Progress::More
     }
 }
 
 impl Shard {
     /// Collects the next batch of candidates for compression. Returns `None` if all cold items have been visited.
     fn next_cold_items(&mut self, size_max: u32) -> Option<Vec<ColdItem>> {
-        let (mut items, mut visited) = (Vec::new(), 0);
+        let mut items = Vec::new();
+        let mut visited = 0;
         for _ in 0..self.queues.len() {
             let chunk_class = self.compression.cold.chunk_class;
             self.compression.cold.chunk_class = self.queues.next_wrapping(chunk_class);

@@ -158,7 +158,9 @@ impl Dictionary {
 
     /// Returns the size of the block, or `None` if `out` is too small.
     fn write_block(&self, value: &[u8], out: &mut [u8]) -> Option<usize> {
-        let (mut written, mut literals, mut at) = (0, 0, 0);
+        let mut written = 0;
+        let mut literals = 0;
+        let mut at = 0;
         let mut seen = [0; 1 << SEEN_BITS];
         while at + MARGIN <= value.len() {
             let Some(mut found) = self.find(value, at, &mut seen) else {
@@ -174,7 +176,8 @@ impl Dictionary {
                 at -= skipped;
             }
             written = write_sequence(out, written, value, literals..at, &found)?;
-            (at, literals) = (end, end);
+            at = end;
+            literals = end;
         }
         write_literals(out, written, &value[literals..])
     }
@@ -336,7 +339,9 @@ fn write_thorough_block(dictionary: &Dictionary, value: &[u8], out: &mut [u8]) -
         in_value: HashChains::new(VALUE_BITS, value.len()),
         indexed: 0,
     };
-    let (mut written, mut literals, mut at) = (0, 0, 0);
+    let mut written = 0;
+    let mut literals = 0;
+    let mut at = 0;
     while at + MARGIN <= value.len() {
         let Some(mut found) = finder.longer_than(CHAINED_SIZE_MIN - 1, at) else {
             at += 1 + (at - literals) / THOROUGH_LITERALS_PER_STEP;
@@ -387,7 +392,8 @@ fn write_sequence(
     literals: Range<usize>,
     found: &Match,
 ) -> Option<usize> {
-    let (count, rest) = (literals.len(), found.size - MATCH_SIZE_MIN);
+    let count = literals.len();
+    let rest = found.size - MATCH_SIZE_MIN;
     let offset = u16::try_from(found.offset).ok()?.to_le_bytes();
     // Fast path for short sequences, the common case. Fixed-size writes are faster, and the next sequence overwrites
     // the excess.
@@ -428,7 +434,8 @@ fn write_size(out: &mut [u8], mut at: usize, size: usize) -> Option<usize> {
     };
     while rest >= 255 {
         *out.get_mut(at)? = 255;
-        (at, rest) = (at + 1, rest - 255);
+        at += 1;
+        rest -= 255;
     }
     *out.get_mut(at)? = low_byte(rest);
     Some(at + 1)
@@ -488,7 +495,8 @@ mod tests {
         fn values_are_the_same_after_decompression(values in vec(value(), 1..4), effort in effort()) {
             let dictionary = &*DICTIONARY;
             for value in values {
-                let (mut block, mut out) = (b"before".to_vec(), b"before".to_vec());
+                let mut block = b"before".to_vec();
+                let mut out = b"before".to_vec();
                 prop_assert!(dictionary.compress(&value, effort, usize::MAX, &mut block));
                 prop_assert!(dictionary.decompress(&block[6..], value.len(), &mut out));
                 prop_assert_eq!(&out[6..], &value);
@@ -499,7 +507,8 @@ mod tests {
 
         #[test]
         fn blocks_never_exceed_the_limit(value in value(), effort in effort(), limit in 0..3000_usize) {
-            let (dictionary, mut out) = (&*DICTIONARY, b"before".to_vec());
+            let dictionary = &*DICTIONARY;
+            let mut out = b"before".to_vec();
             let size = compress(dictionary, &value, effort).len();
             let fits = dictionary.compress(&value, effort, limit, &mut out);
             prop_assert_eq!(fits, size <= limit);
@@ -534,7 +543,8 @@ mod tests {
                 false => &[Effort::Fast],
             };
             for effort in efforts {
-                let (block, mut out) = (compress(dictionary, value, *effort), Vec::new());
+                let block = compress(dictionary, value, *effort);
+                let mut out = Vec::new();
                 assert!(dictionary.decompress(&block, size, &mut out) && out == value);
             }
         }

@@ -28,6 +28,7 @@ use super::item::{self, ItemHeader, ItemSpec, Mark, Queue, ValueForm};
 use super::memory::arena::ItemHandle;
 use super::memory::slab::Slabs;
 use super::ops::rewrite::Rewritten;
+use super::progress::Progress;
 use super::shard::Evict;
 use super::shard::LinkChange;
 use super::shard::{AllocError, FoundItem, Shard};
@@ -82,11 +83,15 @@ pub(super) enum Adoption {
     IfMuchBetter,
 }
 
-/// Result of [`Store::train_dictionary`].
+/// Result of trying out a newly trained dictionary.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum TrainingStep {
-    Done,
-    More,
+enum Trial {
+    /// The dictionary is now the current one. If compression is off, its gain has been estimated instead.
+    Succeeded,
+    /// The dictionary is not worth its memory, or no slot is free for it yet.
+    Rejected,
+    /// The store has too few values to train or judge a dictionary.
+    TooFewValues,
 }
 
 impl Store {
@@ -121,7 +126,10 @@ impl Store {
                 > 0
         };
         let gain = self.compression.renewal.lock().gain;
-        gain.filter(|_| !self.slots.iter().any(is_compressed))
+        if gain.is_none() || self.slots.iter().any(is_compressed) {
+            return None;
+        }
+        gain
     }
 
     /// Estimates how many items would fit into the same memory if the remaining uncompressed values were compressed, as
@@ -153,10 +161,13 @@ impl Store {
     ) -> PutReply {
         let may_shrink = self.may_compress(put, value);
         let current = self.compression.current.load();
-        let Some(dictionary) = current.as_ref().filter(|_| may_shrink) else {
-            return self.put_by(key, put, value, now, |shard| {
-                shard.put(key, put, value, now)
-            });
+        let dictionary = match current.as_ref() {
+            Some(dictionary) if may_shrink => dictionary,
+            _ => {
+                return self.put_by(key, put, value, now, |shard| {
+                    shard.put(key, put, value, now)
+                });
+            }
         };
         COMPRESSOR.with_borrow_mut(|compressor| {
             let is_wanted = compressor.earn_credit() && value.len() <= PUT_SIZE_MAX;
@@ -166,9 +177,11 @@ impl Store {
                     return reply;
                 }
             }
-            let compressed = is_wanted
-                .then(|| compressor.pack(value, put.client_flags, dictionary, Effort::Fast))
-                .flatten();
+            let compressed = if is_wanted {
+                compressor.pack(value, put.client_flags, dictionary, Effort::Fast)
+            } else {
+                None
+            };
             self.put_by(key, put, value, now, |shard| {
                 shard.put_precompressed(key, put, value, compressed.as_ref(), now)
             })
@@ -176,15 +189,14 @@ impl Store {
     }
 
     /// Trains a new dictionary, and adopts it if it saves enough compared with the current one or with no compression.
-    /// Call it often: the work is split into short steps so that the caller can keep the clock up to date. Returns true
-    /// if more steps remain.
+    /// Call it often: the work is split into short steps so that the caller can keep the clock up to date.
     ///
     /// After `flush_all` the current dictionary is retired, because it contains text from flushed values.
-    pub(super) fn renew_dictionary(&self, now: Now) -> bool {
+    pub(super) fn renew_dictionary(&self, now: Now) -> Progress {
         let mut renewal = self.compression.renewal.lock();
         let is_new_second = renewal.checked_at != now.uptime();
         if !is_new_second && renewal.text.is_none() && renewal.emptied.is_none() {
-            return false;
+            return Progress::Done;
         }
         renewal.checked_at = now.uptime();
         self.reset_dictionary_after_flush(&mut renewal, now);
@@ -196,58 +208,61 @@ impl Store {
             }
         }
         if let Some((number, cursor)) = &mut renewal.emptied {
-            if self.empty_dictionary(*number, cursor, now) {
-                return true;
+            if self.empty_dictionary(*number, cursor, now).has_more() {
+                return Progress::More;
             }
             if self.is_unused(*number) {
                 renewal.next_at = now.uptime();
             }
             renewal.emptied = None;
-            return false;
+            return Progress::Done;
         }
-        let is_tried = match renewal.text.take() {
-            None if now.uptime() < renewal.next_at => return false,
+        let trial = match renewal.text.take() {
+            None if now.uptime() < renewal.next_at => return Progress::Done,
             None => match self.random_values(usize::MAX, SAMPLED_SIZE, &mut renewal.random, now) {
                 Some(values) => {
                     renewal.text = Some(DictionaryTrainer::new(values));
-                    return true;
+                    return Progress::More;
                 }
-                None => None,
+                None => Trial::TooFewValues,
             },
             Some(mut text) => {
-                if text.count_part() {
+                if text.count_part().has_more() {
                     renewal.text = Some(text);
-                    return true;
+                    return Progress::More;
                 }
                 self.try_dictionary(text.dictionary(), Adoption::IfMuchBetter, &mut renewal, now)
             }
         };
-        renewal.pause_s = match is_tried {
-            Some(true) => RENEWAL_S,
-            Some(false) => (renewal.pause_s * 2).clamp(1, TRAINING_BACKOFF_MAX_S),
-            None if !self.compresses() => (renewal.pause_s * 2).clamp(2, RENEWAL_S),
-            None => (renewal.pause_s * 2).clamp(1, FIRST_PAUSE_MAX_S),
+        renewal.pause_s = match trial {
+            Trial::Succeeded => RENEWAL_S,
+            Trial::Rejected => (renewal.pause_s * 2).clamp(1, TRAINING_BACKOFF_MAX_S),
+            Trial::TooFewValues if !self.compresses() => (renewal.pause_s * 2).clamp(2, RENEWAL_S),
+            Trial::TooFewValues => (renewal.pause_s * 2).clamp(1, FIRST_PAUSE_MAX_S),
         };
         renewal.next_at = now.uptime().plus_s(renewal.pause_s);
-        false
+        Progress::Done
     }
 
     /// Makes this the current dictionary if it saves enough. While compression is off, only estimates the gain.
-    ///
-    /// Returns `Some(false)` if the dictionary is not worth its memory or no slot is free for it yet, and `None` if
-    /// there are too few values to tell.
     fn try_dictionary(
         &self,
         dictionary: Dictionary,
         adoption: Adoption,
         renewal: &mut Renewal,
         now: Now,
-    ) -> Option<bool> {
+    ) -> Trial {
         renewal.gain = self.estimate_gain(&dictionary, &mut renewal.random, now);
         if !self.compresses() {
-            return renewal.gain.map(|_| true);
+            return match renewal.gain {
+                Some(_) => Trial::Succeeded,
+                None => Trial::TooFewValues,
+            };
         }
-        let trials = self.random_values(TRIAL_COUNT, usize::MAX, &mut renewal.random, now)?;
+        let Some(trials) = self.random_values(TRIAL_COUNT, usize::MAX, &mut renewal.random, now)
+        else {
+            return Trial::TooFewValues;
+        };
         let size = total_compressed_size(&dictionary, &trials);
         let before = match self.compression.current.load().as_ref() {
             Some(current) => total_compressed_size(&current.dictionary, &trials),
@@ -258,16 +273,16 @@ impl Store {
             Adoption::IfMuchBetter => before / 5 * 4,
         };
         if size > size_max {
-            return Some(false);
+            return Trial::Rejected;
         }
         let Some(number) = (0..DICTIONARY_COUNT).find(|number| self.is_free(*number)) else {
             renewal.emptied = Some((self.least_used_dictionary(), DumpCursor::default()));
-            return Some(false);
+            return Trial::Rejected;
         };
         let dictionary = Arc::new(NumberedDictionary { number, dictionary });
         self.install(&dictionary);
         self.compression.current.store(Some(dictionary));
-        Some(true)
+        Trial::Succeeded
     }
 
     /// The dictionary with the fewest items, except the current one.
@@ -300,17 +315,17 @@ impl Store {
         })
     }
 
-    /// Decompresses some of the items that use a dictionary, so that its slot can be reused. Returns false once all
+    /// Decompresses some of the items that use a dictionary, so that its slot can be reused. The work is done once all
     /// shards have been scanned.
     pub(super) fn empty_dictionary(
         &self,
         number: usize,
         cursor: &mut DumpCursor,
         now: Now,
-    ) -> bool {
+    ) -> Progress {
         for _ in 0..EMPTY_STEPS {
             let Some(slot) = self.slots.get(cursor.shard as usize) else {
-                return false;
+                return Progress::Done;
             };
             let mut shard = slot.lock(now);
             if cursor.bucket == 0 {
@@ -327,7 +342,7 @@ impl Store {
                 cursor.bucket += 1;
             }
         }
-        true
+        Progress::More
     }
 
     /// Does nothing: a restore decides by itself when to compress.
@@ -336,23 +351,23 @@ impl Store {
 
     /// Runs one step of dictionary training for a bulk load, which takes a few milliseconds. The last step makes the
     /// new dictionary the current one if it is good enough.
-    pub(super) fn train_dictionary(&self, adoption: Adoption, now: Now) -> TrainingStep {
+    pub(super) fn train_dictionary(&self, adoption: Adoption, now: Now) -> Progress {
         let mut renewal = self.compression.renewal.lock();
         self.reset_dictionary_after_flush(&mut renewal, now);
         let Some(mut text) = renewal.bulk_trainer.take() else {
             let values = self.random_values(usize::MAX, SAMPLED_SIZE, &mut renewal.random, now);
             renewal.bulk_trainer = values.map(DictionaryTrainer::new);
             return match renewal.bulk_trainer {
-                Some(_) => TrainingStep::More,
-                None => TrainingStep::Done,
+                Some(_) => Progress::More,
+                None => Progress::Done,
             };
         };
-        if text.count_part() {
+        if text.count_part().has_more() {
             renewal.bulk_trainer = Some(text);
-            return TrainingStep::More;
+            return Progress::More;
         }
         self.try_dictionary(text.dictionary(), adoption, &mut renewal, now);
-        TrainingStep::Done
+        Progress::Done
     }
 
     /// Drops the current dictionary and any training in progress if there has been a `flush_all`.
@@ -371,7 +386,8 @@ impl Store {
 
     /// Compresses a sample of the items to estimate how many would fit, as a percentage of the current count.
     fn estimate_gain(&self, dictionary: &Dictionary, random: &mut u64, now: Now) -> Option<u64> {
-        let (mut before, mut after) = (0, 0);
+        let mut before = 0;
+        let mut after = 0;
         for _ in 0..TRIAL_COUNT {
             let place = self.random_place(random);
             let shard = self.lock(self.shard_number(KeyHash(place)), now);
@@ -387,7 +403,8 @@ impl Store {
             let saved = value.map_or(0, |value| {
                 value.len() - total_compressed_size(dictionary, std::slice::from_ref(&value))
             });
-            (before, after) = (before + size, after + size - saved);
+            before += size;
+            after += size - saved;
         }
         (after > 0).then(|| (100 * before / after) as u64)
     }
@@ -431,7 +448,8 @@ impl Store {
         random: &mut u64,
         now: Now,
     ) -> Option<Vec<Vec<u8>>> {
-        let (mut values, mut sampled) = (Vec::new(), 0);
+        let mut values = Vec::new();
+        let mut sampled = 0;
         for _ in 0..SAMPLE_STEPS_MAX {
             let place = self.random_place(random);
             let shard = self.lock(self.shard_number(KeyHash(place)), now);
@@ -458,7 +476,7 @@ impl Store {
                 let slot = shard.compression.dictionaries.slots[number].as_ref();
                 let slot = slot.filter(|slot| slot.items > 0)?;
                 Some(SavedDictionary {
-                    number: u8::try_from(number).unwrap_or(0),
+                    number: u8::try_from(number).expect("there are 16 dictionary slots"),
                     is_current: false,
                     text: slot.dictionary.dictionary.bytes().to_vec(),
                 })
@@ -656,7 +674,7 @@ impl Shard {
         // Use the low bits, because the high ones selected the shard.
         let bucket = (place & u64::from(u32::MAX)) % u64::from(self.index.buckets());
         let mut found = None;
-        let bucket = u32::try_from(bucket).unwrap_or(0);
+        let bucket = u32::try_from(bucket).expect("a remainder of a division by a u32");
         self.index.for_each_in(bucket, 31, |handle| {
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);

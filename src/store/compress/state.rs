@@ -160,7 +160,8 @@ impl Dictionaries {
     #[inline(never)]
     pub(in crate::store) fn unpack(&self, compressed: &[u8], out: &mut Vec<u8>) {
         let slot = self.slots[number_of(compressed)].as_ref();
-        let (block, size) = (&compressed[PREFIX_SIZE..], size_of(compressed) as usize);
+        let block = &compressed[PREFIX_SIZE..];
+        let size = size_of(compressed) as usize;
         let is_whole = slot.is_some_and(|slot| {
             let dictionary = &slot.dictionary.dictionary;
             dictionary.decompress(block, size, out)

@@ -61,7 +61,8 @@ fn no_size_shows_if_a_guess_is_the_text_of_another_value() {
         let token = token(&store, user);
         for known in [4, 8, 16] {
             let saves = b"0123456789abcdef".map(|digit| {
-                let (guess, digit) = (&token[..known], char::from(digit));
+                let guess = &token[..known];
+                let digit = char::from(digit);
                 let value = format!(r#"{{"x":"-","api_token":"{guess}{digit}{filler}"}}"#);
                 let before = exact_saves(&store);
                 store.put_compressed(&probe, &SET, value.as_bytes(), now);
@@ -137,7 +138,8 @@ fn cold_values_are_compressed_once_free_memory_is_short() {
     let plain = store(&testing::config(8));
     fill(&plain, 0..100_000);
     fill(&compressing, 10_000..100_000);
-    let (items, plain_items) = (compressing.totals().curr_items, plain.totals().curr_items);
+    let items = compressing.totals().curr_items;
+    let plain_items = plain.totals().curr_items;
     assert!(
         items > plain_items * 2,
         "{items} items instead of {plain_items}"
@@ -237,7 +239,7 @@ fn maintenance_rests_when_all_cold_values_were_tried() {
     }
     let mut progress = store.compression.cold.lock();
     assert!(
-        !store.compress_step(&mut progress, later(100)),
+        store.compress_step(&mut progress, later(100)).is_done(),
         "nothing is left"
     );
 }

@@ -10,6 +10,7 @@
 use std::collections::HashSet;
 
 use super::lz4::{Dictionary, WINDOW_SIZE};
+use crate::store::progress::Progress;
 
 /// Minimum number of different values that must contain a word for it to enter the dictionary.
 const SHARED_BY: usize = 8;
@@ -39,9 +40,8 @@ impl DictionaryTrainer {
         }
     }
 
-    /// Runs one of the `PARTS` counting steps, each of which covers a different subset of the words. Returns false
-    /// after the last step.
-    pub(super) fn count_part(&mut self) -> bool {
+    /// Runs one of the `PARTS` counting steps, each of which covers a different subset of the words.
+    pub(super) fn count_part(&mut self) -> Progress {
         let part = self.counted_parts;
         let mut words = Vec::new();
         for (value, number) in self.values.iter().zip(0_u32..) {
@@ -54,7 +54,7 @@ impl DictionaryTrainer {
         let shared = same.filter(|values| values.len() >= SHARED_BY);
         self.shared.extend(shared.map(|values| values[0].0));
         self.counted_parts += 1;
-        self.counted_parts < PARTS
+        Progress::more_if(self.counted_parts < PARTS)
     }
 
     /// Builds the dictionary. Call it only after all parts have been counted.
@@ -99,7 +99,7 @@ mod tests {
     fn shared(values: &[String]) -> String {
         let values = values.iter().map(|value| value.clone().into_bytes());
         let mut text = DictionaryTrainer::new(values.collect());
-        while text.count_part() {}
+        while text.count_part().has_more() {}
         String::from_utf8(text.text()).unwrap()
     }
 

@@ -803,7 +803,8 @@ impl Shard {
     }
 
     fn split(&mut self) {
-        let (memory, common) = (&self.memory, &self.common);
+        let memory = &self.memory;
+        let common = &self.common;
         self.index.split(|handle| {
             let chunk = memory.at(handle);
             common.hash(ItemHeader::read(chunk).key(chunk))

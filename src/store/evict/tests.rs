@@ -96,11 +96,9 @@ fn without_reassign_no_page_moves_automatically() {
 fn a_higher_size_bias_evicts_large_items_sooner() {
     let large_items_left = |size_bias| after_mixed_sizes(|balance| balance.size_bias = size_bias).0;
     // Test biases up to 0.5 only. In this workload, a higher bias takes no further pages from the large items.
-    let (alike, a_little, by_root) = (
-        large_items_left(0.0),
-        large_items_left(0.2),
-        large_items_left(0.5),
-    );
+    let alike = large_items_left(0.0);
+    let a_little = large_items_left(0.2);
+    let by_root = large_items_left(0.5);
     assert!(
         a_little < alike * 5 / 6 && by_root < a_little * 5 / 6,
         "{alike}, {a_little}, {by_root}"

@@ -254,7 +254,10 @@ impl Shard {
         handle: ItemHandle,
         header: &ItemHeader,
     ) -> Option<(usize, u64)> {
-        let pages = self.flash_pages().filter(|_| header.has(Mark::ON_FLASH))?;
+        if !header.has(Mark::ON_FLASH) {
+            return None;
+        }
+        let pages = self.flash_pages()?;
         Some(pages.position(&self.place_at(handle, header)))
     }
 
@@ -318,7 +321,8 @@ impl Shard {
             pages.set_vacated_page(PageId::NONE);
             pages.set_short(short);
         }
-        let (mut picked, mut size) = (Vec::new(), 0);
+        let mut picked = Vec::new();
+        let mut size = 0;
         let mut chunk_classes: Vec<ChunkClassId> = self
             .chunk_class_ids()
             .filter(|chunk_class| {
@@ -452,7 +456,8 @@ impl Shard {
         place: FlashPlace,
         now: Now,
     ) -> Result<bool, AllocError> {
-        let (key, hash) = (&*item.key, item.hash.0);
+        let key = &*item.key;
+        let hash = item.hash.0;
         let Some(old) = self.find(key, hash) else {
             return Ok(false);
         };
@@ -672,7 +677,8 @@ impl Shard {
             return;
         }
         let key = header.key(self.memory.at(handle)).to_vec();
-        let (hash, place) = (self.common.hash(&key), self.place_at(handle, header));
+        let hash = self.common.hash(&key);
+        let place = self.place_at(handle, header);
         let form = ValueForm::OnFlash(self.flash_pages().map(|pages| pages.bucket(&place) as u8));
         let rewritten = self.replace_value(handle, &key, hash, &place.to_bytes(), form, now);
         debug_assert!(
@@ -731,7 +737,8 @@ mod tests {
         for value_size in [600, 4_000, 70_000] {
             let (store, pages) = store_with_flash();
             let value = vec![b'v'; value_size];
-            let (mut stored, mut written) = (0, 0);
+            let mut stored = 0;
+            let mut written = 0;
             // Each round fills the memory, and then writes values to flash.
             while stored * value_size < 3 * (4 << 20) {
                 let before = stored;

@@ -88,7 +88,8 @@ impl FlushMarks {
         self.marks.all = serial;
         self.is_pending = true;
         self.due_at = Uptime::MIN;
-        (self.items, self.bytes) = (items, bytes);
+        self.items = items;
+        self.bytes = bytes;
     }
 
     /// Records a prefix flush: items up to this serial number must be checked against the table of flushed prefixes.

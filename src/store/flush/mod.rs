@@ -25,6 +25,7 @@ use std::ops::Range;
 
 use super::api::PrefixLimit;
 use super::item::ItemHeader;
+use super::progress::Progress;
 use super::shard::Shard;
 use super::slot::Exempt;
 use super::uptime::Uptime;
@@ -39,7 +40,7 @@ pub(super) const STEPS_MAX: usize = 128;
 impl ShardSlot {
     /// Frees flushed items until none are left or `steps` is used up.
     pub(super) fn free_flushed(&self, now: Now, steps: &mut Range<usize>) {
-        while steps.next().is_some() && self.lock(now).sweep_flushed(now) {}
+        while steps.next().is_some() && self.lock(now).sweep_flushed(now).has_more() {}
     }
 }
 
@@ -64,7 +65,7 @@ impl Store {
     pub fn clear(&self, now: Now) {
         self.flush(None, now);
         for slot in &self.slots {
-            while slot.lock(now).sweep_flushed(now) {}
+            while slot.lock(now).sweep_flushed(now).has_more() {}
         }
     }
 
@@ -192,13 +193,13 @@ impl Shard {
         self.flushes.is_pending() && self.flushes.covers_all(self.serial_of(header.serial))
     }
 
-    /// Runs one sweep step if items of a full flush remain. Returns false once none are left.
-    pub(super) fn sweep_flushed(&mut self, now: Now) -> bool {
+    /// Runs one sweep step if items of a full flush remain.  The work is done once none are left.
+    pub(super) fn sweep_flushed(&mut self, now: Now) -> Progress {
         let has_more = |shard: &Self| shard.flushes.left().0 > 0;
         if has_more(self) {
             self.sweep(now);
         }
-        has_more(self)
+        Progress::more_if(has_more(self))
     }
 
     /// Frees all items with a flushed prefix. Needed before a warm restart, which does not save the prefix table.

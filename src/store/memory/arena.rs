@@ -531,7 +531,8 @@ impl ShardMemory {
         let (source, source_len) = self.chunk(from);
         let (target, target_len) = self.chunk(to);
         assert!(from_at + size <= source_len && to_at + size <= target_len);
-        let (source, target) = (source.wrapping_add(from_at), target.wrapping_add(to_at));
+        let source = source.wrapping_add(from_at);
+        let target = target.wrapping_add(to_at);
         // SAFETY: both ranges are inside pages of this shard, which is borrowed mutably, and
         // `ptr::copy` allows them to overlap.
         unsafe { std::ptr::copy(source, target, size) };
@@ -573,7 +574,7 @@ impl ShardMemory {
         let entry = PageEntry {
             owner: self.id,
             chunk_class,
-            chunk_size: u32::try_from(chunk_size).unwrap_or(0),
+            chunk_size: u32::try_from(chunk_size).expect("a chunk is smaller than a page"),
         };
         self.arena.pages[page.index()].store(entry.pack(), Ordering::Relaxed);
     }
@@ -666,10 +667,8 @@ mod tests {
         let mut memory = shard_memories(&arena, 1).pop().unwrap();
         memory.take(PageId::new(3));
         memory.split_page(PageId::new(3), ChunkClassId::new(0), 96);
-        let (sent, received) = (
-            arena.handle_at(PageId::new(3), 64),
-            arena.handle_at(PageId::new(3), 160),
-        );
+        let sent = arena.handle_at(PageId::new(3), 64);
+        let received = arena.handle_at(PageId::new(3), 160);
         memory.at_mut(sent)[16..].fill(1);
         let source = memory.lend(sent, 16..96);
         let target = memory.lend_mut(received, 16..96);

@@ -169,7 +169,7 @@ impl Classes {
             let first = chunk_classes.len();
             let largest = wire_sizes[class] as usize - saved + OPTIONAL_SIZE_MAX;
             let smallest = (wire_sizes[class - 1] as usize + 1).saturating_sub(saved);
-            let wire = u8::try_from(class).unwrap_or(u8::MAX);
+            let wire = u8::try_from(class).expect("there are fewer than 64 slab classes");
             let last = class == wire_sizes.len() - 1;
             let fitting_at = fitting.len();
             if largest <= chunk_max {

@@ -20,6 +20,7 @@ use super::slab::{ChunksOf, Slabs};
 use crate::store::api::StoreEvent;
 use crate::store::item;
 use crate::store::item::{ChunkKind, ItemHeader, Mark, Queue};
+use crate::store::progress::Progress;
 use crate::store::shard::Evict;
 use crate::store::shard::Shard;
 use crate::time::Now;
@@ -113,6 +114,19 @@ pub(in crate::store) enum DrainStep {
     Unfinished,
     /// No page is being drained, or the drain was cancelled.
     Idle,
+}
+
+/// A chunk class that could give up a page. Donors are compared field by field, and the greatest is tried first.
+#[derive(Debug, Eq, Ord, PartialEq, PartialOrd)]
+struct Donor {
+    /// Under `volatile-ttl`, the class has a page's worth of items with a TTL.
+    is_volatile: bool,
+    /// The class stores values, and not references to flash.
+    has_values: bool,
+    /// Seconds since the last access of the item that the class would evict next.
+    idle_s: u32,
+    pages: u32,
+    chunk_class: ChunkClassId,
 }
 
 /// The state of the page mover of one shard.
@@ -227,34 +241,32 @@ impl Shard {
         purpose: DrainPurpose,
         now: Now,
     ) -> bool {
-        let mut best: Vec<(bool, bool, u32, u32, ChunkClassId)> = self
+        let mut best: Vec<Donor> = self
             .chunk_class_ids()
             .filter(|chunk_class| {
                 Some(*chunk_class) != spared && self.slabs.chunk_class(*chunk_class).pages > 0
             })
-            .map(|chunk_class| {
-                let idle_s = self.tail_idle_s(chunk_class, now).unwrap_or(u32::MAX);
-                let pages = self.slabs.chunk_class(chunk_class).pages;
-                let has_values = !self.has_references(chunk_class);
-                let is_volatile = self.has_volatile_page(chunk_class);
-                (is_volatile, has_values, idle_s, pages, chunk_class)
+            .map(|chunk_class| Donor {
+                is_volatile: self.has_volatile_page(chunk_class),
+                has_values: !self.has_references(chunk_class),
+                idle_s: self.tail_idle_s(chunk_class, now).unwrap_or(u32::MAX),
+                pages: self.slabs.chunk_class(chunk_class).pages,
+                chunk_class,
             })
             .collect();
         best.sort_unstable_by(|a, b| b.cmp(a));
         best.truncate(CHUNK_CLASSES_TRIED_MAX);
         // Among the top candidates, which are ranked only by age, prefer one that can give up a page without evicting a
         // recently stored item.
-        let kind = |(is_volatile, has_values, ..): &(bool, bool, u32, u32, ChunkClassId)| {
-            (*is_volatile, *has_values)
-        };
+        let kind = |donor: &Donor| (donor.is_volatile, donor.has_values);
         let alike = best
             .iter()
             .take_while(|other| kind(other) == kind(&best[0]));
-        let alike: Vec<ChunkClassId> = alike.map(|(.., id)| *id).collect();
+        let alike: Vec<ChunkClassId> = alike.map(|donor| donor.chunk_class).collect();
         let preferred = self.first_with_old_page(&alike, now);
         let mut victims = preferred
             .into_iter()
-            .chain(best.into_iter().map(|(.., id)| id));
+            .chain(best.into_iter().map(|donor| donor.chunk_class));
         victims.any(|victim| self.begin_drain_from(victim, purpose))
     }
 
@@ -313,7 +325,8 @@ impl Shard {
             }
             let used = Slabs::used_in(&self.memory, page);
             if used < best_used {
-                (best, best_used) = (page, used);
+                best = page;
+                best_used = used;
             }
             page = Slabs::older_page(&self.memory, page);
         }
@@ -560,7 +573,8 @@ impl Shard {
         let size = self.common.classes.chunk_class(chunk_class).chunk_size;
         self.memory.copy(from, 0, to, 0, size);
         let chunk = self.memory.at(to);
-        let (next, prev) = (item::piece_next(chunk), item::piece_prev(chunk));
+        let next = item::piece_next(chunk);
+        let prev = item::piece_prev(chunk);
         let owner = item::piece_owner(chunk);
         if prev == owner {
             let header = ItemHeader::read(self.memory.at(owner));
@@ -618,12 +632,11 @@ impl Shard {
     }
 
     /// Cleans up after requests: releases a page that is still reserved for a retry, and continues an unfinished drain.
-    /// Returns true if there is more to do.
-    pub(in crate::store) fn tidy(&mut self, now: Now) -> bool {
+    pub(in crate::store) fn tidy(&mut self, now: Now) -> Progress {
         if let Some(page) = self.mover.held_page.take() {
             self.common.pool.give(&mut self.memory, page);
         }
         let step = self.drain_step(now);
-        self.give_emptied(step) == DrainStep::Unfinished
+        Progress::more_if(self.give_emptied(step) == DrainStep::Unfinished)
     }
 }

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use super::arena::{Arena, ShardMemory};
 use super::geometry::Geometry;
 use super::ids::PageId;
+use crate::store::progress::Progress;
 
 /// While the store grows, at most `1 / AHEAD_SHARE` of the memory limit is prefaulted in advance.
 const AHEAD_SHARE: u32 = 8;
@@ -185,8 +186,8 @@ impl Pool {
         self.state.lock().limit = lendable(limit);
     }
 
-    /// Returns the memory of at most `step` excess pages to the system. Returns true if there may be more.
-    pub(in crate::store) fn discard_some(&self, step: u32) -> bool {
+    /// Returns the memory of at most `step` excess pages to the system.
+    pub(in crate::store) fn discard_some(&self, step: u32) -> Progress {
         for _ in 0..step {
             // Do not hold the lock during the system call.
             let page = {
@@ -198,13 +199,13 @@ impl Pool {
                 }
                 match state.condemned.pop() {
                     Some(page) => page,
-                    None => return false,
+                    None => return Progress::Done,
                 }
             };
             self.arena.discard(page);
             self.state.lock().cold.push(page);
         }
-        true
+        Progress::More
     }
 
     /// Like [`Self::set_limit`], but in bytes. Returns false if the limit exceeds the reserved address space or the
@@ -254,7 +255,7 @@ impl Pool {
         let state = self.state.lock();
         PoolState {
             lent: state.lent,
-            warm: u32::try_from(state.warm.len()).unwrap_or(u32::MAX),
+            warm: u32::try_from(state.warm.len()).expect("page ids have 32 bits"),
             limit: state.limit,
         }
     }
@@ -265,9 +266,8 @@ impl Pool {
     }
 
     /// Keeps `count` free pages prefaulted, so that workers take no page faults. While the store grows, keeps as many
-    /// as it consumed in the last few seconds. Prefaults at most `step` pages per call, and returns true if there may
-    /// be more to do.
-    pub(in crate::store) fn warm_up(&self, count: u32, step: u32) -> bool {
+    /// as it consumed in the last few seconds. Prefaults at most `step` pages per call.
+    pub(in crate::store) fn warm_up(&self, count: u32, step: u32) -> Progress {
         for _ in 0..step {
             // Do not hold the lock during the system call.
             let page = {
@@ -275,17 +275,17 @@ impl Pool {
                 let ready = state.warm.len() + state.ahead.len();
                 let wanted = state.recent.min(state.limit / AHEAD_SHARE).max(count);
                 if ready >= wanted as usize || state.resident() >= state.limit {
-                    return false;
+                    return Progress::Done;
                 }
                 match self.take_nonresident(state) {
                     Some(page) => page,
-                    None => return false,
+                    None => return Progress::Done,
                 }
             };
             self.arena.populate(page);
             self.state.lock().ahead.push(page);
         }
-        true
+        Progress::More
     }
 }
 
@@ -298,7 +298,8 @@ fn lendable(limit: u32) -> u32 {
 impl PageLists {
     /// Pages backed by memory.
     fn resident(&self) -> u32 {
-        let ready = u32::try_from(self.warm.len() + self.ahead.len()).unwrap_or(u32::MAX);
+        let ready =
+            u32::try_from(self.warm.len() + self.ahead.len()).expect("page ids have 32 bits");
         self.lent + ready
     }
 }
@@ -317,9 +318,9 @@ mod tests {
         let pool = Pool::new(Arc::new(Arena::reserve(geometry, false).unwrap()), 100);
         for _ in 0..50 {
             pool.set_limit(100);
-            while pool.warm_up(100, 8) {}
+            while pool.warm_up(100, 8).has_more() {}
             pool.set_limit(10);
-            while pool.discard_some(8) {}
+            while pool.discard_some(8).has_more() {}
         }
         assert!(pool.state.lock().fresh <= PageId::new(101));
     }

@@ -228,7 +228,8 @@ impl Slabs {
         handle: ItemHandle,
     ) -> Option<PageId> {
         let arena = memory.arena();
-        let (page, offset) = (arena.page_of(handle), arena.offset_of(handle));
+        let page = arena.page_of(handle);
+        let offset = arena.offset_of(handle);
         let list = &mut self.chunk_classes[memory.chunk_class(page)];
         let header = memory.page_header_mut(page);
         let free = word(header, FREE);
@@ -366,7 +367,8 @@ impl Slabs {
             self.unlist(memory, page);
         }
         let chunk_class = memory.chunk_class(page);
-        let (next, prev) = (link(memory, page, PAGE_NEXT), link(memory, page, PAGE_PREV));
+        let next = link(memory, page, PAGE_NEXT);
+        let prev = link(memory, page, PAGE_PREV);
         let list = &mut self.chunk_classes[chunk_class];
         list.pages -= 1;
         list.used -= u64::from(field(memory, page, USED));

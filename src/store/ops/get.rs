@@ -247,7 +247,8 @@ impl Hit<'_> {
 
     #[inline(always)]
     pub fn class(&self) -> u8 {
-        let (key_size, flags) = (self.header.key_size(), self.client_flags());
+        let key_size = self.header.key_size();
+        let flags = self.client_flags();
         let classes = &self.shard.common.classes;
         classes.class_of_item(key_size, self.value_size(), flags)
     }
@@ -740,7 +741,8 @@ impl Shard {
         parts: &mut [IoSlice<'a>],
     ) -> (usize, usize) {
         let mut state = self.transfers.pins[id];
-        let (mut count, mut size) = (0, 0);
+        let mut count = 0;
+        let mut size = 0;
         while count < parts.len() && size < remaining as usize {
             let (chunk, part) = self.next_part(&mut state, remaining as usize - size);
             size += part.len();

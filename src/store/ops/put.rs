@@ -141,7 +141,7 @@ impl Shard {
         evict: Evict,
         now: Now,
     ) -> Result<PutReply, AllocError> {
-        let mut spec = self.put_spec(key, put, u32::try_from(value.len()).unwrap_or(u32::MAX));
+        let mut spec = self.put_spec(key, put, value_size(value));
         let Some(chunk_class) = self.common.classes.chunk_class_for(&spec) else {
             return Ok(self.put_failed(key, put, spec.value_size, PutStatus::TooLarge));
         };
@@ -160,7 +160,7 @@ impl Shard {
             PutDecision::Store { stale } => stale,
         };
         let token_sent = old.is_some_and(|old| old.header.has(Mark::TOKEN_SENT));
-        if let (true, Some(old)) = (stale, old) {
+        if stale && let Some(old) = old {
             spec.set_expiry(old.header.expiry(self.memory.at(old.handle)));
         }
         let compressed = compressed.filter(|compressed| self.accepts_compressed(&spec, compressed));
@@ -344,10 +344,8 @@ impl Shard {
     ) {
         let serial = self.next_serial();
         let chunk = self.memory.at_mut(old.handle);
-        let (old_size, old_flags) = (
-            old.header.stored_size(chunk),
-            old.header.client_flags(chunk),
-        );
+        let old_size = old.header.stored_size(chunk);
+        let old_flags = old.header.client_flags(chunk);
         let old_size = item::logical_size(key.len(), old_size, old_flags, false);
         let stats = &mut self.stats[chunk_class];
         // The cas is left out of both sizes, because it cancels out.
@@ -805,7 +803,7 @@ impl Shard {
         } else {
             let mut padded = text.to_vec();
             padded.resize(text.len().max(size), b' ');
-            spec.value_size = u32::try_from(padded.len()).unwrap_or(0);
+            spec.value_size = value_size(&padded);
             let handle = match self.common.classes.chunk_class_for(&spec) {
                 Some(chunk_class) if self.fits_in_place(old, &spec, chunk_class, now) => {
                     self.overwrite(old, &spec, chunk_class, key.bytes, &padded, now);

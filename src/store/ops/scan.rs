@@ -11,6 +11,7 @@ use crate::store::item::{ChunkKind, ItemHeader};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::PageId;
 use crate::store::memory::slab::Slabs;
+use crate::store::progress::Progress;
 use crate::store::shard::Shard;
 use crate::store::slot::Exempt;
 use crate::store::{ShardSlot, Store};
@@ -207,10 +208,11 @@ impl Store {
                 return true;
             }
             let mut walk = search.walk;
-            let (looked, over) = self.look(&mut walk, left, now, &mut |item| search.visit(item));
+            let (looked, progress) =
+                self.look(&mut walk, left, now, &mut |item| search.visit(item));
             search.chunks += looked;
             search.walk = walk;
-            if over {
+            if progress.is_done() {
                 search.walk = PageWalk::new(walk.class - 1);
                 // Items in the chunks of smaller classes are smaller, unless they are compressed.
                 let class_min = self.common.classes.class_of(search.size_min.into());
@@ -228,14 +230,14 @@ impl Store {
         false
     }
 
-    /// Visits about `budget` chunks under one lock. Returns the number visited, and whether the walk is finished.
+    /// Visits about `budget` chunks under one lock. Returns the number visited, and whether the slab class has more.
     fn look(
         &self,
         walk: &mut PageWalk,
         budget: usize,
         now: Now,
         visit: &mut dyn FnMut(&ItemInfo<'_>),
-    ) -> (usize, bool) {
+    ) -> (usize, Progress) {
         let shard = self.lock(walk.shard, now);
         let chunk_classes = self.common.classes.chunk_classes_of(walk.class);
         let mut looked = 0;
@@ -273,7 +275,7 @@ impl Store {
                 }
             }
         }
-        (looked, walk.shard == self.slots.len())
+        (looked, Progress::more_if(walk.shard != self.slots.len()))
     }
 
     /// Visits the next live items of a class, for tens of microseconds. Returns true when the walk is finished, after
@@ -328,7 +330,9 @@ impl Store {
         let mut cursor = DumpCursor::default();
         if items > count as u64 {
             // Start at a shard in the first half, so that the remaining shards hold enough items for the sample.
-            cursor.shard = draw % u32::try_from(self.slots.len().div_ceil(2)).unwrap_or(1);
+            cursor.shard = draw
+                % u32::try_from(self.slots.len().div_ceil(2))
+                    .expect("shard numbers fit into 16 bits");
         }
         let mut shown = 0;
         for _ in 0..SAMPLE_LOCKS_MAX {
@@ -567,7 +571,8 @@ mod tests {
         let store = store(64);
         let mut wanted: BTreeMap<u8, u64> = BTreeMap::new();
         for number in 0..5000_usize {
-            let (key, size) = (format!("key:{number}"), number * 7 % 3000);
+            let key = format!("key:{number}");
+            let size = number * 7 % 3000;
             set(&store, &key, size, Expiry::NEVER);
             let class = store.class_of(key.len(), size.try_into().unwrap(), 0);
             *wanted.entry(class).or_default() += (item::HEADER_SIZE + key.len() + size) as u64;

@@ -26,7 +26,7 @@ fn ready_to_compress() -> Store {
 }
 
 fn compress_some(store: &Store) -> bool {
-    store.force_compress_step(now())
+    store.force_compress_step(now()).has_more()
 }
 
 fn compress_all(store: &Store) {

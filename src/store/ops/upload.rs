@@ -62,7 +62,7 @@ impl Store {
         let begun = self.with_memory(number, now, |shard| shard.begin_upload(key, put, size, now));
         let id = begun.map_err(|_| refuse(PutStatus::NoMemory))?;
         Ok(Upload {
-            shard: u32::try_from(number).unwrap_or(u32::MAX),
+            shard: u32::try_from(number).expect("shard numbers fit into 16 bits"),
             id: u32::try_from(id).unwrap_or(u32::MAX),
             hash: key.hash,
         })
@@ -75,11 +75,12 @@ impl Store {
         bytes: &[u8],
         now: Now,
     ) -> Result<(), PutStatus> {
-        let (number, id) = (upload.shard as usize, upload.id as usize);
+        let number = upload.shard as usize;
+        let id = upload.id as usize;
         let mut rest = bytes;
         match self.with_memory(number, now, |shard| shard.fill_upload(id, &mut rest, now)) {
-            Ok(true) => Ok(()),
-            Ok(false) | Err(_) => {
+            Ok(Admission::Granted) => Ok(()),
+            Ok(Admission::Denied) | Err(_) => {
                 self.lock(number, now).fail_upload(id);
                 Err(PutStatus::NoMemory)
             }
@@ -88,7 +89,8 @@ impl Store {
 
     /// Stores the uploaded value under the key and conditions given to [`Self::begin_upload`].
     pub fn finish_upload(&self, upload: Upload, now: Now) -> PutReply {
-        let (number, id) = (upload.shard as usize, upload.id as usize);
+        let number = upload.shard as usize;
+        let id = upload.id as usize;
         let mut shard = self.lock(number, now);
         let is_held = shard.hold_upload(id);
         let is_sampled = is_held && shard.is_sampled(upload.hash);
@@ -142,7 +144,8 @@ impl Store {
         tail: &[u8],
         send: impl FnOnce(&mut [IoSlice<'_>]) -> usize,
     ) {
-        let (number, id) = (pin.shard as usize, pin.id as usize);
+        let number = pin.shard as usize;
+        let id = pin.id as usize;
         let mut parts = [IoSlice::new(&[]); PART_COUNT_MAX + 2];
         let shard = self.slots[number].lock_without_flush(Exempt::Transfer);
         let (count, size) = shard.lend_pinned(id, pin.remaining, &mut parts[1..=PART_COUNT_MAX]);
@@ -180,9 +183,13 @@ impl Store {
         now: Now,
         receive: impl FnOnce(&mut [IoSliceMut<'_>]) -> usize,
     ) -> Option<(usize, usize)> {
-        let (number, id) = (upload.shard as usize, upload.id as usize);
+        let number = upload.shard as usize;
+        let id = upload.id as usize;
         let reserve = |shard: &mut Shard| shard.reserve_upload(id, waiting, PART_COUNT_MAX, now);
-        if !matches!(self.with_memory(number, now, reserve), Ok(true)) {
+        if !matches!(
+            self.with_memory(number, now, reserve),
+            Ok(Admission::Granted)
+        ) {
             return None;
         }
         let mut parts = Vec::with_capacity(PART_COUNT_MAX + 1);
@@ -211,6 +218,14 @@ const SHARE_PERCENT: u64 = 75;
 
 /// Idle time after which an upload may be dropped, in seconds.
 const UPLOAD_IDLE_TIMEOUT_S: u32 = 2;
+
+/// Whether an upload may receive more bytes.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Admission {
+    Granted,
+    /// The upload was dropped as idle, or uploads hold too much memory.
+    Denied,
+}
 
 impl UploadState {
     /// Bytes to reserve when `waiting` bytes are ready in the socket.
@@ -296,49 +311,48 @@ impl Shard {
         ItemHeader::read(chunk).key(chunk).to_vec()
     }
 
-    /// Moves bytes from the front of `rest` into an upload. Returns false if the upload was dropped, or if uploads hold
-    /// too much memory.
-    pub(in crate::store) fn fill_upload(
+    /// Moves bytes from the front of `rest` into an upload.
+    fn fill_upload(
         &mut self,
         id: usize,
         rest: &mut &[u8],
         now: Now,
-    ) -> Result<bool, AllocError> {
+    ) -> Result<Admission, AllocError> {
         let state = self.transfers.uploads.get_mut(id);
         state.progress_at = state.progress_at.max(now.uptime());
         let bytes = &rest[..rest.len().min(state.missing as usize)];
         if state.head.is_none() || !self.count_upload(id, bytes.len(), now) {
-            return Ok(false);
+            return Ok(Admission::Denied);
         }
         let mut state = self.transfers.uploads.get(id);
         let (taken, filled) = self.fill(state.head, &mut state.tail, bytes, now);
         *rest = &rest[taken..];
         state.count_received(taken);
         *self.transfers.uploads.get_mut(id) = state;
-        filled.map(|()| true)
+        filled.map(|()| Admission::Granted)
     }
 
     /// Adds pieces to an upload until it has room for the `waiting` bytes that are ready in the socket, plus a margin.
-    /// Reserves at most `part_count` parts. Returns false if the upload was dropped, or if uploads hold too much
-    /// memory.
-    pub(in crate::store) fn reserve_upload(
+    /// Reserves at most `part_count` parts.
+    fn reserve_upload(
         &mut self,
         id: usize,
         waiting: usize,
         part_count: usize,
         now: Now,
-    ) -> Result<bool, AllocError> {
+    ) -> Result<Admission, AllocError> {
         let state = self.transfers.uploads.get_mut(id);
         state.progress_at = now.uptime();
         let state = *state;
         if state.head.is_none() {
-            return Ok(false);
+            return Ok(Admission::Denied);
         }
         let expected = state.expected(waiting);
         if !self.count_upload(id, expected, now) {
-            return Ok(false);
+            return Ok(Admission::Denied);
         }
-        let (mut last, mut ready) = (state.tail.last, state.tail.left);
+        let mut last = state.tail.last;
+        let mut ready = state.tail.left;
         for _ in 1..part_count {
             if ready >= expected {
                 break;
@@ -350,7 +364,7 @@ impl Shard {
             last = next.last;
             ready += next.left;
         }
-        Ok(true)
+        Ok(Admission::Granted)
     }
 
     /// Provides the upload's reserved memory as buffers for a socket read outside the lock. The upload cannot be
@@ -368,7 +382,8 @@ impl Shard {
         }
         state.progress_at = Uptime::MAX;
         let state = *state;
-        let (mut tail, mut left) = (state.tail, state.missing as usize);
+        let mut tail = state.tail;
+        let mut left = state.missing as usize;
         let mut expected = state.expected(waiting);
         let room = self.next_tail(state.head, tail.last).left;
         let mut next = self.next_piece(state.head, tail.last);
@@ -475,7 +490,7 @@ impl Shard {
             }
             PutDecision::Store { stale } => {
                 let mut spec = self.put_spec(key, &put, value_size);
-                if let (true, Some(old)) = (stale, old) {
+                if stale && let Some(old) = old {
                     spec.set_expiry(self.expiry_at(old.handle, &old.header));
                 }
                 // Free memory for the index while the request can still be retried. This may move the old item.
@@ -487,7 +502,7 @@ impl Shard {
                 header.set_fields(chunk, &spec);
                 item::set_serial(chunk, serial);
                 item::set_access(chunk, now.uptime());
-                if let (true, Some(old)) = (stale, old) {
+                if stale && let Some(old) = old {
                     item::set_mark(chunk, Mark::STALE, true);
                     let token_sent = old.header.has(Mark::TOKEN_SENT);
                     item::set_mark(chunk, Mark::TOKEN_SENT, token_sent);

@@ -24,6 +24,7 @@ use super::Store;
 use super::api::{HashedKey, KeyHash, PutReply, PutStatus};
 use super::item::ItemHeader;
 use super::memory::arena::ItemHandle;
+use super::progress::Progress;
 use super::shard::Shard;
 use crate::time::{Expiry, Now};
 use simulation::{AccessKind, AccessSample, SampledAccess, SizingReport};
@@ -32,8 +33,9 @@ use simulation::{AccessKind, AccessSample, SampledAccess, SizingReport};
 const INDEX_SIZE: u32 = 7;
 
 impl Store {
-    /// Replays the recorded accesses in the simulation. Returns true if a shard's buffer was more than half full.
-    pub(super) fn simulate(&self, now: Now) -> bool {
+    /// Replays the recorded accesses in the simulation. The result is [`Progress::More`] if a shard's buffer was more
+    /// than half full.
+    pub(super) fn simulate(&self, now: Now) -> Progress {
         let mut sizing = self.sizing.lock();
         let memory_limit = self.memory_limit();
         sizing.resize(memory_limit);
@@ -49,12 +51,14 @@ impl Store {
             if self.common.pool.is_nearly_full() {
                 let used = self.slots.iter().map(|slot| slot.lock(now).used_size());
                 sizing.density = used.sum::<u64>() as f64 / memory_limit as f64;
-            } else if let Some(percent) = self.compression_gain().filter(|_| self.compresses()) {
+            } else if self.compresses()
+                && let Some(percent) = self.compression_gain()
+            {
                 sizing.density = percent as f64 / 100.0;
             }
             sizing.tidy(memory_limit, now);
         }
-        is_busy
+        Progress::more_if(is_busy)
     }
 
     /// Passes the measured gets and hits to the simulation, as totals since startup or the last stats reset. Call it
@@ -177,7 +181,8 @@ mod tests {
     fn run(store: &Store) -> f64 {
         let mut now = testing::NOW;
         let mut random = 1_u64;
-        let (mut gets, mut hits) = (0, 0);
+        let mut gets = 0;
+        let mut hits = 0;
         for request in 0..REQUEST_COUNT {
             random = random
                 .wrapping_mul(6_364_136_223_846_793_005)
@@ -197,7 +202,8 @@ mod tests {
                 );
                 store.put(&key, &Put::SET, &value, now);
             }
-            (gets, hits) = (gets + 1, hits + u64::from(is_hit));
+            gets += 1;
+            hits += u64::from(is_hit);
             if request % 400 == 0 {
                 now.uptime_s += 1;
                 store.maintenance(now);
@@ -205,7 +211,8 @@ mod tests {
             }
             if request == REQUEST_COUNT / 2 {
                 store.reset_stats();
-                (gets, hits) = (0, 0);
+                gets = 0;
+                hits = 0;
             }
         }
         hits as f64 / gets as f64
@@ -246,7 +253,8 @@ mod tests {
     fn estimates_include_compression() {
         let store = |mebibytes| {
             let mut config = testing::config(mebibytes);
-            (config.workers, config.compress) = (1, true);
+            config.workers = 1;
+            config.compress = true;
             Store::new(&config).unwrap()
         };
         let today = store(3);

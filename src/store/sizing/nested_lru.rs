@@ -162,7 +162,8 @@ impl NestedLru {
         }
         item.is_missed = size == 0;
         if size != 0 {
-            (item.size, item.zone) = (size, 0);
+            item.size = size;
+            item.zone = 0;
         }
         self.push(hash, item);
         hits
@@ -203,7 +204,8 @@ impl NestedLru {
             return;
         };
         self.accesses = self.accesses.wrapping_add(1);
-        (item.zone, item.accessed) = (zone, self.accesses);
+        item.zone = zone;
+        item.accessed = self.accesses;
         let zone = &mut self.zones[item.zone];
         zone.used += u64::from(item.size);
         zone.order.push_front((hash, item.accessed));

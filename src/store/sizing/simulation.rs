@@ -242,7 +242,8 @@ impl Sizing {
         if gets < self.gets || hits < self.hits {
             // The counters were reset.
             self.window = Window::default();
-            (self.gets, self.hits) = (0, 0);
+            self.gets = 0;
+            self.hits = 0;
         }
         let window = &mut self.window;
         let rest = 0.5_f64.powf(seconds / HALF_LIFE_S);
@@ -253,7 +254,8 @@ impl Sizing {
         window.seconds += seconds;
         window.gets += (gets - self.gets) as f64;
         window.hits += (hits - self.hits) as f64;
-        (self.gets, self.hits) = (gets, hits);
+        self.gets = gets;
+        self.hits = hits;
     }
 
     pub(super) fn report(&self, memory_limit: u64) -> Option<SizingReport> {
@@ -266,7 +268,8 @@ impl Sizing {
         if gets < GET_COUNT_MIN {
             return None;
         }
-        let (missed, simulated) = (gets - hits, misses[CURRENT_SIZE]);
+        let missed = gets - hits;
+        let simulated = misses[CURRENT_SIZE];
         let scale = (missed + SCALE_BASE * gets) / (simulated + SCALE_BASE * gets);
         let mut hit_ratio: BySize<f64> = std::array::from_fn(|number| {
             let estimate = missed + scale * (misses[number] - simulated);

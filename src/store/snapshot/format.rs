@@ -196,8 +196,10 @@ impl SnapshotHeader {
     pub(super) fn read(input: &[u8]) -> Option<(Self, &[u8], &[u8])> {
         let (head, rest) = postcard::take_from_bytes::<Self>(input).ok()?;
         let key_size = usize::from(head.key_size);
-        let is_key = (1..=KEY_SIZE_MAX).contains(&key_size);
-        let (key, rest) = rest.split_at_checked(key_size).filter(|_| is_key)?;
+        if !(1..=KEY_SIZE_MAX).contains(&key_size) {
+            return None;
+        }
+        let (key, rest) = rest.split_at_checked(key_size)?;
         Some((head, key, rest))
     }
 }
@@ -284,7 +286,7 @@ impl Blocks {
         if contents.is_empty() {
             return;
         }
-        let size = u32::try_from(contents.len()).unwrap_or(u32::MAX);
+        let size = u32::try_from(contents.len()).expect("a block has a bounded size");
         let head = block_head(size, kind, shard);
         let checksum = checksum(head, contents);
         self.ready.extend_from_slice(&head);
@@ -306,7 +308,7 @@ impl Blocks {
         }
         let size = contents.len() + BLOCK_HEAD_SIZE;
         self.seal(kind, 0, &mut contents);
-        let size = u32::try_from(size).unwrap_or(u32::MAX);
+        let size = u32::try_from(size).expect("a block has a bounded size");
         self.ready.extend_from_slice(&size.to_le_bytes());
     }
 }
@@ -342,7 +344,8 @@ fn read_block(input: &mut impl Read) -> Result<(Block, u32), SnapshotError> {
     input.read_exact(&mut stated)?;
     let (size, tag) = head.split_at(4);
     let word = |bytes: &[u8]| bytes.iter().rev().fold(0, |n, b| n << 8 | u32::from(*b));
-    let (size, tag) = (word(size) as usize, word(tag));
+    let size = word(size) as usize;
+    let tag = word(tag);
     let kind = RecordKind::ALL.get((tag >> 24) as usize);
     let Some(&kind) = kind.filter(|kind| size <= kind.size_max()) else {
         return Err(SnapshotError::Block);

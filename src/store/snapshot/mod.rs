@@ -164,7 +164,8 @@ impl Store {
         };
         let cursor = &mut walk.cursor;
         let gathered = &mut walk.gathered;
-        let (items, size) = (gathered.items, gathered.contents.len());
+        let items = gathered.items;
+        let size = gathered.contents.len();
         let mut shard = slot.lock(now);
         if cursor.bucket == 0 {
             // Freeze the number of hash bits when entering a shard, so that the cursor stays valid if the index grows.
@@ -310,7 +311,7 @@ impl Shard {
         };
         SnapshotHeader {
             marks,
-            key_size: u8::try_from(header.key_size()).unwrap_or(0),
+            key_size: u8::try_from(header.key_size()).expect("the key size is an 8-bit field"),
             value_size: header.plain_size(chunk),
             client_flags: header.client_flags(chunk),
             expiry_unix_s,

@@ -108,7 +108,8 @@ impl Overflow {
     /// Estimates the cutoff at which the items kept from the whole snapshot will just fill the memory.
     fn sample_cutoff(&self, store: &Store) -> Option<Recency> {
         let mut sample = Vec::new();
-        let (mut used, mut free) = (0, 0);
+        let mut used = 0;
+        let mut free = 0;
         for slot in &store.slots {
             let shard = slot.lock_without_flush(Exempt::Bookkeeping);
             for chunk_class in shard.chunk_class_ids() {

@@ -308,13 +308,12 @@ impl<'s> Restorer<'s> {
         let is_flushed = flushed != 0 && head.serial <= flushed
             || self.shift.flushed_prefixes.has_flushed(key, head.serial);
         let grace_s = self.grace.grace_s(key);
-        let Some(expiry) = self
-            .shift
-            .expiry(head, grace_s, now)
-            .filter(|_| !is_flushed)
-        else {
-            self.restored.dead += 1;
-            return Some(None);
+        let expiry = match self.shift.expiry(head, grace_s, now) {
+            Some(expiry) if !is_flushed => expiry,
+            _ => {
+                self.restored.dead += 1;
+                return Some(None);
+            }
         };
         let put = Put {
             mode: PutMode::Add,

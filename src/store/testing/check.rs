@@ -89,7 +89,9 @@ impl Shard {
 
     fn check_pages(&self) {
         for chunk_class in self.chunk_class_ids() {
-            let (mut pages, mut used, mut free) = (0, 0, 0);
+            let mut pages = 0;
+            let mut used = 0;
+            let mut free = 0;
             let mut page = self.slabs.newest_page(chunk_class);
             while !page.is_none() {
                 let mut here = 0;

@@ -74,7 +74,8 @@ fn flushed_items_do_not_count_before_they_are_freed() {
     };
     assert!(used_chunks(&store) > 1, "a flush should free a part only");
     store.check();
-    let (items, bytes) = (store.totals().curr_items, store.totals().bytes);
+    let items = store.totals().curr_items;
+    let bytes = store.totals().bytes;
     run_maintenance(&store, later(1));
     assert_eq!(used_chunks(&store), 1);
     assert_eq!((items, bytes), (1, store.totals().bytes));

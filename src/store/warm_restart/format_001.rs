@@ -54,7 +54,8 @@ impl Release {
             )
         });
         let chunk_classes = chunk_classes.collect::<Vec<_>>().join(", ");
-        let (wire_sizes, cas) = (classes.wire_sizes(), classes.has_cas());
+        let wire_sizes = classes.wire_sizes();
+        let cas = classes.has_cas();
         crc32fast::hash(format!("({wire_sizes:?}, [{chunk_classes}], {cas})").as_bytes())
     }
 }

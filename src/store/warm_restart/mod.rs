@@ -206,7 +206,8 @@ pub(super) fn classes(
     if !(chunk_sizes.growth > 1.0 && chunk_sizes.growth < 16.0) {
         return Err(Corruption::Description);
     }
-    let (page_size, grain) = (1 << page_shift, 1 << grain_shift);
+    let page_size = 1 << page_shift;
+    let grain = 1 << grain_shift;
     Ok(Classes::new(config, page_size, grain, chunk_sizes))
 }
 
@@ -345,7 +346,8 @@ impl Shard {
         if !self.index.grow_empty(&mut self.memory, saved.buckets, take) {
             return Err(Corruption::NoMemory);
         }
-        (self.serial, self.restored_serial) = (saved.serial, saved.serial);
+        self.serial = saved.serial;
+        self.restored_serial = saved.serial;
         self.flushes = FlushMarks::restored(saved.flushed, Uptime::at(saved.flush_at_s));
         let mut linked = self.queues.with_each(0_u64);
         let mut pieces = 0_u64;
@@ -475,7 +477,8 @@ impl Shard {
         let rest = rest.filter(|rest| *rest > 0).ok_or(Corruption::Item)?;
         let room = shape.chunk_size - PIECE_HEADER_SIZE;
         let count = rest.div_ceil(room);
-        let (mut before, mut piece) = (handle, header.first_piece(chunk));
+        let mut before = handle;
+        let mut piece = header.first_piece(chunk);
         for _ in 0..count {
             if !self.slabs.is_chunk(&self.memory, piece, chunk_class) {
                 return Err(Corruption::Chain);
@@ -504,7 +507,8 @@ impl Shard {
         if self.queues[saved.chunk_class].count(queue) != 0 {
             return Err(Corruption::Description);
         }
-        let (mut before, mut handle) = (ItemHandle::NONE, ItemHandle(saved.head));
+        let mut before = ItemHandle::NONE;
+        let mut handle = ItemHandle(saved.head);
         for _ in 0..saved.count {
             if !self.slabs.is_chunk(&self.memory, handle, saved.chunk_class) {
                 return Err(Corruption::Chain);
