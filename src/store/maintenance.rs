@@ -11,7 +11,7 @@ use super::evict::lru::Queues;
 use super::item::{self, ChunkKind, Flag, ItemHeader, Queue};
 use super::memory::arena::ItemHandle;
 use super::memory::ids::{ChunkClassId, PageId};
-use super::memory::page_mover::{DrainPurpose, DrainStep, PageTarget};
+use super::memory::page_mover::{EvacuationPurpose, EvacuationStep, PageTarget};
 use super::memory::slab::{ChunksOf, NO_EXPIRY, Slabs};
 use super::progress::Progress;
 use super::shard::Shard;
@@ -201,15 +201,15 @@ impl Store {
         let mut has_begun = false;
         for _ in 0..MOVE_STEPS {
             let mut shard = slot.lock(now);
-            // A shard drains one page at a time, so a drain that is already running must finish first.
-            if !has_begun && !shard.is_draining() {
-                has_begun = shard.begin_move(from, to, now);
+            // A shard empties one page at a time, so a page move that is already running must finish first.
+            if !has_begun && !shard.is_evacuating() {
+                has_begun = shard.try_begin_move(from, to, now);
                 if !has_begun {
                     break;
                 }
             }
             shard.tidy(now);
-            if has_begun && !shard.is_draining() {
+            if has_begun && !shard.is_evacuating() {
                 break;
             }
         }
@@ -270,11 +270,11 @@ impl Store {
             };
             let step = self.lock(number, now).spare_page(now);
             balancing = match step {
-                DrainStep::Unfinished => Some((number, moved)),
-                DrainStep::Emptied(_) | DrainStep::Moved if moved + 1 < moved_max => {
+                EvacuationStep::Unfinished => Some((number, moved)),
+                EvacuationStep::Emptied(_) | EvacuationStep::Moved if moved + 1 < moved_max => {
                     Some((number, moved + 1))
                 }
-                DrainStep::Emptied(_) | DrainStep::Moved | DrainStep::Idle => {
+                EvacuationStep::Emptied(_) | EvacuationStep::Moved | EvacuationStep::Idle => {
                     let next = self.slots.get(number + 1);
                     next.map(|slot| {
                         slot.lock(now).begin_second();
@@ -300,12 +300,12 @@ impl Store {
         for _ in 0..PAGE_STEPS {
             let Some(richest) = slot else { break };
             let step = richest.lock(now).yield_page(now);
-            has_moved |= step != DrainStep::Idle;
+            has_moved |= step != EvacuationStep::Idle;
             match step {
-                DrainStep::Unfinished => {}
-                DrainStep::Idle | DrainStep::Moved => slot = by_pages.next(),
-                DrainStep::Emptied(_) if self.common.pool.excess() == 0 => break,
-                DrainStep::Emptied(_) => slot = by_pages.next(),
+                EvacuationStep::Unfinished => {}
+                EvacuationStep::Idle | EvacuationStep::Moved => slot = by_pages.next(),
+                EvacuationStep::Emptied(_) if self.common.pool.excess() == 0 => break,
+                EvacuationStep::Emptied(_) => slot = by_pages.next(),
             }
         }
         Progress::more_if(has_moved)
@@ -659,21 +659,22 @@ impl Shard {
         self.update_size_weights();
     }
 
-    /// Returns a page to the pool if a chunk class has more free chunks than it needs. Each call runs one drain step.
-    pub(super) fn spare_page(&mut self, now: Now) -> DrainStep {
+    /// Returns a page to the pool if a chunk class has more free chunks than it needs. Each call runs one step of
+    /// emptying that page.
+    pub(super) fn spare_page(&mut self, now: Now) -> EvacuationStep {
         if !self.balance.is_automatic() {
-            return DrainStep::Idle;
+            return EvacuationStep::Idle;
         }
-        if !self.is_draining() {
+        if !self.is_evacuating() {
             let has_begun = self.chunk_class_ids().any(|chunk_class| {
                 self.has_surplus_page(chunk_class)
-                    && self.begin_lossless(chunk_class, PageTarget::Pool)
+                    && self.try_evacuate_emptiest(chunk_class, PageTarget::Pool)
             });
             if !has_begun {
-                return DrainStep::Idle;
+                return EvacuationStep::Idle;
             }
         }
-        let step = self.drain_step(now);
+        let step = self.evacuation_step(now);
         self.give_emptied(step)
     }
 
@@ -700,8 +701,8 @@ impl Shard {
 
     /// Starts moving a page between slab classes, or to the pool if `to` is zero. Returns false if no page is
     /// available.
-    pub(super) fn begin_move(&mut self, from: Option<u8>, to: u8, now: Now) -> bool {
-        let purpose = DrainPurpose {
+    pub(super) fn try_begin_move(&mut self, from: Option<u8>, to: u8, now: Now) -> bool {
+        let purpose = EvacuationPurpose {
             to: match to {
                 0 => PageTarget::Pool,
                 class => PageTarget::SlabClass(class),
@@ -711,11 +712,11 @@ impl Shard {
         match from {
             Some(class) => {
                 let (pages, chunk_class) = self.largest_chunk_class(class);
-                pages > 0 && self.begin_drain_from(chunk_class, purpose)
+                pages > 0 && self.try_evacuate_from(chunk_class, purpose)
             }
             None => {
                 let spared = self.common.classes.chunk_classes_of(to).next();
-                self.begin_reassign(spared, purpose, now)
+                self.try_evacuate_oldest(spared, purpose, now)
             }
         }
     }

@@ -89,7 +89,7 @@ use memory::arena::Arena;
 use memory::classes::{ChunkSizes, Classes};
 use memory::geometry::{Geometry, shard_count};
 use memory::ids::PageId;
-use memory::page_mover::DrainStep;
+use memory::page_mover::EvacuationStep;
 use memory::page_pool::Pool;
 use shard::{AllocError, Common, Shard};
 use sizing::simulation::Sizing;
@@ -104,10 +104,10 @@ const HUGE_PAGE_SHARE: u64 = 32;
 /// because an upload stores up to a worker's whole read buffer at once, and the index may need a page too.
 const OUT_OF_MEMORY_ATTEMPTS_MAX: usize = 32;
 
-/// Maximum drain steps to free one page. The limit applies to each shard that is searched.
+/// Maximum number of steps, each under one lock, to empty one page. The limit applies to each shard that is searched.
 const SEEK_STEPS_MAX: usize = 10_000;
 
-/// Failed page drains after which the search for a page gives up.
+/// The search for a free page gives up after this many failed attempts to empty a page.
 const SEEK_FAILURES_MAX: usize = 8;
 
 /// Free memory to keep prefaulted, in units of 64 KiB. [`Geometry::scaled`] converts it to a number of pages.
@@ -201,15 +201,15 @@ fn value_size(value: &[u8]) -> u32 {
 }
 
 /// Repeats `step` until it frees a page. Returns false if no page can be freed.
-fn seek(mut step: impl FnMut() -> DrainStep) -> bool {
+fn seek(mut step: impl FnMut() -> EvacuationStep) -> bool {
     let mut failures = 0;
     for _ in 0..SEEK_STEPS_MAX {
         match step() {
-            DrainStep::Emptied(_) => return true,
-            DrainStep::Unfinished | DrainStep::Moved => {}
-            // The drain failed, perhaps because an item in the page is being sent. Try another page.
-            DrainStep::Idle if failures < SEEK_FAILURES_MAX => failures += 1,
-            DrainStep::Idle => break,
+            EvacuationStep::Emptied(_) => return true,
+            EvacuationStep::Unfinished | EvacuationStep::Moved => {}
+            // The page could not be emptied, perhaps because one of its items is being sent. Try another page.
+            EvacuationStep::Idle if failures < SEEK_FAILURES_MAX => failures += 1,
+            EvacuationStep::Idle => break,
         }
     }
     false

@@ -30,7 +30,7 @@ use super::compress::Adoption;
 use super::compress::lz4::Effort;
 use super::compress::state::{COMPRESSOR, NumberedDictionary, SIZES};
 use super::item::{Flag, ItemHeader, ValueForm};
-use super::memory::page_mover::{DrainStep, PageTarget};
+use super::memory::page_mover::{EvacuationStep, PageTarget};
 use super::memory::slab::Slabs;
 use super::ops::rewrite::Rewritten;
 use super::progress::Progress;
@@ -49,7 +49,7 @@ const VISIT_SIZE: u64 = 32;
 
 /// After each step of the compression pass, up to this many steps compact the items and release empty memory pages.
 /// That is enough to keep up with the space that compression frees.
-const DRAIN_STEPS: usize = 16;
+const EVACUATION_STEPS: usize = 16;
 
 /// The dictionary is retrained during the load, because the kind of values may change. The number of bytes loaded
 /// between two trainings starts at 1/16 of the memory limit and doubles each time. It is capped at 1/8 of the limit or
@@ -198,7 +198,7 @@ impl Store {
         };
         drop(state);
         self.compress_visited(shard, &items, dictionary, now);
-        self.release_spare_pages(shard, DRAIN_STEPS, now);
+        self.release_spare_pages(shard, EVACUATION_STEPS, now);
         RoomStep::More
     }
 
@@ -291,7 +291,7 @@ impl Store {
     /// Compacts a shard's items and returns the emptied pages to the pool, in at most `steps` steps. Evicts nothing.
     pub(super) fn release_spare_pages(&self, shard: usize, steps: usize, now: Now) {
         for _ in 0..steps {
-            if self.lock(shard, now).release_spare_page(now) == DrainStep::Idle {
+            if self.lock(shard, now).release_spare_page(now) == EvacuationStep::Idle {
                 break;
             }
         }
@@ -374,17 +374,17 @@ impl Shard {
 
     /// Runs one step of emptying a page and returning it to the pool. Unlike [`Self::spare_page`], this takes a page
     /// from any chunk class whose free chunks add up to a whole page.
-    fn release_spare_page(&mut self, now: Now) -> DrainStep {
-        let has_begun = self.is_draining()
+    fn release_spare_page(&mut self, now: Now) -> EvacuationStep {
+        let has_begun = self.is_evacuating()
             || self.chunk_class_ids().any(|chunk_class| {
                 let capacity = self.slabs.chunk_class(chunk_class).capacity;
                 self.slabs.free_chunks(chunk_class) >= u64::from(capacity)
-                    && self.begin_lossless(chunk_class, PageTarget::Pool)
+                    && self.try_evacuate_emptiest(chunk_class, PageTarget::Pool)
             });
         if !has_begun {
-            return DrainStep::Idle;
+            return EvacuationStep::Idle;
         }
-        let step = self.drain_step(now);
+        let step = self.evacuation_step(now);
         self.give_emptied(step)
     }
 }

@@ -18,7 +18,7 @@ use super::item::{self, Flag, ItemHeader, Mark, Queue};
 use super::memory::arena::ItemHandle;
 use super::memory::classes::Classes;
 use super::memory::ids::{ByChunkClass, ChunkClassId, PageId};
-use super::memory::page_mover::{DrainPurpose, DrainStep};
+use super::memory::page_mover::{EvacuationPurpose, EvacuationStep};
 use super::memory::slab::Slabs;
 use super::shard::Evict;
 use super::shard::{AllocError, Shard};
@@ -33,9 +33,9 @@ const TAIL_ITEMS_MAX: usize = 50;
 /// Maximum number of attempts to get a chunk before a request is rejected.
 const ATTEMPTS_MAX: usize = 64;
 
-/// After this many attempts that freed chunks only in the page being drained, the allocation releases the lock so that
+/// After this many attempts that freed chunks only in the page being emptied, the allocation releases the lock so that
 /// other requests can run.
-const DRAIN_ATTEMPTS_MAX: usize = 4;
+const EVACUATION_ATTEMPTS_MAX: usize = 4;
 
 /// The ages of two classes are compared as idle times only from this many seconds on, because timestamps have a
 /// resolution of one second. The age of younger items is measured as the number of writes to the shard since they were
@@ -177,7 +177,7 @@ impl Shard {
             return Ok(handle);
         }
         if self.mover.has_held_page() && self.evicts() {
-            // If the index needs a page, let it have one first. Otherwise it might later drain a page of this chunk
+            // If the index needs a page, let it have one first. Otherwise it might later empty a page of this chunk
             // class, and the displaced items would fill the page that was freed for this request.
             self.reserve_index(now)?;
         }
@@ -196,8 +196,8 @@ impl Shard {
             if let Some(handle) = self.slabs.allocate(&mut self.memory, chunk_class) {
                 return Ok(handle);
             }
-            // The freed chunks may all be in the page that is being drained.
-            if attempt >= DRAIN_ATTEMPTS_MAX && self.is_draining() {
+            // The freed chunks may all be in the page that is being emptied.
+            if attempt >= EVACUATION_ATTEMPTS_MAX && self.is_evacuating() {
                 return Err(AllocError::PagePending);
             }
         }
@@ -218,25 +218,25 @@ impl Shard {
         page
     }
 
-    /// Frees a chunk of a chunk class, or adds a page to it. If a page is being drained, each call advances the drain
-    /// by one step. Until the page is free, the chunk class evicts its own items.
+    /// Frees a chunk of a chunk class, or adds a page to it. If a page is being emptied, each call runs one step of
+    /// that work. Until the page is free, the chunk class evicts its own items.
     fn reclaim(&mut self, chunk_class: ChunkClassId, attempt: usize, now: Now) -> Reclaimed {
         // Use spare pages of other chunk classes before evicting.
-        if !self.is_draining()
-            && !self.begin_spare(Some(chunk_class))
+        if !self.is_evacuating()
+            && !self.try_evacuate_spare(Some(chunk_class))
             && self.evicts()
             && let Some(victim) = self.staler_chunk_class(chunk_class, now)
         {
-            self.begin_drain_from(victim, DrainPurpose::NEED);
+            self.try_evacuate_from(victim, EvacuationPurpose::NEED);
         }
-        if let DrainStep::Emptied(page) = self.drain_step(now) {
+        if let EvacuationStep::Emptied(page) = self.evacuation_step(now) {
             self.slabs.add_page(&mut self.memory, chunk_class, page);
             return Reclaimed::Made;
         }
         if !self.evicts() {
             return match self.reclaim_expired(chunk_class, now) {
                 true => Reclaimed::Made,
-                false if self.is_draining() => Reclaimed::Later,
+                false if self.is_evacuating() => Reclaimed::Later,
                 false => Reclaimed::None,
             };
         }
@@ -249,7 +249,9 @@ impl Shard {
         if self.evict_one(chunk_class, now) {
             return Reclaimed::Made;
         }
-        if self.is_draining() || self.begin_reassign(Some(chunk_class), DrainPurpose::NEED, now) {
+        if self.is_evacuating()
+            || self.try_evacuate_oldest(Some(chunk_class), EvacuationPurpose::NEED, now)
+        {
             return Reclaimed::Later;
         }
         // No other chunk class can give up a page. Under `volatile-ttl`, the last resort is an item without a TTL.
@@ -606,10 +608,10 @@ impl Shard {
     }
 
     /// Under `volatile-ttl`, whether this chunk class can wait for a page from another class instead of evicting an
-    /// item without a TTL. False if this class is itself being drained, because its items have nowhere else to go.
+    /// item without a TTL. False if this class is itself being emptied, because its items have nowhere else to go.
     fn can_wait_for_volatile(&self, chunk_class: ChunkClassId) -> bool {
-        match self.mover.drained_chunk_class() {
-            Some(drained) => drained != chunk_class,
+        match self.mover.evacuated_chunk_class() {
+            Some(evacuated) => evacuated != chunk_class,
             None => {
                 self.balance.is_automatic()
                     && self
@@ -791,7 +793,7 @@ impl Shard {
         self.interfere(now);
         if self.index.wants_page() {
             let Some(page) = self.index_page(now) else {
-                return Err(if self.is_draining() {
+                return Err(if self.is_evacuating() {
                     AllocError::PagePending
                 } else {
                     AllocError::OutOfMemory
@@ -811,7 +813,7 @@ impl Shard {
         });
     }
 
-    /// Gets a page for the index from the pool, or by draining a page of items. Returns `None` if no page is free yet.
+    /// Gets a page for the index from the pool, or by emptying a page of items. Returns `None` if no page is free yet.
     fn index_page(&mut self, now: Now) -> Option<PageId> {
         if let Some(page) = self.ready_page() {
             return Some(page);
@@ -819,12 +821,12 @@ impl Shard {
         if !self.evicts() {
             return None;
         }
-        if !self.is_draining() {
-            self.begin_reassign(None, DrainPurpose::NEED, now);
+        if !self.is_evacuating() {
+            self.try_evacuate_oldest(None, EvacuationPurpose::NEED, now);
         }
-        match self.drain_step(now) {
-            DrainStep::Emptied(page) => Some(page),
-            DrainStep::Unfinished | DrainStep::Moved | DrainStep::Idle => None,
+        match self.evacuation_step(now) {
+            EvacuationStep::Emptied(page) => Some(page),
+            EvacuationStep::Unfinished | EvacuationStep::Moved | EvacuationStep::Idle => None,
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::store::item;
 use crate::store::item::{ChunkKind, Flag, ItemHeader, ItemSpec, Mark, Queue, ValueForm};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::{ChunkClassId, PageId};
-use crate::store::memory::page_mover::{DrainPurpose, DrainStep, PageTarget};
+use crate::store::memory::page_mover::{EvacuationPurpose, EvacuationStep, PageTarget};
 use crate::store::memory::slab::Slabs;
 use crate::store::ops::rewrite::Rewritten;
 use crate::store::shard::Evict;
@@ -104,12 +104,12 @@ impl Store {
     }
 
     /// While there are too few free memory pages, calls `step` until it has released one page. Returns true if it has.
-    fn fill_pool(&self, mut step: impl FnMut() -> DrainStep) -> bool {
+    fn fill_pool(&self, mut step: impl FnMut() -> EvacuationStep) -> bool {
         while self.common.pool.is_short() {
             match step() {
-                DrainStep::Idle => break,
-                DrainStep::Unfinished => {}
-                DrainStep::Emptied(_) | DrainStep::Moved => return true,
+                EvacuationStep::Idle => break,
+                EvacuationStep::Unfinished => {}
+                EvacuationStep::Emptied(_) | EvacuationStep::Moved => return true,
             }
         }
         false
@@ -422,7 +422,10 @@ impl Shard {
     /// The items that have a value in this memory page. Returns `None` if any of them cannot move to flash.
     fn values_of(&self, page: PageId, now: Now) -> Option<Vec<ItemHandle>> {
         let mut items = Vec::new();
-        for head in self.used_chunks(page).map(|chunk| self.owner_of(chunk)) {
+        for head in self
+            .used_chunks(page)
+            .map(|chunk| self.head_of_chunk(chunk))
+        {
             let chunk = self.memory.at(head);
             let header = ItemHeader::read(chunk);
             let is_linked = item::kind_of(chunk) == ChunkKind::Linked;
@@ -507,10 +510,10 @@ impl Shard {
     }
 
     /// Frees a memory page by evicting the oldest items whose value is on flash. Each call runs one step of that work.
-    pub(in crate::store) fn evict_references(&mut self, now: Now) -> DrainStep {
-        if !self.is_draining() {
+    pub(in crate::store) fn evict_references(&mut self, now: Now) -> EvacuationStep {
+        if !self.is_evacuating() {
             if !self.is_full_of_references() || !self.evicts() {
-                return DrainStep::Idle;
+                return EvacuationStep::Idle;
             }
             let is_on_flash = |handle: ItemHandle| {
                 !handle.is_none() && ItemHeader::read(self.memory.at(handle)).has(Mark::ON_FLASH)
@@ -522,15 +525,15 @@ impl Shard {
                         && is_on_flash(self.queues[chunk_class].tail(Queue::Cold))
                 })
                 .max_by_key(|chunk_class| self.tail_idle_s(*chunk_class, now));
-            let purpose = DrainPurpose {
+            let purpose = EvacuationPurpose {
                 to: PageTarget::Pool,
                 evict: Evict::Yes,
             };
-            if !oldest.is_some_and(|chunk_class| self.begin_drain_from(chunk_class, purpose)) {
-                return DrainStep::Idle;
+            if !oldest.is_some_and(|chunk_class| self.try_evacuate_from(chunk_class, purpose)) {
+                return EvacuationStep::Idle;
             }
         }
-        self.drain_step(now)
+        self.evacuation_step(now)
     }
 
     /// Reserves a chunk of `chunk_class` for a reference to flash. Evicting another reference for it would gain
@@ -546,8 +549,8 @@ impl Shard {
         }
         // Never take the last page of the value's chunk class, because new values need it.
         let has_page = self.slabs.chunk_class(values).pages >= 2;
-        let is_coming =
-            self.is_draining() || has_page && self.begin_drain_from(values, DrainPurpose::NEED);
+        let is_coming = self.is_evacuating()
+            || has_page && self.try_evacuate_from(values, EvacuationPurpose::NEED);
         if is_coming {
             Err(AllocError::PagePending)
         } else {
@@ -614,7 +617,7 @@ impl Shard {
 
     /// If a memory page contains only references, converts it to a chunk class of their size.
     fn use_for_references(&mut self, page: PageId, now: Now) {
-        if self.is_draining()
+        if self.is_evacuating()
             || !self
                 .used_chunks(page)
                 .all(|chunk| self.is_movable_reference(chunk))

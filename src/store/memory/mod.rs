@@ -10,7 +10,7 @@
 //! * `page_pool.rs`: the free pages and the memory limit.
 //! * `classes.rs`: slab classes and chunk sizes.
 //! * `slab.rs`: allocation of chunks within pages.
-//! * `page_mover.rs`: draining a page, so that it can be used elsewhere.
+//! * `page_mover.rs`: emptying (evacuating) a page, so that it can be used elsewhere.
 //! * `overdraft.rs`: a few pages above the limit, for larder's own items.
 
 pub(super) mod arena;

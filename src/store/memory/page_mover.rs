@@ -1,4 +1,5 @@
-//! Page mover: drains a page step by step, for another chunk class, another shard or the system.
+//! Page mover: evacuates a page, which means emptying it step by step, so that another chunk class, another shard or
+//! the system can have it.
 //!
 //! Items in the page move to other pages of their chunk class. To make room for them, less useful
 //! items are evicted.
@@ -11,8 +12,9 @@
 //!     +-------------------+  an item in it is being sent or uploaded
 //! ```
 //!
-//! **Invariant:** a shard drains one page at a time. A closed page still belongs to its chunk class: its items are
-//! found, changed and freed as usual, no items are added to it, and every chunk that the drain has visited is free.
+//! **Invariant:** a shard evacuates one page at a time. A closed page still belongs to its chunk class: its items are
+//! found, changed and freed as usual, no items are added to it, and every chunk that the page mover has visited is
+//! free.
 
 use super::arena::ItemHandle;
 use super::ids::{ChunkClassId, PageId};
@@ -42,43 +44,43 @@ const MOVED_PIECES_MAX: usize = 256;
 /// page frees no usable chunk.
 const RESCUE_EVICTIONS_MAX: usize = 8;
 
-/// Before a page is drained, it is checked for values that are being sent or uploaded. If the page has at most this
+/// Before a page is emptied, it is checked for values that are being sent or uploaded. If the page has at most this
 /// many chunks, each chunk is checked. A page with more chunks cannot hold pieces of large values, because its chunks
 /// are too small. It is then enough to check whether one of the values in transfer starts in the page.
 const SEARCHED_CHUNKS_MAX: u32 = 256;
 
-/// A request that needs a page waits for the drain if the page has at most this many items, which takes about a
-/// millisecond. If the page has more, the request evicts an item of its own chunk class instead.
+/// A request that needs a page waits for the page to be emptied if the page has at most this many items, which takes
+/// about a millisecond. If the page has more, the request evicts an item of its own chunk class instead.
 const AWAITED_CHUNKS_MAX: u32 = 4096;
 
 /// Maximum pages tried per chunk class. This exceeds the number of pages that can be busy with writes to flash.
 const PAGES_TRIED_MAX: usize = 40;
 
-/// Maximum chunk classes tried when looking for a page to drain.
+/// Maximum chunk classes tried when looking for a page to empty.
 const CHUNK_CLASSES_TRIED_MAX: usize = 8;
 
 /// Pages compared to find the one with the fewest items.
 const PAGES_COMPARED_MAX: usize = 256;
 
-/// The result of an attempt to move the content of a chunk out of the page that is being drained.
+/// The result of an attempt to move the content of a chunk out of the page that is being emptied.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Rescue {
     /// The chunk is free: its item has moved, or was itself the next to be evicted.
     Done,
-    /// Every item evicted so far was in the page being drained, so no usable chunk was freed. Another attempt will find
+    /// Every item evicted so far was in the page being emptied, so no usable chunk was freed. Another attempt will find
     /// a free chunk, or evict the item itself.
     Unfinished,
     /// No other chunk is available for the item.
     Impossible,
 }
 
-/// A page that is being drained.
+/// A page that is being emptied.
 #[derive(Clone, Copy, Debug)]
-struct PageDrain {
+struct Evacuation {
     chunk_class: ChunkClassId,
     /// The chunks that were not visited yet.
     chunks: ChunksOf,
-    purpose: DrainPurpose,
+    purpose: EvacuationPurpose,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -90,13 +92,13 @@ pub(in crate::store) enum PageTarget {
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::store) struct DrainPurpose {
+pub(in crate::store) struct EvacuationPurpose {
     pub(in crate::store) to: PageTarget,
-    /// With [`Evict::No`], the drain is cancelled if there is no free chunk to move an item to.
+    /// With [`Evict::No`], emptying the page is cancelled if there is no free chunk to move an item to.
     pub(in crate::store) evict: Evict,
 }
 
-impl DrainPurpose {
+impl EvacuationPurpose {
     /// A request needs memory.
     pub(in crate::store) const NEED: Self = Self {
         to: PageTarget::Request,
@@ -105,14 +107,14 @@ impl DrainPurpose {
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::store) enum DrainStep {
+pub(in crate::store) enum EvacuationStep {
     /// This page is free and in no chunk class.
     Emptied(PageId),
-    /// The page was given to [`DrainPurpose::to`].
+    /// The page was given to [`EvacuationPurpose::to`].
     Moved,
     /// There is more to do.
     Unfinished,
-    /// No page is being drained, or the drain was cancelled.
+    /// No page is being emptied, or the attempt was cancelled.
     Idle,
 }
 
@@ -135,9 +137,9 @@ pub(in crate::store) struct PageMover {
     /// A chunk class that can probably give up a page without evicting anything. This hint is updated when a chunk is
     /// freed.
     spare_chunk_class: Option<ChunkClassId>,
-    /// The page that is being drained.
-    drain: Option<PageDrain>,
-    /// The page whose drain last failed, because one of its items could not be moved.
+    /// The page that is being emptied.
+    evacuation: Option<Evacuation>,
+    /// The last page that could not be emptied, because one of its items could not be moved.
     stuck_page: PageId,
     /// A page that was freed for a request that ran out of memory. It is held until that request is retried.
     pub(super) held_page: Option<PageId>,
@@ -150,9 +152,9 @@ impl PageMover {
         self.spare_chunk_class = Some(chunk_class);
     }
 
-    /// The chunk class of the page that is being drained.
-    pub(in crate::store) fn drained_chunk_class(&self) -> Option<ChunkClassId> {
-        self.drain.map(|drain| drain.chunk_class)
+    /// The chunk class of the page that is being emptied.
+    pub(in crate::store) fn evacuated_chunk_class(&self) -> Option<ChunkClassId> {
+        self.evacuation.map(|evacuation| evacuation.chunk_class)
     }
 
     /// Whether a page is reserved for the retry of a request that ran out of memory.
@@ -167,40 +169,42 @@ impl PageMover {
         self.held_page.take()
     }
 
-    /// Allows another attempt at the page whose drain last failed. Must be called once a second.
+    /// Allows another attempt at the last page that could not be emptied. Must be called once a second.
     pub(in crate::store) fn begin_second(&mut self) {
         self.stuck_page = PageId::NONE;
     }
 }
 
 impl Shard {
-    pub(in crate::store) fn is_draining(&self) -> bool {
-        self.mover.drain.is_some()
+    pub(in crate::store) fn is_evacuating(&self) -> bool {
+        self.mover.evacuation.is_some()
     }
 
     #[cfg(any(test, fuzzing))]
-    pub(in crate::store) fn drained_page(&self) -> Option<PageId> {
-        self.mover.drain.map(|drain| drain.chunks.page())
+    pub(in crate::store) fn evacuated_page(&self) -> Option<PageId> {
+        self.mover
+            .evacuation
+            .map(|evacuation| evacuation.chunks.page())
     }
 
     /// Whether a page will be free soon, so that this chunk class should wait for it instead of evicting.
     pub(in crate::store) fn is_worth_waiting_for(&self, chunk_class: ChunkClassId) -> bool {
-        self.mover.drain.is_some_and(|drain| {
-            drain.purpose.to == PageTarget::Request
-                && drain.chunk_class != chunk_class
-                && Slabs::used_in(&self.memory, drain.chunks.page()) <= AWAITED_CHUNKS_MAX
+        self.mover.evacuation.is_some_and(|evacuation| {
+            evacuation.purpose.to == PageTarget::Request
+                && evacuation.chunk_class != chunk_class
+                && Slabs::used_in(&self.memory, evacuation.chunks.page()) <= AWAITED_CHUNKS_MAX
         })
     }
 
-    /// Starts draining a page. Returns false and changes nothing if the last failed drain was of this page, or if one
-    /// of its items is being sent or uploaded.
-    pub(in crate::store) fn begin_drain(
+    /// Starts to empty a page. Fails and changes nothing if one of its items is being sent or uploaded, or if the last
+    /// failed attempt was at this page.
+    pub(in crate::store) fn try_begin_evacuation(
         &mut self,
         page: PageId,
         chunk_class: ChunkClassId,
-        purpose: DrainPurpose,
+        purpose: EvacuationPurpose,
     ) -> bool {
-        debug_assert!(self.mover.drain.is_none(), "one page at a time");
+        debug_assert!(self.mover.evacuation.is_none(), "one page at a time");
         let is_searched = self.slabs.chunk_class(chunk_class).capacity <= SEARCHED_CHUNKS_MAX;
         let is_busy = match is_searched {
             true => self.used_chunks(page).any(|chunk| self.must_stay(chunk)),
@@ -210,7 +214,7 @@ impl Shard {
             return false;
         }
         self.slabs.close_page(&mut self.memory, page);
-        self.mover.drain = Some(PageDrain {
+        self.mover.evacuation = Some(Evacuation {
             chunk_class,
             chunks: self.slabs.chunks_of(&self.memory, page),
             purpose,
@@ -218,27 +222,27 @@ impl Shard {
         true
     }
 
-    /// Starts draining a page of a chunk class that has spare chunks. The page's items move into those chunks, so
+    /// Starts to empty a page of a chunk class that has spare chunks. The page's items move into those chunks, so
     /// nothing is evicted.
-    pub(in crate::store) fn begin_spare(&mut self, wanting: Option<ChunkClassId>) -> bool {
+    pub(in crate::store) fn try_evacuate_spare(&mut self, wanting: Option<ChunkClassId>) -> bool {
         let Some(chunk_class) = self.mover.spare_chunk_class else {
             return false;
         };
         let has_begun = Some(chunk_class) != wanting
             && self.has_spare(chunk_class)
-            && self.begin_lossless(chunk_class, PageTarget::Request);
+            && self.try_evacuate_emptiest(chunk_class, PageTarget::Request);
         if !has_begun {
             self.mover.spare_chunk_class = None;
         }
         has_begun
     }
 
-    /// Starts draining a page of any chunk class except `spared`, preferring the class with the oldest items. Under
+    /// Starts to empty a page of any chunk class except `spared`, preferring the class with the oldest items. Under
     /// `volatile-ttl`, prefers a class that has a page's worth of items with a TTL.
-    pub(in crate::store) fn begin_reassign(
+    pub(in crate::store) fn try_evacuate_oldest(
         &mut self,
         spared: Option<ChunkClassId>,
-        purpose: DrainPurpose,
+        purpose: EvacuationPurpose,
         now: Now,
     ) -> bool {
         let mut best: Vec<Donor> = self
@@ -267,19 +271,19 @@ impl Shard {
         let mut victims = preferred
             .into_iter()
             .chain(best.into_iter().map(|donor| donor.chunk_class));
-        victims.any(|victim| self.begin_drain_from(victim, purpose))
+        victims.any(|victim| self.try_evacuate_from(victim, purpose))
     }
 
-    /// Starts draining a page of a chunk class: the page that holds its oldest item, or else any page that is not busy.
-    pub(in crate::store) fn begin_drain_from(
+    /// Starts to empty a page of a chunk class: the page that holds its oldest item, or else any page that is not busy.
+    pub(in crate::store) fn try_evacuate_from(
         &mut self,
         victim: ChunkClassId,
-        purpose: DrainPurpose,
+        purpose: EvacuationPurpose,
     ) -> bool {
         let tail = self.queues[victim].tail(Queue::Cold);
         if !tail.is_none() {
             let page = self.memory.arena().page_of(tail);
-            if self.begin_drain(page, victim, purpose) {
+            if self.try_begin_evacuation(page, victim, purpose) {
                 return true;
             }
         }
@@ -288,7 +292,7 @@ impl Shard {
             if page.is_none() {
                 break;
             }
-            if self.begin_drain(page, victim, purpose) {
+            if self.try_begin_evacuation(page, victim, purpose) {
                 return true;
             }
             page = Slabs::newer_page(&self.memory, page);
@@ -296,18 +300,18 @@ impl Shard {
         false
     }
 
-    /// Begins to drain the emptiest page of a chunk class. Evicts nothing.
-    pub(in crate::store) fn begin_lossless(
+    /// Starts to empty the emptiest page of a chunk class. Evicts nothing.
+    pub(in crate::store) fn try_evacuate_emptiest(
         &mut self,
         chunk_class: ChunkClassId,
         to: PageTarget,
     ) -> bool {
         let page = self.emptiest_page(chunk_class);
         !page.is_none()
-            && self.begin_drain(
+            && self.try_begin_evacuation(
                 page,
                 chunk_class,
-                DrainPurpose {
+                EvacuationPurpose {
                     to,
                     evict: Evict::No,
                 },
@@ -333,16 +337,16 @@ impl Shard {
         best
     }
 
-    /// Continues the current drain: moves items to other pages, or evicts them.
-    pub(in crate::store) fn drain_step(&mut self, now: Now) -> DrainStep {
-        let Some(mut drain) = self.mover.drain else {
-            return DrainStep::Idle;
+    /// Continues to empty the current page: moves items to other pages, or evicts them.
+    pub(in crate::store) fn evacuation_step(&mut self, now: Now) -> EvacuationStep {
+        let Some(mut evacuation) = self.mover.evacuation else {
+            return EvacuationStep::Idle;
         };
         let mut work = 0;
         while work < STEP_WORK {
-            let unvisited = drain.chunks;
-            let Some(handle) = drain.chunks.next(&self.memory) else {
-                return self.end_drain(drain);
+            let unvisited = evacuation.chunks;
+            let Some(handle) = evacuation.chunks.next(&self.memory) else {
+                return self.end_evacuation(evacuation);
             };
             work += 1;
             let kind = item::kind_of(self.memory.chunk_header(handle));
@@ -350,41 +354,41 @@ impl Shard {
                 continue;
             }
             if self.must_stay(handle) {
-                self.cancel_drain();
-                return DrainStep::Idle;
+                self.cancel_evacuation();
+                return EvacuationStep::Idle;
             }
             let cleared = match kind {
-                ChunkKind::Piece => self.clear_piece(handle, &drain, now),
-                _ => self.clear_item(handle, &drain, now),
+                ChunkKind::Piece => self.clear_piece(handle, &evacuation, now),
+                _ => self.clear_item(handle, &evacuation, now),
             };
             let Some(cleared) = cleared else {
-                self.cancel_drain();
-                return DrainStep::Idle;
+                self.cancel_evacuation();
+                return EvacuationStep::Idle;
             };
             work += cleared;
             if item::kind_of(self.memory.chunk_header(handle)) != ChunkKind::Free {
                 // The chunk is still in use, so visit it again. Its item is not simply evicted, because it may be newer
                 // than other items of the class.
-                drain.chunks = unvisited;
+                evacuation.chunks = unvisited;
             }
         }
-        self.mover.drain = Some(drain);
-        DrainStep::Unfinished
+        self.mover.evacuation = Some(evacuation);
+        EvacuationStep::Unfinished
     }
 
-    fn end_drain(&mut self, drain: PageDrain) -> DrainStep {
-        let page = drain.chunks.page();
+    fn end_evacuation(&mut self, evacuation: Evacuation) -> EvacuationStep {
+        let page = evacuation.chunks.page();
         if Slabs::used_in(&self.memory, page) > 0 {
             debug_assert!(false, "something is left in an emptied page");
-            self.cancel_drain();
-            return DrainStep::Idle;
+            self.cancel_evacuation();
+            return EvacuationStep::Idle;
         }
-        self.mover.drain = None;
+        self.mover.evacuation = None;
         self.mover.stuck_page = PageId::NONE;
         self.slabs.remove_closed_page(&mut self.memory, page);
         self.totals.slabs_moved += 1;
-        let class = match drain.purpose.to {
-            PageTarget::Request => return DrainStep::Emptied(page),
+        let class = match evacuation.purpose.to {
+            PageTarget::Request => return EvacuationStep::Emptied(page),
             PageTarget::Pool => {
                 self.common.pool.give(&mut self.memory, page);
                 0
@@ -395,15 +399,19 @@ impl Shard {
                 class
             }
         };
-        let from = self.common.classes.chunk_class(drain.chunk_class).class;
+        let from = self
+            .common
+            .classes
+            .chunk_class(evacuation.chunk_class)
+            .class;
         self.record(|_| StoreEvent::PageMoved { from, to: class });
-        DrainStep::Moved
+        EvacuationStep::Moved
     }
 
-    /// Cancels the drain. The page stays in its chunk class.
-    pub(in crate::store) fn cancel_drain(&mut self) {
-        if let Some(drain) = self.mover.drain.take() {
-            self.mover.stuck_page = drain.chunks.page();
+    /// Gives up on emptying the current page. The page stays in its chunk class.
+    pub(in crate::store) fn cancel_evacuation(&mut self) {
+        if let Some(evacuation) = self.mover.evacuation.take() {
+            self.mover.stuck_page = evacuation.chunks.page();
             self.slabs
                 .reopen_page(&mut self.memory, self.mover.stuck_page);
         }
@@ -417,7 +425,7 @@ impl Shard {
     }
 
     /// The item that a chunk belongs to.
-    pub(in crate::store) fn owner_of(&self, handle: ItemHandle) -> ItemHandle {
+    pub(in crate::store) fn head_of_chunk(&self, handle: ItemHandle) -> ItemHandle {
         let header = self.memory.chunk_header(handle);
         match item::kind_of(header) {
             ChunkKind::Piece => item::piece_owner(header),
@@ -433,7 +441,7 @@ impl Shard {
 
     /// Whether the chunk belongs to a value that is being uploaded or sent.
     fn must_stay(&self, handle: ItemHandle) -> bool {
-        let head = self.owner_of(handle);
+        let head = self.head_of_chunk(handle);
         match item::kind_of(self.memory.chunk_header(head)) {
             // A detached item is being uploaded or sent, so a system call may be accessing its value.
             ChunkKind::Detached => true,
@@ -444,7 +452,12 @@ impl Shard {
 
     /// Tries to move an item out of the page, or evicts it. Returns the work done, or `None` if the item can be neither
     /// moved nor evicted.
-    fn clear_item(&mut self, handle: ItemHandle, drain: &PageDrain, now: Now) -> Option<usize> {
+    fn clear_item(
+        &mut self,
+        handle: ItemHandle,
+        evacuation: &Evacuation,
+        now: Now,
+    ) -> Option<usize> {
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
         let pieces = self.count_pieces(header.first_piece(chunk));
@@ -459,39 +472,44 @@ impl Shard {
         let (rescue, evicted) = if pieces > MOVED_PIECES_MAX {
             (Rescue::Impossible, 0)
         } else {
-            self.rescue(handle, drain, now, Self::relocate_item)
+            self.rescue(handle, evacuation, now, Self::relocate_item)
         };
         if rescue == Rescue::Impossible {
-            if drain.purpose.evict == Evict::No {
+            if evacuation.purpose.evict == Evict::No {
                 return None;
             }
             self.totals.reassign_evictions += 1;
-            self.evict(drain.chunk_class, handle, now);
+            self.evict(evacuation.chunk_class, handle, now);
         }
         Some(work + evicted * MOVE_WORK)
     }
 
     /// Like [`Self::clear_item`], but for a chunk that holds a later piece of a large value. If the piece cannot be
     /// moved, the whole item is evicted.
-    fn clear_piece(&mut self, handle: ItemHandle, drain: &PageDrain, now: Now) -> Option<usize> {
+    fn clear_piece(
+        &mut self,
+        handle: ItemHandle,
+        evacuation: &Evacuation,
+        now: Now,
+    ) -> Option<usize> {
         let size = self
             .common
             .classes
-            .chunk_class(drain.chunk_class)
+            .chunk_class(evacuation.chunk_class)
             .chunk_size;
         let work = MOVE_WORK + size / COPY_BYTES_PER_WORK;
         let owner = item::piece_owner(self.memory.at(handle));
-        let used = self.slabs.chunk_class(drain.chunk_class).used;
-        let (rescue, _) = self.rescue(handle, drain, now, Self::relocate_piece);
+        let used = self.slabs.chunk_class(evacuation.chunk_class).used;
+        let (rescue, _) = self.rescue(handle, evacuation, now, Self::relocate_piece);
         if rescue == Rescue::Impossible {
-            if drain.purpose.evict == Evict::No {
+            if evacuation.purpose.evict == Evict::No {
                 return None;
             }
             self.totals.reassign_evictions += 1;
-            self.evict(drain.chunk_class, owner, now);
+            self.evict(evacuation.chunk_class, owner, now);
         }
         // Count every freed chunk as work, because one evicted item may have had many chunks.
-        let freed = used.saturating_sub(self.slabs.chunk_class(drain.chunk_class).used);
+        let freed = used.saturating_sub(self.slabs.chunk_class(evacuation.chunk_class).used);
         Some(work + usize::try_from(freed).unwrap_or(STEP_WORK))
     }
 
@@ -501,16 +519,16 @@ impl Shard {
     fn rescue(
         &mut self,
         handle: ItemHandle,
-        drain: &PageDrain,
+        evacuation: &Evacuation,
         now: Now,
         relocate: fn(&mut Self, ItemHandle, ChunkClassId) -> bool,
     ) -> (Rescue, usize) {
-        let chunk_class = drain.chunk_class;
+        let chunk_class = evacuation.chunk_class;
         for evicted in 0..RESCUE_EVICTIONS_MAX {
             if relocate(self, handle, chunk_class) {
                 return (Rescue::Done, evicted);
             }
-            if drain.purpose.evict == Evict::No || !self.evict_one(chunk_class, now) {
+            if evacuation.purpose.evict == Evict::No || !self.evict_one(chunk_class, now) {
                 return (Rescue::Impossible, evicted);
             }
             self.totals.reassign_evictions += 1;
@@ -592,51 +610,52 @@ impl Shard {
 
     /// Runs one step of freeing a page for a request that ran out of memory and will be retried. After `Emptied`, the
     /// page is in `held_page`.
-    pub(in crate::store) fn seek_page(&mut self, now: Now) -> DrainStep {
+    pub(in crate::store) fn seek_page(&mut self, now: Now) -> EvacuationStep {
         if let Some(page) = self.mover.held_page {
-            return DrainStep::Emptied(page);
+            return EvacuationStep::Emptied(page);
         }
-        let step = self.drain_any_page(self.evict_setting(), now);
-        if let DrainStep::Emptied(page) = step {
+        let step = self.evacuate_any_page(self.evict_setting(), now);
+        if let EvacuationStep::Emptied(page) = step {
             self.mover.held_page = Some(page);
         }
         step
     }
 
     /// Frees a page for another shard or for the system, one step per call. After `Emptied`, the page is in the pool.
-    pub(in crate::store) fn yield_page(&mut self, now: Now) -> DrainStep {
+    pub(in crate::store) fn yield_page(&mut self, now: Now) -> EvacuationStep {
         let step = match self.mover.held_page.take() {
-            Some(page) => DrainStep::Emptied(page),
-            None => self.drain_any_page(Evict::Yes, now),
+            Some(page) => EvacuationStep::Emptied(page),
+            None => self.evacuate_any_page(Evict::Yes, now),
         };
         self.give_emptied(step)
     }
 
     /// Gives the page to the pool if this step has emptied it.
-    pub(in crate::store) fn give_emptied(&mut self, step: DrainStep) -> DrainStep {
-        if let DrainStep::Emptied(page) = step {
+    pub(in crate::store) fn give_emptied(&mut self, step: EvacuationStep) -> EvacuationStep {
+        if let EvacuationStep::Emptied(page) = step {
             self.common.pool.give(&mut self.memory, page);
         }
         step
     }
 
-    fn drain_any_page(&mut self, evict: Evict, now: Now) -> DrainStep {
-        let is_draining = self.is_draining()
-            || self.begin_spare(None)
-            || evict == Evict::Yes && self.begin_reassign(None, DrainPurpose::NEED, now);
-        if is_draining {
-            self.drain_step(now)
+    fn evacuate_any_page(&mut self, evict: Evict, now: Now) -> EvacuationStep {
+        let is_evacuating = self.is_evacuating()
+            || self.try_evacuate_spare(None)
+            || evict == Evict::Yes && self.try_evacuate_oldest(None, EvacuationPurpose::NEED, now);
+        if is_evacuating {
+            self.evacuation_step(now)
         } else {
-            DrainStep::Idle
+            EvacuationStep::Idle
         }
     }
 
-    /// Cleans up after requests: releases a page that is still reserved for a retry, and continues an unfinished drain.
+    /// Cleans up after requests: releases a page that is still reserved for a retry, and continues to empty a page that
+    /// a request has left unfinished.
     pub(in crate::store) fn tidy(&mut self, now: Now) -> Progress {
         if let Some(page) = self.mover.held_page.take() {
             self.common.pool.give(&mut self.memory, page);
         }
-        let step = self.drain_step(now);
-        Progress::more_if(self.give_emptied(step) == DrainStep::Unfinished)
+        let step = self.evacuation_step(now);
+        Progress::more_if(self.give_emptied(step) == EvacuationStep::Unfinished)
     }
 }

@@ -35,7 +35,7 @@ const LISTED: usize = 32;
 
 const PREFETCHED_CHUNKS_MAX: usize = 8;
 
-/// Value of `LISTED` while a page is being drained.
+/// Value of `LISTED` while a page is being emptied.
 const CLOSED: u32 = 2;
 
 /// Value of `EXPIRY` if no item of the page expires.
@@ -54,7 +54,7 @@ pub(in crate::store) struct ChunkClassPages {
     pub(in crate::store) used: u64,
     /// Chunks per page.
     pub(in crate::store) capacity: u32,
-    /// Free chunks of the page that is being drained. They must not be used.
+    /// Free chunks of the page that is being emptied. They must not be used.
     closed_free: u32,
 }
 
@@ -135,7 +135,7 @@ impl Slabs {
         &self.chunk_classes[chunk_class]
     }
 
-    /// The number of free chunks, excluding those of a page that is being drained.
+    /// The number of free chunks, excluding those of a page that is being emptied.
     pub(in crate::store) fn free_chunks(&self, chunk_class: ChunkClassId) -> u64 {
         let chunk_class = self.chunk_class(chunk_class);
         u64::from(chunk_class.pages) * u64::from(chunk_class.capacity)
@@ -384,7 +384,7 @@ impl Slabs {
         }
     }
 
-    /// Stops allocation from a page that is about to be drained. Only one page is closed at a time.
+    /// Stops allocation from a page that is about to be emptied. Only one page is closed at a time.
     pub(in crate::store) fn close_page(&mut self, memory: &mut ShardMemory, page: PageId) {
         if field(memory, page, LISTED) != 0 {
             self.unlist(memory, page);

@@ -103,7 +103,7 @@ impl Shard {
                 }
                 assert_eq!(here, Slabs::used_in(&self.memory, page));
                 let is_closed = self.slabs.is_closed(&self.memory, page);
-                assert_eq!(is_closed, self.drained_page() == Some(page));
+                assert_eq!(is_closed, self.evacuated_page() == Some(page));
                 if !is_closed {
                     free += u64::from(self.slabs.chunk_class(chunk_class).capacity - here);
                 }

@@ -75,10 +75,10 @@ pub fn upload(
 }
 
 /// Reads the rest of a pinned value in parts of this size, and unpins it.
-pub fn send(store: &Store, mut pin: Pin, piece: usize) -> Vec<u8> {
+pub fn send(store: &Store, mut pin: Pin, part_size: usize) -> Vec<u8> {
     let mut sent = Vec::new();
     while pin.remaining > 0 {
-        store.read_pin(&mut pin, piece, &mut sent);
+        store.read_pin(&mut pin, part_size, &mut sent);
     }
     store.unpin(pin);
     sent
