@@ -549,7 +549,7 @@ impl ItemHeader {
         }
     }
 
-    /// Size of the value as stored in memory, where it may be compressed or be only a reference to flash.
+    /// Size of the value as stored in memory, where it may be compressed or be only a location on flash.
     #[inline(always)]
     pub(super) fn stored_size(&self, chunk: &[u8]) -> u32 {
         if self.is_chunked() {

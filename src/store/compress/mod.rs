@@ -389,9 +389,9 @@ impl Store {
         let mut before = 0;
         let mut after = 0;
         for _ in 0..TRIAL_COUNT {
-            let place = self.random_place(random);
-            let shard = self.lock(self.shard_number(KeyHash(place)), now);
-            let Some((handle, header)) = shard.random_item(place, now, |_| true) else {
+            let hash = self.random_hash(random);
+            let shard = self.lock(self.shard_number(KeyHash(hash)), now);
+            let Some((handle, header)) = shard.random_item(hash, now, |_| true) else {
                 continue;
             };
             let size = shard.memory_size(handle, &header) as usize;
@@ -409,7 +409,7 @@ impl Store {
         (after > 0).then(|| (100 * before / after) as u64)
     }
 
-    fn random_place(&self, random: &mut u64) -> u64 {
+    fn random_hash(&self, random: &mut u64) -> u64 {
         *random = random.wrapping_add(1);
         self.common.hash(&random.to_le_bytes())
     }
@@ -451,9 +451,9 @@ impl Store {
         let mut values = Vec::new();
         let mut sampled = 0;
         for _ in 0..SAMPLE_STEPS_MAX {
-            let place = self.random_place(random);
-            let shard = self.lock(self.shard_number(KeyHash(place)), now);
-            let found = shard.random_item(place, now, |size| SIZES.contains(&size));
+            let hash = self.random_hash(random);
+            let shard = self.lock(self.shard_number(KeyHash(hash)), now);
+            let found = shard.random_item(hash, now, |size| SIZES.contains(&size));
             if let Some((handle, header)) = found
                 && let Some(value) = shard.sampled_value(handle, &header)
             {
@@ -663,16 +663,16 @@ impl Shard {
         }
     }
 
-    /// Picks a random live item whose value size satisfies `is_wanted`. `place` is a random number that selects the
+    /// Picks a random live item whose value size satisfies `is_wanted`. `hash` is a random number that selects the
     /// index bucket to search.
     fn random_item(
         &self,
-        place: u64,
+        hash: u64,
         now: Now,
         is_wanted: impl Fn(usize) -> bool,
     ) -> Option<(ItemHandle, ItemHeader)> {
         // Use the low bits, because the high ones selected the shard.
-        let bucket = (place & u64::from(u32::MAX)) % u64::from(self.index.buckets());
+        let bucket = (hash & u64::from(u32::MAX)) % u64::from(self.index.buckets());
         let mut found = None;
         let bucket = u32::try_from(bucket).expect("a remainder of a division by a u32");
         self.index.for_each_in(bucket, 31, |handle| {

@@ -300,7 +300,7 @@ impl Shard {
     pub(super) fn update_size_weights(&mut self) {
         // With a flash tier, skip the update, so that the weights depend on item size alone. The update favours classes
         // that rarely evict unread items. Classes of large values would always qualify, because their values move to
-        // flash instead. They would then keep pages that are needed for the references to flash.
+        // flash instead. They would then keep pages that are needed for the flash stubs.
         if self.common.flash.get().is_some() {
             return;
         }
@@ -363,9 +363,9 @@ impl Shard {
         if !self.balance.is_automatic() || self.is_search_backing_off(chunk_class, now) {
             return None;
         }
-        // A class of ordinary values never takes a page from a class of flash references. A page of references
+        // A class of ordinary values never takes a page from a class of flash stubs. A page of flash stubs
         // represents far more data, and ordinary values can be moved to flash to make room.
-        let wants_values = !self.has_references(chunk_class);
+        let wants_values = !self.has_stubs(chunk_class);
         let protected_pages = self
             .protected_pages()
             .min(self.slab_class_pages(chunk_class));
@@ -375,7 +375,7 @@ impl Shard {
         let has_pages = |other: &ChunkClassId| {
             *other != chunk_class
                 && self.slabs.chunk_class(*other).pages >= 2
-                && !(wants_values && self.has_references(*other))
+                && !(wants_values && self.has_stubs(*other))
                 && (!keeps_permanent || self.has_volatile_page(*other))
                 && self.slab_class_pages(*other) >= protected_pages
         };

@@ -1,12 +1,13 @@
-//! Moves values between memory and flash. See `mod.rs` for the layout of a reference.
+//! Moves values between memory and flash. See `mod.rs` for the layout of a flash stub.
 //!
-//! The store picks cold values for the flash writer. Once they are written, it replaces each with a reference to its
-//! place in the file.
+//! The store picks cold values for the flash writer. Once they are written, it replaces each with a *flash stub*: a
+//! small item that has the key and the location of the value in the file.
 //!
-//! **Memory for references.** A reference needs a chunk of a smaller class than the item that it replaces. If memory is
-//! full of values, one page of them is emptied to make room. With `-M` nothing may be evicted for that, so all values
-//! of one page are written to flash instead ([`Shard::pick_page`]). Their references stay in the old chunks until the
-//! last value is gone, and then the page switches to a smaller chunk class in one step ([`Shard::use_for_references`]).
+//! **Memory for flash stubs.** A flash stub needs a chunk of a smaller class than the item that it replaces. If memory
+//! is full of values, one page of them is emptied to make room. With `-M` nothing may be evicted for that, so all
+//! values of one page are written to flash instead ([`Shard::pick_page`]). Their flash stubs stay in the old chunks
+//! until the last value is gone, and then the page switches to a smaller chunk class in one step
+//! ([`Shard::use_for_stubs`]).
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -32,8 +33,8 @@ use crate::time::{Expiry, Now};
 const PICKED_COUNT_MAX: usize = 32;
 
 impl Store {
-    /// Enables the flash tier, if there is one. Must be called once, before the first request. References restored by a
-    /// warm restart are kept only if their values are still on flash.
+    /// Enables the flash tier, if there is one. Must be called once, before the first request. Flash stubs restored by
+    /// a warm restart are kept only if their values are still on flash.
     pub fn set_flash(&self, pages: Option<Arc<FlashPages>>) {
         if let Some(pages) = pages {
             let _ = self.common.flash.set(pages);
@@ -44,8 +45,8 @@ impl Store {
         }
     }
 
-    /// Returns the place of an item's value on flash, or `None` if the value is in memory or the item does not exist.
-    /// Does not count as an access. Removes the item if its flash page has been dropped.
+    /// Returns the location of an item's value on flash, or `None` if the value is in memory or the item does not
+    /// exist. Does not count as an access. Removes the item if its flash page has been dropped.
     ///
     /// With `keeps`, a value that is in memory is kept there for about a second, for a request that follows
     /// immediately.
@@ -68,7 +69,7 @@ impl Store {
             shard.remove_lost(hash.0, found);
             return None;
         }
-        Some(shard.place_at(found.handle, &found.header))
+        Some(shard.flash_place_at(found.handle, &found.header))
     }
 
     /// Picks values of one shard to write to flash, up to about `size_max` bytes. They are pinned until
@@ -94,12 +95,12 @@ impl Store {
         !self.common.pool.is_short()
     }
 
-    /// If references to flash fill the memory, evicts some to make room for new items. Returns true if a memory page
+    /// If flash stubs fill the memory, evicts some to make room for new items. Returns true if a memory page
     /// was released.
     pub fn evict_from_flash(&self, now: Now) -> bool {
         let shards = 0..self.shard_count();
         shards.fold(false, |has_evicted, shard| {
-            has_evicted | self.fill_pool(|| self.lock(shard, now).evict_references(now))
+            has_evicted | self.fill_pool(|| self.lock(shard, now).evict_stubs(now))
         })
     }
 
@@ -115,11 +116,11 @@ impl Store {
         false
     }
 
-    /// Replaces the value of an item with its place on flash. Returns false if the item has changed since it was
+    /// Replaces the value of an item with its location on flash. Returns false if the item has changed since it was
     /// picked.
     ///
     /// The caller must first unpin all picked values, because a pin would keep its page from being emptied for
-    /// references.
+    /// flash stubs.
     pub fn move_to_flash(&self, item: &PickedItem, place: FlashPlace, now: Now) -> bool {
         self.with_memory(self.shard_number(item.hash), now, |shard| {
             shard.move_to_flash(item, place, now)
@@ -153,7 +154,8 @@ impl Store {
         .unwrap_or(false)
     }
 
-    /// Reports how often the item whose value is at this place was requested. `None` if no item refers to the place.
+    /// Reports how often the item whose value is at this location was requested. `None` if no item refers to the
+    /// location.
     pub fn flash_use(&self, key: &[u8], place: &FlashPlace, now: Now) -> Option<ItemUse> {
         let hash = self.hash(key);
         let mut shard = self.slot(hash).lock(now);
@@ -164,8 +166,8 @@ impl Store {
         })
     }
 
-    /// Updates a reference after its value was copied to another place on flash, or removes the item if `to` is `None`.
-    /// Returns false if no item refers to the old place.
+    /// Updates a flash stub after its value was copied to another location on flash, or removes the item if `to` is
+    /// `None`. Returns false if no item refers to the old location.
     pub fn relocate_on_flash(
         &self,
         key: &[u8],
@@ -191,10 +193,10 @@ impl Store {
     }
 }
 
-/// Largest size of a reference item: header, longest key and `FlashPlace`.
-const REFERENCE_ITEM_SIZE_MAX: usize = 320;
+/// Largest size of a flash stub: header, longest key and `FlashPlace`.
+const STUB_ITEM_SIZE_MAX: usize = 320;
 
-/// At least `1 / VALUES_SHARE` of the memory is kept for values, even if references to flash could fill all of it.
+/// At least `1 / VALUES_SHARE` of the memory is kept for values, even if flash stubs could fill all of it.
 const VALUES_SHARE: u32 = 16;
 
 /// Maximum number of items examined from the tail of one queue.
@@ -209,11 +211,15 @@ impl Shard {
         self.common.flash.get().map(AsRef::as_ref)
     }
 
-    pub(in crate::store) fn place_at(&self, handle: ItemHandle, header: &ItemHeader) -> FlashPlace {
+    pub(in crate::store) fn flash_place_at(
+        &self,
+        handle: ItemHandle,
+        header: &ItemHeader,
+    ) -> FlashPlace {
         FlashPlace::read(header.inline_value(self.memory.at(handle)))
     }
 
-    /// Updates the flash page's counters when a reference is linked or unlinked.
+    /// Updates the flash page's counters when a flash stub is linked or unlinked.
     #[cold]
     pub(in crate::store) fn count_on_flash(
         &self,
@@ -222,7 +228,7 @@ impl Shard {
         change: LinkChange,
     ) {
         if let Some(pages) = self.flash_pages() {
-            pages.count_value(&self.place_at(handle, header), change);
+            pages.count_value(&self.flash_place_at(handle, header), change);
         }
     }
 
@@ -244,7 +250,8 @@ impl Shard {
 
     /// Whether the item's value was on a flash page that has been dropped.
     pub(in crate::store) fn is_lost(&self, handle: ItemHandle, header: &ItemHeader) -> bool {
-        let is_current = |pages: &FlashPages| pages.is_current(&self.place_at(handle, header));
+        let is_current =
+            |pages: &FlashPages| pages.is_current(&self.flash_place_at(handle, header));
         header.has(Mark::ON_FLASH) && !self.flash_pages().is_some_and(is_current)
     }
 
@@ -258,7 +265,7 @@ impl Shard {
             return None;
         }
         let pages = self.flash_pages()?;
-        Some(pages.position(&self.place_at(handle, header)))
+        Some(pages.position(&self.flash_place_at(handle, header)))
     }
 
     /// [`Self::adopt_on_flash`] for all items, after a warm restart.
@@ -283,7 +290,7 @@ impl Shard {
         }
     }
 
-    /// Finds an item whose value is at this place.
+    /// Finds an item whose value is at this location.
     fn find_on_flash(
         &mut self,
         key: &[u8],
@@ -293,7 +300,7 @@ impl Shard {
     ) -> Option<FoundItem> {
         let found = self.find_any(key, hash, now)?;
         let is_on_flash = found.header.has(Mark::ON_FLASH);
-        (is_on_flash && self.place_at(found.handle, &found.header) == *place).then_some(found)
+        (is_on_flash && self.flash_place_at(found.handle, &found.header) == *place).then_some(found)
     }
 
     /// Removes an item whose value is lost, see [`Self::is_lost`].
@@ -316,7 +323,7 @@ impl Shard {
         size_max: u64,
         now: Now,
     ) -> Vec<(PickedItem, Pin)> {
-        let short = self.common.pool.is_short() && !self.is_full_of_references();
+        let short = self.common.pool.is_short() && !self.is_full_of_stubs();
         if let Some(pages) = self.flash_pages() {
             pages.set_vacated_page(PageId::NONE);
             pages.set_short(short);
@@ -334,8 +341,8 @@ impl Shard {
         for chunk_class in chunk_classes {
             let full = short && !self.has_surplus_page(chunk_class);
             let idle_min_s = if full { 0 } else { rule.idle_min_s };
-            if !self.evicts() && !self.has_room_for_references(chunk_class) {
-                if full && picked.is_empty() && !self.has_references(chunk_class) {
+            if !self.evicts() && !self.has_room_for_stubs(chunk_class) {
+                if full && picked.is_empty() && !self.has_stubs(chunk_class) {
                     self.pick_page(chunk_class, now, &mut picked);
                     if !picked.is_empty() {
                         return picked;
@@ -359,7 +366,7 @@ impl Shard {
                     if header.idle_s(now.uptime()) < idle_min_s {
                         break;
                     }
-                    if header.has(Mark::ON_FLASH) && !self.has_references(chunk_class) {
+                    if header.has(Mark::ON_FLASH) && !self.has_stubs(chunk_class) {
                         self.shrink(handle, &header, now);
                     } else if !Self::is_kept(&header, now)
                         && !header.has(Mark::PINNED)
@@ -377,8 +384,8 @@ impl Shard {
         picked
     }
 
-    /// Whether the oldest items of a chunk class can become references without evicting anything.
-    fn has_room_for_references(&self, chunk_class: ChunkClassId) -> bool {
+    /// Whether the oldest items of a chunk class can become flash stubs without evicting anything.
+    fn has_room_for_stubs(&self, chunk_class: ChunkClassId) -> bool {
         let queues = &self.queues[chunk_class];
         let tails = [Queue::Cold, Queue::Hot, Queue::Warm].map(|queue| queues.tail(queue));
         let pool = self.common.pool.state();
@@ -386,7 +393,7 @@ impl Shard {
         pool.lent < pool.limit
             || tails.next().is_none_or(|tail| {
                 let chunk = self.memory.at(tail);
-                let spec = self.reference_spec(&ItemHeader::read(chunk), chunk);
+                let spec = self.stub_spec(&ItemHeader::read(chunk), chunk);
                 let needed = self.common.classes.chunk_class_for(&spec);
                 needed.is_none_or(|needed| self.slabs.free_chunks(needed) > 0)
             })
@@ -479,7 +486,7 @@ impl Shard {
                 .flash_pages()
                 .map_or(PageId::NONE, FlashPages::vacated_page);
             return Ok(!page.is_none()
-                && self.replace_with_reference_in_place(&old, key, place, bucket, page, now));
+                && self.replace_with_stub_in_place(&old, key, place, bucket, page, now));
         }
         let form = ValueForm::OnFlash(bucket);
         match self.replace_value(old.handle, key, hash, &place.to_bytes(), form, now)? {
@@ -492,27 +499,27 @@ impl Shard {
         }
     }
 
-    /// Whether this chunk class is small enough to be one that stores references to flash.
-    pub(in crate::store) fn has_references(&self, chunk_class: ChunkClassId) -> bool {
+    /// Whether this chunk class is small enough to be one that stores flash stubs.
+    pub(in crate::store) fn has_stubs(&self, chunk_class: ChunkClassId) -> bool {
         let chunk_size = self.common.classes.chunk_class(chunk_class).chunk_size;
-        self.common.flash.get().is_some() && chunk_size <= REFERENCE_ITEM_SIZE_MAX
+        self.common.flash.get().is_some() && chunk_size <= STUB_ITEM_SIZE_MAX
     }
 
-    /// Whether references take up nearly all memory.
-    fn is_full_of_references(&self) -> bool {
+    /// Whether flash stubs take up nearly all memory.
+    fn is_full_of_stubs(&self) -> bool {
         let pages_of = |chunk_class| self.slabs.chunk_class(chunk_class).pages;
         let values: u32 = self
             .chunk_class_ids()
-            .filter(|chunk_class| !self.has_references(*chunk_class))
+            .filter(|chunk_class| !self.has_stubs(*chunk_class))
             .map(pages_of)
             .sum();
         values <= self.data_pages() / VALUES_SHARE
     }
 
     /// Frees a memory page by evicting the oldest items whose value is on flash. Each call runs one step of that work.
-    pub(in crate::store) fn evict_references(&mut self, now: Now) -> EvacuationStep {
+    pub(in crate::store) fn evict_stubs(&mut self, now: Now) -> EvacuationStep {
         if !self.is_evacuating() {
-            if !self.is_full_of_references() || !self.evicts() {
+            if !self.is_full_of_stubs() || !self.evicts() {
                 return EvacuationStep::Idle;
             }
             let is_on_flash = |handle: ItemHandle| {
@@ -536,7 +543,7 @@ impl Shard {
         self.evacuation_step(now)
     }
 
-    /// Reserves a chunk of `chunk_class` for a reference to flash. Evicting another reference for it would gain
+    /// Reserves a chunk of `chunk_class` for a flash stub. Evicting another stub for it would gain
     /// nothing. So if no chunk is free, this takes a memory page from `values`, the chunk class of the value being
     /// replaced. Returns [`AllocError::PagePending`] until that page has been emptied.
     pub(in crate::store) fn reserve_chunk(
@@ -558,9 +565,9 @@ impl Shard {
         }
     }
 
-    /// Reserves a chunk for the reference that will replace this item, without evicting anything.
+    /// Reserves a chunk for the flash stub that will replace this item, without evicting anything.
     fn reserve_losslessly(&mut self, handle: ItemHandle, header: &ItemHeader) -> bool {
-        let spec = self.reference_spec(header, self.memory.at(handle));
+        let spec = self.stub_spec(header, self.memory.at(handle));
         let chunk_class = self.common.classes.chunk_class_for(&spec);
         chunk_class.is_some_and(|chunk_class| self.reserve_free_chunk(chunk_class))
     }
@@ -576,8 +583,8 @@ impl Shard {
         true
     }
 
-    /// Describes the reference that would replace this item.
-    fn reference_spec(&self, header: &ItemHeader, chunk: &[u8]) -> ItemSpec {
+    /// Describes the flash stub that would replace this item.
+    fn stub_spec(&self, header: &ItemHeader, chunk: &[u8]) -> ItemSpec {
         let mut spec = header.spec(chunk);
         spec.value_size = FlashPlace::SIZE;
         spec.with_expiry = spec.expiry != Expiry::NEVER || !self.common.evict;
@@ -585,8 +592,8 @@ impl Shard {
     }
 
     /// Overwrites a value with its location on flash. The item keeps its oversized chunk until all items in that memory
-    /// page are references. Returns false if the chunk is too small.
-    fn replace_with_reference_in_place(
+    /// page are flash stubs. Returns false if the chunk is too small.
+    fn replace_with_stub_in_place(
         &mut self,
         old: &FoundItem,
         key: &[u8],
@@ -597,7 +604,7 @@ impl Shard {
     ) -> bool {
         let chunk = self.memory.at(old.handle);
         let chunk_class = Slabs::chunk_class_of(&self.memory, old.handle);
-        let spec = self.reference_spec(&old.header, chunk);
+        let spec = self.stub_spec(&old.header, chunk);
         if spec.physical_size() > self.common.classes.chunk_class(chunk_class).chunk_size {
             return false;
         }
@@ -611,16 +618,16 @@ impl Shard {
         item::set_mark(chunk, Mark::ON_FLASH, true);
         let header = ItemHeader::read(self.memory.at(old.handle));
         self.count_on_flash(old.handle, &header, LinkChange::Linked);
-        self.use_for_references(page, now);
+        self.use_for_stubs(page, now);
         true
     }
 
-    /// If a memory page contains only references, converts it to a chunk class of their size.
-    fn use_for_references(&mut self, page: PageId, now: Now) {
+    /// If a memory page contains only flash stubs, converts it to a chunk class of their size.
+    fn use_for_stubs(&mut self, page: PageId, now: Now) {
         if self.is_evacuating()
             || !self
                 .used_chunks(page)
-                .all(|chunk| self.is_movable_reference(chunk))
+                .all(|chunk| self.is_movable_stub(chunk))
         {
             return;
         }
@@ -640,8 +647,7 @@ impl Shard {
             largest = largest.max(Some((chunk_size, chunk_class)));
             items.push((slot, handle, bytes));
         }
-        let Some((_, chunk_class)) = largest.filter(|(_, largest)| self.has_references(*largest))
-        else {
+        let Some((_, chunk_class)) = largest.filter(|(_, largest)| self.has_stubs(*largest)) else {
             return;
         };
         // Close the memory page to allocations first, so that it is not reused when it becomes empty.
@@ -653,7 +659,7 @@ impl Shard {
         self.slabs.add_page(&mut self.memory, chunk_class, page);
         for (slot, _, bytes) in items {
             let Some(handle) = self.slabs.allocate(&mut self.memory, chunk_class) else {
-                debug_assert!(false, "references need less space than values");
+                debug_assert!(false, "flash stubs need less space than values");
                 return;
             };
             self.memory.at_mut(handle)[..bytes.len()].copy_from_slice(&bytes);
@@ -665,8 +671,8 @@ impl Shard {
         }
     }
 
-    /// Whether the chunk holds a reference that may be moved.
-    fn is_movable_reference(&self, handle: ItemHandle) -> bool {
+    /// Whether the chunk holds a flash stub that may be moved.
+    fn is_movable_stub(&self, handle: ItemHandle) -> bool {
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
         item::kind_of(chunk) == ChunkKind::Linked
@@ -674,14 +680,14 @@ impl Shard {
             && !header.has(Mark::PINNED)
     }
 
-    /// Moves a reference that still occupies the chunk of its former value to a smaller chunk, if one is free.
+    /// Moves a flash stub that still occupies the chunk of its former value to a smaller chunk, if one is free.
     fn shrink(&mut self, handle: ItemHandle, header: &ItemHeader, now: Now) {
         if !self.reserve_losslessly(handle, header) {
             return;
         }
         let key = header.key(self.memory.at(handle)).to_vec();
         let hash = self.common.hash(&key);
-        let place = self.place_at(handle, header);
+        let place = self.flash_place_at(handle, header);
         let form = ValueForm::OnFlash(self.flash_pages().map(|pages| pages.bucket(&place) as u8));
         let rewritten = self.replace_value(handle, &key, hash, &place.to_bytes(), form, now);
         debug_assert!(
@@ -705,7 +711,7 @@ mod tests {
         idle_min_s: u32::MAX,
     };
 
-    /// Replaces picked values with references, as the flash writer does. Returns the number of values moved.
+    /// Replaces picked values with flash stubs, as the flash writer does. Returns the number of values moved.
     fn write(store: &Store, pages: &FlashPages, written: &mut u64) -> usize {
         let picked = store.pick_for_flash(0, &RULE, 4 << 20, NOW);
         let unpinned = picked.into_iter().map(|(item, pin)| {

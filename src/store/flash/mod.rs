@@ -1,10 +1,10 @@
 //! Flash tier (memcached's extstore): moves cold values to a file, and keeps their keys in memory.
 //!
-//! This directory is the in-memory half. This file has the references to values and the table of the file's pages;
-//! start reading here. `items.rs` selects the values to move, and replaces them with references.
+//! This directory is the in-memory half. This file has the locations of values and the table of the file's pages;
+//! start reading here. `items.rs` selects the values to move, and replaces them with flash stubs.
 //!
-//! An item whose value is on flash is an ordinary item with the mark `ON_FLASH` and a [`FlashPlace`] as its value. Such
-//! an item is called a reference:
+//! An item whose value is on flash is an ordinary item with the flag `ON_FLASH` and a [`FlashPlace`] as its value. Such
+//! an item is called a *flash stub*, like the header item of extstore:
 //!
 //! ```text
 //!   item in memory   header | key | version | location | size        (4 bytes for each of the last three)
@@ -13,7 +13,7 @@
 //!   location   position in the file, which gives the flash page and the offset within it
 //! ```
 //!
-//! A page gets a new version each time it is reused. References with an older version are misses, so a page can be
+//! A page gets a new version each time it is reused. Flash stubs with an older version are misses, so a page can be
 //! dropped without visiting its items. The file I/O is in `server/storage/flash`.
 
 pub(super) mod items;
@@ -136,7 +136,8 @@ pub struct FlashPages {
     unit_size: u64,
     /// Number of pages that were freed while items still referred to them.
     drops: AtomicU64,
-    /// The memory page that is being converted to hold references, by writing all its values to flash. Zero means none.
+    /// The memory page that is being converted to hold flash stubs, by writing all its values to flash. Zero means
+    /// none.
     vacated_page: AtomicU32,
     /// Wakes the flash writer when memory becomes short.
     shortage: (Sender<()>, Receiver<()>),
@@ -250,7 +251,7 @@ impl FlashPages {
         FlashBucket::from_number(bucket)
     }
 
-    /// Whether the reference is still valid, meaning that its page has not been freed or reused.
+    /// Whether a flash location is still valid, meaning that its page has not been freed or reused.
     pub fn is_current(&self, place: &FlashPlace) -> bool {
         let page = self.pages.get(self.position(place).0);
         page.is_some_and(|page| page.version.load(Ordering::Acquire) == place.version)
@@ -263,7 +264,8 @@ impl FlashPages {
         page.version.store(version, Ordering::Release);
     }
 
-    /// Frees a page, which turns all references to it into misses. Returns the number and total size of its values.
+    /// Frees a page, which turns all items whose value is in it into misses. Returns the number and total size of its
+    /// values.
     pub fn free(&self, page: usize) -> (u32, u64) {
         let page = &self.pages[page];
         page.version.store(0, Ordering::Release);
@@ -290,7 +292,7 @@ impl FlashPages {
             })
     }
 
-    /// Updates a page's counters when a reference to one of its values is added or removed.
+    /// Updates a page's counters when the stub of one of its values is added or removed.
     pub(super) fn count_value(&self, place: &FlashPlace, change: LinkChange) {
         if !self.is_current(place) {
             return;
@@ -361,7 +363,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn references_lead_to_their_page_until_it_is_written_again() {
+    fn stubs_lead_to_their_page_until_it_is_written_again() {
         let pages = FlashPages::new(vec![FlashBucket::Default; 3], 1 << 20);
         pages.open(1, 7, FlashBucket::Compact);
         let place = pages.reference(1, 128, 5000);

@@ -123,7 +123,7 @@ pub(in crate::store) enum EvacuationStep {
 struct Donor {
     /// Under `volatile-ttl`, the class has a page's worth of items with a TTL.
     is_volatile: bool,
-    /// The class stores values, and not references to flash.
+    /// The class stores values, and not flash stubs.
     has_values: bool,
     /// Seconds since the last access of the item that the class would evict next.
     idle_s: u32,
@@ -252,7 +252,7 @@ impl Shard {
             })
             .map(|chunk_class| Donor {
                 is_volatile: self.has_volatile_page(chunk_class),
-                has_values: !self.has_references(chunk_class),
+                has_values: !self.has_stubs(chunk_class),
                 idle_s: self.tail_idle_s(chunk_class, now).unwrap_or(u32::MAX),
                 pages: self.slabs.chunk_class(chunk_class).pages,
                 chunk_class,

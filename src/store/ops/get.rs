@@ -548,7 +548,7 @@ impl Shard {
         let header = ItemHeader::read(self.memory.at(handle));
         match read {
             FlashValue::NotRead => true,
-            FlashValue::Read(place) => place != self.place_at(handle, &header).number(),
+            FlashValue::Read(place) => place != self.flash_place_at(handle, &header).number(),
             FlashValue::Unneeded => self.is_lost(handle, &header),
         }
     }

@@ -7,7 +7,7 @@
 //! * `put.rs`: set, add, replace, cas, delete, incr, decr and touch.
 //! * `append.rs`: append and prepend.
 //! * `upload.rs` and `upload_state.rs`: large values that are received or sent in parts.
-//! * `rewrite.rs`: converting a stored value to or from its compressed form or a flash reference.
+//! * `rewrite.rs`: converting a stored value to or from its compressed form or a flash stub.
 //! * `scan.rs`: incremental scans for the largest items, the size histogram, and random samples.
 
 pub(super) mod append;

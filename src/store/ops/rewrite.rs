@@ -1,4 +1,4 @@
-//! Rewriting an item with its value in another form: compressed, uncompressed, or as a reference to flash.
+//! Rewriting an item with its value in another form: compressed, uncompressed, or as a location on flash.
 //!
 //! The new chunk must be allocated before the old one is freed, and any allocation may move or evict any linked item,
 //! including the one being rewritten. A handle, header or size that was read before an allocation is therefore

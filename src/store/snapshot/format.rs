@@ -33,7 +33,7 @@ use crate::limits::{FLUSHED_PREFIX_COUNT_MAX, KEY_SIZE_MAX};
 const MARK: &[u8; MARK_SIZE] = b"larder snap 001\n";
 
 /// Magic bytes for a store with a flash tier. Its items can have [`ItemFlags::ON_FLASH`], which early versions of
-/// larderd do not know: they would return the reference as the value.
+/// larderd do not know: they would return the flash location as the value.
 const FLASH_MARK: &[u8; MARK_SIZE] = b"larder snap 002\n";
 
 pub const MARK_SIZE: usize = 16;
@@ -159,7 +159,7 @@ impl ItemFlags {
     pub(in super::super) const TOKEN_SENT: u8 = 1 << 2;
     pub(in super::super) const FETCHED: u8 = 1 << 3;
     pub(in super::super) const ACTIVE: u8 = 1 << 4;
-    /// The value is a reference to the flash tier.
+    /// The value is on flash, and the snapshot holds only its location.
     pub(in super::super) const ON_FLASH: u8 = 1 << 7;
     const QUEUE_SHIFT: u8 = 5;
 
@@ -330,7 +330,7 @@ fn checksum(head: [u8; 8], contents: &[u8]) -> u32 {
 fn read_mark(input: &mut impl Read) -> Result<(), SnapshotError> {
     let mut mark = [0; MARK_SIZE];
     input.read_exact(&mut mark)?;
-    // Early snapshots use `MARK` even if they contain flash references.
+    // Early snapshots use `MARK` even if they contain flash stubs.
     if mark == *MARK || mark == *FLASH_MARK {
         Ok(())
     } else {

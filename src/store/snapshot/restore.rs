@@ -330,10 +330,10 @@ impl<'s> Restorer<'s> {
     }
 
     /// Whether the value that an item refers to is still on flash; if not, counts the item as lost or dead. Returns
-    /// `None` if `value` is not a valid reference.
+    /// `None` if `value` is not a valid flash location.
     fn is_on_flash(&mut self, value: &[u8]) -> Option<bool> {
-        let is_reference = value.len() == FlashPlace::SIZE as usize;
-        let place = is_reference.then(|| FlashPlace::read(value))?;
+        let is_stub = value.len() == FlashPlace::SIZE as usize;
+        let place = is_stub.then(|| FlashPlace::read(value))?;
         let Some(pages) = self.flash else {
             self.restored.lost += 1;
             return Some(false);
@@ -372,7 +372,7 @@ impl<'s> Restorer<'s> {
     fn begin_large(&mut self, block: &Block, now: Now) -> Option<()> {
         let (head, key, value) = SnapshotHeader::read(&block.contents)?;
         if head.marks.has(ItemFlags::ON_FLASH) {
-            // A flash reference is never a large item, so the block is invalid.
+            // A flash stub is never a large item, so the block is invalid.
             return None;
         }
         let mut large = Large {
