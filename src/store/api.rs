@@ -466,7 +466,7 @@ counters! {
     slabs_moved,
     /// Items that were relocated to empty their memory page for reassignment.
     reassign_rescues,
-    /// Pieces of large items that were relocated to empty their memory page for reassignment.
+    /// Chunks of large items that were relocated to empty their memory page for reassignment.
     reassign_chunk_rescues,
     /// Items that were evicted to empty their memory page for reassignment.
     reassign_evictions,
@@ -542,11 +542,12 @@ pub struct ClassStats {
 
 impl ClassStats {
     /// Converts the chunk counts to units of `chunk_size`, because monitoring tools compute memory usage as the chunk
-    /// count times `chunk_size`. Before the conversion, they count the smaller chunks (pieces) that large values are
+    /// count times `chunk_size`. Before the conversion, they count the smaller chunks that large values are
     /// split into.
-    pub(super) fn count_pieces_as_chunks(&mut self, piece_size: u64) {
-        let chunks =
-            |pieces: u64| (pieces * piece_size).div_ceil(u64::from(self.chunk_size).max(1));
+    pub(super) fn count_in_wire_chunks(&mut self, continuation_size: u64) {
+        let chunks = |continuations: u64| {
+            (continuations * continuation_size).div_ceil(u64::from(self.chunk_size).max(1))
+        };
         self.used_chunks = chunks(self.used_chunks);
         self.total_chunks = chunks(self.total_chunks);
         self.free_chunks = self.total_chunks - self.used_chunks;

@@ -19,17 +19,18 @@
 //! cas that was never used, so a compare may fail spuriously but never succeeds wrongly. A cas chosen by a client has
 //! its own field, so that the serial number always shows whether an item predates a flush.
 //!
-//! A value that does not fit in one chunk continues in *pieces*, which are further chunks of the same chunk class:
+//! A value that does not fit in one chunk continues in further chunks of the same chunk class, which are called
+//! *continuation chunks*. Each links to its neighbours and to the head, which is the first chunk of the item:
 //!
 //! ```text
 //!    0         4         8        12        16
 //!    +---------+---------+---------+---------+-------
-//!    | shape   | next    | prev    | owner   | value      prev of the first is the item itself
+//!    | shape   | next    | prev    | head    | value      prev of the first is the item itself
 //!    +---------+---------+---------+---------+-------
 //! ```
 //!
-//! An item with pieces always has the fields for expiry and assigned cas (zero if unset), so that it never has to be
-//! rewritten to add them.
+//! An item with continuation chunks always has the fields for expiry and assigned cas (zero if unset), so that it never
+//! has to be rewritten to add them.
 //!
 //! All integers are little-endian. A free chunk has a shape of zero.
 
@@ -43,8 +44,8 @@ use crate::time::Expiry;
 /// Bytes before the optional fields.
 pub(super) const HEADER_SIZE: usize = ITEM_HEADER_SIZE;
 
-/// Bytes before the value in a piece.
-pub(super) const PIECE_HEADER_SIZE: usize = CHUNK_HEADER_SIZE;
+/// Bytes before the value in a continuation chunk.
+pub(super) const CONTINUATION_HEADER_SIZE: usize = CHUNK_HEADER_SIZE;
 
 /// Size of memcached's item header, plus the terminators of the key (NUL) and of the value (CRLF).
 pub(super) const LOGICAL_OVERHEAD: u32 = 48 + 1 + 2;
@@ -61,7 +62,7 @@ pub(super) enum ChunkKind {
     /// In the index and in a queue.
     Linked,
     /// One of the further chunks of a value that is too large for a single chunk.
-    Piece,
+    Continuation,
     /// Neither in the index nor in a queue: an upload, or an item that was replaced while it was being sent.
     Detached,
 }
@@ -155,7 +156,7 @@ impl ItemSpec {
         logical_size(self.key_size, self.value_size, self.client_flags, cas)
     }
 
-    /// Size of the header and the key, in bytes. `chunked` is true if the value continues in pieces.
+    /// Size of the header and the key, in bytes. `chunked` is true if the value continues in continuation chunks.
     #[inline]
     pub(super) fn prefix_size(&self, chunked: bool) -> usize {
         HEADER_SIZE
@@ -281,7 +282,7 @@ const fn kind_bits(kind: ChunkKind) -> u32 {
     match kind {
         ChunkKind::Free => 0,
         ChunkKind::Linked => 1,
-        ChunkKind::Piece => 2,
+        ChunkKind::Continuation => 2,
         ChunkKind::Detached => 3,
     }
 }
@@ -295,7 +296,7 @@ pub(super) fn kind_of(chunk: &[u8]) -> ChunkKind {
     match chunk[0] & 3 {
         0 => ChunkKind::Free,
         1 => ChunkKind::Linked,
-        2 => ChunkKind::Piece,
+        2 => ChunkKind::Continuation,
         _ => ChunkKind::Detached,
     }
 }
@@ -305,35 +306,35 @@ pub(super) fn set_kind(chunk: &mut [u8], kind: ChunkKind) {
     chunk[0] = chunk[0] & !3 | bits;
 }
 
-pub(super) fn write_piece(chunk: &mut [u8], prev: ItemHandle, owner: ItemHandle) {
-    set_word(chunk, 0, kind_bits(ChunkKind::Piece));
+pub(super) fn write_continuation(chunk: &mut [u8], prev: ItemHandle, head: ItemHandle) {
+    set_word(chunk, 0, kind_bits(ChunkKind::Continuation));
     set_word(chunk, 4, 0);
     set_word(chunk, 8, prev.0);
-    set_word(chunk, 12, owner.0);
+    set_word(chunk, 12, head.0);
 }
 
-pub(super) fn piece_owner(chunk: &[u8]) -> ItemHandle {
+pub(super) fn continuation_head(chunk: &[u8]) -> ItemHandle {
     ItemHandle(word(chunk, 12))
 }
 
-pub(super) fn set_piece_owner(chunk: &mut [u8], owner: ItemHandle) {
-    set_word(chunk, 12, owner.0);
+pub(super) fn set_continuation_head(chunk: &mut [u8], head: ItemHandle) {
+    set_word(chunk, 12, head.0);
 }
 
-pub(super) fn piece_next(chunk: &[u8]) -> ItemHandle {
+pub(super) fn continuation_next(chunk: &[u8]) -> ItemHandle {
     ItemHandle(word(chunk, 4))
 }
 
-/// The previous piece, or the item itself.
-pub(super) fn piece_prev(chunk: &[u8]) -> ItemHandle {
+/// The previous continuation chunk, or the item itself.
+pub(super) fn continuation_prev(chunk: &[u8]) -> ItemHandle {
     ItemHandle(word(chunk, 8))
 }
 
-pub(super) fn set_piece_next(chunk: &mut [u8], next: ItemHandle) {
+pub(super) fn set_continuation_next(chunk: &mut [u8], next: ItemHandle) {
     set_word(chunk, 4, next.0);
 }
 
-pub(super) fn set_piece_prev(chunk: &mut [u8], prev: ItemHandle) {
+pub(super) fn set_continuation_prev(chunk: &mut [u8], prev: ItemHandle) {
     set_word(chunk, 8, prev.0);
 }
 
@@ -440,7 +441,7 @@ impl ItemHeader {
         (self.shape >> 16) as usize
     }
 
-    /// The value continues in pieces.
+    /// The value continues in continuation chunks.
     #[inline]
     pub(super) fn is_chunked(&self) -> bool {
         self.access & Mark::CHUNKED.0 != 0
@@ -653,7 +654,7 @@ impl ItemHeader {
         set_word(chunk, self.rest_at(), size);
     }
 
-    pub(super) fn first_piece(&self, chunk: &[u8]) -> ItemHandle {
+    pub(super) fn first_continuation(&self, chunk: &[u8]) -> ItemHandle {
         if self.is_chunked() {
             ItemHandle(word(chunk, self.rest_at() + 4))
         } else {
@@ -661,8 +662,8 @@ impl ItemHeader {
         }
     }
 
-    pub(super) fn set_first_piece(&self, chunk: &mut [u8], piece: ItemHandle) {
-        set_word(chunk, self.rest_at() + 4, piece.0);
+    pub(super) fn set_first_continuation(&self, chunk: &mut [u8], continuation: ItemHandle) {
+        set_word(chunk, self.rest_at() + 4, continuation.0);
     }
 
     /// Everything needed to write the same item again.

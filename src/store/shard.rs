@@ -287,7 +287,7 @@ impl Shard {
         let mut chunks = 1;
         if header.is_chunked() {
             let rest = header.stored_size(self.memory.at(handle)) as usize - header.inline_size();
-            chunks += rest.div_ceil(self.common.classes.piece_room(chunk_class));
+            chunks += rest.div_ceil(self.common.classes.continuation_room(chunk_class));
         }
         let size = chunks * self.common.classes.chunk_class(chunk_class).chunk_size;
         u32::try_from(size).unwrap_or(u32::MAX)
@@ -318,28 +318,28 @@ impl Shard {
         }
     }
 
-    /// Frees a detached item with all of its chunks. This is not done incrementally, because a piece takes only about
+    /// Frees a detached item with all of its chunks. This is not done incrementally, because a chunk takes only about
     /// 50 ns and half-freed values are a source of bugs in page moves.
     pub(super) fn free_chunks(&mut self, head: ItemHandle) {
         let chunk = self.memory.at(head);
-        let pieces = ItemHeader::read(chunk).first_piece(chunk);
+        let continuations = ItemHeader::read(chunk).first_continuation(chunk);
         self.free_chunk(head);
-        self.free_pieces(pieces);
+        self.free_continuations(continuations);
     }
 
-    pub(super) fn free_pieces(&mut self, first: ItemHandle) {
-        let mut piece = first;
+    pub(super) fn free_continuations(&mut self, first: ItemHandle) {
+        let mut continuation = first;
         let mut last_page = PageId::NONE;
-        while !piece.is_none() {
-            let page = self.memory.arena().page_of(piece);
+        while !continuation.is_none() {
+            let page = self.memory.arena().page_of(continuation);
             if page != last_page {
-                let chunk_class = Slabs::chunk_class_of(&self.memory, piece);
+                let chunk_class = Slabs::chunk_class_of(&self.memory, continuation);
                 self.slabs.prefetch_page(&self.memory, page, chunk_class);
                 last_page = page;
             }
-            let next = item::piece_next(self.memory.chunk_header(piece));
-            self.free_chunk(piece);
-            piece = next;
+            let next = item::continuation_next(self.memory.chunk_header(continuation));
+            self.free_chunk(continuation);
+            continuation = next;
         }
     }
 

@@ -107,7 +107,8 @@ impl Store {
             })
             .collect();
         // The stats of compressed items are summed separately and added last. A compressed item always occupies one
-        // chunk, so it must be left out of the conversion of pieces to chunks.
+        // chunk, so it must be left out of the conversion of larder's chunks to memcached's, which
+        // `count_in_wire_chunks` does for large values.
         let mut compressed = vec![CompressedSums::default(); stats.len()];
         for slot in &self.slots {
             let shard = slot.lock(now);
@@ -118,8 +119,8 @@ impl Store {
         }
         let page_size = self.common.pool.page_size();
         for ((id, class), compressed) in (0..).zip(&mut stats).zip(&compressed) {
-            if let Some(piece_size) = classes.piece_size(id) {
-                class.count_pieces_as_chunks(piece_size as u64);
+            if let Some(continuation_size) = classes.continuation_size(id) {
+                class.count_in_wire_chunks(continuation_size as u64);
             }
             class.add_owned(compressed, page_size);
         }

@@ -463,10 +463,10 @@ mod tests {
         Dictionary::new((0..3000).map(line).collect::<String>().into_bytes())
     });
 
-    /// Random bytes, pieces of the dictionary, and repetitions.
+    /// Random bytes, excerpts of the dictionary, and repetitions.
     fn value() -> impl Strategy<Value = Vec<u8>> {
         let random = vec(any::<u8>(), 0..40);
-        let piece = (0..WINDOW_SIZE, 0..300_usize).prop_map(|(from, size)| {
+        let continuation = (0..WINDOW_SIZE, 0..300_usize).prop_map(|(from, size)| {
             DICTIONARY.bytes()[from..]
                 .iter()
                 .copied()
@@ -475,7 +475,7 @@ mod tests {
         });
         let repeated =
             (vec(any::<u8>(), 1..9), 1..60_usize).prop_map(|(part, times)| part.repeat(times));
-        let parts = vec(prop_oneof![random, piece, repeated], 0..30);
+        let parts = vec(prop_oneof![random, continuation, repeated], 0..30);
         (parts, 0..=5000_usize)
             .prop_map(|(parts, size)| parts.concat().into_iter().take(size).collect())
     }

@@ -608,11 +608,11 @@ impl Shard {
         if spec.physical_size() > self.common.classes.chunk_class(chunk_class).chunk_size {
             return false;
         }
-        let pieces = old.header.first_piece(chunk);
+        let continuations = old.header.first_continuation(chunk);
         self.record_eviction_event(old.handle, bucket, now);
         self.overwrite(old, &spec, chunk_class, key, &place.to_bytes(), now);
         self.totals.total_items -= 1;
-        self.free_pieces(pieces);
+        self.free_continuations(continuations);
         let chunk = self.memory.item_header_mut(old.handle);
         item::copy_state(chunk, &old.header);
         item::set_mark(chunk, Mark::ON_FLASH, true);

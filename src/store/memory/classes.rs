@@ -5,7 +5,7 @@
 //! slab class is divided into one or more [`ChunkClass`]es. A chunk class belongs to exactly one slab class, so the
 //! counters of chunk classes add up to those of slab classes.
 //!
-//! Items too large for one chunk use the last chunk class of their slab class for all pieces.
+//! Items too large for one chunk use the last chunk class of their slab class for all of their chunks.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,9 @@ use super::ids::{ByChunkClass, ChunkClassId, ChunkClassIds};
 use crate::limits::SLAB_CLASS_COUNT_MAX;
 use crate::store::config::StoreConfig;
 use crate::store::item;
-use crate::store::item::{HEADER_SIZE, ItemSpec, LOGICAL_CAS, LOGICAL_OVERHEAD, PIECE_HEADER_SIZE};
+use crate::store::item::{
+    CONTINUATION_HEADER_SIZE, HEADER_SIZE, ItemSpec, LOGICAL_CAS, LOGICAL_OVERHEAD,
+};
 
 /// memcached aligns class sizes to this.
 const WIRE_ALIGN: u32 = 8;
@@ -31,8 +33,8 @@ const CHUNKS_PER_PAGE_MIN: usize = 8;
 /// Upper limit of a chunk size, because an item header has only 16 bits for the number of value bytes in its chunk.
 const CHUNK_SIZE_MAX: usize = 1 << 15;
 
-/// Minimum size of the pieces of chunked values.
-const PIECE_SIZE_MIN: usize = 2048;
+/// Minimum size of the chunks that large values are split into.
+const CONTINUATION_SIZE_MIN: usize = 2048;
 
 /// The parameters that determine the chunk sizes. A warm restart reuses those of the memory file, so new parameters
 /// take effect only when the store starts empty.
@@ -40,15 +42,15 @@ const PIECE_SIZE_MIN: usize = 2048;
 pub(in crate::store) struct ChunkSizes {
     /// Ratio between neighbouring sizes.
     pub(in crate::store) growth: f64,
-    pub(in crate::store) pieces: PieceSize,
+    pub(in crate::store) continuations: ContinuationSize,
 }
 
-/// Size of the pieces of chunked values.
+/// Size of the chunks that large values are split into.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
-pub(in crate::store) enum PieceSize {
+pub(in crate::store) enum ContinuationSize {
     /// An eighth of the largest value of the slab class.
     Eighth,
-    /// A sixteenth of the largest value of the slab class, but small enough that a page holds eight pieces. Used only
+    /// A sixteenth of the largest value of the slab class, but small enough that a page holds eight chunks. Used only
     /// by memory files of version 0.1.0.
     Sixteenth,
 }
@@ -65,7 +67,7 @@ impl ChunkSizes {
         };
         Self {
             growth,
-            pieces: PieceSize::Eighth,
+            continuations: ContinuationSize::Eighth,
         }
     }
 }
@@ -200,19 +202,19 @@ impl Classes {
                 .map_or(0, |chunk_class| chunk_class.chunk_size);
             // The last slab class also holds all larger items.
             if largest > chunk_max || last {
-                let (piece, piece_max) = match chosen.pieces {
-                    PieceSize::Eighth => (largest / 8, room / 2),
-                    PieceSize::Sixteenth => (largest / 16, chunk_max),
+                let (continuation, continuation_max) = match chosen.continuations {
+                    ContinuationSize::Eighth => (largest / 8, room / 2),
+                    ContinuationSize::Sixteenth => (largest / 16, chunk_max),
                 };
-                let piece = piece
-                    .clamp(PIECE_SIZE_MIN.min(chunk_max), piece_max)
+                let continuation = continuation
+                    .clamp(CONTINUATION_SIZE_MIN.min(chunk_max), continuation_max)
                     .min(CHUNK_SIZE_MAX)
-                    // A piece must be at least as large as the chunk alignment (`grain`). This matters only in a cache
-                    // of many terabytes.
+                    // A continuation chunk must be at least as large as the chunk alignment (`grain`). This matters
+                    // only in a cache of many terabytes.
                     .max(grain);
                 chunk_classes.push(ChunkClass {
                     class: wire,
-                    chunk_size: (room / (room / piece)) & !(grain - 1),
+                    chunk_size: (room / (room / continuation)) & !(grain - 1),
                     chunked: true,
                 });
             }
@@ -368,17 +370,17 @@ impl Classes {
             })
     }
 
-    /// Size of the pieces of a slab class for chunked values. `None` for other classes.
-    pub(in crate::store) fn piece_size(&self, class: u8) -> Option<usize> {
+    /// Size of the chunks that the values of this slab class are split into. `None` if its values fit into one chunk.
+    pub(in crate::store) fn continuation_size(&self, class: u8) -> Option<usize> {
         let mut chunk_classes = self.chunk_classes_of(class);
         let last = chunk_classes.next_back()?;
         let last = self.chunk_classes[last];
         last.chunked.then_some(last.chunk_size)
     }
 
-    /// Bytes of value in one piece.
-    pub(in crate::store) fn piece_room(&self, chunk_class: ChunkClassId) -> usize {
-        self.chunk_classes[chunk_class].chunk_size - PIECE_HEADER_SIZE
+    /// Bytes of value in one continuation chunk.
+    pub(in crate::store) fn continuation_room(&self, chunk_class: ChunkClassId) -> usize {
+        self.chunk_classes[chunk_class].chunk_size - CONTINUATION_HEADER_SIZE
     }
 }
 
@@ -434,7 +436,7 @@ mod tests {
     fn classes(growth: f64) -> Classes {
         let chosen = ChunkSizes {
             growth,
-            pieces: PieceSize::Eighth,
+            continuations: ContinuationSize::Eighth,
         };
         Classes::new(&testing::config(64), 1 << 16, 4, chosen)
     }

@@ -36,16 +36,16 @@ const MOVE_WORK: usize = 8;
 /// Copying this many bytes costs as much as visiting one chunk.
 const COPY_BYTES_PER_WORK: usize = 256;
 
-/// Items with more pieces than this are evicted, not moved: updating all pieces would hold the lock
+/// Items with more continuation chunks than this are evicted, not moved: updating all of them would hold the lock
 /// too long.
-const MOVED_PIECES_MAX: usize = 256;
+const MOVED_CONTINUATIONS_MAX: usize = 256;
 
 /// Maximum evictions in one attempt to move an item out of a page. Several may be needed, because a victim in the same
 /// page frees no usable chunk.
 const RESCUE_EVICTIONS_MAX: usize = 8;
 
 /// Before a page is emptied, it is checked for values that are being sent or uploaded. If the page has at most this
-/// many chunks, each chunk is checked. A page with more chunks cannot hold pieces of large values, because its chunks
+/// many chunks, each chunk is checked. A page with more chunks cannot hold parts of large values, because its chunks
 /// are too small. It is then enough to check whether one of the values in transfer starts in the page.
 const SEARCHED_CHUNKS_MAX: u32 = 256;
 
@@ -358,7 +358,7 @@ impl Shard {
                 return EvacuationStep::Idle;
             }
             let cleared = match kind {
-                ChunkKind::Piece => self.clear_piece(handle, &evacuation, now),
+                ChunkKind::Continuation => self.clear_continuation(handle, &evacuation, now),
                 _ => self.clear_item(handle, &evacuation, now),
             };
             let Some(cleared) = cleared else {
@@ -428,7 +428,7 @@ impl Shard {
     pub(in crate::store) fn head_of_chunk(&self, handle: ItemHandle) -> ItemHandle {
         let header = self.memory.chunk_header(handle);
         match item::kind_of(header) {
-            ChunkKind::Piece => item::piece_owner(header),
+            ChunkKind::Continuation => item::continuation_head(header),
             _ => handle,
         }
     }
@@ -446,7 +446,7 @@ impl Shard {
             // A detached item is being uploaded or sent, so a system call may be accessing its value.
             ChunkKind::Detached => true,
             ChunkKind::Linked => ItemHeader::read(self.memory.at(head)).has(Mark::PINNED),
-            ChunkKind::Free | ChunkKind::Piece => false,
+            ChunkKind::Free | ChunkKind::Continuation => false,
         }
     }
 
@@ -460,8 +460,8 @@ impl Shard {
     ) -> Option<usize> {
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
-        let pieces = self.count_pieces(header.first_piece(chunk));
-        let work = MOVE_WORK + pieces + header.inline_size() / COPY_BYTES_PER_WORK;
+        let continuations = self.count_continuations(header.first_continuation(chunk));
+        let work = MOVE_WORK + continuations + header.inline_size() / COPY_BYTES_PER_WORK;
         if self.is_dead(&header, chunk, now) {
             self.free_expired_at(handle, header);
             return Some(work);
@@ -469,7 +469,7 @@ impl Shard {
         // Under `volatile-ttl`, a background scan sorts items into queues by whether they have a TTL. Sort this item
         // now, because it may move to a page that the scan has already visited.
         self.requeue(handle, now);
-        let (rescue, evicted) = if pieces > MOVED_PIECES_MAX {
+        let (rescue, evicted) = if continuations > MOVED_CONTINUATIONS_MAX {
             (Rescue::Impossible, 0)
         } else {
             self.rescue(handle, evacuation, now, Self::relocate_item)
@@ -484,9 +484,9 @@ impl Shard {
         Some(work + evicted * MOVE_WORK)
     }
 
-    /// Like [`Self::clear_item`], but for a chunk that holds a later piece of a large value. If the piece cannot be
+    /// Like [`Self::clear_item`], but for a continuation chunk of a large value. If the chunk cannot be
     /// moved, the whole item is evicted.
-    fn clear_piece(
+    fn clear_continuation(
         &mut self,
         handle: ItemHandle,
         evacuation: &Evacuation,
@@ -498,15 +498,15 @@ impl Shard {
             .chunk_class(evacuation.chunk_class)
             .chunk_size;
         let work = MOVE_WORK + size / COPY_BYTES_PER_WORK;
-        let owner = item::piece_owner(self.memory.at(handle));
+        let head = item::continuation_head(self.memory.at(handle));
         let used = self.slabs.chunk_class(evacuation.chunk_class).used;
-        let (rescue, _) = self.rescue(handle, evacuation, now, Self::relocate_piece);
+        let (rescue, _) = self.rescue(handle, evacuation, now, Self::relocate_continuation);
         if rescue == Rescue::Impossible {
             if evacuation.purpose.evict == Evict::No {
                 return None;
             }
             self.totals.reassign_evictions += 1;
-            self.evict(evacuation.chunk_class, owner, now);
+            self.evict(evacuation.chunk_class, head, now);
         }
         // Count every freed chunk as work, because one evicted item may have had many chunks.
         let freed = used.saturating_sub(self.slabs.chunk_class(evacuation.chunk_class).used);
@@ -547,7 +547,7 @@ impl Shard {
     ) -> bool {
         let chunk = self.memory.at(from);
         let header = ItemHeader::read(chunk);
-        let pieces = header.first_piece(chunk);
+        let continuations = header.first_continuation(chunk);
         let Some(to) = self.slabs.allocate(&mut self.memory, chunk_class) else {
             return false;
         };
@@ -558,13 +558,13 @@ impl Shard {
             self.index.replace(slot, to);
         }
         self.queues[chunk_class].moved(&mut self.memory, from, to);
-        if !pieces.is_none() {
-            item::set_piece_prev(self.memory.at_mut(pieces), to);
+        if !continuations.is_none() {
+            item::set_continuation_prev(self.memory.at_mut(continuations), to);
         }
-        let mut piece = pieces;
-        while !piece.is_none() {
-            item::set_piece_owner(self.memory.at_mut(piece), to);
-            piece = item::piece_next(self.memory.at(piece));
+        let mut continuation = continuations;
+        while !continuation.is_none() {
+            item::set_continuation_head(self.memory.at_mut(continuation), to);
+            continuation = item::continuation_next(self.memory.at(continuation));
         }
         let expiry = header.expiry(self.memory.at(to));
         Slabs::record_expiry(&mut self.memory, to, expiry);
@@ -573,35 +573,35 @@ impl Shard {
         true
     }
 
-    fn count_pieces(&self, first: ItemHandle) -> usize {
+    fn count_continuations(&self, first: ItemHandle) -> usize {
         let mut count = 0;
-        let mut piece = first;
-        while !piece.is_none() && count <= MOVED_PIECES_MAX {
+        let mut continuation = first;
+        while !continuation.is_none() && count <= MOVED_CONTINUATIONS_MAX {
             count += 1;
-            piece = item::piece_next(self.memory.at(piece));
+            continuation = item::continuation_next(self.memory.at(continuation));
         }
         count
     }
 
-    /// Copies a piece to a free chunk in another page. False if there is none.
-    fn relocate_piece(&mut self, from: ItemHandle, chunk_class: ChunkClassId) -> bool {
+    /// Copies a continuation chunk to a free chunk in another page. False if there is none.
+    fn relocate_continuation(&mut self, from: ItemHandle, chunk_class: ChunkClassId) -> bool {
         let Some(to) = self.slabs.allocate(&mut self.memory, chunk_class) else {
             return false;
         };
         let size = self.common.classes.chunk_class(chunk_class).chunk_size;
         self.memory.copy(from, 0, to, 0, size);
         let chunk = self.memory.at(to);
-        let next = item::piece_next(chunk);
-        let prev = item::piece_prev(chunk);
-        let owner = item::piece_owner(chunk);
-        if prev == owner {
-            let header = ItemHeader::read(self.memory.at(owner));
-            header.set_first_piece(self.memory.at_mut(owner), to);
+        let next = item::continuation_next(chunk);
+        let prev = item::continuation_prev(chunk);
+        let head = item::continuation_head(chunk);
+        if prev == head {
+            let header = ItemHeader::read(self.memory.at(head));
+            header.set_first_continuation(self.memory.at_mut(head), to);
         } else {
-            item::set_piece_next(self.memory.at_mut(prev), to);
+            item::set_continuation_next(self.memory.at_mut(prev), to);
         }
         if !next.is_none() {
-            item::set_piece_prev(self.memory.at_mut(next), to);
+            item::set_continuation_prev(self.memory.at_mut(next), to);
         }
         self.free_chunk(from);
         self.totals.reassign_chunk_rescues += 1;

@@ -12,7 +12,7 @@
 //!
 //! `fresh` is the offset of the first chunk that has never been used. Freed chunks form a list that starts at `free`
 //! and is linked through their second word. In a page of up to 32 chunks, `free` is a bitmap of the free chunks
-//! instead, and the lowest is allocated first, so that the pieces of a large value are adjacent in memory. Pages with a
+//! instead, and the lowest is allocated first, so that the chunks of a large value are adjacent in memory. Pages with a
 //! free chunk are on the partial list of their chunk class. Allocating and freeing are therefore O(1), and a whole page
 //! can be removed without a search.
 
@@ -81,7 +81,7 @@ impl ChunkClassPages {
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::store) struct KindCounts {
     pub(in crate::store) linked: u32,
-    pub(in crate::store) pieces: u32,
+    pub(in crate::store) continuations: u32,
 }
 
 /// All pages of a shard that hold items.
@@ -193,7 +193,7 @@ impl Slabs {
         Some(handle)
     }
 
-    /// Prefetches the headers of a page and of its first chunks. The pieces of a value are usually in a few pages, and
+    /// Prefetches the headers of a page and of its first chunks. The chunks of a value are usually in a few pages, and
     /// following their links would otherwise take one cache miss after another.
     pub(in crate::store) fn prefetch_page(
         &self,
@@ -309,7 +309,7 @@ impl Slabs {
             let chunk = memory.at_mut(memory.arena().handle_at(page, offset));
             match item::kind_of(chunk) {
                 ChunkKind::Linked => counts.linked += 1,
-                ChunkKind::Piece => counts.pieces += 1,
+                ChunkKind::Continuation => counts.continuations += 1,
                 ChunkKind::Detached => return None,
                 ChunkKind::Free if list.has_free_bits() => continue,
                 ChunkKind::Free => {
@@ -323,7 +323,7 @@ impl Slabs {
                 free &= !list.free_bit(offset);
             }
         }
-        let used = counts.linked + counts.pieces;
+        let used = counts.linked + counts.continuations;
         list.used += u64::from(used);
         let header = memory.page_header_mut(page);
         header.fill(0);

@@ -1,14 +1,14 @@
 //! Append and prepend.
 //!
 //! The two parts are joined in a buffer, and the result is stored uncompressed like any other value. An append to a
-//! chunked value instead fills its last piece and adds new ones, so that only the added bytes are copied.
+//! chunked value instead fills its last continuation chunk and adds new ones, so that only the added bytes are copied.
 
 use super::put::AppendedPart;
 use super::upload_state::{PinState, PutTail};
 use crate::limits::COPY_SIZE_MAX;
 use crate::store::api::{HashedKey, Put, PutMode, PutReply, PutStatus};
 use crate::store::item;
-use crate::store::item::{Flag, ItemHeader, ItemSpec, Mark, PIECE_HEADER_SIZE};
+use crate::store::item::{CONTINUATION_HEADER_SIZE, Flag, ItemHeader, ItemSpec, Mark};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::ChunkClassId;
 use crate::store::memory::slab::Slabs;
@@ -109,9 +109,9 @@ impl Shard {
             AppendedPart::Uploaded(id) => self.fill_from(head, &mut tail, id, now),
         };
         if grown.is_err() {
-            let added = item::piece_next(self.memory.at(last));
-            item::set_piece_next(self.memory.at_mut(last), ItemHandle::NONE);
-            self.free_pieces(added);
+            let added = item::continuation_next(self.memory.at(last));
+            item::set_continuation_next(self.memory.at_mut(last), ItemHandle::NONE);
+            self.free_continuations(added);
         }
         grown
     }
@@ -141,16 +141,16 @@ impl Shard {
         let chunk = self.memory.at(head);
         let header = ItemHeader::read(chunk);
         let chunk_class = Slabs::chunk_class_of(&self.memory, head);
-        let room = self.common.classes.piece_room(chunk_class);
-        let mut last = header.first_piece(chunk);
+        let room = self.common.classes.continuation_room(chunk_class);
+        let mut last = header.first_continuation(chunk);
         let mut filled = header.stored_size(chunk) as usize - header.inline_size();
         while filled > room {
             filled -= room;
-            last = item::piece_next(self.memory.at(last));
+            last = item::continuation_next(self.memory.at(last));
         }
         PutTail {
             last,
-            offset: PIECE_HEADER_SIZE + filled,
+            offset: CONTINUATION_HEADER_SIZE + filled,
             left: room - filled,
         }
     }

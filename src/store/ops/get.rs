@@ -7,7 +7,7 @@ use std::ops::Range;
 use super::upload_state::PinState;
 use crate::store::api::{Fetch, FlashValue, GraceRole, HashedKey, ItemInfo, Miss, Pin};
 use crate::store::item;
-use crate::store::item::{ChunkKind, Flag, ItemHeader, Mark, PIECE_HEADER_SIZE, Queue};
+use crate::store::item::{CONTINUATION_HEADER_SIZE, ChunkKind, Flag, ItemHeader, Mark, Queue};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
 use crate::store::shard::{AllocError, FoundItem, Shard};
@@ -464,24 +464,26 @@ impl Shard {
         }
         out.extend_from_slice(value);
         if header.is_chunked() {
-            self.read_pieces(handle, out);
+            self.read_continuations(handle, out);
         }
     }
 
-    /// Appends the pieces of a chunked value.
-    fn read_pieces(&self, handle: ItemHandle, out: &mut Vec<u8>) {
+    /// Appends the continuation chunks of a chunked value.
+    fn read_continuations(&self, handle: ItemHandle, out: &mut Vec<u8>) {
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
         let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
-        let room = self.common.classes.piece_room(chunk_class);
+        let room = self.common.classes.continuation_room(chunk_class);
         let mut left = header.stored_size(chunk) as usize - header.inline_size();
-        let mut piece = header.first_piece(chunk);
+        let mut continuation = header.first_continuation(chunk);
         while left > 0 {
-            let chunk = self.memory.at(piece);
+            let chunk = self.memory.at(continuation);
             let size = left.min(room);
-            out.extend_from_slice(&chunk[PIECE_HEADER_SIZE..PIECE_HEADER_SIZE + size]);
+            out.extend_from_slice(
+                &chunk[CONTINUATION_HEADER_SIZE..CONTINUATION_HEADER_SIZE + size],
+            );
             left -= size;
-            piece = item::piece_next(chunk);
+            continuation = item::continuation_next(chunk);
         }
     }
 
@@ -711,9 +713,9 @@ impl Shard {
     fn next_part(&self, state: &mut PinState, max: usize) -> (ItemHandle, Range<usize>) {
         if state.left == 0 {
             let chunk_class = Slabs::chunk_class_of(&self.memory, state.head);
-            state.chunk = self.next_piece(state.head, state.chunk);
-            state.offset = PIECE_HEADER_SIZE;
-            state.left = self.common.classes.piece_room(chunk_class);
+            state.chunk = self.next_continuation(state.head, state.chunk);
+            state.offset = CONTINUATION_HEADER_SIZE;
+            state.left = self.common.classes.continuation_room(chunk_class);
         }
         let size = state.left.min(max);
         let part = state.offset..state.offset + size;
@@ -722,13 +724,17 @@ impl Shard {
         (state.chunk, part)
     }
 
-    /// The piece that follows a chunk of an item, or `NONE` after the last one.
-    pub(in crate::store) fn next_piece(&self, head: ItemHandle, chunk: ItemHandle) -> ItemHandle {
+    /// The continuation chunk that follows a chunk of an item, or `NONE` after the last one.
+    pub(in crate::store) fn next_continuation(
+        &self,
+        head: ItemHandle,
+        chunk: ItemHandle,
+    ) -> ItemHandle {
         if chunk == head {
             let chunk = self.memory.at(head);
-            ItemHeader::read(chunk).first_piece(chunk)
+            ItemHeader::read(chunk).first_continuation(chunk)
         } else {
-            item::piece_next(self.memory.chunk_header(chunk))
+            item::continuation_next(self.memory.chunk_header(chunk))
         }
     }
 

@@ -7,7 +7,7 @@ use crate::store::api::{
 };
 use crate::store::compress::state::Compressed;
 use crate::store::item;
-use crate::store::item::{Flag, ItemHeader, ItemSpec, Mark, PIECE_HEADER_SIZE, Queue};
+use crate::store::item::{CONTINUATION_HEADER_SIZE, Flag, ItemHeader, ItemSpec, Mark, Queue};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::ChunkClassId;
 use crate::store::memory::slab::Slabs;
@@ -476,9 +476,9 @@ impl Shard {
         Ok(handle)
     }
 
-    /// Appends `bytes` to a value at the write position `tail`, adding pieces as necessary. Returns the number of bytes
-    /// written, which is less than requested if memory ran out. The item must be detached or pinned, so that it is not
-    /// evicted to make room for its own pieces.
+    /// Appends `bytes` to a value at the write position `tail`, adding continuation chunks as necessary. Returns the
+    /// number of bytes written, which is less than requested if memory ran out. The item must be detached or pinned, so
+    /// that it is not evicted to make room for its own continuation chunks.
     pub(in crate::store) fn fill(
         &mut self,
         head: ItemHandle,
@@ -489,7 +489,7 @@ impl Shard {
         let mut written = 0;
         while written < bytes.len() {
             if tail.left == 0 {
-                let next = self.next_piece(head, tail.last);
+                let next = self.next_continuation(head, tail.last);
                 if next.is_none()
                     && let Err(short) = self.extend(head, tail.last, now)
                 {
@@ -544,13 +544,13 @@ impl Shard {
     pub(in crate::store) fn next_tail(&self, head: ItemHandle, last: ItemHandle) -> PutTail {
         let chunk_class = Slabs::chunk_class_of(&self.memory, head);
         PutTail {
-            last: self.next_piece(head, last),
-            offset: PIECE_HEADER_SIZE,
-            left: self.common.classes.piece_room(chunk_class),
+            last: self.next_continuation(head, last),
+            offset: CONTINUATION_HEADER_SIZE,
+            left: self.common.classes.continuation_room(chunk_class),
         }
     }
 
-    /// Adds a piece to a detached item whose last chunk is `last`.
+    /// Adds a continuation chunk to a detached item whose last chunk is `last`.
     pub(in crate::store) fn extend(
         &mut self,
         head: ItemHandle,
@@ -558,13 +558,13 @@ impl Shard {
         now: Now,
     ) -> Result<(), AllocError> {
         let chunk_class = Slabs::chunk_class_of(&self.memory, head);
-        let piece = self.allocate(chunk_class, Evict::Yes, now)?;
-        item::write_piece(self.memory.at_mut(piece), last, head);
+        let continuation = self.allocate(chunk_class, Evict::Yes, now)?;
+        item::write_continuation(self.memory.at_mut(continuation), last, head);
         if last == head {
             let header = ItemHeader::read(self.memory.at(head));
-            header.set_first_piece(self.memory.at_mut(head), piece);
+            header.set_first_continuation(self.memory.at_mut(head), continuation);
         } else {
-            item::set_piece_next(self.memory.at_mut(last), piece);
+            item::set_continuation_next(self.memory.at_mut(last), continuation);
         }
         Ok(())
     }

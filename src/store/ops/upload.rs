@@ -25,7 +25,7 @@ use super::upload_state::{PutTail, UploadState};
 use crate::store::Store;
 use crate::store::api::{HashedKey, Pin, Put, PutReply, PutStatus, Upload};
 use crate::store::item;
-use crate::store::item::{ItemHeader, Mark, PIECE_HEADER_SIZE};
+use crate::store::item::{CONTINUATION_HEADER_SIZE, ItemHeader, Mark};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
 use crate::store::shard::Evict;
@@ -332,8 +332,8 @@ impl Shard {
         filled.map(|()| Admission::Granted)
     }
 
-    /// Adds pieces to an upload until it has room for the `waiting` bytes that are ready in the socket, plus a margin.
-    /// Reserves at most `part_count` parts.
+    /// Adds continuation chunks to an upload until it has room for the `waiting` bytes that are ready in the socket,
+    /// plus a margin. Reserves at most `part_count` parts.
     fn reserve_upload(
         &mut self,
         id: usize,
@@ -357,7 +357,7 @@ impl Shard {
             if ready >= expected {
                 break;
             }
-            if self.next_piece(state.head, last).is_none() {
+            if self.next_continuation(state.head, last).is_none() {
                 self.extend(state.head, last, now)?;
             }
             let next = self.next_tail(state.head, last);
@@ -386,7 +386,7 @@ impl Shard {
         let mut left = state.missing as usize;
         let mut expected = state.expected(waiting);
         let room = self.next_tail(state.head, tail.last).left;
-        let mut next = self.next_piece(state.head, tail.last);
+        let mut next = self.next_continuation(state.head, tail.last);
         for _ in 0..part_count {
             let size = tail.left.min(left);
             let part = tail.offset..tail.offset + size;
@@ -398,10 +398,10 @@ impl Shard {
             }
             tail = PutTail {
                 last: next,
-                offset: PIECE_HEADER_SIZE,
+                offset: CONTINUATION_HEADER_SIZE,
                 left: room,
             };
-            next = item::piece_next(self.memory.chunk_header(next));
+            next = item::continuation_next(self.memory.chunk_header(next));
         }
         true
     }

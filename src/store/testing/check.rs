@@ -44,7 +44,7 @@ impl Shard {
                         assert!(self.compression.census().may_host(entry.host, entry.class));
                         census.add(&entry);
                     }
-                    self.check_pieces(handle);
+                    self.check_continuations(handle);
                     let slot = self.slot_of(self.hash_at(handle), handle);
                     assert!(slot.is_some(), "a queued item is not in the index");
                     count += 1;
@@ -68,21 +68,21 @@ impl Shard {
         self.check_pages();
     }
 
-    fn check_pieces(&self, head: ItemHandle) {
+    fn check_continuations(&self, head: ItemHandle) {
         let chunk = self.memory.at(head);
         let header = ItemHeader::read(chunk);
         let chunk_class = Slabs::chunk_class_of(&self.memory, head);
         let mut capacity = header.inline_size();
         let mut before = head;
-        let mut piece = header.first_piece(chunk);
-        while !piece.is_none() {
-            let chunk = self.memory.at(piece);
-            assert_eq!(item::kind_of(chunk), ChunkKind::Piece);
-            assert_eq!(item::piece_prev(chunk), before);
-            assert_eq!(item::piece_owner(chunk), head);
-            capacity += self.common.classes.piece_room(chunk_class);
-            before = piece;
-            piece = item::piece_next(chunk);
+        let mut continuation = header.first_continuation(chunk);
+        while !continuation.is_none() {
+            let chunk = self.memory.at(continuation);
+            assert_eq!(item::kind_of(chunk), ChunkKind::Continuation);
+            assert_eq!(item::continuation_prev(chunk), before);
+            assert_eq!(item::continuation_head(chunk), head);
+            capacity += self.common.classes.continuation_room(chunk_class);
+            before = continuation;
+            continuation = item::continuation_next(chunk);
         }
         assert!(capacity >= header.stored_size(self.memory.at(head)) as usize);
     }

@@ -900,7 +900,7 @@ fn value_of(size: u8, fill: u8, detail: u8, item_size_max: usize) -> Vec<u8> {
             *byte = state.to_be_bytes()[0] | 0x80;
         }
     }
-    // Make the bytes depend on their position, to detect pieces in the wrong order.
+    // Make the bytes depend on their position, to detect chunks in the wrong order.
     for (index, byte) in value.iter_mut().enumerate().step_by(97) {
         *byte = index.to_le_bytes()[1] | 0x80;
     }

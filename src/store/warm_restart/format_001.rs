@@ -1,13 +1,13 @@
 //! Reads the metadata of memory files written by releases 0.1.0 and 0.2.0.
 //!
-//! Both releases wrote the same fields and the same item layout. They differ in the page header and in the piece size
-//! of chunked values. The `classes` field identifies the release: it is the CRC-32 of the `Debug` output of the chunk
-//! classes, whose type had a different name in each.
+//! Both releases wrote the same fields and the same item layout. They differ in the page header and in the continuation
+//! chunk size of chunked values. The `classes` field identifies the release: it is the CRC-32 of the `Debug` output of
+//! the chunk classes, whose type had a different name in each.
 
 use serde::{Deserialize, Serialize};
 
 use super::{classes, hash_sample};
-use crate::store::memory::classes::{ChunkSizes, Classes, PieceSize};
+use crate::store::memory::classes::{ChunkSizes, Classes, ContinuationSize};
 use crate::store::{Corruption, SavedShard, StoreConfig, StoreMeta};
 
 /// Store metadata in the format of releases 0.1.0 and 0.2.0.
@@ -25,7 +25,7 @@ pub struct StoreMeta001 {
 struct Release {
     /// Name of the chunk class type in that release's `Debug` output.
     type_name: &'static str,
-    pieces: PieceSize,
+    continuations: ContinuationSize,
     /// See [`StoreMeta::fresh_at`].
     fresh_at: usize,
 }
@@ -34,13 +34,13 @@ const RELEASES: [Release; 2] = [
     // 0.1.0
     Release {
         type_name: "Cut",
-        pieces: PieceSize::Sixteenth,
+        continuations: ContinuationSize::Sixteenth,
         fresh_at: 12,
     },
     // 0.2.0
     Release {
         type_name: "SizeClass",
-        pieces: PieceSize::Eighth,
+        continuations: ContinuationSize::Eighth,
         fresh_at: 8,
     },
 ];
@@ -66,7 +66,7 @@ impl StoreMeta001 {
         for release in &RELEASES {
             let chunk_sizes = ChunkSizes {
                 growth: self.growth,
-                pieces: release.pieces,
+                continuations: release.continuations,
             };
             let classes = classes(config, self.page_shift, self.grain_shift, chunk_sizes)?;
             if release.fingerprint(&classes) == self.classes {

@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 
 use super::compress::state::SavedDictionary;
 use super::flush::marks::FlushMarks;
-use super::item::{self, ChunkKind, ItemHeader, Mark, PIECE_HEADER_SIZE, Queue};
+use super::item::{self, CONTINUATION_HEADER_SIZE, ChunkKind, ItemHeader, Mark, Queue};
 use super::memory::arena::{ItemHandle, PAGE_HEADER_SIZE};
 use super::memory::classes::{ChunkSizes, Classes};
 use super::memory::geometry::Geometry;
@@ -350,7 +350,7 @@ impl Shard {
         self.restored_serial = saved.serial;
         self.flushes = FlushMarks::restored(saved.flushed, Uptime::at(saved.flush_at_s));
         let mut linked = self.queues.with_each(0_u64);
-        let mut pieces = 0_u64;
+        let mut continuations = 0_u64;
         // Adopt all pages first, because the chunks of a large value may be in any of them.
         for page in &saved.pages {
             if !linked.has(page.chunk_class) {
@@ -364,13 +364,13 @@ impl Shard {
                 .adopt_page(&mut self.memory, page.chunk_class, page.page, fresh_at)
                 .ok_or(Corruption::Item)?;
             linked[page.chunk_class] += u64::from(counts.linked);
-            pieces += u64::from(counts.pieces);
+            continuations += u64::from(counts.continuations);
         }
         for page in &saved.pages {
             let claimed = self.restore_page(page, shards)?;
-            pieces = u64::checked_sub(pieces, claimed).ok_or(Corruption::Chain)?;
+            continuations = u64::checked_sub(continuations, claimed).ok_or(Corruption::Chain)?;
         }
-        if pieces != 0 {
+        if continuations != 0 {
             return Err(Corruption::Chain);
         }
         for queue in &saved.queues {
@@ -395,11 +395,11 @@ impl Shard {
         crc32fast::hash(self.memory.page(page))
     }
 
-    /// Validates the items of a page and adds them to the index. Returns the total number of pieces (the additional
-    /// chunks of large values) that belong to these items.
+    /// Validates the items of a page and adds them to the index. Returns the total number of continuation chunks (the
+    /// additional chunks of large values) that belong to these items.
     fn restore_page(&mut self, page: &SavedPage, shards: usize) -> Result<u64, Corruption> {
         let mut earliest = NO_EXPIRY;
-        let mut pieces = 0;
+        let mut continuations = 0;
         let mut chunks = self.slabs.chunks_of(&self.memory, page.page);
         while let Some(handle) = chunks.next(&self.memory) {
             let chunk = self.memory.at(handle);
@@ -407,7 +407,7 @@ impl Shard {
                 continue;
             }
             let header = ItemHeader::read(chunk);
-            pieces += self.validate_item(handle, &header, page.chunk_class)?;
+            continuations += self.validate_item(handle, &header, page.chunk_class)?;
             let chunk = self.memory.at(handle);
             let hash = self.common.hash(header.key(chunk));
             if super::shard_of(hash, shards) != self.number as usize {
@@ -434,7 +434,7 @@ impl Shard {
             self.enter(hash, handle)?;
         }
         Slabs::set_earliest_expiry(&mut self.memory, page.page, earliest);
-        Ok(pieces)
+        Ok(continuations)
     }
 
     /// Adds an item to the index. If the index needs more memory, takes a free page and never evicts.
@@ -450,8 +450,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Checks that an item fits its chunk. For a large value, also checks that its pieces (additional chunks) belong to
-    /// this item. Returns the number of pieces.
+    /// Checks that an item fits its chunk. For a large value, also checks that its continuation chunks belong to
+    /// this item. Returns the number of continuation chunks.
     fn validate_item(
         &self,
         handle: ItemHandle,
@@ -475,25 +475,25 @@ impl Shard {
         let value_size = header.stored_size(chunk) as usize;
         let rest = value_size.checked_sub(header.inline_size());
         let rest = rest.filter(|rest| *rest > 0).ok_or(Corruption::Item)?;
-        let room = shape.chunk_size - PIECE_HEADER_SIZE;
+        let room = shape.chunk_size - CONTINUATION_HEADER_SIZE;
         let count = rest.div_ceil(room);
         let mut before = handle;
-        let mut piece = header.first_piece(chunk);
+        let mut continuation = header.first_continuation(chunk);
         for _ in 0..count {
-            if !self.slabs.is_chunk(&self.memory, piece, chunk_class) {
+            if !self.slabs.is_chunk(&self.memory, continuation, chunk_class) {
                 return Err(Corruption::Chain);
             }
-            let chunk = self.memory.at(piece);
-            let is_ours = item::kind_of(chunk) == ChunkKind::Piece
-                && item::piece_prev(chunk) == before
-                && item::piece_owner(chunk) == handle;
+            let chunk = self.memory.at(continuation);
+            let is_ours = item::kind_of(chunk) == ChunkKind::Continuation
+                && item::continuation_prev(chunk) == before
+                && item::continuation_head(chunk) == handle;
             if !is_ours {
                 return Err(Corruption::Chain);
             }
-            before = piece;
-            piece = item::piece_next(chunk);
+            before = continuation;
+            continuation = item::continuation_next(chunk);
         }
-        if !piece.is_none() {
+        if !continuation.is_none() {
             return Err(Corruption::Chain);
         }
         Ok(count as u64)

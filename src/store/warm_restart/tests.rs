@@ -276,17 +276,17 @@ fn invalid_items_with_valid_checksums_are_rejected() {
 }
 
 #[test]
-fn invalid_links_between_pieces_are_rejected() {
-    // Finds a chunk that holds a piece of a large value. It starts with the kind (2), followed by the links next, prev
+fn invalid_links_between_continuations_are_rejected() {
+    // Finds a continuation chunk of a large value. It starts with the kind (2), followed by the links next, prev
     // and owner.
-    let piece = |page: &[u8], chunk_size: usize| {
+    let continuation = |page: &[u8], chunk_size: usize| {
         (64..page.len() - chunk_size)
             .step_by(chunk_size)
             .find(|at| page[*at..*at + 4] == [2, 0, 0, 0])
     };
     for (at, value) in [(4, 1_u32), (4, u32::MAX), (8, 1), (12, 5), (12, 0)] {
         let change = |page: &mut [u8], chunk_size| {
-            piece(page, chunk_size).is_some_and(|chunk| {
+            continuation(page, chunk_size).is_some_and(|chunk| {
                 page[chunk + at..chunk + at + 4].copy_from_slice(&value.to_le_bytes());
                 true
             })
