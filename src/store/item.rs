@@ -5,19 +5,19 @@
 //! ```text
 //!    0         4         8        12        16        20
 //!    +---------+---------+---------+---------+---------+--------------------+-----+-------+
-//!    | shape   | access  | serial  | next    | prev    | optional fields    | key | value |
+//!    | shape   | access  | sequence| next    | prev    | optional fields    | key | value |
 //!    +---------+---------+---------+---------+---------+--------------------+-----+-------+
 //!    shape    flags 8 | key size 8 | value bytes in this chunk 16
 //!    access   last access, seconds of uptime, 24 | more flags 8
-//!    serial   low half of the shard's serial number at the last store: the cas
+//!    sequence low half of the shard's write counter at the last store: the cas
 //!    next, prev   neighbours in the item's queue: handles
 //!    optional     expiry 4, client flags 4, assigned cas 8, rest of a chunked value 8
 //! ```
 //!
-//! Twelve bytes describe the item and eight link it into a queue; memcached uses 56 bytes or more. The stored serial
-//! number is the low half of the cas, and the shard supplies the high half. After 2^32 stores, an old item reports a
-//! cas that was never used, so a compare may fail spuriously but never succeeds wrongly. A cas chosen by a client has
-//! its own field, so that the serial number always shows whether an item predates a flush.
+//! Twelve bytes describe the item and eight link it into a queue; memcached uses 56 bytes or more. The stored write
+//! sequence number is the low half of the cas, and the shard supplies the high half. After 2^32 stores, an old item
+//! reports a cas that was never used, so a compare may fail spuriously but never succeeds wrongly. A cas chosen by a
+//! client has its own field, so that the sequence number always shows whether an item predates a flush.
 //!
 //! A value that does not fit in one chunk continues in further chunks of the same chunk class, which are called
 //! *continuation chunks*. Each links to its neighbours and to the head, which is the first chunk of the item:
@@ -119,7 +119,7 @@ pub(super) struct ItemHeader {
     shape: u32,
     access: u32,
     /// Low 32 bits of the shard's write counter at the time the item was last stored. The cas is derived from it.
-    pub(super) serial: u32,
+    pub(super) sequence: u32,
     /// Towards the tail of the queue.
     pub(super) next: ItemHandle,
     /// Towards the head of the queue.
@@ -183,7 +183,7 @@ impl ItemSpec {
         key: &[u8],
         inline_size: usize,
         now: Uptime,
-        serial: u32,
+        sequence: u32,
     ) {
         self.write_as(
             kind_bits(ChunkKind::Detached),
@@ -191,7 +191,7 @@ impl ItemSpec {
             key,
             inline_size,
             now,
-            serial,
+            sequence,
         );
         set_next(chunk, ItemHandle::NONE);
         set_prev(chunk, ItemHandle::NONE);
@@ -206,10 +206,10 @@ impl ItemSpec {
         key: &[u8],
         queue: Queue,
         now: Uptime,
-        serial: u32,
+        sequence: u32,
     ) {
         let shape = kind_bits(ChunkKind::Linked) | queue_bits(queue) | Flag::ACTIVE.0;
-        self.write_as(shape, chunk, key, self.value_size as usize, now, serial);
+        self.write_as(shape, chunk, key, self.value_size as usize, now, sequence);
     }
 
     /// Writes the key and the header, except for the queue links.
@@ -221,7 +221,7 @@ impl ItemSpec {
         key: &[u8],
         inline_size: usize,
         now: Uptime,
-        serial: u32,
+        sequence: u32,
     ) {
         let chunked = inline_size < self.value_size as usize;
         let mut access = now.seconds() & TIME_MASK;
@@ -260,7 +260,7 @@ impl ItemSpec {
         let header = &mut chunk[..HEADER_SIZE];
         set_word(header, 0, shape | sizes);
         set_word(header, 4, access);
-        set_word(header, 8, serial);
+        set_word(header, 8, sequence);
     }
 }
 
@@ -378,9 +378,9 @@ pub(super) fn set_access(chunk: &mut [u8], time: Uptime) {
     set_word(chunk, 4, access & !TIME_MASK | time.seconds() & TIME_MASK);
 }
 
-/// Copies the serial number, the access time, the hit flags and the marks from another item's header.
+/// Copies the write sequence number, the access time, the hit flags and the marks from another item's header.
 pub(super) fn copy_state(chunk: &mut [u8], from: &ItemHeader) {
-    set_serial(chunk, from.serial);
+    set_sequence(chunk, from.sequence);
     set_access(chunk, Uptime::at(from.access & TIME_MASK));
     for flag in [Flag::FETCHED, Flag::ACTIVE] {
         set_flag(chunk, flag, from.is(flag));
@@ -398,8 +398,8 @@ pub(super) fn copy_client_marks(chunk: &mut [u8], from: &ItemHeader) {
     }
 }
 
-pub(super) fn set_serial(chunk: &mut [u8], serial: u32) {
-    set_word(chunk, 8, serial);
+pub(super) fn set_sequence(chunk: &mut [u8], sequence: u32) {
+    set_word(chunk, 8, sequence);
 }
 
 impl ItemHeader {
@@ -409,7 +409,7 @@ impl ItemHeader {
         Self {
             shape: word(chunk, 0),
             access: word(chunk, 4),
-            serial: word(chunk, 8),
+            sequence: word(chunk, 8),
             next: ItemHandle(word(chunk, 12)),
             prev: ItemHandle(word(chunk, 16)),
         }
@@ -633,7 +633,7 @@ impl ItemHeader {
         Self {
             shape: 0,
             access: now.seconds() & TIME_MASK,
-            serial: 0,
+            sequence: 0,
             next: ItemHandle::NONE,
             prev: ItemHandle::NONE,
         }
@@ -728,7 +728,7 @@ mod tests {
             assert_eq!(header.inline_size(), 5);
             assert_eq!(header.spec(&chunk).expiry, spec.expiry);
             assert_eq!(header.idle_s(Uptime::at(80)), 3);
-            assert_eq!(header.serial, 9);
+            assert_eq!(header.sequence, 9);
             assert_eq!(header.value_at(), spec.prefix_size(bits & 8 != 0));
             assert_eq!(kind_of(&chunk), ChunkKind::Detached);
         }

@@ -17,8 +17,8 @@ use super::events::EventBuffer;
 use super::evict::EvictionState;
 use super::evict::lru::{EntryQueue, Queues};
 use super::flash::{FlashPages, ShardFlash};
-use super::flush::marks::FlushMarks;
 use super::flush::prefixes::PrefixFlushes;
+use super::flush::state::FlushMarks;
 use super::index::{Index, Slot};
 use super::item::{self, ChunkKind, Flag, ItemHeader, Mark, Queue};
 use super::maintenance::Sweep;
@@ -78,10 +78,11 @@ pub(super) struct Shard {
     pub(super) queues: ByChunkClass<Queues>,
     pub(super) stats: ByChunkClass<SlabCounters>,
     pub(super) totals: StoreCounters,
-    /// The shard's write counter. Each write increments it, and stores the result in the item as its serial number.
-    pub(super) serial: u64,
-    /// The value of `serial` after items were restored at startup.
-    pub(super) restored_serial: u64,
+    /// The shard's write counter. Each write increments it, and stores the result in the item as its write sequence
+    /// number.
+    pub(super) sequence: u64,
+    /// The value of `sequence` after items were restored at startup.
+    pub(super) restored_sequence: u64,
     pub(super) flushes: FlushMarks,
     pub(super) lru: LruConfig,
     pub(super) entry_queue: EntryQueue,
@@ -164,8 +165,8 @@ impl Shard {
             common: Arc::clone(common),
             memory,
             index,
-            serial: 0,
-            restored_serial: 0,
+            sequence: 0,
+            restored_sequence: 0,
             flushes: FlushMarks::default(),
             lru,
             entry_queue: EntryQueue::new(&lru),
@@ -193,21 +194,21 @@ impl Shard {
         self.entry_queue = EntryQueue::new(&lru);
     }
 
-    /// Reconstructs the 64-bit serial number of an item from its low half.
+    /// Reconstructs the 64-bit write sequence number of an item from its low half.
     #[inline]
-    pub(super) fn serial_of(&self, low: u32) -> u64 {
-        let serial = self.serial & !u64::from(u32::MAX) | u64::from(low);
-        if serial > self.serial {
-            serial.wrapping_sub(1 << 32)
+    pub(super) fn sequence_of(&self, low: u32) -> u64 {
+        let sequence = self.sequence & !u64::from(u32::MAX) | u64::from(low);
+        if sequence > self.sequence {
+            sequence.wrapping_sub(1 << 32)
         } else {
-            serial
+            sequence
         }
     }
 
     #[expect(clippy::cast_possible_truncation, reason = "the low half is wanted")]
-    pub(super) fn next_serial(&mut self) -> u32 {
-        self.serial += 1;
-        self.serial as u32
+    pub(super) fn next_sequence(&mut self) -> u32 {
+        self.sequence += 1;
+        self.sequence as u32
     }
 
     #[inline(always)]
@@ -217,7 +218,7 @@ impl Shard {
         }
         header
             .assigned_cas(chunk)
-            .unwrap_or_else(|| self.serial_of(header.serial))
+            .unwrap_or_else(|| self.sequence_of(header.sequence))
     }
 
     /// Frees an expired or flushed item and counts it.

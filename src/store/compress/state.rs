@@ -317,8 +317,8 @@ pub(super) struct Renewal {
     pub(super) next_at: Uptime,
     /// Delay before the next attempt. Doubles with each failure.
     pub(super) pause_s: u32,
-    /// The serial number recorded by the most recent `flush_all` that training has seen. It is compared with the
-    /// store's to detect a new flush.
+    /// The write sequence number recorded by the most recent `flush_all` that training has seen. It is compared with
+    /// the store's to detect a new flush.
     pub(super) flushes: u64,
     pub(super) random: u64,
     /// The training in progress for the next dictionary.

@@ -102,7 +102,7 @@ fn is_recent(idle_s: u32, earlier_idle_s: u32) -> bool {
 /// this backoff delays its next search.
 #[derive(Clone, Copy, Debug, Default)]
 struct SearchBackoff {
-    until_serial: u64,
+    until_sequence: u64,
     /// How long the searching class's own eviction candidates had been idle when the search failed.
     idle_s: u32,
 }
@@ -288,7 +288,7 @@ impl Shard {
             let header = ItemHeader::read(self.memory.at(handle));
             age.idle_s = age.idle_s.max(header.idle_s(now.uptime()));
             if !header.is(Flag::FETCHED) {
-                let stores = self.serial - self.serial_of(header.serial);
+                let stores = self.sequence - self.sequence_of(header.sequence);
                 age.stores = age.stores.max(stores);
             }
             next = Some(header.prev);
@@ -353,7 +353,7 @@ impl Shard {
         let pause = self.eviction.search_backoffs[chunk_class];
         let is_young = |idle_s| is_recent(idle_s, pause.idle_s);
         // Check the tail item before calling `age`, which examines several items. The tail usually decides the result.
-        self.serial < pause.until_serial
+        self.sequence < pause.until_sequence
             && !(self.tail_idle_s(chunk_class, now).is_none_or(is_young)
                 && is_young(self.age(chunk_class, now).idle_s))
     }
@@ -404,7 +404,7 @@ impl Shard {
         self.eviction.stalest_chunk_class = stalest;
         if victim.is_none() {
             self.eviction.search_backoffs[chunk_class] = SearchBackoff {
-                until_serial: self.serial + SEARCH_INTERVAL * compared,
+                until_sequence: self.sequence + SEARCH_INTERVAL * compared,
                 idle_s: own_age.idle_s,
             };
         }

@@ -454,7 +454,7 @@ impl Shard {
             key: header.key(chunk).into(),
             expiry_s: header.expiry(chunk).uptime_s(),
             hash: KeyHash(self.hash_at(handle)),
-            serial: self.serial_of(header.serial),
+            sequence: self.sequence_of(header.sequence),
         };
         (item, self.pin_at(handle))
     }
@@ -471,7 +471,7 @@ impl Shard {
         let Some(old) = self.find(key, hash) else {
             return Ok(false);
         };
-        let is_same = self.serial_of(old.header.serial) == item.serial;
+        let is_same = self.sequence_of(old.header.sequence) == item.sequence;
         let must_stay = [Mark::ON_FLASH, Mark::PINNED]
             .iter()
             .any(|mark| old.header.has(*mark));

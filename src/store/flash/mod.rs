@@ -346,7 +346,7 @@ pub struct PickedItem {
     /// Expiry time in seconds of uptime; zero means never.
     pub expiry_s: u32,
     pub(super) hash: KeyHash,
-    pub(super) serial: u64,
+    pub(super) sequence: u64,
 }
 
 /// How often an item whose value is on flash has been requested.

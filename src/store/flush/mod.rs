@@ -1,25 +1,25 @@
 //! Flushes: invalidate all items, or all keys with a prefix, immediately. The maintenance sweep frees them later.
 //!
-//! Every item carries the serial number that it was stored with. A full flush (`flush_all`) records the newest serial
-//! number of each shard. A prefix flush raises the serial numbers of all shards to a common value, and records that
-//! value in a table:
+//! Each shard numbers its writes, and every item carries the sequence number of the write that stored it. A full flush
+//! (`flush_all`) records the newest write sequence number of each shard. A prefix flush raises the sequence numbers of
+//! all shards to a common value, and records that value in a table:
 //!
 //! ```text
-//!   prefix    user:42:  ->  items up to serial number 1000 are invalid
+//!   prefix    user:42:  ->  items up to sequence number 1000 are invalid
 //! ```
 //!
 //! A read consults this table only for items older than the newest prefix flush, with one lookup per distinct prefix
 //! length. A prefix is removed from the table after the sweep has visited all items.
 //!
-//! `marks.rs` has the flush state of a shard, and `prefixes.rs` has the table. Start reading at `Store::flush` and
+//! `state.rs` has the flush state of a shard, and `prefixes.rs` has the table. Start reading at `Store::flush` and
 //! `Shard::is_flushed`.
 //!
 //! **Invariant:** a sweep may count a prefix flush as complete only if the prefix was already in the table when the
-//! sweep began. Shards track completion as a single serial number, so prefix flushes run one at a time, and each gets a
-//! higher serial number than the previous one.
+//! sweep began. Shards track completion as a single sequence number, so prefix flushes run one at a time, and each gets
+//! a higher sequence number than the previous one.
 
-pub(super) mod marks;
 pub(super) mod prefixes;
+pub(super) mod state;
 
 use std::ops::Range;
 
@@ -59,9 +59,9 @@ impl Store {
 
     /// Flushes all items and frees them immediately, for use before clients are served.
     ///
-    /// Unlike a lazy flush, this allows the caller to advance the serial numbers by any amount afterwards. An item
-    /// stores only the low 32 bits of its serial number, so after a large jump a flushed item that was still in memory
-    /// could look newer than the flush.
+    /// Unlike a lazy flush, this allows the caller to advance the write sequence numbers by any amount afterwards. An
+    /// item stores only the low 32 bits of its sequence number, so after a large jump a flushed item that was still in
+    /// memory could look newer than the flush.
     pub fn clear(&self, now: Now) {
         self.flush(None, now);
         for slot in &self.slots {
@@ -99,15 +99,15 @@ impl Store {
     }
 
     fn flush_prefix_now(&self, prefix: &[u8], turn: &mut PrefixFlushGuard<'_>) {
-        let serials = self
+        let sequences = self
             .slots
             .iter()
-            .map(|slot| slot.lock_without_flush(Exempt::Bookkeeping).serial);
-        let serial = serials.max().unwrap_or(0) + 1;
-        turn.add(prefix, serial);
+            .map(|slot| slot.lock_without_flush(Exempt::Bookkeeping).sequence);
+        let sequence = sequences.max().unwrap_or(0) + 1;
+        turn.add(prefix, sequence);
         for slot in &self.slots {
             slot.lock_without_flush(Exempt::Bookkeeping)
-                .flush_prefixes(serial);
+                .flush_prefixes(sequence);
         }
     }
 
@@ -158,16 +158,16 @@ impl Shard {
     pub(super) fn flush_all(&mut self) {
         let bytes = self.stats.iter().map(|stats| stats.mem_requested).sum();
         let items = self.index.len() as u64;
-        self.flushes.flush_all(self.serial, items, bytes);
+        self.flushes.flush_all(self.sequence, items, bytes);
         self.restart_sweep();
         self.note_flush();
     }
 
-    /// Records a prefix flush: items up to this serial number must be checked against the table of flushed prefixes.
-    /// Items stored later get higher numbers.
-    fn flush_prefixes(&mut self, serial: u64) {
-        self.serial = self.serial.max(serial);
-        self.flushes.flush_prefixes(serial);
+    /// Records a prefix flush: items up to this write sequence number must be checked against the table of flushed
+    /// prefixes. Items stored later get higher numbers.
+    fn flush_prefixes(&mut self, sequence: u64) {
+        self.sequence = self.sequence.max(sequence);
+        self.flushes.flush_prefixes(sequence);
     }
 
     /// Whether the item has been flushed and is only waiting to be freed.
@@ -181,16 +181,19 @@ impl Shard {
     fn is_older_than_flush(&self, chunk: &[u8]) -> bool {
         // Read the header again instead of taking it as an argument, so that the hot caller can keep it in registers.
         let header = ItemHeader::read(chunk);
-        let serial = self.serial_of(header.serial);
-        self.flushes.covers_all(serial)
-            || self.flushes.may_cover_prefix(serial)
-                && self.common.prefixes.has_flushed(header.key(chunk), serial)
+        let sequence = self.sequence_of(header.sequence);
+        self.flushes.covers_all(sequence)
+            || self.flushes.may_cover_prefix(sequence)
+                && self
+                    .common
+                    .prefixes
+                    .has_flushed(header.key(chunk), sequence)
     }
 
     /// Whether the item was invalidated by a full flush, as opposed to a prefix flush.
     #[inline]
     pub(super) fn is_flushed_by_flush_all(&self, header: &ItemHeader) -> bool {
-        self.flushes.is_pending() && self.flushes.covers_all(self.serial_of(header.serial))
+        self.flushes.is_pending() && self.flushes.covers_all(self.sequence_of(header.sequence))
     }
 
     /// Runs one sweep step if items of a full flush remain.  The work is done once none are left.

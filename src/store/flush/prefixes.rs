@@ -1,5 +1,5 @@
-//! The table of flushed prefixes, each with the serial number up to which its items are invalid. See `mod.rs` for the
-//! design.
+//! The table of flushed prefixes, each with the write sequence number up to which its items are invalid. See `mod.rs`
+//! for the design.
 
 use std::collections::HashMap;
 
@@ -35,7 +35,7 @@ struct PrefixTable {
     snapshots: u32,
 }
 
-/// Prefixes, with the serial number up to which their items are flushed.
+/// Prefixes, with the write sequence number up to which their items are flushed.
 #[derive(Clone, Debug, Default)]
 pub(in crate::store) struct PrefixSet {
     flushed: HashMap<Box<[u8]>, u64, RandomState>,
@@ -45,20 +45,20 @@ pub(in crate::store) struct PrefixSet {
 }
 
 impl PrefixSet {
-    pub(in crate::store) fn add(&mut self, prefix: &[u8], serial: u64) {
+    pub(in crate::store) fn add(&mut self, prefix: &[u8], sequence: u64) {
         // The list in a snapshot can contain a prefix twice.
         let flushed = self.flushed.entry(prefix.into()).or_default();
-        *flushed = serial.max(*flushed);
+        *flushed = sequence.max(*flushed);
         if let Err(at) = self.sizes.binary_search(&prefix.len()) {
             self.sizes.insert(at, prefix.len());
         }
-        self.newest = self.newest.max(serial);
+        self.newest = self.newest.max(sequence);
     }
 
-    pub(in crate::store) fn has_flushed(&self, key: &[u8], serial: u64) -> bool {
+    pub(in crate::store) fn has_flushed(&self, key: &[u8], sequence: u64) -> bool {
         let prefixes = self.sizes.iter().map_while(|size| key.get(..*size));
         let mut flushed = prefixes.filter_map(|prefix| self.flushed.get(prefix));
-        flushed.any(|flushed| serial <= *flushed)
+        flushed.any(|flushed| sequence <= *flushed)
     }
 }
 
@@ -109,9 +109,9 @@ impl PrefixFlushGuard<'_> {
         due
     }
 
-    /// Flushes the prefix up to this serial number, which must be higher than that of the previous flush.
-    pub(in crate::store) fn add(&mut self, prefix: &[u8], serial: u64) {
-        self.table.write().current.add(prefix, serial);
+    /// Flushes the prefix up to this write sequence number, which must be higher than that of the previous flush.
+    pub(in crate::store) fn add(&mut self, prefix: &[u8], sequence: u64) {
+        self.table.write().current.add(prefix, sequence);
     }
 }
 
@@ -124,9 +124,9 @@ impl PrefixFlushes {
         }
     }
 
-    pub(in crate::store) fn has_flushed(&self, key: &[u8], serial: u64) -> bool {
+    pub(in crate::store) fn has_flushed(&self, key: &[u8], sequence: u64) -> bool {
         let table = self.table.read();
-        table.current.has_flushed(key, serial) || table.previous.has_flushed(key, serial)
+        table.current.has_flushed(key, sequence) || table.previous.has_flushed(key, sequence)
     }
 
     pub(in crate::store) fn is_empty(&self) -> bool {
@@ -138,8 +138,8 @@ impl PrefixFlushes {
         self.pending.lock().due_at.len() + self.table.read().count()
     }
 
-    /// Drops the previous generation of prefixes once all its items are freed. `swept` is the serial number up to which
-    /// every shard has completed its flushes.
+    /// Drops the previous generation of prefixes once all its items are freed. `swept` is the write sequence number up
+    /// to which every shard has completed its flushes.
     pub(super) fn forget(&self, swept: u64) {
         let mut table = self.table.write();
         if table.snapshots == 0 && table.previous.newest <= swept {
@@ -170,7 +170,7 @@ impl PrefixFlushes {
         let flushed = flushed.into_iter().flat_map(|set| &set.flushed);
         let pending = pending.due_at.keys().map(|prefix| (prefix, &u64::MAX));
         let all = flushed.chain(pending);
-        all.map(|(prefix, serial)| (prefix.clone(), *serial))
+        all.map(|(prefix, sequence)| (prefix.clone(), *sequence))
             .collect()
     }
 }
@@ -182,8 +182,8 @@ mod tests {
     #[test]
     fn the_last_flush_of_a_prefix_counts_in_any_order() {
         let mut flushes = PrefixSet::default();
-        for (prefix, serial) in [("a:", 20), ("a:", 10), ("a:b:", 5)] {
-            flushes.add(prefix.as_bytes(), serial);
+        for (prefix, sequence) in [("a:", 20), ("a:", 10), ("a:b:", 5)] {
+            flushes.add(prefix.as_bytes(), sequence);
         }
         assert!(flushes.has_flushed(b"a:1", 15));
         assert!(flushes.has_flushed(b"a:b:1", 20));

@@ -164,22 +164,22 @@ impl Shard {
             spec.set_expiry(old.header.expiry(self.memory.at(old.handle)));
         }
         let compressed = compressed.filter(|compressed| self.accepts_compressed(&spec, compressed));
-        let (handle, serial) = match (compressed, old) {
+        let (handle, sequence) = match (compressed, old) {
             (None, Some(old)) if self.fits_in_place(&old, &spec, chunk_class, now) => {
                 self.overwrite(&old, &spec, chunk_class, key.bytes, value, now);
-                (old.handle, self.serial)
+                (old.handle, self.sequence)
             }
             (Some(compressed), _) => {
                 let handle = self.store_compressed(&spec, key, compressed, old.as_ref(), now)?;
-                (handle, self.serial_at(handle))
+                (handle, self.sequence_at(handle))
             }
             (None, Some(_)) => {
                 let handle = self.store_over(&spec, key.bytes, key.hash.0, value, evict, now)?;
-                (handle, self.serial_at(handle))
+                (handle, self.sequence_at(handle))
             }
             (None, None) => {
                 let handle = self.store_new(&spec, key.bytes, key.hash.0, value, evict, now)?;
-                (handle, self.serial_at(handle))
+                (handle, self.sequence_at(handle))
             }
         };
         if stale {
@@ -190,7 +190,7 @@ impl Shard {
         let cas = match spec.assigned_cas {
             _ if !self.common.classes.has_cas() => 0,
             Some(cas) => cas,
-            None => serial,
+            None => sequence,
         };
         Ok(PutReply {
             status: PutStatus::Stored,
@@ -200,10 +200,10 @@ impl Shard {
         })
     }
 
-    /// The item's serial number: the value of the shard's write counter when the item was stored. The counter may be
-    /// higher by now, because an allocation can advance it.
-    fn serial_at(&self, handle: ItemHandle) -> u64 {
-        self.serial_of(ItemHeader::read(self.memory.at(handle)).serial)
+    /// The item's write sequence number: the value of the shard's write counter when the item was stored. The counter
+    /// may be higher by now, because an allocation can advance it.
+    fn sequence_at(&self, handle: ItemHandle) -> u64 {
+        self.sequence_of(ItemHeader::read(self.memory.at(handle)).sequence)
     }
 
     /// Checks the conditions of a put. They are the same for uploads.
@@ -342,7 +342,7 @@ impl Shard {
         value: &[u8],
         now: Now,
     ) {
-        let serial = self.next_serial();
+        let sequence = self.next_sequence();
         let chunk = self.memory.at_mut(old.handle);
         let old_size = old.header.stored_size(chunk);
         let old_flags = old.header.client_flags(chunk);
@@ -350,7 +350,7 @@ impl Shard {
         let stats = &mut self.stats[chunk_class];
         // The cas is left out of both sizes, because it cancels out.
         stats.mem_requested = stats.mem_requested + spec.logical_size(false) - old_size;
-        spec.write_over(chunk, key, old.header.queue(), now.uptime(), serial);
+        spec.write_over(chunk, key, old.header.queue(), now.uptime(), sequence);
         let at = spec.prefix_size(false);
         chunk[at..at + value.len()].copy_from_slice(value);
         Slabs::record_expiry(&mut self.memory, old.handle, spec.expiry);
@@ -529,9 +529,9 @@ impl Shard {
         } else {
             chunk_size - spec.prefix_size(true)
         };
-        let serial = self.next_serial();
+        let sequence = self.next_sequence();
         let chunk = self.memory.at_mut(handle);
-        spec.write(chunk, key, inline_size, now.uptime(), serial);
+        spec.write(chunk, key, inline_size, now.uptime(), sequence);
         let tail = PutTail {
             last: handle,
             offset: spec.prefix_size(inline_size < spec.value_size as usize),
@@ -625,7 +625,7 @@ impl Shard {
         let chunk_size = self.common.classes.chunk_class(chunk_class).chunk_size;
         if spec.physical_size() <= chunk_size && !header.has(Mark::PINNED) {
             let chunk = self.memory.at_mut(handle);
-            spec.write_over(chunk, &key, header.queue(), now.uptime(), header.serial);
+            spec.write_over(chunk, &key, header.queue(), now.uptime(), header.sequence);
             let at = spec.prefix_size(false);
             chunk[at..at + value.len()].copy_from_slice(&value);
             item::copy_state(chunk, &header);
@@ -711,9 +711,9 @@ impl Shard {
             spec.set_expiry(expiry);
         }
         let handle = self.set_fields(handle, key.hash.0, &spec, now)?;
-        let serial = self.next_serial();
+        let sequence = self.next_sequence();
         let chunk = self.memory.item_header_mut(handle);
-        item::set_serial(chunk, serial);
+        item::set_sequence(chunk, sequence);
         item::set_mark(chunk, Mark::STALE, true);
         item::set_mark(chunk, Mark::TOKEN_SENT, false);
         Ok(())
@@ -790,10 +790,10 @@ impl Shard {
         let size = old.header.plain_size(self.memory.at(old.handle)) as usize;
         let fits = text.len() <= size;
         let handle = if fits && old.header.is_replaceable() && old.header.has_room_for(&spec) {
-            let serial = self.next_serial();
+            let sequence = self.next_sequence();
             let chunk = self.memory.at_mut(old.handle);
             old.header.set_fields(chunk, &spec);
-            item::set_serial(chunk, serial);
+            item::set_sequence(chunk, sequence);
             let at = old.header.value_at();
             chunk[at..at + text.len()].copy_from_slice(text);
             chunk[at + text.len()..at + size].fill(b' ');

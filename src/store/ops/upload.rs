@@ -495,12 +495,12 @@ impl Shard {
                 }
                 // Free memory for the index while the request can still be retried. This may move the old item.
                 self.reserve_index(now)?;
-                // Take a new serial number, so that the item is newer than everything that was stored during the
-                // upload.
-                let serial = self.next_serial();
+                // Take a new write sequence number, so that the item is newer than everything that was stored during
+                // the upload.
+                let sequence = self.next_sequence();
                 let chunk = self.memory.at_mut(state.head);
                 header.set_fields(chunk, &spec);
-                item::set_serial(chunk, serial);
+                item::set_sequence(chunk, sequence);
                 item::set_access(chunk, now.uptime());
                 if stale && let Some(old) = old {
                     item::set_mark(chunk, Mark::STALE, true);

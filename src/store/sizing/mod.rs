@@ -153,7 +153,9 @@ impl Shard {
     #[inline]
     pub(super) fn record_flushed_item(&mut self, hash: u64, header: &ItemHeader) {
         if self.flushes.is_pending()
-            && self.flushes.may_cover_prefix(self.serial_of(header.serial))
+            && self
+                .flushes
+                .may_cover_prefix(self.sequence_of(header.sequence))
             && self.is_sampled(KeyHash(hash))
         {
             self.record_access_without_item(KeyHash(hash), AccessKind::Delete);

@@ -47,8 +47,8 @@ pub(super) const BLOCK_SIZE: usize = 128 << 10;
 /// Largest payload of a block, in bytes.
 pub(super) const BLOCK_SIZE_MAX: usize = 256 << 10;
 
-/// Largest payload of the trailer block, in bytes. Each prefix needs a few extra bytes for its length and serial
-/// number.
+/// Largest payload of the trailer block, in bytes. Each prefix needs a few extra bytes for its length and write
+/// sequence number.
 const END_SIZE_MAX: usize = BLOCK_SIZE_MAX + FLUSHED_PREFIX_COUNT_MAX * (KEY_SIZE_MAX + 12);
 
 /// Size of a block header, in bytes.
@@ -57,8 +57,8 @@ const BLOCK_HEAD_SIZE: usize = 12;
 /// Largest header of an item, in bytes.
 pub(super) const HEAD_SIZE_MAX: usize = 48;
 
-/// Larger serial numbers are rejected, because the next ones could overflow.
-const SERIAL_MAX: u64 = 1 << 62;
+/// Larger write sequence numbers are rejected, because the next ones could overflow.
+const SEQUENCE_MAX: u64 = 1 << 62;
 
 /// Why a snapshot cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -144,7 +144,7 @@ pub(in super::super) struct SnapshotHeader {
     /// Zero means that the item never expires.
     pub(in super::super) expiry_unix_s: u64,
     pub(in super::super) idle_s: u32,
-    pub(in super::super) serial: u64,
+    pub(in super::super) sequence: u64,
     /// The CAS value that a client assigned, or zero.
     pub(in super::super) assigned_cas: u64,
 }
@@ -214,13 +214,13 @@ pub struct Trailer {
     pub(super) blocks: u64,
     /// CRC-32 over the checksums of all preceding blocks.
     pub(super) checksums: u32,
-    /// Largest serial number of any shard.
-    pub(super) serial: u64,
+    /// Largest write sequence number of any shard.
+    pub(super) sequence: u64,
     /// Unix time of a delayed flush; zero means none.
     pub(super) flush_at_unix_s: u64,
-    /// Per shard, the serial number up to which items have been flushed.
+    /// Per shard, the write sequence number up to which items have been flushed.
     pub(super) flushed: Vec<u64>,
-    /// Items with these prefixes have been flushed up to these serial numbers.
+    /// Items with these prefixes have been flushed up to these write sequence numbers.
     #[serde(skip)]
     pub(super) prefixes: Vec<(Box<[u8]>, u64)>,
 }
@@ -254,7 +254,7 @@ impl Trailer {
         if block.kind == RecordKind::EndWithPrefixes {
             end.prefixes = postcard::from_bytes(prefixes).map_err(invalid)?;
         }
-        if end.serial > SERIAL_MAX || end.ended_unix_s > SERIAL_MAX {
+        if end.sequence > SEQUENCE_MAX || end.ended_unix_s > SEQUENCE_MAX {
             return Err(SnapshotError::Contents);
         }
         Ok(end)
@@ -427,7 +427,7 @@ mod tests {
             client_flags: u32::MAX,
             expiry_unix_s: u64::MAX,
             idle_s: u32::MAX,
-            serial: u64::MAX,
+            sequence: u64::MAX,
             assigned_cas: u64::MAX,
         };
         let mut out = Vec::new();
@@ -436,7 +436,7 @@ mod tests {
         let usual = SnapshotHeader {
             key_size: 20,
             value_size: 100,
-            serial: 1_000_000,
+            sequence: 1_000_000,
             ..SnapshotHeader::default()
         };
         out.clear();

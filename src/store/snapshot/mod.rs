@@ -16,9 +16,9 @@
 //! during the snapshot, but the snapshot is not a point-in-time view. Items that are flushed while it is being written
 //! are not restored.
 //!
-//! **CAS.** Items keep their CAS value. New serial numbers start above any that may have been used since the snapshot,
-//! assuming `SERIALS_PER_S` for each elapsed second. If that gap exceeds the 32 bits that an item stores, items get a
-//! new CAS value: a `cas` command may then fail spuriously, but never succeeds wrongly.
+//! **CAS.** Items keep their CAS value. New write sequence numbers start above any that may have been used since the
+//! snapshot, assuming `WRITES_PER_S_MAX` for each elapsed second. If that gap exceeds the 32 bits that an item stores,
+//! items get a new CAS value: a `cas` command may then fail spuriously, but never succeeds wrongly.
 
 mod format;
 #[cfg(any(test, fuzzing))]
@@ -57,8 +57,8 @@ const WHOLE_SIZE_MAX: usize = 64 << 10;
 /// Once a block reaches this many bytes, further items are pinned instead of copied.
 pub(super) const FULL_SIZE: usize = BLOCK_SIZE + (32 << 10);
 
-/// Upper bound on the serial numbers that a shard uses per second.
-const SERIALS_PER_S: u64 = 1 << 20;
+/// Upper bound on the write sequence numbers that a shard uses per second.
+const WRITES_PER_S_MAX: u64 = 1 << 20;
 
 const _: () = {
     // An almost full block must have room for one more item.
@@ -234,7 +234,7 @@ impl Store {
         };
         for slot in &self.slots {
             let shard = slot.lock(now);
-            end.serial = end.serial.max(shard.serial);
+            end.sequence = end.sequence.max(shard.sequence);
             end.flushed.push(shard.flushes.all());
             if let Some(due_at) = shard.flushes.scheduled() {
                 let at = now.unix_of(due_at.seconds());
@@ -316,21 +316,21 @@ impl Shard {
             client_flags: header.client_flags(chunk),
             expiry_unix_s,
             idle_s: header.idle_s(now.uptime()),
-            serial: self.serial_of(header.serial),
+            sequence: self.sequence_of(header.sequence),
             assigned_cas: header.assigned_cas(chunk).unwrap_or(0),
         }
     }
 
-    /// Whether a restored item can keep this serial number from the snapshot.
-    fn can_restore_serial(&self, serial: u64) -> bool {
+    /// Whether a restored item can keep this write sequence number from the snapshot.
+    fn can_restore_sequence(&self, sequence: u64) -> bool {
         #[expect(clippy::cast_possible_truncation, reason = "the low half is wanted")]
-        let low = serial as u32;
-        // A serial number up to the last full flush would make the item look flushed.
-        self.serial_of(low) == serial && serial > self.flushes.all()
+        let low = sequence as u32;
+        // A write sequence number up to the last full flush would make the item look flushed.
+        self.sequence_of(low) == sequence && sequence > self.flushes.all()
     }
 
-    /// Restores the state of an item that was just stored from a snapshot: serial number if possible, time of the last
-    /// access, marks and queue.
+    /// Restores the state of an item that was just stored from a snapshot: write sequence number if possible, time of
+    /// the last access, marks and queue.
     fn settle(&mut self, head: &SnapshotHeader, key: &HashedKey<'_>, accessed_at: Uptime) {
         let Some(found) = self.find(key.bytes, key.hash.0) else {
             // The item has been evicted since it was stored.
@@ -339,11 +339,11 @@ impl Shard {
         let handle = found.handle;
         self.settle_queue(handle, head.marks.queue());
         #[expect(clippy::cast_possible_truncation, reason = "the low half is wanted")]
-        let low = head.serial as u32;
-        let has_serial = self.can_restore_serial(head.serial);
+        let low = head.sequence as u32;
+        let has_sequence = self.can_restore_sequence(head.sequence);
         let chunk = self.memory.item_header_mut(handle);
-        if has_serial {
-            item::set_serial(chunk, low);
+        if has_sequence {
+            item::set_sequence(chunk, low);
         }
         item::set_access(chunk, accessed_at);
         item::set_flag(chunk, Flag::FETCHED, head.marks.has(ItemFlags::FETCHED));

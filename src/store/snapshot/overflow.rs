@@ -33,7 +33,7 @@ pub(super) struct Recency {
     /// Time of the last access, in seconds, from an arbitrary origin.
     used_s: u32,
     /// Breaks ties between items that were last used in the same second.
-    serial: u64,
+    sequence: u64,
 }
 
 /// The state that all threads of a load share.
@@ -164,7 +164,7 @@ impl Shard {
         Recency {
             is_protected: self.is_volatile_ttl() && header.expiry(chunk) == Expiry::NEVER,
             used_s: u32::MAX - header.idle_s(started_at.plus_s(HORIZON_S)),
-            serial: self.serial_of(header.serial),
+            sequence: self.sequence_of(header.sequence),
         }
     }
 
@@ -173,8 +173,8 @@ impl Shard {
         Recency {
             is_protected: self.is_volatile_ttl() && head.expiry_unix_s == 0,
             used_s: u32::MAX - (idle_s + HORIZON_S),
-            serial: match self.can_restore_serial(head.serial) {
-                true => head.serial,
+            sequence: match self.can_restore_sequence(head.sequence) {
+                true => head.sequence,
                 false => u64::MAX,
             },
         }

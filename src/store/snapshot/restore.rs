@@ -12,7 +12,7 @@ use super::super::item::ItemHeader;
 use super::super::shard::Shard;
 use super::format::{Block, ItemFlags, RecordKind, SnapshotError, SnapshotHeader, Trailer};
 use super::overflow::{Overflow, Recency, RecentItems};
-use super::{IDLE_MAX_S, SERIALS_PER_S};
+use super::{IDLE_MAX_S, WRITES_PER_S_MAX};
 use crate::store::GraceConfig;
 use crate::store::flush::prefixes::PrefixSet;
 use crate::store::slot::Exempt;
@@ -20,7 +20,7 @@ use crate::store::uptime::Uptime;
 use crate::time::{Expiry, FIRST_UPTIME_S, Now};
 
 /// Age in seconds (about a year) that is assumed for a snapshot whose real age is unknown. The age is used to skip all
-/// serial numbers that may have been used since the snapshot, so overestimating it is the safe choice.
+/// write sequence numbers that may have been used since the snapshot, so overestimating it is the safe choice.
 const UNKNOWN_TIME_S: i64 = 1 << 25;
 
 /// Bytes that a thread stores between two checks of the free memory.
@@ -29,7 +29,7 @@ const BATCH_SIZE: u64 = 8 << 10;
 /// Approximate memory that an item needs besides its key and value, in bytes.
 const ITEM_OVERHEAD: u64 = 32;
 
-/// Converts times and serial numbers of a snapshot to those of this process.
+/// Converts times and write sequence numbers of a snapshot to those of this process.
 #[derive(Clone, Debug)]
 pub struct TimeShift {
     end: Trailer,
@@ -48,8 +48,8 @@ impl TimeShift {
     pub fn new(end: &Trailer, now: Now) -> Self {
         let ended_unix_s = i64::try_from(end.ended_unix_s).unwrap_or(i64::MAX);
         let mut flushed_prefixes = PrefixSet::default();
-        for (prefix, serial) in &end.prefixes {
-            flushed_prefixes.add(prefix, *serial);
+        for (prefix, sequence) in &end.prefixes {
+            flushed_prefixes.add(prefix, *sequence);
         }
         Self {
             end: end.clone(),
@@ -305,8 +305,8 @@ impl<'s> Restorer<'s> {
     ) -> Option<Option<(HashedKey<'k>, Put)>> {
         self.recent.read += 1;
         let flushed = *self.shift.end.flushed.get(shard as usize)?;
-        let is_flushed = flushed != 0 && head.serial <= flushed
-            || self.shift.flushed_prefixes.has_flushed(key, head.serial);
+        let is_flushed = flushed != 0 && head.sequence <= flushed
+            || self.shift.flushed_prefixes.has_flushed(key, head.sequence);
         let grace_s = self.grace.grace_s(key);
         let expiry = match self.shift.expiry(head, grace_s, now) {
             Some(expiry) if !is_flushed => expiry,
@@ -417,22 +417,22 @@ impl<'s> Restorer<'s> {
 }
 
 impl Store {
-    /// Prepares an empty store for the items of a snapshot, by advancing the serial numbers past any that were used
-    /// before.
+    /// Prepares an empty store for the items of a snapshot, by advancing the write sequence numbers past any that were
+    /// used before.
     ///
-    /// `second_us` is the microsecond within the current second. Adding it keeps the serial numbers above those of a
+    /// `second_us` is the microsecond within the current second. Adding it keeps the sequence numbers above those of a
     /// process that started and crashed earlier in the same second.
     pub fn begin_restore(&self, shift: &TimeShift, second_us: u32) {
         let since_s = match shift.gone_s {
             ..0 => UNKNOWN_TIME_S,
             gone_s => gone_s.saturating_add(1).min(1 << 40),
         };
-        let since = since_s.unsigned_abs() * SERIALS_PER_S;
+        let since = since_s.unsigned_abs() * WRITES_PER_S_MAX;
         let since = since + u64::from(second_us);
-        let serial = shift.end.serial.saturating_add(since);
+        let sequence = shift.end.sequence.saturating_add(since);
         for slot in &self.slots {
             let mut shard = slot.lock_without_flush(Exempt::Restore);
-            shard.serial = shard.serial.max(serial);
+            shard.sequence = shard.sequence.max(sequence);
         }
     }
 
@@ -440,7 +440,7 @@ impl Store {
     pub fn end_restore_of(&self, shift: &TimeShift, now: Now) {
         for slot in &self.slots {
             let mut shard = slot.lock(now);
-            shard.restored_serial = shard.serial;
+            shard.restored_sequence = shard.sequence;
         }
         let at_s = shift.end.flush_at_unix_s;
         if at_s != 0 {
@@ -473,7 +473,9 @@ impl Shard {
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);
             let expiry_s = header.expiry(chunk).uptime_s();
-            if expiry_s <= FIRST_UPTIME_S || self.serial_of(header.serial) > self.restored_serial {
+            if expiry_s <= FIRST_UPTIME_S
+                || self.sequence_of(header.sequence) > self.restored_sequence
+            {
                 continue;
             }
             let expiry = Expiry::at(expiry_s.saturating_sub(by_s).max(FIRST_UPTIME_S));

@@ -40,7 +40,7 @@ pub(in crate::store) struct StoreGrace {
 pub(in crate::store) struct ShardGrace {
     /// `None` if no grace period is configured.
     config: Option<Arc<GraceConfig>>,
-    /// The clients that are recomputing items in their grace period, keyed by the item's serial number.
+    /// The clients that are recomputing items in their grace period, keyed by the item's write sequence number.
     computed: Vec<(u32, ComputingClients)>,
 }
 
@@ -141,9 +141,9 @@ impl Shard {
     /// Whether `client` is one of the clients chosen to recompute this item, or can still become one. A chosen client
     /// must keep getting misses: applications often check the cache again after taking a lock, and would skip the
     /// recomputation on a hit.
-    fn joins(&mut self, serial: u32, client: u64) -> bool {
+    fn joins(&mut self, sequence: u32, client: u64) -> bool {
         let mut computed = self.grace.computed.iter_mut();
-        let found = computed.find(|(other, _)| *other == serial);
+        let found = computed.find(|(other, _)| *other == sequence);
         found.is_some_and(|(_, clients)| clients.admit(client))
     }
 
@@ -162,7 +162,7 @@ impl Shard {
         let is_computed = header.has(Mark::TOKEN_SENT) && header.idle_s(now.uptime()) < retry_s;
         let won = match role {
             GraceRole::None | GraceRole::Reader => false,
-            GraceRole::Getter => !is_computed || self.joins(header.serial, fetch.client),
+            GraceRole::Getter => !is_computed || self.joins(header.sequence, fetch.client),
             GraceRole::Recacher => !is_computed,
         };
         let chunk = self.memory.item_header_mut(handle);
@@ -172,13 +172,13 @@ impl Shard {
             item::set_access(chunk, now.uptime());
             self.grace
                 .computed
-                .retain(|(serial, _)| *serial != header.serial);
+                .retain(|(sequence, _)| *sequence != header.sequence);
             if role == GraceRole::Getter {
                 self.grace.computed.truncate(RECOMPUTED_ITEMS_MAX - 1);
                 self.grace
                     .computed
-                    .insert(0, (header.serial, ComputingClients::default()));
-                self.joins(header.serial, fetch.client);
+                    .insert(0, (header.sequence, ComputingClients::default()));
+                self.joins(header.sequence, fetch.client);
             }
         }
         if won && role == GraceRole::Getter {

@@ -29,7 +29,7 @@ use ahash::RandomState;
 use serde::{Deserialize, Serialize};
 
 use super::compress::state::SavedDictionary;
-use super::flush::marks::FlushMarks;
+use super::flush::state::FlushMarks;
 use super::item::{self, CONTINUATION_HEADER_SIZE, ChunkKind, ItemHeader, Mark, Queue};
 use super::memory::arena::{ItemHandle, PAGE_HEADER_SIZE};
 use super::memory::classes::{ChunkSizes, Classes};
@@ -115,7 +115,7 @@ pub struct StoreMeta {
 
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub struct SavedShard {
-    pub(super) serial: u64,
+    pub(super) sequence: u64,
     pub(super) flushed: u64,
     pub(super) flush_at_s: u32,
     pub(super) buckets: u32,
@@ -300,7 +300,7 @@ impl Shard {
     pub(super) fn save(&mut self) -> SavedShard {
         self.abort_transfers();
         let mut saved = SavedShard {
-            serial: self.serial,
+            sequence: self.sequence,
             flushed: self.flushes.all(),
             flush_at_s: self.flushes.scheduled().map_or(0, Uptime::seconds),
             buckets: self.index.buckets(),
@@ -346,8 +346,8 @@ impl Shard {
         if !self.index.grow_empty(&mut self.memory, saved.buckets, take) {
             return Err(Corruption::NoMemory);
         }
-        self.serial = saved.serial;
-        self.restored_serial = saved.serial;
+        self.sequence = saved.sequence;
+        self.restored_sequence = saved.sequence;
         self.flushes = FlushMarks::restored(saved.flushed, Uptime::at(saved.flush_at_s));
         let mut linked = self.queues.with_each(0_u64);
         let mut continuations = 0_u64;

@@ -1,5 +1,5 @@
-//! The flush state of a shard: the serial numbers up to which items are flushed, and what the sweep has yet to free.
-//! See `mod.rs` for the design.
+//! The flush state of a shard: the write sequence numbers up to which items are flushed, and what the sweep has yet to
+//! free. See `mod.rs` for the design.
 
 use crate::store::uptime::Uptime;
 use crate::time::Now;
@@ -8,7 +8,7 @@ use crate::time::Now;
 /// constantly.
 const PREFIX_SWEEP_INTERVAL_S: u32 = 10;
 
-/// Serial numbers up to which items are flushed.
+/// Write sequence numbers up to which items are flushed.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 struct Marks {
     /// Applies to all items.
@@ -31,7 +31,7 @@ pub(in crate::store) struct FlushMarks {
     /// before it started.
     ends_flushes: bool,
     marks_at_start: Marks,
-    /// Prefix flushes up to this serial number are complete: all their items are freed.
+    /// Prefix flushes up to this write sequence number are complete: all their items are freed.
     prefixes_swept: u64,
     /// Earliest start of the next full sweep for prefix flushes.
     prefixes_due_at: Uptime,
@@ -48,7 +48,7 @@ impl FlushMarks {
         }
     }
 
-    /// Serial number up to which all items are flushed.
+    /// Write sequence number up to which all items are flushed.
     pub(in crate::store) fn all(&self) -> u64 {
         self.marks.all
     }
@@ -83,31 +83,32 @@ impl FlushMarks {
         self.due_at = due_at;
     }
 
-    /// Records a full flush. `serial` is the newest serial number in use.
-    pub(super) fn flush_all(&mut self, serial: u64, items: u64, bytes: u64) {
-        self.marks.all = serial;
+    /// Records a full flush. `sequence` is the newest write sequence number in use.
+    pub(super) fn flush_all(&mut self, sequence: u64, items: u64, bytes: u64) {
+        self.marks.all = sequence;
         self.is_pending = true;
         self.due_at = Uptime::MIN;
         self.items = items;
         self.bytes = bytes;
     }
 
-    /// Records a prefix flush: items up to this serial number must be checked against the table of flushed prefixes.
-    pub(super) fn flush_prefixes(&mut self, serial: u64) {
-        self.marks.prefixes = serial;
+    /// Records a prefix flush: items up to this write sequence number must be checked against the table of flushed
+    /// prefixes.
+    pub(super) fn flush_prefixes(&mut self, sequence: u64) {
+        self.marks.prefixes = sequence;
         self.is_pending = true;
     }
 
-    /// Whether a full flush has invalidated the item with this serial number.
+    /// Whether a full flush has invalidated the item with this write sequence number.
     #[inline]
-    pub(super) fn covers_all(&self, serial: u64) -> bool {
-        self.is_pending && serial <= self.marks.all
+    pub(super) fn covers_all(&self, sequence: u64) -> bool {
+        self.is_pending && sequence <= self.marks.all
     }
 
-    /// Whether any prefix was flushed after the item with this serial number was stored.
+    /// Whether any prefix was flushed after the item with this write sequence number was stored.
     #[inline]
-    pub(in crate::store) fn may_cover_prefix(&self, serial: u64) -> bool {
-        self.is_pending && serial <= self.marks.prefixes
+    pub(in crate::store) fn may_cover_prefix(&self, sequence: u64) -> bool {
+        self.is_pending && sequence <= self.marks.prefixes
     }
 
     /// Counts an item that a full flush has invalidated but not yet freed.
@@ -127,7 +128,7 @@ impl FlushMarks {
     pub(in crate::store) fn begin_pass(&mut self, now: Now) {
         let is_prefix_due = now.uptime() >= self.prefixes_due_at;
         self.ends_flushes = self.is_pending && (self.items > 0 || is_prefix_due);
-        self.marks_at_start = self.marks;
+        self.marks_at_start = self.state;
     }
 
     pub(in crate::store) fn is_ending(&self) -> bool {
