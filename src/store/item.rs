@@ -80,11 +80,11 @@ impl Flag {
     const CLIENT_FLAGS: Self = Self(1 << 7);
 }
 
-/// A flag in the access word.
+/// A flag in the access word. These flags describe the state of the item's key and value.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Mark(u32);
+pub(super) struct State(u32);
 
-impl Mark {
+impl State {
     const CAS: Self = Self(1 << 24);
     const CHUNKED: Self = Self(1 << 25);
     /// The key was sent as base64.
@@ -237,19 +237,19 @@ impl ItemSpec {
             at += 4;
         }
         if self.assigned_cas.is_some() || chunked {
-            access |= Mark::CAS.0;
+            access |= State::CAS.0;
             let cas = self.assigned_cas.unwrap_or(0);
             chunk[at..at + 8].copy_from_slice(&cas.to_le_bytes());
             at += 8;
         }
         if chunked {
-            access |= Mark::CHUNKED.0;
+            access |= State::CHUNKED.0;
             set_word(chunk, at, self.value_size);
             set_word(chunk, at + 4, 0);
             at += 8;
         }
         if self.binary_key {
-            access |= Mark::BINARY_KEY.0;
+            access |= State::BINARY_KEY.0;
         }
         #[expect(
             clippy::cast_possible_truncation,
@@ -360,15 +360,15 @@ pub(super) fn set_flag(chunk: &mut [u8], flag: Flag, on: bool) {
     set_word(chunk, 0, if on { shape | flag.0 } else { shape & !flag.0 });
 }
 
-pub(super) fn set_mark(chunk: &mut [u8], mark: Mark, on: bool) {
+pub(super) fn set_state(chunk: &mut [u8], state: State, on: bool) {
     let access = word(chunk, 4);
     set_word(
         chunk,
         4,
         if on {
-            access | mark.0
+            access | state.0
         } else {
-            access & !mark.0
+            access & !state.0
         },
     );
 }
@@ -378,23 +378,23 @@ pub(super) fn set_access(chunk: &mut [u8], time: Uptime) {
     set_word(chunk, 4, access & !TIME_MASK | time.seconds() & TIME_MASK);
 }
 
-/// Copies the write sequence number, the access time, the hit flags and the marks from another item's header.
+/// Copies the write sequence number, the access time, the hit flags and the state flags from another item's header.
 pub(super) fn copy_state(chunk: &mut [u8], from: &ItemHeader) {
     set_sequence(chunk, from.sequence);
     set_access(chunk, Uptime::at(from.access & TIME_MASK));
     for flag in [Flag::FETCHED, Flag::ACTIVE] {
         set_flag(chunk, flag, from.is(flag));
     }
-    for mark in [Mark::ON_FLASH, Mark::COMPRESSED] {
-        set_mark(chunk, mark, from.has(mark));
+    for state in [State::ON_FLASH, State::COMPRESSED] {
+        set_state(chunk, state, from.has(state));
     }
-    copy_client_marks(chunk, from);
+    copy_client_state(chunk, from);
 }
 
-/// Copies the marks that result from client requests: stale, recache token sent, and base64 key.
-pub(super) fn copy_client_marks(chunk: &mut [u8], from: &ItemHeader) {
-    for mark in [Mark::STALE, Mark::TOKEN_SENT, Mark::BINARY_KEY] {
-        set_mark(chunk, mark, from.has(mark));
+/// Copies the state flags that result from client requests: stale, recache token sent, and base64 key.
+pub(super) fn copy_client_state(chunk: &mut [u8], from: &ItemHeader) {
+    for state in [State::STALE, State::TOKEN_SENT, State::BINARY_KEY] {
+        set_state(chunk, state, from.has(state));
     }
 }
 
@@ -421,8 +421,8 @@ impl ItemHeader {
     }
 
     #[inline]
-    pub(super) fn has(&self, mark: Mark) -> bool {
-        self.access & mark.0 != 0
+    pub(super) fn has(&self, state: State) -> bool {
+        self.access & state.0 != 0
     }
 
     #[inline]
@@ -444,7 +444,7 @@ impl ItemHeader {
     /// The value continues in continuation chunks.
     #[inline]
     pub(super) fn is_chunked(&self) -> bool {
-        self.access & Mark::CHUNKED.0 != 0
+        self.access & State::CHUNKED.0 != 0
     }
 
     /// Seconds since the last access. The 24-bit timestamp wraps after 194 days.
@@ -465,7 +465,7 @@ impl ItemHeader {
 
     #[inline]
     fn rest_at(&self) -> usize {
-        self.cas_at() + if self.has(Mark::CAS) { 8 } else { 0 }
+        self.cas_at() + if self.has(State::CAS) { 8 } else { 0 }
     }
 
     #[inline]
@@ -516,7 +516,7 @@ impl ItemHeader {
     /// A cas chosen by a client.
     #[inline]
     pub(super) fn assigned_cas(&self, chunk: &[u8]) -> Option<u64> {
-        if !self.has(Mark::CAS) {
+        if !self.has(State::CAS) {
             return None;
         }
         let at = self.cas_at();
@@ -528,7 +528,7 @@ impl ItemHeader {
 
     /// Whether the header has a field for an assigned cas.
     pub(super) fn has_cas_room(&self) -> bool {
-        self.has(Mark::CAS)
+        self.has(State::CAS)
     }
 
     /// Whether the header has the fields that `spec` needs.
@@ -562,7 +562,7 @@ impl ItemHeader {
 
     /// Size of the value that the client has stored.
     pub(super) fn value_size(&self, chunk: &[u8]) -> u32 {
-        if self.has(Mark::ON_FLASH) {
+        if self.has(State::ON_FLASH) {
             FlashPlace::read(self.inline_value(chunk)).size
         } else {
             self.plain_size(chunk)
@@ -571,7 +571,7 @@ impl ItemHeader {
 
     /// Size of the value in memory, after decompression if it is compressed.
     pub(super) fn plain_size(&self, chunk: &[u8]) -> u32 {
-        if self.has(Mark::COMPRESSED) {
+        if self.has(State::COMPRESSED) {
             compress::state::size_of(self.inline_value(chunk))
         } else {
             self.stored_size(chunk)
@@ -582,7 +582,7 @@ impl ItemHeader {
     /// then [`Self::inline_size`].
     #[inline(always)]
     pub(super) fn is_short(&self) -> bool {
-        self.access & (Mark::CHUNKED.0 | Mark::ON_FLASH.0 | Mark::COMPRESSED.0) == 0
+        self.access & (State::CHUNKED.0 | State::ON_FLASH.0 | State::COMPRESSED.0) == 0
     }
 
     /// The size of the value. Valid only if [`Self::is_short`].
@@ -599,32 +599,32 @@ impl ItemHeader {
     /// Whether the stored value is in a single chunk and uncompressed.
     #[inline(always)]
     pub(super) fn is_plain(&self) -> bool {
-        self.access & (Mark::CHUNKED.0 | Mark::COMPRESSED.0) == 0
+        self.access & (State::CHUNKED.0 | State::COMPRESSED.0) == 0
     }
 
     /// Whether the value can be overwritten in place.
     #[inline]
     pub(super) fn is_replaceable(&self) -> bool {
-        let fixed = Mark::CHUNKED.0 | Mark::PINNED.0 | Mark::ON_FLASH.0 | Mark::COMPRESSED.0;
+        let fixed = State::CHUNKED.0 | State::PINNED.0 | State::ON_FLASH.0 | State::COMPRESSED.0;
         self.access & fixed == 0
     }
 
     /// Whether the value can be overwritten in place with a compressed value.
     pub(super) fn is_replaceable_by_compressed(&self) -> bool {
-        self.access & (Mark::CHUNKED.0 | Mark::PINNED.0 | Mark::ON_FLASH.0) == 0
+        self.access & (State::CHUNKED.0 | State::PINNED.0 | State::ON_FLASH.0) == 0
     }
 
     /// Whether the fast read path can serve the item. Both hit flags must already be set, so that a hit writes nothing,
-    /// and the item must have no mark that needs special handling.
+    /// and the item must have no state flag that needs special handling.
     #[inline]
     pub(super) fn is_settled(&self) -> bool {
         let hits = Flag::FETCHED.0 | Flag::ACTIVE.0;
         // The fast path handles none of these cases. One mask rules them all out in a single test.
-        let special = Mark::CHUNKED.0
-            | Mark::ON_FLASH.0
-            | Mark::COMPRESSED.0
-            | Mark::STALE.0
-            | Mark::TOKEN_SENT.0;
+        let special = State::CHUNKED.0
+            | State::ON_FLASH.0
+            | State::COMPRESSED.0
+            | State::STALE.0
+            | State::TOKEN_SENT.0;
         self.shape & hits == hits && self.access & special == 0
     }
 
@@ -639,11 +639,11 @@ impl ItemHeader {
         }
     }
 
-    /// Returns this header with a mark set or cleared.
-    pub(super) const fn with(self, mark: Mark, on: bool) -> Self {
+    /// Returns this header with a state flag set or cleared.
+    pub(super) const fn with(self, state: State, on: bool) -> Self {
         let access = match on {
-            true => self.access | mark.0,
-            false => self.access & !mark.0,
+            true => self.access | state.0,
+            false => self.access & !state.0,
         };
         Self { access, ..self }
     }
@@ -675,7 +675,7 @@ impl ItemHeader {
             expiry: self.expiry(chunk),
             with_expiry: self.has_expiry(),
             assigned_cas: self.assigned_cas(chunk),
-            binary_key: self.has(Mark::BINARY_KEY),
+            binary_key: self.has(State::BINARY_KEY),
         }
     }
 }
@@ -735,12 +735,12 @@ mod tests {
     }
 
     #[test]
-    fn marks_and_flags_do_not_change_other_fields() {
+    fn flags_do_not_change_other_fields() {
         let mut chunk = written(PLAIN, b"key", 5);
         set_kind(&mut chunk, ChunkKind::Linked);
         set_queue(&mut chunk, Queue::Temp);
         set_flag(&mut chunk, Flag::ACTIVE, true);
-        set_mark(&mut chunk, Mark::STALE, true);
+        set_state(&mut chunk, State::STALE, true);
         set_access(&mut chunk, Uptime::at(0x0200_0005));
         set_next(&mut chunk, ItemHandle(7));
         set_prev(&mut chunk, ItemHandle(8));
@@ -748,7 +748,7 @@ mod tests {
         assert_eq!(kind_of(&chunk), ChunkKind::Linked);
         assert_eq!(header.queue(), Queue::Temp);
         assert!(header.is(Flag::ACTIVE) && !header.is(Flag::FETCHED));
-        assert!(header.has(Mark::STALE) && !header.has(Mark::PINNED));
+        assert!(header.has(State::STALE) && !header.has(State::PINNED));
         assert_eq!(
             header.idle_s(Uptime::at(0x0200_0007)),
             2,

@@ -1,8 +1,9 @@
 //! Background maintenance: expiry, queue balancing, page moves and the memory limit.
 //!
 //! The maintenance thread decides how often to call [`Store::maintenance`]. Each call does a bounded amount of work and
-//! locks one shard at a time. The expiry sweep walks the pages. Each page header records the earliest expiry of its
-//! items, so most pages can be skipped.
+//! locks one shard at a time. The expiry scan does the job of memcached's LRU crawler: it visits the memory pages, and
+//! frees expired and flushed items. Each page header records the earliest expiry of its items, so most pages can be
+//! skipped.
 
 use std::sync::atomic::Ordering;
 
@@ -30,8 +31,8 @@ const DISCARD_STEP: u32 = 8;
 /// Maximum steps that one maintenance call spends on emptying a memory page. Each step takes the shard lock once.
 const PAGE_STEPS: usize = 8;
 
-/// Steps of the expiry sweep per maintenance call. Each step takes the shard lock once.
-const SWEEP_STEPS: usize = 4;
+/// Steps of the expiry scan per maintenance call. Each step takes the shard lock once.
+const EXPIRY_SCAN_STEPS: usize = 4;
 
 /// Number of shards whose LRU queues are balanced per maintenance call.
 const JUGGLE_STEPS: usize = 32;
@@ -47,13 +48,13 @@ const SPARE_PAGES_MAX: u32 = 64;
 /// Progress of the maintenance of a store.
 #[derive(Debug, Default)]
 pub(super) struct MaintenanceState {
-    /// When the last expiry sweep and the last round of page balancing ran.
-    swept_at: Uptime,
+    /// When the last expiry scan and the last round of page balancing ran.
+    scanned_at: Uptime,
     balanced_at: Uptime,
     /// The shard that is returning its spare pages to the pool, and how many it has returned in this second.
     balancing: Option<(usize, u32)>,
-    /// The shard that the expiry sweep visits next. `None` between passes.
-    sweeping: Option<usize>,
+    /// The shard that the expiry scan visits next. `None` between passes.
+    scanning: Option<usize>,
     /// The shard whose LRU queues will be balanced next.
     juggling: usize,
     /// The scan for expired items that a client has requested (`lru_crawler crawl`), if one is running.
@@ -63,9 +64,9 @@ pub(super) struct MaintenanceState {
 }
 
 impl MaintenanceState {
-    /// Starts a new pass of the expiry sweep at the first shard, without waiting for the next second.
-    pub(super) fn restart_sweep(&mut self) {
-        self.sweeping = Some(0);
+    /// Starts a new pass of the expiry scan at the first shard, without waiting for the next second.
+    pub(super) fn restart_expiry_scan(&mut self) {
+        self.scanning = Some(0);
     }
 
     /// Whether a scan that a client has requested with `lru_crawler crawl` is running.
@@ -87,25 +88,25 @@ impl MaintenanceState {
 #[derive(Clone, Debug)]
 struct Crawl {
     classes: u64,
-    /// For each shard, a number of passes of the expiry sweep. The crawl is finished when every shard's pass counter
+    /// For each shard, a number of passes of the expiry scan. The crawl is finished when every shard's pass counter
     /// has reached its number.
     until: Vec<u64>,
 }
 
-/// Progress of the expiry sweep and of LRU queue balancing within one shard.
+/// Progress of the expiry scan and of LRU queue balancing within one shard.
 #[derive(Debug, Default)]
-pub(super) struct Sweep {
+pub(super) struct ExpiryScan {
     chunk_class: ChunkClassId,
-    /// The next page to sweep. [`PageId::NONE`] means the first page of the chunk class.
+    /// The next page to scan. [`PageId::NONE`] means the first page of the chunk class.
     page: PageId,
-    /// Progress within that page, if it is partly swept.
-    partial: Option<Partial>,
+    /// Progress within that page, if it is partly scanned.
+    partial: Option<PartlyScannedPage>,
     /// How many flash pages had been dropped at the start of this pass, and at the start of the last completed pass. If
     /// the counts differ, some items have lost their values. This pass then visits every memory page to find them.
     flash_drops_at_start: u64,
     flash_drops: u64,
     passes: u64,
-    /// Bitmask of the slab classes in which the sweep must visit every item, as for `lru_crawler crawl`. In other
+    /// Bitmask of the slab classes in which the expiry scan must visit every item, as for `lru_crawler crawl`. In other
     /// classes it skips pages in which nothing has expired.
     forced: u64,
     forced_checked: u64,
@@ -116,11 +117,11 @@ pub(super) struct Sweep {
     to_juggle: usize,
 }
 
-/// A page whose sweep is not finished.
+/// A page that the expiry scan has not finished.
 #[derive(Clone, Copy, Debug)]
-struct Partial {
+struct PartlyScannedPage {
     chunks: ChunksOf,
-    /// The earliest expiry in the page header when the sweep of the page started.
+    /// The earliest expiry in the page header when the expiry scan entered the page.
     header_expiry: Uptime,
     /// The earliest expiry of the visited items.
     earliest: Uptime,
@@ -158,8 +159,8 @@ impl Store {
             .iter()
             .map(|slot| {
                 let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
-                shard.force_sweep(classes);
-                shard.sweep.passes + 1
+                shard.force_full_scan(classes);
+                shard.expiry_scan.passes + 1
             })
             .collect();
         maintenance.crawler_starts += 1;
@@ -231,7 +232,7 @@ impl Store {
         progress |= self.renew_dictionary(now);
         progress |= self.compress_cold_items(now);
         progress |= self.simulate(now);
-        progress |= self.sweep_step(now);
+        progress |= self.expiry_scan_step(now);
         progress |= self.juggle_step(now);
         progress |= self.balance_step(now);
         progress.has_more()
@@ -311,25 +312,25 @@ impl Store {
         Progress::more_if(has_moved)
     }
 
-    /// Continues the expiry sweep. A new pass over all shards starts at most once per second, unless a client requests
+    /// Continues the expiry scan. A new pass over all shards starts at most once per second, unless a client requests
     /// one.
-    fn sweep_step(&self, now: Now) -> Progress {
+    fn expiry_scan_step(&self, now: Now) -> Progress {
         let mut maintenance = self.maintenance.lock();
         let crawling = maintenance.crawl.is_some();
         if !self.crawler() && !crawling && self.common.prefixes.is_empty() {
-            maintenance.sweeping = None;
+            maintenance.scanning = None;
             return Progress::Done;
         }
-        if maintenance.sweeping.is_none() && (maintenance.swept_at != now.uptime() || crawling) {
-            maintenance.swept_at = now.uptime();
-            maintenance.sweeping = Some(0);
+        if maintenance.scanning.is_none() && (maintenance.scanned_at != now.uptime() || crawling) {
+            maintenance.scanned_at = now.uptime();
+            maintenance.scanning = Some(0);
         }
-        let Some(number) = maintenance.sweeping else {
+        let Some(number) = maintenance.scanning else {
             return Progress::Done;
         };
-        for _ in 0..SWEEP_STEPS {
-            if self.lock(number, now).sweep(now).is_done() {
-                maintenance.sweeping = Some(number + 1).filter(|next| *next < self.slots.len());
+        for _ in 0..EXPIRY_SCAN_STEPS {
+            if self.lock(number, now).expiry_scan(now).is_done() {
+                maintenance.scanning = Some(number + 1).filter(|next| *next < self.slots.len());
                 break;
             }
         }
@@ -338,15 +339,15 @@ impl Store {
                 .slots
                 .iter()
                 .zip(&crawl.until)
-                .all(|(slot, until)| slot.lock(now).sweep.passes >= *until);
+                .all(|(slot, until)| slot.lock(now).expiry_scan.passes >= *until);
             if done {
                 self.end_crawl(&mut maintenance, &crawl);
             }
         }
-        if maintenance.sweeping.is_none() {
+        if maintenance.scanning.is_none() {
             self.forget_prefixes();
         }
-        Progress::more_if(maintenance.sweeping.is_some())
+        Progress::more_if(maintenance.scanning.is_some())
     }
 
     fn end_crawl(&self, maintenance: &mut MaintenanceState, crawl: &Crawl) {
@@ -354,9 +355,7 @@ impl Store {
         let mut checked = 0;
         let mut reclaimed = 0;
         for slot in &self.slots {
-            let (looked, freed) = slot
-                .lock_without_flush(Exempt::Bookkeeping)
-                .end_forced_sweep();
+            let (looked, freed) = slot.lock_without_flush(Exempt::Bookkeeping).end_full_scan();
             checked += looked;
             reclaimed += freed;
         }
@@ -375,8 +374,8 @@ fn classes_in(classes: u64) -> impl Iterator<Item = u8> {
     (0..64).filter(move |class| classes & (1 << class) != 0)
 }
 
-/// Work budget of one step of the expiry sweep, in visited chunks. A step takes tens of microseconds.
-const SWEEP_WORK: usize = 512;
+/// Work budget of one step of the expiry scan, in visited chunks. A step takes tens of microseconds.
+const EXPIRY_SCAN_WORK: usize = 512;
 
 /// Cost of freeing an item, in visited chunks.
 const FREE_WORK: usize = 8;
@@ -385,7 +384,7 @@ const FREE_WORK: usize = 8;
 const FREE_SIZE: usize = 8 << 10;
 
 /// Page headers checked per step.
-const SWEEP_PAGES_MAX: usize = 256;
+const EXPIRY_SCAN_PAGES_MAX: usize = 256;
 
 /// Work budget of one step of LRU queue balancing. One unit is the cost of checking one chunk class.
 const JUGGLE_WORK: usize = 160;
@@ -399,41 +398,41 @@ const SPARE_PAGES: u64 = 2;
 impl Shard {
     /// Frees expired items in the next few pages. The result is [`Progress::Done`] when a pass over all pages of the
     /// shard is complete.
-    pub(super) fn sweep(&mut self, now: Now) -> Progress {
+    pub(super) fn expiry_scan(&mut self, now: Now) -> Progress {
         let mut work = 0;
-        if self.sweep.chunk_class == ChunkClassId::FIRST && self.sweep.page.is_none() {
+        if self.expiry_scan.chunk_class == ChunkClassId::FIRST && self.expiry_scan.page.is_none() {
             self.flushes.begin_pass(now);
             // When a flash page is dropped, the items whose values it held still occupy memory. Search for these items
             // only if memory is nearly full. Until then, each is freed when a client requests it.
             if self.common.pool.is_nearly_full() {
-                self.sweep.flash_drops_at_start = self.flash_drops();
+                self.expiry_scan.flash_drops_at_start = self.flash_drops();
             }
         }
-        for _ in 0..SWEEP_PAGES_MAX {
-            if work >= SWEEP_WORK {
+        for _ in 0..EXPIRY_SCAN_PAGES_MAX {
+            if work >= EXPIRY_SCAN_WORK {
                 return Progress::More;
             }
             // The saved page may have been reassigned since the last step. In that case, restart at the first page of
             // the chunk class.
-            let page = match self.sweep.page {
-                page if !page.is_none() && self.owns(page, self.sweep.chunk_class) => page,
+            let page = match self.expiry_scan.page {
+                page if !page.is_none() && self.owns(page, self.expiry_scan.chunk_class) => page,
                 _ => {
-                    self.sweep.partial = None;
-                    self.slabs.newest_page(self.sweep.chunk_class)
+                    self.expiry_scan.partial = None;
+                    self.slabs.newest_page(self.expiry_scan.chunk_class)
                 }
             };
             let mut next = PageId::NONE;
             if !page.is_none() {
-                self.sweep.page = page;
+                self.expiry_scan.page = page;
                 next = Slabs::older_page(&self.memory, page);
-                if self.sweep_page(page, &mut work, now).has_more() {
+                if self.scan_page(page, &mut work, now).has_more() {
                     return Progress::More;
                 }
             }
-            self.sweep.page = next;
+            self.expiry_scan.page = next;
             if next.is_none() {
-                self.sweep.chunk_class = self.sweep.chunk_class.next();
-                if !self.queues.has(self.sweep.chunk_class) {
+                self.expiry_scan.chunk_class = self.expiry_scan.chunk_class.next();
+                if !self.queues.has(self.expiry_scan.chunk_class) {
                     self.end_pass(now);
                     return Progress::Done;
                 }
@@ -442,45 +441,45 @@ impl Shard {
         Progress::More
     }
 
-    /// Restarts the expiry sweep of this shard from the beginning, so that it finds all flushed items.
-    pub(super) fn restart_sweep(&mut self) {
-        if let Some(partial) = self.sweep.partial.take()
-            && self.owns(partial.chunks.page(), self.sweep.chunk_class)
+    /// Restarts the expiry scan of this shard from the beginning, so that it finds all flushed items.
+    pub(super) fn restart_expiry_scan(&mut self) {
+        if let Some(partial) = self.expiry_scan.partial.take()
+            && self.owns(partial.chunks.page(), self.expiry_scan.chunk_class)
         {
-            // The sweep reset this page's earliest expiry when it entered the page. Restore it, because the items that
+            // The scan reset this page's earliest expiry when it entered the page. Restore it, because the items that
             // were not visited may expire that early.
             let earliest = partial.header_expiry.min(partial.earliest);
             Slabs::lower_earliest_expiry(&mut self.memory, partial.chunks.page(), earliest);
         }
-        self.sweep.chunk_class = ChunkClassId::FIRST;
-        self.sweep.page = PageId::NONE;
+        self.expiry_scan.chunk_class = ChunkClassId::FIRST;
+        self.expiry_scan.page = PageId::NONE;
     }
 
     fn end_pass(&mut self, now: Now) {
-        self.restart_sweep();
-        self.sweep.passes += 1;
-        self.sweep.flash_drops = self.sweep.flash_drops_at_start;
+        self.restart_expiry_scan();
+        self.expiry_scan.passes += 1;
+        self.expiry_scan.flash_drops = self.expiry_scan.flash_drops_at_start;
         self.flushes.end_pass(now);
     }
 
     /// Frees the expired items of a page and adds the cost to `work`.  Stops early if the work budget of the step is
     /// used up.
-    fn sweep_page(&mut self, page: PageId, work: &mut usize, now: Now) -> Progress {
-        let chunk_class = self.sweep.chunk_class;
-        let mut partial = match self.sweep.partial.take() {
+    fn scan_page(&mut self, page: PageId, work: &mut usize, now: Now) -> Progress {
+        let chunk_class = self.expiry_scan.chunk_class;
+        let mut partial = match self.expiry_scan.partial.take() {
             Some(partial) => partial,
             None => {
                 let class = self.common.classes.chunk_classes()[chunk_class].class;
-                let forced = self.sweep.forced & (1 << class) != 0
-                    || self.sweep.flash_drops != self.sweep.flash_drops_at_start;
+                let forced = self.expiry_scan.forced & (1 << class) != 0
+                    || self.expiry_scan.flash_drops != self.expiry_scan.flash_drops_at_start;
                 let header_expiry = Slabs::earliest_expiry(&self.memory, page);
                 if header_expiry > now.uptime() && !self.flushes.is_ending() && !forced {
                     *work += 1;
                     return Progress::Done;
                 }
-                // Reset the earliest expiry in the page header. Items stored during the sweep will lower it again.
+                // Reset the earliest expiry in the page header. Items stored during the scan will lower it again.
                 Slabs::set_earliest_expiry(&mut self.memory, page, NO_EXPIRY);
-                Partial {
+                PartlyScannedPage {
                     chunks: self.slabs.chunks_of(&self.memory, page),
                     header_expiry,
                     earliest: NO_EXPIRY,
@@ -492,7 +491,7 @@ impl Shard {
         partial
             .chunks
             .end_with(&self.slabs.chunks_of(&self.memory, page));
-        while *work < SWEEP_WORK {
+        while *work < EXPIRY_SCAN_WORK {
             let Some(handle) = partial.chunks.next(&self.memory) else {
                 Slabs::lower_earliest_expiry(&mut self.memory, page, partial.earliest);
                 return Progress::Done;
@@ -503,15 +502,15 @@ impl Shard {
             }
             let header = ItemHeader::read(self.memory.at(handle));
             self.counters_of(handle, &header).crawler_items_checked += 1;
-            self.sweep.forced_checked += 1;
+            self.expiry_scan.forced_checked += 1;
             let chunk = self.memory.at(handle);
             let expiry = self.expiry_with_grace(&header, chunk);
             if self.is_dead(&header, chunk, now) || self.is_lost(handle, &header) {
                 *work += FREE_WORK + header.stored_size(chunk) as usize / FREE_SIZE;
                 self.counters_of(handle, &header).crawler_reclaimed += 1;
-                self.sweep.forced_reclaimed += 1;
+                self.expiry_scan.forced_reclaimed += 1;
                 self.free_expired_at(handle, header);
-                if !self.owns(page, self.sweep.chunk_class) {
+                if !self.owns(page, self.expiry_scan.chunk_class) {
                     // The page became empty and is in the pool.
                     return Progress::Done;
                 }
@@ -522,7 +521,7 @@ impl Shard {
                 self.requeue(handle, now);
             }
         }
-        self.sweep.partial = Some(partial);
+        self.expiry_scan.partial = Some(partial);
         Progress::More
     }
 
@@ -530,18 +529,21 @@ impl Shard {
         self.memory.owns(page) && self.memory.chunk_class(page) == chunk_class
     }
 
-    /// Makes the following passes of the expiry sweep visit every item of these slab classes, without skipping pages.
-    pub(super) fn force_sweep(&mut self, classes: u64) {
-        self.sweep.forced = classes;
-        self.sweep.forced_checked = 0;
-        self.sweep.forced_reclaimed = 0;
-        self.restart_sweep();
+    /// Makes the following passes of the expiry scan visit every item of these slab classes, without skipping pages.
+    pub(super) fn force_full_scan(&mut self, classes: u64) {
+        self.expiry_scan.forced = classes;
+        self.expiry_scan.forced_checked = 0;
+        self.expiry_scan.forced_reclaimed = 0;
+        self.restart_expiry_scan();
     }
 
-    /// Ends the full scan that `force_sweep` started. Returns how many items it checked and how many it freed.
-    pub(super) fn end_forced_sweep(&mut self) -> (u64, u64) {
-        self.sweep.forced = 0;
-        (self.sweep.forced_checked, self.sweep.forced_reclaimed)
+    /// Ends the full scan that `force_full_scan` started. Returns how many items it checked and how many it freed.
+    pub(super) fn end_full_scan(&mut self) -> (u64, u64) {
+        self.expiry_scan.forced = 0;
+        (
+            self.expiry_scan.forced_checked,
+            self.expiry_scan.forced_reclaimed,
+        )
     }
 
     /// Moves items off the tails of HOT and WARM if those queues exceed their limits, and moves active items off the
@@ -551,13 +553,13 @@ impl Shard {
             return Progress::Done;
         }
         self.totals.maintainer_juggles += 1;
-        if self.sweep.to_juggle == 0 {
-            self.sweep.to_juggle = self.queues.len();
+        if self.expiry_scan.to_juggle == 0 {
+            self.expiry_scan.to_juggle = self.queues.len();
         }
         let mut budget = JUGGLE_WORK;
         // Resume where the last step stopped, so that no chunk class is starved.
-        while self.sweep.to_juggle > 0 {
-            let chunk_class = self.sweep.juggled;
+        while self.expiry_scan.to_juggle > 0 {
+            let chunk_class = self.expiry_scan.juggled;
             if self.queues[chunk_class].total() > 0 {
                 budget -= 1;
                 budget -= self.juggle_chunk_class(chunk_class, budget / MOVE_WORK, now) * MOVE_WORK;
@@ -565,8 +567,8 @@ impl Shard {
                     return Progress::More;
                 }
             }
-            self.sweep.juggled = self.queues.next_wrapping(chunk_class);
-            self.sweep.to_juggle -= 1;
+            self.expiry_scan.juggled = self.queues.next_wrapping(chunk_class);
+            self.expiry_scan.to_juggle -= 1;
         }
         Progress::Done
     }

@@ -18,10 +18,10 @@ use super::evict::EvictionState;
 use super::evict::lru::{EntryQueue, Queues};
 use super::flash::{FlashPages, ShardFlash};
 use super::flush::prefixes::PrefixFlushes;
-use super::flush::state::FlushMarks;
+use super::flush::state::FlushState;
 use super::index::{Index, Slot};
-use super::item::{self, ChunkKind, Flag, ItemHeader, Mark, Queue};
-use super::maintenance::Sweep;
+use super::item::{self, ChunkKind, Flag, ItemHeader, Queue, State};
+use super::maintenance::ExpiryScan;
 use super::memory::arena::{ItemHandle, ShardMemory};
 use super::memory::classes::Classes;
 use super::memory::ids::{ByChunkClass, ChunkClassId, ChunkClassIds, PageId};
@@ -83,7 +83,7 @@ pub(super) struct Shard {
     pub(super) sequence: u64,
     /// The value of `sequence` after items were restored at startup.
     pub(super) restored_sequence: u64,
-    pub(super) flushes: FlushMarks,
+    pub(super) flushes: FlushState,
     pub(super) lru: LruConfig,
     pub(super) entry_queue: EntryQueue,
     pub(super) balance: BalanceConfig,
@@ -95,7 +95,7 @@ pub(super) struct Shard {
     pub(super) events: EventBuffer,
     /// Sampled accesses for the simulation in `sizing/mod.rs`.
     pub(super) sampling: AccessSample,
-    pub(super) sweep: Sweep,
+    pub(super) expiry_scan: ExpiryScan,
     pub(super) flash: ShardFlash,
     #[cfg(any(test, fuzzing))]
     pub(super) hostile: Option<super::testing::hostile::HostileAllocator>,
@@ -167,7 +167,7 @@ impl Shard {
             index,
             sequence: 0,
             restored_sequence: 0,
-            flushes: FlushMarks::default(),
+            flushes: FlushState::default(),
             lru,
             entry_queue: EntryQueue::new(&lru),
             balance,
@@ -178,7 +178,7 @@ impl Shard {
             mover: PageMover::default(),
             events: EventBuffer::default(),
             sampling: AccessSample::new(common.shard_count),
-            sweep: Sweep::default(),
+            expiry_scan: ExpiryScan::default(),
             flash: ShardFlash::default(),
             #[cfg(any(test, fuzzing))]
             hostile: None,
@@ -301,10 +301,10 @@ impl Shard {
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
         let size = self.logical_size(&header, chunk);
-        if header.has(Mark::ON_FLASH) {
+        if header.has(State::ON_FLASH) {
             self.count_on_flash(handle, &header, LinkChange::Unlinked);
         }
-        if header.has(Mark::COMPRESSED) {
+        if header.has(State::COMPRESSED) {
             self.count_compressed(handle, LinkChange::Unlinked);
         }
         self.stats[chunk_class].mem_requested -= size;
@@ -312,7 +312,7 @@ impl Shard {
             self.flushes.count_freed(size);
         }
         self.queues[chunk_class].unlink(&mut self.memory, handle);
-        if header.has(Mark::PINNED) {
+        if header.has(State::PINNED) {
             item::set_kind(self.memory.item_header_mut(handle), ChunkKind::Detached);
         } else {
             self.free_chunks(handle);
@@ -405,7 +405,7 @@ impl Shard {
     /// Moves a linked item to the head of a queue, which may be its current one.
     #[inline(always)]
     pub(super) fn change_queue(&mut self, handle: ItemHandle, to: Queue) {
-        if ItemHeader::read(self.memory.at(handle)).has(Mark::COMPRESSED) {
+        if ItemHeader::read(self.memory.at(handle)).has(State::COMPRESSED) {
             self.count_compressed_move(handle, to);
         }
         let queues = &mut self.queues[Slabs::chunk_class_of(&self.memory, handle)];
@@ -421,7 +421,7 @@ impl Shard {
         handle: ItemHandle,
         header: &ItemHeader,
     ) -> &mut SlabCounters {
-        let chunk_class = if header.has(Mark::COMPRESSED) {
+        let chunk_class = if header.has(State::COMPRESSED) {
             let class = self.census_entry(handle).class;
             self.common.classes.chunk_classes_of(class).start
         } else {
@@ -437,13 +437,13 @@ impl Shard {
         let header = ItemHeader::read(chunk);
         let expiry = header.expiry(chunk);
         let size = self.logical_size(&header, chunk);
-        if header.has(Mark::ON_FLASH) {
+        if header.has(State::ON_FLASH) {
             self.count_on_flash(handle, &header, LinkChange::Linked);
         }
         let queue = self.entry_queue.of(expiry, now.uptime());
         item::set_kind(self.memory.item_header_mut(handle), ChunkKind::Linked);
         self.queues[chunk_class].push(&mut self.memory, queue, handle);
-        if header.has(Mark::COMPRESSED) {
+        if header.has(State::COMPRESSED) {
             self.count_compressed(handle, LinkChange::Linked);
         }
         self.stats[chunk_class].mem_requested += size;

@@ -340,8 +340,8 @@ impl Shard {
             return;
         };
         let chunk = self.memory.at(found.handle);
-        // Do not move an expired or flushed item. In a page that the background sweep has already passed, it would not
-        // be freed and could become visible again.
+        // Do not move an expired or flushed item. In a page that the background expiry scan has already passed, it
+        // would not be freed and could become visible again.
         if !found.header.is_replaceable_by_compressed() || self.is_dead(&found.header, chunk, now) {
             return;
         }

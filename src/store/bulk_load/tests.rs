@@ -90,7 +90,7 @@ fn the_working_set_of_a_running_server_stays_plain() {
             .find(b"hot", store.hash(b"hot").0)
             .unwrap();
         assert_eq!(
-            found.header.has(crate::store::item::Mark::COMPRESSED),
+            found.header.has(crate::store::item::State::COMPRESSED),
             is_compressed
         );
     }

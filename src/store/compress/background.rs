@@ -6,14 +6,15 @@
 //! ```text
 //!   tail: next to be evicted                                  head: new in COLD
 //!   | these do not shrink, or were hit again | to be compressed |
-//!                                           ^ ColdWalk::checked
+//!                                           ^ ColdCursors::checked
 //! ```
 //!
-//! If the walk falls behind, `put` compresses a small value itself instead of evicting an item for it: see
-//! [`Store::put_under_memory_pressure`]. Start reading at [`Store::compress_cold_items`].
+//! If background compression falls behind, `put` compresses a small value itself instead of evicting an item for it:
+//! see [`Store::put_under_memory_pressure`]. Start reading at [`Store::compress_cold_items`].
 //!
-//! **Invariant:** an expired or flushed item is freed, never moved. The background sweep frees such items page by page.
-//! If one moved to a page that the sweep has already passed, it would not be freed and could become visible again.
+//! **Invariant:** an expired or flushed item is freed, never moved. The background expiry scan frees such items page by
+//! page. If one moved to a page that the expiry scan has already passed, it would not be freed and could become visible
+//! again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -149,8 +150,8 @@ impl Shard {
         (visited > 0).then_some(items)
     }
 
-    /// Resets the position of the background walk if it is at this item. Must be called before an item is evicted:
-    /// otherwise a new item in the same chunk would be mistaken for the last one that the walk visited.
+    /// Resets the position of background compression if it is at this item. Must be called before an item is evicted:
+    /// otherwise a new item in the same chunk would be mistaken for the last one that background compression visited.
     pub(in crate::store) fn forget_visit(&mut self, chunk_class: ChunkClassId, handle: ItemHandle) {
         let checked = &mut self.compression.cold.checked[chunk_class];
         if *checked == handle {

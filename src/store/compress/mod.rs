@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::api::{DumpCursor, HashedKey, Put, PutReply};
-use super::item::{self, ItemHeader, ItemSpec, Mark, Queue, ValueForm};
+use super::item::{self, ItemHeader, ItemSpec, Queue, State, ValueForm};
 use super::memory::arena::ItemHandle;
 use super::memory::slab::Slabs;
 use super::ops::rewrite::Rewritten;
@@ -395,7 +395,7 @@ impl Store {
                 continue;
             };
             let size = shard.memory_size(handle, &header) as usize;
-            let value = match header.has(Mark::COMPRESSED) {
+            let value = match header.has(State::COMPRESSED) {
                 true => None,
                 false => shard.sampled_value(handle, &header),
             };
@@ -432,7 +432,8 @@ impl Store {
                 dictionary: Arc::clone(dictionary),
                 items: 0,
             });
-            // Restart the background walk: items that did not shrink with the old dictionary may with this one.
+            // Restart background compression, because items that did not shrink with the old dictionary may shrink with
+            // the new one.
             for checked in shard.compression.cold.checked.iter_mut() {
                 *checked = ItemHandle::NONE;
             }
@@ -568,13 +569,13 @@ impl Shard {
             && self.has_place_for(old, &spec, chunk_class, now)
         {
             let saves_before = self.compression.dictionaries.saves;
-            if old.header.has(Mark::COMPRESSED) {
+            if old.header.has(State::COMPRESSED) {
                 self.count_compressed(old.handle, LinkChange::Unlinked);
             }
             self.overwrite(old, &spec, chunk_class, key.bytes, compressed.bytes, now);
-            item::set_mark(
+            item::set_state(
                 self.memory.item_header_mut(old.handle),
-                Mark::COMPRESSED,
+                State::COMPRESSED,
                 true,
             );
             self.count_compressed(old.handle, LinkChange::Linked);
@@ -585,7 +586,7 @@ impl Shard {
             return Ok(old.handle);
         }
         let handle = self.build(&spec, key.bytes, compressed.bytes, Evict::Yes, now)?;
-        item::set_mark(self.memory.item_header_mut(handle), Mark::COMPRESSED, true);
+        item::set_state(self.memory.item_header_mut(handle), State::COMPRESSED, true);
         self.link_over(handle, key.bytes, key.hash.0, now)?;
         Ok(handle)
     }
@@ -638,7 +639,8 @@ impl Shard {
             .for_each_in(cursor.bucket, cursor.bits, |handle| {
                 let chunk = self.memory.at(handle);
                 let header = ItemHeader::read(chunk);
-                if header.has(Mark::COMPRESSED) && number_of(header.inline_value(chunk)) == number {
+                if header.has(State::COMPRESSED) && number_of(header.inline_value(chunk)) == number
+                {
                     keys.push(header.key(chunk).to_vec());
                 }
             });
@@ -689,7 +691,7 @@ impl Shard {
     /// The uncompressed value of an item, if it is in memory and its size is eligible for compression.
     fn sampled_value(&self, handle: ItemHandle, header: &ItemHeader) -> Option<Vec<u8>> {
         let size = header.plain_size(self.memory.at(handle)) as usize;
-        if header.has(Mark::ON_FLASH) || !SIZES.contains(&size) {
+        if header.has(State::ON_FLASH) || !SIZES.contains(&size) {
             return None;
         }
         let mut value = Vec::with_capacity(size);

@@ -292,7 +292,7 @@ pub(super) struct ColdProgress {
 
 /// Progress of background compression within one shard.
 #[derive(Debug)]
-pub(super) struct ColdWalk {
+pub(super) struct ColdCursors {
     /// The next chunk class to visit.
     pub(super) chunk_class: ChunkClassId,
     /// Per chunk class, the last item visited. All items from there to the tail have been visited too. The handle may
@@ -300,7 +300,7 @@ pub(super) struct ColdWalk {
     pub(super) checked: ByChunkClass<ItemHandle>,
 }
 
-impl ColdWalk {
+impl ColdCursors {
     fn new(classes: &Classes) -> Self {
         Self {
             chunk_class: ChunkClassId::FIRST,
@@ -357,7 +357,7 @@ pub(in crate::store) struct ShardCompression {
     /// The dictionaries of compressed values.
     pub(super) dictionaries: Dictionaries,
     pub(super) census: CompressedCensus,
-    pub(super) cold: ColdWalk,
+    pub(super) cold: ColdCursors,
 }
 
 impl ShardCompression {
@@ -365,7 +365,7 @@ impl ShardCompression {
         Self {
             dictionaries: Dictionaries::default(),
             census: CompressedCensus::new(classes.max()),
-            cold: ColdWalk::new(classes),
+            cold: ColdCursors::new(classes),
         }
     }
 

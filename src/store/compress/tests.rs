@@ -262,7 +262,8 @@ fn a_page_can_get_another_use_between_two_steps() {
         let chunk_class = Slabs::chunk_class_of(&shard.memory, item);
         let chunk_size = store.common.classes.chunk_class(chunk_class).chunk_size;
         let arena = shard.memory.arena();
-        // Pretend that the walk stopped at the following chunk, which still holds bytes of a flushed value.
+        // Pretend that background compression stopped at the following chunk, which still holds bytes of a flushed
+        // value.
         let next = arena.handle_at(arena.page_of(item), arena.offset_of(item) + chunk_size);
         shard.compression.cold.checked[chunk_class] = next;
     }

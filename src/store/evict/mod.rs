@@ -14,7 +14,7 @@ mod tests;
 
 use super::api::{HashedKey, StoreEvent};
 use super::config::{BalanceConfig, LruPolicy};
-use super::item::{self, Flag, ItemHeader, Mark, Queue};
+use super::item::{self, Flag, ItemHeader, Queue, State};
 use super::memory::arena::ItemHandle;
 use super::memory::classes::Classes;
 use super::memory::ids::{ByChunkClass, ChunkClassId, PageId};
@@ -492,7 +492,7 @@ impl Shard {
                 }
                 let chunk = self.memory.at(handle);
                 let header = ItemHeader::read(chunk);
-                if self.is_dead(&header, chunk, now) && !header.has(Mark::PINNED) {
+                if self.is_dead(&header, chunk, now) && !header.has(State::PINNED) {
                     self.free_expired_at(handle, header);
                     return true;
                 }
@@ -543,10 +543,10 @@ impl Shard {
             let chunk = self.memory.at(tail);
             let header = ItemHeader::read(chunk);
             let hit = header.is(Flag::ACTIVE) || queue == Queue::Hot && header.is(Flag::FETCHED);
-            if self.is_dead(&header, chunk, now) && !header.has(Mark::PINNED) {
+            if self.is_dead(&header, chunk, now) && !header.has(State::PINNED) {
                 self.free_expired_at(tail, header);
                 return true;
-            } else if hit || header.has(Mark::PINNED) {
+            } else if hit || header.has(State::PINNED) {
                 self.move_to_queue(tail, Queue::Warm);
             } else {
                 if queue == Queue::Hot {
@@ -586,7 +586,7 @@ impl Shard {
             let header = ItemHeader::read(chunk);
             next = header.prev;
             if let Some(end) = Uptime::of_expiry(self.expiry_with_grace(&header, chunk))
-                && !header.has(Mark::PINNED)
+                && !header.has(State::PINNED)
                 && soonest.is_none_or(|(earliest, _)| end < earliest)
             {
                 soonest = Some((end, handle));
@@ -658,7 +658,7 @@ impl Shard {
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);
             let ahead = header.prev;
-            if header.has(Mark::PINNED) {
+            if header.has(State::PINNED) {
                 self.stats[chunk_class].lru_tail_pinned += 1;
             } else if self.is_dead(&header, chunk, now) {
                 self.free_expired_at(handle, header);

@@ -16,7 +16,7 @@ use super::{FlashPages, FlashPlace, ItemUse, PickRule, PickedItem};
 use crate::store::Store;
 use crate::store::api::{HashedKey, KeyHash, Pin};
 use crate::store::item;
-use crate::store::item::{ChunkKind, Flag, ItemHeader, ItemSpec, Mark, Queue, ValueForm};
+use crate::store::item::{ChunkKind, Flag, ItemHeader, ItemSpec, Queue, State, ValueForm};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::{ChunkClassId, PageId};
 use crate::store::memory::page_mover::{EvacuationPurpose, EvacuationStep, PageTarget};
@@ -59,7 +59,7 @@ impl Store {
     ) -> Option<FlashPlace> {
         let mut shard = self.slot(hash).lock(now);
         let found = shard.find_any(key, hash, now)?;
-        if !found.header.has(Mark::ON_FLASH) {
+        if !found.header.has(State::ON_FLASH) {
             if keeps {
                 shard.promote(found.handle, now);
             }
@@ -252,7 +252,7 @@ impl Shard {
     pub(in crate::store) fn is_lost(&self, handle: ItemHandle, header: &ItemHeader) -> bool {
         let is_current =
             |pages: &FlashPages| pages.is_current(&self.flash_place_at(handle, header));
-        header.has(Mark::ON_FLASH) && !self.flash_pages().is_some_and(is_current)
+        header.has(State::ON_FLASH) && !self.flash_pages().is_some_and(is_current)
     }
 
     /// Page and offset of a value on flash.
@@ -261,7 +261,7 @@ impl Shard {
         handle: ItemHandle,
         header: &ItemHeader,
     ) -> Option<(usize, u64)> {
-        if !header.has(Mark::ON_FLASH) {
+        if !header.has(State::ON_FLASH) {
             return None;
         }
         let pages = self.flash_pages()?;
@@ -276,7 +276,7 @@ impl Shard {
         let mut handles = Vec::new();
         self.index.for_each_in(0, 0, |handle| handles.push(handle));
         for handle in handles {
-            if ItemHeader::read(self.memory.at(handle)).has(Mark::ON_FLASH) {
+            if ItemHeader::read(self.memory.at(handle)).has(State::ON_FLASH) {
                 self.adopt_on_flash(handle);
             }
         }
@@ -299,7 +299,7 @@ impl Shard {
         now: Now,
     ) -> Option<FoundItem> {
         let found = self.find_any(key, hash, now)?;
-        let is_on_flash = found.header.has(Mark::ON_FLASH);
+        let is_on_flash = found.header.has(State::ON_FLASH);
         (is_on_flash && self.flash_place_at(found.handle, &found.header) == *place).then_some(found)
     }
 
@@ -366,12 +366,12 @@ impl Shard {
                     if header.idle_s(now.uptime()) < idle_min_s {
                         break;
                     }
-                    if header.has(Mark::ON_FLASH) && !self.has_stubs(chunk_class) {
+                    if header.has(State::ON_FLASH) && !self.has_stubs(chunk_class) {
                         self.shrink(handle, &header, now);
                     } else if !Self::is_kept(&header, now)
-                        && !header.has(Mark::PINNED)
-                        && !header.has(Mark::ON_FLASH)
-                        && !header.has(Mark::COMPRESSED)
+                        && !header.has(State::PINNED)
+                        && !header.has(State::ON_FLASH)
+                        && !header.has(State::COMPRESSED)
                         && !self.is_dead(&header, chunk, now)
                     {
                         size += u64::from(header.stored_size(chunk));
@@ -436,11 +436,11 @@ impl Shard {
             let chunk = self.memory.at(head);
             let header = ItemHeader::read(chunk);
             let is_linked = item::kind_of(chunk) == ChunkKind::Linked;
-            let must_stay = header.has(Mark::PINNED) || header.has(Mark::COMPRESSED);
+            let must_stay = header.has(State::PINNED) || header.has(State::COMPRESSED);
             if !is_linked || must_stay || Self::is_kept(&header, now) {
                 return None;
             }
-            if !header.has(Mark::ON_FLASH) && !items.contains(&head) {
+            if !header.has(State::ON_FLASH) && !items.contains(&head) {
                 items.push(head);
             }
         }
@@ -472,9 +472,9 @@ impl Shard {
             return Ok(false);
         };
         let is_same = self.sequence_of(old.header.sequence) == item.sequence;
-        let must_stay = [Mark::ON_FLASH, Mark::PINNED]
+        let must_stay = [State::ON_FLASH, State::PINNED]
             .iter()
-            .any(|mark| old.header.has(*mark));
+            .any(|state| old.header.has(*state));
         // The item may have been flushed since it was picked.
         let is_gone = !is_same || self.is_flushed(self.memory.at(old.handle));
         if is_gone || must_stay || Self::is_kept(&old.header, now) {
@@ -523,7 +523,7 @@ impl Shard {
                 return EvacuationStep::Idle;
             }
             let is_on_flash = |handle: ItemHandle| {
-                !handle.is_none() && ItemHeader::read(self.memory.at(handle)).has(Mark::ON_FLASH)
+                !handle.is_none() && ItemHeader::read(self.memory.at(handle)).has(State::ON_FLASH)
             };
             let oldest = self
                 .chunk_class_ids()
@@ -615,7 +615,7 @@ impl Shard {
         self.free_continuations(continuations);
         let chunk = self.memory.item_header_mut(old.handle);
         item::copy_state(chunk, &old.header);
-        item::set_mark(chunk, Mark::ON_FLASH, true);
+        item::set_state(chunk, State::ON_FLASH, true);
         let header = ItemHeader::read(self.memory.at(old.handle));
         self.count_on_flash(old.handle, &header, LinkChange::Linked);
         self.use_for_stubs(page, now);
@@ -676,8 +676,8 @@ impl Shard {
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
         item::kind_of(chunk) == ChunkKind::Linked
-            && header.has(Mark::ON_FLASH)
-            && !header.has(Mark::PINNED)
+            && header.has(State::ON_FLASH)
+            && !header.has(State::PINNED)
     }
 
     /// Moves a flash stub that still occupies the chunk of its former value to a smaller chunk, if one is free.

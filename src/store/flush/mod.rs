@@ -1,4 +1,5 @@
-//! Flushes: invalidate all items, or all keys with a prefix, immediately. The maintenance sweep frees them later.
+//! Flushes: invalidate all items, or all keys with a prefix, immediately. The background expiry scan frees the items
+//! later.
 //!
 //! Each shard numbers its writes, and every item carries the sequence number of the write that stored it. A full flush
 //! (`flush_all`) records the newest write sequence number of each shard. A prefix flush raises the sequence numbers of
@@ -9,14 +10,14 @@
 //! ```
 //!
 //! A read consults this table only for items older than the newest prefix flush, with one lookup per distinct prefix
-//! length. A prefix is removed from the table after the sweep has visited all items.
+//! length. A prefix is removed from the table after the expiry scan has visited all items.
 //!
 //! `state.rs` has the flush state of a shard, and `prefixes.rs` has the table. Start reading at `Store::flush` and
 //! `Shard::is_flushed`.
 //!
-//! **Invariant:** a sweep may count a prefix flush as complete only if the prefix was already in the table when the
-//! sweep began. Shards track completion as a single sequence number, so prefix flushes run one at a time, and each gets
-//! a higher sequence number than the previous one.
+//! **Invariant:** a pass of the expiry scan may count a prefix flush as complete only if the prefix was already in the
+//! table when that pass began. Shards track completion as a single sequence number, so prefix flushes run one at a
+//! time, and each gets a higher sequence number than the previous one.
 
 pub(super) mod prefixes;
 pub(super) mod state;
@@ -40,7 +41,7 @@ pub(super) const STEPS_MAX: usize = 128;
 impl ShardSlot {
     /// Frees flushed items until none are left or `steps` is used up.
     pub(super) fn free_flushed(&self, now: Now, steps: &mut Range<usize>) {
-        while steps.next().is_some() && self.lock(now).sweep_flushed(now).has_more() {}
+        while steps.next().is_some() && self.lock(now).free_flushed_step(now).has_more() {}
     }
 }
 
@@ -54,7 +55,7 @@ impl Store {
                 _ => shard.flush_all(),
             }
         }
-        self.maintenance.lock().restart_sweep();
+        self.maintenance.lock().restart_expiry_scan();
     }
 
     /// Flushes all items and frees them immediately, for use before clients are served.
@@ -65,7 +66,7 @@ impl Store {
     pub fn clear(&self, now: Now) {
         self.flush(None, now);
         for slot in &self.slots {
-            while slot.lock(now).sweep_flushed(now).has_more() {}
+            while slot.lock(now).free_flushed_step(now).has_more() {}
         }
     }
 
@@ -126,7 +127,7 @@ impl Store {
                 shard.flush_all();
             }
         }
-        self.maintenance.lock().restart_sweep();
+        self.maintenance.lock().restart_expiry_scan();
     }
 
     /// Runs the delayed prefix flushes that are due by this time.
@@ -138,15 +139,15 @@ impl Store {
     }
 
     /// Removes prefixes from the table once all their flushed items are freed. Called after each round of the
-    /// background sweep.
+    /// background expiry scan.
     pub(super) fn forget_prefixes(&self) {
         if !self.common.prefixes.is_empty() {
-            let swept = self.slots.iter().map(|slot| {
+            let scanned = self.slots.iter().map(|slot| {
                 slot.lock_without_flush(Exempt::Bookkeeping)
                     .flushes
-                    .prefixes_swept()
+                    .prefixes_scanned()
             });
-            self.common.prefixes.forget(swept.min().unwrap_or(0));
+            self.common.prefixes.forget(scanned.min().unwrap_or(0));
         }
     }
 }
@@ -159,7 +160,7 @@ impl Shard {
         let bytes = self.stats.iter().map(|stats| stats.mem_requested).sum();
         let items = self.index.len() as u64;
         self.flushes.flush_all(self.sequence, items, bytes);
-        self.restart_sweep();
+        self.restart_expiry_scan();
         self.note_flush();
     }
 
@@ -196,11 +197,11 @@ impl Shard {
         self.flushes.is_pending() && self.flushes.covers_all(self.sequence_of(header.sequence))
     }
 
-    /// Runs one sweep step if items of a full flush remain.  The work is done once none are left.
-    pub(super) fn sweep_flushed(&mut self, now: Now) -> Progress {
+    /// Runs one step of the expiry scan if items of a full flush remain.  The work is done once none are left.
+    pub(super) fn free_flushed_step(&mut self, now: Now) -> Progress {
         let has_more = |shard: &Self| shard.flushes.left().0 > 0;
         if has_more(self) {
-            self.sweep(now);
+            self.expiry_scan(now);
         }
         Progress::more_if(has_more(self))
     }
@@ -210,10 +211,10 @@ impl Shard {
         if !self.flushes.awaits_prefixes() {
             return;
         }
-        self.flushes.expedite_prefix_sweep();
-        self.restart_sweep();
+        self.flushes.expedite_prefix_expiry_scan();
+        self.restart_expiry_scan();
         while self.flushes.awaits_prefixes() {
-            self.sweep(now);
+            self.expiry_scan(now);
         }
     }
 }

@@ -138,11 +138,11 @@ impl PrefixFlushes {
         self.pending.lock().due_at.len() + self.table.read().count()
     }
 
-    /// Drops the previous generation of prefixes once all its items are freed. `swept` is the write sequence number up
-    /// to which every shard has completed its flushes.
-    pub(super) fn forget(&self, swept: u64) {
+    /// Drops the previous generation of prefixes once all its items are freed. `scanned` is the write sequence number
+    /// up to which every shard has completed its flushes.
+    pub(super) fn forget(&self, scanned: u64) {
         let mut table = self.table.write();
-        if table.snapshots == 0 && table.previous.newest <= swept {
+        if table.snapshots == 0 && table.previous.newest <= scanned {
             let current = std::mem::take(&mut table.current);
             let forgotten = std::mem::replace(&mut table.previous, current);
             drop(table);

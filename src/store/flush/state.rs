@@ -1,16 +1,16 @@
-//! The flush state of a shard: the write sequence numbers up to which items are flushed, and what the sweep has yet to
-//! free. See `mod.rs` for the design.
+//! The flush state of a shard: the write sequence numbers up to which items are flushed, and what the expiry scan has
+//! yet to free. See `mod.rs` for the design.
 
 use crate::store::uptime::Uptime;
 use crate::time::Now;
 
-/// Minimum interval between full sweeps caused by prefix flushes, in seconds. An application may flush prefixes
-/// constantly.
-const PREFIX_SWEEP_INTERVAL_S: u32 = 10;
+/// Minimum interval between two scans of all items that prefix flushes cause, in seconds. The limit is needed because
+/// an application may flush prefixes constantly.
+const PREFIX_SCAN_INTERVAL_S: u32 = 10;
 
 /// Write sequence numbers up to which items are flushed.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-struct Marks {
+struct FlushedUpTo {
     /// Applies to all items.
     all: u64,
     /// Applies only to items whose key starts with a flushed prefix.
@@ -18,8 +18,8 @@ struct Marks {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::store) struct FlushMarks {
-    marks: Marks,
+pub(in crate::store) struct FlushState {
+    flushed: FlushedUpTo,
     /// Set while flushed items may still be in memory.
     is_pending: bool,
     /// Number and size of the items that a full flush has invalidated but not yet freed. Stats exclude them.
@@ -27,21 +27,21 @@ pub(in crate::store) struct FlushMarks {
     bytes: u64,
     /// Time of a delayed flush. [`Uptime::MIN`] means none, which is cheaper to test on every request than an `Option`.
     due_at: Uptime,
-    /// Set if the current pass of the background sweep visits all items. Such a pass frees everything that was flushed
-    /// before it started.
+    /// Set if the current pass of the background expiry scan visits all items. Such a pass frees everything that was
+    /// flushed before it started.
     ends_flushes: bool,
-    marks_at_start: Marks,
+    flushed_at_start: FlushedUpTo,
     /// Prefix flushes up to this write sequence number are complete: all their items are freed.
-    prefixes_swept: u64,
-    /// Earliest start of the next full sweep for prefix flushes.
+    prefixes_scanned: u64,
+    /// Earliest start of the next scan of all items that prefix flushes cause.
     prefixes_due_at: Uptime,
 }
 
-impl FlushMarks {
+impl FlushState {
     /// Restores the state from a memory file. The caller then adds the flushed items with [`Self::count`].
     pub(in crate::store) fn restored(all: u64, due_at: Uptime) -> Self {
         Self {
-            marks: Marks { all, prefixes: 0 },
+            flushed: FlushedUpTo { all, prefixes: 0 },
             is_pending: all != 0,
             due_at,
             ..Self::default()
@@ -50,7 +50,7 @@ impl FlushMarks {
 
     /// Write sequence number up to which all items are flushed.
     pub(in crate::store) fn all(&self) -> u64 {
-        self.marks.all
+        self.flushed.all
     }
 
     /// The time of a delayed flush, if one is scheduled.
@@ -85,7 +85,7 @@ impl FlushMarks {
 
     /// Records a full flush. `sequence` is the newest write sequence number in use.
     pub(super) fn flush_all(&mut self, sequence: u64, items: u64, bytes: u64) {
-        self.marks.all = sequence;
+        self.flushed.all = sequence;
         self.is_pending = true;
         self.due_at = Uptime::MIN;
         self.items = items;
@@ -95,20 +95,20 @@ impl FlushMarks {
     /// Records a prefix flush: items up to this write sequence number must be checked against the table of flushed
     /// prefixes.
     pub(super) fn flush_prefixes(&mut self, sequence: u64) {
-        self.marks.prefixes = sequence;
+        self.flushed.prefixes = sequence;
         self.is_pending = true;
     }
 
     /// Whether a full flush has invalidated the item with this write sequence number.
     #[inline]
     pub(super) fn covers_all(&self, sequence: u64) -> bool {
-        self.is_pending && sequence <= self.marks.all
+        self.is_pending && sequence <= self.flushed.all
     }
 
     /// Whether any prefix was flushed after the item with this write sequence number was stored.
     #[inline]
     pub(in crate::store) fn may_cover_prefix(&self, sequence: u64) -> bool {
-        self.is_pending && sequence <= self.marks.prefixes
+        self.is_pending && sequence <= self.flushed.prefixes
     }
 
     /// Counts an item that a full flush has invalidated but not yet freed.
@@ -123,42 +123,43 @@ impl FlushMarks {
         self.bytes -= size;
     }
 
-    /// Called when the background sweep starts a pass. Decides whether the pass must visit all items in order to free
-    /// flushed ones.
+    /// Called when the background expiry scan starts a pass. Decides whether the pass must visit all items in order to
+    /// free flushed ones.
     pub(in crate::store) fn begin_pass(&mut self, now: Now) {
         let is_prefix_due = now.uptime() >= self.prefixes_due_at;
         self.ends_flushes = self.is_pending && (self.items > 0 || is_prefix_due);
-        self.marks_at_start = self.state;
+        self.flushed_at_start = self.flushed;
     }
 
     pub(in crate::store) fn is_ending(&self) -> bool {
         self.ends_flushes
     }
 
-    /// Called when the background sweep finishes a pass. If the pass visited all items, everything that was flushed
-    /// before it started has been freed.
+    /// Called when the background expiry scan finishes a pass. If the pass visited all items, everything that was
+    /// flushed before it started has been freed.
     pub(in crate::store) fn end_pass(&mut self, now: Now) {
         if !self.ends_flushes {
             return;
         }
-        if self.prefixes_swept != self.marks_at_start.prefixes {
-            self.prefixes_swept = self.marks_at_start.prefixes;
-            self.prefixes_due_at = now.uptime().plus_s(PREFIX_SWEEP_INTERVAL_S);
+        if self.prefixes_scanned != self.flushed_at_start.prefixes {
+            self.prefixes_scanned = self.flushed_at_start.prefixes;
+            self.prefixes_due_at = now.uptime().plus_s(PREFIX_SCAN_INTERVAL_S);
         }
-        self.is_pending = self.marks != self.marks_at_start;
+        self.is_pending = self.flushed != self.flushed_at_start;
     }
 
-    pub(super) fn prefixes_swept(&self) -> u64 {
-        self.prefixes_swept
+    pub(super) fn prefixes_scanned(&self) -> u64 {
+        self.prefixes_scanned
     }
 
     /// Whether items with a flushed prefix may still be in memory.
     pub(super) fn awaits_prefixes(&self) -> bool {
-        self.prefixes_swept != self.marks.prefixes
+        self.prefixes_scanned != self.flushed.prefixes
     }
 
-    /// Lets the next pass sweep for prefixes without waiting for `PREFIX_SWEEP_INTERVAL_S`.
-    pub(super) fn expedite_prefix_sweep(&mut self) {
+    /// Lets the next pass of the expiry scan look for items with a flushed prefix, without waiting for
+    /// `PREFIX_SCAN_INTERVAL_S`.
+    pub(super) fn expedite_prefix_expiry_scan(&mut self) {
         self.prefixes_due_at = Uptime::MIN;
     }
 }

@@ -21,7 +21,7 @@ use super::ids::{ChunkClassId, PageId};
 use super::slab::{ChunksOf, Slabs};
 use crate::store::api::StoreEvent;
 use crate::store::item;
-use crate::store::item::{ChunkKind, ItemHeader, Mark, Queue};
+use crate::store::item::{ChunkKind, ItemHeader, Queue, State};
 use crate::store::progress::Progress;
 use crate::store::shard::Evict;
 use crate::store::shard::Shard;
@@ -445,7 +445,7 @@ impl Shard {
         match item::kind_of(self.memory.chunk_header(head)) {
             // A detached item is being uploaded or sent, so a system call may be accessing its value.
             ChunkKind::Detached => true,
-            ChunkKind::Linked => ItemHeader::read(self.memory.at(head)).has(Mark::PINNED),
+            ChunkKind::Linked => ItemHeader::read(self.memory.at(head)).has(State::PINNED),
             ChunkKind::Free | ChunkKind::Continuation => false,
         }
     }

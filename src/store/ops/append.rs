@@ -8,7 +8,7 @@ use super::upload_state::{PinState, PutTail};
 use crate::limits::COPY_SIZE_MAX;
 use crate::store::api::{HashedKey, Put, PutMode, PutReply, PutStatus};
 use crate::store::item;
-use crate::store::item::{CONTINUATION_HEADER_SIZE, Flag, ItemHeader, ItemSpec, Mark};
+use crate::store::item::{CONTINUATION_HEADER_SIZE, Flag, ItemHeader, ItemSpec, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::ChunkClassId;
 use crate::store::memory::slab::Slabs;
@@ -42,7 +42,7 @@ impl Shard {
         spec.value_size = old.header.plain_size(chunk).saturating_add(added_size);
         spec.assigned_cas = put.assign_cas.filter(|cas| *cas != 0);
         let reject = |status| PutReply::rejected(status, added_size, self.common.classes.max());
-        if old.header.has(Mark::ON_FLASH) {
+        if old.header.has(State::ON_FLASH) {
             // Before this request runs, `RequestContext::await_flash` moves the value from flash back into memory. If
             // the value is still on flash, there was no memory for it.
             return Ok(reject(PutStatus::NoMemory));
@@ -79,11 +79,11 @@ impl Shard {
 
     /// Runs a step that allocates memory, with the old item pinned so that the allocation cannot evict it.
     fn while_pinned<R>(&mut self, old: &FoundItem, step: impl FnOnce(&mut Self) -> R) -> R {
-        let was_pinned = old.header.has(Mark::PINNED);
-        item::set_mark(self.memory.item_header_mut(old.handle), Mark::PINNED, true);
+        let was_pinned = old.header.has(State::PINNED);
+        item::set_state(self.memory.item_header_mut(old.handle), State::PINNED, true);
         let result = step(self);
         let header = self.memory.item_header_mut(old.handle);
-        item::set_mark(header, Mark::PINNED, was_pinned);
+        item::set_state(header, State::PINNED, was_pinned);
         result
     }
 
@@ -91,7 +91,7 @@ impl Shard {
     fn can_grow(&self, put: &Put, old: &FoundItem, chunk_class: ChunkClassId) -> bool {
         put.mode == PutMode::Append
             && old.header.is_chunked()
-            && !old.header.has(Mark::PINNED)
+            && !old.header.has(State::PINNED)
             && Slabs::chunk_class_of(&self.memory, old.handle) == chunk_class
     }
 
@@ -172,8 +172,8 @@ impl Shard {
         item::set_access(chunk, now.uptime());
         item::set_flag(chunk, Flag::FETCHED, false);
         item::set_flag(chunk, Flag::ACTIVE, true);
-        for mark in [Mark::STALE, Mark::TOKEN_SENT] {
-            item::set_mark(chunk, mark, false);
+        for state in [State::STALE, State::TOKEN_SENT] {
+            item::set_state(chunk, state, false);
         }
     }
 }

@@ -7,7 +7,7 @@ use std::ops::Range;
 use super::upload_state::PinState;
 use crate::store::api::{Fetch, FlashValue, GraceRole, HashedKey, ItemInfo, Miss, Pin};
 use crate::store::item;
-use crate::store::item::{CONTINUATION_HEADER_SIZE, ChunkKind, Flag, ItemHeader, Mark, Queue};
+use crate::store::item::{CONTINUATION_HEADER_SIZE, ChunkKind, Flag, ItemHeader, Queue, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
 use crate::store::shard::{AllocError, FoundItem, Shard};
@@ -108,7 +108,7 @@ impl<'s> Hit<'s> {
     ) -> Self {
         let hit = Self::new(shard, handle, now);
         Self {
-            before: hit.header.with(Mark::TOKEN_SENT, token_sent),
+            before: hit.header.with(State::TOKEN_SENT, token_sent),
             won,
             ..hit
         }
@@ -123,7 +123,7 @@ impl Hit<'_> {
     /// The key was sent as base64.
     #[inline]
     pub fn binary_key(&self) -> bool {
-        self.header.has(Mark::BINARY_KEY)
+        self.header.has(State::BINARY_KEY)
     }
 
     #[inline(always)]
@@ -225,19 +225,19 @@ impl Hit<'_> {
     /// The item is marked stale (`X`).
     #[inline]
     pub fn stale(&self) -> bool {
-        self.header.has(Mark::STALE)
+        self.header.has(State::STALE)
     }
 
     /// Another client has already been chosen to recache the item (`Z`).
     #[inline]
     pub fn token_sent(&self) -> bool {
-        self.before.has(Mark::TOKEN_SENT)
+        self.before.has(State::TOKEN_SENT)
     }
 
     /// The value is on flash. [`Self::copy_value`] must not be called.
     #[inline(always)]
     pub fn is_on_flash(&self) -> bool {
-        self.header.has(Mark::ON_FLASH)
+        self.header.has(State::ON_FLASH)
     }
 
     #[inline(always)]
@@ -435,7 +435,7 @@ impl Shard {
     ) -> Result<FoundItem, Miss> {
         let found = self.find_live_or_lost(key, now)?;
         let header = found.header;
-        if header.has(Mark::ON_FLASH) && self.is_lost(found.handle, &header) {
+        if header.has(State::ON_FLASH) && self.is_lost(found.handle, &header) {
             self.remove_lost(key.hash.0, found);
             return Err(Miss::Absent);
         }
@@ -458,7 +458,7 @@ impl Shard {
         out: &mut Vec<u8>,
     ) {
         let value = header.inline_value(self.memory.at(handle));
-        if header.has(Mark::COMPRESSED) {
+        if header.has(State::COMPRESSED) {
             self.compression.dictionaries().unpack(value, out);
             return;
         }
@@ -515,7 +515,7 @@ impl Shard {
         let hash = key.hash.0;
         match self.find_live_or_lost(key, now) {
             Ok(found) => {
-                if found.header.has(Mark::ON_FLASH)
+                if found.header.has(State::ON_FLASH)
                     && self.is_flash_miss(found.handle, fetch.flash_value)
                 {
                     return Ok(Fetched::Miss(Miss::Absent));
@@ -528,7 +528,7 @@ impl Shard {
                     && fetch.in_grace != GraceRole::None
                     && let Some(found) = self.find_in_grace(key.bytes, hash)
                 {
-                    if found.header.has(Mark::ON_FLASH)
+                    if found.header.has(State::ON_FLASH)
                         && self.is_flash_miss(found.handle, fetch.flash_value)
                     {
                         return Ok(Fetched::Miss(Miss::Absent));
@@ -569,21 +569,22 @@ impl Shard {
         } = found;
         let mut fields_before = None;
         let mut won = false;
-        if fetch.recache && !before.has(Mark::TOKEN_SENT) {
+        if fetch.recache && !before.has(State::TOKEN_SENT) {
             let short = fetch.recache_below_s.is_some_and(|below_s| {
                 let expiry = self.expiry_at(handle, &before);
                 expiry.ttl_s(now).is_some_and(|ttl_s| ttl_s < below_s)
             });
-            won = short || before.has(Mark::STALE);
+            won = short || before.has(State::STALE);
         }
         if let Some(expiry) = fetch.touch {
             let cas = self.cas_of(&before, self.memory.at(handle));
             fields_before = Some((self.expiry_at(handle, &before), cas));
             handle = self.touch(handle, hash, expiry, fetch.assign_cas, now)?;
         }
-        // Set the mark only after everything that can fail, because a failed fetch is retried.
+        // Record that the recache token was sent only after everything that can fail, because a failed fetch is
+        // retried.
         if won {
-            item::set_mark(self.memory.item_header_mut(handle), Mark::TOKEN_SENT, true);
+            item::set_state(self.memory.item_header_mut(handle), State::TOKEN_SENT, true);
         }
         let counted = before.is(Flag::FETCHED) && before.is(Flag::ACTIVE) && self.lru.segmented;
         if !fetch.no_bump && !counted {
@@ -635,7 +636,7 @@ impl Shard {
     ) -> Result<Fetched<'_>, AllocError> {
         let handle = self.create(key, expiry, fetch.assign_cas, &[], now)?;
         let chunk = self.memory.at_mut(handle);
-        item::set_mark(chunk, Mark::TOKEN_SENT, true);
+        item::set_state(chunk, State::TOKEN_SENT, true);
         // The item is created by a fetch, which counts as its first hit unless the client asked for no LRU bump.
         item::set_flag(chunk, Flag::FETCHED, !fetch.no_bump);
         Ok(Fetched::Hit(Hit {
@@ -652,7 +653,7 @@ impl Shard {
         let size = self.logical_size(&header, chunk);
         ItemInfo {
             key: header.key(chunk),
-            binary_key: header.has(Mark::BINARY_KEY),
+            binary_key: header.has(State::BINARY_KEY),
             expiry: header.expiry(chunk),
             last_access_s: now.uptime_s.saturating_sub(header.idle_s(now.uptime())),
             cas: self.cas_of(&header, chunk),
@@ -682,10 +683,10 @@ impl Shard {
     fn pin_value(&mut self, handle: ItemHandle) -> usize {
         let header = ItemHeader::read(self.memory.at(handle));
         assert!(
-            !header.has(Mark::COMPRESSED),
+            !header.has(State::COMPRESSED),
             "compressed values are copied"
         );
-        item::set_mark(self.memory.item_header_mut(handle), Mark::PINNED, true);
+        item::set_state(self.memory.item_header_mut(handle), State::PINNED, true);
         self.transfers
             .pins
             .insert(PinState::at_start(handle, &header))
@@ -778,7 +779,7 @@ impl Shard {
         if item::kind_of(self.memory.at(head)) == ChunkKind::Detached {
             self.free_chunks(head);
         } else {
-            item::set_mark(self.memory.item_header_mut(head), Mark::PINNED, false);
+            item::set_state(self.memory.item_header_mut(head), State::PINNED, false);
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::store::api::{
 };
 use crate::store::compress::state::Compressed;
 use crate::store::item;
-use crate::store::item::{CONTINUATION_HEADER_SIZE, Flag, ItemHeader, ItemSpec, Mark, Queue};
+use crate::store::item::{CONTINUATION_HEADER_SIZE, Flag, ItemHeader, ItemSpec, Queue, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::ChunkClassId;
 use crate::store::memory::slab::Slabs;
@@ -159,7 +159,7 @@ impl Shard {
             }
             PutDecision::Store { stale } => stale,
         };
-        let token_sent = old.is_some_and(|old| old.header.has(Mark::TOKEN_SENT));
+        let token_sent = old.is_some_and(|old| old.header.has(State::TOKEN_SENT));
         if stale && let Some(old) = old {
             spec.set_expiry(old.header.expiry(self.memory.at(old.handle)));
         }
@@ -184,8 +184,8 @@ impl Shard {
         };
         if stale {
             let chunk = self.memory.item_header_mut(handle);
-            item::set_mark(chunk, Mark::STALE, true);
-            item::set_mark(chunk, Mark::TOKEN_SENT, token_sent);
+            item::set_state(chunk, State::STALE, true);
+            item::set_state(chunk, State::TOKEN_SENT, token_sent);
         }
         let cas = match spec.assigned_cas {
             _ if !self.common.classes.has_cas() => 0,
@@ -623,7 +623,7 @@ impl Shard {
         let value = header.inline_value(chunk).to_vec();
         let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
         let chunk_size = self.common.classes.chunk_class(chunk_class).chunk_size;
-        if spec.physical_size() <= chunk_size && !header.has(Mark::PINNED) {
+        if spec.physical_size() <= chunk_size && !header.has(State::PINNED) {
             let chunk = self.memory.at_mut(handle);
             spec.write_over(chunk, &key, header.queue(), now.uptime(), header.sequence);
             let at = spec.prefix_size(false);
@@ -674,7 +674,7 @@ impl Shard {
         Ok(DeleteStatus::Kept { class })
     }
 
-    /// Replaces an item with an empty one that has the same cas. The stale mark and the recache token are cleared.
+    /// Replaces an item with an empty one that has the same cas. The stale flag and the recache token are cleared.
     fn drop_value(
         &mut self,
         key: &HashedKey<'_>,
@@ -690,7 +690,7 @@ impl Shard {
             expiry: delete.touch.unwrap_or(Expiry::NEVER),
             with_expiry: !self.common.evict || delete.touch.is_some(),
             assigned_cas: Some(delete.assign_cas.filter(|cas| *cas != 0).unwrap_or(cas)),
-            binary_key: old.header.has(Mark::BINARY_KEY),
+            binary_key: old.header.has(State::BINARY_KEY),
         };
         self.store_over(&spec, key.bytes, key.hash.0, &[], Evict::Yes, now)
     }
@@ -714,8 +714,8 @@ impl Shard {
         let sequence = self.next_sequence();
         let chunk = self.memory.item_header_mut(handle);
         item::set_sequence(chunk, sequence);
-        item::set_mark(chunk, Mark::STALE, true);
-        item::set_mark(chunk, Mark::TOKEN_SENT, false);
+        item::set_state(chunk, State::STALE, true);
+        item::set_state(chunk, State::TOKEN_SENT, false);
         Ok(())
     }
 
@@ -740,7 +740,7 @@ impl Shard {
         if compare.is_some_and(|wanted| wanted != cas) {
             return Ok(Err(ArithmeticError::Exists));
         }
-        if old.header.has(Mark::ON_FLASH) {
+        if old.header.has(State::ON_FLASH) {
             // Before this request runs, `RequestContext::await_flash` moves the value from flash back into memory. If
             // the value is still on flash, there was no memory for it.
             return Ok(Err(ArithmeticError::NoMemory));
@@ -761,7 +761,7 @@ impl Shard {
     fn number_in(&self, item: &FoundItem) -> Option<u64> {
         if item.header.is_plain() {
             parse_number(item.header.inline_value(self.memory.at(item.handle)))
-        } else if item.header.has(Mark::COMPRESSED) {
+        } else if item.header.has(State::COMPRESSED) {
             let mut value = Vec::new();
             self.read_at(item.handle, &mut value);
             parse_number(&value)
@@ -814,7 +814,7 @@ impl Shard {
             let header = self.memory.item_header_mut(handle);
             item::set_flag(header, Flag::FETCHED, old.header.is(Flag::FETCHED));
             if fits {
-                item::copy_client_marks(header, &old.header);
+                item::copy_client_state(header, &old.header);
             }
             handle
         };

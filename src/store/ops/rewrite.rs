@@ -11,7 +11,7 @@
 //! The model test checks all callers with the allocator in `store/testing/hostile.rs`.
 
 use crate::store::item;
-use crate::store::item::{ItemHeader, Mark, ValueForm};
+use crate::store::item::{ItemHeader, State, ValueForm};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
 use crate::store::shard::Evict;
@@ -60,8 +60,12 @@ impl Shard {
         };
         let chunk = self.memory.item_header_mut(handle);
         item::copy_state(chunk, &current.header);
-        item::set_mark(chunk, Mark::ON_FLASH, matches!(form, ValueForm::OnFlash(_)));
-        item::set_mark(chunk, Mark::COMPRESSED, form == ValueForm::Compressed);
+        item::set_state(
+            chunk,
+            State::ON_FLASH,
+            matches!(form, ValueForm::OnFlash(_)),
+        );
+        item::set_state(chunk, State::COMPRESSED, form == ValueForm::Compressed);
         if let ValueForm::OnFlash(bucket) = form {
             self.record_eviction_event(current.handle, bucket, now);
         }

@@ -63,7 +63,7 @@ impl LargeItem {
     }
 }
 
-/// A walk through the live items of a slab class. It follows the index, so an item that exists throughout the walk is
+/// A scan of the live items of a slab class. It follows the index, so an item that exists throughout the scan is
 /// visited exactly once, however often it moves in memory.
 #[derive(Clone, Copy, Debug)]
 pub struct ClassWalk {
@@ -82,7 +82,7 @@ impl ClassWalk {
     }
 }
 
-/// A walk through the pages of a slab class, which finds rare items much faster than a [`ClassWalk`]. An item may
+/// A scan of the pages of a slab class, which finds rare items much faster than a [`ClassWalk`]. An item may
 /// appear twice or not at all if it moves between two steps, and compressed items appear in the class of their chunk.
 #[derive(Clone, Copy, Debug)]
 struct PageWalk {
@@ -278,7 +278,7 @@ impl Store {
         (looked, Progress::more_if(walk.shard != self.slots.len()))
     }
 
-    /// Visits the next live items of a class, for tens of microseconds. Returns true when the walk is finished, after
+    /// Visits the next live items of a class, for tens of microseconds. Returns true when the scan is finished, after
     /// which it must not be continued.
     pub fn walk_class(
         &self,

@@ -25,7 +25,7 @@ use super::upload_state::{PutTail, UploadState};
 use crate::store::Store;
 use crate::store::api::{HashedKey, Pin, Put, PutReply, PutStatus, Upload};
 use crate::store::item;
-use crate::store::item::{CONTINUATION_HEADER_SIZE, ItemHeader, Mark};
+use crate::store::item::{CONTINUATION_HEADER_SIZE, ItemHeader, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
 use crate::store::shard::Evict;
@@ -503,9 +503,9 @@ impl Shard {
                 item::set_sequence(chunk, sequence);
                 item::set_access(chunk, now.uptime());
                 if stale && let Some(old) = old {
-                    item::set_mark(chunk, Mark::STALE, true);
-                    let token_sent = old.header.has(Mark::TOKEN_SENT);
-                    item::set_mark(chunk, Mark::TOKEN_SENT, token_sent);
+                    item::set_state(chunk, State::STALE, true);
+                    let token_sent = old.header.has(State::TOKEN_SENT);
+                    item::set_state(chunk, State::TOKEN_SENT, token_sent);
                 }
                 self.transfers.uploads.remove(id);
                 match self.link_over(state.head, key.bytes, key.hash.0, now) {

@@ -30,16 +30,16 @@ use serde::{Deserialize, Serialize};
 use crate::limits::{FLUSHED_PREFIX_COUNT_MAX, KEY_SIZE_MAX};
 
 /// Magic bytes at the start of a snapshot. The number is the format version.
-const MARK: &[u8; MARK_SIZE] = b"larder snap 001\n";
+const MAGIC: &[u8; MARK_SIZE] = b"larder snap 001\n";
 
 /// Magic bytes for a store with a flash tier. Its items can have [`ItemFlags::ON_FLASH`], which early versions of
 /// larderd do not know: they would return the flash location as the value.
-const FLASH_MARK: &[u8; MARK_SIZE] = b"larder snap 002\n";
+const FLASH_MAGIC: &[u8; MARK_SIZE] = b"larder snap 002\n";
 
 pub const MARK_SIZE: usize = 16;
 
 /// The part of the magic bytes that is the same in every format version.
-const MARK_OF_ANY: &[u8] = b"larder snap ";
+const MAGIC_OF_ANY: &[u8] = b"larder snap ";
 
 /// A block is sealed once its payload reaches this many bytes.
 pub(super) const BLOCK_SIZE: usize = 128 << 10;
@@ -86,7 +86,7 @@ impl From<io::Error> for SnapshotError {
 
 /// Whether a file that starts with these bytes is a snapshot of any format version.
 pub fn is_snapshot(beginning: &[u8]) -> bool {
-    beginning.starts_with(MARK_OF_ANY)
+    beginning.starts_with(MAGIC_OF_ANY)
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -137,7 +137,7 @@ impl Block {
 /// Header of an item.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(in super::super) struct SnapshotHeader {
-    pub(in super::super) marks: ItemFlags,
+    pub(in super::super) flags: ItemFlags,
     pub(in super::super) key_size: u8,
     pub(in super::super) value_size: u32,
     pub(in super::super) client_flags: u32,
@@ -167,14 +167,14 @@ impl ItemFlags {
         Self((queue & 3) << Self::QUEUE_SHIFT)
     }
 
-    pub(in super::super) fn add(&mut self, mark: u8, is_set: bool) {
+    pub(in super::super) fn add(&mut self, flag: u8, is_set: bool) {
         if is_set {
-            self.0 |= mark;
+            self.0 |= flag;
         }
     }
 
-    pub(in super::super) const fn has(self, mark: u8) -> bool {
-        self.0 & mark != 0
+    pub(in super::super) const fn has(self, flag: u8) -> bool {
+        self.0 & flag != 0
     }
 
     pub(in super::super) const fn queue(self) -> u8 {
@@ -229,7 +229,7 @@ impl Trailer {
     /// Reads the trailer. The position of `input` does not matter.
     pub fn find(input: &mut (impl Read + Seek)) -> Result<Self, SnapshotError> {
         input.seek(SeekFrom::Start(0))?;
-        read_mark(input)?;
+        read_magic(input)?;
         let size = input.seek(SeekFrom::End(0))?;
         let at = size.checked_sub(4).ok_or(SnapshotError::Size)?;
         input.seek(SeekFrom::Start(at))?;
@@ -272,9 +272,9 @@ pub(super) struct Blocks {
 
 impl Blocks {
     pub(super) fn new(has_flash: bool) -> Self {
-        let mark = if has_flash { FLASH_MARK } else { MARK };
+        let magic = if has_flash { FLASH_MAGIC } else { MAGIC };
         Self {
-            ready: mark.to_vec(),
+            ready: magic.to_vec(),
             count: 0,
             checksums: crc32fast::Hasher::new(),
         }
@@ -327,11 +327,11 @@ fn checksum(head: [u8; 8], contents: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-fn read_mark(input: &mut impl Read) -> Result<(), SnapshotError> {
-    let mut mark = [0; MARK_SIZE];
-    input.read_exact(&mut mark)?;
-    // Early snapshots use `MARK` even if they contain flash stubs.
-    if mark == *MARK || mark == *FLASH_MARK {
+fn read_magic(input: &mut impl Read) -> Result<(), SnapshotError> {
+    let mut magic = [0; MARK_SIZE];
+    input.read_exact(&mut magic)?;
+    // Early snapshots use `MAGIC` even if they contain flash stubs.
+    if magic == *MAGIC || magic == *FLASH_MAGIC {
         Ok(())
     } else {
         Err(SnapshotError::Version)
@@ -421,7 +421,7 @@ mod tests {
     #[test]
     fn the_largest_head_fits_and_a_usual_one_is_small() {
         let largest = SnapshotHeader {
-            marks: ItemFlags(u8::MAX),
+            flags: ItemFlags(u8::MAX),
             key_size: u8::MAX,
             value_size: u32::MAX,
             client_flags: u32::MAX,
@@ -454,11 +454,11 @@ mod tests {
     #[test]
     fn queue_and_flags_do_not_overlap() {
         for queue in 0..4 {
-            let mut marks = ItemFlags::of_queue(queue);
-            marks.add(ItemFlags::STALE, true);
-            marks.add(ItemFlags::ACTIVE, false);
-            assert_eq!(marks.queue(), queue);
-            assert!(marks.has(ItemFlags::STALE) && !marks.has(ItemFlags::ACTIVE));
+            let mut flags = ItemFlags::of_queue(queue);
+            flags.add(ItemFlags::STALE, true);
+            flags.add(ItemFlags::ACTIVE, false);
+            assert_eq!(flags.queue(), queue);
+            assert!(flags.has(ItemFlags::STALE) && !flags.has(ItemFlags::ACTIVE));
         }
     }
 }

@@ -34,7 +34,7 @@ pub use restore::{Restored, Restorer, TimeShift};
 
 use super::Store;
 use super::api::{DumpCursor, HashedKey, Pin};
-use super::item::{self, Flag, ItemHeader, Mark, Queue};
+use super::item::{self, Flag, ItemHeader, Queue, State};
 use super::memory::arena::ItemHandle;
 use super::shard::Shard;
 use super::uptime::Uptime;
@@ -277,7 +277,7 @@ impl Shard {
             head.idle_s = head.idle_s.saturating_sub(elapsed_s);
             let is_small = head.value_size as usize <= UNPINNED_VALUE_SIZE_MAX;
             // A compressed value cannot be pinned, so it is always copied here. Such values are small.
-            if header.has(Mark::COMPRESSED) || is_small && gathered.contents.len() < FULL_SIZE {
+            if header.has(State::COMPRESSED) || is_small && gathered.contents.len() < FULL_SIZE {
                 let contents = &mut gathered.contents;
                 head.push(contents);
                 contents.extend_from_slice(header.key(chunk));
@@ -297,20 +297,20 @@ impl Shard {
     }
 
     fn head_of(&self, header: &ItemHeader, chunk: &[u8], now: Now) -> SnapshotHeader {
-        let mut marks = ItemFlags::of_queue(header.queue() as u8);
-        marks.add(ItemFlags::BINARY_KEY, header.has(Mark::BINARY_KEY));
-        marks.add(ItemFlags::STALE, header.has(Mark::STALE));
-        marks.add(ItemFlags::TOKEN_SENT, header.has(Mark::TOKEN_SENT));
-        marks.add(ItemFlags::FETCHED, header.is(Flag::FETCHED));
-        marks.add(ItemFlags::ACTIVE, header.is(Flag::ACTIVE));
-        marks.add(ItemFlags::ON_FLASH, header.has(Mark::ON_FLASH));
+        let mut flags = ItemFlags::of_queue(header.queue() as u8);
+        flags.add(ItemFlags::BINARY_KEY, header.has(State::BINARY_KEY));
+        flags.add(ItemFlags::STALE, header.has(State::STALE));
+        flags.add(ItemFlags::TOKEN_SENT, header.has(State::TOKEN_SENT));
+        flags.add(ItemFlags::FETCHED, header.is(Flag::FETCHED));
+        flags.add(ItemFlags::ACTIVE, header.is(Flag::ACTIVE));
+        flags.add(ItemFlags::ON_FLASH, header.has(State::ON_FLASH));
         let expiry_unix_s = match Uptime::of_expiry(header.expiry(chunk)) {
             None => 0,
             // The conversion fails only for a time before 1970, and no live item expires that early.
             Some(at) => u64::try_from(now.unix_of(at.seconds())).unwrap_or(1),
         };
         SnapshotHeader {
-            marks,
+            flags,
             key_size: u8::try_from(header.key_size()).expect("the key size is an 8-bit field"),
             value_size: header.plain_size(chunk),
             client_flags: header.client_flags(chunk),
@@ -330,14 +330,14 @@ impl Shard {
     }
 
     /// Restores the state of an item that was just stored from a snapshot: write sequence number if possible, time of
-    /// the last access, marks and queue.
+    /// the last access, flags and queue.
     fn settle(&mut self, head: &SnapshotHeader, key: &HashedKey<'_>, accessed_at: Uptime) {
         let Some(found) = self.find(key.bytes, key.hash.0) else {
             // The item has been evicted since it was stored.
             return;
         };
         let handle = found.handle;
-        self.settle_queue(handle, head.marks.queue());
+        self.settle_queue(handle, head.flags.queue());
         #[expect(clippy::cast_possible_truncation, reason = "the low half is wanted")]
         let low = head.sequence as u32;
         let has_sequence = self.can_restore_sequence(head.sequence);
@@ -346,16 +346,16 @@ impl Shard {
             item::set_sequence(chunk, low);
         }
         item::set_access(chunk, accessed_at);
-        item::set_flag(chunk, Flag::FETCHED, head.marks.has(ItemFlags::FETCHED));
-        item::set_flag(chunk, Flag::ACTIVE, head.marks.has(ItemFlags::ACTIVE));
-        item::set_mark(chunk, Mark::STALE, head.marks.has(ItemFlags::STALE));
-        item::set_mark(
+        item::set_flag(chunk, Flag::FETCHED, head.flags.has(ItemFlags::FETCHED));
+        item::set_flag(chunk, Flag::ACTIVE, head.flags.has(ItemFlags::ACTIVE));
+        item::set_state(chunk, State::STALE, head.flags.has(ItemFlags::STALE));
+        item::set_state(
             chunk,
-            Mark::TOKEN_SENT,
-            head.marks.has(ItemFlags::TOKEN_SENT),
+            State::TOKEN_SENT,
+            head.flags.has(ItemFlags::TOKEN_SENT),
         );
-        if head.marks.has(ItemFlags::ON_FLASH) {
-            item::set_mark(chunk, Mark::ON_FLASH, true);
+        if head.flags.has(ItemFlags::ON_FLASH) {
+            item::set_state(chunk, State::ON_FLASH, true);
             self.adopt_on_flash(handle);
         }
     }

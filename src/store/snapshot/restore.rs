@@ -251,7 +251,7 @@ impl<'s> Restorer<'s> {
             let Some((key, put)) = self.put(&head, key, block.shard, now)? else {
                 continue;
             };
-            if head.marks.has(ItemFlags::ON_FLASH) && !self.is_on_flash(value)? {
+            if head.flags.has(ItemFlags::ON_FLASH) && !self.is_on_flash(value)? {
                 continue;
             }
             if !self.admit(&head, &key, now) {
@@ -323,7 +323,7 @@ impl<'s> Restorer<'s> {
             ..Put::SET
         };
         let key = HashedKey {
-            binary: head.marks.has(ItemFlags::BINARY_KEY),
+            binary: head.flags.has(ItemFlags::BINARY_KEY),
             ..self.store.key(key)
         };
         Some(Some((key, put)))
@@ -371,7 +371,7 @@ impl<'s> Restorer<'s> {
 
     fn begin_large(&mut self, block: &Block, now: Now) -> Option<()> {
         let (head, key, value) = SnapshotHeader::read(&block.contents)?;
-        if head.marks.has(ItemFlags::ON_FLASH) {
+        if head.flags.has(ItemFlags::ON_FLASH) {
             // A flash stub is never a large item, so the block is invalid.
             return None;
         }

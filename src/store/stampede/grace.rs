@@ -5,7 +5,7 @@
 //! The other clients get the stale value until the new one is stored.
 //!
 //! The rules in [`GraceConfig`] match on the key, so an item needs no field for its grace period. The first client gets
-//! the recache token of the meta protocol ([`Mark::TOKEN_SENT`](crate::store::item::Mark)), and the item's access time
+//! the recache token of the meta protocol ([`State::TOKEN_SENT`](crate::store::item::Mark)), and the item's access time
 //! records when the token was issued.
 
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::store::Store;
 use crate::store::api::{Fetch, GraceRole, HashedKey, Miss, Put, PutMode};
 use crate::store::config::GraceConfig;
 use crate::store::item;
-use crate::store::item::{ItemHeader, Mark};
+use crate::store::item::{ItemHeader, State};
 use crate::store::ops::get::{Fetched, Hit};
 use crate::store::shard::{FoundItem, Shard};
 use crate::store::slot::Exempt;
@@ -75,8 +75,8 @@ impl Store {
 }
 
 impl Shard {
-    /// Sets the grace rules. Items whose grace period becomes shorter are freed when the sweep next visits their page,
-    /// or when they are requested.
+    /// Sets the grace rules. Items whose grace period becomes shorter are freed when the expiry scan next visits their
+    /// page, or when they are requested.
     fn set_grace(&mut self, grace: &Arc<GraceConfig>) {
         self.grace.config = (!grace.periods.rules().is_empty()).then(|| Arc::clone(grace));
     }
@@ -91,8 +91,8 @@ impl Shard {
         let expiry = header.expiry(chunk);
         match &self.grace.config {
             Some(grace) if expiry > Expiry::PAST_DATE => {
-                let is_placeholder = header.has(Mark::TOKEN_SENT)
-                    && !header.has(Mark::STALE)
+                let is_placeholder = header.has(State::TOKEN_SENT)
+                    && !header.has(State::STALE)
                     && header.stored_size(chunk) == 0;
                 let grace_s = grace.grace_s(header.key(chunk));
                 let grace_s = if is_placeholder { 0 } else { grace_s };
@@ -159,16 +159,16 @@ impl Shard {
         let role = fetch.in_grace;
         let FoundItem { handle, header, .. } = found;
         let retry_s = self.grace.config.as_ref().map_or(0, |grace| grace.retry_s);
-        let is_computed = header.has(Mark::TOKEN_SENT) && header.idle_s(now.uptime()) < retry_s;
+        let is_computed = header.has(State::TOKEN_SENT) && header.idle_s(now.uptime()) < retry_s;
         let won = match role {
             GraceRole::None | GraceRole::Reader => false,
             GraceRole::Getter => !is_computed || self.joins(header.sequence, fetch.client),
             GraceRole::Recacher => !is_computed,
         };
         let chunk = self.memory.item_header_mut(handle);
-        item::set_mark(chunk, Mark::STALE, true);
+        item::set_state(chunk, State::STALE, true);
         if won && !is_computed {
-            item::set_mark(chunk, Mark::TOKEN_SENT, true);
+            item::set_state(chunk, State::TOKEN_SENT, true);
             item::set_access(chunk, now.uptime());
             self.grace
                 .computed

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use crate::store::compress::census::CompressedCensus;
 use crate::store::item;
-use crate::store::item::{ChunkKind, ItemHeader, Mark, Queue};
+use crate::store::item::{ChunkKind, ItemHeader, Queue, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
 use crate::store::shard::Shard;
@@ -38,7 +38,7 @@ impl Shard {
                     if self.is_flushed_by_flush_all(&header) {
                         flushed = (flushed.0 + 1, flushed.1 + size);
                     }
-                    if header.has(Mark::COMPRESSED) {
+                    if header.has(State::COMPRESSED) {
                         assert!(!header.is_chunked(), "a compressed value has pieces");
                         let entry = self.census_entry(handle);
                         assert!(self.compression.census().may_host(entry.host, entry.class));

@@ -11,7 +11,7 @@ use crate::store::Store;
 use crate::store::compress::lz4::Effort;
 use crate::store::compress::state::{Compressor, SIZES};
 use crate::store::item;
-use crate::store::item::{ChunkKind, Mark, ValueForm};
+use crate::store::item::{ChunkKind, State, ValueForm};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::ChunkClassId;
 use crate::store::memory::slab::Slabs;
@@ -84,7 +84,7 @@ impl Shard {
         let draw = self.common.hash(&hostile.allocations.to_le_bytes()) % 8;
         if let Some(found) = self.find(&hostile.key, self.common.hash(&hostile.key))
             && item::kind_of(self.memory.at(found.handle)) == ChunkKind::Linked
-            && !found.header.has(Mark::PINNED)
+            && !found.header.has(State::PINNED)
             && !self.is_dead(&found.header, self.memory.at(found.handle), now)
         {
             let chunk_class = Slabs::chunk_class_of(&self.memory, found.handle);

@@ -147,7 +147,7 @@ fn a_prefix_can_be_flushed_later_and_the_last_request_counts() {
 }
 
 #[test]
-fn too_many_flushed_prefixes_are_refused_until_a_sweep_has_ended() {
+fn too_many_flushed_prefixes_are_refused_until_a_expiry_scan_has_ended() {
     use crate::limits::FLUSHED_PREFIX_COUNT_MAX;
     let store = store(&testing::config(8));
     for number in 0..FLUSHED_PREFIX_COUNT_MAX {

@@ -29,8 +29,8 @@ use ahash::RandomState;
 use serde::{Deserialize, Serialize};
 
 use super::compress::state::SavedDictionary;
-use super::flush::state::FlushMarks;
-use super::item::{self, CONTINUATION_HEADER_SIZE, ChunkKind, ItemHeader, Mark, Queue};
+use super::flush::state::FlushState;
+use super::item::{self, CONTINUATION_HEADER_SIZE, ChunkKind, ItemHeader, Queue, State};
 use super::memory::arena::{ItemHandle, PAGE_HEADER_SIZE};
 use super::memory::classes::{ChunkSizes, Classes};
 use super::memory::geometry::Geometry;
@@ -348,7 +348,7 @@ impl Shard {
         }
         self.sequence = saved.sequence;
         self.restored_sequence = saved.sequence;
-        self.flushes = FlushMarks::restored(saved.flushed, Uptime::at(saved.flush_at_s));
+        self.flushes = FlushState::restored(saved.flushed, Uptime::at(saved.flush_at_s));
         let mut linked = self.queues.with_each(0_u64);
         let mut continuations = 0_u64;
         // Adopt all pages first, because the chunks of a large value may be in any of them.
@@ -416,7 +416,7 @@ impl Shard {
             if let Some(expiry) = Uptime::of_expiry(header.expiry(chunk)) {
                 earliest = earliest.min(expiry);
             }
-            if header.has(Mark::COMPRESSED) {
+            if header.has(State::COMPRESSED) {
                 if !self.knows_dictionary(handle, &header) {
                     return Err(Corruption::Item);
                 }
@@ -428,7 +428,7 @@ impl Shard {
             if self.is_flushed_by_flush_all(&header) {
                 self.flushes.count(size);
             }
-            if header.has(Mark::ON_FLASH) {
+            if header.has(State::ON_FLASH) {
                 self.flash.record_restored_item();
             }
             self.enter(hash, handle)?;
@@ -461,7 +461,7 @@ impl Shard {
         let shape = self.common.classes.chunk_class(chunk_class);
         let is_whole = (1..=KEY_SIZE_MAX).contains(&header.key_size())
             && header.value_at() + header.inline_size() <= shape.chunk_size
-            && !header.has(Mark::PINNED);
+            && !header.has(State::PINNED);
         if !is_whole {
             return Err(Corruption::Item);
         }
