@@ -414,7 +414,7 @@ impl Index {
 
     /// Grows an empty index to the bucket count that it had before a warm restart. The `page` callback allocates the
     /// pages. Returns false if the count is invalid or no page is available.
-    pub(super) fn grow_empty(
+    pub(super) fn try_grow_empty(
         &mut self,
         memory: &mut ShardMemory,
         buckets: u32,

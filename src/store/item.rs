@@ -7,9 +7,9 @@
 //!    +---------+---------+---------+---------+---------+--------------------+-----+-------+
 //!    | shape   | access  | sequence| next    | prev    | optional fields    | key | value |
 //!    +---------+---------+---------+---------+---------+--------------------+-----+-------+
-//!    shape    flags 8 | key size 8 | value bytes in this chunk 16
-//!    access   last access, seconds of uptime, 24 | more flags 8
-//!    sequence low half of the shard's write counter at the last store: the cas
+//!    shape        flags 8 | key size 8 | value bytes in this chunk 16
+//!    access       last access, seconds of uptime, 24 | more flags 8
+//!    sequence     low half of the shard's write counter at the last store: the cas
 //!    next, prev   neighbours in the item's queue: handles
 //!    optional     expiry 4, client flags 4, assigned cas 8, rest of a chunked value 8
 //! ```
@@ -156,7 +156,7 @@ impl ItemSpec {
         logical_size(self.key_size, self.value_size, self.client_flags, cas)
     }
 
-    /// Size of the header and the key, in bytes. `chunked` is true if the value continues in continuation chunks.
+    /// Size of the header and the key, in bytes. `chunked` is true if the value has continuation chunks.
     #[inline]
     pub(super) fn prefix_size(&self, chunked: bool) -> usize {
         HEADER_SIZE
@@ -441,7 +441,7 @@ impl ItemHeader {
         (self.shape >> 16) as usize
     }
 
-    /// The value continues in continuation chunks.
+    /// The value has continuation chunks.
     #[inline]
     pub(super) fn is_chunked(&self) -> bool {
         self.access & State::CHUNKED.0 != 0

@@ -329,7 +329,7 @@ impl Store {
             return Progress::Done;
         };
         for _ in 0..EXPIRY_SCAN_STEPS {
-            if self.lock(number, now).expiry_scan(now).is_done() {
+            if self.lock(number, now).scan_for_expired(now).is_done() {
                 maintenance.scanning = Some(number + 1).filter(|next| *next < self.slots.len());
                 break;
             }
@@ -398,7 +398,7 @@ const SPARE_PAGES: u64 = 2;
 impl Shard {
     /// Frees expired items in the next few pages. The result is [`Progress::Done`] when a pass over all pages of the
     /// shard is complete.
-    pub(super) fn expiry_scan(&mut self, now: Now) -> Progress {
+    pub(super) fn scan_for_expired(&mut self, now: Now) -> Progress {
         let mut work = 0;
         if self.expiry_scan.chunk_class == ChunkClassId::FIRST && self.expiry_scan.page.is_none() {
             self.flushes.begin_pass(now);
@@ -462,7 +462,7 @@ impl Shard {
         self.flushes.end_pass(now);
     }
 
-    /// Frees the expired items of a page and adds the cost to `work`.  Stops early if the work budget of the step is
+    /// Frees the expired items of a page and adds the cost to `work`. Stops early if the work budget of the step is
     /// used up.
     fn scan_page(&mut self, page: PageId, work: &mut usize, now: Now) -> Progress {
         let chunk_class = self.expiry_scan.chunk_class;

@@ -27,6 +27,10 @@
 //! * `sizing/`: estimates of the hit ratio at other memory limits.
 //! * `testing/` and `tests/`: the model test, invariant checks, and tests of the whole store.
 //!
+//! Three terms are used throughout. The *write sequence number* of an item is the value of its shard's write counter
+//! when the item was stored, and determines both its cas and whether a flush covers it. A *continuation chunk* holds a
+//! further part of a value that is too large for one chunk. A *flash stub* is an item whose value is on flash.
+//!
 //! `api.rs` has the request and reply types, `config.rs` the settings, `uptime.rs` the type for points in time,
 //! `maintenance.rs` the background work, `events.rs` the events for `watch`, `stats.rs` the stats and item listings,
 //! and `compat.rs` the deprecated names.
@@ -201,7 +205,7 @@ fn value_size(value: &[u8]) -> u32 {
 }
 
 /// Repeats `step` until it frees a page. Returns false if no page can be freed.
-fn seek(mut step: impl FnMut() -> EvacuationStep) -> bool {
+fn try_free_page(mut step: impl FnMut() -> EvacuationStep) -> bool {
     let mut failures = 0;
     for _ in 0..SEEK_STEPS_MAX {
         match step() {
@@ -264,7 +268,9 @@ impl Store {
         });
         let mut shard_memories = memory::arena::shard_memories(&arena, common.shard_count);
         if let Some(owners) = &build.owners
-            && !common.pool.lend_restored_pages(&mut shard_memories, owners)
+            && !common
+                .pool
+                .try_lend_restored_pages(&mut shard_memories, owners)
         {
             let cause = "invalid page list in the metadata of the memory file";
             return Err(io::Error::other(cause));
@@ -377,7 +383,7 @@ impl Store {
                 Err(AllocError::OutOfMemory | AllocError::PagePending) => {}
                 Ok(_) | Err(AllocError::WouldEvict | AllocError::TooLarge) => return result,
             }
-            if !self.find_page(number, now) {
+            if !self.try_find_page(number, now) {
                 break;
             }
         }
@@ -386,25 +392,25 @@ impl Store {
 
     /// Finds a page for a shard that is out of memory, releasing the lock between steps. Drops idle uploads as a last
     /// resort. Returns false if no memory was freed.
-    fn find_page(&self, number: usize, now: Now) -> bool {
+    fn try_find_page(&self, number: usize, now: Now) -> bool {
         let own = &self.slots[number];
         own.free_flushed(now, &mut (0..flush::STEPS_MAX));
-        seek(|| own.lock(now).seek_page(now))
-            || self.evicts() && self.take_page_elsewhere(number, now)
+        try_free_page(|| own.lock(now).seek_page(now))
+            || self.evicts() && self.try_take_page_elsewhere(number, now)
             || own.lock(now).drop_idle_uploads(now)
     }
 
-    fn take_page_elsewhere(&self, number: usize, now: Now) -> bool {
+    fn try_take_page_elsewhere(&self, number: usize, now: Now) -> bool {
         (1..self.slots.len()).any(|step| {
             let other = &self.slots[(number + step) & (self.slots.len() - 1)];
-            seek(|| other.lock(now).yield_page(now))
+            try_free_page(|| other.lock(now).yield_page(now))
         })
     }
 
     /// Sets the memory limit, in bytes. Returns false if the limit cannot be applied, for example because it exceeds
     /// the reserved address space. After the limit is lowered, maintenance returns the excess memory to the system.
     pub fn set_memory_limit(&self, bytes: u64) -> bool {
-        if !self.common.pool.set_limit_bytes(bytes) {
+        if !self.common.pool.try_set_limit_bytes(bytes) {
             return false;
         }
         self.memory_limit.store(bytes, Ordering::Relaxed);

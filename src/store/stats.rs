@@ -106,9 +106,9 @@ impl Store {
                 ..ClassStats::default()
             })
             .collect();
-        // The stats of compressed items are summed separately and added last. A compressed item always occupies one
-        // chunk, so it must be left out of the conversion of larder's chunks to memcached's, which
-        // `count_in_wire_chunks` does for large values.
+        // The stats of compressed items are summed separately and added last. For large values, `count_in_wire_chunks`
+        // converts the number of our chunks to the number of memcached's. A compressed item always occupies one chunk,
+        // so it must be left out of that conversion.
         let mut compressed = vec![CompressedSums::default(); stats.len()];
         for slot in &self.slots {
             let shard = slot.lock(now);

@@ -163,7 +163,7 @@ impl Store {
         COMPRESSOR.with_borrow_mut(|compressor| {
             let compressed = match current.as_ref() {
                 Some(dictionary) if self.may_compress(put, value) => {
-                    compressor.pack(value, put.client_flags, dictionary, Effort::Thorough)
+                    compressor.compress(value, put.client_flags, dictionary, Effort::Thorough)
                 }
                 _ => None,
             };
@@ -275,8 +275,12 @@ impl Store {
     ) {
         COMPRESSOR.with_borrow_mut(|compressor| {
             for item in items {
-                let compressed =
-                    compressor.pack(&item.value, item.client_flags, dictionary, Effort::Thorough);
+                let compressed = compressor.compress(
+                    &item.value,
+                    item.client_flags,
+                    dictionary,
+                    Effort::Thorough,
+                );
                 let Some(compressed) = compressed else {
                     continue;
                 };

@@ -52,7 +52,7 @@ struct ColdItem {
 }
 
 impl Store {
-    /// Compresses some cold items if free memory is short.  Call it often: a store
+    /// Compresses some cold items if free memory is short. Call it often: a store
     /// can fill up within a second.
     pub(in crate::store) fn compress_cold_items(&self, now: Now) -> Progress {
         let compression = &self.compression;
@@ -101,8 +101,12 @@ impl Store {
             finished = 0;
             COMPRESSOR.with_borrow_mut(|compressor| {
                 for item in &mut items {
-                    let compressed =
-                        compressor.pack(&item.value, item.client_flags, &dictionary, Effort::Fast);
+                    let compressed = compressor.compress(
+                        &item.value,
+                        item.client_flags,
+                        &dictionary,
+                        Effort::Fast,
+                    );
                     if let Some(compressed) = compressed {
                         item.compressed.extend_from_slice(compressed.bytes);
                     }

@@ -466,7 +466,7 @@ mod tests {
     /// Random bytes, excerpts of the dictionary, and repetitions.
     fn value() -> impl Strategy<Value = Vec<u8>> {
         let random = vec(any::<u8>(), 0..40);
-        let continuation = (0..WINDOW_SIZE, 0..300_usize).prop_map(|(from, size)| {
+        let excerpt = (0..WINDOW_SIZE, 0..300_usize).prop_map(|(from, size)| {
             DICTIONARY.bytes()[from..]
                 .iter()
                 .copied()
@@ -475,7 +475,7 @@ mod tests {
         });
         let repeated =
             (vec(any::<u8>(), 1..9), 1..60_usize).prop_map(|(part, times)| part.repeat(times));
-        let parts = vec(prop_oneof![random, continuation, repeated], 0..30);
+        let parts = vec(prop_oneof![random, excerpt, repeated], 0..30);
         (parts, 0..=5000_usize)
             .prop_map(|(parts, size)| parts.concat().into_iter().take(size).collect())
     }

@@ -170,7 +170,8 @@ impl Store {
             }
         };
         COMPRESSOR.with_borrow_mut(|compressor| {
-            let is_wanted = compressor.earn_credit() && value.len() <= PUT_SIZE_MAX;
+            compressor.refill_budget();
+            let is_wanted = compressor.has_budget() && value.len() <= PUT_SIZE_MAX;
             if is_wanted {
                 let mut shard = self.slot(key.hash).lock(now);
                 if let Ok(reply) = shard.put_in_free_chunk(key, put, value, now) {
@@ -178,7 +179,7 @@ impl Store {
                 }
             }
             let compressed = if is_wanted {
-                compressor.pack(value, put.client_flags, dictionary, Effort::Fast)
+                compressor.compress(value, put.client_flags, dictionary, Effort::Fast)
             } else {
                 None
             };
@@ -499,7 +500,7 @@ impl Store {
 
     /// Installs saved dictionaries. Must be called before any shard is restored. Returns false if a slot number is
     /// invalid.
-    pub(super) fn restore_dictionaries(&self, saved: &[SavedDictionary]) -> bool {
+    pub(super) fn try_restore_dictionaries(&self, saved: &[SavedDictionary]) -> bool {
         saved.iter().all(|saved| {
             let number = usize::from(saved.number);
             if number >= DICTIONARY_COUNT || !self.is_free(number) {
@@ -524,7 +525,7 @@ impl Shard {
         now: Now,
     ) -> Result<PutReply, AllocError> {
         let stored = self.put_as(key, put, value, None, Evict::No, now);
-        stored.inspect(|reply| self.note_store(key, reply, now))
+        stored.inspect(|reply| self.record_sampled_store(key, reply, now))
     }
 
     #[inline(never)]
@@ -566,7 +567,7 @@ impl Shard {
         if let Some(old) = old
             && let Some(chunk_class) = self.common.classes.chunk_class_for(&spec)
             && old.header.is_replaceable_by_compressed()
-            && self.has_place_for(old, &spec, chunk_class, now)
+            && self.has_class_and_queue_for(old, &spec, chunk_class, now)
         {
             let saves_before = self.compression.dictionaries.saves;
             if old.header.has(State::COMPRESSED) {

@@ -48,10 +48,10 @@ pub(in crate::store) const DICTIONARY_COUNT: usize = 16;
 /// many is still tried. `Compressor::failures` defines which values count as similar.
 const FAILURES_MAX: u8 = 32;
 
-/// Rate limit for compression during sets: a thread may produce `CREDIT_PER_SET` compressed bytes per set on average,
+/// Rate limit for compression during sets: a thread may produce `BUDGET_PER_SET` compressed bytes per set on average,
 /// and `DEBT_MAX` in a burst. Each byte costs nearly 3 ns regardless of the value size, so this keeps sets faster than
 /// memcached's (`make compare`).
-const CREDIT_PER_SET: usize = 128;
+const BUDGET_PER_SET: usize = 128;
 const DEBT_MAX: usize = 1 << 20;
 
 const _: () = assert!(*SIZES.end() < 1 << 12, "sizes have 12 bits");
@@ -158,7 +158,7 @@ impl Dictionaries {
     /// Decompresses a value and appends it to `out`. Panics if the value is corrupt, so that a client never receives
     /// wrong bytes.
     #[inline(never)]
-    pub(in crate::store) fn unpack(&self, compressed: &[u8], out: &mut Vec<u8>) {
+    pub(in crate::store) fn decompress(&self, compressed: &[u8], out: &mut Vec<u8>) {
         let slot = self.slots[number_of(compressed)].as_ref();
         let block = &compressed[PREFIX_SIZE..];
         let size = size_of(compressed) as usize;
@@ -187,7 +187,7 @@ pub(in crate::store) struct Compressor {
     /// and the first two bytes of the value, because that is where clients mark values that they have compressed
     /// themselves.
     failures: Vec<u8>,
-    /// Used part of the thread's compression budget: compressed bytes produced, minus [`CREDIT_PER_SET`] for each set.
+    /// Used part of the thread's compression budget: compressed bytes produced, minus [`BUDGET_PER_SET`] for each set.
     debt: usize,
 }
 
@@ -196,15 +196,19 @@ thread_local! {
 }
 
 impl Compressor {
-    /// Must be called once per set. Returns false if this thread has used up its compression budget for now.
-    pub(in crate::store) fn earn_credit(&mut self) -> bool {
-        self.debt = self.debt.saturating_sub(CREDIT_PER_SET);
+    /// Adds the allowance of one set to this thread's compression budget. Must be called once per set.
+    pub(in crate::store) fn refill_budget(&mut self) {
+        self.debt = self.debt.saturating_sub(BUDGET_PER_SET);
+    }
+
+    /// Whether this thread may compress a value during a set without exceeding its rate limit.
+    pub(super) fn has_budget(&self) -> bool {
         self.debt < DEBT_MAX
     }
 
     /// Compresses a value. Returns `None` if that saves too little, or if the value is skipped because similar ones did
     /// not shrink.
-    pub(in crate::store) fn pack<'v>(
+    pub(in crate::store) fn compress<'v>(
         &'v mut self,
         value: &[u8],
         client_flags: u32,

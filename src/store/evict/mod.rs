@@ -234,7 +234,7 @@ impl Shard {
             return Reclaimed::Made;
         }
         if !self.evicts() {
-            return match self.reclaim_expired(chunk_class, now) {
+            return match self.try_reclaim_expired(chunk_class, now) {
                 true => Reclaimed::Made,
                 false if self.is_evacuating() => Reclaimed::Later,
                 false => Reclaimed::None,
@@ -246,7 +246,7 @@ impl Shard {
         if attempt == 0 {
             self.stats[chunk_class].direct_reclaims += 1;
         }
-        if self.evict_one(chunk_class, now) {
+        if self.try_evict_one(chunk_class, now) {
             return Reclaimed::Made;
         }
         if self.is_evacuating()
@@ -255,7 +255,7 @@ impl Shard {
             return Reclaimed::Later;
         }
         // No other chunk class can give up a page. Under `volatile-ttl`, the last resort is an item without a TTL.
-        match self.is_volatile_ttl() && self.evict_from(chunk_class, Queue::Warm, now) {
+        match self.is_volatile_ttl() && self.try_evict_from(chunk_class, Queue::Warm, now) {
             true => Reclaimed::Made,
             false => Reclaimed::None,
         }
@@ -483,7 +483,7 @@ impl Shard {
     }
 
     /// Frees an expired item near an LRU tail. Used when eviction is disabled (`-M`).
-    fn reclaim_expired(&mut self, chunk_class: ChunkClassId, now: Now) -> bool {
+    fn try_reclaim_expired(&mut self, chunk_class: ChunkClassId, now: Now) -> bool {
         for queue in Queue::ALL {
             let mut handle = self.queues[chunk_class].tail(queue);
             for _ in 0..TAIL_ITEMS_MAX {
@@ -511,19 +511,21 @@ impl Shard {
 
     /// Evicts one item of a chunk class according to the policy. Recently hit items at the tail move to another queue
     /// instead.
-    pub(super) fn evict_one(&mut self, chunk_class: ChunkClassId, now: Now) -> bool {
+    pub(super) fn try_evict_one(&mut self, chunk_class: ChunkClassId, now: Now) -> bool {
         match self.lru.policy {
-            LruPolicy::Segmented | LruPolicy::NoEviction => self.evict_segmented(chunk_class, now),
-            LruPolicy::S3Fifo if !self.lru.segmented => self.evict_segmented(chunk_class, now),
-            LruPolicy::S3Fifo => self.evict_s3fifo(chunk_class, now),
-            LruPolicy::VolatileTtl => self.evict_volatile_ttl(chunk_class, now),
+            LruPolicy::Segmented | LruPolicy::NoEviction => {
+                self.try_evict_segmented(chunk_class, now)
+            }
+            LruPolicy::S3Fifo if !self.lru.segmented => self.try_evict_segmented(chunk_class, now),
+            LruPolicy::S3Fifo => self.try_evict_s3fifo(chunk_class, now),
+            LruPolicy::VolatileTtl => self.try_evict_volatile_ttl(chunk_class, now),
         }
     }
 
     /// S3-FIFO: evicts from HOT if it exceeds its share and its tail was not hit, otherwise from
     /// WARM, where a hit gives an item another round. COLD has items only after a change of the
     /// policy.
-    fn evict_s3fifo(&mut self, chunk_class: ChunkClassId, now: Now) -> bool {
+    fn try_evict_s3fifo(&mut self, chunk_class: ChunkClassId, now: Now) -> bool {
         // This terminates because an active item at a tail is moved away and loses its active flag.
         for _ in 0..4 * TAIL_ITEMS_MAX {
             let queues = &self.queues[chunk_class];
@@ -563,17 +565,17 @@ impl Shard {
     /// Evicts an item with a TTL. If this chunk class has none, it prefers to wait for a page of such items from
     /// another class. Evicting an item without a TTL is the last resort. HOT and TEMP are searched too, because they
     /// still hold items shortly after a policy change.
-    fn evict_volatile_ttl(&mut self, chunk_class: ChunkClassId, now: Now) -> bool {
+    fn try_evict_volatile_ttl(&mut self, chunk_class: ChunkClassId, now: Now) -> bool {
         [Queue::Cold, Queue::Temp, Queue::Hot]
             .into_iter()
-            .any(|queue| self.evict_soonest(chunk_class, queue, now))
+            .any(|queue| self.try_evict_soonest(chunk_class, queue, now))
             || !self.can_wait_for_volatile(chunk_class)
-                && self.evict_from(chunk_class, Queue::Warm, now)
+                && self.try_evict_from(chunk_class, Queue::Warm, now)
     }
 
     /// Samples items at the tail of a queue and evicts the one that expires first. The other sampled items move to the
     /// head, so that the next call samples different ones. Returns false if no sampled item has a TTL.
-    fn evict_soonest(&mut self, chunk_class: ChunkClassId, queue: Queue, now: Now) -> bool {
+    fn try_evict_soonest(&mut self, chunk_class: ChunkClassId, queue: Queue, now: Now) -> bool {
         let mut soonest: Option<(Uptime, ItemHandle)> = None;
         let mut next = self.queues[chunk_class].tail(queue);
         // Pinned items cannot be evicted, so extend the sample by their number.
@@ -622,8 +624,8 @@ impl Shard {
     }
 
     /// memcached's policy: evicts COLD's tail, unless it was hit.
-    fn evict_segmented(&mut self, chunk_class: ChunkClassId, now: Now) -> bool {
-        if self.evict_from(chunk_class, Queue::Cold, now) {
+    fn try_evict_segmented(&mut self, chunk_class: ChunkClassId, now: Now) -> bool {
+        if self.try_evict_from(chunk_class, Queue::Cold, now) {
             return true;
         }
         // COLD has nothing to evict: move items there.
@@ -641,7 +643,7 @@ impl Shard {
                     break;
                 }
             }
-            if self.evict_from(chunk_class, Queue::Cold, now) {
+            if self.try_evict_from(chunk_class, Queue::Cold, now) {
                 return true;
             }
         }
@@ -649,7 +651,7 @@ impl Shard {
     }
 
     /// Evicts from the tail of one queue. Items that were hit move to WARM instead.
-    fn evict_from(&mut self, chunk_class: ChunkClassId, queue: Queue, now: Now) -> bool {
+    fn try_evict_from(&mut self, chunk_class: ChunkClassId, queue: Queue, now: Now) -> bool {
         let mut handle = self.queues[chunk_class].tail(queue);
         for checked in 0..TAIL_ITEMS_MAX {
             if handle.is_none() {

@@ -5,14 +5,14 @@
 //! times sooner than a 200-byte row that is never read. What sets sessions apart is that nearly every one of them is
 //! read, so **size counts against an item only in slab classes whose items often go unread**:
 //!
-//! * Each slab class has a credit. The first hit of an item adds one, and evicting an unread item takes
-//!   [`UNREAD_COST`], so the credit stays positive while three in four items are read. A class runs up almost no
-//!   debt: if fewer of its items are read, it alternates between having credit and having none.
-//! * In a class with credit, large items weigh as much as the mean item of the shard, and stay as long.
-//! * In a class with credit and little memory, small items weigh less than their size. Otherwise small sessions would
-//!   pay for the time that large items gain.
-//! * A class that evicts too early gets no hits to earn credit with. Its unread victims therefore leave a ghost entry
-//!   for as long as an item of the mean size would have stayed, and a miss on a ghost counts as a read.
+//! * Each slab class has a *read score*, which measures whether clients read its items. The first hit of an item adds
+//!   one, and evicting an unread item subtracts [`UNREAD_COST`], so the score stays positive while three in four items
+//!   are read. The score never falls far below zero, so if fewer items are read, it keeps turning positive briefly.
+//! * In a class with a positive score, large items weigh as much as the mean item of the shard, and stay as long.
+//! * In a class with a positive score and little memory, small items weigh less than their size. Otherwise small
+//!   sessions would be evicted sooner, to make up for the time that large items gain.
+//! * A class that evicts too early gets no hits that could raise its score. Its unread victims therefore leave a ghost
+//!   entry for as long as an item of the mean size would have stayed, and a miss on a ghost counts as a read.
 
 use crate::limits::SLAB_CLASS_COUNT_MAX;
 use crate::store::memory::classes::Classes;
@@ -20,17 +20,19 @@ use crate::store::memory::ids::{ByChunkClass, ChunkClassId};
 use crate::store::uptime::Uptime;
 use crate::time::Now;
 
-/// Credit that a slab class loses when one of its items is evicted unread. The first hit of an item earns one.
+/// Each slab class has a score for how often its items are read. The first hit of an item adds one, and evicting an
+/// unread item subtracts this much.
 const UNREAD_COST: i16 = 3;
 
-/// Upper limit of a slab class's credit. It is also the initial value, so that the first items have time to be read.
-const CREDIT_MAX: i16 = 256;
+/// Upper limit of a slab class's read score (see the module documentation). It is also the initial value, so that the
+/// first items have time to be read.
+const READ_SCORE_MAX: i16 = 256;
 
-/// Lower limit of a slab class's credit. Two first hits, or one miss on a key that was evicted too early, make the
-/// credit positive again. Login sessions that arrive among unread items are therefore protected almost at once. A limit
-/// of -32 moves fewer pages and gains up to two percentage points of hit ratio with mixed sizes, but 4 to 5% of the
-/// reads of such sessions then miss.
-const CREDIT_MIN: i16 = -1;
+/// Lower limit of a slab class's read score (see the module documentation). Two first hits, or one miss on a key that
+/// was evicted too early, make the score positive again. Login sessions that arrive among unread items are therefore
+/// protected almost at once. A limit of -32 moves fewer pages and gains up to two percentage points of hit ratio with
+/// mixed sizes, but 4 to 5% of the reads of such sessions then miss.
+const READ_SCORE_MIN: i16 = -1;
 
 /// An item counts as large if it exceeds both this many bytes and the mean item size. A lower threshold exempts more
 /// items from the size penalty, which lowers the hit ratio of the Twitter trace: by 0.06 percentage points with 1 KiB,
@@ -82,8 +84,8 @@ pub(super) struct ShardUsage {
 pub(super) struct SizeWeights {
     bias: f64,
     chunk_weights: ByChunkClass<ChunkWeight>,
-    /// By slab class.
-    credits: [i16; SLAB_CLASS_COUNT_MAX],
+    /// The read score of each slab class, which is positive while most of its items get read.
+    read_scores: [i16; SLAB_CLASS_COUNT_MAX],
     /// The weight of an item whose size is the mean item size of the shard.
     mean_weight: f64,
     /// An item counts as large if its size-based weight exceeds this threshold.
@@ -114,7 +116,7 @@ impl SizeWeights {
         Self {
             bias,
             chunk_weights: chunk_weights.collect(),
-            credits: [CREDIT_MAX; SLAB_CLASS_COUNT_MAX],
+            read_scores: [READ_SCORE_MAX; SLAB_CLASS_COUNT_MAX],
             mean_weight: 0.0,
             large_weight: f64::INFINITY,
             discount: SMALL_CLASS_DISCOUNT.powf(bias),
@@ -124,11 +126,11 @@ impl SizeWeights {
         }
     }
 
-    /// Recomputes the weights for a new bias. The credits are kept, because they reflect which items clients read,
-    /// whatever the bias.
+    /// Recomputes the weights for a new bias. The read scores of the slab classes are kept, because they reflect which
+    /// items clients read, whatever the bias.
     pub(super) fn set_bias(&mut self, classes: &Classes, bias: f64) {
         *self = Self {
-            credits: self.credits,
+            read_scores: self.read_scores,
             ..Self::new(classes, bias)
         };
     }
@@ -155,7 +157,7 @@ impl SizeWeights {
             by_size,
             slab_class,
         } = self.chunk_weights[chunk_class];
-        if !self.has_credit(slab_class) {
+        if !self.is_mostly_read(slab_class) {
             by_size
         } else if by_size > self.large_weight {
             self.mean_weight
@@ -168,7 +170,7 @@ impl SizeWeights {
 
     #[inline]
     pub(super) fn record_first_hit(&mut self, chunk_class: ChunkClassId) {
-        self.add_credit(self.chunk_weights[chunk_class].slab_class, 1);
+        self.raise_score(self.chunk_weights[chunk_class].slab_class, 1);
     }
 
     /// Records the eviction of an item that was never read, `idle_s` seconds after it was stored.
@@ -181,15 +183,15 @@ impl SizeWeights {
         now: Now,
     ) {
         let weight = self.chunk_weights[chunk_class];
-        if weight.by_size > self.large_weight && !self.has_credit(weight.slab_class) {
+        if weight.by_size > self.large_weight && !self.is_mostly_read(weight.slab_class) {
             self.add_ghost(weight, hash, idle_s, now);
         }
-        let credit = &mut self.credits[usize::from(weight.slab_class)];
-        *credit = (*credit - UNREAD_COST).max(CREDIT_MIN);
+        let score = &mut self.read_scores[usize::from(weight.slab_class)];
+        *score = (*score - UNREAD_COST).max(READ_SCORE_MIN);
     }
 
-    /// Records a miss. If the key was evicted early because of its size, its slab class gets back the credit that the
-    /// eviction cost, plus the credit for the hit that it would have had.
+    /// Records a miss. If the key was evicted early because of its size, the read score of its slab class is corrected
+    /// as if the item had been read instead of evicted unread.
     #[inline]
     pub(super) fn record_miss(&mut self, hash: u64, now: Now) {
         let (entry, tag) = self.ghost_entry(hash);
@@ -198,18 +200,18 @@ impl SizeWeights {
             && now.uptime() < ghost.expires_at
         {
             let slab_class = std::mem::take(ghost).slab_class;
-            self.add_credit(slab_class, UNREAD_COST + 1);
+            self.raise_score(slab_class, UNREAD_COST + 1);
         }
     }
 
-    fn has_credit(&self, slab_class: u8) -> bool {
-        self.credits[usize::from(slab_class)] > 0
+    fn is_mostly_read(&self, slab_class: u8) -> bool {
+        self.read_scores[usize::from(slab_class)] > 0
     }
 
     #[inline]
-    fn add_credit(&mut self, slab_class: u8, amount: i16) {
-        let credit = &mut self.credits[usize::from(slab_class)];
-        *credit = (*credit + amount).min(CREDIT_MAX);
+    fn raise_score(&mut self, slab_class: u8, amount: i16) {
+        let score = &mut self.read_scores[usize::from(slab_class)];
+        *score = (*score + amount).min(READ_SCORE_MAX);
     }
 
     #[cold]
@@ -281,33 +283,33 @@ mod tests {
         [SMALL, MEDIUM, LARGE].map(|class| weights.weight(class, || pages).round())
     }
 
-    fn exhaust_credit(weights: &mut SizeWeights, chunk_class: ChunkClassId) {
+    fn exhaust_score(weights: &mut SizeWeights, chunk_class: ChunkClassId) {
         for hash in 0..1000 {
             weights.record_unread_eviction(chunk_class, hash, 1, at(0));
         }
     }
 
     #[test]
-    fn credit_spares_large_items_and_small_classes_of_small_items() {
+    fn a_positive_score_spares_large_items_and_small_classes_of_small_items() {
         let mut weights = weights(1.0);
         assert_eq!(all(&weights, 10), [100.0, 2000.0, 500.0]);
         assert_eq!(all(&weights, 9), [25.0, 2000.0, 500.0]);
-        exhaust_credit(&mut weights, SMALL);
-        exhaust_credit(&mut weights, LARGE);
+        exhaust_score(&mut weights, SMALL);
+        exhaust_score(&mut weights, LARGE);
         assert_eq!(all(&weights, 9), [100.0, 2000.0, 20_000.0]);
     }
 
     #[test]
-    fn a_bias_of_zero_ignores_size_and_credit() {
+    fn a_bias_of_zero_ignores_size_and_score() {
         let mut weights = weights(0.0);
         assert_eq!(all(&weights, 1), [1.0; 3]);
-        exhaust_credit(&mut weights, LARGE);
+        exhaust_score(&mut weights, LARGE);
         assert_eq!(all(&weights, 1), [1.0; 3]);
     }
 
     #[test]
-    fn credit_lasts_while_three_in_four_items_are_read() {
-        for (hits_per_unread, keeps_credit) in [(3, true), (2, false)] {
+    fn the_score_stays_positive_while_three_in_four_items_are_read() {
+        for (hits_per_unread, stays_positive) in [(3, true), (2, false)] {
             let mut weights = weights(1.0);
             for hash in 0..1000 {
                 for _ in 0..hits_per_unread {
@@ -315,24 +317,24 @@ mod tests {
                 }
                 weights.record_unread_eviction(LARGE, hash, 1, at(0));
             }
-            assert_eq!(weights.has_credit(3), keeps_credit);
+            assert_eq!(weights.is_mostly_read(3), stays_positive);
         }
     }
 
     #[test]
     fn a_miss_counts_once_and_only_while_a_mean_item_would_have_stayed() {
         let mut weights = weights(1.0);
-        exhaust_credit(&mut weights, LARGE);
+        exhaust_score(&mut weights, LARGE);
         // The item is evicted after 2 seconds. It is forty times the mean size, so a mean item would have stayed for 80
         // seconds, which is 78 more.
         weights.record_unread_eviction(LARGE, HASH, 2, at(100));
         weights.record_miss(HASH, at(178));
         weights.record_miss(HASH ^ 1 << 32, at(101));
-        assert!(!weights.has_credit(3));
+        assert!(!weights.is_mostly_read(3));
         weights.record_miss(HASH, at(177));
-        assert!(weights.has_credit(3));
+        assert!(weights.is_mostly_read(3));
         weights.record_unread_eviction(LARGE, 0, 2, at(177));
         weights.record_miss(HASH, at(177));
-        assert!(!weights.has_credit(3));
+        assert!(!weights.is_mostly_read(3));
     }
 }

@@ -87,7 +87,7 @@ impl Store {
     /// If free memory is short, returns one page to the pool from the space that was freed by moving values to flash.
     /// The result is true if a page was released.
     pub fn return_flash_pages(&self, shard: usize, now: Now) -> bool {
-        self.fill_pool(|| self.lock(shard, now).spare_page(now))
+        self.try_fill_pool(|| self.lock(shard, now).spare_page(now))
     }
 
     /// Whether enough memory pages are free for new items, so that the flash tier need not free any more.
@@ -100,12 +100,12 @@ impl Store {
     pub fn evict_from_flash(&self, now: Now) -> bool {
         let shards = 0..self.shard_count();
         shards.fold(false, |has_evicted, shard| {
-            has_evicted | self.fill_pool(|| self.lock(shard, now).evict_stubs(now))
+            has_evicted | self.try_fill_pool(|| self.lock(shard, now).evict_stubs(now))
         })
     }
 
     /// While there are too few free memory pages, calls `step` until it has released one page. Returns true if it has.
-    fn fill_pool(&self, mut step: impl FnMut() -> EvacuationStep) -> bool {
+    fn try_fill_pool(&self, mut step: impl FnMut() -> EvacuationStep) -> bool {
         while self.common.pool.is_short() {
             match step() {
                 EvacuationStep::Idle => break,
@@ -481,12 +481,12 @@ impl Shard {
             return Ok(false);
         }
         let bucket = self.flash_pages().map(|pages| pages.bucket(&place) as u8);
-        if !self.evicts() && !self.reserve_losslessly(old.handle, &old.header) {
+        if !self.evicts() && !self.try_reserve_stub_chunk(old.handle, &old.header) {
             let page = self
                 .flash_pages()
                 .map_or(PageId::NONE, FlashPages::vacated_page);
             return Ok(!page.is_none()
-                && self.replace_with_stub_in_place(&old, key, place, bucket, page, now));
+                && self.try_replace_with_stub_in_place(&old, key, place, bucket, page, now));
         }
         let form = ValueForm::OnFlash(bucket);
         match self.replace_value(old.handle, key, hash, &place.to_bytes(), form, now)? {
@@ -551,7 +551,7 @@ impl Shard {
         chunk_class: ChunkClassId,
         values: ChunkClassId,
     ) -> Result<(), AllocError> {
-        if chunk_class == values || self.reserve_free_chunk(chunk_class) {
+        if chunk_class == values || self.try_reserve_free_chunk(chunk_class) {
             return Ok(());
         }
         // Never take the last page of the value's chunk class, because new values need it.
@@ -566,14 +566,14 @@ impl Shard {
     }
 
     /// Reserves a chunk for the flash stub that will replace this item, without evicting anything.
-    fn reserve_losslessly(&mut self, handle: ItemHandle, header: &ItemHeader) -> bool {
+    fn try_reserve_stub_chunk(&mut self, handle: ItemHandle, header: &ItemHeader) -> bool {
         let spec = self.stub_spec(header, self.memory.at(handle));
         let chunk_class = self.common.classes.chunk_class_for(&spec);
-        chunk_class.is_some_and(|chunk_class| self.reserve_free_chunk(chunk_class))
+        chunk_class.is_some_and(|chunk_class| self.try_reserve_free_chunk(chunk_class))
     }
 
     /// Ensures that a chunk class has a free chunk, adding a free page if needed. Returns false if no page is free.
-    fn reserve_free_chunk(&mut self, chunk_class: ChunkClassId) -> bool {
+    fn try_reserve_free_chunk(&mut self, chunk_class: ChunkClassId) -> bool {
         if self.slabs.free_chunks(chunk_class) == 0 {
             let Some(page) = self.ready_page() else {
                 return false;
@@ -593,7 +593,7 @@ impl Shard {
 
     /// Overwrites a value with its location on flash. The item keeps its oversized chunk until all items in that memory
     /// page are flash stubs. Returns false if the chunk is too small.
-    fn replace_with_stub_in_place(
+    fn try_replace_with_stub_in_place(
         &mut self,
         old: &FoundItem,
         key: &[u8],
@@ -682,7 +682,7 @@ impl Shard {
 
     /// Moves a flash stub that still occupies the chunk of its former value to a smaller chunk, if one is free.
     fn shrink(&mut self, handle: ItemHandle, header: &ItemHeader, now: Now) {
-        if !self.reserve_losslessly(handle, header) {
+        if !self.try_reserve_stub_chunk(handle, header) {
             return;
         }
         let key = header.key(self.memory.at(handle)).to_vec();

@@ -87,25 +87,25 @@ impl Store {
         at_uptime_s: Option<u32>,
         now: Now,
     ) -> Result<(), PrefixLimit> {
-        let mut turn = self.common.prefixes.turn();
-        turn.cancel(prefix);
-        if !turn.has_room() {
+        let mut guard = self.common.prefixes.lock();
+        guard.cancel(prefix);
+        if !guard.has_room() {
             return Err(PrefixLimit);
         }
         match at_uptime_s {
-            Some(at_s) if at_s > now.uptime_s => turn.schedule(prefix, Uptime::at(at_s)),
-            _ => self.flush_prefix_now(prefix, &mut turn),
+            Some(at_s) if at_s > now.uptime_s => guard.schedule(prefix, Uptime::at(at_s)),
+            _ => self.flush_prefix_now(prefix, &mut guard),
         }
         Ok(())
     }
 
-    fn flush_prefix_now(&self, prefix: &[u8], turn: &mut PrefixFlushGuard<'_>) {
+    fn flush_prefix_now(&self, prefix: &[u8], guard: &mut PrefixFlushGuard<'_>) {
         let sequences = self
             .slots
             .iter()
             .map(|slot| slot.lock_without_flush(Exempt::Bookkeeping).sequence);
         let sequence = sequences.max().unwrap_or(0) + 1;
-        turn.add(prefix, sequence);
+        guard.add(prefix, sequence);
         for slot in &self.slots {
             slot.lock_without_flush(Exempt::Bookkeeping)
                 .flush_prefixes(sequence);
@@ -115,9 +115,9 @@ impl Store {
     /// Runs a delayed flush ahead of schedule: the one for `prefix`, or the full flush if there is no prefix.
     pub fn run_pending_flush(&self, prefix: Option<&[u8]>, now: Now) {
         if let Some(prefix) = prefix {
-            let mut turn = self.common.prefixes.turn();
-            if turn.cancel(prefix) {
-                self.flush_prefix_now(prefix, &mut turn);
+            let mut guard = self.common.prefixes.lock();
+            if guard.cancel(prefix) {
+                self.flush_prefix_now(prefix, &mut guard);
             }
             return;
         }
@@ -132,9 +132,9 @@ impl Store {
 
     /// Runs the delayed prefix flushes that are due by this time.
     pub(super) fn flush_due_prefixes(&self, until: Uptime) {
-        let mut turn = self.common.prefixes.turn();
-        for prefix in turn.take_due(until) {
-            self.flush_prefix_now(&prefix, &mut turn);
+        let mut guard = self.common.prefixes.lock();
+        for prefix in guard.take_due(until) {
+            self.flush_prefix_now(&prefix, &mut guard);
         }
     }
 
@@ -161,7 +161,7 @@ impl Shard {
         let items = self.index.len() as u64;
         self.flushes.flush_all(self.sequence, items, bytes);
         self.restart_expiry_scan();
-        self.note_flush();
+        self.record_sampled_flush();
     }
 
     /// Records a prefix flush: items up to this write sequence number must be checked against the table of flushed
@@ -197,11 +197,11 @@ impl Shard {
         self.flushes.is_pending() && self.flushes.covers_all(self.sequence_of(header.sequence))
     }
 
-    /// Runs one step of the expiry scan if items of a full flush remain.  The work is done once none are left.
+    /// Runs one step of the expiry scan if items of a full flush remain. The work is done once none are left.
     pub(super) fn free_flushed_step(&mut self, now: Now) -> Progress {
         let has_more = |shard: &Self| shard.flushes.left().0 > 0;
         if has_more(self) {
-            self.expiry_scan(now);
+            self.scan_for_expired(now);
         }
         Progress::more_if(has_more(self))
     }
@@ -214,7 +214,7 @@ impl Shard {
         self.flushes.expedite_prefix_expiry_scan();
         self.restart_expiry_scan();
         while self.flushes.awaits_prefixes() {
-            self.expiry_scan(now);
+            self.scan_for_expired(now);
         }
     }
 }

@@ -117,7 +117,7 @@ impl PrefixFlushGuard<'_> {
 
 impl PrefixFlushes {
     /// Takes the lock for prefix flushes, waiting for any that is in progress.
-    pub(super) fn turn(&self) -> PrefixFlushGuard<'_> {
+    pub(super) fn lock(&self) -> PrefixFlushGuard<'_> {
         PrefixFlushGuard {
             pending: self.pending.lock(),
             table: &self.table,

@@ -349,7 +349,7 @@ impl Arena {
 
     /// Commits a page, or allocates disk space for it, before it is written. A write to a page that has no backing
     /// space would crash the process. Returns false if the page must not be used.
-    pub(in crate::store) fn claim(&self, page: PageId) -> bool {
+    pub(in crate::store) fn try_claim(&self, page: PageId) -> bool {
         let Some(file) = &self.file else {
             return self.commit(page.number() + 1).is_ok();
         };
@@ -731,7 +731,7 @@ mod tests {
         let arena = map();
         let mut memory = shard_memories(&arena, 1).pop().unwrap();
         for page in [1, 2].map(PageId::new) {
-            assert!(arena.claim(page));
+            assert!(arena.try_claim(page));
             memory.take(page);
             memory.page_header_mut(page).fill(7);
         }

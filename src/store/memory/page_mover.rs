@@ -472,7 +472,7 @@ impl Shard {
         let (rescue, evicted) = if continuations > MOVED_CONTINUATIONS_MAX {
             (Rescue::Impossible, 0)
         } else {
-            self.rescue(handle, evacuation, now, Self::relocate_item)
+            self.rescue(handle, evacuation, now, Self::try_relocate_item)
         };
         if rescue == Rescue::Impossible {
             if evacuation.purpose.evict == Evict::No {
@@ -500,7 +500,7 @@ impl Shard {
         let work = MOVE_WORK + size / COPY_BYTES_PER_WORK;
         let head = item::continuation_head(self.memory.at(handle));
         let used = self.slabs.chunk_class(evacuation.chunk_class).used;
-        let (rescue, _) = self.rescue(handle, evacuation, now, Self::relocate_continuation);
+        let (rescue, _) = self.rescue(handle, evacuation, now, Self::try_relocate_continuation);
         if rescue == Rescue::Impossible {
             if evacuation.purpose.evict == Evict::No {
                 return None;
@@ -528,7 +528,7 @@ impl Shard {
             if relocate(self, handle, chunk_class) {
                 return (Rescue::Done, evicted);
             }
-            if evacuation.purpose.evict == Evict::No || !self.evict_one(chunk_class, now) {
+            if evacuation.purpose.evict == Evict::No || !self.try_evict_one(chunk_class, now) {
                 return (Rescue::Impossible, evicted);
             }
             self.totals.reassign_evictions += 1;
@@ -540,7 +540,7 @@ impl Shard {
     }
 
     /// Copies an item to a free chunk in another page. False if there is none.
-    pub(in crate::store) fn relocate_item(
+    pub(in crate::store) fn try_relocate_item(
         &mut self,
         from: ItemHandle,
         chunk_class: ChunkClassId,
@@ -584,7 +584,7 @@ impl Shard {
     }
 
     /// Copies a continuation chunk to a free chunk in another page. False if there is none.
-    fn relocate_continuation(&mut self, from: ItemHandle, chunk_class: ChunkClassId) -> bool {
+    fn try_relocate_continuation(&mut self, from: ItemHandle, chunk_class: ChunkClassId) -> bool {
         let Some(to) = self.slabs.allocate(&mut self.memory, chunk_class) else {
             return false;
         };

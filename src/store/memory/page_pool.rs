@@ -79,7 +79,7 @@ impl Pool {
 
     /// Lends the pages of a restored memory file to their shards. Must run before any other page is lent. Returns false
     /// if `owners` is invalid.
-    pub(in crate::store) fn lend_restored_pages(
+    pub(in crate::store) fn try_lend_restored_pages(
         &self,
         shards: &mut [ShardMemory],
         owners: &[(PageId, usize)],
@@ -159,7 +159,7 @@ impl Pool {
             }
             None => return None,
         };
-        if self.arena.claim(page) {
+        if self.arena.try_claim(page) {
             return Some(page);
         }
         state.cold.push(page);
@@ -210,7 +210,7 @@ impl Pool {
 
     /// Like [`Self::set_limit`], but in bytes. Returns false if the limit exceeds the reserved address space or the
     /// host's commit limit, or if the excess memory cannot be returned to the system.
-    pub(in crate::store) fn set_limit_bytes(&self, bytes: u64) -> bool {
+    pub(in crate::store) fn try_set_limit_bytes(&self, bytes: u64) -> bool {
         let geometry = self.arena.geometry();
         let limit = u32::try_from(bytes >> geometry.page_shift).unwrap_or(u32::MAX);
         let is_possible = limit < geometry.page_count

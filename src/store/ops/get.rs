@@ -322,7 +322,7 @@ impl Store {
     #[cold]
     fn make_room_for_fetch(&self, key: &HashedKey<'_>, now: Now, attempts: usize) -> bool {
         let number = self.shard_number(key.hash);
-        if attempts < OUT_OF_MEMORY_ATTEMPTS_MAX && self.find_page(number, now) {
+        if attempts < OUT_OF_MEMORY_ATTEMPTS_MAX && self.try_find_page(number, now) {
             return true;
         }
         let mut shard = self.lock(number, now);
@@ -459,7 +459,7 @@ impl Shard {
     ) {
         let value = header.inline_value(self.memory.at(handle));
         if header.has(State::COMPRESSED) {
-            self.compression.dictionaries().unpack(value, out);
+            self.compression.dictionaries().decompress(value, out);
             return;
         }
         out.extend_from_slice(value);

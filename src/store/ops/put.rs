@@ -87,7 +87,8 @@ impl Store {
             self.lock(number, now)
                 .put_failed(key, put, value_size(value), PutStatus::NoMemory)
         });
-        self.lock(number, now).note_store(key, &reply, now);
+        self.lock(number, now)
+            .record_sampled_store(key, &reply, now);
         reply
     }
 
@@ -313,11 +314,11 @@ impl Shard {
         chunk_class: ChunkClassId,
         now: Now,
     ) -> bool {
-        old.header.is_replaceable() && self.has_place_for(old, spec, chunk_class, now)
+        old.header.is_replaceable() && self.has_class_and_queue_for(old, spec, chunk_class, now)
     }
 
     /// Whether the old item is in the chunk class and the queue that the new one needs.
-    pub(in crate::store) fn has_place_for(
+    pub(in crate::store) fn has_class_and_queue_for(
         &self,
         old: &FoundItem,
         spec: &ItemSpec,
@@ -401,9 +402,9 @@ impl Shard {
         hash: u64,
         now: Now,
     ) -> Result<(), AllocError> {
-        if let Err(short) = self.insert(hash, handle, now) {
+        if let Err(error) = self.insert(hash, handle, now) {
             self.free_chunks(handle);
-            return Err(short);
+            return Err(error);
         }
         self.link(handle, now);
         if self.is_s3_fifo() && self.eviction.take_ghost(hash) {
@@ -469,9 +470,9 @@ impl Shard {
             evict == Evict::Yes || value.len() <= tail.left,
             "further chunks may evict"
         );
-        if let (_, Err(short)) = self.fill(handle, &mut tail, value, now) {
+        if let (_, Err(error)) = self.fill(handle, &mut tail, value, now) {
             self.free_chunks(handle);
-            return Err(short);
+            return Err(error);
         }
         Ok(handle)
     }
@@ -491,9 +492,9 @@ impl Shard {
             if tail.left == 0 {
                 let next = self.next_continuation(head, tail.last);
                 if next.is_none()
-                    && let Err(short) = self.extend(head, tail.last, now)
+                    && let Err(error) = self.extend(head, tail.last, now)
                 {
-                    return (written, Err(short));
+                    return (written, Err(error));
                 }
                 *tail = self.next_tail(head, tail.last);
             }
@@ -516,7 +517,7 @@ impl Shard {
         now: Now,
     ) -> Result<(ItemHandle, PutTail), AllocError> {
         #[cfg(any(test, fuzzing))]
-        self.take_in_hand(key);
+        self.set_interference_target(key);
         let chunk_class = self
             .common
             .classes

@@ -92,7 +92,7 @@ impl Store {
         let number = upload.shard as usize;
         let id = upload.id as usize;
         let mut shard = self.lock(number, now);
-        let is_held = shard.hold_upload(id);
+        let is_held = shard.try_hold_upload(id);
         let is_sampled = is_held && shard.is_sampled(upload.hash);
         let sampled_key = is_sampled.then(|| shard.upload_key(id));
         drop(shard);
@@ -108,7 +108,8 @@ impl Store {
         });
         if let Some(bytes) = sampled_key {
             let key = HashedKey::new(&bytes, upload.hash);
-            self.lock(number, now).note_store(&key, &reply, now);
+            self.lock(number, now)
+                .record_sampled_store(&key, &reply, now);
         }
         reply
     }
@@ -195,7 +196,7 @@ impl Store {
         let mut parts = Vec::with_capacity(PART_COUNT_MAX + 1);
         if !self
             .lock(number, now)
-            .lend_upload(id, waiting, &mut parts, PART_COUNT_MAX)
+            .try_lend_upload(id, waiting, &mut parts, PART_COUNT_MAX)
         {
             return None;
         }
@@ -268,7 +269,7 @@ impl Shard {
 
     /// Protects an upload from being dropped as idle while the store is working on it. Returns false if it has already
     /// been dropped.
-    pub(in crate::store) fn hold_upload(&mut self, id: usize) -> bool {
+    pub(in crate::store) fn try_hold_upload(&mut self, id: usize) -> bool {
         let state = self.transfers.uploads.get_mut(id);
         state.progress_at = Uptime::MAX;
         !state.head.is_none()
@@ -276,14 +277,14 @@ impl Shard {
 
     /// Charges the next `size` bytes of an upload to the upload budget, and drops idle uploads if the budget is
     /// exceeded. Returns false if that does not free enough.
-    fn count_upload(&mut self, id: usize, size: usize, now: Now) -> bool {
+    fn try_charge_upload(&mut self, id: usize, size: usize, now: Now) -> bool {
         let state = self.transfers.uploads.get(id);
         let chunk = self.memory.at(state.head);
         let received = ItemHeader::read(chunk).stored_size(chunk) - state.missing;
         let size = received.saturating_add(u32::try_from(size).unwrap_or(u32::MAX));
         let limit = self.common.memory_per_shard() * SHARE_PERCENT / 100;
-        self.transfers.uploads.reserve(id, size, limit)
-            || self.drop_idle_uploads(now) && self.transfers.uploads.reserve(id, size, limit)
+        self.transfers.uploads.try_reserve(id, size, limit)
+            || self.drop_idle_uploads(now) && self.transfers.uploads.try_reserve(id, size, limit)
     }
 
     /// Drops idle uploads. Returns false if there are none.
@@ -321,7 +322,7 @@ impl Shard {
         let state = self.transfers.uploads.get_mut(id);
         state.progress_at = state.progress_at.max(now.uptime());
         let bytes = &rest[..rest.len().min(state.missing as usize)];
-        if state.head.is_none() || !self.count_upload(id, bytes.len(), now) {
+        if state.head.is_none() || !self.try_charge_upload(id, bytes.len(), now) {
             return Ok(Admission::Denied);
         }
         let mut state = self.transfers.uploads.get(id);
@@ -348,7 +349,7 @@ impl Shard {
             return Ok(Admission::Denied);
         }
         let expected = state.expected(waiting);
-        if !self.count_upload(id, expected, now) {
+        if !self.try_charge_upload(id, expected, now) {
             return Ok(Admission::Denied);
         }
         let mut last = state.tail.last;
@@ -369,7 +370,7 @@ impl Shard {
 
     /// Provides the upload's reserved memory as buffers for a socket read outside the lock. The upload cannot be
     /// dropped until [`Self::upload_received`] is called. Returns false if it has already been dropped.
-    pub(in crate::store) fn lend_upload<'a>(
+    pub(in crate::store) fn try_lend_upload<'a>(
         &mut self,
         id: usize,
         waiting: usize,
@@ -406,7 +407,7 @@ impl Shard {
         true
     }
 
-    /// Advances an upload past the `size` bytes that were read into the buffers from `lend_upload`.
+    /// Advances an upload past the `size` bytes that were read into the buffers from `try_lend_upload`.
     pub(in crate::store) fn upload_received(&mut self, id: usize, size: usize, now: Now) {
         let mut state = self.transfers.uploads.get(id);
         let mut left = size;
@@ -476,7 +477,7 @@ impl Shard {
         let size = self.logical_size(&header, chunk);
         let class = self.common.classes.class_of(size);
         #[cfg(any(test, fuzzing))]
-        self.take_in_hand(key.bytes);
+        self.set_interference_target(key.bytes);
         let old = self.find_for_put(key, &put, now);
         match self.check_condition(&put, old) {
             PutDecision::Refuse(status) => {

@@ -1,7 +1,7 @@
 //! The large values that a shard is sending or receiving, and the accounting of the memory of uploads. `upload.rs` does
 //! the transfers.
 //!
-//! **Invariant:** `bytes` is the sum of what [`Uploads::reserve`] has charged to the uploads that still have their
+//! **Invariant:** `bytes` is the sum of what [`Uploads::try_reserve`] has charged to the uploads that still have their
 //! item.
 
 use slab::Slab;
@@ -75,7 +75,7 @@ impl Uploads {
 
     /// Raises the memory accounted to an upload to a total of `size` bytes. Returns false if all uploads together would
     /// exceed `limit`. The limit does not apply if this is the only upload.
-    pub(super) fn reserve(&mut self, id: usize, size: u32, limit: u64) -> bool {
+    pub(super) fn try_reserve(&mut self, id: usize, size: u32, limit: u64) -> bool {
         let is_alone = self.all.len() == 1;
         let counted = &mut self.all[id].counted;
         let more = size.saturating_sub(*counted);

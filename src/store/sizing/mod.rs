@@ -118,7 +118,7 @@ impl Shard {
     }
 
     fn record_access_without_item(&mut self, hash: KeyHash, kind: AccessKind) {
-        self.sampling.note(SampledAccess {
+        self.sampling.record(SampledAccess {
             hash,
             size: 0,
             expiry: Expiry::NEVER,
@@ -131,7 +131,7 @@ impl Shard {
         let header = ItemHeader::read(chunk);
         let expiry = header.expiry(chunk);
         let saved = header.plain_size(chunk) - header.stored_size(chunk);
-        self.sampling.note(SampledAccess {
+        self.sampling.record(SampledAccess {
             hash,
             size: self
                 .memory_size(handle, &header)
@@ -142,7 +142,7 @@ impl Shard {
     }
 
     #[inline]
-    pub(super) fn note_store(&mut self, key: &HashedKey<'_>, reply: &PutReply, now: Now) {
+    pub(super) fn record_sampled_store(&mut self, key: &HashedKey<'_>, reply: &PutReply, now: Now) {
         if self.is_sampled(key.hash) && reply.status == PutStatus::Stored {
             self.record_sampled_access(key, AccessKind::Store, now);
         }
@@ -163,7 +163,7 @@ impl Shard {
     }
 
     /// Records a full flush. Only the first shard does so, because the simulation is shared.
-    pub(super) fn note_flush(&mut self) {
+    pub(super) fn record_sampled_flush(&mut self) {
         if self.number == 0 {
             self.record_access_without_item(KeyHash(0), AccessKind::FlushAll);
         }

@@ -39,7 +39,7 @@ pub(in crate::store) struct AccessSample {
     /// A key is sampled if its hash has none of these bits set.
     mask: u64,
     /// Never grows beyond its initial capacity.
-    notes: Vec<SampledAccess>,
+    accesses: Vec<SampledAccess>,
 }
 
 impl AccessSample {
@@ -47,7 +47,7 @@ impl AccessSample {
         let shard_count = usize::from(shard_count.max(1));
         Self {
             mask: SampleHash::mask(SHIFT_START),
-            notes: Vec::with_capacity((SAMPLED_ACCESS_COUNT_MAX / shard_count).max(8)),
+            accesses: Vec::with_capacity((SAMPLED_ACCESS_COUNT_MAX / shard_count).max(8)),
         }
     }
 
@@ -57,27 +57,27 @@ impl AccessSample {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.notes.len() < self.notes.capacity()
+        self.accesses.len() < self.accesses.capacity()
     }
 
-    pub(super) fn note(&mut self, note: SampledAccess) {
-        if note.kind == AccessKind::FlushAll {
+    pub(super) fn record(&mut self, access: SampledAccess) {
+        if access.kind == AccessKind::FlushAll {
             // A full flush makes the earlier accesses irrelevant.
-            self.notes.clear();
+            self.accesses.clear();
         }
         if self.has_room() {
-            self.notes.push(note);
+            self.accesses.push(access);
         }
     }
 
     /// Clears the buffer and sets a new sampling mask.
     pub(super) fn restart(&mut self, mask: u64) {
         self.mask = mask;
-        self.notes.clear();
+        self.accesses.clear();
     }
 
     pub(super) fn is_half_full(&self) -> bool {
-        self.notes.len() * 2 > self.notes.capacity()
+        self.accesses.len() * 2 > self.accesses.capacity()
     }
 }
 
@@ -179,10 +179,10 @@ impl Sizing {
     }
 
     pub(super) fn apply_all(&mut self, sampling: &AccessSample, now: Now) {
-        for note in &sampling.notes {
-            let hash = SampleHash::new(note.hash.0);
+        for access in &sampling.accesses {
+            let hash = SampleHash::new(access.hash.0);
             if hash.level() >= self.shift {
-                self.apply(hash, note, now);
+                self.apply(hash, access, now);
             }
         }
         while self.caches.count() > ITEM_COUNT_MAX {
@@ -190,9 +190,9 @@ impl Sizing {
         }
     }
 
-    fn apply(&mut self, hash: SampleHash, note: &SampledAccess, now: Now) {
-        let SampledAccess { size, expiry, .. } = *note;
-        match note.kind {
+    fn apply(&mut self, hash: SampleHash, access: &SampledAccess, now: Now) {
+        let SampledAccess { size, expiry, .. } = *access;
+        match access.kind {
             AccessKind::Read => {
                 let hits = self.caches.read(hash, size, expiry, now);
                 for (misses, _) in self.window.misses.iter_mut().zip(hits).filter(|it| !it.1) {

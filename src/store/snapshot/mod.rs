@@ -57,7 +57,7 @@ const WHOLE_SIZE_MAX: usize = 64 << 10;
 /// Once a block reaches this many bytes, further items are pinned instead of copied.
 pub(super) const FULL_SIZE: usize = BLOCK_SIZE + (32 << 10);
 
-/// Upper bound on the write sequence numbers that a shard uses per second.
+/// Upper bound on the writes to a shard per second. Each write uses up one sequence number.
 const WRITES_PER_S_MAX: u64 = 1 << 20;
 
 const _: () = {

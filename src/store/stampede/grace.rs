@@ -5,8 +5,8 @@
 //! The other clients get the stale value until the new one is stored.
 //!
 //! The rules in [`GraceConfig`] match on the key, so an item needs no field for its grace period. The first client gets
-//! the recache token of the meta protocol ([`State::TOKEN_SENT`](crate::store::item::Mark)), and the item's access time
-//! records when the token was issued.
+//! the recache token of the meta protocol ([`State::TOKEN_SENT`](crate::store::item::State)), and the item's access
+//! time records when the token was issued.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -141,7 +141,7 @@ impl Shard {
     /// Whether `client` is one of the clients chosen to recompute this item, or can still become one. A chosen client
     /// must keep getting misses: applications often check the cache again after taking a lock, and would skip the
     /// recomputation on a hit.
-    fn joins(&mut self, sequence: u32, client: u64) -> bool {
+    fn try_join_recomputing(&mut self, sequence: u32, client: u64) -> bool {
         let mut computed = self.grace.computed.iter_mut();
         let found = computed.find(|(other, _)| *other == sequence);
         found.is_some_and(|(_, clients)| clients.admit(client))
@@ -162,7 +162,9 @@ impl Shard {
         let is_computed = header.has(State::TOKEN_SENT) && header.idle_s(now.uptime()) < retry_s;
         let won = match role {
             GraceRole::None | GraceRole::Reader => false,
-            GraceRole::Getter => !is_computed || self.joins(header.sequence, fetch.client),
+            GraceRole::Getter => {
+                !is_computed || self.try_join_recomputing(header.sequence, fetch.client)
+            }
             GraceRole::Recacher => !is_computed,
         };
         let chunk = self.memory.item_header_mut(handle);
@@ -178,7 +180,7 @@ impl Shard {
                 self.grace
                     .computed
                     .insert(0, (header.sequence, ComputingClients::default()));
-                self.joins(header.sequence, fetch.client);
+                self.try_join_recomputing(header.sequence, fetch.client);
             }
         }
         if won && role == GraceRole::Getter {

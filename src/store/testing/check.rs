@@ -39,7 +39,10 @@ impl Shard {
                         flushed = (flushed.0 + 1, flushed.1 + size);
                     }
                     if header.has(State::COMPRESSED) {
-                        assert!(!header.is_chunked(), "a compressed value has pieces");
+                        assert!(
+                            !header.is_chunked(),
+                            "a compressed value has continuation chunks"
+                        );
                         let entry = self.census_entry(handle);
                         assert!(self.compression.census().may_host(entry.host, entry.class));
                         census.add(&entry);

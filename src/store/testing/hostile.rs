@@ -67,7 +67,7 @@ impl Store {
 
 impl Shard {
     /// Tells the allocator which item the current request is working on, so that it can interfere with that item.
-    pub(in crate::store) fn take_in_hand(&mut self, key: &[u8]) {
+    pub(in crate::store) fn set_interference_target(&mut self, key: &[u8]) {
         if let Some(hostile) = &mut self.hostile {
             key.clone_into(&mut hostile.key);
         }
@@ -90,7 +90,9 @@ impl Shard {
             let chunk_class = Slabs::chunk_class_of(&self.memory, found.handle);
             let counts = &mut hostile.interferences;
             match draw {
-                0..3 => counts.moved += u64::from(self.relocate_item(found.handle, chunk_class)),
+                0..3 => {
+                    counts.moved += u64::from(self.try_relocate_item(found.handle, chunk_class))
+                }
                 3..5 => {
                     counts.compressed += u64::from(self.compress_now(&found, &hostile.key, now))
                 }
@@ -116,7 +118,7 @@ impl Shard {
         }
         let dictionary = Arc::clone(dictionary);
         let mut compressor = Compressor::default();
-        let Some(compressed) = compressor.pack(value, 0, &dictionary, Effort::Fast) else {
+        let Some(compressed) = compressor.compress(value, 0, &dictionary, Effort::Fast) else {
             return false;
         };
         let rewritten = self.change_form(

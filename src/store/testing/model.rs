@@ -572,7 +572,7 @@ impl Model {
             self.check_refusal(storing, reply.status, old.as_ref());
             return;
         }
-        let joins = matches!(mode, PutMode::Append | PutMode::Prepend);
+        let try_join_recomputing = matches!(mode, PutMode::Append | PutMode::Prepend);
         let stale = storing
             .compare
             .zip(old.as_ref())
@@ -591,11 +591,11 @@ impl Model {
                 _ => value.clone(),
             },
             client_flags: match &old {
-                Some(old) if joins => old.client_flags,
+                Some(old) if try_join_recomputing => old.client_flags,
                 _ => storing.client_flags,
             },
             expiry: match &old {
-                Some(old) if joins || stale => old.expiry,
+                Some(old) if try_join_recomputing || stale => old.expiry,
                 _ => storing.expiry,
             },
             stale,

@@ -507,12 +507,12 @@ fn one_item_may_be_larger_than_a_shards_share() {
     for number in 0..200_000_u32 {
         set(&store, number.to_string().as_bytes(), &[1; 300], NOW);
     }
-    let continuation = vec![9; 64 << 10];
+    let part = vec![9; 64 << 10];
     let size = 30 << 20;
     let key = store.key(b"huge");
     let mut upload = store.begin_upload(&key, &SET, size, NOW).unwrap();
     for _ in 0..size / (64 << 10) {
-        store.fill_upload(&mut upload, &continuation, NOW).unwrap();
+        store.fill_upload(&mut upload, &part, NOW).unwrap();
     }
     assert_eq!(store.finish_upload(upload, NOW).status, PutStatus::Stored);
     store.check();

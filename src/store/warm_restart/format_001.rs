@@ -1,8 +1,8 @@
 //! Reads the metadata of memory files written by releases 0.1.0 and 0.2.0.
 //!
-//! Both releases wrote the same fields and the same item layout. They differ in the page header and in the continuation
-//! chunk size of chunked values. The `classes` field identifies the release: it is the CRC-32 of the `Debug` output of
-//! the chunk classes, whose type had a different name in each.
+//! Both releases wrote the same fields and the same item layout. They differ in the page header and in the size of the
+//! chunks that large values are split into. The `classes` field identifies the release: it is the CRC-32 of the `Debug`
+//! output of the chunk classes, whose type had a different name in each.
 
 use serde::{Deserialize, Serialize};
 

@@ -243,7 +243,7 @@ impl Store {
             owners: Some(saved.owners()),
         };
         let store = Self::build(config, &memory, &build)?;
-        if !store.restore_dictionaries(&saved.dictionaries) {
+        if !store.try_restore_dictionaries(&saved.dictionaries) {
             return Err(Corruption::Description.into());
         }
         Ok(store)
@@ -343,7 +343,10 @@ impl Shard {
     ) -> Result<(), Corruption> {
         let common = std::sync::Arc::clone(&self.common);
         let take = |memory: &mut _| common.pool.take(memory);
-        if !self.index.grow_empty(&mut self.memory, saved.buckets, take) {
+        if !self
+            .index
+            .try_grow_empty(&mut self.memory, saved.buckets, take)
+        {
             return Err(Corruption::NoMemory);
         }
         self.sequence = saved.sequence;
@@ -395,8 +398,8 @@ impl Shard {
         crc32fast::hash(self.memory.page(page))
     }
 
-    /// Validates the items of a page and adds them to the index. Returns the total number of continuation chunks (the
-    /// additional chunks of large values) that belong to these items.
+    /// Validates the items of a page and adds them to the index. Returns the total number of continuation chunks that
+    /// belong to these items.
     fn restore_page(&mut self, page: &SavedPage, shards: usize) -> Result<u64, Corruption> {
         let mut earliest = NO_EXPIRY;
         let mut continuations = 0;
