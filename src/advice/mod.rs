@@ -21,11 +21,8 @@ use crate::named_enum::named_enum;
 pub(crate) use checks::CHECKS;
 pub(crate) use metrics::{ServerMetrics, ServerSettings, SlabClassMetrics};
 
-// The names that `larder doctor` and the tests of `config` still import.
 #[cfg(feature = "client")]
-pub(crate) use Diagnosis as Finding;
 #[cfg(any(test, feature = "client"))]
-pub(crate) use ServerMetrics as Facts;
 
 named_enum! {
     #[derive(Ord, PartialOrd)]

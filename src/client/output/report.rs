@@ -239,7 +239,7 @@ mod tests {
     #[test]
     fn the_help_explains_each_column() {
         let help = help(&lists::SLOW_LOG, "Example:");
-        assert!(help.starts_with("An entry is one turn"), "{help}");
+        assert!(help.starts_with("Each entry is a request batch"), "{help}");
         assert!(
             help.contains("\nADDRESS   addr           host and port of the client\n"),
             "{help}"

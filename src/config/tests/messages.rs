@@ -1,7 +1,7 @@
 //! Tests: errors, warnings and help for users of other servers.
 
 use super::{load, load_file, load_with, printed};
-use crate::advice::{self, Facts};
+use crate::advice::{self, ServerMetrics};
 use crate::config::flags;
 use crate::config::flags::SettingKind;
 use crate::config::{Config, render};
@@ -63,13 +63,13 @@ fn options_of_other_servers_lead_to_those_of_larderd() {
 fn a_limit_above_the_memory_of_the_host_is_warned_of_as_by_larder_doctor() {
     let memory_warning = crate::config::validate::memory_warning;
     let warned = |limit_mib: u64| memory_warning(limit_mib << 20, 1000 << 20);
-    let facts = Facts {
+    let facts = ServerMetrics {
         memory_limit: 901 << 20,
         process: Some(ProcessInfo {
             host_memory: 1000 << 20,
             ..ProcessInfo::default()
         }),
-        ..Facts::default()
+        ..ServerMetrics::default()
     };
     let findings = advice::examine(&facts);
     let finding = findings.iter().find(|finding| finding.subject == "memory");

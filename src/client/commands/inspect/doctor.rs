@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::advice::{self, Facts, Finding, Severity};
+use crate::advice::{self, Diagnosis, ServerMetrics, Severity};
 use crate::client::rebalance::nodes::node_lists;
 use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientResult, Colour};
 use crate::process_facts::ProcessInfo;
@@ -31,12 +31,12 @@ pub(in crate::client) fn run(context: &CliContext) -> ClientResult<()> {
     }
 }
 
-fn worst_of(diagnoses: &[Finding]) -> Severity {
+fn worst_of(diagnoses: &[Diagnosis]) -> Severity {
     let severities = diagnoses.iter().map(|diagnosis| diagnosis.severity);
     severities.max().unwrap_or(Severity::Fine)
 }
 
-fn text(context: &CliContext, diagnoses: &[Finding]) -> String {
+fn text(context: &CliContext, diagnoses: &[Diagnosis]) -> String {
     let mut out = String::new();
     for diagnosis in diagnoses {
         let colour = match diagnosis.severity {
@@ -58,7 +58,7 @@ fn text(context: &CliContext, diagnoses: &[Finding]) -> String {
     out
 }
 
-fn json(diagnoses: &[Finding]) -> Value {
+fn json(diagnoses: &[Diagnosis]) -> Value {
     let all = diagnoses.iter().map(|diagnosis| {
         json!({
             "severity": diagnosis.severity.name(),
@@ -103,8 +103,8 @@ fn collect_stats(
     context: &CliContext,
     node: &Address,
     connection: &mut ClientConnection,
-) -> ClientResult<Facts> {
-    let mut stats = Facts::read(|group| match group {
+) -> ClientResult<ServerMetrics> {
+    let mut stats = ServerMetrics::read(|group| match group {
         "" => connection.stats(&[]),
         "recent" => recent(connection),
         group => connection.stats_if_any(&[group.as_bytes()]),
