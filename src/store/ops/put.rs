@@ -386,7 +386,7 @@ impl Shard {
         evict: Evict,
         now: Now,
     ) -> Result<ItemHandle, AllocError> {
-        if self.grace.is_enabled() {
+        if self.grace.covers(key) {
             // The new item may replace one that is in its grace period.
             return self.store_over(spec, key, hash, value, evict, now);
         }

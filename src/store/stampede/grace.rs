@@ -45,10 +45,12 @@ pub(in crate::store) struct ShardGrace {
 }
 
 impl ShardGrace {
-    /// Whether any grace period is configured.
+    /// Whether a rule gives this key a grace period.
     #[inline(always)]
-    pub(in crate::store) fn is_enabled(&self) -> bool {
-        self.config.is_some()
+    pub(in crate::store) fn covers(&self, key: &[u8]) -> bool {
+        self.config
+            .as_ref()
+            .is_some_and(|config| config.periods.find(key).is_some())
     }
 }
 
