@@ -289,6 +289,36 @@ fn unsafe_code_lives_in_one_file() {
     refuse(&broken);
 }
 
+/// Any other caller would change items without telling replication, waiting clients and watchers.
+#[test]
+fn items_are_changed_through_the_write_path_only() {
+    let operations = [
+        "put",
+        "put_compressed",
+        "put_above_limit",
+        "begin_upload",
+        "fill_upload",
+        "finish_upload",
+        "delete",
+        "arithmetic",
+    ];
+    let mut callers = BTreeSet::new();
+    for path in files("src", &[".rs"]) {
+        let name = name(&path);
+        if name.starts_with("src/store/") || is_test(&name) {
+            continue;
+        }
+        // Joined, because a chain of calls can span several lines.
+        let code: String = code(&text(&path)).map(|(_, line)| line.trim()).collect();
+        let code = code.replace("store()", "store");
+        let is_called = |operation| code.contains(&format!("store.{operation}("));
+        if operations.iter().any(is_called) {
+            callers.insert(name);
+        }
+    }
+    assert_eq!(Vec::from_iter(callers), ["src/session/write/mod.rs"]);
+}
+
 #[test]
 fn rustls_is_named_only_where_connections_are_encrypted() {
     let homes: BTreeSet<String> = files("src", &[".rs"])

@@ -280,6 +280,15 @@ impl ReplyStyle<'_> {
         }
     }
 
+    /// The value in a data block. `None` if the block does not end with [`Self::block_end`].
+    #[inline(always)]
+    pub(crate) fn strip_block_end<'b>(&self, block: &'b [u8]) -> Option<&'b [u8]> {
+        match self.protocol {
+            ReplyProtocol::Text | ReplyProtocol::Meta(_) => block.strip_suffix(CRLF),
+            ReplyProtocol::Binary(_) => Some(block),
+        }
+    }
+
     fn line(&self, out: &mut Vec<u8>, line: &[u8]) {
         if !self.quiet || !matches!(self.protocol, ReplyProtocol::Text) {
             out.extend_from_slice(line);

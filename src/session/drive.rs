@@ -8,6 +8,7 @@
 use arrayvec::ArrayVec;
 
 use super::auth::identity::{AuthState, AuthenticatedUser};
+use super::auth::login::Revoked;
 use super::execute::{self, hashed_key};
 use super::flash::FlashQuery;
 use super::flash::tier::FlashContext;
@@ -24,7 +25,7 @@ use crate::protocol::request::{
     CommandName, ConfigRequest, KeyRequest, Multiget, OtherCommand, Refusal, Request, Undecoded,
 };
 use crate::protocol::text;
-use crate::store::HashedKey;
+use crate::store::{HashedKey, Store};
 
 /// Decodes the request at the start of `input`, which must not be empty.
 #[inline(always)]
@@ -46,6 +47,17 @@ pub(super) fn short_get(input: &[u8], binary: bool) -> Option<KeyRequest<'_>> {
     match binary {
         true => packet::short_get(input),
         false => text::short_get(input),
+    }
+}
+
+/// Prefetches all index cache lines and then all items, so that the CPU cache misses overlap.
+#[inline(always)]
+fn prefetch_items(store: &Store, requests: &mut [(HashedKey<'_>, KeyRequest<'_>)]) {
+    for (key, _) in &mut *requests {
+        store.prefetch_index(key);
+    }
+    for (key, _) in requests {
+        store.prefetch_item(key);
     }
 }
 
@@ -89,7 +101,7 @@ impl Session {
         output: &mut Vec<u8>,
     ) -> DriveResult {
         self.awaits_block = false;
-        if !self.is_user_current(context) {
+        if self.apply_users_file(context).is_err() {
             return DriveResult {
                 consumed: 0,
                 served: 0,
@@ -100,7 +112,7 @@ impl Session {
         let mut ctx = RequestContext::new(context, output, self.fd, rights);
         ctx.client = self.client;
         ctx.first = first;
-        ctx.watched |= self.bulk_load_bit();
+        ctx.compresses_puts = self.compresses_puts();
         ctx.copy_alone_max = COPY_ALONE_MAX;
         if let Some(tier) = &context.shared.flash {
             ctx.flash = Some(FlashContext::new(tier, self.flash_reads.take()));
@@ -134,17 +146,19 @@ impl Session {
     /// Appends log lines for a watcher. Returns false if the client has lost the right to watch and must be
     /// disconnected.
     pub fn drive_watcher(&mut self, context: &Context<'_>, output: &mut Vec<u8>) -> bool {
-        let may_watch = self.is_user_current(context);
+        let may_watch = self.apply_users_file(context).is_ok();
         if may_watch {
             context.shared.hub.take(self.fd, output);
         }
         may_watch
     }
 
-    /// Applies a reloaded users file. False if the client must be disconnected.
-    fn is_user_current(&mut self, context: &Context<'_>) -> bool {
-        self.users_generation == context.shared.authenticator.generation()
-            || self.refresh_user(context)
+    /// Applies the users file if it has been reloaded. On an error, the client must be disconnected.
+    fn apply_users_file(&mut self, context: &Context<'_>) -> Result<(), Revoked> {
+        if self.users_generation == context.shared.authenticator.generation() {
+            return Ok(());
+        }
+        self.refresh_user(context)
     }
 
     /// Does one piece of work: a batch of requests, or a part of a long command.
@@ -172,11 +186,6 @@ impl Session {
             let binary = self.is_binary(*first);
             if self.for_operators && !is_for_operators(&decode(ctx.context, input, binary), input) {
                 return SessionStep::leave(0, Next::Close);
-            }
-            if ctx.watched & MISS_LOCKS != 0
-                && let Some(wait) = self.await_values(ctx, input, binary)
-            {
-                return SessionStep::wait(0, wait);
             }
             return self.batch(ctx, input, binary, allowance);
         }
@@ -237,13 +246,14 @@ impl Session {
                 }
             }
         }
+        if ctx.watched & MISS_LOCKS != 0
+            && self.may_await_values(ctx.shared(), batch.first().map(|(_, request)| request))
+            && let Some(wait) = self.await_values(ctx, input, binary)
+        {
+            return SessionStep::wait(0, wait);
+        }
         let count = batch.len();
-        for (key, _) in &mut batch[prefetched..] {
-            ctx.store().prefetch_index(key);
-        }
-        for (key, _) in &mut batch[prefetched..] {
-            ctx.store().prefetch_item(key);
-        }
+        prefetch_items(ctx.store(), &mut batch[prefetched..]);
         if count == 1 && ahead == input.len() && !ctx.has_queued() {
             ctx.copy_size_max = ctx.copy_alone_max;
         }
@@ -270,7 +280,7 @@ impl Session {
             }
             let before = ctx.out.len();
             let pin = execute::execute(ctx, request, key, &input[consumed..]);
-            if ctx.must_repeat() {
+            if ctx.take_retry_flag() {
                 ctx.out.truncate(before);
                 ctx.release_reply();
                 return SessionStep::new(consumed, served, None);

@@ -5,20 +5,20 @@
 //! Start reading at [`execute`]. `value/data_block.rs` reuses the helpers for storage commands when a value arrives in
 //! pieces.
 
+use super::auth::acl::RateLimit;
 use super::command::legacy_cluster_item::legacy_cluster_item;
+use super::flash::OnMiss;
 use super::flash::tier::FlashRead;
-use super::replication::track_change;
 use super::request_context::RequestContext;
 use super::stampede::table::ClientNumber;
-use super::watch::{BULK_LOAD, CHANGE_BITS, COPIES, DETAIL};
+use super::watch::DETAIL;
 use crate::cluster::config_endpoint::is_reserved_key;
-use crate::cluster::own_keys::is_own_key;
 use crate::protocol::ProtocolError;
 use crate::protocol::admin::streams;
 use crate::protocol::binary::Status;
 use crate::protocol::key::DecodedKey;
 use crate::protocol::request::{CommandName, KeyRequest, Operation, ReplyProtocol};
-use crate::protocol::watch_log::{self, GetStatus, ItemAction};
+use crate::protocol::watch_log::{self, GetStatus};
 use crate::stats::Counters;
 use crate::stats::hot_keys::KeyAccess;
 use crate::store::{
@@ -74,9 +74,8 @@ pub(super) fn execute(
     if request.base64 {
         return execute_base64(ctx, request, key, input);
     }
-    if let Err(denied) = ctx.permits_key(&request.operation, key.bytes, true) {
-        let (error, status) = (denied.line(), denied.status());
-        request.reply.error(ctx.out, error, status);
+    if let Err(denied) = ctx.permits_key(&request.operation, key.bytes, RateLimit::Charge) {
+        request.reply.error(ctx.out, denied.line(), denied.status());
         return None;
     }
     if let ReplyProtocol::Meta(_) = request.reply.protocol {
@@ -115,7 +114,7 @@ fn execute_base64(
     execute(ctx, &request, &key.with_bytes(request.key, true), input)
 }
 
-/// Executes writes, and any read that changes its item or is logged. Plain reads take a faster path.
+/// Executes any request but a get. Not inlined, so that a get does not pay for its stack frame.
 #[inline(never)]
 fn execute_other(
     ctx: &mut RequestContext<'_>,
@@ -123,11 +122,8 @@ fn execute_other(
     key: &HashedKey<'_>,
     input: &[u8],
 ) -> Option<Pin> {
-    if ctx.watched & COPIES != 0 {
-        return execute_replicated(ctx, request, key, input);
-    }
     match &request.operation {
-        Operation::Fetch(how) => return fetch_and_change(ctx, request, key, how),
+        Operation::Fetch(how) => return fetch_slow_path(ctx, request, key, how),
         Operation::Touch(expiry) => {
             let how = Fetch {
                 touch: Some(*expiry),
@@ -137,7 +133,7 @@ fn execute_other(
             if ctx.counters().sampler.is_due() {
                 sample_ahead(ctx, key);
             }
-            return fetch_and_change(ctx, request, key, &how);
+            return fetch_slow_path(ctx, request, key, &how);
         }
         Operation::Put(put) => {
             let block = &input[request.head_size as usize..request.size()];
@@ -149,26 +145,14 @@ fn execute_other(
         }
         Operation::Arithmetic(how) => arithmetic(ctx, request, key, how),
         Operation::Debug => {
-            let (now, out) = (ctx.now(), &mut *ctx.out);
+            let now = ctx.now();
+            let out = &mut *ctx.out;
             ctx.context.shared.store.peek(key, now, |item| {
                 request.reply.described(out, key, item.as_ref(), now);
             });
         }
     }
     None
-}
-
-/// [`execute_other`] with change tracking for replication (`--copies`).
-#[cold]
-fn execute_replicated(
-    ctx: &mut RequestContext<'_>,
-    request: &KeyRequest<'_>,
-    key: &HashedKey<'_>,
-    input: &[u8],
-) -> Option<Pin> {
-    track_change(ctx, key.bytes, |ctx| {
-        execute_other(ctx, request, key, input)
-    })
 }
 
 /// Executes the get for one key of a multiget. The caller has already checked permissions.
@@ -193,12 +177,15 @@ fn fetch<const CALLER: u8>(
     key: &HashedKey<'_>,
     how: &Fetch,
 ) -> Option<Pin> {
-    let (store, now, counters) = (ctx.store(), ctx.now(), ctx.counters());
+    let store = ctx.store();
+    let now = ctx.now();
+    let counters = ctx.counters();
     if counters.sampler.is_due() && !is_passive(how) {
         sample_ahead(ctx, key);
     }
     if how.is_read_only() && ctx.watched & (streams::FETCHERS | DETAIL) == 0 {
-        let (out, copy_size_max) = (&mut *ctx.out, ctx.copy_size_max);
+        let out = &mut *ctx.out;
+        let copy_size_max = ctx.copy_size_max;
         let found = store.read(key, now, |hit| {
             count_hit(counters, hit, how, false);
             answer_hit(out, request, key, hit, None, copy_size_max, now)
@@ -206,21 +193,24 @@ fn fetch<const CALLER: u8>(
         if let Some(pin) = found {
             return pin;
         }
-        return fetch_and_change(ctx, request, key, how);
     }
-    execute_other(ctx, request, key, &[])
+    fetch_slow_path(ctx, request, key, how)
 }
 
 /// Slow path of [`fetch`]: misses, reads that modify the item, and reads that are logged or counted by prefix.
 #[inline(never)]
-fn fetch_and_change(
+fn fetch_slow_path(
     ctx: &mut RequestContext<'_>,
     request: &KeyRequest<'_>,
     key: &HashedKey<'_>,
     how: &Fetch,
 ) -> Option<Pin> {
-    let (store, now, counters) = (ctx.store(), ctx.now(), ctx.counters());
-    let (out, copy_size_max) = (&mut *ctx.out, ctx.copy_size_max);
+    let store = ctx.store();
+    let now = ctx.now();
+    let counters = ctx.counters();
+    let writer = ctx.writer(request.name, key);
+    let out = &mut *ctx.out;
+    let copy_size_max = ctx.copy_size_max;
     let reads = ctx.flash.as_ref().and_then(|flash| flash.reads.as_deref());
     let read = reads.and_then(|reads| reads.find(key.hash));
     let adjusted;
@@ -232,13 +222,11 @@ fn fetch_and_change(
     }
     let touches = how.touch.is_some();
     let mut seen = Err(Miss::Absent);
-    let mut created = false;
-    let found = store.fetch(key, now, how, |fetched| match fetched {
+    let found = writer.fetch(how, |fetched| match fetched {
         Fetched::Hit(hit) => {
             count_hit(counters, hit, how, touches);
             // An item that this request created is logged as a miss.
-            created = hit.created();
-            if !created {
+            if !hit.created() {
                 seen = Ok((hit.class(), hit.value_size()));
             }
             Ok(answer_hit(out, request, key, hit, read, copy_size_max, now))
@@ -246,14 +234,19 @@ fn fetch_and_change(
         Fetched::Miss(miss) => Err(*miss),
     });
     if let Err(miss) = found {
-        if !answer_miss(ctx, request, key, how, miss) {
+        let on_miss = if how.vivify.is_some() {
+            OnMiss::Create
+        } else {
+            OnMiss::Nothing
+        };
+        if miss == Miss::Absent
+            && ctx.flash.is_some()
+            && ctx.retry_for_flash(key, on_miss).is_break()
+        {
             return None;
         }
+        answer_miss(ctx, request, key, how, miss);
         seen = Err(miss);
-    } else if created {
-        ctx.log_item_change(key.bytes, request.name, ItemAction::Stored);
-    } else if touches {
-        ctx.log_item_change(key.bytes, request.name, ItemAction::Touched);
     }
     if ctx.watched & streams::FETCHERS != 0 {
         log_fetch(ctx, key.bytes, seen);
@@ -327,7 +320,11 @@ fn adjust(
     // Only a client with write permission may be chosen to recompute the value.
     let may_write = role == GraceRole::Getter;
     Fetch {
-        vivify: how.vivify.filter(|_| !is_reserved_key(key.bytes)),
+        vivify: if is_reserved_key(key.bytes) {
+            None
+        } else {
+            how.vivify
+        },
         recache: how.recache && may_write,
         in_grace: match how.in_grace {
             GraceRole::None => GraceRole::None,
@@ -343,7 +340,7 @@ fn adjust(
     }
 }
 
-/// Counts and answers a miss. Returns false if the request must be retried because the value has moved to flash.
+/// Counts and answers a miss.
 #[inline(never)]
 fn answer_miss(
     ctx: &mut RequestContext<'_>,
@@ -351,13 +348,7 @@ fn answer_miss(
     key: &HashedKey<'_>,
     how: &Fetch,
     miss: Miss,
-) -> bool {
-    if miss == Miss::Absent
-        && ctx.flash.is_some()
-        && ctx.repeats_for_flash(key.bytes, key.hash, how.vivify.is_some())
-    {
-        return false;
-    }
+) {
     if !is_passive(how) {
         count_miss(ctx.counters(), miss, how.touch.is_some());
     }
@@ -369,7 +360,6 @@ fn answer_miss(
         Some(item) => item.push(ctx.out, &request.reply, key),
         None => request.reply.miss(ctx.out, key),
     }
-    true
 }
 
 /// Writes the reply for a hit. A value that is too large to copy is pinned and returned instead. If the item is on
@@ -448,10 +438,7 @@ fn delete(
         ctx.shared().prefix_stats.delete(key.bytes);
     }
     ctx.log_lookup(key);
-    let status = ctx.store().delete(key, how, ctx.now());
-    if ctx.shared().hub.watched() & (streams::CHANGES | COPIES) != 0 {
-        log_deletion(ctx, name, key.bytes, status);
-    }
+    let status = ctx.writer(name, key).delete(how);
     let counters = ctx.counters();
     let (class, value_size) = match status {
         DeleteStatus::Deleted { value_size, class } => (class, value_size),
@@ -468,18 +455,6 @@ fn delete(
         watch_log::deleted(out, key.bytes, name.name(), class, value_size);
     });
     status
-}
-
-#[cold]
-fn log_deletion(ctx: &mut RequestContext<'_>, name: CommandName, key: &[u8], status: DeleteStatus) {
-    let action = match status {
-        // A miss is reported too: the key may still exist on another node, or here as an expired item in its grace
-        // period.
-        DeleteStatus::Deleted { .. } | DeleteStatus::NotFound => ItemAction::Deleted,
-        DeleteStatus::Kept { .. } => ItemAction::Stored,
-        DeleteStatus::Exists | DeleteStatus::NoMemory => return,
-    };
-    ctx.log_item_change(key, name, action);
 }
 
 fn arithmetic(
@@ -502,14 +477,12 @@ fn arithmetic(
     let result = if is_reserved_key(key.bytes) {
         Err(ArithmeticError::NotFound)
     } else {
-        ctx.store().arithmetic(key, how, now)
+        ctx.writer(request.name, key).arithmetic(how)
     };
-    if result == Err(ArithmeticError::NoMemory) && ctx.repeats_for_flash(key.bytes, key.hash, false)
+    if result == Err(ArithmeticError::NoMemory)
+        && ctx.retry_for_flash(key, OnMiss::Nothing).is_break()
     {
         return;
-    }
-    if result.is_ok() {
-        ctx.log_item_change(key.bytes, request.name, ItemAction::Stored);
     }
     let counters = ctx.counters();
     match (&result, how.decrement) {
@@ -546,28 +519,25 @@ fn store_block(
     put: &Put,
     block: &[u8],
 ) {
-    let Some(value) = block.strip_suffix(request.reply.block_end()) else {
+    let Some(value) = request.reply.strip_block_end(block) else {
         return refuse_block_end(ctx, request);
     };
     lookup_for_put(ctx, key);
-    let mut stored = if is_reserved_key(key.bytes) {
+    let writer = ctx.writer(request.name, key);
+    let stored = if is_reserved_key(key.bytes) {
         let value_size = u32::try_from(value.len()).unwrap_or(u32::MAX);
         PutReply::rejected(PutStatus::NotStored, value_size, 0)
-    } else if ctx.watched & BULK_LOAD != 0 {
-        ctx.store().put_compressed(key, put, value, ctx.now())
+    } else if ctx.compresses_puts {
+        writer.put_compressed(put, value)
     } else {
-        ctx.store().put(key, put, value, ctx.now())
+        writer.put(put, value)
     };
-    if stored.status == PutStatus::NoMemory {
-        if is_own_key(key.bytes) {
-            let retried = ctx.store().put_above_limit(key, put, value, ctx.now());
-            stored = retried.unwrap_or(stored);
-        } else if ctx.flash.is_some()
-            && put.mode.appends()
-            && ctx.repeats_for_flash(key.bytes, key.hash, false)
-        {
-            return;
-        }
+    if stored.status == PutStatus::NoMemory
+        && ctx.flash.is_some()
+        && put.mode.appends()
+        && ctx.retry_for_flash(key, OnMiss::Nothing).is_break()
+    {
+        return;
     }
     finish_put(ctx, request, key, put, stored);
 }
@@ -575,8 +545,9 @@ fn store_block(
 /// Rejects a data block that does not end with a line terminator.
 pub(super) fn refuse_block_end(ctx: &mut RequestContext<'_>, request: &KeyRequest<'_>) {
     ctx.counters().cmd_set.add(1);
-    let (error, status) = (ProtocolError::BadDataChunk, Status::Invalid);
-    request.reply.error(ctx.out, error, status);
+    request
+        .reply
+        .error(ctx.out, ProtocolError::BadDataChunk, Status::Invalid);
 }
 
 /// Counts and logs a storage request before its value is stored.
@@ -589,7 +560,7 @@ pub(super) fn lookup_for_put(ctx: &RequestContext<'_>, key: &HashedKey<'_>) {
 }
 
 /// Counts, logs and answers a storage request.
-#[inline]
+#[inline(always)]
 pub(super) fn finish_put(
     ctx: &mut RequestContext<'_>,
     request: &KeyRequest<'_>,
@@ -597,19 +568,13 @@ pub(super) fn finish_put(
     put: &Put,
     stored: PutReply,
 ) {
-    count_put(ctx, request.name, key.bytes, put, &stored);
+    count_put(ctx, key.bytes, put, &stored);
     request.reply.stored(ctx.out, key, put.mode, &stored);
 }
 
 /// Counts and logs the result of a storage request.
-#[inline]
-pub(super) fn count_put(
-    ctx: &mut RequestContext<'_>,
-    name: CommandName,
-    key: &[u8],
-    put: &Put,
-    stored: &PutReply,
-) {
+#[inline(always)]
+pub(super) fn count_put(ctx: &RequestContext<'_>, key: &[u8], put: &Put, stored: &PutReply) {
     let counters = ctx.counters();
     if counters.sampler.is_due() {
         sample_store(ctx, key, put, stored);
@@ -620,43 +585,25 @@ pub(super) fn count_put(
     } else {
         count_put_result(counters, put, stored);
     }
-    // Load the watched streams again instead of using `ctx.watched`, because a watcher may have joined since that was
-    // cached. See `RequestContext::log_change`.
-    if ctx.shared().hub.watched() & (streams::MUTATIONS | CHANGE_BITS) != 0 {
-        log_put(ctx, name, key, put, stored);
+    if ctx.watched & streams::MUTATIONS != 0 {
+        log_put(ctx, key, put, stored);
     }
 }
 
 #[cold]
-fn log_put(
-    ctx: &mut RequestContext<'_>,
-    name: CommandName,
-    key: &[u8],
-    put: &Put,
-    stored: &PutReply,
-) {
-    // With `drop_on_failure`, the old item is deleted if the new value is too large or memory runs out. Report that
-    // failure as a delete.
-    let deleted = put.drop_on_failure.then_some(ItemAction::Deleted);
-    let (status, action) = match stored.status {
-        PutStatus::Stored => ("stored", Some(ItemAction::Stored)),
-        PutStatus::NotStored => ("not_stored", None),
-        PutStatus::Exists => ("exists", None),
-        PutStatus::NotFound => ("not_found", None),
-        PutStatus::TooLarge => ("too_large", deleted),
-        PutStatus::NoMemory => ("no_memory", deleted),
+fn log_put(ctx: &RequestContext<'_>, key: &[u8], put: &Put, stored: &PutReply) {
+    let status = match stored.status {
+        PutStatus::Stored => "stored",
+        PutStatus::NotStored => "not_stored",
+        PutStatus::Exists => "exists",
+        PutStatus::NotFound => "not_found",
+        PutStatus::TooLarge => "too_large",
+        PutStatus::NoMemory => "no_memory",
     };
     log_store(ctx, key, status, put, (stored.class, stored.value_size));
-    if let Some(action) = action {
-        ctx.log_item_change(key, name, action);
-    }
-    if let PutStatus::TooLarge | PutStatus::NoMemory = stored.status
-        && ctx.shared().hub.has_miss_locks()
-    {
-        ctx.shared().release_miss_lock(key, ctx.now());
-    }
 }
 
+#[inline(never)]
 fn count_put_result(counters: &Counters, put: &Put, stored: &PutReply) {
     let class = &counters.classes[stored.class];
     match stored.status {

@@ -11,6 +11,8 @@
 //! * `value/`: values that are received or sent in several pieces.
 //! * `command/`: all other commands, with `stats` in `stats/`.
 //!
+//! Whatever changes an item does so through `write/`, which notifies replication, waiting clients and watchers.
+//!
 //! The other files support the request loop:
 //!
 //! * `shared.rs`: state that all sessions share, and their interface to the server.
@@ -48,6 +50,7 @@ mod tests;
 mod value;
 mod wait;
 pub mod watch;
+mod write;
 
 use std::fmt;
 use std::io::IoSliceMut;
@@ -215,8 +218,16 @@ trait LongCommand: fmt::Debug + Send {
     fn abort(self: Box<Self>, _store: &Store) {}
 }
 
+/// Whether a long reply needs another step.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum ReplyProgress {
+    Complete,
+    More,
+}
+
+/// A long reply that a closure writes, see [`Session::start_steps`].
 struct SteppedReply {
-    step: Box<dyn FnMut(&mut RequestContext<'_>) -> bool + Send>,
+    step: Box<dyn FnMut(&mut RequestContext<'_>) -> ReplyProgress + Send>,
     datagram_reply: DatagramReply,
 }
 
@@ -233,7 +244,7 @@ impl LongCommand for SteppedReply {
         ctx: &mut RequestContext<'_>,
         _input: &[u8],
     ) -> SessionStep {
-        if (self.step)(ctx) {
+        if (self.step)(ctx) == ReplyProgress::Complete {
             return SessionStep::go(0);
         }
         session.state = SessionState::Long(self);
@@ -343,12 +354,11 @@ impl Session {
         self.state = SessionState::Long(Box::new(command));
     }
 
-    /// Starts a long reply. `step` does one piece of work and returns true when the reply is complete. Other clients
-    /// are served between steps.
+    /// Starts a long reply. Each call of `step` does one piece of work, and other clients are served in between.
     fn start_steps(
         &mut self,
         datagram_reply: DatagramReply,
-        step: impl FnMut(&mut RequestContext<'_>) -> bool + Send + 'static,
+        step: impl FnMut(&mut RequestContext<'_>) -> ReplyProgress + Send + 'static,
     ) {
         self.start(SteppedReply {
             step: Box::new(step),

@@ -6,6 +6,7 @@
 use arrayvec::ArrayVec;
 use memchr::memchr2;
 
+use super::auth::acl::RateLimit;
 use super::execute;
 use super::flash::FlashQuery;
 use super::flash::tier::FlashCounters;
@@ -89,7 +90,9 @@ impl Session {
                 self.state = SessionState::SkipLine;
                 return SessionStep::go(consumed);
             }
-            if let Err(denied) = ctx.permits_key(&request.operation, found.key.bytes, true) {
+            if let Err(denied) =
+                ctx.permits_key(&request.operation, found.key.bytes, RateLimit::Charge)
+            {
                 ctx.discard_list();
                 ctx.write(denied.line().reply());
                 self.state = SessionState::SkipLine;
@@ -97,7 +100,7 @@ impl Session {
             }
             let before = ctx.out.len();
             let pin = execute::get(ctx, &request, &found.key);
-            if ctx.must_repeat() {
+            if ctx.take_retry_flag() {
                 ctx.out.truncate(before);
                 self.state = SessionState::Keys(keys);
                 return SessionStep::go(consumed);

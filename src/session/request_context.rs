@@ -6,13 +6,13 @@ use super::flash::tier::FlashContext;
 use super::prefetch::FirstRequest;
 use super::shared::{Context, Shared};
 use super::stampede::table::ClientNumber;
-use super::watch::{CHANGE_BITS, HAS_CHANGED};
+use super::write::{Origin, Writer};
 use crate::auth::{Permission, UserQuota};
 use crate::config::Config;
 use crate::limits::COPY_SIZE_MAX;
 use crate::protocol::admin::streams;
 use crate::protocol::request::CommandName;
-use crate::protocol::watch_log::{self, ItemAction};
+use crate::protocol::watch_log;
 use crate::stats::Counters;
 use crate::store::{GraceRole, HashedKey, Store};
 use crate::time::Now;
@@ -32,6 +32,8 @@ pub(super) struct RequestContext<'a> {
     /// Bit set of the log streams that have watchers, plus the feature bits defined in `watch.rs`. `MISS_LOCKS` is only
     /// set if the request is able to wait.
     pub(super) watched: u32,
+    /// The connection is a bulk load whose values are compressed as they are stored.
+    pub(super) compresses_puts: bool,
     /// Permissions and rate limit. `None` allows everything. Set it with [`Self::set_rights`].
     pub(super) rights: Option<Arc<UserQuota>>,
     /// Whether this client may be chosen to recompute an expired value, see [`GraceRole`]. Cached here because every
@@ -66,6 +68,7 @@ impl<'a> RequestContext<'a> {
             getter_role: getter_role(rights.as_deref()),
             rights,
             watched: context.shared.hub.watched(),
+            compresses_puts: false,
             copy_size_max: COPY_SIZE_MAX,
             copy_alone_max: COPY_SIZE_MAX,
             first: None,
@@ -148,39 +151,22 @@ impl<'a> RequestContext<'a> {
         }
     }
 
-    /// True if the `changes` stream has a watcher right now. Must be called after the store has applied the change, so
-    /// that a watcher that joins too late for the log line is guaranteed to read the new value.
-    #[inline]
-    pub(super) fn has_changes_watched(&self) -> bool {
-        self.shared().hub.watched() & streams::CHANGES != 0
-    }
-
-    /// Logs a change to the `changes` stream. Must be called after the store has applied the change, see
-    /// [`Self::has_changes_watched`].
-    #[inline]
-    pub(super) fn log_change(&self, kind: &str, line: impl FnOnce(&mut Vec<u8>)) {
-        if self.has_changes_watched() {
-            self.context.push_log(streams::CHANGES, kind, line);
+    /// The way for a client's command to change the item of this key.
+    #[inline(always)]
+    pub(super) fn writer<'k>(&self, command: CommandName, key: &'k HashedKey<'k>) -> Writer<'k>
+    where
+        'a: 'k,
+    {
+        Writer {
+            shared: self.shared(),
+            key,
+            origin: Origin::Client {
+                worker: self.context.worker,
+                fd: self.fd,
+                command,
+            },
+            now: self.now(),
         }
-    }
-
-    /// Reports a change to watchers and to replication. If a value was stored, also wakes the clients waiting for it.
-    #[inline]
-    pub(super) fn log_item_change(&mut self, key: &[u8], name: CommandName, action: ItemAction) {
-        if self.shared().hub.watched() & CHANGE_BITS != 0 {
-            self.report_item_change(key, name, action);
-        }
-    }
-
-    #[cold]
-    fn report_item_change(&mut self, key: &[u8], name: CommandName, action: ItemAction) {
-        self.watched |= HAS_CHANGED;
-        if action == ItemAction::Stored && self.shared().hub.has_miss_locks() {
-            self.shared().release_miss_lock(key, self.now());
-        }
-        self.log_change("item_change", |out| {
-            watch_log::item_change(out, key, name.name(), action, self.fd);
-        });
     }
 
     pub(super) fn log_get(&self, key: &[u8], status: watch_log::GetStatus, class: u8, size: u32) {

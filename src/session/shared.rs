@@ -123,6 +123,18 @@ impl Shared {
             .set_packing(if is_refused { 0 } else { size_max });
     }
 
+    /// Logs a line to the watchers of a stream, through the ring buffer of this worker.
+    pub(super) fn push_log(
+        &self,
+        worker: usize,
+        stream: u32,
+        kind: &str,
+        line: impl FnOnce(&mut Vec<u8>),
+    ) {
+        self.hub
+            .push(worker, &self.clock, &self.start_config, stream, kind, line);
+    }
+
     /// The startup configuration, with the changes that commands have made since.
     pub fn current_config(&self) -> Config {
         let mut config = self.start_config.clone();
@@ -349,7 +361,8 @@ impl Context<'_> {
 
     fn log_connection(&self, kind: &str, peer: &Peer, reason: Option<&str>) {
         if self.shared.hub.watched() & streams::CONNEVENTS != 0 {
-            let (address, port) = (&peer.address, peer.port);
+            let address = &peer.address;
+            let port = peer.port;
             self.push_log(streams::CONNEVENTS, kind, |out| {
                 watch_log::connection(out, address, port, peer.transport, reason, peer.fd);
             });
@@ -357,12 +370,6 @@ impl Context<'_> {
     }
 
     pub(super) fn push_log(&self, stream: u32, kind: &str, line: impl FnOnce(&mut Vec<u8>)) {
-        let Shared {
-            hub,
-            clock,
-            start_config,
-            ..
-        } = self.shared;
-        hub.push(self.worker, clock, start_config, stream, kind, line);
+        self.shared.push_log(self.worker, stream, kind, line);
     }
 }

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 
 use crate::config::Config;
 use crate::limits::OUTPUT_SIZE_HIGH;
+use crate::protocol::ProtocolError;
 use crate::protocol::admin::streams;
 use crate::protocol::watch_log;
 use crate::store::{Store, StoreEvent};
@@ -38,26 +39,14 @@ const STORE_STREAMS: u32 = streams::EVICTIONS | streams::SYSEVENTS;
 /// share a word with the streams, so that a request checks all of them at once.
 pub(super) const MISS_LOCKS: u32 = 1 << 31;
 
-/// Feature bit: changes are tracked for replication.
-pub(super) const COPIES: u32 = 1 << 30;
-
 /// Feature bit: `stats detail` is on.
-pub(super) const DETAIL: u32 = 1 << 28;
+pub(super) const DETAIL: u32 = 1 << 30;
 
-/// Only set in `RequestContext::watched`: the request has changed an item.
-pub(super) const HAS_CHANGED: u32 = 1 << 29;
-
-/// Only set in `RequestContext::watched`: the connection is a bulk load whose values are compressed as they are stored.
-pub(super) const BULK_LOAD: u32 = 1 << 27;
-
-/// If any of these bits is set, item changes must be reported.
-pub(super) const CHANGE_BITS: u32 = streams::CHANGES | MISS_LOCKS | COPIES;
-
-const OTHER_BITS: u32 = MISS_LOCKS | COPIES | DETAIL;
+const FEATURE_BITS: u32 = MISS_LOCKS | DETAIL;
 
 #[derive(Debug, Default)]
 pub struct Hub {
-    /// Bit set of the streams that have watchers, plus [`OTHER_BITS`]. While nothing is watched, this is the only field
+    /// Bit set of the streams that have watchers, plus [`FEATURE_BITS`]. While nothing is watched, this is the only field
     /// that workers read.
     watched: AtomicU32,
     /// Orders the lines of all workers.
@@ -105,13 +94,13 @@ pub(super) struct HubCounts {
 }
 
 impl Hub {
-    /// Returns the bit set of the streams that have watchers, plus [`OTHER_BITS`].
+    /// Returns the bit set of the streams that have watchers, plus [`FEATURE_BITS`].
     pub(super) fn watched(&self) -> u32 {
         self.watched.load(Ordering::Relaxed)
     }
 
     pub fn is_watched(&self) -> bool {
-        self.watched() & !OTHER_BITS != 0
+        self.watched() & !FEATURE_BITS != 0
     }
 
     pub(super) fn has_miss_locks(&self) -> bool {
@@ -128,11 +117,11 @@ impl Hub {
         };
     }
 
-    /// Adds a watcher. Returns false if there are too many.
-    pub(super) fn join(&self, store: &Store, id: u64, streams: u32) -> bool {
+    /// Adds a watcher, unless there are too many.
+    pub(super) fn join(&self, store: &Store, id: u64, streams: u32) -> Result<(), ProtocolError> {
         let mut watchers = self.watchers.lock();
         if watchers.len() >= WATCHER_COUNT_MAX {
-            return false;
+            return Err(ProtocolError::WatcherLimit);
         }
         watchers.push(Watcher {
             id,
@@ -141,7 +130,7 @@ impl Hub {
             skipped: 0,
         });
         self.update(store, &watchers);
-        true
+        Ok(())
     }
 
     pub(super) fn leave(&self, store: &Store, id: u64) {
@@ -153,7 +142,7 @@ impl Hub {
     fn update(&self, store: &Store, watchers: &[Watcher]) {
         let watched = watchers
             .iter()
-            .fold(self.watched() & OTHER_BITS, |bits, watcher| {
+            .fold(self.watched() & FEATURE_BITS, |bits, watcher| {
                 bits | watcher.streams
             });
         let was = self.watched.swap(watched, Ordering::Relaxed);
@@ -326,12 +315,12 @@ impl Watcher {
         if self.skipped == 0 {
             return false;
         }
-        let mut note = Vec::new();
-        watch_log::skipped(&mut note, self.skipped);
-        let fits = self.queue.len() + note.len() + next_size <= room;
+        let mut notice = Vec::new();
+        watch_log::skipped(&mut notice, self.skipped);
+        let fits = self.queue.len() + notice.len() + next_size <= room;
         if fits {
             self.skipped = 0;
-            self.queue.extend(note);
+            self.queue.extend(notice);
         }
         fits
     }

@@ -339,7 +339,7 @@ impl Store {
     }
 
     /// Hashes the key of a request.
-    #[inline]
+    #[inline(always)]
     pub fn key<'a>(&self, bytes: &'a [u8]) -> HashedKey<'a> {
         HashedKey::new(bytes, self.hash(bytes))
     }

@@ -230,6 +230,14 @@ fn of_stats(group: &Stats<'_>) -> AccessRule {
     }
 }
 
+/// Whether a permission check also counts the request toward the user's rate limit.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::session) enum RateLimit {
+    Charge,
+    /// The request is incomplete. It is checked again, and charged, once it has arrived.
+    Later,
+}
+
 impl RequestContext<'_> {
     /// Checks the permission of the user for `key`, which is in decoded form.
     pub(crate) fn permits(&self, need: Permission, key: Option<&[u8]>) -> Result<(), AccessDenied> {
@@ -260,16 +268,16 @@ impl RequestContext<'_> {
         Err(AccessDenied::Rate)
     }
 
-    /// Checks a single-key request, and counts it toward the rate limit if `is_charged`.
+    /// Checks a single-key request against the ACL and the rate limit.
     #[inline]
-    pub(crate) fn permits_key(
+    pub(in crate::session) fn permits_key(
         &self,
         operation: &Operation,
         key: &[u8],
-        is_charged: bool,
+        rate_limit: RateLimit,
     ) -> Result<(), AccessDenied> {
         match self.rights {
-            Some(_) => self.check_key(operation, key, is_charged),
+            Some(_) => self.check_key(operation, key, rate_limit),
             None => Ok(()),
         }
     }
@@ -278,14 +286,14 @@ impl RequestContext<'_> {
         &self,
         operation: &Operation,
         key: &[u8],
-        is_charged: bool,
+        rate_limit: RateLimit,
     ) -> Result<(), AccessDenied> {
         let need = key_permission(operation);
         self.permits(need, Some(key))?;
-        if is_charged {
-            self.charge_rate_limit(need)?;
+        match rate_limit {
+            RateLimit::Charge => self.charge_rate_limit(need),
+            RateLimit::Later => Ok(()),
         }
-        Ok(())
     }
 
     /// Checks a command other than a single-key request. `received` is the number of bytes of its data block that have

@@ -19,6 +19,9 @@ use crate::session::request_context::RequestContext;
 use crate::session::shared::Context;
 use crate::session::{Next, Session, SessionState, SessionStep, WaitLimit};
 
+/// A reload of the users file has taken away access that a connection was using.
+pub(in crate::session) struct Revoked;
+
 impl Session {
     /// Handles input before authentication. Returns `None` if the client has an identity or does not need one.
     #[cold]
@@ -65,7 +68,8 @@ impl Session {
         }
         match self.credentials.log_in(&users) {
             Some(user) => {
-                let (fd, name) = (self.fd, user.identity.name());
+                let fd = self.fd;
+                let name = user.identity.name();
                 log::debug!("logged in without a password  fd={fd} user={name}");
                 self.set_user(ctx, user);
             }
@@ -87,7 +91,8 @@ impl Session {
             self.log_out();
             return SessionStep::leave(step.consumed, Next::Close);
         };
-        let (fd, name) = (self.fd, identity.name());
+        let fd = self.fd;
+        let name = identity.name();
         log::debug!("logged in  fd={fd} user={name}");
         self.set_user(ctx, user);
         step
@@ -114,30 +119,32 @@ impl Session {
         }));
     }
 
-    /// Applies a reloaded users file. Returns false if the connection must be closed, because the user's credentials
-    /// are no longer valid or its permissions changed in the middle of a command.
+    /// Applies a reloaded users file. The connection must be closed if the user's credentials are no longer valid, or
+    /// if its permissions changed in the middle of a command.
     #[cold]
-    pub(in crate::session) fn refresh_user(&mut self, context: &Context<'_>) -> bool {
+    pub(in crate::session) fn refresh_user(
+        &mut self,
+        context: &Context<'_>,
+    ) -> Result<(), Revoked> {
         self.users_generation = context.shared.authenticator.generation();
         let AuthState::Authenticated(Some(user)) = &mut self.auth else {
-            return true;
+            return Ok(());
         };
         let Some(users) = context.shared.authenticator.users() else {
-            return true;
+            return Ok(());
         };
-        let Some(renewed) = self.credentials.renew(user, &users) else {
-            return false;
-        };
+        let renewed = self.credentials.renew(user, &users).ok_or(Revoked)?;
         let is_same = renewed.permissions() == user.identity.permissions();
         user.identity = renewed.clone();
-        is_same
-            || match &self.state {
-                SessionState::Command | SessionState::SkipLine => true,
-                SessionState::Long(command) => command.conn_state() == ConnState::Swallow,
-                SessionState::Keys(_) | SessionState::Sending { .. } | SessionState::Watching => {
-                    false
-                }
-            }
+        let is_in_command = match &self.state {
+            SessionState::Command | SessionState::SkipLine => false,
+            SessionState::Long(command) => command.conn_state() != ConnState::Swallow,
+            SessionState::Keys(_) | SessionState::Sending { .. } | SessionState::Watching => true,
+        };
+        if is_in_command && !is_same {
+            return Err(Revoked);
+        }
+        Ok(())
     }
 
     fn receive_login(

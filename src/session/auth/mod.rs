@@ -14,7 +14,7 @@ pub(crate) mod acl;
 pub(crate) mod authenticator;
 mod failed_login_log;
 pub(crate) mod identity;
-mod login;
+pub(super) mod login;
 mod login_reply;
 pub(crate) mod sasl;
 #[cfg(test)]

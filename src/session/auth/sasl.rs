@@ -87,7 +87,8 @@ fn message(
     verb: BinaryVerb,
     input: &[u8],
 ) -> SessionStep {
-    let (size, head_size) = (header.size(), header.head_size());
+    let size = header.size();
+    let head_size = header.head_size();
     if head_size - HEADER_SIZE > MECHANISM_SIZE_MAX {
         reply::error(ctx.out, header.reply_header, Status::Invalid);
         client.skip = u64::from(header.body_size());

@@ -11,7 +11,7 @@ use crate::protocol::text::reply;
 use crate::session::request_context::RequestContext;
 use crate::session::shared::{CURSOR_START, Shared, SnapshotReply};
 use crate::session::stats::report;
-use crate::session::{DatagramReply, Next, Session, SessionState};
+use crate::session::{DatagramReply, Next, ReplyProgress, Session, SessionState};
 use crate::store::{LruConfig, PrefixTimeError, Reassign};
 
 /// Range of `cache_memlimit`, in megabytes.
@@ -103,14 +103,12 @@ impl Session {
 
     fn watch(&mut self, ctx: &mut RequestContext<'_>, streams: u32) -> Option<Next> {
         let shared = ctx.shared();
-        let refused = if ctx.has_queued() {
-            Some(ProtocolError::PipelinedWatch)
-        } else if !shared.hub.join(&shared.store, self.fd, streams) {
-            Some(ProtocolError::WatcherLimit)
+        let joined = if ctx.has_queued() {
+            Err(ProtocolError::PipelinedWatch)
         } else {
-            None
+            shared.hub.join(&shared.store, self.fd, streams)
         };
-        if let Some(error) = refused {
+        if let Err(error) = joined {
             ctx.write(error.reply());
             return None;
         }
@@ -138,16 +136,17 @@ impl Session {
 
     /// `client kill`, with a client ID or an address. Each step asks the workers to close some of the matching clients.
     fn close_clients(&mut self, target: String) {
-        let (mut count, mut after) = (0, CURSOR_START);
+        let mut count = 0;
+        let mut after = CURSOR_START;
         self.start_steps(DatagramReply::Separate, move |ctx| {
             let Some(killed) = ctx.shared().server.kill(&target, after) else {
                 ctx.write(ProtocolError::BadClient.reply());
-                return true;
+                return ReplyProgress::Complete;
             };
             count += killed.count;
             if let Some(next) = killed.next {
                 after = next;
-                return false;
+                return ReplyProgress::More;
             }
             if count == 0 {
                 ctx.write(reply::NOT_FOUND);
@@ -155,7 +154,7 @@ impl Session {
                 ctx.log_command(&format!("client kill {target}, {count} closed"));
                 ctx.write(reply::OK);
             }
-            true
+            ReplyProgress::Complete
         });
     }
 }

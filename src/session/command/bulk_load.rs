@@ -6,7 +6,6 @@
 
 use crate::protocol::text::reply;
 use crate::session::request_context::RequestContext;
-use crate::session::watch::BULK_LOAD;
 use crate::session::{LongCommand, Next, Session, SessionState, SessionStep};
 use crate::store::{ActiveItems, BulkLoad, RoomStep};
 
@@ -21,14 +20,12 @@ impl Session {
         self.start(MakingRoom);
     }
 
-    /// Returns the [`BULK_LOAD`] bit if this connection is a bulk load whose values are compressed as they are stored,
-    /// and 0 otherwise.
+    /// Whether this connection is a bulk load whose values are compressed as they are stored.
     #[inline]
-    pub(in crate::session) fn bulk_load_bit(&self) -> u32 {
-        match &self.bulk_load {
-            Some(load) if load.is_compressing() => BULK_LOAD,
-            _ => 0,
-        }
+    pub(in crate::session) fn compresses_puts(&self) -> bool {
+        self.bulk_load
+            .as_ref()
+            .is_some_and(|load| load.is_compressing())
     }
 }
 
@@ -45,7 +42,7 @@ impl LongCommand for MakingRoom {
             session.state = SessionState::Long(self);
             return SessionStep::leave(0, Next::Flush);
         }
-        ctx.watched |= session.bulk_load_bit();
+        ctx.compresses_puts |= session.compresses_puts();
         ctx.write(reply::OK);
         SessionStep::go(0)
     }

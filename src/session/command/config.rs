@@ -292,7 +292,8 @@ mod tests {
 
     #[test]
     fn a_shared_list_is_answered_at_once_when_its_source_accepts_it() {
-        let (bell, declared) = (Arc::new(Bell::default()), Arc::new(OnceLock::new()));
+        let bell = Arc::new(Bell::default());
+        let declared = Arc::new(OnceLock::new());
         let mut server = TestServer::new(Config::default());
         server.shared.server = Box::new(InProcess(Arc::clone(&bell).into()));
         let source = ListSource::Shared("etcd", Box::new(Arc::clone(&declared)));

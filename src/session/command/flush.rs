@@ -36,7 +36,8 @@ impl Shared {
 
     /// Flushes items and reports the flush to watchers of the `changes` stream.
     pub fn flush(&self, flush: &FlushRequest<'_>, now: Now) -> Result<(), PrefixLimit> {
-        let (at_s, prefix) = (flush.at_uptime_s, flush.prefix.unwrap_or_default());
+        let at_s = flush.at_uptime_s;
+        let prefix = flush.prefix.unwrap_or_default();
         self.flush_and_replicate(prefix, at_s, || match flush.prefix {
             Some(prefix) => self.store.flush_prefix(prefix, at_s, now),
             None => {
@@ -61,14 +62,12 @@ impl Shared {
         };
         self.delayed_flushes.replace(flush.prefix, flush.at_uptime);
         // Check for watchers only after the flush is applied. A watcher that joins too late for the log line then finds
-        // the items already flushed. See `RequestContext::log_change`.
+        // the items already flushed.
         if self.hub.watched() & streams::CHANGES != 0 {
-            let (clock, config, stream) = (&self.clock, &self.start_config, streams::CHANGES);
-            self.hub
-                .push(flush.worker, clock, config, stream, "flush", |out| {
-                    let delay_s = flush.at_uptime_s.map_or(0, |at_s| at_s - now.uptime_s);
-                    watch_log::flush(out, name.name(), flush.prefix, delay_s, flush.connection);
-                });
+            self.push_log(flush.worker, streams::CHANGES, "flush", |out| {
+                let delay_s = flush.at_uptime_s.map_or(0, |at_s| at_s - now.uptime_s);
+                watch_log::flush(out, name.name(), flush.prefix, delay_s, flush.connection);
+            });
         }
         Ok(())
     }

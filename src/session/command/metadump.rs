@@ -8,7 +8,7 @@ use crate::protocol::ReplyFormat;
 use crate::protocol::admin::{self, DumpedItem};
 use crate::protocol::text::reply;
 use crate::session::request_context::RequestContext;
-use crate::session::{DatagramReply, Session};
+use crate::session::{DatagramReply, ReplyProgress, Session};
 use crate::store::{ClassWalk, DumpCursor, ItemInfo, SizeWalk};
 use crate::time::Now;
 
@@ -21,14 +21,21 @@ const ROUND_COUNT_MAX: usize = 4;
 /// Largest reply of `stats cachedump`, in bytes. memcached has the same limit.
 const CACHEDUMP_SIZE_MAX: usize = 2 << 20;
 
-/// Starts a listing. Each call of `advance` works for some tens of microseconds, and returns true once the listing is
-/// complete.
+/// Starts a listing. Each call of `advance` works for some tens of microseconds.
 fn start(
     session: &mut Session,
-    mut advance: impl FnMut(&mut RequestContext<'_>) -> bool + Send + 'static,
+    mut advance: impl FnMut(&mut RequestContext<'_>) -> ReplyProgress + Send + 'static,
 ) {
     session.start_steps(DatagramReply::Refused, move |ctx| {
-        (0..ROUND_COUNT_MAX).any(|_| ctx.out.len() < LISTING_SIZE_HIGH && advance(ctx))
+        for _ in 0..ROUND_COUNT_MAX {
+            if ctx.out.len() >= LISTING_SIZE_HIGH {
+                break;
+            }
+            if advance(ctx) == ReplyProgress::Complete {
+                return ReplyProgress::Complete;
+            }
+        }
+        ReplyProgress::More
     });
 }
 
@@ -36,7 +43,8 @@ fn start(
 pub(in crate::session) fn all(session: &mut Session, classes: u64, as_commands: bool) {
     let mut cursor = DumpCursor::default();
     start(session, move |ctx| {
-        let (shared, now) = (ctx.shared(), ctx.now());
+        let shared = ctx.shared();
+        let now = ctx.now();
         let out = &mut *ctx.out;
         let is_done = shared
             .store
@@ -47,14 +55,15 @@ pub(in crate::session) fn all(session: &mut Session, classes: u64, as_commands: 
                     admin::metadump_line(out, &listed(item, now));
                 }
             });
-        if is_done {
-            ctx.write(if as_commands {
-                admin::MGDUMP_END
-            } else {
-                reply::END
-            });
+        if !is_done {
+            return ReplyProgress::More;
         }
-        is_done
+        ctx.write(if as_commands {
+            admin::MGDUMP_END
+        } else {
+            reply::END
+        });
+        ReplyProgress::Complete
     });
 }
 
@@ -64,7 +73,8 @@ pub(in crate::session) fn class(session: &mut Session, class: u8, limit: u32) {
     let mut count_left = if limit == 0 { u32::MAX } else { limit };
     let mut size_left = CACHEDUMP_SIZE_MAX - reply::END.len();
     start(session, move |ctx| {
-        let (shared, now) = (ctx.shared(), ctx.now());
+        let shared = ctx.shared();
+        let now = ctx.now();
         let out = &mut *ctx.out;
         let is_done = shared.store.walk_class(&mut walk, now, &mut |item| {
             // Binary keys are skipped because they may contain line terminators.
@@ -85,31 +95,33 @@ pub(in crate::session) fn class(session: &mut Session, class: u8, limit: u32) {
                 count_left = 0;
             }
         });
-        let is_done = is_done || count_left == 0;
-        if is_done {
-            ctx.write(reply::END);
+        if !is_done && count_left > 0 {
+            return ReplyProgress::More;
         }
-        is_done
+        ctx.write(reply::END);
+        ReplyProgress::Complete
     });
 }
 
 /// `stats sizes`.
 pub(in crate::session) fn sizes(session: &mut Session, format: ReplyFormat) {
-    let (mut walk, mut is_counted) = (SizeWalk::default(), false);
+    let mut walk = SizeWalk::default();
+    let mut is_counted = false;
     start(session, move |ctx| {
         if !is_counted {
             is_counted = ctx.store().count_sizes(&mut walk, ctx.now());
-            return false;
+            return ReplyProgress::More;
         }
         while ctx.out.len() < LISTING_SIZE_HIGH {
             let Some((size, count)) = walk.pop() else {
                 format.done(ctx.out, reply::END);
-                return true;
+                return ReplyProgress::Complete;
             };
-            let (mut name, mut value) = (itoa::Buffer::new(), itoa::Buffer::new());
+            let mut name = itoa::Buffer::new();
+            let mut value = itoa::Buffer::new();
             format.stat(ctx.out, name.format(size), value.format(count).as_bytes());
         }
-        false
+        ReplyProgress::More
     });
 }
 

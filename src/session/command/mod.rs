@@ -159,7 +159,8 @@ fn permit(
 /// Invalidates the items stored before now, or before a future time. For a user who is restricted to key prefixes,
 /// `flush_all` only affects those prefixes.
 fn flush(ctx: &RequestContext<'_>, prefix: Option<&[u8]>, exptime: i64) -> Result<(), PrefixLimit> {
-    let (clock, mut now) = (&ctx.shared().clock, ctx.now());
+    let clock = &ctx.shared().clock;
+    let mut now = ctx.now();
     let is_delay = (1..=RELATIVE_EXPIRY_MAX_S).contains(&exptime);
     if is_delay {
         // `now` is the time of the last clock tick, which can lag on a busy host. Refresh it, so that the delay does
@@ -180,10 +181,12 @@ fn flush(ctx: &RequestContext<'_>, prefix: Option<&[u8]>, exptime: i64) -> Resul
         worker: ctx.context.worker,
         connection: ctx.fd,
     };
-    let rights = ctx.rights.as_ref().filter(|_| prefix.is_none());
-    let own = rights.map_or(&[][..], |rights| rights.permissions().prefixes());
-    if !own.is_empty() {
-        return own.iter().try_for_each(|prefix| {
+    // For a user who is restricted to key prefixes, `flush_all` flushes only those.
+    if prefix.is_none()
+        && let Some(rights) = &ctx.rights
+        && let permitted @ [_, ..] = rights.permissions().prefixes()
+    {
+        return permitted.iter().try_for_each(|prefix| {
             let prefix = Some(&**prefix);
             ctx.shared().flush(&FlushRequest { prefix, ..flush }, now)
         });

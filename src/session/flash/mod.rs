@@ -13,6 +13,7 @@
 pub mod tier;
 
 use std::borrow::Cow;
+use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
@@ -30,6 +31,14 @@ use tier::{FlashContext, FlashRead, FlashTier, SessionReads};
 /// Maximum number of retries for a request whose value moves to flash while it is being answered. After that, the reply
 /// is sent as it is.
 const REPEATED_MAX: u32 = 3;
+
+/// What a request does if its key has no item.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum OnMiss {
+    Nothing,
+    /// The request creates an item, as `mg` with `N` does.
+    Create,
+}
 
 /// A key whose value a request needs, and how the request uses that value.
 pub(super) struct FlashQuery<'k> {
@@ -117,23 +126,33 @@ impl<'a> RequestContext<'a> {
         ready
     }
 
-    /// Called for a request that found no value in memory. Returns true if the request must be retried, which happens
-    /// in two cases: the value is on flash, or the item is gone and the request `creates` one on a miss.
+    /// Called for a request that found no value in memory. Schedules a retry and breaks off the request in two cases:
+    /// the value is on flash, or the item is gone and the request would create a new one.
     #[cold]
-    pub(super) fn repeats_for_flash(&mut self, key: &[u8], hash: KeyHash, creates: bool) -> bool {
-        let (store, now) = (self.store(), self.now());
+    pub(super) fn retry_for_flash(
+        &mut self,
+        key: &HashedKey<'_>,
+        on_miss: OnMiss,
+    ) -> ControlFlow<()> {
+        let store = self.store();
+        let now = self.now();
         let Some(flash) = &mut self.flash else {
-            return false;
+            return ControlFlow::Continue(());
         };
         // This also removes the item if its flash page has been overwritten.
-        let is_on_flash = store.flash_place(key, hash, false, now).is_some();
+        let is_on_flash = store.flash_place(key.bytes, key.hash, false, now).is_some();
         // Without a retry limit, the request would loop forever when memory is too full to load the value from flash.
-        flash.must_repeat = flash.repeated < REPEATED_MAX && (is_on_flash || creates);
-        flash.must_repeat
+        flash.must_repeat =
+            flash.repeated < REPEATED_MAX && (is_on_flash || on_miss == OnMiss::Create);
+        if flash.must_repeat {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
     }
 
-    /// Returns and clears the retry flag set by [`Self::repeats_for_flash`].
-    pub(super) fn must_repeat(&mut self) -> bool {
+    /// Returns and clears the retry flag set by [`Self::retry_for_flash`].
+    pub(super) fn take_retry_flag(&mut self) -> bool {
         let Some(flash) = &mut self.flash else {
             return false;
         };
@@ -172,7 +191,9 @@ impl<'a> RequestContext<'a> {
         is_first: bool,
         begun: &mut Vec<Arc<FlashRead>>,
     ) -> bool {
-        let (store, now, hash) = (self.store(), self.now(), query.hash);
+        let store = self.store();
+        let now = self.now();
+        let hash = query.hash;
         let Some(FlashContext { tier, reads, .. }) = &mut self.flash else {
             return true;
         };
@@ -214,12 +235,11 @@ impl<'a> RequestContext<'a> {
                         .flash_use(&query.key, &place, now)
                         .is_some_and(|used| used.repeated);
                 let needs_memory = query.changes || is_recached;
-                let value = read.value().filter(|_| needs_memory);
-                let has_returned = value.is_some_and(|value| {
-                    store.return_from_flash(&query.key, hash, place, value, now)
-                });
-                if has_returned && is_recached {
-                    tier.counts.recached.fetch_add(1, Ordering::Relaxed);
+                if needs_memory && let Some(value) = read.value() {
+                    let is_in_memory = store.return_from_flash(&query.key, hash, place, value, now);
+                    if is_in_memory && is_recached {
+                        tier.counts.recached.fetch_add(1, Ordering::Relaxed);
+                    }
                 }
                 true
             }

@@ -52,10 +52,12 @@ pub(in crate::session) fn answer(
     request: &OtherRequest<'_>,
     rest: &[u8],
 ) -> SessionStep {
-    let (head_size, block_size) = (request.head_size, request.block_size());
-    // Not available over UDP (client 0), where the source address can be spoofed.
-    let error = match ctx.shared().copies.get().filter(|_| ctx.client != 0) {
+    let head_size = request.head_size;
+    let block_size = request.block_size();
+    let error = match ctx.shared().copies.get() {
         None => ProtocolError::Unknown,
+        // Not available over UDP (client 0), where the source address can be spoofed.
+        Some(_) if ctx.client == 0 => ProtocolError::Unknown,
         Some(_) if rest.len() >= block_size => {
             answer_block(ctx, &rest[..block_size]);
             return SessionStep::go(head_size + block_size);

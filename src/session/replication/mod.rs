@@ -1,9 +1,9 @@
-//! Connects replication (`--copies`) to the store: tracks the changes that clients make, reads and writes items on
-//! behalf of other nodes, and persists the state of the links across a restart. The replication logic itself is in
-//! `src/cluster/replication`.
+//! Connects replication (`--copies`) to the store: reads and writes items on behalf of other nodes, reports flushes, and
+//! persists the state of the links across a restart. The replication logic itself is in `src/cluster/replication`, and
+//! `session/write` reports the changes that clients make.
 //!
-//! Start reading at [`track_change`]. `command.rs` answers messages from other nodes, and `state.rs` has the state that
-//! all threads share.
+//! Start reading at [`Shared::start_copies`]. `command.rs` answers messages from other nodes, and `state.rs` has the
+//! state that all threads share.
 
 pub(super) mod command;
 pub(super) mod state;
@@ -15,13 +15,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::Shared;
-use super::request_context::RequestContext;
-use super::watch::{COPIES, HAS_CHANGED};
+use super::write::prefix_filter::PrefixFilter;
+use super::write::{Origin, Writer};
 use crate::cluster::own_keys::SAVED_LINKS;
 use crate::cluster::replication::{CopiedItem, Copies, CopyLimits, NodeItems, SavedLink};
 use crate::limits::{COPIED_VALUE_SIZE_MAX, COPY_SIZE_MAX};
 use crate::protocol::key::is_size;
-use crate::store::{Delete, Fetch, Fetched, FlashValue, Put, PutMode, PutStatus};
+use crate::store::{Delete, Fetch, Fetched, FlashValue, HashedKey, Put, PutMode, PutStatus};
 use crate::time::Expiry;
 use state::{DueFlushes, NodeCopies, WalkPosition};
 
@@ -43,19 +43,23 @@ impl Shared {
             .and_then(|item| postcard::from_bytes(&item.value).ok());
         self.write(SAVED_LINKS, None);
         let (saved, due_flushes): (Vec<SavedLink>, DueFlushes) = saved.unwrap_or_default();
-        let (settings, node) = (&self.start_config.cluster, self.endpoint.node().clone());
-        let rules = Some(settings.copies.clone()).filter(|rules| !rules.is_empty())?;
+        let settings = &self.start_config.cluster;
+        if settings.copies.is_empty() {
+            return None;
+        }
         let links = Copies::new(
-            rules,
+            settings.copies.clone(),
             settings.copies_unhashed.clone(),
-            node,
+            self.endpoint.node().clone(),
             CopyLimits::default(),
             random,
         );
         links.start(self.endpoint.view().nodes(), saved, self);
-        self.hub.set_bit(COPIES, true);
+        let filter = PrefixFilter::default();
+        filter.set(links.rules().iter().map(|rule| rule.prefix.as_bytes()));
         Some(self.copies.get_or_init(|| NodeCopies {
             links,
+            filter,
             errors: Mutex::default(),
             skipped: AtomicU64::new(0),
             due_flushes: Mutex::new(due_flushes),
@@ -78,7 +82,7 @@ impl Shared {
                 binary_key: false,
             };
             item.value.len() <= COPIED_VALUE_SIZE_MAX
-                && self.store_replica(SAVED_LINKS, &item, PutMode::Set)
+                && self.store_replica(SAVED_LINKS, &item, PutMode::Set) == PutStatus::Stored
         };
         let mut links = copies.links.saved();
         if !store(&links) {
@@ -128,38 +132,49 @@ impl Shared {
         })
     }
 
-    /// Stores a replicated item. Returns true on success.
-    fn store_replica(&self, key: &[u8], item: &CopiedItem, mode: PutMode) -> bool {
-        let (store, now) = (&self.store, self.clock.now());
-        let key = store.key(key).with_bytes(key, item.binary_key);
+    fn peer_writer<'a>(&'a self, key: &'a HashedKey<'a>) -> Writer<'a> {
+        Writer {
+            shared: self,
+            key,
+            origin: Origin::Peer,
+            now: self.clock.now(),
+        }
+    }
+
+    fn store_replica(&self, key: &[u8], item: &CopiedItem, mode: PutMode) -> PutStatus {
+        let key = self.store.key(key).with_bytes(key, item.binary_key);
+        let writer = self.peer_writer(&key);
+        let expiry_s = item
+            .ttl_s
+            .map_or(0, |ttl_s| writer.now.uptime_s.saturating_add(ttl_s));
         let put = Put {
             mode,
             client_flags: item.client_flags,
-            expiry: Expiry::at(
-                item.ttl_s
-                    .map_or(0, |ttl_s| now.uptime_s.saturating_add(ttl_s)),
-            ),
+            expiry: Expiry::at(expiry_s),
             ..Put::SET
         };
         if item.value.len() <= COPY_SIZE_MAX {
-            return store.put(&key, &put, &item.value, now).status == PutStatus::Stored;
+            return writer.put(&put, &item.value).status;
         }
         let size = u32::try_from(item.value.len()).unwrap_or(u32::MAX);
-        let Ok(mut upload) = store.begin_upload(&key, &put, size, now) else {
-            return false;
+        let mut upload = match writer.begin_upload(&put, size) {
+            Ok(upload) => upload,
+            Err(status) => return status,
         };
-        let mut parts = item.value.chunks(COPY_SIZE_MAX);
-        if parts.all(|part| store.fill_upload(&mut upload, part, now).is_ok()) {
-            return store.finish_upload(upload, now).status == PutStatus::Stored;
+        for part in item.value.chunks(COPY_SIZE_MAX) {
+            if let Err(status) = writer.fill_upload(&put, &mut upload, part) {
+                self.store.abort_upload(upload);
+                return status;
+            }
         }
-        store.abort_upload(upload);
-        false
+        writer.finish_upload(&put, upload).status
     }
 }
 
 impl NodeItems<WalkPosition> for Shared {
     fn read(&self, key: &[u8]) -> Option<CopiedItem> {
-        let (store, now) = (&self.store, self.clock.now());
+        let store = &self.store;
+        let now = self.clock.now();
         let key = is_size(key.len()).then(|| store.key(key))?;
         let how = Fetch {
             no_bump: true,
@@ -202,11 +217,13 @@ impl NodeItems<WalkPosition> for Shared {
     }
 
     fn write(&self, key: &[u8], item: Option<&CopiedItem>) {
-        if is_size(key.len())
-            && !item.is_some_and(|item| self.store_replica(key, item, PutMode::Set))
-        {
-            self.store
-                .delete(&self.store.key(key), &Delete::default(), self.clock.now());
+        if !is_size(key.len()) {
+            return;
+        }
+        let status = item.map(|item| self.store_replica(key, item, PutMode::Set));
+        if status != Some(PutStatus::Stored) {
+            let key = self.store.key(key);
+            self.peer_writer(&key).delete(&Delete::default());
         }
     }
 
@@ -245,27 +262,6 @@ impl NodeItems<WalkPosition> for Shared {
     fn now(&self) -> Duration {
         self.clock.uptime()
     }
-}
-
-/// Runs a request that may change `key`, and atomically marks the key dirty if it did.
-#[inline(always)]
-pub(super) fn track_change<R>(
-    ctx: &mut RequestContext<'_>,
-    key: &[u8],
-    execute: impl FnOnce(&mut RequestContext<'_>) -> R,
-) -> R {
-    let shared = ctx.shared();
-    let Some(copies) = shared.copies.get() else {
-        return execute(ctx);
-    };
-    let watched = ctx.watched;
-    // Clearing `COPIES` keeps `execute` from recursing into this function.
-    ctx.watched &= !(COPIES | HAS_CHANGED);
-    let result = copies.links.change(key, shared, || {
-        (execute(ctx), ctx.watched & HAS_CHANGED != 0)
-    });
-    ctx.watched = watched;
-    result
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 
 use crate::cluster::Node;
 use crate::cluster::replication::Copies;
+use crate::session::write::prefix_filter::PrefixFilter;
 use crate::store::DumpCursor;
 
 /// The Unix time at which each delayed flush is due, by prefix. The store limits the number of delayed flushes.
@@ -19,6 +20,8 @@ pub(in crate::session) type WalkPosition = (DumpCursor, bool);
 #[derive(Debug)]
 pub struct NodeCopies {
     pub links: Copies<WalkPosition>,
+    /// Rules out most keys that no rule covers, so that their writes take none of the locks in `links`.
+    pub(in crate::session) filter: PrefixFilter,
     /// For each node whose last request failed, the reason.
     pub errors: Mutex<Vec<(Node, String)>>,
     /// Number of values that were not replicated because they were too large or on flash.

@@ -16,6 +16,7 @@ use crate::config::Config;
 use crate::limits::COPY_MESSAGE_SIZE_MAX;
 use crate::protocol::ProtocolError;
 use crate::protocol::text::replication;
+use crate::store::PrefixTimes;
 
 /// Simulated time between two requests of the primary.
 const EXCHANGE_INTERVAL: Duration = Duration::from_millis(10);
@@ -98,7 +99,8 @@ impl TwoNodes {
 
     /// Exchanges messages until nothing is left.
     fn settle(&self) {
-        let (owner, other) = (&self.0[0].shared, nodes().swap_remove(1));
+        let owner = &self.0[0].shared;
+        let other = nodes().swap_remove(1);
         let begun = owner.clock.uptime();
         loop {
             self.exchange();
@@ -131,7 +133,8 @@ impl TwoNodes {
 
 #[test]
 fn each_command_that_changes_an_item_changes_its_copy_in_both_directions() {
-    let (both, key) = (TwoNodes::new(), owned_keys().next().unwrap());
+    let both = TwoNodes::new();
+    let key = owned_keys().next().unwrap();
     let large = "v".repeat(300_000);
     let large_item = format!("VA 300000 f0 t-1\r\n{large}\r\n");
     let text = |request: &str| request.replace("KEY", &key).into_bytes();
@@ -178,7 +181,8 @@ fn each_command_that_changes_an_item_changes_its_copy_in_both_directions() {
 
 #[test]
 fn a_value_that_cannot_be_copied_deletes_the_old_copy() {
-    let (both, key) = (TwoNodes::new(), owned_keys().next().unwrap());
+    let both = TwoNodes::new();
+    let key = owned_keys().next().unwrap();
     let size = COPIED_VALUE_SIZE_MAX + 1;
     for request in [
         format!("md {key} I\r\n"),
@@ -232,7 +236,8 @@ fn the_longest_batch_fits_into_a_message() {
 
 #[test]
 fn a_flush_of_the_owner_removes_the_copies_and_one_of_the_holder_renews_them() {
-    let (both, key) = (TwoNodes::new(), owned_keys().next().unwrap());
+    let both = TwoNodes::new();
+    let key = owned_keys().next().unwrap();
     let set = format!("set {key} 0 0 1\r\nv\r\n");
     for (at, flush, is_kept) in [
         (0, "flush_all\r\n", false),
@@ -262,11 +267,13 @@ fn a_flush_of_the_owner_removes_the_copies_and_one_of_the_holder_renews_them() {
 
 #[test]
 fn no_deleted_value_stays_while_threads_change_one_key() {
-    let (both, key) = (TwoNodes::new(), owned_keys().next().unwrap());
+    let both = TwoNodes::new();
+    let key = owned_keys().next().unwrap();
     for round in 0..30 {
         let has_ended = AtomicBool::new(false);
         std::thread::scope(|scope| {
-            let (both, key) = (&both, &key);
+            let both = &both;
+            let key = &key;
             scope.spawn(|| {
                 while !has_ended.load(Ordering::Relaxed) {
                     both.exchange();
@@ -300,7 +307,8 @@ fn a_wrong_message_gets_an_error_and_is_not_executed() {
         COPY_MESSAGE_SIZE_MAX + 1,
         "\n".repeat(COPY_MESSAGE_SIZE_MAX + 1)
     );
-    let (with, without) = (node(0), TestServer::new(Config::default()));
+    let with = node(0);
+    let without = TestServer::new(Config::default());
     for (server, request, reply) in [
         (&with, "copies\r\n", "COPIES 0\r\n\r\n"),
         (
@@ -349,5 +357,46 @@ fn messages_need_all_permissions_for_all_keys() {
         server
             .client_of(user)
             .expect_reply("copies 4\r\nmn\r\n\r\n", denied);
+    }
+}
+
+#[test]
+fn a_write_from_the_other_node_wakes_waiting_clients_and_is_logged_to_watchers() {
+    let both = TwoNodes::new();
+    let [primary, failover] = &both.0;
+    let mut rules = PrefixTimes::default();
+    rules.set(b"s:", 60_000).unwrap();
+    primary.shared.set_wait(&rules);
+    let mut watcher = primary.client(3);
+    watcher.expect_reply("watch changes\r\n", "OK\r\n");
+    for (key, size) in owned_keys().zip([1, COPY_SIZE_MAX + 1]) {
+        let get = format!("get {key}\r\n");
+        let mut computing = [primary.client(4), primary.client(5)];
+        for client in &mut computing {
+            client.expect_reply(&get, "END\r\n");
+        }
+        let mut waiter = primary.client(6);
+        waiter.expect_reply(&get, "");
+        assert_eq!(primary.shared.miss_lock_counts().waiting_clients, 1);
+
+        let value = "v".repeat(size);
+        let set = format!("set {key} 0 0 {size}\r\n{value}\r\n");
+        failover.client(1).expect_reply(&set, "STORED\r\n");
+        both.settle();
+        assert_eq!(primary.shared.miss_lock_counts().waiting_clients, 0);
+        waiter.expect_reply("", &format!("VALUE {key} 0 {size}\r\n{value}\r\nEND\r\n"));
+
+        let delete = format!("delete {key}\r\n");
+        failover.client(1).expect_reply(&delete, "DELETED\r\n");
+        both.settle();
+        let log = String::from_utf8(watcher.send(b"")).unwrap();
+        let changes: Vec<_> = log
+            .lines()
+            .filter_map(|line| line.split_once(" key="))
+            .collect();
+        let key = key.replace(':', "%3A");
+        let expected =
+            ["stored", "deleted"].map(|it| format!("{key} cmd=copies action={it} cfd=0"));
+        assert_eq!(changes.iter().map(|it| it.1).collect::<Vec<_>>(), expected);
     }
 }

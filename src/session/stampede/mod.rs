@@ -18,9 +18,9 @@ use super::{Session, Shared, WaitLimit};
 use crate::auth::{Permission, UserQuota};
 use crate::limits::WAITING_LIST_SIZE_MAX;
 use crate::protocol::request::{KeyRequest, Operation, OtherCommand, Request, Undecoded};
-use crate::store::{GraceRole, KeyHash, PrefixTimes};
+use crate::store::{GraceRole, HashedKey, KeyHash, PrefixTimes};
 use crate::time::Now;
-use table::{MissLockCounts, MissLocks, MissedGet};
+use table::{Decision, MissLockCounts, MissLocks, MissedGet};
 
 /// A get does not wait if more than this many of its keys match a rule.
 const KEY_COUNT_MAX: usize = 1000;
@@ -30,6 +30,8 @@ impl Shared {
     pub fn set_wait(&self, rules: &PrefixTimes) {
         self.with_miss_locks(|locks| locks.set_rules(rules.clone(), self.start_config.conn_limit));
         self.miss_wait.rules.store(Arc::new(rules.clone()));
+        let prefixes = rules.rules().iter().map(|rule| &*rule.prefix);
+        self.miss_wait.filter.set(prefixes);
         self.hub.set_bit(MISS_LOCKS, !rules.rules().is_empty());
     }
 
@@ -49,9 +51,12 @@ impl Shared {
 
     /// Releases the miss lock of a key for which a client has sent a value. The key may still be missing, if the value
     /// was rejected or expired immediately.
-    pub(super) fn release_miss_lock(&self, key: &[u8], now: Now) {
-        let key = self.store.key(key);
-        let is_stored = !self.store.is_missing(&key, now);
+    #[inline(never)]
+    pub(super) fn release_miss_lock(&self, key: &HashedKey<'_>, now: Now) {
+        if self.miss_wait.rules.load().find(key.bytes).is_none() {
+            return;
+        }
+        let is_stored = !self.store.is_missing(key, now);
         self.with_miss_locks(|locks| locks.computed(key.hash, is_stored));
     }
 
@@ -72,6 +77,23 @@ impl Shared {
 }
 
 impl Session {
+    /// A quick test that spares most requests the work of [`Self::await_values`]. `first` is the request at the front of
+    /// the input, if that is a complete single-key request.
+    #[inline(always)]
+    pub(super) fn may_await_values(&self, shared: &Shared, first: Option<&KeyRequest<'_>>) -> bool {
+        let Some(request) = first else {
+            return true;
+        };
+        if !matches!(request.operation, Operation::Fetch(_)) {
+            return false;
+        }
+        // A quiet get may be the first of a pipeline whose later keys match a rule.
+        request.reply.quiet
+            || request.base64
+            || self.waits > 0
+            || shared.miss_wait.filter.may_match(request.key)
+    }
+
     /// Decides whether the get at the front of the input must wait for other clients. Returns `None` if it can be
     /// answered now.
     #[cold]
@@ -82,7 +104,8 @@ impl Session {
         input: &[u8],
         binary: bool,
     ) -> Option<WaitLimit> {
-        let (shared, now) = (ctx.shared(), ctx.now());
+        let shared = ctx.shared();
+        let now = ctx.now();
         let rules = shared.miss_wait.rules.load();
         let RequestedKeys { keys, end } = requested_keys(ctx, input, binary, &rules);
         let missing = || -> Vec<(KeyHash, usize)> {
@@ -108,7 +131,7 @@ impl Session {
                 ..WaitLimit::a_second(now)
             });
         }
-        let must_wait = shared.with_miss_locks(|locks| {
+        let decision = shared.with_miss_locks(|locks| {
             // Check again under the mutex, because the rules may have changed or a value may have been stored
             // meanwhile. The mutex also prevents a lost wake-up: this get registers as a waiter before any client that
             // stores the value later can wake the waiters.
@@ -126,8 +149,16 @@ impl Session {
             };
             locks.get(&get, shared.clock.uptime_ms())
         });
-        self.waits = if must_wait { self.waits + 1 } else { 0 };
-        must_wait.then_some(WaitLimit::FOR_VALUE)
+        match decision {
+            Decision::Wait => {
+                self.waits += 1;
+                Some(WaitLimit::FOR_VALUE)
+            }
+            Decision::Answer => {
+                self.waits = 0;
+                None
+            }
+        }
     }
 
     /// Removes a disconnected client from the waiters.
@@ -165,7 +196,7 @@ fn requested_keys<'i>(
     let mut keys = Vec::new();
     let mut add = |key: Cow<'i, [u8]>| {
         let is_permitted = permissions.is_none_or(|all| all.allows_key(Permission::Read, &key));
-        if let Some(rule) = rules.find(&key).filter(|_| is_permitted) {
+        if is_permitted && let Some(rule) = rules.find(&key) {
             keys.push((key, rule));
         }
         keys.len() <= KEY_COUNT_MAX
@@ -228,7 +259,8 @@ mod tests {
         let mut config = Config::default();
         config.wait.set(b"page:", 60_000).unwrap();
         let server = TestServer::new(config);
-        let (mut owner, mut other) = (server.client(1), server.client(2));
+        let mut owner = server.client(1);
+        let mut other = server.client(2);
         owner.expect_reply("get page:1\r\n", "END\r\n");
         other.expect_reply("get page:1\r\n", "END\r\n");
         let keys = |client: u64| (0..100).map(move |number| format!("page:{client}:{number:030}"));

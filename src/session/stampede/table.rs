@@ -19,6 +19,7 @@ use ahash::RandomState;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
+use crate::session::write::prefix_filter::PrefixFilter;
 use crate::store::{ComputingClients, KeyHash, PrefixTimes};
 
 /// Maximum number of miss locks. Beyond it, values are computed without a lock.
@@ -57,6 +58,14 @@ pub(in crate::session) struct MissedGet<'a> {
     pub(in crate::session) may_wait: bool,
     /// How many times this get has already waited.
     pub(in crate::session) waits: u8,
+}
+
+/// What happens to a get.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::session) enum Decision {
+    /// The get is answered now, with hits or misses.
+    Answer,
+    Wait,
 }
 
 #[derive(Debug)]
@@ -118,6 +127,8 @@ pub struct MissWait {
     pub(in crate::session) locks: Mutex<MissLocks>,
     /// The same rules as in `locks`, readable without taking the mutex.
     pub(in crate::session) rules: ArcSwap<PrefixTimes>,
+    /// Rules out most keys that match no rule, more cheaply than `rules` does.
+    pub(in crate::session) filter: PrefixFilter,
 }
 
 #[derive(Debug, Default)]
@@ -155,10 +166,10 @@ impl MissLocks {
         &self.rules
     }
 
-    /// Decides whether a get must wait for its missing keys, and returns true if so. A waiting client retries once
+    /// Decides whether a get must wait for its missing keys. A waiting client retries once
     /// [`Self::take_woken`] has returned its waker, or earlier. Every retry must call this function, even if no key is
     /// missing any more, because the call also removes the client from the waiters.
-    pub(in crate::session) fn get(&mut self, get: &MissedGet<'_>, now_ms: u64) -> bool {
+    pub(in crate::session) fn get(&mut self, get: &MissedGet<'_>, now_ms: u64) -> Decision {
         self.expire_locks(now_ms);
         self.leave(get.client);
         let locks = || {
@@ -187,7 +198,7 @@ impl MissLocks {
             }
             let waker = (get.waker)();
             self.waiters.insert(get.client, Waiter { waker, awaited });
-            return true;
+            return Decision::Wait;
         }
         if get.may_compute {
             for (key, rule) in get.missing {
@@ -199,7 +210,7 @@ impl MissLocks {
             (_, []) => self.counts.wait_hits += 1,
             _ => self.counts.wait_misses += 1,
         }
-        false
+        Decision::Answer
     }
 
     /// Registers the client as computing the value, unless two clients already are. Each client that joins restarts the
@@ -405,7 +416,7 @@ mod tests {
                 may_wait: true,
                 waits: *waits,
             };
-            let must_wait = self.locks.get(&get, self.now_ms);
+            let must_wait = self.locks.get(&get, self.now_ms) == Decision::Wait;
             *waits = if must_wait { *waits + 1 } else { 0 };
             must_wait
         }

@@ -15,7 +15,7 @@ use crate::session::shared::CURSOR_START;
 use crate::session::stats::clients::{ClientReport, SocketKind};
 use crate::session::stats::cluster::ClusterReport;
 use crate::session::stats::writer::StatsWriter;
-use crate::session::{DatagramReply, Session};
+use crate::session::{DatagramReply, ReplyProgress, Session};
 
 /// Maximum number of cluster nodes per batch.
 const NODE_COUNT_MAX: usize = 64;
@@ -97,10 +97,10 @@ fn start(
     mut write_batch: impl FnMut(&mut RequestContext<'_>) -> ControlFlow<()> + Send + 'static,
 ) {
     session.start_steps(DatagramReply::Joined, move |ctx| {
-        let is_done = write_batch(ctx).is_break();
-        if is_done {
-            format.done(ctx.out, reply::END);
+        if write_batch(ctx).is_continue() {
+            return ReplyProgress::More;
         }
-        is_done
+        format.done(ctx.out, reply::END);
+        ReplyProgress::Complete
     });
 }

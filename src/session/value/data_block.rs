@@ -9,12 +9,12 @@ use crate::protocol::request::{
     KeyRequest, Operation, Refusal, RefusalError, ReplyProtocol, Request,
 };
 use crate::protocol::tokens::CRLF;
+use crate::session::auth::acl::RateLimit;
 use crate::session::conn_state::ConnState;
 use crate::session::drive::decode;
 use crate::session::execute;
 use crate::session::execute::with_decoded_key;
 use crate::session::flash::FlashQuery;
-use crate::session::replication::track_change;
 use crate::session::request_context::RequestContext;
 use crate::session::{Context, LongCommand, Session, SessionState, SessionStep, WaitLimit};
 use crate::store::{HashedKey, Put, PutReply, PutStatus, Store, Upload};
@@ -27,6 +27,11 @@ const WAIT_SIZE_MAX: usize = 4 << 10;
 /// include the line terminator.
 pub(in crate::session) const fn is_block_buffered(block_size: usize, received: usize) -> bool {
     received < block_size && block_size <= WAIT_SIZE_MAX
+}
+
+/// The length of some part of a data block.
+fn part_size(size: usize) -> u32 {
+    u32::try_from(size).expect("the length of a data block fits 32 bits")
 }
 
 /// A value that is written to the store as it arrives.
@@ -67,11 +72,7 @@ impl Session {
             return SessionStep::read(0, request.size());
         };
         with_decoded_key(ctx.store(), request, |key| {
-            // Track changes for replication even though nothing is stored yet, because rejecting the value deletes the
-            // old item.
-            track_change(ctx, key.bytes, |ctx| {
-                self.receive_value_of(ctx, request, key, put, input)
-            })
+            self.receive_value_of(ctx, request, key, put, input)
         })
     }
 
@@ -83,11 +84,16 @@ impl Session {
         put: &Put,
         input: &[u8],
     ) -> SessionStep {
-        let (head_size, block_size) = (request.head_size as usize, request.block_size as usize);
+        let head_size = request.head_size as usize;
+        let block_size = request.block_size as usize;
         let (head, rest) = input.split_at(head_size);
         let is_block_buffered = is_block_buffered(block_size, rest.len());
-        // A small value counts toward the rate limit only once it has arrived.
-        if let Err(denied) = ctx.permits_key(&request.operation, key.bytes, !is_block_buffered) {
+        let rate_limit = if is_block_buffered {
+            RateLimit::Later
+        } else {
+            RateLimit::Charge
+        };
+        if let Err(denied) = ctx.permits_key(&request.operation, key.bytes, rate_limit) {
             let error = match request.reply.protocol {
                 ReplyProtocol::Binary(header) => {
                     Some(RefusalError::Packet(header, denied.status()))
@@ -113,13 +119,13 @@ impl Session {
             ctx.counters().cmd_meta.add(1);
         }
         let value_size = block_size - request.reply.block_end().len();
-        // No request can announce a value as large as `u32::MAX`.
-        let size = u32::try_from(value_size).unwrap_or(u32::MAX);
+        let size = part_size(value_size);
         execute::lookup_for_put(ctx, key);
+        let writer = ctx.writer(request.name, key);
         let begun = if is_reserved_key(key.bytes) {
             Err(PutStatus::NotStored)
         } else {
-            ctx.store().begin_upload(key, put, size, ctx.now())
+            writer.begin_upload(put, size)
         };
         let mut upload = match begun {
             Ok(upload) => upload,
@@ -137,10 +143,7 @@ impl Session {
             }
         };
         let received = rest.len().min(value_size);
-        let filled = ctx
-            .store()
-            .fill_upload(&mut upload, &rest[..received], ctx.now());
-        if let Err(status) = filled {
+        if let Err(status) = writer.fill_upload(put, &mut upload, &rest[..received]) {
             ctx.store().abort_upload(upload);
             self.skip(ctx, (block_size - received) as u64, |ctx| {
                 fail_partial(ctx, request, key, put, status, size);
@@ -149,8 +152,7 @@ impl Session {
         }
         self.start(PendingValue {
             upload,
-            // `received` is at most `size`.
-            remaining: size - u32::try_from(received).unwrap_or(size),
+            remaining: size - part_size(received),
             size,
             head: PendingHead {
                 bytes: head.into(),
@@ -183,15 +185,13 @@ impl PendingHead {
         &self,
         ctx: &mut RequestContext<'_>,
         visit: impl FnOnce(&mut RequestContext<'_>, &KeyRequest<'_>, &HashedKey<'_>, &Put) -> R,
-    ) -> Option<R> {
-        let Ok(Request::Key(request)) = decode(ctx.context, &self.bytes, self.binary) else {
-            return None;
-        };
-        let Operation::Put(put) = &request.operation else {
-            return None;
-        };
-        let answer = with_decoded_key(ctx.store(), &request, |key| visit(ctx, &request, key, put));
-        Some(answer)
+    ) -> R {
+        if let Ok(Request::Key(request)) = decode(ctx.context, &self.bytes, self.binary)
+            && let Operation::Put(put) = &request.operation
+        {
+            return with_decoded_key(ctx.store(), &request, |key| visit(ctx, &request, key, put));
+        }
+        unreachable!("these bytes were decoded as a storage request before")
     }
 
     fn block_end(&self) -> &'static [u8] {
@@ -204,7 +204,7 @@ impl PendingHead {
             && self.with_request(ctx, |ctx, request, key, put| {
                 let query = FlashQuery::of(request, key.hash);
                 put.mode.appends() && ctx.await_flash([query].into_iter()) == 0
-            }) == Some(true)
+            })
     }
 }
 
@@ -218,17 +218,16 @@ impl LongCommand for PendingValue {
         let block_end = self.head.block_end();
         let received = input.len().min(self.remaining as usize);
         if received > 0 {
-            let piece = &input[..received];
-            let filled = ctx.store().fill_upload(&mut self.upload, piece, ctx.now());
-            // `received` is at most `remaining`.
-            self.remaining -= u32::try_from(received).unwrap_or(self.remaining);
+            let filled = self.head.with_request(ctx, |ctx, request, key, put| {
+                let writer = ctx.writer(request.name, key);
+                writer.fill_upload(put, &mut self.upload, &input[..received])
+            });
+            self.remaining -= part_size(received);
             if let Err(status) = filled {
                 let left = u64::from(self.remaining) + block_end.len() as u64;
                 session.skip(ctx, left, |ctx| {
                     self.head.with_request(ctx, |ctx, request, key, put| {
-                        track_change(ctx, key.bytes, |ctx| {
-                            fail_partial(ctx, request, key, put, status, self.size)
-                        });
+                        fail_partial(ctx, request, key, put, status, self.size);
                     });
                 });
                 ctx.store().abort_upload(self.upload);
@@ -236,29 +235,23 @@ impl LongCommand for PendingValue {
             }
         }
         // `block_end` is the CRLF after the value. It is empty in the binary protocol.
-        let end = input[received..].get(..block_end.len());
-        let Some(end) = end.filter(|_| self.remaining == 0) else {
+        let rest = &input[received..];
+        if self.remaining > 0 || rest.len() < block_end.len() {
             let at_least = (self.remaining as usize).min(WAIT_SIZE_MAX) + block_end.len();
             session.state = SessionState::Long(self);
             return SessionStep::read(received, at_least);
-        };
-        if end == block_end && self.head.awaits_flash(ctx) {
+        }
+        let is_terminated = rest.starts_with(block_end);
+        if is_terminated && self.head.awaits_flash(ctx) {
             session.state = SessionState::Long(self);
             return SessionStep::wait(received, WaitLimit::a_second(ctx.now()));
         }
         let Self { upload, head, .. } = *self;
-        if end == block_end {
-            let mut upload = Some(upload);
+        if is_terminated {
             head.with_request(ctx, |ctx, request, key, put| {
-                track_change(ctx, key.bytes, |ctx| {
-                    let stored = ctx.store().finish_upload(upload.take()?, ctx.now());
-                    execute::finish_put(ctx, request, key, put, stored);
-                    Some(())
-                })
+                let stored = ctx.writer(request.name, key).finish_upload(put, upload);
+                execute::finish_put(ctx, request, key, put, stored);
             });
-            if let Some(upload) = upload {
-                ctx.store().abort_upload(upload);
-            }
         } else {
             ctx.store().abort_upload(upload);
             head.with_request(ctx, |ctx, request, _, _| {
@@ -283,11 +276,11 @@ impl LongCommand for PendingValue {
         scratch: &mut [u8],
         receive: &mut dyn FnMut(&mut [IoSliceMut<'_>]) -> usize,
     ) -> Option<usize> {
-        let (store, now) = (&context.shared.store, context.now);
+        let store = &context.shared.store;
+        let now = context.now;
         let (received, rest) =
             store.receive_upload(&mut self.upload, waiting, scratch, now, receive)?;
-        // `received` is at most `remaining`.
-        self.remaining -= u32::try_from(received).unwrap_or(self.remaining);
+        self.remaining -= part_size(received);
         Some(rest)
     }
 
@@ -330,7 +323,7 @@ fn fail_partial(
     size: u32,
 ) {
     let stored = PutReply::rejected(status, size, 0);
-    execute::count_put(ctx, request.name, key.bytes, put, &stored);
+    execute::count_put(ctx, key.bytes, put, &stored);
     let error = if size > ctx.shared().start_config.store.slab_chunk_max {
         ProtocolError::OutOfMemoryRead
     } else {

@@ -40,7 +40,7 @@ const GUESTS: &str = "root:root\nuser * +@read ~public:*\nuser *@:11212 +@read +
                       user *@unix -@all\nuser *@127.0.0.2:11212 +@read\n";
 
 #[test]
-fn a_guest_has_the_permissions_of_its_listener() {
+fn an_anonymous_client_has_the_permissions_of_its_listener() {
     let server = server(GUESTS);
     let mut root = server.client_of("root");
     for key in ["public:a", "shared:a", "own:a"] {
@@ -54,8 +54,8 @@ fn a_guest_has_the_permissions_of_its_listener() {
         ("127.0.0.2:11212", &["public:a", "shared:a", "own:a"], &[]),
     ] {
         for key in ["public:a", "shared:a", "own:a"] {
-            let mut guest = server.client_at(1, listener, None);
-            let seen = guest.request(&format!("get {key}\r\nmg {key} v\r\n"));
+            let mut anonymous = server.client_at(1, listener, None);
+            let seen = anonymous.request(&format!("get {key}\r\nmg {key} v\r\n"));
             let hit = format!("VALUE {key} 0 1\r\nx\r\nEND\r\nVA 1\r\nx\r\n");
             let expected = if readable.contains(&key) {
                 hit
@@ -63,12 +63,12 @@ fn a_guest_has_the_permissions_of_its_listener() {
                 DENIED.repeat(2)
             };
             assert_eq!(seen, expected, "{listener}");
-            let mut guest = server.client_at(1, listener, None);
-            let binary = status(&guest.send(&get(key)));
+            let mut anonymous = server.client_at(1, listener, None);
+            let binary = status(&anonymous.send(&get(key)));
             let expected = if readable.contains(&key) { 0 } else { 0x20 };
             assert_eq!(binary, Some(expected), "{listener}");
-            let mut guest = server.client_at(1, listener, None);
-            let touched = guest.request(&format!("touch {key} 0\r\n"));
+            let mut anonymous = server.client_at(1, listener, None);
+            let touched = anonymous.request(&format!("touch {key} 0\r\n"));
             let expected = if writable.contains(&key) {
                 "TOUCHED\r\n"
             } else {
@@ -85,7 +85,7 @@ fn a_guest_has_the_permissions_of_its_listener() {
 }
 
 #[test]
-fn a_guest_cannot_log_in_by_text_and_its_password_is_skipped() {
+fn an_anonymous_client_cannot_log_in_by_text_and_its_password_is_skipped() {
     let server = server(GUESTS);
     let mut client = server.client(1);
     let bad_format = "CLIENT_ERROR bad command line format\r\n";
@@ -101,7 +101,7 @@ fn a_guest_cannot_log_in_by_text_and_its_password_is_skipped() {
 }
 
 #[test]
-fn a_failed_sasl_login_ends_the_guest_identity() {
+fn a_failed_sasl_login_ends_the_anonymous_identity() {
     let server = server(GUESTS);
     let mut client = server.client(1);
     assert_eq!(status(&client.send(&get("public:a"))), Some(1));
@@ -115,7 +115,7 @@ fn a_failed_sasl_login_ends_the_guest_identity() {
 }
 
 #[test]
-fn without_a_guest_user_a_login_is_required() {
+fn without_an_anonymous_user_a_login_is_required() {
     let server = server("root:root\nuser *@unix +@read\n");
     let mut client = server.client(1);
     let answer = client.request("get a\r\n");
@@ -174,15 +174,15 @@ fn connections_of_a_user_are_limited() {
     assert_eq!(status(&third.send(&plain("app", "pw"))), Some(0x86));
     assert!(third.is_closed());
     let mut third = server.client_at(3, "unix", certificate("CN=app"));
-    assert_eq!(third.request("touch a 0\r\n"), DENIED, "a guest instead");
+    assert_eq!(third.request("touch a 0\r\n"), DENIED, "anonymous instead");
     drop(third);
     // An anonymous client that authenticates no longer counts toward the anonymous user's connection limit.
-    let mut guest = server.client_at(4, "unix", None);
-    assert_eq!(status(&guest.send(&get("none"))), Some(1));
+    let mut anonymous = server.client_at(4, "unix", None);
+    assert_eq!(status(&anonymous.send(&get("none"))), Some(1));
     let mut handshake = server.client_at(5, "unix", None);
     let unauthenticated = "CLIENT_ERROR unauthenticated\r\n";
     handshake.expect_reply("get none\r\n", unauthenticated);
-    assert_eq!(status(&guest.send(&plain("root", "root"))), Some(0));
+    assert_eq!(status(&anonymous.send(&plain("root", "root"))), Some(0));
     let mut next = server.client_at(6, "unix", None);
     next.expect_reply("get none\r\n", "END\r\n");
     // Connections still count after a reload, until they close.
@@ -202,23 +202,23 @@ fn reloaded_permissions_apply_to_the_next_request() {
     let server = server("app:pw\n");
     let mut client = server.client(1);
     client.expect_reply(&login("app", "pw"), "STORED\r\n");
-    let mut guest = server.client_at(2, "unix", None);
+    let mut anonymous = server.client_at(2, "unix", None);
     let unauthenticated = "CLIENT_ERROR unauthenticated\r\n";
-    guest.expect_reply("get a\r\n", unauthenticated);
+    anonymous.expect_reply("get a\r\n", unauthenticated);
     server
         .reload_users("app:pw\nuser app +@read ~a:*\nuser * +@read\n")
         .unwrap();
     client.expect_reply("get a:x\r\n", "END\r\n");
     client.expect_reply("get b:x\r\n", DENIED);
     client.expect_reply("delete a:x\r\n", DENIED);
-    let mut guest = server.client_at(3, "unix", None);
-    guest.expect_reply("get a\r\n", "END\r\n");
+    let mut anonymous = server.client_at(3, "unix", None);
+    anonymous.expect_reply("get a\r\n", "END\r\n");
     server.reload_users("app:pw\nuser * +@read ~b:*\n").unwrap();
     client.expect_reply("delete a:x\r\n", "NOT_FOUND\r\n");
-    guest.expect_reply("get a\r\n", DENIED);
+    anonymous.expect_reply("get a\r\n", DENIED);
     server.reload_users("app:pw\n").unwrap();
-    guest.expect_reply("get b:a\r\n", "");
-    assert!(guest.is_closed());
+    anonymous.expect_reply("get b:a\r\n", "");
+    assert!(anonymous.is_closed());
 }
 
 #[test]
@@ -230,7 +230,9 @@ fn users_that_were_removed_or_have_a_new_password_are_disconnected() {
         client.expect_reply(&login(name, "pw"), "STORED\r\n");
         client
     };
-    let (mut a, mut b, mut c) = (log_in("a"), log_in("b"), log_in("c"));
+    let mut a = log_in("a");
+    let mut b = log_in("b");
+    let mut c = log_in("c");
     let mut by_certificate = server.client_at(1, "unix", certificate("CN=c"));
     by_certificate.expect_reply("mn\r\n", "MN\r\n");
     let mut binary = server.client(1);

@@ -14,7 +14,7 @@ use crate::protocol::ReplyFormat;
 use crate::report::figures::SUBTOTAL;
 use crate::session::request_context::RequestContext;
 use crate::session::stats::writer::{StatValue, StatsWriter, add_fields, yes_no};
-use crate::session::{DatagramReply, Session, Shared};
+use crate::session::{DatagramReply, ReplyProgress, Session, Shared};
 use crate::stats::hot_keys::{HotKey, KeyAccess};
 use crate::stats::sampler::{ByBand, HotKeyReport, TtlBucket};
 use crate::store::Largest;
@@ -111,11 +111,11 @@ pub(in crate::session) fn search(
     session.start_steps(DatagramReply::Refused, move |ctx| {
         let store = ctx.store();
         let now = ctx.now();
-        let found = search.take_if(|search| store.search(search, now));
-        let found = found.map(|search| store.end_search(search, now));
-        if let Some(found) = &found {
-            format.list(ctx.out, |out| big_keys(found, now, out));
-        }
-        found.is_some()
+        let Some(finished) = search.take_if(|search| store.search(search, now)) else {
+            return ReplyProgress::More;
+        };
+        let found = store.end_search(finished, now);
+        format.list(ctx.out, |out| big_keys(&found, now, out));
+        ReplyProgress::Complete
     });
 }

@@ -10,7 +10,7 @@ use crate::protocol::ReplyFormat;
 use crate::report::figures::SUBTOTAL;
 use crate::session::request_context::RequestContext;
 use crate::session::stats::writer::{StatValue, StatsWriter};
-use crate::session::{DatagramReply, Session, Shared};
+use crate::session::{DatagramReply, ReplyProgress, Session, Shared};
 use crate::stats::hot_keys::KeyAccess;
 use crate::stats::key_prefix::{GroupTotal, count_prefixes, split_with_subtotal};
 use crate::store::{DumpCursor, ItemInfo};
@@ -161,11 +161,12 @@ pub(in crate::session) fn scan(
                 .store
                 .dump(&mut cursor, u64::MAX, now, STEP_COUNT, &mut visit)
         });
-        if is_done {
-            format.list(ctx.out, |out| {
-                memory.write(shared, now, memory.all.items, out)
-            });
+        if !is_done {
+            return ReplyProgress::More;
         }
-        is_done
+        format.list(ctx.out, |out| {
+            memory.write(shared, now, memory.all.items, out)
+        });
+        ReplyProgress::Complete
     });
 }

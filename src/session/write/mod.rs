@@ -1,0 +1,301 @@
+//! The write path: every change to an item, whether a client or a replication peer makes it.
+//!
+//! Three features must learn of each change:
+//!
+//! * Replication (`--copies`) marks the key dirty, atomically with the change.
+//! * Request coalescing (`--wait`) wakes the clients that are waiting for the value.
+//! * `watch changes` logs a line.
+//!
+//! [`Writer`] has one method for each store operation that can change an item. All of them go through
+//! [`Writer::mutate`], which notifies the three features; start reading there. Flushes are not changes to one item, and
+//! are in `command/flush.rs`.
+//!
+//! **Invariant:** no other code outside the store puts, deletes, touches or increments an item. `tests/tidy.rs` checks
+//! this.
+
+pub(super) mod prefix_filter;
+#[cfg(test)]
+mod tests;
+
+use super::Shared;
+use super::replication::state::NodeCopies;
+use super::watch::MISS_LOCKS;
+use crate::cluster::own_keys::is_own_key;
+use crate::protocol::admin::streams;
+use crate::protocol::request::CommandName;
+use crate::protocol::watch_log::{self, ItemAction};
+use crate::store::{
+    Arithmetic, ArithmeticError, Counted, Delete, DeleteStatus, Fetch, Fetched, HashedKey, Put,
+    PutReply, PutStatus, Store, Upload,
+};
+use crate::time::Now;
+
+/// Who makes a change.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Origin {
+    Client {
+        worker: usize,
+        /// File descriptor of the connection.
+        fd: u64,
+        command: CommandName,
+    },
+    /// Replication applies the change on behalf of another node, so the change must not be sent back to that node.
+    Peer,
+}
+
+/// What an operation did to its item.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Effect {
+    Unchanged,
+    Changed(ItemAction),
+    /// The value was too large, or memory ran out. Clients that are waiting for this value will not get it.
+    Rejected {
+        deletes_old_item: bool,
+    },
+}
+
+impl Effect {
+    #[inline(always)]
+    const fn of_put(put: &Put, status: PutStatus) -> Self {
+        match status {
+            PutStatus::Stored => Self::Changed(ItemAction::Stored),
+            PutStatus::NotStored | PutStatus::Exists | PutStatus::NotFound => Self::Unchanged,
+            PutStatus::TooLarge | PutStatus::NoMemory => Self::Rejected {
+                deletes_old_item: put.drop_on_failure,
+            },
+        }
+    }
+
+    /// A step of an upload changes the item only if it fails.
+    const fn of_upload_step<T>(put: &Put, result: &Result<T, PutStatus>) -> Self {
+        match result {
+            Ok(_) => Self::Unchanged,
+            Err(status) => Self::of_put(put, *status),
+        }
+    }
+
+    /// The change that replication and watchers are told about.
+    const fn action(self) -> Option<ItemAction> {
+        match self {
+            Self::Changed(action) => Some(action),
+            Self::Rejected {
+                deletes_old_item: true,
+            } => Some(ItemAction::Deleted),
+            Self::Rejected { .. } | Self::Unchanged => None,
+        }
+    }
+
+    /// Whether clients that are waiting for the key's value should stop waiting.
+    const fn ends_wait(self) -> bool {
+        matches!(
+            self,
+            Self::Changed(ItemAction::Stored) | Self::Rejected { .. }
+        )
+    }
+}
+
+/// Changes the item of one key.
+#[derive(Clone, Copy)]
+pub(super) struct Writer<'a> {
+    pub(super) shared: &'a Shared,
+    pub(super) key: &'a HashedKey<'a>,
+    pub(super) origin: Origin,
+    pub(super) now: Now,
+}
+
+impl<'a> Writer<'a> {
+    /// Runs a store operation and notifies replication, waiting clients and watchers of its effect. `effect_of` is called
+    /// only if one of them needs it.
+    #[inline(always)]
+    fn mutate<R>(
+        self,
+        operation: impl FnOnce(&'a Store) -> R,
+        effect_of: impl Fn(&R) -> Effect + Copy,
+    ) -> R {
+        let Self { shared, key, .. } = self;
+        let result = match self.replication() {
+            None => operation(&shared.store),
+            // `change` holds the lock of the key's replication link, and marks the key dirty before it releases it.
+            Some(replication) => out_of_line(move || {
+                replication.links.change(key.bytes, shared, || {
+                    let result = operation(&shared.store);
+                    let has_changed = effect_of(&result).action().is_some();
+                    (result, has_changed)
+                })
+            }),
+        };
+        // Look for waiters and watchers only after the store has changed. A client that registers too late to be
+        // notified is then guaranteed to read the new value.
+        let observers = shared.hub.watched();
+        if observers & (MISS_LOCKS | streams::CHANGES) == 0 {
+            return result;
+        }
+        if shared.miss_wait.filter.may_match(key.bytes) && effect_of(&result).ends_wait() {
+            shared.release_miss_lock(key, self.now);
+        }
+        if observers & streams::CHANGES != 0
+            && let Some(action) = effect_of(&result).action()
+        {
+            let origin = self.origin;
+            out_of_line(move || log_change(shared, key.bytes, origin, action));
+        }
+        result
+    }
+
+    /// The replication state, if this change may have to be replicated.
+    #[inline(always)]
+    fn replication(self) -> Option<&'a NodeCopies> {
+        let replication = self.shared.copies.get()?;
+        match self.origin {
+            Origin::Client { .. } if replication.filter.may_match(self.key.bytes) => {
+                Some(replication)
+            }
+            Origin::Client { .. } | Origin::Peer => None,
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn put(self, put: &Put, value: &[u8]) -> PutReply {
+        let Self { key, now, .. } = self;
+        self.mutate(
+            #[inline(always)]
+            move |store| {
+                let reply = store.put(key, put, value, now);
+                if reply.status == PutStatus::NoMemory {
+                    return put_if_reserved(store, key, put, value, now).unwrap_or(reply);
+                }
+                reply
+            },
+            move |reply| Effect::of_put(put, reply.status),
+        )
+    }
+
+    /// Like [`Self::put`], but compresses the value at once, for a bulk load.
+    #[inline(always)]
+    pub(super) fn put_compressed(self, put: &Put, value: &[u8]) -> PutReply {
+        let Self { key, now, .. } = self;
+        self.mutate(
+            move |store| {
+                let reply = store.put_compressed(key, put, value, now);
+                if reply.status == PutStatus::NoMemory {
+                    return put_if_reserved(store, key, put, value, now).unwrap_or(reply);
+                }
+                reply
+            },
+            move |reply| Effect::of_put(put, reply.status),
+        )
+    }
+
+    /// Starts storing a value that arrives in several parts. If the value is rejected, the old item may be deleted.
+    pub(super) fn begin_upload(self, put: &Put, size: u32) -> Result<Upload, PutStatus> {
+        self.mutate(
+            |store| store.begin_upload(self.key, put, size, self.now),
+            |result| Effect::of_upload_step(put, result),
+        )
+    }
+
+    /// Adds a part to an upload. If memory runs out, the old item may be deleted, and the upload must be aborted.
+    pub(super) fn fill_upload(
+        self,
+        put: &Put,
+        upload: &mut Upload,
+        part: &[u8],
+    ) -> Result<(), PutStatus> {
+        self.mutate(
+            |store| store.fill_upload(upload, part, self.now),
+            |result| Effect::of_upload_step(put, result),
+        )
+    }
+
+    pub(super) fn finish_upload(self, put: &Put, upload: Upload) -> PutReply {
+        self.mutate(
+            |store| store.finish_upload(upload, self.now),
+            |reply| Effect::of_put(put, reply.status),
+        )
+    }
+
+    /// Deletes the item, empties it, or marks it stale.
+    pub(super) fn delete(self, how: &Delete) -> DeleteStatus {
+        self.mutate(
+            |store| store.delete(self.key, how, self.now),
+            |status| match status {
+                // A miss is reported too: the key may still exist on another node, or here as an expired item in its
+                // grace period.
+                DeleteStatus::Deleted { .. } | DeleteStatus::NotFound => {
+                    Effect::Changed(ItemAction::Deleted)
+                }
+                DeleteStatus::Kept { .. } => Effect::Changed(ItemAction::Stored),
+                DeleteStatus::Exists | DeleteStatus::NoMemory => Effect::Unchanged,
+            },
+        )
+    }
+
+    pub(super) fn arithmetic(self, how: &Arithmetic) -> Result<Counted, ArithmeticError> {
+        self.mutate(
+            |store| store.arithmetic(self.key, how, self.now),
+            |result| match result {
+                Ok(_) => Effect::Changed(ItemAction::Stored),
+                Err(_) => Effect::Unchanged,
+            },
+        )
+    }
+
+    /// Reads the item, and updates its expiry or creates it if `how` asks for that.
+    #[inline(always)]
+    pub(super) fn fetch<R>(self, how: &Fetch, visit: impl FnOnce(&Fetched<'_>) -> R) -> R {
+        let operation = |store: &Store| {
+            store.fetch(self.key, self.now, how, |fetched| {
+                let effect = match fetched {
+                    Fetched::Hit(hit) if hit.created() => Effect::Changed(ItemAction::Stored),
+                    Fetched::Hit(_) if how.touch.is_some() => Effect::Changed(ItemAction::Touched),
+                    Fetched::Hit(_) | Fetched::Miss(_) => Effect::Unchanged,
+                };
+                (visit(fetched), effect)
+            })
+        };
+        if how.touch.is_some() || how.vivify.is_some() {
+            self.mutate(operation, |(_, effect)| *effect).0
+        } else {
+            // A pure read must not wait for the lock of a replication link.
+            operation(&self.shared.store).0
+        }
+    }
+}
+
+/// Runs rarely used code in a function of its own. Only then are its arguments copied to the stack, which keeps that
+/// cost off the common path.
+#[cold]
+#[inline(never)]
+fn out_of_line<R>(run: impl FnOnce() -> R) -> R {
+    run()
+}
+
+/// Retries a put that ran out of memory above the memory limit, if its key is one of the few that larder reserves for
+/// itself. A rebalance must be able to take its lock on a full node.
+#[cold]
+fn put_if_reserved(
+    store: &Store,
+    key: &HashedKey<'_>,
+    put: &Put,
+    value: &[u8],
+    now: Now,
+) -> Option<PutReply> {
+    if !is_own_key(key.bytes) {
+        return None;
+    }
+    store.put_above_limit(key, put, value, now)
+}
+
+fn log_change(shared: &Shared, key: &[u8], origin: Origin, action: ItemAction) {
+    let (worker, fd, command) = match origin {
+        Origin::Client {
+            worker,
+            fd,
+            command,
+        } => (worker, fd, command),
+        Origin::Peer => (0, 0, CommandName::Copies),
+    };
+    shared.push_log(worker, streams::CHANGES, "item_change", |out| {
+        watch_log::item_change(out, key, command.name(), action, fd);
+    });
+}

@@ -1,0 +1,46 @@
+//! A one-word Bloom filter over the key prefixes of a feature's rules.
+//!
+//! Every write asks whether a `--wait` or `--copies` rule covers its key. The filter rules out most other keys in about
+//! ten instructions, however many rules there are, and without writing to memory that workers share.
+//!
+//! A key that matches a rule starts with the first `size` bytes of that rule's prefix, where `size` is the length of the
+//! shortest prefix. The filter hashes the end of those bytes, because keys often share a namespace at the start.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The low byte of the filter holds the length of the shortest prefix, and the other 56 bits are the Bloom filter.
+const SIZE_BITS: u32 = u8::BITS;
+
+/// A filter without prefixes matches no key.
+#[derive(Debug, Default)]
+pub(in crate::session) struct PrefixFilter(AtomicU64);
+
+impl PrefixFilter {
+    pub(in crate::session) fn set<'a>(&self, prefixes: impl Iterator<Item = &'a [u8]> + Clone) {
+        let shortest = prefixes.clone().map(<[u8]>::len).min().unwrap_or(0);
+        let size = u8::try_from(shortest).unwrap_or(u8::MAX);
+        let bits = prefixes.fold(0, |bits, prefix| bits | bit_of(&prefix[..size.into()]));
+        self.0.store(bits | u64::from(size), Ordering::Relaxed);
+    }
+
+    /// False if the key certainly starts with none of the prefixes.
+    #[inline(always)]
+    pub(in crate::session) fn may_match(&self, key: &[u8]) -> bool {
+        let filter = self.0.load(Ordering::Relaxed);
+        let size = usize::from(filter.to_le_bytes()[0]);
+        key.get(..size)
+            .is_some_and(|start| filter & bit_of(start) != 0)
+    }
+}
+
+/// Hashes the last four bytes to one bit of the filter. Of a shorter prefix, only the first byte is hashed.
+#[inline(always)]
+fn bit_of(start: &[u8]) -> u64 {
+    let word = match start.last_chunk() {
+        Some(end) => u32::from_le_bytes(*end),
+        None => start.first().copied().map_or(0, u32::from),
+    };
+    // Fibonacci hashing, scaled to the number of bits.
+    let hash = u64::from(word.wrapping_mul(0x9e37_79b9));
+    1 << SIZE_BITS << ((hash * u64::from(u64::BITS - SIZE_BITS)) >> u32::BITS)
+}
