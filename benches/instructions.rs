@@ -18,12 +18,15 @@ use std::process::{Command, ExitCode, Stdio};
 
 mod conversation;
 
-use conversation::{Conversation, ROWS, Script, keys};
+use conversation::{Conversation, ROWS, Script, keys, rows_by_feature};
 
 const RECORDED_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/instructions.txt");
 
 /// Allowed increase before the check fails.
 const TOLERANCE: f64 = 0.01;
+
+/// What an option may add to a request whose key none of its rules covers.
+const UNCOVERED_TOLERANCE: f64 = 0.03;
 
 /// Items in the store, and keys per run of a row.
 const ITEM_COUNT: u64 = 10_000;
@@ -46,6 +49,9 @@ fn main() -> io::Result<ExitCode> {
     }
     let counted = count()?;
     let exit_code = compare(&counted)?;
+    if compare_with_baselines(&counted)? == ExitCode::FAILURE {
+        return Ok(ExitCode::FAILURE);
+    }
     if env::var_os("UPDATE_GENERATED").is_some() {
         fs::write(RECORDED_FILE, render(&counted))?;
         return Ok(ExitCode::SUCCESS);
@@ -62,20 +68,22 @@ fn dump_here() {
 /// Runs all rows, under callgrind.
 fn perform() -> io::Result<()> {
     let keys = keys(ITEM_COUNT);
-    let mut conversation = Conversation::start(&keys)?;
-    for row in ROWS {
-        let script = Script::write(row, &keys, KEY_COUNT);
-        // Checks the replies, and grows all buffers.
-        script.run_and_check(&mut conversation);
-        for count in REPEATS {
-            dump_here();
-            for _ in 0..count {
-                script.run(&mut conversation);
+    for (feature, rows) in rows_by_feature() {
+        let mut conversation = Conversation::start(&keys, feature)?;
+        for row in rows {
+            let script = Script::write(row, &keys, KEY_COUNT);
+            // Checks the replies, and grows all buffers.
+            script.run_and_check(&mut conversation);
+            for count in REPEATS {
+                dump_here();
+                for _ in 0..count {
+                    script.run(&mut conversation);
+                }
             }
+            dump_here();
         }
-        dump_here();
+        conversation.close();
     }
-    conversation.close();
     Ok(())
 }
 
@@ -180,4 +188,32 @@ fn compare(counted: &[f64]) -> io::Result<ExitCode> {
         writeln!(out, "\n{better} rows need fewer instructions: {update}.")?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Checks that options cost next to nothing for the keys that they do not cover.
+fn compare_with_baselines(counted: &[f64]) -> io::Result<ExitCode> {
+    let mut out = io::stdout();
+    let mut exit_code = ExitCode::SUCCESS;
+    writeln!(out, "\n| instructions per key | option off | on | change |")?;
+    writeln!(out, "|---|---|---|---|")?;
+    for (row, &on) in ROWS.iter().zip(counted) {
+        let Some(baseline) = row.baseline else {
+            continue;
+        };
+        let index = ROWS.iter().position(|row| row.name == baseline);
+        let off = counted[index.expect("the baseline is a row")];
+        let change = on / off - 1.0;
+        let mut verdict = "";
+        if change > UNCOVERED_TOLERANCE {
+            exit_code = ExitCode::FAILURE;
+            verdict = " too much";
+        }
+        let percent = change * 100.0;
+        writeln!(
+            out,
+            "| {} | {off:.1} | {on:.1} | {percent:+.2} %{verdict} |",
+            row.name
+        )?;
+    }
+    Ok(exit_code)
 }

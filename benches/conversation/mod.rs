@@ -6,6 +6,7 @@ use std::sync::Arc;
 use arrayvec::ArrayVec;
 use larder::client::loadgen::keys::{KeySizes, KeySpace};
 use larder::client::loadgen::random::Random;
+use larder::cluster::{ConfigEndpoint, Node, NodeList};
 use larder::config::Config;
 use larder::protocol::client;
 use larder::session::{Context, Dialect, FirstRequest, Next, Peer, Session, Shared};
@@ -31,6 +32,36 @@ pub(crate) struct Row {
     depth: usize,
     /// Clients that are ready at the same time.
     clients: usize,
+    pub(crate) feature: Feature,
+    /// Name of the row that sends the same requests without the feature, if no rule of the feature covers the keys.
+    pub(crate) baseline: Option<&'static str>,
+}
+
+/// An option that is enabled for the keys with a prefix.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Feature {
+    None,
+    Wait(&'static str),
+    Grace(&'static str),
+    /// The node is one of two, so it is the primary or the failover node of each key. No peer takes its dirty keys.
+    Copies(&'static str),
+}
+
+/// The keys of the benchmark start with this prefix.
+const COVERED: &str = "kkkkk";
+const UNCOVERED: &str = "page:";
+
+impl Row {
+    const fn with(self, feature: Feature) -> Self {
+        Self { feature, ..self }
+    }
+
+    const fn like(self, baseline: &'static str) -> Self {
+        Self {
+            baseline: Some(baseline),
+            ..self
+        }
+    }
 }
 
 const fn row(name: &'static str, dialect: client::ClientDialect, kind: Kind, depth: usize) -> Row {
@@ -40,6 +71,8 @@ const fn row(name: &'static str, dialect: client::ClientDialect, kind: Kind, dep
         kind,
         depth,
         clients: 1,
+        feature: Feature::None,
+        baseline: None,
     }
 }
 
@@ -52,6 +85,7 @@ const fn together(name: &'static str, dialect: client::ClientDialect, kind: Kind
 }
 
 pub(crate) const ROWS: &[Row] = {
+    use Feature::{Copies, Grace, Wait};
     use Kind::{Get, Set};
     use client::ClientDialect::{Binary, Meta, Text};
     &[
@@ -72,8 +106,49 @@ pub(crate) const ROWS: &[Row] = {
         row("50 quiet binary gets, for each key", Binary, Get(50), 1),
         row("binary set, alone", Binary, Set, 1),
         row("binary set, pipeline of 16", Binary, Set, 16),
+        row("get, alone, --wait for other keys", Text, Get(1), 1)
+            .with(Wait(UNCOVERED))
+            .like("get, alone"),
+        row("set, alone, --wait for other keys", Text, Set, 1)
+            .with(Wait(UNCOVERED))
+            .like("set, alone"),
+        row("set, pipeline of 16, --wait for other keys", Text, Set, 16)
+            .with(Wait(UNCOVERED))
+            .like("set, pipeline of 16"),
+        row("set, pipeline of 16, --wait for its key", Text, Set, 16).with(Wait(COVERED)),
+        row("get, alone, --grace for other keys", Text, Get(1), 1)
+            .with(Grace(UNCOVERED))
+            .like("get, alone"),
+        row("set, alone, --grace for other keys", Text, Set, 1)
+            .with(Grace(UNCOVERED))
+            .like("set, alone"),
+        row("set, pipeline of 16, --grace for other keys", Text, Set, 16)
+            .with(Grace(UNCOVERED))
+            .like("set, pipeline of 16"),
+        row("set, pipeline of 16, --grace for its key", Text, Set, 16).with(Grace(COVERED)),
+        row("get, alone, --copies for other keys", Text, Get(1), 1)
+            .with(Copies(UNCOVERED))
+            .like("get, alone"),
+        row("set, alone, --copies for other keys", Text, Set, 1)
+            .with(Copies(UNCOVERED))
+            .like("set, alone"),
+        row(
+            "set, pipeline of 16, --copies for other keys",
+            Text,
+            Set,
+            16,
+        )
+        .with(Copies(UNCOVERED))
+        .like("set, pipeline of 16"),
+        row("set, pipeline of 16, --copies for its key", Text, Set, 16).with(Copies(COVERED)),
     ]
 };
+
+/// The rows, grouped by the feature that their server has.
+pub(crate) fn rows_by_feature() -> impl Iterator<Item = (Feature, &'static [Row])> {
+    let groups = ROWS.chunk_by(|one, other| one.feature == other.feature);
+    groups.map(|rows| (rows[0].feature, rows))
+}
 
 pub(crate) fn keys(count: u64) -> KeySpace {
     KeySpace {
@@ -191,6 +266,42 @@ fn set(dialect: client::ClientDialect, keys: &KeySpace, number: u64, out: &mut V
     dialect.set_end(out);
 }
 
+fn start_server(feature: Feature) -> io::Result<Shared> {
+    let mut config = Config {
+        store: StoreConfig {
+            memory_limit: 1 << 30,
+            hash_seed: Some(1),
+            ..StoreConfig::default()
+        },
+        ..Config::default()
+    };
+    match feature {
+        Feature::None => {}
+        Feature::Wait(prefix) => config
+            .wait
+            .set(prefix.as_bytes(), 500)
+            .expect("a valid prefix"),
+        Feature::Grace(prefix) => {
+            let periods = &mut config.store.grace.periods;
+            periods.set(prefix.as_bytes(), 60).expect("a valid prefix");
+        }
+        Feature::Copies(prefix) => {
+            let rule = format!("{prefix}=gomemcache").parse();
+            config.cluster.copies = vec![rule.map_err(io::Error::other)?];
+        }
+    }
+    let mut shared = Shared::in_process(config).map_err(io::Error::other)?;
+    if let Feature::Copies(_) = feature {
+        let nodes = ["a|10.0.0.1|11211", "b|10.0.0.2|11211"];
+        let nodes: [Node; 2] = nodes.map(|node| node.parse().expect("a valid node"));
+        shared.endpoint = ConfigEndpoint::new(nodes[0].clone());
+        let list = NodeList::new(2, nodes.into()).expect("a valid list");
+        shared.endpoint.publish(&list).expect("the first list");
+        shared.start_copies(1).expect("replication is configured");
+    }
+    Ok(shared)
+}
+
 /// Sessions and the state that a worker would provide.
 pub(crate) struct Conversation {
     shared: Shared,
@@ -203,16 +314,8 @@ pub(crate) struct Conversation {
 
 impl Conversation {
     /// Stores every key. The fixed hash seed makes the memory layout reproducible.
-    pub(crate) fn start(keys: &KeySpace) -> io::Result<Self> {
-        let config = Config {
-            store: StoreConfig {
-                memory_limit: 1 << 30,
-                hash_seed: Some(1),
-                ..StoreConfig::default()
-            },
-            ..Config::default()
-        };
-        let shared = Shared::in_process(config).map_err(io::Error::other)?;
+    pub(crate) fn start(keys: &KeySpace, feature: Feature) -> io::Result<Self> {
+        let shared = start_server(feature)?;
         let session = || {
             Session::new(&Peer {
                 id: 1,
