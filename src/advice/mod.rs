@@ -21,9 +21,6 @@ use crate::named_enum::named_enum;
 pub(crate) use checks::CHECKS;
 pub(crate) use metrics::{ServerMetrics, ServerSettings, SlabClassMetrics};
 
-#[cfg(feature = "client")]
-#[cfg(any(test, feature = "client"))]
-
 named_enum! {
     #[derive(Ord, PartialOrd)]
     pub(crate) enum Severity {
