@@ -177,8 +177,8 @@ impl StoredSocket {
     }
 }
 
-/// Parses the device and inode of a Unix socket's file from its name in the store. The pair stays unique, because a
-/// bound socket keeps its inode even if the file is removed.
+/// Parses the name under which a Unix socket is stored, which contains the device and inode of the socket's file. No
+/// other file can get that inode, because a bound socket keeps it even if its file is removed.
 fn identity(name: &str) -> Option<(u64, u64)> {
     let rest = name.strip_prefix(PREFIX)?.strip_prefix("unix-")?;
     let (device, inode) = rest.split_once('-')?;

@@ -45,8 +45,8 @@ impl<'a> Certificate<'a> {
         let mut subject = CertificateSubject::default();
         for entry in elements(self.subject)? {
             for (index, attribute) in elements(entry)?.into_iter().enumerate() {
-                // Add a non-text attribute with an empty name rather than skipping it. Such a subject then never
-                // matches a full subject in the users file.
+                // If an attribute is not text, add an empty placeholder for it. Skipping it could make this subject
+                // equal to another one in the users file.
                 let (kind, value) = kind_and_value(attribute).unwrap_or_default();
                 subject.push(&kind, &value, index > 0);
             }

@@ -140,7 +140,7 @@ fn without_global_options(command: clap::Command) -> clap::Command {
         .mut_subcommands(without_global_options)
 }
 
-/// The commands with their descriptions, in [`GROUPS`].
+/// Lists the commands and their descriptions under the headings of [`GROUPS`].
 pub(super) fn command_list(command: &clap::Command) -> String {
     let mut text = String::new();
     let commands = command.get_subcommands();

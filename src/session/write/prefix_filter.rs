@@ -3,8 +3,8 @@
 //! Every write asks whether a `--wait` or `--copies` rule covers its key. The filter rules out most other keys in about
 //! ten instructions, however many rules there are, and without writing to memory that workers share.
 //!
-//! A key that matches a rule starts with the first `size` bytes of that rule's prefix, where `size` is the length of the
-//! shortest prefix. The filter hashes the end of those bytes, because keys often share a namespace at the start.
+//! All prefixes and keys are first cut to the length of the shortest prefix, so that a key and its rule become equal.
+//! The filter then hashes the last four bytes, because the first ones are often a namespace that all keys share.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

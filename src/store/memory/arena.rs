@@ -322,9 +322,9 @@ impl Arena {
             None => UncheckedAdvice::DontNeed,
             Some(_) => UncheckedAdvice::Remove,
         };
-        // SAFETY: no shard owns the page and none can take it now, so no reference to its bytes exists. The bytes read
-        // as zero afterwards, which is a valid value, and are unchanged on failure. The same holds for the page's part
-        // of the file. The range consists of whole kernel pages, so no other page is affected.
+        // SAFETY: no shard owns the page and none can take it now, so no reference to its bytes exists. The call either
+        // zeroes the page, in memory and in the memory file, or fails and leaves it unchanged. Both leave valid bytes.
+        // The range consists of whole kernel pages, so no other page is affected.
         let _ = unsafe {
             self.memory
                 .unchecked_advise_range(advice, start, self.page_size())
