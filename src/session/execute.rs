@@ -156,16 +156,27 @@ fn execute_other(
 }
 
 /// Executes the get for one key of a multiget. The caller has already checked permissions.
-#[inline(never)]
+#[inline(always)]
 pub(super) fn get(
     ctx: &mut RequestContext<'_>,
     request: &KeyRequest<'_>,
     key: &HashedKey<'_>,
 ) -> Option<Pin> {
     match &request.operation {
-        Operation::Fetch(how) => fetch::<LISTED>(ctx, request, key, how),
+        Operation::Fetch(how) => fetch_listed(ctx, request, key, how),
         _ => None,
     }
+}
+
+/// Not inlined, so that the loop over the keys can keep its own state in registers.
+#[inline(never)]
+fn fetch_listed(
+    ctx: &mut RequestContext<'_>,
+    request: &KeyRequest<'_>,
+    key: &HashedKey<'_>,
+    how: &Fetch,
+) -> Option<Pin> {
+    fetch::<LISTED>(ctx, request, key, how)
 }
 
 /// Reads an item. `CALLER` is unused, except that it makes the compiler generate this function separately for each
