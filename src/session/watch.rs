@@ -46,8 +46,8 @@ const FEATURE_BITS: u32 = MISS_LOCKS | DETAIL;
 
 #[derive(Debug, Default)]
 pub struct Hub {
-    /// Bit set of the streams that have watchers, plus [`FEATURE_BITS`]. While nothing is watched, this is the only field
-    /// that workers read.
+    /// Bit set of the streams that have watchers, plus [`FEATURE_BITS`]. While nothing is watched, this is the only
+    /// field that workers read.
     watched: AtomicU32,
     /// Orders the lines of all workers.
     next_gid: AtomicU64,

@@ -1,6 +1,6 @@
-//! Connects replication (`--copies`) to the store: reads and writes items on behalf of other nodes, reports flushes, and
-//! persists the state of the links across a restart. The replication logic itself is in `src/cluster/replication`, and
-//! `session/write` reports the changes that clients make.
+//! Connects replication (`--copies`) to the store: reads and writes items on behalf of other nodes, reports flushes,
+//! and persists the state of the links across a restart. The replication logic itself is in `src/cluster/replication`,
+//! and `session/write` reports the changes that clients make.
 //!
 //! Start reading at [`Shared::start_copies`]. `command.rs` answers messages from other nodes, and `state.rs` has the
 //! state that all threads share.

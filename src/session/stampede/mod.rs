@@ -77,8 +77,8 @@ impl Shared {
 }
 
 impl Session {
-    /// A quick test that spares most requests the work of [`Self::await_values`]. `first` is the request at the front of
-    /// the input, if that is a complete single-key request.
+    /// A quick test that spares most requests the work of [`Self::await_values`]. `first` is the request at the front
+    /// of the input, if that is a complete single-key request.
     #[inline(always)]
     pub(super) fn may_await_values(&self, shared: &Shared, first: Option<&KeyRequest<'_>>) -> bool {
         let Some(request) = first else {

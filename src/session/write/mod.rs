@@ -104,8 +104,8 @@ pub(super) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    /// Runs a store operation and notifies replication, waiting clients and watchers of its effect. `effect_of` is called
-    /// only if one of them needs it.
+    /// Runs a store operation and notifies replication, waiting clients and watchers of its effect. `effect_of` is
+    /// called only if one of them needs it.
     #[inline(always)]
     fn mutate<R>(
         self,
