@@ -203,6 +203,10 @@ impl ChangeFeed {
 impl SharedFeed {
     fn add(&self, server: usize, probe: &[u8], line: &[u8], is_wanted: impl Fn(&[u8]) -> bool) {
         let event = Fields(line);
+        // Replicas are dropped when a rebalance starts. Migrating those deletions would destroy the original items.
+        if event.value("cmd") == Some(b"copies") {
+            return;
+        }
         let connection = event.number("cfd");
         let effect = match event.value("action") {
             Some(b"touched") => Effect::Touched,
@@ -251,5 +255,23 @@ impl SharedFeed {
         }
         drop(state);
         self.changed.notify_all();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_that_replication_applies_are_not_taken_for_those_of_clients() {
+        let feed = ChangeFeed::new();
+        for line in [
+            "type=item_change key=replica cmd=copies action=deleted cfd=0",
+            "type=item_change key=session cmd=delete action=deleted cfd=0",
+        ] {
+            feed.shared.add(1, &feed.probe, line.as_bytes(), |_| true);
+        }
+        let changes = feed.take(Duration::ZERO).unwrap();
+        assert_eq!(changes.items, [(1, b"session".to_vec(), Effect::Deleted)]);
     }
 }
