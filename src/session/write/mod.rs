@@ -20,7 +20,7 @@ mod tests;
 use super::Shared;
 use super::replication::state::NodeCopies;
 use super::watch::MISS_LOCKS;
-use crate::cluster::own_keys::is_own_key;
+use crate::cluster::own_keys::NODE_CHANGE;
 use crate::protocol::admin::streams;
 use crate::protocol::request::CommandName;
 use crate::protocol::watch_log::{self, ItemAction};
@@ -270,8 +270,8 @@ fn out_of_line<R>(run: impl FnOnce() -> R) -> R {
     run()
 }
 
-/// Retries a put that ran out of memory above the memory limit, if its key is one of the few that larder reserves for
-/// itself. A rebalance must be able to take its lock on a full node.
+/// Retries a put that ran out of memory above the memory limit, if the item is the lock or the record of a rebalance.
+/// A rebalance must work on a full node too.
 #[cold]
 fn put_if_reserved(
     store: &Store,
@@ -280,7 +280,7 @@ fn put_if_reserved(
     value: &[u8],
     now: Now,
 ) -> Option<PutReply> {
-    if !is_own_key(key.bytes) {
+    if !key.bytes.starts_with(NODE_CHANGE) {
         return None;
     }
     store.put_above_limit(key, put, value, now)
