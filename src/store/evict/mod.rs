@@ -610,7 +610,8 @@ impl Shard {
     }
 
     /// Under `volatile-ttl`, whether this chunk class can wait for a page from another class instead of evicting an
-    /// item without a TTL. False if this class is itself being emptied, because its items have nowhere else to go.
+    /// item without a TTL. False while one of its own pages is being emptied, because the items of that page have
+    /// nowhere else to go.
     fn can_wait_for_volatile(&self, chunk_class: ChunkClassId) -> bool {
         match self.mover.evacuated_chunk_class() {
             Some(evacuated) => evacuated != chunk_class,

@@ -111,7 +111,7 @@ impl Overflow {
         let mut used = 0;
         let mut free = 0;
         for slot in &store.slots {
-            let shard = slot.lock_without_flush(Exempt::Bookkeeping);
+            let shard = slot.lock_without_flush(Exempt::Restore);
             for chunk_class in shard.chunk_class_ids() {
                 let chunk_size = store.common.classes.chunk_class(chunk_class).chunk_size as u64;
                 used += shard.slabs.chunk_class(chunk_class).used * chunk_size;

@@ -123,13 +123,13 @@ impl Routes {
 mod tests {
     use super::*;
 
-    fn nodes(cas_range: &[usize]) -> Vec<Node> {
+    fn nodes(numbers: &[usize]) -> Vec<Node> {
         let node = |number| {
             format!("cache-{number}|10.0.0.{number}|11211")
                 .parse()
                 .unwrap()
         };
-        cas_range.iter().map(node).collect()
+        numbers.iter().map(node).collect()
     }
 
     fn rules(clients: &[Client]) -> PlacementRules {

@@ -282,7 +282,9 @@ impl FlashFiles {
         self.read_warnings.run(self.uptime_s(), || {
             let file = self.files[self.file_of(page)].path.display();
             log::error!(
-                "values on flash cannot be read, they are lost  file={file} error={error} lost={lost}"); });
+                "values on flash cannot be read, they are lost  file={file} error={error} lost={lost}"
+            );
+        });
     }
 
     /// Logs that values cannot be written, at most once a minute.
