@@ -448,6 +448,6 @@ impl Shard {
         }
         self.stats[chunk_class].mem_requested += size;
         self.totals.total_items += 1;
-        Slabs::record_expiry(&mut self.memory, handle, expiry);
+        self.slabs.record_expiry(&mut self.memory, handle, expiry);
     }
 }

@@ -567,7 +567,7 @@ impl Shard {
             continuation = item::continuation_next(self.memory.at(continuation));
         }
         let expiry = header.expiry(self.memory.at(to));
-        Slabs::record_expiry(&mut self.memory, to, expiry);
+        self.slabs.record_expiry(&mut self.memory, to, expiry);
         self.free_chunk(from);
         self.totals.reassign_rescues += 1;
         true

@@ -88,6 +88,8 @@ pub(in crate::store) struct KindCounts {
 #[derive(Debug)]
 pub(in crate::store) struct Slabs {
     chunk_classes: ByChunkClass<ChunkClassPages>,
+    /// A lower bound on the expiry of all items, so that the expiry scan can skip the whole shard.
+    earliest_expiry: Uptime,
 }
 
 fn field(memory: &ShardMemory, page: PageId, at: usize) -> u32 {
@@ -128,6 +130,8 @@ impl Slabs {
                     ..ChunkClassPages::default()
                 })
                 .collect(),
+            // Unknown until the first pass of the expiry scan, because a warm restart may add pages.
+            earliest_expiry: Uptime::MIN,
         }
     }
 
@@ -458,6 +462,7 @@ impl Slabs {
 
     #[inline]
     pub(in crate::store) fn record_expiry(
+        &mut self,
         memory: &mut ShardMemory,
         handle: ItemHandle,
         expiry: Expiry,
@@ -467,6 +472,22 @@ impl Slabs {
         };
         let page = memory.arena().page_of(handle);
         Self::lower_earliest_expiry(memory, page, time);
+        self.lower_shard_expiry(time);
+    }
+
+    /// A lower bound on the expiry of all items. It is not valid during a pass of the expiry scan, which recomputes it.
+    pub(in crate::store) const fn shard_expiry(&self) -> Uptime {
+        self.earliest_expiry
+    }
+
+    #[inline]
+    pub(in crate::store) fn lower_shard_expiry(&mut self, time: Uptime) {
+        self.earliest_expiry = self.earliest_expiry.min(time);
+    }
+
+    /// Must be called when the expiry scan starts a pass. The pass then lowers the bound for each page.
+    pub(in crate::store) fn reset_shard_expiry(&mut self) {
+        self.earliest_expiry = NO_EXPIRY;
     }
 
     #[inline]

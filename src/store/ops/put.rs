@@ -354,7 +354,8 @@ impl Shard {
         spec.write_over(chunk, key, old.header.queue(), now.uptime(), sequence);
         let at = spec.prefix_size(false);
         chunk[at..at + value.len()].copy_from_slice(value);
-        Slabs::record_expiry(&mut self.memory, old.handle, spec.expiry);
+        self.slabs
+            .record_expiry(&mut self.memory, old.handle, spec.expiry);
         self.totals.total_items += 1;
     }
 
@@ -604,7 +605,8 @@ impl Shard {
         } else {
             self.rewrite(handle, hash, spec, now)?
         };
-        Slabs::record_expiry(&mut self.memory, handle, spec.expiry);
+        self.slabs
+            .record_expiry(&mut self.memory, handle, spec.expiry);
         self.requeue(handle, now);
         Ok(handle)
     }
@@ -798,7 +800,8 @@ impl Shard {
             let at = old.header.value_at();
             chunk[at..at + text.len()].copy_from_slice(text);
             chunk[at + text.len()..at + size].fill(b' ');
-            Slabs::record_expiry(&mut self.memory, old.handle, spec.expiry);
+            self.slabs
+                .record_expiry(&mut self.memory, old.handle, spec.expiry);
             self.requeue(old.handle, now);
             old.handle
         } else {
