@@ -6,9 +6,12 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
+use super::threads::spawn;
 use super::worker::mailbox::Mailbox;
+use super::{MAINTENANCE, StartingServer};
 use crate::process_facts::ProcessInfo;
 use crate::session::{HealthLog, Shared};
+use crate::start_error::StartError;
 use crate::stats::Counter;
 
 /// Longest sleep, so that the store is checked for work at least ten times a second.
@@ -24,13 +27,22 @@ const STEP_PAUSE_MIN: Duration = Duration::from_micros(50);
 /// forwarding a log line, and in releasing waiters whose timeout has expired.
 const WATCH_PAUSE: Duration = Duration::from_millis(10);
 
+impl StartingServer {
+    /// Starts the thread that ticks the clock and maintains the store.
+    pub(super) fn start_maintenance(&mut self) -> Result<(), StartError> {
+        let server = &mut self.server;
+        let shared = Arc::clone(&server.shared);
+        let control = Arc::clone(&server.control);
+        let heartbeat = Arc::clone(&server.maintenance_beat);
+        let stopped = self.stopped.clone();
+        let body = move || run(&shared, &control.workers, &heartbeat, &stopped);
+        server.helpers.push(spawn(MAINTENANCE.to_owned(), body)?);
+        Ok(())
+    }
+}
+
 /// Runs until `stop` is disconnected.
-pub(super) fn run(
-    shared: &Shared,
-    workers: &[Arc<Mailbox>],
-    heartbeat: &Counter,
-    stop: &Receiver<()>,
-) {
+fn run(shared: &Shared, workers: &[Arc<Mailbox>], heartbeat: &Counter, stop: &Receiver<()>) {
     let mut pause = PAUSE_MIN;
     // Record a baseline, from which the rates of the first interval are computed.
     shared.record_history();

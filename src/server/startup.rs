@@ -25,7 +25,7 @@ use super::worker::connection_table::BoundAddress;
 use super::worker::mailbox::Inbox;
 use super::worker::thread_context::ThreadContext;
 use super::worker::udp::UdpServer;
-use super::{ACCEPTOR, MAINTENANCE, Server, maintenance};
+use super::{ACCEPTOR, Server};
 use crate::start_error::StartError;
 
 /// A server that has allocated its memory but does not serve clients yet. Dropping it aborts startup.
@@ -43,18 +43,6 @@ pub struct StartingServer {
 }
 
 impl StartingServer {
-    /// Starts the thread that ticks the clock and maintains the store.
-    pub(super) fn start_maintenance(&mut self) -> Result<(), StartError> {
-        let server = &mut self.server;
-        let shared = Arc::clone(&server.shared);
-        let control = Arc::clone(&server.control);
-        let heartbeat = Arc::clone(&server.maintenance_beat);
-        let stopped = self.stopped.clone();
-        let run = move || maintenance::run(&shared, &control.workers, &heartbeat, &stopped);
-        server.helpers.push(spawn(MAINTENANCE.to_owned(), run)?);
-        Ok(())
-    }
-
     pub fn server(&self) -> &Server {
         &self.server
     }
