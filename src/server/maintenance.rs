@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
+use super::compression::CompressionThreads;
 use super::threads::spawn;
 use super::worker::mailbox::Mailbox;
 use super::{MAINTENANCE, StartingServer};
@@ -23,31 +24,50 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// Shortest sleep between two calls to `Store::maintenance`, so that waiting workers can take the shard lock.
 const STEP_PAUSE_MIN: Duration = Duration::from_micros(50);
 
+/// Longest sleep between two steps while the store has work.
+const STEP_PAUSE_MAX: Duration = Duration::from_millis(5);
+
 /// Longest sleep while clients are in `watch` mode or wait for a missing value (`--wait`). It bounds the delay in
 /// forwarding a log line, and in releasing waiters whose timeout has expired.
 const WATCH_PAUSE: Duration = Duration::from_millis(10);
 
 impl StartingServer {
-    /// Starts the thread that ticks the clock and maintains the store.
+    /// Starts the thread that ticks the clock and maintains the store, and the compression threads that it wakes.
     pub(super) fn start_maintenance(&mut self) -> Result<(), StartError> {
         let server = &mut self.server;
         let shared = Arc::clone(&server.shared);
         let control = Arc::clone(&server.control);
         let heartbeat = Arc::clone(&server.maintenance_beat);
         let stopped = self.stopped.clone();
-        let body = move || run(&shared, &control.workers, &heartbeat, &stopped);
+        let compression = CompressionThreads::start(&shared, &mut server.helpers)?;
+        let body = move || {
+            run(
+                &shared,
+                &control.workers,
+                &compression,
+                &heartbeat,
+                &stopped,
+            )
+        };
         server.helpers.push(spawn(MAINTENANCE.to_owned(), body)?);
         Ok(())
     }
 }
 
 /// Runs until `stop` is disconnected.
-fn run(shared: &Shared, workers: &[Arc<Mailbox>], heartbeat: &Counter, stop: &Receiver<()>) {
+fn run(
+    shared: &Shared,
+    workers: &[Arc<Mailbox>],
+    compression: &CompressionThreads,
+    heartbeat: &Counter,
+    stop: &Receiver<()>,
+) {
     let mut pause = PAUSE_MIN;
     // Record a baseline, from which the rates of the first interval are computed.
     shared.record_history();
     let mut counted_s = shared.clock.now().uptime_s;
     let mut minute = counted_s / 60;
+    compression.wake_trainer();
     let mut health_log = HealthLog::default();
     loop {
         heartbeat.add(1);
@@ -60,8 +80,9 @@ fn run(shared: &Shared, workers: &[Arc<Mailbox>], heartbeat: &Counter, stop: &Re
             shared.store.expire_restored_earlier(missed_s, now);
         }
         let began = Instant::now();
-        let more = shared.store.maintenance(now);
+        let more = shared.store.maintain(now).has_more();
         let step = began.elapsed();
+        compression.wake_for_work(&shared.store);
         if now.uptime_s > counted_s {
             let totals = shared.record_history();
             shared.record_clients();
@@ -70,6 +91,7 @@ fn run(shared: &Shared, workers: &[Arc<Mailbox>], heartbeat: &Counter, stop: &Re
             let hits = totals.get_hits;
             shared.store.count_gets(gets, hits, seconds);
             counted_s = now.uptime_s;
+            compression.wake_trainer();
         }
         if now.uptime_s / 60 > minute {
             minute = now.uptime_s / 60;
@@ -78,12 +100,9 @@ fn run(shared: &Shared, workers: &[Arc<Mailbox>], heartbeat: &Counter, stop: &Re
             let process = ProcessInfo::of_daemon(std::process::id().into());
             health_log.update(shared, process, now);
         }
-        // Sleep in proportion to the time that the store maintenance above has taken. This limits the thread to half a
-        // core, or to an eighth of a core while it compresses values.
-        pause = if shared.store.is_compressing() {
-            7 * step.clamp(STEP_PAUSE_MIN, 2 * PAUSE_MIN)
-        } else if more {
-            step.clamp(STEP_PAUSE_MIN, PAUSE_MIN)
+        // Sleep as long as the step took, so that maintenance uses at most half a core.
+        pause = if more {
+            step.clamp(STEP_PAUSE_MIN, STEP_PAUSE_MAX)
         } else {
             (pause * 2).clamp(PAUSE_MIN, PAUSE_MAX)
         };

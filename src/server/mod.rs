@@ -21,6 +21,7 @@
 mod accept;
 mod auth;
 mod cluster;
+mod compression;
 mod control;
 mod maintenance;
 mod replication;

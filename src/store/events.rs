@@ -29,6 +29,9 @@ impl Store {
     pub fn drain_events(&self, visit: &mut dyn FnMut(StoreEvent)) -> u64 {
         let mut lost = 0;
         for slot in &self.slots {
+            if slot.inspect().events.buffered.is_empty() {
+                continue;
+            }
             let events = std::mem::take(&mut slot.lock_without_flush(Exempt::Bookkeeping).events);
             events.buffered.into_iter().for_each(&mut *visit);
             lost += events.lost;

@@ -32,7 +32,7 @@
 //! further part of a value that is too large for one chunk. A *flash stub* is an item whose value is on flash.
 //!
 //! `api.rs` has the request and reply types, `config.rs` the settings, `uptime.rs` the type for points in time,
-//! `maintenance.rs` the background work, `events.rs` the events for `watch`, `stats.rs` the stats and item listings,
+//! `maintenance/` the background work, `events.rs` the events for `watch`, `stats.rs` the stats and item listings,
 //! and `compat.rs` the deprecated names.
 
 mod api;
@@ -73,6 +73,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 pub use api::*;
 pub(crate) use bulk_load::{ActiveItems, BulkLoad, RoomStep};
+pub(crate) use compress::background::ShardShare;
 pub use compress::state::SavedDictionary;
 pub use config::*;
 pub use ops::get::{Fetched, Hit};

@@ -21,7 +21,8 @@ use super::flush::prefixes::PrefixFlushes;
 use super::flush::state::FlushState;
 use super::index::{Index, Slot};
 use super::item::{self, ChunkKind, Flag, ItemHeader, Queue, State};
-use super::maintenance::ExpiryScan;
+use super::maintenance::expiry::ExpiryScan;
+use super::maintenance::queues::QueueBalancing;
 use super::memory::arena::{ItemHandle, ShardMemory};
 use super::memory::classes::Classes;
 use super::memory::ids::{ByChunkClass, ChunkClassId, ChunkClassIds, PageId};
@@ -77,6 +78,8 @@ pub(super) struct Shard {
     pub(super) slabs: Slabs,
     pub(super) queues: ByChunkClass<Queues>,
     pub(super) stats: ByChunkClass<SlabCounters>,
+    /// The sum of `stats`, cached because the stats are read every second. See `ShardSlot::inspect_with_sums`.
+    pub(super) counter_sums: SlabCounters,
     pub(super) totals: StoreCounters,
     /// The shard's write counter. Each write increments it, and stores the result in the item as its write sequence
     /// number.
@@ -96,6 +99,7 @@ pub(super) struct Shard {
     /// Sampled accesses for the simulation in `sizing/mod.rs`.
     pub(super) sampling: AccessSample,
     pub(super) expiry_scan: ExpiryScan,
+    pub(super) queue_balancing: QueueBalancing,
     pub(super) flash: ShardFlash,
     #[cfg(any(test, fuzzing))]
     pub(super) hostile: Option<super::testing::hostile::HostileAllocator>,
@@ -161,6 +165,7 @@ impl Shard {
             ),
             queues: chunk_classes.with_each(Queues::EMPTY),
             stats: chunk_classes.with_each(SlabCounters::default()),
+            counter_sums: SlabCounters::default(),
             totals: StoreCounters::default(),
             common: Arc::clone(common),
             memory,
@@ -179,6 +184,7 @@ impl Shard {
             events: EventBuffer::default(),
             sampling: AccessSample::new(common.shard_count),
             expiry_scan: ExpiryScan::default(),
+            queue_balancing: QueueBalancing::default(),
             flash: ShardFlash::default(),
             #[cfg(any(test, fuzzing))]
             hostile: None,

@@ -72,7 +72,7 @@ impl Store {
         let mut totals = StoreTotals::default();
         let mut buckets = 0;
         for slot in &self.slots {
-            let shard = slot.lock_without_flush(Exempt::Bookkeeping);
+            let shard = slot.inspect_with_sums();
             shard.add_totals(&mut totals);
             buckets += u64::from(shard.index.buckets());
         }
@@ -180,7 +180,14 @@ impl Shard {
         })
     }
 
-    pub(super) fn add_totals(&self, totals: &mut StoreTotals) {
+    pub(super) fn update_counter_sums(&mut self) {
+        self.counter_sums = SlabCounters::default();
+        for stats in self.stats.iter() {
+            self.counter_sums.add(stats);
+        }
+    }
+
+    fn add_totals(&self, totals: &mut StoreTotals) {
         let (flushed_items, flushed_bytes) = self.flushes.left();
         totals.curr_items += self.index.len() as u64 - flushed_items;
         totals.general.add(&self.totals);
@@ -188,9 +195,7 @@ impl Shard {
         totals.compression_saves += self.compression.dictionaries().saved_bytes();
         totals.index_bytes +=
             u64::from(self.index.pages()) * self.memory.arena().page_size() as u64;
-        for stats in self.stats.iter() {
-            totals.counters.add(stats);
-        }
+        totals.counters.add(&self.counter_sums);
         totals.counters.mem_requested -= flushed_bytes;
     }
 

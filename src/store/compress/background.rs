@@ -1,6 +1,6 @@
 //! Background compression of cold items while free memory is short.
 //!
-//! Requests normally store values uncompressed, so compression adds no latency. The maintenance thread walks the COLD
+//! Requests normally store values uncompressed, so compression adds no latency. A background thread walks the COLD
 //! queue of each chunk class, starting at the tail, and rewrites the items with a compressed value:
 //!
 //! ```text
@@ -10,7 +10,7 @@
 //! ```
 //!
 //! If background compression falls behind, `put` compresses a small value itself instead of evicting an item for it:
-//! see [`Store::put_under_memory_pressure`]. Start reading at [`Store::compress_cold_items`].
+//! see [`Store::put_under_memory_pressure`]. Start reading at [`Store::compress_share`].
 //!
 //! **Invariant:** an expired or flushed item is freed, never moved. The background expiry scan frees such items page by
 //! page. If one moved to a page that the expiry scan has already passed, it would not be freed and could become visible
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::lz4::Effort;
-use super::state::{COMPRESSOR, ColdProgress, NumberedDictionary, SIZES};
+use super::state::{COMPRESSOR, NumberedDictionary, SIZES};
 use crate::store::Store;
 use crate::store::item;
 use crate::store::item::{ChunkKind, Flag, ItemHeader, Queue, ValueForm};
@@ -30,6 +30,7 @@ use crate::store::memory::slab::Slabs;
 use crate::store::ops::rewrite::Rewritten;
 use crate::store::progress::Progress;
 use crate::store::shard::Shard;
+use crate::store::slot::{Job, ShardSlot};
 use crate::time::Now;
 
 /// Maximum number of items compressed in one batch, with the shard unlocked. Each takes some tens of microseconds.
@@ -38,8 +39,49 @@ const ITEMS_MAX: usize = 32;
 /// Maximum number of items examined per lock acquisition.
 const VISITED_MAX: usize = 256;
 
-/// Number of batches that one maintenance call may compress. Each batch comes from the next shard in turn.
-const STEPS: usize = 16;
+/// Number of batches that one step may compress. Each batch comes from the next shard in turn.
+const BATCHES_MAX: usize = 16;
+
+/// The shards that one thread compresses: those whose number is `first` plus a multiple of `stride`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ShardShare {
+    first: usize,
+    stride: usize,
+    /// The shard to visit next.
+    next: usize,
+}
+
+impl ShardShare {
+    /// The share of thread `index` out of `thread_count`, which must not exceed the number of shards.
+    pub(crate) const fn new(index: usize, thread_count: usize) -> Self {
+        Self {
+            first: index,
+            stride: thread_count,
+            next: index,
+        }
+    }
+
+    /// Returns the shard to visit now, and advances to the one after it.
+    fn advance(&mut self, shard_count: usize) -> usize {
+        let number = self.next;
+        self.next += self.stride;
+        if self.next >= shard_count {
+            self.next = self.first;
+        }
+        number
+    }
+
+    fn slots(self, slots: &[ShardSlot]) -> impl ExactSizeIterator<Item = &ShardSlot> {
+        slots[self.first..].iter().step_by(self.stride)
+    }
+}
+
+impl Default for ShardShare {
+    /// All shards.
+    fn default() -> Self {
+        Self::new(0, 1)
+    }
+}
 
 /// A cold item whose value was copied out, so that it can be compressed while its shard is unlocked.
 #[derive(Debug)]
@@ -52,24 +94,46 @@ struct ColdItem {
 }
 
 impl Store {
-    /// Compresses some cold items if free memory is short. Call it often: a store
-    /// can fill up within a second.
-    pub(in crate::store) fn compress_cold_items(&self, now: Now) -> Progress {
-        let compression = &self.compression;
-        let mut progress = compression.cold.lock();
+    /// Decides whether free memory is short, which turns compression on. Call it often: a store can fill up within a
+    /// second.
+    pub(in crate::store) fn update_memory_pressure(&self) {
         let pages = self.common.pool.state();
         // Hysteresis: start below 25% free memory and stop at 33%.
-        let was_short = compression.is_memory_short.load(Ordering::Relaxed);
+        let was_short = self.compression.is_memory_short();
         let wanted = pages.limit / if was_short { 3 } else { 4 };
         let is_short = self.compresses() && pages.limit.saturating_sub(pages.lent) < wanted;
-        compression
-            .is_memory_short
-            .store(is_short, Ordering::Relaxed);
-        progress.has_more = is_short && self.compress_step(&mut progress, now).has_more();
-        Progress::more_if(progress.has_more)
+        // Every set reads this flag, so do not take its cache line from the workers without need.
+        if is_short != was_short {
+            let flag = &self.compression.is_memory_short;
+            flag.store(is_short, Ordering::Relaxed);
+        }
     }
 
-    /// Whether the last maintenance call left cold items to compress.
+    /// Whether [`Self::compress_share`] may find something to do. Takes no lock.
+    pub(crate) fn has_compression_work(&self, share: ShardShare) -> bool {
+        let is_marked = |slot: &ShardSlot| slot.is_marked(Job::Compression);
+        self.compression.is_memory_short()
+            && self.compression.current.load().is_some()
+            && share.slots(&self.slots).any(is_marked)
+    }
+
+    /// Compresses some cold items of these shards, if free memory is short.
+    pub(crate) fn compress_share(&self, share: &mut ShardShare, now: Now) -> Progress {
+        if !self.compression.is_memory_short() {
+            return Progress::Done;
+        }
+        self.compress_step(share, now)
+    }
+
+    /// [`Self::compress_share`] for a store without compression threads.
+    pub(in crate::store) fn compress_all_shards(&self, now: Now) -> Progress {
+        let mut cold = self.compression.cold.lock();
+        let progress = self.compress_share(&mut cold.share, now);
+        cold.has_more = progress.has_more();
+        progress
+    }
+
+    /// Whether the last call of [`Self::maintenance`] left cold items to compress.
     pub fn is_compressing(&self) -> bool {
         self.compression.cold.lock().has_more
     }
@@ -77,28 +141,38 @@ impl Store {
     /// Runs one step of background compression, regardless of how much memory is free.
     #[cfg(any(test, fuzzing))]
     pub(in crate::store) fn force_compress_step(&self, now: Now) -> Progress {
-        self.compress_step(&mut self.compression.cold.lock(), now)
+        self.compress_step(&mut self.compression.cold.lock().share, now)
     }
 
-    /// Does the work of [`Self::compress_cold_items`], without first checking whether free memory is short.
-    pub(super) fn compress_step(&self, progress: &mut ColdProgress, now: Now) -> Progress {
+    /// Compresses up to [`BATCHES_MAX`] batches. The work is done after a round in which no shard had a full one.
+    fn compress_step(&self, share: &mut ShardShare, now: Now) -> Progress {
+        let _step = self.compression.steps.read();
         let Some(dictionary) = self.compression.current.load_full() else {
             return Progress::Done;
         };
         let size_max = self.compression.size_max.load(Ordering::Relaxed);
+        let shard_count = share.slots(&self.slots).len();
         let mut finished = 0;
-        for _ in 0..STEPS {
-            let slot = &self.slots[progress.shard];
-            progress.shard = (progress.shard + 1) % self.slots.len();
-            let items = slot.lock(now).next_cold_items(size_max);
-            let Some(mut items) = items else {
-                finished += 1;
-                if finished == self.slots.len() {
-                    return Progress::Done;
-                }
+        let mut batches = 0;
+        while finished < shard_count {
+            if batches == BATCHES_MAX {
+                return Progress::More;
+            }
+            let slot = &self.slots[share.advance(self.slots.len())];
+            finished += 1;
+            if !slot.is_marked(Job::Compression) {
                 continue;
-            };
-            finished = 0;
+            }
+            let (mut items, progress) = slot
+                .lock_for(Job::Compression, now)
+                .next_cold_items(size_max);
+            if progress.has_more() {
+                slot.mark(Job::Compression);
+                finished = 0;
+            } else if items.is_empty() {
+                continue;
+            }
+            batches += 1;
             COMPRESSOR.with_borrow_mut(|compressor| {
                 for item in &mut items {
                     let compressed = compressor.compress(
@@ -113,15 +187,17 @@ impl Store {
                 }
             });
             items.retain(|item| !item.compressed.is_empty());
-            slot.lock(now).compress_items(&items, &dictionary, now);
+            if !items.is_empty() {
+                slot.lock(now).compress_items(&items, &dictionary, now);
+            }
         }
-        Progress::More
+        Progress::Done
     }
 }
 
 impl Shard {
-    /// Collects the next batch of candidates for compression. Returns `None` if all cold items have been visited.
-    fn next_cold_items(&mut self, size_max: u32) -> Option<Vec<ColdItem>> {
+    /// Collects the next batch of candidates for compression. The work is done if all cold items have been visited.
+    fn next_cold_items(&mut self, size_max: u32) -> (Vec<ColdItem>, Progress) {
         let mut items = Vec::new();
         let mut visited = 0;
         for _ in 0..self.queues.len() {
@@ -129,7 +205,7 @@ impl Shard {
             self.compression.cold.chunk_class = self.queues.next_wrapping(chunk_class);
             while let Some(handle) = self.next_unchecked(chunk_class) {
                 if visited == VISITED_MAX || items.len() == ITEMS_MAX {
-                    return Some(items);
+                    return (items, Progress::More);
                 }
                 visited += 1;
                 self.compression.cold.checked[chunk_class] = handle;
@@ -151,7 +227,7 @@ impl Shard {
                 }
             }
         }
-        (visited > 0).then_some(items)
+        (items, Progress::Done)
     }
 
     /// Resets the position of background compression if it is at this item. Must be called before an item is evicted:
@@ -182,11 +258,16 @@ impl Shard {
         (!next.is_none()).then_some(next)
     }
 
-    /// Whether `handle` is an item in this queue. Accepts a stale handle whose chunk or page has been reused.
-    fn is_in_queue(&self, handle: ItemHandle, chunk_class: ChunkClassId, queue: Queue) -> bool {
+    /// Whether `handle` is an item of this chunk class. Accepts a stale handle whose chunk or page has been reused.
+    pub(super) fn is_linked_item(&self, handle: ItemHandle, chunk_class: ChunkClassId) -> bool {
         !handle.is_none()
             && self.slabs.is_chunk(&self.memory, handle, chunk_class)
             && item::kind_of(self.memory.chunk_header(handle)) == ChunkKind::Linked
+    }
+
+    /// Like [`Self::is_linked_item`], for an item in this queue.
+    fn is_in_queue(&self, handle: ItemHandle, chunk_class: ChunkClassId, queue: Queue) -> bool {
+        self.is_linked_item(handle, chunk_class)
             && ItemHeader::read(self.memory.at(handle)).queue() == queue
     }
 

@@ -1,11 +1,12 @@
 //! Compression: stores small values as LZ4 blocks when memory is short, so that more items fit.
 //!
-//! Most of the saving comes from a dictionary of text that many values share. The maintenance thread trains a
+//! Most of the saving comes from a dictionary of text that many values share. A background thread trains a
 //! dictionary on a random sample of the values, and periodically checks whether a new one would do better: see
 //! [`Store::renew_dictionary`]. This file manages the dictionaries and stores compressed items.
 //!
 //! * `state.rs`: the layout of a compressed value, and the state kept per store, shard and thread.
-//! * `background.rs`: compresses cold items during maintenance.
+//! * `background.rs`: compresses cold items in the background.
+//! * `popular.rs`: decompresses values that are read often.
 //! * `training.rs`: selects the text of a dictionary.
 //! * `lz4.rs`: the encoders.
 //! * `census.rs`: counts compressed items per slab class, for `stats`.
@@ -15,6 +16,7 @@
 pub(super) mod background;
 pub(super) mod census;
 pub(super) mod lz4;
+mod popular;
 pub(super) mod state;
 #[cfg(test)]
 pub(super) mod tests;
@@ -98,15 +100,15 @@ impl Store {
     /// Sets the size of the largest value that is compressed from now on. Zero disables compression. Values that are
     /// already compressed stay compressed.
     pub fn set_packing(&self, size_max: u32) {
-        // Wait for the current step of background compression to finish.
-        let _step = self.compression.cold.lock();
+        // Wait for the current steps of background compression to finish.
+        let _steps = self.compression.steps.write();
         self.compression.size_max.store(size_max, Ordering::Relaxed);
         self.compression.renewal.lock().next_at = Uptime::MIN;
         if size_max == 0 {
             self.compression
                 .is_memory_short
                 .store(false, Ordering::Relaxed);
-            self.compression.current.store(None);
+            self.retire_dictionary();
         }
     }
 
@@ -118,13 +120,7 @@ impl Store {
     /// Estimates how many items would fit into the same memory with compression, as a percentage of the current count.
     /// Returns `None` if some values are already compressed, or if there are too few for an estimate.
     pub fn compression_gain(&self) -> Option<u64> {
-        let is_compressed = |slot: &ShardSlot| {
-            slot.lock_without_flush(Exempt::Bookkeeping)
-                .compression
-                .dictionaries
-                .items()
-                > 0
-        };
+        let is_compressed = |slot: &ShardSlot| slot.inspect().compression.dictionaries.items() > 0;
         let gain = self.compression.renewal.lock().gain;
         if gain.is_none() || self.slots.iter().any(is_compressed) {
             return None;
@@ -159,41 +155,21 @@ impl Store {
         value: &[u8],
         now: Now,
     ) -> PutReply {
-        let may_shrink = self.may_compress(put, value);
-        let current = self.compression.current.load();
-        let dictionary = match current.as_ref() {
-            Some(dictionary) if may_shrink => dictionary,
-            _ => {
-                return self.put_by(key, put, value, now, |shard| {
-                    shard.put(key, put, value, now)
-                });
-            }
-        };
-        COMPRESSOR.with_borrow_mut(|compressor| {
-            compressor.refill_budget();
-            let is_wanted = compressor.has_budget() && value.len() <= PUT_SIZE_MAX;
-            if is_wanted {
-                let mut shard = self.slot(key.hash).lock(now);
-                if let Ok(reply) = shard.put_in_free_chunk(key, put, value, now) {
-                    return reply;
-                }
-            }
-            let compressed = if is_wanted {
-                compressor.compress(value, put.client_flags, dictionary, Effort::Fast)
+        let may_shrink = value.len() <= PUT_SIZE_MAX && self.may_compress(put, value);
+        self.put_by(key, put, value, now, |shard| {
+            if may_shrink {
+                shard.put_or_compress(key, put, value, now)
             } else {
-                None
-            };
-            self.put_by(key, put, value, now, |shard| {
-                shard.put_precompressed(key, put, value, compressed.as_ref(), now)
-            })
+                shard.put(key, put, value, now)
+            }
         })
     }
 
     /// Trains a new dictionary, and adopts it if it saves enough compared with the current one or with no compression.
-    /// Call it often: the work is split into short steps so that the caller can keep the clock up to date.
+    /// Call it often: the work is split into short steps so that the caller can compress in between.
     ///
     /// After `flush_all` the current dictionary is retired, because it contains text from flushed values.
-    pub(super) fn renew_dictionary(&self, now: Now) -> Progress {
+    pub(crate) fn renew_dictionary(&self, now: Now) -> Progress {
         let mut renewal = self.compression.renewal.lock();
         let is_new_second = renewal.checked_at != now.uptime();
         if !is_new_second && renewal.text.is_none() && renewal.emptied.is_none() {
@@ -201,13 +177,6 @@ impl Store {
         }
         renewal.checked_at = now.uptime();
         self.reset_dictionary_after_flush(&mut renewal, now);
-        if is_new_second {
-            let current = self.compression.current.load_full();
-            for slot in &self.slots {
-                let mut shard = slot.lock(now);
-                shard.compression.dictionaries.free_unused(current.as_ref());
-            }
-        }
         if let Some((number, cursor)) = &mut renewal.emptied {
             if self.empty_dictionary(*number, cursor, now).has_more() {
                 return Progress::More;
@@ -281,8 +250,7 @@ impl Store {
             return Trial::Rejected;
         };
         let dictionary = Arc::new(NumberedDictionary { number, dictionary });
-        self.install(&dictionary);
-        self.compression.current.store(Some(dictionary));
+        self.adopt(dictionary);
         Trial::Succeeded
     }
 
@@ -294,12 +262,7 @@ impl Store {
         let items = |number: &usize| -> u64 {
             let slots = self.slots.iter();
             slots
-                .map(|slot| {
-                    slot.lock_without_flush(Exempt::Bookkeeping)
-                        .compression
-                        .dictionaries
-                        .items_of(*number)
-                })
+                .map(|slot| slot.inspect().compression.dictionaries.items_of(*number))
                 .sum()
         };
         others.min_by_key(items).unwrap_or(0)
@@ -307,13 +270,7 @@ impl Store {
 
     fn is_unused(&self, number: usize) -> bool {
         let mut slots = self.slots.iter();
-        slots.all(|slot| {
-            slot.lock_without_flush(Exempt::Bookkeeping)
-                .compression
-                .dictionaries
-                .items_of(number)
-                == 0
-        })
+        slots.all(|slot| slot.inspect().compression.dictionaries.items_of(number) == 0)
     }
 
     /// Decompresses some of the items that use a dictionary, so that its slot can be reused. The work is done once all
@@ -373,7 +330,7 @@ impl Store {
 
     /// Drops the current dictionary and any training in progress if there has been a `flush_all`.
     fn reset_dictionary_after_flush(&self, renewal: &mut Renewal, now: Now) {
-        let flushes = self.lock(0, now).flushes.all();
+        let flushes = self.slots[0].inspect().flushes.all();
         if flushes != renewal.flushes {
             *renewal = Renewal {
                 flushes,
@@ -381,7 +338,7 @@ impl Store {
                 random: renewal.random,
                 ..Renewal::default()
             };
-            self.compression.current.store(None);
+            self.retire_dictionary();
         }
     }
 
@@ -391,7 +348,7 @@ impl Store {
         let mut after = 0;
         for _ in 0..TRIAL_COUNT {
             let hash = self.random_hash(random);
-            let shard = self.lock(self.shard_number(KeyHash(hash)), now);
+            let shard = self.slot(KeyHash(hash)).inspect();
             let Some((handle, header)) = shard.random_item(hash, now, |_| true) else {
                 continue;
             };
@@ -417,26 +374,25 @@ impl Store {
 
     fn is_free(&self, number: usize) -> bool {
         let mut slots = self.slots.iter();
-        slots.all(|slot| {
-            slot.lock_without_flush(Exempt::Bookkeeping)
-                .compression
-                .dictionaries
-                .slots[number]
-                .is_none()
-        })
+        slots.all(|slot| slot.inspect().compression.dictionaries.slots[number].is_none())
     }
 
-    fn install(&self, dictionary: &Arc<NumberedDictionary>) {
+    /// Makes this the dictionary that values are compressed with. Its slot must be free.
+    fn adopt(&self, dictionary: Arc<NumberedDictionary>) {
         for slot in &self.slots {
             let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
-            shard.compression.dictionaries.slots[dictionary.number] = Some(DictionarySlot {
-                dictionary: Arc::clone(dictionary),
-                items: 0,
-            });
-            // Restart background compression, because items that did not shrink with the old dictionary may shrink with
-            // the new one.
-            for checked in shard.compression.cold.checked.iter_mut() {
-                *checked = ItemHandle::NONE;
+            shard.install_dictionary(&dictionary);
+            shard.compression.current = Some(Arc::clone(&dictionary));
+        }
+        self.compression.current.store(Some(dictionary));
+    }
+
+    /// Stops compressing with the current dictionary. Each shard frees it once none of its items uses it.
+    fn retire_dictionary(&self) {
+        if self.compression.current.swap(None).is_some() {
+            for slot in &self.slots {
+                let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
+                shard.compression.current = None;
             }
         }
     }
@@ -454,7 +410,7 @@ impl Store {
         let mut sampled = 0;
         for _ in 0..SAMPLE_STEPS_MAX {
             let hash = self.random_hash(random);
-            let shard = self.lock(self.shard_number(KeyHash(hash)), now);
+            let shard = self.slot(KeyHash(hash)).inspect();
             let found = shard.random_item(hash, now, |size| SIZES.contains(&size));
             if let Some((handle, header)) = found
                 && let Some(value) = shard.sampled_value(handle, &header)
@@ -474,7 +430,7 @@ impl Store {
     pub(super) fn saved_dictionaries(&self) -> Vec<SavedDictionary> {
         let used = (0..DICTIONARY_COUNT).filter_map(|number| {
             self.slots.iter().find_map(|slot| {
-                let shard = slot.lock_without_flush(Exempt::Bookkeeping);
+                let shard = slot.inspect();
                 let slot = shard.compression.dictionaries.slots[number].as_ref();
                 let slot = slot.filter(|slot| slot.items > 0)?;
                 Some(SavedDictionary {
@@ -494,8 +450,7 @@ impl Store {
             number: 0,
             dictionary: Dictionary::new(text),
         });
-        self.install(&dictionary);
-        self.compression.current.store(Some(dictionary));
+        self.adopt(dictionary);
     }
 
     /// Installs saved dictionaries. Must be called before any shard is restored. Returns false if a slot number is
@@ -508,24 +463,66 @@ impl Store {
             }
             let dictionary = Dictionary::new(saved.text.clone());
             let dictionary = Arc::new(NumberedDictionary { number, dictionary });
-            self.install(&dictionary);
+            for slot in &self.slots {
+                slot.lock_without_flush(Exempt::Restore)
+                    .install_dictionary(&dictionary);
+            }
             true
         })
     }
 }
 
 impl Shard {
-    /// Like [`Self::put`], but fails with [`AllocError::WouldEvict`] instead of evicting. The caller can then compress
-    /// the value and try again.
-    fn put_in_free_chunk(
+    fn install_dictionary(&mut self, dictionary: &Arc<NumberedDictionary>) {
+        self.compression.dictionaries.slots[dictionary.number] = Some(DictionarySlot {
+            dictionary: Arc::clone(dictionary),
+            items: 0,
+        });
+        // Restart background compression, because items that did not shrink with the old dictionary may shrink with the
+        // new one.
+        for checked in self.compression.cold.checked.iter_mut() {
+            *checked = ItemHandle::NONE;
+        }
+    }
+
+    /// Like [`Self::put`], but compresses the value if it would otherwise evict an item. That happens under the lock,
+    /// so that a set takes the lock only once. The thread's budget limits it to a fraction of a microsecond per set.
+    fn put_or_compress(
         &mut self,
         key: &HashedKey<'_>,
         put: &Put,
         value: &[u8],
         now: Now,
     ) -> Result<PutReply, AllocError> {
-        let stored = self.put_as(key, put, value, None, Evict::No, now);
-        stored.inspect(|reply| self.record_sampled_store(key, reply, now))
+        COMPRESSOR.with_borrow_mut(|compressor| {
+            compressor.refill_budget();
+            if self.compression.current.is_none() || !compressor.has_budget() {
+                return self.put(key, put, value, now);
+            }
+            if let Ok(reply) = self.put_without_evicting(key, put, value, now) {
+                return Ok(reply);
+            }
+            // Borrow the dictionary for the duration of the put. A clone would write to a counter that all workers
+            // share.
+            let current = self.compression.current.take();
+            let compressed = current.as_ref().and_then(|dictionary| {
+                compressor.compress(value, put.client_flags, dictionary, Effort::Fast)
+            });
+            let result = self.put_precompressed(key, put, value, compressed.as_ref(), now);
+            self.compression.current = current;
+            result
+        })
+    }
+
+    #[inline(never)]
+    fn put_without_evicting(
+        &mut self,
+        key: &HashedKey<'_>,
+        put: &Put,
+        value: &[u8],
+        now: Now,
+    ) -> Result<PutReply, AllocError> {
+        self.put_as(key, put, value, None, Evict::No, now)
     }
 
     #[inline(never)]
@@ -646,23 +643,26 @@ impl Shard {
                 }
             });
         for key in keys {
-            let hash = self.common.hash(&key);
-            // The item may have been evicted to make room for one that was decompressed before it.
-            let Some(old) = self.find(&key, hash) else {
-                continue;
-            };
-            if self.is_dead(&old.header, self.memory.at(old.handle), now) {
-                self.free_expired(hash, old);
-                continue;
-            }
-            let mut value = Vec::new();
-            self.read_value(old.handle, &old.header, &mut value);
-            match self.change_form(old.handle, &key, &value, ValueForm::Plain, now) {
-                Ok(Rewritten::Moved(_) | Rewritten::Evicted) => {}
-                // The item stays compressed, so the dictionary's slot stays in use. A later retraining that needs a
-                // slot tries again.
-                Err(_) => {}
-            }
+            self.decompress_item(&key, now);
+        }
+    }
+
+    /// Stores the value of a compressed item uncompressed, if there is memory for it.
+    fn decompress_item(&mut self, key: &[u8], now: Now) {
+        let hash = self.common.hash(key);
+        // The item may have been evicted to make room for one that was decompressed before it.
+        let Some(old) = self.find(key, hash) else {
+            return;
+        };
+        if self.is_dead(&old.header, self.memory.at(old.handle), now) {
+            return self.free_expired(hash, old);
+        }
+        let mut value = Vec::new();
+        self.read_value(old.handle, &old.header, &mut value);
+        match self.change_form(old.handle, key, &value, ValueForm::Plain, now) {
+            Ok(Rewritten::Moved(_) | Rewritten::Evicted) => {}
+            // The item stays compressed, and keeps its dictionary in use. A later attempt may find memory.
+            Err(_) => {}
         }
     }
 

@@ -21,11 +21,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use arc_swap::{ArcSwapOption, Guard};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
+use super::background::ShardShare;
 use super::census::CompressedCensus;
 use super::lz4::{Dictionary, Effort};
+use super::popular::CompressedReads;
 use super::training::DictionaryTrainer;
 use crate::limits::COMPRESSED_VALUE_SIZE_MAX;
 use crate::store::api::DumpCursor;
@@ -260,6 +262,10 @@ pub(in crate::store) struct CompressionState {
     /// The dictionary that values are compressed with.
     pub(super) current: ArcSwapOption<NumberedDictionary>,
     pub(super) renewal: Mutex<Renewal>,
+    /// Each step of background compression holds this lock for reading, so that a change of the settings can wait for
+    /// the steps that still use the old ones.
+    pub(super) steps: RwLock<()>,
+    /// Progress of [`Store::maintenance`](crate::store::Store::maintenance). Compression threads keep their own.
     pub(super) cold: Mutex<ColdProgress>,
 }
 
@@ -286,12 +292,11 @@ impl CompressionState {
     }
 }
 
-/// Store-wide progress of background compression; see `background.rs`.
+/// Progress of background compression over all shards; see `background.rs`.
 #[derive(Debug, Default)]
 pub(super) struct ColdProgress {
     pub(super) has_more: bool,
-    /// The next shard to visit.
-    pub(super) shard: usize,
+    pub(super) share: ShardShare,
 }
 
 /// Progress of background compression within one shard.
@@ -362,6 +367,10 @@ pub(in crate::store) struct ShardCompression {
     pub(super) dictionaries: Dictionaries,
     pub(super) census: CompressedCensus,
     pub(super) cold: ColdCursors,
+    /// The same as `CompressionState::current`. A set reads it from here, under the lock that it holds anyway.
+    pub(super) current: Option<Arc<NumberedDictionary>>,
+    /// Reads have only a shared reference to the shard.
+    pub(super) reads: RefCell<CompressedReads>,
 }
 
 impl ShardCompression {
@@ -370,7 +379,15 @@ impl ShardCompression {
             dictionaries: Dictionaries::default(),
             census: CompressedCensus::new(classes.max()),
             cold: ColdCursors::new(classes),
+            current: None,
+            reads: RefCell::default(),
         }
+    }
+
+    /// Must be called once a second while the shard is in use.
+    pub(in crate::store) fn begin_second(&mut self) {
+        self.dictionaries.free_unused(self.current.as_ref());
+        self.reads.get_mut().end_period();
     }
 
     pub(in crate::store) fn dictionaries(&self) -> &Dictionaries {

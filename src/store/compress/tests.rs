@@ -1,6 +1,7 @@
 //! Tests of compression (`-o compress`) that the model test does not cover.
 
 use super::state::DICTIONARY_COUNT;
+use crate::store::item::State;
 use crate::store::memory::slab::Slabs;
 use crate::store::slot::Exempt;
 use crate::store::testing;
@@ -237,11 +238,7 @@ fn maintenance_rests_when_all_cold_values_were_tried() {
     for _ in 0..10 {
         assert!(!store.maintenance(later(100)));
     }
-    let mut progress = store.compression.cold.lock();
-    assert!(
-        store.compress_step(&mut progress, later(100)).is_done(),
-        "nothing is left"
-    );
+    assert!(store.force_compress_step(later(100)).is_done());
 }
 
 #[test]
@@ -267,7 +264,7 @@ fn a_page_can_get_another_use_between_two_steps() {
         let next = arena.handle_at(arena.page_of(item), arena.offset_of(item) + chunk_size);
         shard.compression.cold.checked[chunk_class] = next;
     }
-    store.compress_step(&mut store.compression.cold.lock(), later(1));
+    store.force_compress_step(later(1));
 }
 
 #[test]
@@ -293,5 +290,50 @@ fn new_values_are_compressed_after_any_number_of_changes() {
         store.put_compressed(&store.key(key.as_bytes()), &SET, &value, later(now_s));
     }
     assert_eq!(store.totals().evicted, 0, "all are still there");
+    store.check();
+}
+
+#[test]
+fn a_value_that_becomes_popular_is_stored_uncompressed() {
+    let store = compressing(4);
+    let fill = |numbers: std::ops::Range<usize>, now| {
+        for number in numbers {
+            set(&store, &number.to_le_bytes(), &page(number), now);
+            if number % 100 == 0 {
+                run_maintenance(&store, now);
+            }
+        }
+    };
+    let is_compressed = |number: usize| {
+        let key = number.to_le_bytes();
+        let shard = store.slots[0].inspect();
+        let found = shard.find(&key, store.common.hash(&key));
+        found.unwrap().header.has(State::COMPRESSED)
+    };
+    fill(0..9000, NOW);
+    let now = await_dictionary(&store);
+    fill(9000..12_000, now);
+    let mut compressed = (4000..9000).filter(|number| is_compressed(*number));
+    let [popular, occasional] = [(); 2].map(|()| compressed.next().unwrap());
+    let cas = || testing::fetch(&store, &popular.to_le_bytes(), now, |hit| hit.cas());
+    let cas_before = cas();
+
+    // Both are read equally often, but only one of them within a second.
+    for _ in 0..30 {
+        assert_eq!(
+            value(&store, &popular.to_le_bytes(), now),
+            Ok(page(popular))
+        );
+    }
+    for second in 100..130 {
+        run_maintenance(&store, later(second));
+        value(&store, &occasional.to_le_bytes(), later(second)).unwrap();
+    }
+    assert!(!is_compressed(popular) && is_compressed(occasional));
+    assert_eq!(
+        value(&store, &popular.to_le_bytes(), now),
+        Ok(page(popular))
+    );
+    assert_eq!(cas(), cas_before);
     store.check();
 }

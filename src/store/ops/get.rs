@@ -143,7 +143,7 @@ impl Hit<'_> {
         if self.header.is_plain() {
             out.extend_from_slice(self.header.inline_value(self.chunk));
         } else {
-            self.shard.read_at(self.handle, out);
+            self.shard.read_for_hit(self.handle, out);
         }
     }
 

@@ -26,6 +26,7 @@ use super::item::ItemHeader;
 use super::memory::arena::ItemHandle;
 use super::progress::Progress;
 use super::shard::Shard;
+use super::slot::Job;
 use crate::time::{Expiry, Now};
 use simulation::{AccessKind, AccessSample, SampledAccess, SizingReport};
 
@@ -39,18 +40,29 @@ impl Store {
         let mut sizing = self.sizing.lock();
         let memory_limit = self.memory_limit();
         sizing.resize(memory_limit);
+        let mask = sizing.sample_mask();
+        let has_new_mask = std::mem::replace(&mut sizing.mask_of_shards, mask) != mask;
         let mut sampling = AccessSample::new(self.common.shard_count);
         let mut is_busy = false;
         for slot in &self.slots {
-            sampling.restart(sizing.sample_mask());
-            std::mem::swap(&mut slot.lock(now).sampling, &mut sampling);
+            if !has_new_mask && !slot.has_work(Job::Samples, now) {
+                continue;
+            }
+            sampling.restart(mask);
+            std::mem::swap(
+                &mut slot.lock_for(Job::Samples, now).sampling,
+                &mut sampling,
+            );
             is_busy |= sampling.is_half_full();
             sizing.apply_all(&sampling, now);
+            sizing.has_store_changed = true;
         }
         if sizing.is_second_over(now) {
             if self.common.pool.is_nearly_full() {
-                let used = self.slots.iter().map(|slot| slot.lock(now).used_size());
-                sizing.density = used.sum::<u64>() as f64 / memory_limit as f64;
+                if std::mem::take(&mut sizing.has_store_changed) {
+                    let used = self.slots.iter().map(|slot| slot.inspect().used_size());
+                    sizing.density = used.sum::<u64>() as f64 / memory_limit as f64;
+                }
             } else if self.compresses()
                 && let Some(percent) = self.compression_gain()
             {

@@ -139,6 +139,10 @@ pub(in crate::store) struct Sizing {
     pub(super) shift_min: u32,
     /// Uncompressed size of the items in a full store, as a fraction of the memory limit.
     pub(super) density: f64,
+    /// Whether any shard has changed since `density` was measured.
+    pub(super) has_store_changed: bool,
+    /// The sampling mask that the shards were last given.
+    pub(super) mask_of_shards: u64,
     window: Window,
     /// Counters at the last call of [`Self::count_gets`].
     gets: u64,
@@ -153,6 +157,8 @@ impl Default for Sizing {
             shift: SHIFT_START,
             shift_min: SHIFT_START,
             density: 1.0,
+            has_store_changed: false,
+            mask_of_shards: SampleHash::mask(SHIFT_START),
             window: Window::default(),
             gets: 0,
             hits: 0,

@@ -12,6 +12,7 @@ use crate::store::uptime::Uptime;
 
 impl Shard {
     pub(in crate::store) fn check(&self) {
+        self.check_shard_expiry();
         let mut queued = HashSet::new();
         let mut flushed = (0, 0);
         let mut census = CompressedCensus::new(self.common.classes.max());

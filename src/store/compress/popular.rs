@@ -1,0 +1,108 @@
+//! Decompresses values that have become popular.
+//!
+//! Each read of a compressed value decompresses it under the shard lock, which takes many times as long as a copy. A
+//! shard therefore counts these reads in a small hash table that it clears at least once a second. An item that reaches
+//! [`POPULAR_READS`] is stored uncompressed by the next maintenance step. It is compressed again like any other item,
+//! once it has gone unread for long enough to reach the COLD queue.
+
+use ahash::RandomState;
+
+use crate::store::item::{ItemHeader, State};
+use crate::store::memory::arena::ItemHandle;
+use crate::store::memory::ids::ChunkClassId;
+use crate::store::memory::slab::Slabs;
+use crate::store::progress::Progress;
+use crate::store::shard::Shard;
+use crate::time::Now;
+
+/// Reads within one counting period that make a value popular. They cost several times as much as decompressing the
+/// item now and compressing it again later.
+const POPULAR_READS: u8 = 24;
+
+const COUNTER_BITS: u32 = 12;
+
+/// Clients do not choose the handles, so the seeds need not be secret.
+const HASHER: RandomState = RandomState::with_seeds(1, 2, 3, 4);
+
+/// A counting period also ends after this many reads. Items share counters, so in a longer period, reads that are
+/// spread evenly over many items would add up to [`POPULAR_READS`].
+const PERIOD_READS: u32 = 4 << COUNTER_BITS;
+
+/// Maximum number of items that wait to be decompressed. Further ones are found again in a later period.
+const WAITING_MAX: usize = 256;
+
+/// Items that are decompressed per lock acquisition.
+const STEP_ITEMS: usize = 16;
+
+/// The recent reads of a shard's compressed values.
+#[derive(Debug, Default)]
+pub(super) struct CompressedReads {
+    /// Indexed by a hash of the item's handle. Empty until the first read of a period.
+    counters: Vec<u8>,
+    period_reads: u32,
+    /// The handles may be stale, because their items can move or be freed.
+    popular: Vec<(ItemHandle, ChunkClassId)>,
+}
+
+impl CompressedReads {
+    fn count(&mut self, handle: ItemHandle, chunk_class: impl FnOnce() -> ChunkClassId) {
+        if self.period_reads == PERIOD_READS {
+            self.end_period();
+        }
+        self.period_reads += 1;
+        self.counters.resize(1 << COUNTER_BITS, 0);
+        let index = HASHER.hash_one(handle) >> (u64::BITS - COUNTER_BITS);
+        let counter = &mut self.counters[usize::try_from(index).expect("12 bits")];
+        *counter += 1;
+        if *counter == POPULAR_READS {
+            *counter = 0;
+            let item = (handle, chunk_class());
+            if self.popular.len() < WAITING_MAX && !self.popular.contains(&item) {
+                self.popular.push(item);
+            }
+        }
+    }
+
+    pub(super) fn end_period(&mut self) {
+        self.counters.clear();
+        self.period_reads = 0;
+    }
+}
+
+impl Shard {
+    /// Appends a value to `out` for a client, and counts the read if the value is compressed.
+    #[inline(never)]
+    pub(in crate::store) fn read_for_hit(&self, handle: ItemHandle, out: &mut Vec<u8>) {
+        let header = ItemHeader::read(self.memory.at(handle));
+        // With a flat LRU, items have no flag that would keep a popular one from being compressed again at once.
+        if header.has(State::COMPRESSED) && self.lru.segmented {
+            let chunk_class = || Slabs::chunk_class_of(&self.memory, handle);
+            let mut reads = self.compression.reads.borrow_mut();
+            reads.count(handle, chunk_class);
+        }
+        self.read_value(handle, &header, out);
+    }
+
+    pub(in crate::store) fn has_popular_compressed_items(&self) -> bool {
+        !self.compression.reads.borrow().popular.is_empty()
+    }
+
+    /// Decompresses some of the items that have become popular.
+    pub(in crate::store) fn decompress_popular_items(&mut self, now: Now) -> Progress {
+        for _ in 0..STEP_ITEMS {
+            let Some((handle, chunk_class)) = self.compression.reads.get_mut().popular.pop() else {
+                break;
+            };
+            if !self.is_linked_item(handle, chunk_class) {
+                continue;
+            }
+            let chunk = self.memory.at(handle);
+            let header = ItemHeader::read(chunk);
+            if header.has(State::COMPRESSED) {
+                let key = header.key(chunk).to_vec();
+                self.decompress_item(&key, now);
+            }
+        }
+        Progress::more_if(self.has_popular_compressed_items())
+    }
+}

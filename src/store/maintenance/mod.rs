@@ -1,0 +1,104 @@
+//! Background maintenance: expiry, LRU balancing, page moves and the memory limit.
+//!
+//! The maintenance thread decides how often to call [`Store::maintain`]; start reading there. Each call does a bounded
+//! amount of work and locks one shard at a time. It skips the shards that have no work (see `store/slot.rs`), so an
+//! idle store costs next to nothing, however many shards it has.
+//!
+//! * `expiry.rs`: frees expired and flushed items.
+//! * `queues.rs`: moves items between the LRU queues.
+//! * `pages.rs`: returns spare pages to the pool, enforces the memory limit, and runs `slabs reassign`.
+
+pub(super) mod expiry;
+mod pages;
+pub(super) mod queues;
+#[cfg(test)]
+mod tests;
+
+use super::api::StoreEvent;
+use super::progress::Progress;
+use super::slot::Job;
+use super::uptime::Uptime;
+use super::{Store, WARM_PAGES};
+use crate::time::Now;
+
+/// Memory prefaulted per maintenance call, in units of 64 KiB.
+/// [`Geometry::scaled`](super::memory::geometry::Geometry::scaled) converts it to a number of pages.
+const WARM_UP_STEP: u32 = 8;
+
+/// Memory returned to the operating system per maintenance call, in units of 64 KiB.
+const DISCARD_STEP: u32 = 8;
+
+/// Progress of the maintenance of a store.
+#[derive(Debug, Default)]
+pub(super) struct MaintenanceState {
+    /// When the last expiry scan and the last round of page balancing ran.
+    scanned_at: Uptime,
+    balanced_at: Uptime,
+    /// The shard that is returning its spare pages to the pool, and how many it has returned in this second.
+    balancing: Option<(usize, u32)>,
+    /// The first shard that the expiry scan has yet to finish. `None` between passes.
+    scanning: Option<usize>,
+    /// The shard whose LRU queues will be balanced next.
+    juggling: usize,
+    /// The slab classes of the scan that a client has requested (`lru_crawler crawl`), if one is running.
+    crawl: Option<u64>,
+    crawler_starts: u64,
+    events: Vec<StoreEvent>,
+}
+
+impl MaintenanceState {
+    /// Starts a new pass of the expiry scan at the first shard, without waiting for the next second.
+    pub(super) fn restart_expiry_scan(&mut self) {
+        self.scanning = Some(0);
+    }
+
+    /// Whether a scan that a client has requested with `lru_crawler crawl` is running.
+    pub(super) fn is_crawling(&self) -> bool {
+        self.crawl.is_some()
+    }
+
+    pub(super) fn crawler_starts(&self) -> u64 {
+        self.crawler_starts
+    }
+
+    /// Removes and returns the events that maintenance has recorded for `watch`.
+    pub(super) fn drain_events(&mut self) -> impl Iterator<Item = StoreEvent> {
+        self.events.drain(..)
+    }
+}
+
+impl Store {
+    /// Runs one bounded step of all background work, including compression. Returns true if more work is pending. Each
+    /// lock is held for tens of microseconds.
+    pub fn maintenance(&self, now: Now) -> bool {
+        self.update_memory_pressure();
+        let mut progress = self.renew_dictionary(now);
+        progress |= self.compress_all_shards(now);
+        progress |= self.maintain(now);
+        progress.has_more()
+    }
+
+    /// Like [`Self::maintenance`], for a server that has threads for compression.
+    pub(crate) fn maintain(&self, now: Now) -> Progress {
+        self.flush_due_prefixes(now.uptime());
+        let mut progress = self.shed_excess(now);
+        let pool = &self.common.pool;
+        let geometry = pool.geometry();
+        progress |= pool.discard_some(geometry.scaled(DISCARD_STEP));
+        if progress.is_done() {
+            let step = geometry.scaled(WARM_UP_STEP);
+            progress |= pool.warm_up(geometry.scaled(WARM_PAGES), step);
+        }
+        self.update_memory_pressure();
+        progress |= self.simulate(now);
+        progress |= self.expiry_scan_step(now);
+        progress |= self.juggle_step(now);
+        progress |= self.balance_step(now);
+        progress
+    }
+
+    /// The first shard from `first` on that the job has to visit.
+    fn next_with_work(&self, job: Job, first: usize, now: Now) -> Option<usize> {
+        (first..self.slots.len()).find(|number| self.slots[*number].has_work(job, now))
+    }
+}

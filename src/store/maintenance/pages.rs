@@ -1,0 +1,235 @@
+//! Page balancing in the background: returns spare pages to the pool, takes pages back when the memory limit is
+//! lowered, and runs `slabs reassign`. `store/memory/page_mover.rs` does the moving.
+
+use std::cmp::Reverse;
+
+use crate::store::Store;
+use crate::store::api::Reassign;
+use crate::store::evict::lru::Queues;
+use crate::store::memory::ids::ChunkClassId;
+use crate::store::memory::page_mover::{EvacuationPurpose, EvacuationStep, PageTarget};
+use crate::store::progress::Progress;
+use crate::store::shard::Shard;
+use crate::store::slot::{Job, ShardSlot};
+use crate::time::Now;
+
+/// Maximum steps that one maintenance call spends on emptying a memory page. Each step takes the shard lock once.
+const PAGE_STEPS: usize = 8;
+
+/// Maximum steps of a page move that `slabs reassign` runs before it returns. Only a large page of small items needs
+/// more, and maintenance then finishes the move.
+const MOVE_STEPS: usize = 16;
+
+/// Maximum spare memory that a shard returns to the page pool per second, in units of 64 KiB. This amounts to a few
+/// megabytes, as in memcached.
+const SPARE_PAGES_MAX: u32 = 64;
+
+/// A chunk class keeps this many pages' worth of free chunks. Any excess is returned to the pool.
+const SPARE_PAGES: u64 = 2;
+
+impl Store {
+    /// Moves a page between slab classes. A `src` of -1 means any class, and a `dst` of 0 means the free pool. The page
+    /// comes from the shard with the most pages. That shard's last page of `src` is never taken, because its items
+    /// would have nowhere to go. Nothing moves if every candidate page has items that are being sent or uploaded.
+    pub fn reassign(&self, src: i32, dst: i32, now: Now) -> Reassign {
+        if src == dst {
+            return Reassign::Same;
+        }
+        let max = i32::from(self.class_max());
+        let from = match src {
+            -1 => None,
+            _ if (1..=max).contains(&src) => u8::try_from(src).ok(),
+            _ => return Reassign::BadClass,
+        };
+        let to = match u8::try_from(dst) {
+            Ok(to) if dst <= max => to,
+            _ => return Reassign::BadClass,
+        };
+        let pages = |slot: &ShardSlot| {
+            let shard = slot.lock(now);
+            from.map_or_else(
+                || shard.data_pages(),
+                |class| shard.largest_chunk_class(class).0,
+            )
+        };
+        let richest = self.slots.iter().map(|slot| (pages(slot), slot));
+        let Some((2.., slot)) = richest.max_by_key(|(pages, _)| *pages) else {
+            return Reassign::NoSpare;
+        };
+        let mut has_begun = false;
+        for _ in 0..MOVE_STEPS {
+            let mut shard = slot.lock(now);
+            // A shard empties one page at a time, so a page move that is already running must finish first.
+            if !has_begun && !shard.is_evacuating() {
+                has_begun = shard.try_begin_move(from, to, now);
+                if !has_begun {
+                    break;
+                }
+            }
+            shard.tidy(now);
+            if has_begun && !shard.is_evacuating() {
+                break;
+            }
+        }
+        Reassign::Started
+    }
+
+    /// Returns spare pages to the pool, one shard at a time and a limited number per second.
+    pub(super) fn balance_step(&self, now: Now) -> Progress {
+        let mut balancing = {
+            let mut maintenance = self.maintenance.lock();
+            if maintenance.balanced_at != now.uptime() {
+                maintenance.balanced_at = now.uptime();
+                self.common.pool.begin_second();
+                // A round that takes longer than a second continues, or it would never reach the last shards.
+                if maintenance.balancing.is_none() {
+                    maintenance.balancing = self.begin_balancing(0, now);
+                }
+            }
+            maintenance.balancing
+        };
+        let moved_max = self.common.pool.geometry().scaled(SPARE_PAGES_MAX);
+        let mut steps = 0;
+        while let Some((number, moved)) = balancing
+            && steps < PAGE_STEPS
+        {
+            let slot = &self.slots[number];
+            let mut shard = slot.lock_for(Job::Pages, now);
+            let step = shard.spare_page(now);
+            if step != EvacuationStep::Idle || moved > 0 {
+                steps += 1;
+                slot.mark_all();
+            }
+            drop(shard);
+            balancing = match step {
+                EvacuationStep::Unfinished => Some((number, moved)),
+                EvacuationStep::Emptied(_) | EvacuationStep::Moved if moved + 1 < moved_max => {
+                    Some((number, moved + 1))
+                }
+                EvacuationStep::Emptied(_) | EvacuationStep::Moved | EvacuationStep::Idle => {
+                    self.begin_balancing(number + 1, now)
+                }
+            };
+        }
+        self.maintenance.lock().balancing = balancing;
+        Progress::more_if(balancing.is_some())
+    }
+
+    /// Starts the work of this second in the first shard from `first` on that has any. Returns the new value of
+    /// `MaintenanceState::balancing`.
+    fn begin_balancing(&self, first: usize, now: Now) -> Option<(usize, u32)> {
+        let number = self.next_with_work(Job::Pages, first, now)?;
+        self.slots[number].lock_for(Job::Pages, now).begin_second();
+        Some((number, 0))
+    }
+
+    /// If the store is above its memory limit, takes pages back from the shards that have the most.
+    pub(super) fn shed_excess(&self, now: Now) -> Progress {
+        if self.common.pool.excess() == 0 {
+            return Progress::Done;
+        }
+        let mut by_pages: Vec<&ShardSlot> = self.slots.iter().collect();
+        // Each key is read only once, because requests change the page counts during the sort.
+        by_pages.sort_by_cached_key(|slot| Reverse(slot.inspect().data_pages()));
+        let mut by_pages = by_pages.into_iter();
+        let mut slot = by_pages.next();
+        let mut has_moved = false;
+        // Sorting many shards takes long, so it must pay for more steps.
+        for _ in 0..PAGE_STEPS.max(self.slots.len() / 4) {
+            let Some(richest) = slot else { break };
+            let step = richest.lock(now).yield_page(now);
+            has_moved |= step != EvacuationStep::Idle;
+            match step {
+                EvacuationStep::Unfinished => {}
+                EvacuationStep::Idle | EvacuationStep::Moved => slot = by_pages.next(),
+                EvacuationStep::Emptied(_) if self.common.pool.excess() == 0 => break,
+                EvacuationStep::Emptied(_) => slot = by_pages.next(),
+            }
+        }
+        Progress::more_if(has_moved)
+    }
+}
+
+impl Shard {
+    pub(in crate::store) fn begin_second(&mut self) {
+        let remembered = if self.is_s3_fifo() {
+            self.queues.iter().map(Queues::total).sum()
+        } else {
+            0
+        };
+        self.eviction.begin_second(remembered as usize);
+        self.mover.begin_second();
+        self.compression.begin_second();
+        self.update_size_weights();
+    }
+
+    /// Returns a page to the pool if a chunk class has more free chunks than it needs. Each call runs one step of
+    /// emptying that page.
+    pub(in crate::store) fn spare_page(&mut self, now: Now) -> EvacuationStep {
+        if !self.balance.is_automatic() {
+            return EvacuationStep::Idle;
+        }
+        if !self.is_evacuating() {
+            let has_begun = self.chunk_class_ids().any(|chunk_class| {
+                self.has_surplus_page(chunk_class)
+                    && self.try_evacuate_emptiest(chunk_class, PageTarget::Pool)
+            });
+            if !has_begun {
+                return EvacuationStep::Idle;
+            }
+        }
+        let step = self.evacuation_step(now);
+        self.give_emptied(step)
+    }
+
+    /// Whether the chunk class has more free chunks than it needs for new items.
+    pub(in crate::store) fn has_surplus_page(&self, chunk_class: ChunkClassId) -> bool {
+        let pages = self.slabs.chunk_class(chunk_class);
+        let spare = u64::from(pages.capacity) * SPARE_PAGES + u64::from(pages.capacity) / 2;
+        pages.pages > 2 && self.slabs.free_chunks(chunk_class) > spare
+    }
+
+    /// Returns the page count and the id of the chunk class that has the most pages within a slab class.
+    pub(in crate::store) fn largest_chunk_class(&self, class: u8) -> (u32, ChunkClassId) {
+        let chunk_classes = self.common.classes.chunk_classes_of(class);
+        let pages = |chunk_class| self.slabs.chunk_class(chunk_class).pages;
+        let each = chunk_classes.map(|chunk_class| (pages(chunk_class), chunk_class));
+        each.max().unwrap_or_default()
+    }
+
+    pub(in crate::store) fn data_pages(&self) -> u32 {
+        self.chunk_class_ids()
+            .map(|chunk_class| self.slabs.chunk_class(chunk_class).pages)
+            .sum()
+    }
+
+    /// Starts moving a page between slab classes, or to the pool if `to` is zero. Returns false if no page is
+    /// available.
+    pub(in crate::store) fn try_begin_move(&mut self, from: Option<u8>, to: u8, now: Now) -> bool {
+        let purpose = EvacuationPurpose {
+            to: match to {
+                0 => PageTarget::Pool,
+                class => PageTarget::SlabClass(class),
+            },
+            evict: self.evict_setting(),
+        };
+        match from {
+            Some(class) => {
+                let (pages, chunk_class) = self.largest_chunk_class(class);
+                pages > 0 && self.try_evacuate_from(chunk_class, purpose)
+            }
+            None => {
+                let spared = self.common.classes.chunk_classes_of(to).next();
+                self.try_evacuate_oldest(spared, purpose, now)
+            }
+        }
+    }
+
+    /// Chooses which chunk class of a slab class receives a reassigned page: the one with the most chunks in use.
+    pub(in crate::store) fn target_chunk_class(&self, class: u8) -> ChunkClassId {
+        let chunk_classes = self.common.classes.chunk_classes_of(class);
+        chunk_classes
+            .max_by_key(|chunk_class| self.slabs.chunk_class(*chunk_class).used)
+            .unwrap_or(ChunkClassId::FIRST)
+    }
+}

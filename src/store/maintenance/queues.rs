@@ -1,0 +1,229 @@
+//! LRU balancing, the job of memcached's LRU maintainer: keeps HOT and WARM within their limits, so that a request
+//! finds an item to evict at the tail of COLD. Start reading at [`Store::juggle_step`].
+
+use crate::store::Store;
+use crate::store::item::{Flag, ItemHeader, Queue};
+use crate::store::memory::arena::ItemHandle;
+use crate::store::memory::ids::ChunkClassId;
+use crate::store::progress::Progress;
+use crate::store::shard::Shard;
+use crate::store::slot::{Job, ShardSlot};
+use crate::time::Now;
+
+/// Steps that find work, per maintenance call. Each step takes a shard lock once.
+const JUGGLE_STEPS: usize = 32;
+
+/// Items also leave HOT and WARM because of their age, which takes no request. A shard without requests is therefore
+/// visited again after a second, and then at intervals that double up to this many seconds.
+const REST_MAX_S: u32 = 64;
+
+/// Items that one step may move or free.
+const STEP_MOVES: usize = 80;
+
+/// Progress of LRU balancing within one shard.
+#[derive(Debug, Default)]
+pub(in crate::store) struct QueueBalancing {
+    /// The chunk class whose queues will be balanced next.
+    next: ChunkClassId,
+    /// The number of chunk classes that are still to be balanced in this round.
+    remaining: usize,
+    /// The time between the last two visits that no request has caused, see [`REST_MAX_S`].
+    rest_s: u32,
+}
+
+/// The result of one step in one shard, from the least work to the most.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(in crate::store) enum JuggleStep {
+    NothingToDo,
+    Finished,
+    More,
+}
+
+impl From<Progress> for JuggleStep {
+    /// Converts the result of a step that had something to do.
+    fn from(progress: Progress) -> Self {
+        match progress {
+            Progress::Done => Self::Finished,
+            Progress::More => Self::More,
+        }
+    }
+}
+
+impl Store {
+    /// Balances the LRU queues, finishes page moves that requests have started, and decompresses popular values. Visits
+    /// each shard that has work at most once.
+    pub(super) fn juggle_step(&self, now: Now) -> Progress {
+        let shard_count = self.slots.len();
+        // With many shards, a round over all of them takes long, and a shard that is locked is less often in the way.
+        // A shard with a backlog then gets several steps in a row.
+        let steps_per_shard = shard_count.div_ceil(JUGGLE_STEPS);
+        let first = self.maintenance.lock().juggling;
+        let mut progress = Progress::Done;
+        let mut steps = 0;
+        for number in (first..shard_count).chain(0..first) {
+            let slot = &self.slots[number];
+            if !slot.has_work(Job::Queues, now) {
+                continue;
+            }
+            if steps >= JUGGLE_STEPS {
+                self.maintenance.lock().juggling = number;
+                return Progress::More;
+            }
+            let mut step = JuggleStep::More;
+            for _ in 0..steps_per_shard {
+                step = slot.juggle(now);
+                steps += usize::from(step != JuggleStep::NothingToDo);
+                if step != JuggleStep::More {
+                    break;
+                }
+            }
+            progress |= Progress::more_if(step == JuggleStep::More);
+        }
+        progress
+    }
+}
+
+impl ShardSlot {
+    fn juggle(&self, now: Now) -> JuggleStep {
+        let has_changed = self.is_marked(Job::Queues);
+        let mut shard = self.lock_for(Job::Queues, now);
+        let mut step = JuggleStep::NothingToDo;
+        if shard.is_evacuating() || shard.mover.has_held_page() {
+            step = shard.tidy(now).into();
+        }
+        if shard.has_popular_compressed_items() {
+            step = step.max(shard.decompress_popular_items(now).into());
+        }
+        step = step.max(shard.juggle(now));
+        if step != JuggleStep::NothingToDo {
+            self.mark_all();
+        }
+        // Items in TEMP are freed here too, and must not outlive their expiry by long.
+        let rest_s = if has_changed || shard.lru.temporary_ttl_s.is_some() {
+            1
+        } else {
+            (shard.queue_balancing.rest_s * 2).clamp(1, REST_MAX_S)
+        };
+        shard.queue_balancing.rest_s = rest_s;
+        if shard.index.len() > 0 {
+            self.revisit_by(Job::Queues, now.uptime().plus_s(rest_s));
+        }
+        step
+    }
+}
+
+impl Shard {
+    /// Moves items off the tails of HOT and WARM if those queues exceed their limits, and moves active items off the
+    /// tail of COLD.
+    pub(in crate::store) fn juggle(&mut self, now: Now) -> JuggleStep {
+        if !self.lru.segmented || !self.lru.maintainer {
+            return JuggleStep::NothingToDo;
+        }
+        self.totals.maintainer_juggles += 1;
+        if self.queue_balancing.remaining == 0 {
+            self.queue_balancing.remaining = self.queues.len();
+        }
+        // A round that an earlier step began has not seen the changes since then, so it counts as work. That makes the
+        // caller come back for a complete one.
+        let mut step = if self.queue_balancing.remaining == self.queues.len() {
+            JuggleStep::NothingToDo
+        } else {
+            JuggleStep::Finished
+        };
+        let mut budget = STEP_MOVES;
+        // Resume where the last step stopped, so that no chunk class is starved.
+        while self.queue_balancing.remaining > 0 {
+            let chunk_class = self.queue_balancing.next;
+            if self.queues[chunk_class].total() > 0 {
+                let moves = self.juggle_chunk_class(chunk_class, budget, now);
+                if moves > 0 {
+                    step = JuggleStep::Finished;
+                }
+                budget -= moves;
+                if budget == 0 {
+                    return JuggleStep::More;
+                }
+            }
+            self.queue_balancing.next = self.queues.next_wrapping(chunk_class);
+            self.queue_balancing.remaining -= 1;
+        }
+        step
+    }
+
+    fn juggle_chunk_class(&mut self, chunk_class: ChunkClassId, budget: usize, now: Now) -> usize {
+        if self.is_s3_fifo() || self.is_volatile_ttl() {
+            // Under these eviction policies, items move between queues only when memory is needed.
+            return self.expire_temp(chunk_class, budget, now);
+        }
+        let queues = self.queues[chunk_class];
+        // The limits of HOT and WARM are percentages of how many items the class's pages can hold, not of how many they
+        // do hold. A cache that is not full therefore needs no moves.
+        let pages = self.slabs.chunk_class(chunk_class);
+        let total = if self.common.classes.chunk_class(chunk_class).chunked {
+            u64::from(queues.total())
+        } else {
+            u64::from(pages.pages) * u64::from(pages.capacity)
+        };
+        let cold_idle_s = self.idle_at(queues.tail(Queue::Cold), now);
+        let share = |percent: u32| total * u64::from(percent) / 100;
+        let mut moves = 0;
+        for (queue, percent, factor) in [
+            (Queue::Hot, self.lru.hot_percent, self.lru.hot_age_factor),
+            (Queue::Warm, self.lru.warm_percent, self.lru.warm_age_factor),
+        ] {
+            let limit = share(percent);
+            let limit_s = f64::from(cold_idle_s) * factor;
+            while moves < budget {
+                let queues = &self.queues[chunk_class];
+                let tail = queues.tail(queue);
+                if tail.is_none() {
+                    break;
+                }
+                let over = u64::from(queues.count(queue)) > limit;
+                let aged = f64::from(self.idle_at(tail, now)) > limit_s && cold_idle_s > 0;
+                if !over && !aged {
+                    break;
+                }
+                moves += 1;
+                let active = ItemHeader::read(self.memory.at(tail)).is(Flag::ACTIVE);
+                self.move_to_queue(tail, if active { Queue::Warm } else { Queue::Cold });
+            }
+        }
+        // Move active items out of COLD, so that a request does not have to.
+        while moves < budget {
+            let tail = self.queues[chunk_class].tail(Queue::Cold);
+            if tail.is_none() || !ItemHeader::read(self.memory.at(tail)).is(Flag::ACTIVE) {
+                break;
+            }
+            moves += 1;
+            self.move_to_queue(tail, Queue::Warm);
+        }
+        moves + self.expire_temp(chunk_class, budget - moves, now)
+    }
+
+    fn expire_temp(&mut self, chunk_class: ChunkClassId, budget: usize, now: Now) -> usize {
+        let mut freed = 0;
+        while freed < budget {
+            let tail = self.queues[chunk_class].tail(Queue::Temp);
+            if tail.is_none() {
+                break;
+            }
+            let chunk = self.memory.at(tail);
+            let header = ItemHeader::read(chunk);
+            if !self.is_dead(&header, chunk, now) {
+                break;
+            }
+            self.free_expired_at(tail, header);
+            freed += 1;
+        }
+        freed
+    }
+
+    pub(in crate::store) fn idle_at(&self, handle: ItemHandle, now: Now) -> u32 {
+        if handle.is_none() {
+            0
+        } else {
+            ItemHeader::read(self.memory.at(handle)).idle_s(now.uptime())
+        }
+    }
+}

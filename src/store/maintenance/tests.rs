@@ -1,0 +1,136 @@
+//! Counts the maintenance calls and shard visits of a store with 1,024 shards, so that idle cost cannot grow unnoticed.
+
+use std::sync::atomic::Ordering;
+
+use crate::store::testing::{self, NOW};
+use crate::store::tests::{later, set};
+use crate::store::{Put, ShardShare, Store, StoreConfig};
+use crate::time::{Expiry, Now};
+
+const SHARD_COUNT: u32 = 1024;
+
+/// Seconds after which the shards of an unused store have reached their longest rest.
+const SETTLING_S: u32 = 200;
+
+fn large_store() -> Store {
+    let config = StoreConfig {
+        workers: 64,
+        compress: true,
+        ..testing::config(u64::from(SHARD_COUNT) * 32)
+    };
+    let store = Store::new(&config).unwrap();
+    assert_eq!(store.shard_count(), SHARD_COUNT as usize);
+    store
+}
+
+/// What maintenance has cost.
+#[derive(Debug, Default, Eq, PartialEq)]
+struct Cost {
+    /// Calls that asked to be followed by another one at once.
+    urgent_calls: u32,
+    /// Acquisitions of shard locks.
+    visits: u32,
+    /// Shards with at least one visit.
+    shards: u32,
+}
+
+/// Runs maintenance as the daemon does, with a few calls in each of these seconds.
+fn run(store: &Store, seconds: std::ops::Range<u32>) -> Cost {
+    for slot in &store.slots {
+        slot.visits.store(0, Ordering::Relaxed);
+    }
+    let mut cost = Cost::default();
+    for now in seconds.map(later) {
+        for _ in 0..3 {
+            while store.maintenance(now) {
+                cost.urgent_calls += 1;
+                assert!(cost.urgent_calls < 100_000, "maintenance never rests");
+            }
+        }
+        store.totals();
+    }
+    for slot in &store.slots {
+        let visits = slot.visits.load(Ordering::Relaxed);
+        cost.visits += visits;
+        cost.shards += u32::from(visits > 0);
+    }
+    cost
+}
+
+fn set_until(store: &Store, key: &[u8], expiry: Now, now: Now) {
+    let put = Put {
+        expiry: Expiry::at(expiry.uptime_s),
+        ..Put::SET
+    };
+    store.put(&store.key(key), &put, b"value", now);
+}
+
+#[test]
+fn an_empty_store_visits_no_shard() {
+    let store = large_store();
+    run(&store, 0..3);
+    assert_eq!(run(&store, 3..100), Cost::default());
+}
+
+#[test]
+fn a_full_store_without_requests_visits_each_shard_about_once_a_minute() {
+    let store = large_store();
+    store.compress_with(b"<li class=\"entry\">An entry of the list</li>".repeat(4));
+    let value = b"<li class=\"entry\">An entry of the list</li>".repeat(40);
+    for number in 0..40_000_u32 {
+        set(&store, &number.to_le_bytes(), &value, NOW);
+    }
+    // Less than a quarter of the memory is free from now on.
+    assert!(store.set_memory_limit(store.totals().malloced_bytes / 4 * 5));
+    run(&store, 0..SETTLING_S);
+    let totals = store.totals();
+    assert!(totals.compressed_items > 10_000, "{totals:?}");
+    assert!(!store.has_compression_work(ShardShare::default()));
+
+    let cost = run(&store, SETTLING_S..SETTLING_S + 64);
+    assert_eq!(cost.urgent_calls, 0);
+    assert!(cost.visits <= SHARD_COUNT, "{cost:?}");
+}
+
+#[test]
+fn a_request_and_the_expiry_of_its_item_cause_visits_to_its_shard_only() {
+    let store = large_store();
+    run(&store, 0..3);
+    set_until(&store, b"key", later(500), later(3));
+    assert_eq!(run(&store, 3..SETTLING_S).shards, 1);
+    assert!(run(&store, SETTLING_S..500).visits <= 5);
+    assert_eq!(store.totals().curr_items, 1);
+
+    assert_eq!(run(&store, 500..501).shards, 1);
+    assert_eq!(store.totals().curr_items, 0);
+}
+
+#[test]
+fn requests_to_all_shards_take_one_call_if_they_leave_no_work() {
+    let store = large_store();
+    run(&store, 0..3);
+    for number in 0..20_000_u32 {
+        assert!(testing::fetch(&store, &number.to_le_bytes(), later(3), |_| ()).is_err());
+    }
+    let cost = run(&store, 3..4);
+    assert_eq!((cost.urgent_calls, cost.shards), (0, SHARD_COUNT));
+}
+
+#[test]
+fn resting_shards_apply_a_delayed_flush_and_finish_a_crawl() {
+    let store = large_store();
+    for number in 0..100_u32 {
+        set(&store, &number.to_le_bytes(), b"value", NOW);
+    }
+    store.set_crawler(false);
+    store.flush(Some(later(150).uptime_s), NOW);
+    run(&store, 0..150);
+    assert_eq!(store.totals().curr_items, 100);
+    run(&store, 150..151);
+    assert_eq!(store.totals().curr_items, 0);
+
+    assert!(store.crawl(u64::MAX));
+    run(&store, 151..152);
+    assert!(!store.totals().crawler_running);
+    assert_eq!(testing::used_chunks(&store), 0);
+}
