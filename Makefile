@@ -203,8 +203,9 @@ check-instructions: ## Compare instructions per request with benches/instruction
 	@command -v valgrind > /dev/null || { $(call install,valgrind); }
 	$(CARGO) bench --locked --bench instructions
 
-compare: deps $(VALUES)/.ready ## Compare speed and memory with memcached; PEER=FILE selects its binary
-	PEER="$(PEER)" $(CARGO) bench --locked --bench compare -- $(ARGS)
+compare: deps $(VALUES)/.ready ## Compare speed and memory with memcached and Valkey; PEER=FILE and VALKEY=FILE select them
+	@command -v valgrind > /dev/null || { $(call install,valgrind); }
+	PEER="$(PEER)" VALKEY="$(VALKEY)" $(CARGO) bench --locked --bench compare -- $(ARGS)
 
 hit-ratio: $(if $(TRACE),$(if $(filter --simulate,$(ARGS)),,$(SEGCACHE)) $(filter $(TWITTER_TRACE),$(TRACE_FILE)))
 hit-ratio: ## Compare hit ratio and lost sessions in equal memory; PEER=FILE must be a debug build of memcached, TRACE=twitter sends real requests

@@ -1,4 +1,4 @@
-//! Processor time per request of memcached, larderd and the floor.
+//! CPU time per request and throughput of memcached, larderd and the floor, with and without TLS.
 
 use std::env;
 use std::io::{self, Read, Write};
@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
+use larder::client::connection::tls::ClientTls;
 use larder::client::loadgen::keys::{KeySizes, KeySpace};
 use larder::client::loadgen::{self, Limit, LoadOutcome, LoadSpec, Wait};
 use larder::protocol::client::{ClientDialect, ClientReply};
@@ -14,6 +15,7 @@ use crate::load::machine;
 use crate::load::server::{CONNECTION_COUNT, Server};
 use crate::options::Options;
 use crate::statistics::median;
+use crate::tls::Certificate;
 
 /// Option that runs this program as the floor, see `floor.rs`.
 pub(crate) const SERVE_FLOOR: &str = "--serve-floor";
@@ -31,6 +33,12 @@ enum Kind {
     Multiget(u32),
 }
 
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Transport {
+    Tcp,
+    Tls,
+}
+
 struct Row {
     name: &'static str,
     dialect: ClientDialect,
@@ -38,6 +46,7 @@ struct Row {
     depth: u32,
     workers: usize,
     value_size: u32,
+    transport: Transport,
 }
 
 const ROWS: &[Row] = &[
@@ -80,6 +89,11 @@ const ROWS: &[Row] = &[
         16,
         2,
     ),
+    tls_row("TLS get, depth 1", Kind::Get, 1, 100),
+    tls_row("TLS get, depth 16", Kind::Get, 16, 100),
+    tls_row("TLS set, depth 16", Kind::Set, 16, 100),
+    tls_row("TLS get of 100 KB values, depth 1", Kind::Get, 1, 100 << 10),
+    tls_row("TLS set of 100 KB values, depth 1", Kind::Set, 1, 100 << 10),
 ];
 
 const fn row(
@@ -96,6 +110,7 @@ const fn row(
         depth,
         workers,
         value_size: 100,
+        transport: Transport::Tcp,
     }
 }
 
@@ -103,6 +118,14 @@ const fn large_row(name: &'static str, kind: Kind, value_size: u32) -> Row {
     Row {
         value_size,
         ..row(name, ClientDialect::Text, kind, 1, 1)
+    }
+}
+
+const fn tls_row(name: &'static str, kind: Kind, depth: u32, value_size: u32) -> Row {
+    Row {
+        value_size,
+        transport: Transport::Tls,
+        ..row(name, ClientDialect::Text, kind, depth, 1)
     }
 }
 
@@ -114,10 +137,15 @@ struct CoreAssignment<'a> {
 }
 
 pub(crate) fn compare(options: &Options, cores: &[usize]) -> io::Result<()> {
-    for workers in [1, 2] {
+    for (workers, transport) in [
+        (1, Transport::Tcp),
+        (2, Transport::Tcp),
+        (1, Transport::Tls),
+    ] {
         let rows: Vec<&Row> = ROWS
             .iter()
-            .filter(|row| row.workers == workers && row.name.contains(&options.only))
+            .filter(|row| row.workers == workers && row.transport == transport)
+            .filter(|row| row.name.contains(&options.only))
             .collect();
         if rows.is_empty() {
             continue;
@@ -136,7 +164,7 @@ pub(crate) fn compare(options: &Options, cores: &[usize]) -> io::Result<()> {
                 wait: Wait::Sleep,
             }
         };
-        table(options, &rows, workers, &assignment)?;
+        table(options, &rows, workers, transport, &assignment)?;
     }
     Ok(())
 }
@@ -145,10 +173,18 @@ fn table(
     options: &Options,
     rows: &[&Row],
     workers: usize,
+    transport: Transport,
     assignment: &CoreAssignment<'_>,
 ) -> io::Result<()> {
     let threads = workers.to_string();
-    let flags = ["-m", "2048", "-t", &threads];
+    let mut flags = vec!["-m", "2048", "-t", &threads];
+    let certificate = Certificate::new()?;
+    let tls_option = certificate.server_option();
+    let mut tls = None;
+    if transport == Transport::Tls {
+        flags.extend(["-Z", "-o", &tls_option]);
+        tls = Some(certificate.client()?);
+    }
     let peer = Server::start(&options.peer, &flags, assignment.server)?;
     let larderd = Server::start(&options.larderd, &flags, assignment.server)?;
     let mut filled = Vec::new();
@@ -165,18 +201,19 @@ fn table(
     writeln!(
         out,
         "| request | memcached | larderd | ratio (95 % confidence) | floor | floor / memcached \
-         | floor / larderd | disturbed |"
+         | floor / larderd | memcached requests/s | larderd requests/s | disturbed |"
     )?;
-    writeln!(out, "|---|---|---|---|---|---|---|---|")?;
+    writeln!(out, "|---|---|---|---|---|---|---|---|---|---|")?;
     for row in rows {
+        let specs =
+            [&peer, &larderd].map(|server| spec(row, server, options, assignment, tls.as_ref()));
         if !filled.contains(&row.value_size) {
-            for server in [&peer, &larderd] {
-                let spec = spec(row, server, options, assignment);
-                loadgen::fill(&spec, 0..spec.keys.count).map_err(io::Error::other)?;
+            for spec in &specs {
+                loadgen::fill(spec, 0..spec.keys.count).map_err(io::Error::other)?;
             }
             filled.push(row.value_size);
         }
-        compare_row(options, row, assignment, [&peer, &larderd])?.print(row)?;
+        compare_row(options, row, assignment, specs)?.print(row)?;
     }
     Ok(())
 }
@@ -186,6 +223,7 @@ fn spec(
     server: &Server,
     options: &Options,
     assignment: &CoreAssignment<'_>,
+    tls: Option<&ClientTls>,
 ) -> LoadSpec {
     let seconds = Duration::from_secs_f64(options.seconds);
     // Values of each size have keys of their own and take 400 MB at most, so that all fit in one server.
@@ -195,7 +233,8 @@ fn spec(
         20_481..=102_400 => (options.keys / 250, 22),
         _ => (options.keys / 1250, 23),
     };
-    let base = server.load();
+    let mut base = server.load();
+    base.access.tls = tls.cloned();
     LoadSpec {
         dialect: row.dialect,
         threads: assignment.load.len(),
@@ -260,11 +299,9 @@ fn compare_row(
     options: &Options,
     row: &Row,
     assignment: &CoreAssignment<'_>,
-    [peer, larderd]: [&Server; 2],
+    [peer_spec, larderd_spec]: [LoadSpec; 2],
 ) -> io::Result<Runs> {
-    let peer_spec = spec(row, peer, options, assignment);
-    let larderd_spec = spec(row, larderd, options, assignment);
-    let floor = if row.workers == 1 {
+    let floor = if row.workers == 1 && row.transport == Transport::Tcp {
         Some(start_floor(&larderd_spec, assignment)?)
     } else {
         None
@@ -390,13 +427,15 @@ impl Runs {
         writeln!(
             out,
             "| {} | {} | {} | **{:.2}** ({:.2} to {:.2}{confidence}) | {floor} | {of_peer} | {of_larderd} \
-             | {disturbed} of {} |",
+             | {:.0} | {:.0} | {disturbed} of {} |",
             row.name,
             show(&self.peer),
             show(&self.larderd),
             ratio.value,
             ratio.low,
             ratio.high,
+            of(&self.peer, |sample| sample.outcome.rate()),
+            of(&self.larderd, |sample| sample.outcome.rate()),
             ratios.len(),
         )?;
         out.flush()?;

@@ -1,5 +1,5 @@
-//! Comparison of memcached and larderd: processor time per request, latency at a fixed rate, items per
-//! memory, memory per connection, and real values in a full cache. `make compare` prints tables for
+//! Comparison of memcached and larderd: CPU time per request and throughput, latency at a fixed rate, memory per item
+//! and per connection, real values in a full cache, and the goals at production size. `make compare` prints tables for
 //! `docs/performance.md`.
 //!
 //! Both servers run at the same time and get load alternately (A B B A), so that a slow phase of the
@@ -9,7 +9,9 @@
 use std::io::{self, Read};
 use std::process::ExitCode;
 
+mod client;
 mod cpu;
+mod dataset;
 mod density;
 mod flash;
 mod idle;
@@ -17,8 +19,11 @@ mod idle;
 #[expect(dead_code, reason = "other benches use the rest")]
 mod load;
 mod options;
+mod scale;
 mod statistics;
 mod tails;
+mod tls;
+mod valkey;
 mod values;
 
 use load::{floor, report};
@@ -54,6 +59,9 @@ fn compare(arguments: &[String]) -> io::Result<()> {
     }
     if let Some(path) = &options.values {
         values::compare(&options, path, &cores)?;
+    }
+    if options.scale {
+        scale::compare(&options, &cores)?;
     }
     Ok(())
 }

@@ -8,12 +8,17 @@ use crate::load::{is_quick, program};
 
 pub(crate) const HELP: &str = "\
 usage: make compare [PEER=FILE] [ARGS='OPTION...']
-  --quick         few short runs, to test the benchmark; the results mean nothing
+  --quick         few short runs, to test the benchmark; the results mean nothing.
+                  Implies --no-scale
   --pairs N       pairs of runs per row (default 7)
   --seconds S     duration of a run (default 3)
   --keys N        keys in the store (default 1000000)
   --memory N      -m of the full servers, in MiB (default 256)
-  --only WORDS    only rows whose name contains WORDS
+  --large-memory N
+                  -m of the two servers in `scale large cache`, in MiB (default 8192)
+  --only WORDS    only rows whose name contains WORDS. The goals at production size are named
+                  `scale` followed by: idle CPU, new keys, expiry, atomics, popular, appends,
+                  reconnect, large cache, incompressible, UDP, prefixes
   --values FILE   values for the rows of a full cache: an archive of `larder dump`, or a folder
                   of such files (default: those that benches/compare/values.py makes)
   --no-cpu        leave out processor time
@@ -21,12 +26,15 @@ usage: make compare [PEER=FILE] [ARGS='OPTION...']
   --no-tails      leave out latency at a fixed rate
   --no-density    leave out items per memory, and idle connections
   --no-values     leave out real values in a full cache
+  --no-scale      leave out the goals at production size. Otherwise, a missed goal exits with 1
 environment:
   PEER            the memcached to compare with (default memcached, from PATH)
+  VALKEY          the Valkey for memory per item (default valkey-server, from PATH). conda-forge
+                  has it in the package valkey-server
   LARDERD         the larderd to compare (default: this build)";
 
 /// `make compare` writes this folder.
-const VALUES: &str = "target/values";
+pub(crate) const VALUES: &str = "target/values";
 
 pub(crate) struct Options {
     pub(crate) quick: bool,
@@ -34,13 +42,16 @@ pub(crate) struct Options {
     pub(crate) seconds: f64,
     pub(crate) keys: u64,
     pub(crate) memory_mib: u32,
+    pub(crate) large_memory_mib: u64,
     pub(crate) only: String,
     pub(crate) cpu: bool,
     pub(crate) flash: bool,
     pub(crate) tails: bool,
     pub(crate) density: bool,
+    pub(crate) scale: bool,
     pub(crate) values: Option<PathBuf>,
     pub(crate) peer: PathBuf,
+    pub(crate) valkey: PathBuf,
     pub(crate) larderd: PathBuf,
 }
 
@@ -54,13 +65,16 @@ impl Options {
             seconds: if quick { 0.3 } else { 3.0 },
             keys: if quick { 50_000 } else { 1_000_000 },
             memory_mib: if quick { 64 } else { 256 },
+            large_memory_mib: 8192,
             only: String::new(),
             cpu: true,
             flash: true,
             tails: true,
             density: true,
+            scale: !quick,
             values: Some(PathBuf::from(VALUES)).filter(|folder| folder.exists()),
             peer: program("PEER", "memcached"),
+            valkey: program("VALKEY", "valkey-server"),
             larderd: program("LARDERD", env!("CARGO_BIN_EXE_larderd")),
         };
         let mut words = arguments.iter();
@@ -71,11 +85,13 @@ impl Options {
                 "--seconds" => options.seconds = value(&mut words)?,
                 "--keys" => options.keys = value(&mut words)?,
                 "--memory" => options.memory_mib = value(&mut words)?,
+                "--large-memory" => options.large_memory_mib = value(&mut words)?,
                 "--only" => options.only = value(&mut words)?,
                 "--no-cpu" => options.cpu = false,
                 "--no-flash" => options.flash = false,
                 "--no-tails" => options.tails = false,
                 "--no-density" => options.density = false,
+                "--no-scale" => options.scale = false,
                 "--values" => options.values = Some(value(&mut words)?),
                 "--no-values" => options.values = None,
                 _ => return Err(unknown(word, HELP)),

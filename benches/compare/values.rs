@@ -1,18 +1,18 @@
 //! Real values in a full cache: items, hit ratio and processor time of memcached, and of larderd with and without
 //! compression.
 //!
-//! The servers are filled with new keys at a fixed rate, until the memory has been written eight times. The rows
-//! follow in the same servers, as fast as they answer. CPU time includes that of their background threads.
+//! The servers are filled with new keys until the memory has been written eight times, at a fixed rate if they
+//! compress. The rows follow in the same servers, as fast as they answer. CPU time includes background threads.
 
 use std::fs;
-use std::io::{self, BufRead, Write};
+use std::io::{self, Write};
 use std::path::Path;
 
 use larder::client::loadgen::keys::{KeySizes, Popularity};
 use larder::client::loadgen::{self, Arrivals, Limit, LoadOutcome, LoadSpec, Wait};
-use larder::process_facts::{CpuTime, resident_size};
-use larder::protocol::client::archive;
+use larder::process_facts::resident_size;
 
+use crate::dataset::{mean_size, read_values};
 use crate::load::server::Server;
 use crate::options::Options;
 use crate::statistics::median;
@@ -52,8 +52,7 @@ struct FullServer {
     load: LoadSpec,
     /// Items without compression, about.
     capacity: u64,
-    /// Sets per second.
-    fill_rate: f64,
+    fill_arrivals: Arrivals,
     /// Number of the next new key.
     next_key: u64,
 }
@@ -77,11 +76,22 @@ impl FullServer {
         load.keys.sizes = KeySizes::Samples(values);
         let capacity = (MEMORY_MIB << 20) / (mean_size(values) + ITEM_SIZE);
         let rate = FILL_RATE / (mean_size(values) + ITEM_SIZE);
+        let fill_arrivals = if server
+            .report("sizing")
+            .is_ok_and(|it| it.get("compresses") == Some("yes"))
+        {
+            Arrivals::Open {
+                rate: rate.min(FILL_SETS_MAX) as f64,
+                poisson: false,
+            }
+        } else {
+            Arrivals::Closed
+        };
         let mut full = Self {
             server,
             load,
             capacity,
-            fill_rate: rate.min(FILL_SETS_MAX) as f64,
+            fill_arrivals,
             // Above the numbers of the rows.
             next_key: 4 * capacity,
         };
@@ -92,10 +102,7 @@ impl FullServer {
     /// Stores new keys at a rate at which larderd compresses all of them.
     fn fill(&mut self, count: u64) -> io::Result<()> {
         let mut fill = LoadSpec {
-            arrivals: Arrivals::Open {
-                rate: self.fill_rate,
-                poisson: false,
-            },
+            arrivals: self.fill_arrivals,
             fresh_share: 1.0,
             limit: Limit::Requests(count),
             ..loadgen::fill_spec(&self.load, 0..0)
@@ -162,31 +169,6 @@ fn run(load: &LoadSpec) -> io::Result<LoadOutcome> {
     loadgen::run(load).map_err(io::Error::other)
 }
 
-fn mean_size(values: &[Vec<u8>]) -> u64 {
-    (values.iter().map(Vec::len).sum::<usize>() / values.len()) as u64
-}
-
-/// The values of an archive. They stay until the end of the program.
-fn read_values(path: &Path) -> io::Result<&'static [Vec<u8>]> {
-    let mut input = io::BufReader::new(fs::File::open(path)?);
-    let (mut values, mut line) = (Vec::new(), Vec::new());
-    while input.read_until(b'\n', &mut line)? > 0 {
-        if let Some(record) = archive::record(line.trim_ascii_end()) {
-            let mut value = vec![0; record.size];
-            io::Read::read_exact(&mut input, &mut value)?;
-            values.push(value);
-        }
-        line.clear();
-    }
-    if values.is_empty() {
-        let path = path.display();
-        return Err(io::Error::other(format!(
-            "{path} is no archive of `larder dump` with items"
-        )));
-    }
-    Ok(values.leak())
-}
-
 pub(crate) fn compare(options: &Options, path: &Path, cores: &[usize]) -> io::Result<()> {
     let mut files = vec![path.to_owned()];
     if path.is_dir() {
@@ -244,12 +226,16 @@ fn compare_row(options: &Options, row: Row, servers: &mut [FullServer; 3]) -> io
     for pair in 0..options.pairs {
         for turn in 0..3 {
             let number = if pair % 2 == 0 { turn } else { 2 - turn };
+            let time_before = servers[number].server.run_time()?;
             let outcome = servers[number].measure(row, count)?;
+            let time = servers[number]
+                .server
+                .run_time()?
+                .saturating_sub(time_before);
             // memcached refuses a few sets while it moves a page.
             if number > 0 && outcome.counts.errors > 0 {
                 return Err(io::Error::other("larderd has refused a request"));
             }
-            let time_s = outcome.server_cpu.map_or(f64::NAN, CpuTime::total_s);
             // The set after a miss is a part of the get.
             let counts = outcome.counts;
             let requests = if counts.gets > 0 {
@@ -257,7 +243,7 @@ fn compare_row(options: &Options, row: Row, servers: &mut [FullServer; 3]) -> io
             } else {
                 counts.sets
             };
-            times[number].push(time_s * 1e6 / requests as f64);
+            times[number].push(time.as_secs_f64() * 1e6 / requests as f64);
             hits[number] = outcome.hit_share() * 100.0;
         }
     }

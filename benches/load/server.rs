@@ -1,5 +1,6 @@
 //! Starts and stops servers under test.
 
+use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
@@ -58,10 +59,19 @@ impl Server {
         flags: &[&str],
         variables: &[(&str, &str)],
     ) -> io::Result<Self> {
-        let port = free_port()?;
         let mut command = Command::new(program);
+        command.envs(variables.iter().copied());
+        Self::start_command(command, listen, flags)
+    }
+
+    /// [`Self::start_at`] with a command that ends in the server's program, such as one that runs it under valgrind.
+    pub(crate) fn start_command(
+        mut command: Command,
+        listen: &str,
+        flags: &[&str],
+    ) -> io::Result<Self> {
+        let port = free_port()?;
         command
-            .envs(variables.iter().copied())
             .args(["-l", listen, "-U", "0", "-c", "4096"])
             .args(["-p", &port.to_string()])
             .args(flags);
@@ -69,8 +79,14 @@ impl Server {
             // Both refuse to run as root without `-u`.
             command.args(["-u", "root"]);
         }
-        command.stdin(Stdio::null());
-        let child = command.spawn()?;
+        Self::spawn(&mut command, port)
+    }
+
+    /// Runs a complete command, and returns when it accepts connections on `port`.
+    pub(crate) fn spawn(command: &mut Command, port: u16) -> io::Result<Self> {
+        let child = command.stdin(Stdio::null()).spawn().map_err(|error| {
+            io::Error::other(format!("{}: {error}", command.get_program().display()))
+        })?;
         let server = Self {
             child,
             address: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
@@ -102,7 +118,7 @@ impl Server {
     }
 
     fn await_connection(&self) -> io::Result<()> {
-        let deadline = Instant::now() + Duration::from_secs(10);
+        let deadline = Instant::now() + Duration::from_secs(30);
         loop {
             match TcpStream::connect(self.address) {
                 Ok(_) => return Ok(()),
@@ -158,6 +174,17 @@ impl Server {
         CpuTime::of(self.pid())
     }
 
+    /// CPU time of all running threads. Unlike [`Self::cpu`], it is not rounded to clock ticks.
+    pub(crate) fn run_time(&self) -> io::Result<Duration> {
+        let mut total_ns = 0;
+        for thread in fs::read_dir(format!("/proc/{}/task", self.pid()))? {
+            let schedstat = fs::read_to_string(thread?.path().join("schedstat"))?;
+            let first = schedstat.split(' ').next().unwrap_or_default();
+            total_ns += first.parse::<u64>().map_err(io::Error::other)?;
+        }
+        Ok(Duration::from_nanos(total_ns))
+    }
+
     pub(crate) fn connect(&self) -> io::Result<ClientConnection> {
         ClientConnection::open(
             &self.target(),
@@ -166,7 +193,6 @@ impl Server {
         .map_err(io::Error::other)
     }
 
-    /// One value of `stats`.
     /// `stats GROUP`.
     pub(crate) fn report(&self, group: &str) -> io::Result<Report> {
         let mut connection = self.connect()?;
@@ -175,6 +201,14 @@ impl Server {
             .map_err(io::Error::other)
     }
 
+    /// Fails for memcached.
+    pub(crate) fn compressed_items(&self) -> io::Result<u64> {
+        let report = self.report("larder")?;
+        let count = report.get("compressed_items").unwrap_or_default();
+        count.parse().map_err(io::Error::other)
+    }
+
+    /// One value of `stats`.
     pub(crate) fn stat(&self, name: &str) -> io::Result<u64> {
         let mut connection = self.connect()?;
         let report = connection.stats(&[]).map_err(io::Error::other)?;

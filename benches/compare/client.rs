@@ -1,0 +1,202 @@
+//! A blocking client for workloads that the load generator cannot express. It sends a batch of requests, then reads
+//! and verifies all replies.
+
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use larder::protocol::client::{ClientDialect, ClientReply};
+
+use crate::dataset::Items;
+use crate::load::server::Server;
+
+/// Keys per batch.
+pub(crate) const BATCH_COUNT: usize = 250;
+
+/// Keys per get command.
+const MULTIGET_COUNT: usize = 50;
+
+const READ_SIZE: usize = 256 << 10;
+
+/// Generous, because a server may run under valgrind.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(crate) struct Client {
+    stream: TcpStream,
+    /// memcached refuses a few sets while it moves a page. larderd must store everything.
+    may_refuse: bool,
+    output: Vec<u8>,
+    /// Storage commands in `output`.
+    queued: usize,
+    input: Vec<u8>,
+    key: Vec<u8>,
+}
+
+impl Client {
+    pub(crate) fn connect(server: &Server) -> io::Result<Self> {
+        let stream = TcpStream::connect(server.address)?;
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
+        Ok(Self {
+            stream,
+            may_refuse: server.compressed_items().is_err(),
+            output: Vec::new(),
+            queued: 0,
+            input: Vec::new(),
+            key: Vec::new(),
+        })
+    }
+
+    /// Sends a command whose reply must be `OK` or `DELETED`.
+    pub(crate) fn command(&mut self, line: &str) -> io::Result<()> {
+        write!(self.output, "{line}\r\n")?;
+        self.exchange(1, |reply| match reply {
+            ClientReply::Stored | ClientReply::Other(b"OK" | b"DELETED") => Ok(true),
+            other => Err(unexpected(&other)),
+        })
+    }
+
+    /// Queues a storage command, such as `set` or `append`, for [`Self::send_queued`].
+    pub(crate) fn queue(
+        &mut self,
+        verb: &str,
+        items: &impl Items,
+        number: u64,
+        value: &[u8],
+    ) -> io::Result<()> {
+        write!(self.output, "{verb} ")?;
+        items.write_key(number, &mut self.output);
+        write!(self.output, " 0 {} {}\r\n", items.ttl_s(), value.len())?;
+        self.output.extend_from_slice(value);
+        self.output.extend_from_slice(b"\r\n");
+        self.queued += 1;
+        Ok(())
+    }
+
+    /// Sends the queued commands, and returns the positions of those that stored nothing.
+    pub(crate) fn send_queued(&mut self) -> io::Result<Vec<usize>> {
+        let count = std::mem::take(&mut self.queued);
+        let may_refuse = self.may_refuse;
+        let mut not_stored = Vec::new();
+        let mut position = 0;
+        self.exchange(count, |reply| {
+            match reply {
+                ClientReply::Stored => {}
+                ClientReply::Other(b"NOT_STORED") => not_stored.push(position),
+                ClientReply::Other(line) if may_refuse && line.starts_with(b"SERVER_ERROR") => {
+                    not_stored.push(position);
+                }
+                other => return Err(unexpected(&other)),
+            }
+            position += 1;
+            Ok(true)
+        })?;
+        Ok(not_stored)
+    }
+
+    /// Stores these items, in batches.
+    pub(crate) fn store(
+        &mut self,
+        items: &impl Items,
+        numbers: impl IntoIterator<Item = u64>,
+    ) -> io::Result<()> {
+        for number in numbers {
+            self.queue("set", items, number, items.value(number))?;
+            if self.queued == BATCH_COUNT {
+                self.send_queued()?;
+            }
+        }
+        self.send_queued().map(drop)
+    }
+
+    /// Reads these items with multigets, and returns those that were missing.
+    pub(crate) fn get(&mut self, items: &impl Items, numbers: &[u64]) -> io::Result<Vec<u64>> {
+        self.get_checked(items, numbers, |number, value| value == items.value(number))
+    }
+
+    /// Like [`Self::get`], for values that change. `is_correct` verifies each of them.
+    pub(crate) fn get_checked(
+        &mut self,
+        items: &impl Items,
+        numbers: &[u64],
+        is_correct: impl Fn(u64, &[u8]) -> bool,
+    ) -> io::Result<Vec<u64>> {
+        let mut multigets = numbers.chunks(MULTIGET_COUNT);
+        for multiget in multigets.clone() {
+            self.output.extend_from_slice(b"get");
+            for &number in multiget {
+                self.output.push(b' ');
+                items.write_key(number, &mut self.output);
+            }
+            self.output.extend_from_slice(b"\r\n");
+        }
+        let count = multigets.len();
+        let mut unanswered = multigets.next().unwrap_or_default().iter();
+        let mut expected_key = std::mem::take(&mut self.key);
+        let mut missed = Vec::new();
+        self.exchange(count, |reply| match reply {
+            ClientReply::Value { key, value } => {
+                for &number in unanswered.by_ref() {
+                    expected_key.clear();
+                    items.write_key(number, &mut expected_key);
+                    if expected_key != key {
+                        missed.push(number);
+                    } else if is_correct(number, value) {
+                        return Ok(false);
+                    } else {
+                        break;
+                    }
+                }
+                Err(io::Error::other("the server returned a wrong key or value"))
+            }
+            ClientReply::End => {
+                missed.extend(unanswered.by_ref());
+                unanswered = multigets.next().unwrap_or_default().iter();
+                Ok(true)
+            }
+            other => Err(unexpected(&other)),
+        })?;
+        self.key = expected_key;
+        Ok(missed)
+    }
+
+    /// Sends the output, and passes replies to `completes` until it has returned true `count` times.
+    fn exchange(
+        &mut self,
+        count: usize,
+        mut completes: impl FnMut(ClientReply<'_>) -> io::Result<bool>,
+    ) -> io::Result<()> {
+        self.stream.write_all(&self.output)?;
+        self.output.clear();
+        let mut left = count;
+        let mut unparsed = 0..0;
+        while left > 0 {
+            let parsed = ClientDialect::Text.answer(&self.input[unparsed.clone()]);
+            if let Some((reply, size)) = parsed.map_err(|_| io::Error::other("malformed reply"))? {
+                unparsed.start += size;
+                left -= usize::from(completes(reply)?);
+                continue;
+            }
+            let kept = unparsed.len();
+            self.input.copy_within(unparsed, 0);
+            if self.input.len() < kept + READ_SIZE {
+                self.input.resize(kept + READ_SIZE, 0);
+            }
+            match self.stream.read(&mut self.input[kept..])? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                size => unparsed = 0..kept + size,
+            }
+        }
+        Ok(())
+    }
+}
+
+fn unexpected(reply: &ClientReply<'_>) -> io::Error {
+    match reply {
+        ClientReply::Other(line) => {
+            io::Error::other(format!("unexpected reply: {}", line.escape_ascii()))
+        }
+        other => io::Error::other(format!("unexpected reply: {other:?}")),
+    }
+}
