@@ -15,12 +15,15 @@ use crate::replay::{Cache, Item};
 /// Enables `debugtime` in larderd.
 const DEBUG_COMMANDS: (&str, &str) = ("LARDER_DEBUG_COMMANDS", "1");
 
-/// A server with a stopped clock, moved by `debugtime`.
+/// Requests per batch of a trace. Round trips take most of the time with smaller batches.
+const TRACE_BATCH_COUNT: usize = 256;
+
+/// A server under test. Unless it runs in real time, its clock is stopped, and moved by `debugtime`.
 pub(crate) struct Daemon {
     server: Server,
     stream: TcpStream,
-    /// Command that moves the clock by one second.
-    second: &'static [u8],
+    /// Command that moves the clock by one second. `None` if the server runs in real time.
+    second: Option<&'static [u8]>,
     out: Vec<u8>,
     bytes: Vec<u8>,
 }
@@ -36,19 +39,33 @@ impl Daemon {
         Self::start_with(program, flags, &[DEBUG_COMMANDS])
     }
 
+    /// Starts larderd without compression, or any build of memcached, and leaves its clock alone.
+    pub(crate) fn start_in_real_time(program: &Path, flags: &[&str]) -> io::Result<Self> {
+        Self::connect(Server::start_with(
+            "127.0.0.1",
+            program,
+            flags,
+            &[UNCOMPRESSED],
+        )?)
+    }
+
     fn start_with(program: &Path, flags: &[&str], variables: &[(&str, &str)]) -> io::Result<Self> {
-        let server = Server::start_with("127.0.0.1", program, flags, variables)?;
-        let stream = TcpStream::connect(server.address)?;
-        stream.set_nodelay(true)?;
-        let mut daemon = Self {
-            server,
-            stream,
-            second: b"debugtime 1\r\n",
-            out: Vec::new(),
-            bytes: Vec::new(),
-        };
+        let mut daemon =
+            Self::connect(Server::start_with("127.0.0.1", program, flags, variables)?)?;
         daemon.stop_clock(program)?;
         Ok(daemon)
+    }
+
+    fn connect(server: Server) -> io::Result<Self> {
+        let stream = TcpStream::connect(server.address)?;
+        stream.set_nodelay(true)?;
+        Ok(Self {
+            server,
+            stream,
+            second: None,
+            out: Vec::new(),
+            bytes: Vec::new(),
+        })
     }
 
     pub(crate) fn pid(&self) -> u32 {
@@ -123,7 +140,7 @@ impl Daemon {
             self.command(b"debugtime p\r\n")? && self.command(b"debugtime 1\r\n")?;
         for second in [&b"debugtime 0\r\n"[..], b"debugtime 1\r\n"] {
             let before = self.server.stat("uptime")?;
-            self.second = second;
+            self.second = Some(second);
             for _ in 0..TRIAL_S {
                 if has_debugtime {
                     self.tick()?;
@@ -236,7 +253,10 @@ impl Cache for Daemon {
     }
 
     fn tick(&mut self) -> io::Result<()> {
-        match self.command(self.second)? {
+        let Some(second) = self.second else {
+            return Ok(());
+        };
+        match self.command(second)? {
             true => Ok(()),
             false => Err(io::Error::other("the clock cannot be moved")),
         }
@@ -247,6 +267,10 @@ impl Cache for Daemon {
             true => Ok(()),
             false => Err(io::Error::other("the statistics cannot be reset")),
         }
+    }
+
+    fn batch_count(&self) -> usize {
+        TRACE_BATCH_COUNT
     }
 }
 

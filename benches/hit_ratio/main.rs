@@ -41,7 +41,7 @@ use load_tools::{is_quick, program};
 use mix_table::MixTable;
 use replay::Outcome;
 use trace::Trace;
-use trace_table::TraceTable;
+use trace_table::{Clock, TraceTable};
 use workload::Load;
 
 const HELP: &str = "\
@@ -67,9 +67,12 @@ With TRACE, larderd, Segcache and memcached get the requests of a real cache:
   --memory N      run with limits from 3/8 of this size to twice as much, in MiB (default 64)
   --flags WORDS   flags for larderd; one row for each --flags
   --simulate      only larderd's store, in process, by its memory limit
+  --trace-clock   move the clocks of the daemons with the timestamps of the trace, instead of
+                  running them in real time
 
 environment:
-  PEER            a debug build of memcached, because its clock must be moved
+  PEER            the memcached to compare with (default memcached, from PATH). Without TRACE or
+                  with --trace-clock it must be a debug build, because its clock is moved
   LARDERD         the larderd to compare (default: this build)
   TRACE           `twitter`: a cache of Twitter, downloaded to target/traces (80 MB, CC BY 4.0).
                   Or a file with lines of time in seconds, key and value size, such as `0, 17, 737`
@@ -90,6 +93,7 @@ struct Options {
     sizing: bool,
     size_mixes: bool,
     seed: u64,
+    clock: Clock,
     flags: Vec<String>,
     quick: bool,
     peer: PathBuf,
@@ -143,6 +147,7 @@ impl Options {
             sizing: false,
             size_mixes: false,
             seed: 1,
+            clock: Clock::Real,
             flags: Vec::new(),
             quick,
             peer: program("PEER", "memcached"),
@@ -160,6 +165,7 @@ impl Options {
                         "{word} cannot be used with TRACE"
                     )));
                 }
+                "--trace-clock" => options.clock = Clock::Trace,
                 "--simulate" => options.simulate = true,
                 "--sizing" => options.sizing = true,
                 "--size-mixes" => options.size_mixes = true,
@@ -193,7 +199,11 @@ impl Options {
         let (larderd, peer, segcache) = if self.simulate {
             (None, None, None)
         } else {
-            (Some(self.larderd.clone()), given("PEER"), given("SEGCACHE"))
+            (
+                Some(self.larderd.clone()),
+                Some(self.peer.clone()),
+                given("SEGCACHE"),
+            )
         };
         let name = trace.file_name().unwrap_or_default().display();
         let target = format!("hit-ratio TRACE={name}");
@@ -205,6 +215,7 @@ impl Options {
             },
             memory_mib: self.memory_mib,
             larderd,
+            clock: self.clock,
             peer,
             segcache,
             flags: self.flags.clone(),

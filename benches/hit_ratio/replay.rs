@@ -44,6 +44,11 @@ pub(crate) trait Cache {
     fn tick(&mut self) -> io::Result<()>;
     /// The warm-up is over.
     fn begin_counting(&mut self) -> io::Result<()>;
+
+    /// Maximum number of requests in a batch of a trace.
+    fn batch_count(&self) -> usize {
+        BATCH_COUNT
+    }
 }
 
 /// Results of a run.

@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
 use std::path::PathBuf;
 
-use crate::replay::{BATCH_COUNT, Cache, Item, Outcome, replay};
+use crate::replay::{Cache, Item, Outcome, replay};
 
 /// Size of all keys in bytes, the digits of the largest number.
 const KEY_SIZE: usize = 20;
@@ -19,13 +19,18 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
-    /// Sends the requests to a cache whose clock follows that of the trace.
+    /// Sends the requests to a cache, and tells it when a second of the trace has passed.
     pub(crate) fn run(&self, cache: &mut dyn Cache) -> io::Result<Outcome> {
         let in_file = |error| io::Error::other(format!("{}: {error}", self.path.display()));
         let mut file = BufReader::new(File::open(&self.path).map_err(in_file)?);
         let (mut line, mut left) = (String::new(), self.requests);
         let mut next = None;
-        replay(cache, self.requests * 3 / 10, |items| {
+        let batch_count = cache.batch_count();
+        let mut cache = RepeatedKeys {
+            cache,
+            repeated: Vec::new(),
+        };
+        replay(&mut cache, self.requests * 3 / 10, |items| {
             let mut time_s = None;
             loop {
                 if next.is_none() && left > 0 {
@@ -33,11 +38,7 @@ impl Trace {
                     left -= 1;
                 }
                 let Some((second, item)) = next else { break };
-                // A repeated key must find what its first miss has stored.
-                if items.len() == BATCH_COUNT
-                    || *time_s.get_or_insert(second) != second
-                    || items.iter().any(|other: &Item| other.number == item.number)
-                {
+                if items.len() == batch_count || *time_s.get_or_insert(second) != second {
                     break;
                 }
                 items.push(item);
@@ -45,6 +46,43 @@ impl Trace {
             }
             Ok(time_s.unwrap_or(0))
         })
+    }
+}
+
+/// Makes a key that occurs several times in a batch miss only once, as it does when requests are sent one by one. Its
+/// further gets are sent again after its set.
+struct RepeatedKeys<'a> {
+    cache: &'a mut dyn Cache,
+    repeated: Vec<Item>,
+}
+
+impl Cache for RepeatedKeys<'_> {
+    fn get(&mut self, items: &[Item], missed: &mut Vec<Item>) -> io::Result<()> {
+        let mut all_missed = Vec::new();
+        self.cache.get(items, &mut all_missed)?;
+        for item in all_missed {
+            if missed.iter().any(|other| other.number == item.number) {
+                self.repeated.push(item);
+            } else {
+                missed.push(item);
+            }
+        }
+        Ok(())
+    }
+
+    fn set(&mut self, items: &[Item]) -> io::Result<()> {
+        self.cache.set(items)?;
+        self.cache.get(&self.repeated, &mut Vec::new())?;
+        self.repeated.clear();
+        Ok(())
+    }
+
+    fn tick(&mut self) -> io::Result<()> {
+        self.cache.tick()
+    }
+
+    fn begin_counting(&mut self) -> io::Result<()> {
+        self.cache.begin_counting()
     }
 }
 

@@ -1,11 +1,17 @@
 //! Hit ratio of a trace by real memory, and memory for equal hits: larderd's store, Segcache and memcached.
 //!
 //! Each runs with several memory limits. The tables interpolate between the results by the memory that was really used:
-//! anonymous memory of the server, or what the cache added to its process.
+//! the resident memory of the whole daemon, or what Segcache, a library, added to its process.
+//!
+//! The daemons run as anyone would start them, with their default number of workers and in real time. Only compression
+//! is off, because a trace has no values.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::thread;
+
+use larder::process_facts::resident_size;
 
 use crate::caches::{Daemon, InProcess};
 use crate::curve::Curve;
@@ -21,12 +27,21 @@ const COLUMNS: [u32; 4] = [4, 6, 8, 12];
 
 const MIB: f64 = 1_048_576.0;
 
+/// How time passes for the daemons.
+#[derive(Clone, Copy)]
+pub(crate) enum Clock {
+    Real,
+    /// The clock follows the timestamps of the trace. This needs a debug build of memcached.
+    Trace,
+}
+
 pub(crate) struct TraceTable {
     pub(crate) trace: Trace,
     pub(crate) memory_mib: u32,
     /// `None` runs larderd's store in process, and takes its memory limit for its size.
     pub(crate) larderd: Option<PathBuf>,
-    /// Debug build of memcached.
+    pub(crate) clock: Clock,
+    /// memcached.
     pub(crate) peer: Option<PathBuf>,
     /// The program of `benches/segcache`.
     pub(crate) segcache: Option<PathBuf>,
@@ -80,16 +95,22 @@ impl TraceTable {
         Ok(())
     }
 
-    /// Runs a cache with each memory limit.
+    /// Runs a cache with all memory limits at the same time.
     fn measure(
         &self,
         name: &str,
-        run: impl Fn(u32) -> io::Result<(Outcome, u64)>,
+        run: impl Fn(u32) -> io::Result<(Outcome, u64)> + Sync,
     ) -> io::Result<(String, Curve)> {
+        let limits_mib = LIMITS.map(|eighths| self.memory_mib * eighths / 8);
+        let results = thread::scope(|scope| {
+            let run = &run;
+            let threads = limits_mib
+                .map(|limit| thread::Builder::new().spawn_scoped(scope, move || run(limit)));
+            threads.map(|thread| thread?.join().expect("a replay does not panic"))
+        });
         let mut curve = Curve::default();
-        for eighths in LIMITS {
-            let limit_mib = self.memory_mib * eighths / 8;
-            let (outcome, memory) = run(limit_mib)?;
+        for (limit_mib, result) in limits_mib.into_iter().zip(results) {
+            let (outcome, memory) = result?;
             eprintln!(
                 "{name}, limit {limit_mib} MiB: {:.3} %, of bytes {:.2} %, in {:.1} MiB",
                 outcome.hit_ratio * 100.0,
@@ -101,7 +122,7 @@ impl TraceTable {
         Ok((name.to_owned(), curve))
     }
 
-    /// Hits and anonymous memory of memcached or larderd.
+    /// Hits and resident memory of memcached or larderd.
     fn run_daemon(
         &self,
         program: &Path,
@@ -109,11 +130,21 @@ impl TraceTable {
         limit_mib: u32,
     ) -> io::Result<(Outcome, u64)> {
         let limit = limit_mib.to_string();
-        let all = ["-t", "1", "-m", &limit].into_iter();
+        let all = ["-m", &limit].into_iter();
         let all: Vec<&str> = all.chain(flags.split_whitespace()).collect();
-        let mut daemon = Daemon::start(program, &all)?;
+        let mut daemon = match self.clock {
+            Clock::Real => Daemon::start_in_real_time(program, &all)?,
+            Clock::Trace => Daemon::start(program, &all)?,
+        };
         let outcome = self.trace.run(&mut daemon)?;
-        Ok((outcome, anonymous_memory(&daemon.pid().to_string())?))
+        let resident = resident_size(daemon.pid())?;
+        let anonymous = anonymous_memory(&daemon.pid().to_string())?;
+        eprintln!(
+            "{} -m {limit_mib}: {:.1} MiB of the resident memory are program files",
+            program.file_name().unwrap_or_default().display(),
+            resident.saturating_sub(anonymous) as f64 / MIB
+        );
+        Ok((outcome, resident))
     }
 
     fn run_in_process(&self, flags: &str, limit_mib: u32) -> io::Result<(Outcome, u64)> {
