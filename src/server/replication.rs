@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
 use super::auth::credentials::CredentialFiles;
-use super::threads::{POLL_INTERVAL, join, spawn};
+use super::threads::{POLL_INTERVAL, join, pause_and_receive, spawn};
 use crate::cluster::Node;
 use crate::cluster::replication::{CopyReply, CopyRequest};
 use crate::config::Config;
@@ -178,7 +178,7 @@ impl Drop for ReplicationThreads {
 
 /// Sleeps for `time`. Breaks as soon as the thread is told to exit.
 fn pause(stopped: &Receiver<()>, time: Duration) -> ControlFlow<()> {
-    match stopped.recv_timeout(time) {
+    match pause_and_receive(stopped, time) {
         Err(RecvTimeoutError::Timeout) => ControlFlow::Continue(()),
         Ok(()) | Err(RecvTimeoutError::Disconnected) => ControlFlow::Break(()),
     }

@@ -1,11 +1,16 @@
-//! Starts and joins threads.
+//! Starts, pauses and joins threads.
 
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError};
+
 use crate::start_error::StartError;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Longest pause that [`pause_and_receive`] does not cut short for a message.
+const UNINTERRUPTED_PAUSE_MAX: Duration = Duration::from_millis(10);
 
 pub(super) fn spawn(
     name: String,
@@ -13,6 +18,26 @@ pub(super) fn spawn(
 ) -> Result<JoinHandle<()>, StartError> {
     let thread = thread::Builder::new().name(name).spawn(body);
     thread.map_err(StartError::system)
+}
+
+/// Pauses between two steps of background work, and returns a message if one has arrived. The pause may be zero.
+///
+/// `recv_timeout` calls `sched_yield` several times before it looks at its timeout. On a busy core each call gives away
+/// a time slice, so a thread that pauses often and briefly would get almost no CPU time.
+pub(super) fn pause_and_receive<T>(
+    messages: &Receiver<T>,
+    pause: Duration,
+) -> Result<T, RecvTimeoutError> {
+    if pause > UNINTERRUPTED_PAUSE_MAX {
+        return messages.recv_timeout(pause);
+    }
+    if messages.is_empty() {
+        thread::sleep(pause);
+    }
+    messages.try_recv().map_err(|error| match error {
+        TryRecvError::Empty => RecvTimeoutError::Timeout,
+        TryRecvError::Disconnected => RecvTimeoutError::Disconnected,
+    })
 }
 
 pub(super) fn name_of(thread: &JoinHandle<()>) -> String {

@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 
-use super::threads::{join, spawn};
+use super::threads::{join, pause_and_receive, spawn};
 use crate::cluster::{ClusterEditor, ConfigEndpoint, ListChange, ListSource};
 use crate::config::Config;
 use crate::config::cluster::ClusterSource;
@@ -185,7 +185,7 @@ impl ListUpdater {
         let mut pause = CHECK_INTERVAL;
         let mut is_requested = false;
         loop {
-            let message = self.messages.recv_timeout(pause);
+            let message = pause_and_receive(&self.messages, pause);
             is_requested |= matches!(message, Ok(ClusterMessage::Reload));
             // Coalesce all queued reload requests into one lookup.
             if is_requested && self.messages.is_empty() {

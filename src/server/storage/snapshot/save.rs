@@ -11,6 +11,7 @@ use rustix::fs::{Advice, fadvise};
 
 use super::super::encryption::{PartWriter, StorageSecret};
 use super::super::store_lease::StoreLease;
+use crate::server::threads::pause_and_receive;
 use crate::session::SnapshotTaken;
 use crate::store::Store;
 use crate::store::snapshot::SnapshotWalk;
@@ -124,7 +125,7 @@ impl<'a> Pace<'a> {
                         (*worked >= WORK_MAX).then(|| std::mem::take(worked))
                     }
                 };
-                match commands.recv_timeout(pause.unwrap_or_default()) {
+                match pause_and_receive(commands, pause.unwrap_or_default()) {
                     Err(RecvTimeoutError::Timeout) | Ok(SnapshotCommand::Take) => Ok(()),
                     Ok(SnapshotCommand::Stop) | Err(RecvTimeoutError::Disconnected) => {
                         Err(SaveError::Stopped)
@@ -247,5 +248,40 @@ fn write_items(
             output.write(walk.ready())?;
         }
         pace.pause(began, output.size + walk.size())?;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::libc::SYS_sched_yield;
+    use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
+
+    use super::*;
+
+    /// Makes the kernel kill the calling thread if it calls `sched_yield`.
+    fn forbid_yielding() {
+        let calls = [(SYS_sched_yield, Vec::new())].into();
+        let machine = std::env::consts::ARCH.try_into().unwrap();
+        let filter = SeccompFilter::new(
+            calls,
+            SeccompAction::Allow,
+            SeccompAction::KillThread,
+            machine,
+        );
+        seccompiler::apply_filter(&BpfProgram::try_from(filter.unwrap()).unwrap()).unwrap();
+    }
+
+    #[test]
+    fn a_step_without_a_pause_keeps_the_core_and_notices_shutdown() {
+        let thread = std::thread::spawn(|| {
+            let (sender, commands) = crossbeam_channel::unbounded();
+            let mut pace = Pace::of(Some(1 << 30), &commands);
+            forbid_yielding();
+            assert!(pace.pause(Instant::now(), 0).is_ok());
+            sender.send(SnapshotCommand::Stop).unwrap();
+            let result = pace.pause(Instant::now(), 0);
+            assert!(matches!(result, Err(SaveError::Stopped)));
+        });
+        thread.join().unwrap();
     }
 }
