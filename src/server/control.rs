@@ -9,6 +9,7 @@ use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::{TimeVal, TimeValLike};
 
 use super::accept::connection_limit::ConnectionLimit;
+use super::accept::shared_listeners::SharedListeners;
 use super::auth::hash_thread::HashRequest;
 use super::cluster::ClusterMessage;
 use super::storage::flash::FlashReader;
@@ -44,6 +45,7 @@ pub struct RunningServer {
     /// Set once the cluster thread runs.
     pub(super) cluster: OnceLock<Sender<ClusterMessage>>,
     pub(super) logins: Sender<HashRequest>,
+    pub(super) listeners: SharedListeners,
     pub(super) connection_limit: ConnectionLimit,
     pub(super) connection_table: Arc<ConnectionTable>,
     pub(super) workers: Vec<Arc<Mailbox>>,
@@ -75,6 +77,15 @@ impl RunningServer {
         }
     }
 
+    /// Hands a connection that has just been accepted to the first thread that serves it.
+    pub(super) fn dispatch(&self, stream: Stream, info: Arc<ConnectionInfo>) {
+        let thread = match info.accepted.listener.tls {
+            Some(_) => ThreadKind::Handshake,
+            None => ThreadKind::Worker,
+        };
+        self.assign(stream, info, thread);
+    }
+
     /// Hands a new connection to its worker, or to that worker's TLS handshake thread.
     pub(super) fn assign(&self, stream: Stream, info: Arc<ConnectionInfo>, thread: ThreadKind) {
         let descriptor = info.descriptor;
@@ -89,7 +100,9 @@ impl RunningServer {
     /// Closes a connection, removes it from the connection table and updates the connection counts.
     pub(super) fn release(&self, stream: Stream, info: &ConnectionInfo) {
         self.connection_table.remove(info.descriptor);
-        self.workers[info.worker()].load_down();
+        if info.accepted.assignment.is_final() {
+            self.workers[info.worker()].load_down();
+        }
         // The descriptor must be free before the acceptor is woken to use it.
         drop(stream);
         self.connection_limit.release(info.accepted.above_limit);

@@ -1,13 +1,13 @@
 //! The server: listeners, threads, and the network and disk I/O around sessions and the store.
 //!
 //! ```text
-//! acceptor ---connections---> worker 0..n --requests--> session --> store
+//! listeners --connections---> worker 0..n --requests--> session --> store
 //!        \                     ^        ^                             ^
 //!         +-> TLS handshake ---+        +------ log lines --- maintenance
 //! ```
 //!
 //! * `accept/` has the listeners, the acceptor thread and the TLS handshake threads.
-//! * `worker/` has the event loop that serves connections.
+//! * `worker/` has the event loop that accepts and serves connections.
 //! * `auth/` loads credential files and hashes passwords off the workers.
 //! * `storage/` persists items: warm restart, snapshots and the flash tier.
 //! * `cluster/` keeps the node list up to date, and `replication.rs` runs the replication threads.
@@ -48,6 +48,7 @@ pub use watchdog::Watchdog;
 
 use accept::connection_limit::ConnectionLimit;
 use accept::listener::Sockets;
+use accept::shared_listeners::SharedListeners;
 use cluster::{ClusterThread, ListUpdater};
 use replication::{ReplicationCredentials, ReplicationThreads};
 use storage::Storage;
@@ -319,6 +320,7 @@ impl BoundServer {
             stops,
             cluster: OnceLock::new(),
             logins: login_sender,
+            listeners: SharedListeners::new(Arc::clone(&acceptor)),
             connection_limit: ConnectionLimit::new(config.conn_limit, acceptor),
             connection_table: Arc::new(ConnectionTable::default()),
             workers,

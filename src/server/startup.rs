@@ -119,7 +119,8 @@ impl StartingServer {
             let count = datagrams.len().div_ceil(control.workers.len() - index);
             let udp_servers = datagrams.drain(..count).map(UdpServer::new).collect();
             let name = context.mailbox.name.clone();
-            let worker = Worker::new(context, inbox, udp_servers).map_err(StartError::system)?;
+            let worker =
+                Worker::new(context, inbox, &listeners, udp_servers).map_err(StartError::system)?;
             server.workers.push(spawn(name, move || worker.run())?);
         }
         let inboxes = self.handshaker_inboxes.into_iter().zip(&mut contexts);
@@ -144,8 +145,7 @@ impl StartingServer {
             listeners,
             Arc::clone(&shared),
             Arc::clone(&control),
-        )
-        .map_err(StartError::system)?;
+        );
         let thread = spawn(ACCEPTOR.to_owned(), || acceptor.run())?;
         server.acceptor.push(thread);
         // This comes last, because a node must not join the node list before it serves clients.

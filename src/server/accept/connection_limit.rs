@@ -8,11 +8,14 @@ use parking_lot::Mutex;
 
 use crate::server::worker::mailbox::Mailbox;
 
-/// The acceptor calls [`Self::admit`], the thread that closes a connection calls [`Self::release`].
+/// A thread calls [`Self::reserve`] before it accepts a connection, and [`Self::release`] after it has closed one.
 pub(in crate::server) struct ConnectionLimit {
     limit: AtomicU32,
     pub(in crate::server) acceptor: Arc<Mailbox>,
     open: AtomicUsize,
+    /// Open connections plus reservations. It is separate from `open` because a reservation may find no connection, and
+    /// must then neither appear in `stats` nor cause another client to be rejected.
+    taken: AtomicUsize,
     /// The acceptor is paused until a connection closes.
     waiting: AtomicBool,
     rejected: AtomicU64,
@@ -21,6 +24,23 @@ pub(in crate::server) struct ConnectionLimit {
     paused_since: Mutex<Option<Instant>>,
     /// Rate-limits warnings about misconfigured clients, which could otherwise flood the log.
     pub(in crate::server) client_warnings: LogLimit,
+}
+
+/// A slot under the connection limit, for a connection that is about to be accepted. Dropping it frees the slot.
+pub(in crate::server) struct Reservation<'a>(&'a ConnectionLimit);
+
+impl Reservation<'_> {
+    /// Counts the connection as open. The slot stays taken until [`ConnectionLimit::release`].
+    pub(in crate::server) fn admit(self) {
+        self.0.open.fetch_add(1, Ordering::SeqCst);
+        std::mem::forget(self);
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        self.0.taken.fetch_sub(1, Ordering::SeqCst);
+    }
 }
 
 /// How often and for how long the acceptor has stopped accepting since startup.
@@ -55,6 +75,7 @@ impl ConnectionLimit {
             limit: AtomicU32::new(limit),
             acceptor,
             open: AtomicUsize::new(0),
+            taken: AtomicUsize::new(0),
             waiting: AtomicBool::new(false),
             rejected: AtomicU64::new(0),
             pauses: AtomicU64::new(0),
@@ -64,8 +85,7 @@ impl ConnectionLimit {
         }
     }
 
-    /// Whether another connection fits under the limit. Only the acceptor adds connections, so no other thread can take
-    /// the free slot before the acceptor calls [`Self::admit`].
+    /// Whether another connection fits under the limit. Another thread may have reserved the free slot.
     pub(in crate::server) fn has_room(&self) -> bool {
         self.open.load(Ordering::SeqCst) < self.limit() as usize
     }
@@ -80,8 +100,14 @@ impl ConnectionLimit {
         self.acceptor.wake();
     }
 
-    pub(in crate::server) fn admit(&self) {
-        self.open.fetch_add(1, Ordering::SeqCst);
+    /// Reserves a slot for a connection. `None` if all slots are in use or reserved.
+    pub(in crate::server) fn reserve(&self) -> Option<Reservation<'_>> {
+        let limit = self.limit() as usize;
+        let take = |taken| (taken < limit).then_some(taken + 1);
+        let taken = self
+            .taken
+            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, take);
+        taken.ok().map(|_| Reservation(self))
     }
 
     /// Counts a closed connection, and wakes the acceptor if it is waiting for a free slot. Does nothing for a
@@ -91,6 +117,7 @@ impl ConnectionLimit {
             return;
         }
         self.open.fetch_sub(1, Ordering::SeqCst);
+        self.taken.fetch_sub(1, Ordering::SeqCst);
         if self.waiting.swap(false, Ordering::SeqCst) {
             self.acceptor.wake();
         }
@@ -143,4 +170,24 @@ impl ConnectionLimit {
 
 fn us_since(begin: Instant) -> u64 {
     u64::try_from(begin.elapsed().as_micros()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reservation_takes_a_slot_but_is_not_an_open_connection() {
+        let (acceptor, _inbox) = Mailbox::new("acceptor".to_owned()).unwrap();
+        let limit = ConnectionLimit::new(1, acceptor);
+        let unused = limit.reserve().unwrap();
+        assert!(limit.reserve().is_none());
+        assert_eq!((limit.open(), limit.has_room()), (0, true));
+        drop(unused);
+        limit.reserve().unwrap().admit();
+        assert!(limit.reserve().is_none());
+        assert_eq!((limit.open(), limit.has_room()), (1, false));
+        limit.release(false);
+        assert!(limit.reserve().is_some());
+    }
 }

@@ -1,54 +1,58 @@
-//! Accepting connections: the acceptor thread accepts each one and assigns it to the least loaded worker.
+//! Accepting connections: the listeners, the connection limit and the acceptor thread.
 //!
-//! Listeners are edge-triggered. The acceptor remembers that a listener is `ready` until `accept` finds its queue
-//! empty. While the acceptor is paused, by the connection limit or for lack of descriptors, connections that are
-//! already queued raise no further events, so a pause cannot cause a busy loop.
+//! Workers poll the listeners and accept connections themselves, see `worker/accept.rs`. A worker that cannot empty an
+//! accept queue defers to the acceptor thread, which otherwise sleeps. The acceptor handles everything that needs
+//! state or a timer: the connection limit, a lack of descriptors, and the connections that were queued during startup.
+//!
+//! The acceptor remembers that a listener is `ready` until `accept` finds its queue empty. Listeners are
+//! edge-triggered, so connections that are already queued raise no further events, and a pause cannot cause a busy
+//! loop.
 //!
 //! Start reading at `Acceptor::run`. `listener.rs` binds the sockets, unless `socket_activation.rs` gets them from
-//! systemd. `connection_limit.rs` enforces `-c`, and `operator_access.rs` lets operators in above that limit. TLS
-//! connections pass through `tls_handshake.rs` on their way to a worker.
+//! systemd, and `shared_listeners.rs` lends them to the workers. `new_client.rs` accepts one connection.
+//! `connection_limit.rs` enforces `-c`, and `operator_access.rs` lets operators in above that limit. TLS connections
+//! pass through `tls_handshake.rs` on their way to a worker.
 
 pub(super) mod connection_limit;
 pub(super) mod listener;
+pub(super) mod new_client;
 pub(super) mod operator_access;
+pub(super) mod shared_listeners;
 pub(super) mod socket_activation;
 pub(super) mod tls_handshake;
 
 use std::fs::File;
 use std::io;
-use std::net::SocketAddr;
-use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mio::unix::SourceFd;
-use mio::{Events, Interest, Token};
-use rustix::event::{PollFd, PollFlags, Timespec};
+use mio::Events;
 use rustix::io::Errno;
-use rustix::net::{SendFlags, SocketFlags};
+use rustix::net::SendFlags;
 
 use super::control::RunningServer;
-use super::worker::connection_table::{AcceptInfo, BoundAddress, ThreadKind};
+use super::worker::balance::Assignment;
 use super::worker::mailbox::Inbox;
 use crate::limits::{ACCEPT_COUNT_MAX, ACCEPT_PAUSE_MS};
-use crate::net::stream::Stream;
 use crate::session::{REFUSAL, Shared};
-use connection_limit::LogLimit;
+use connection_limit::{LogLimit, Reservation};
 use listener::Listener;
+use new_client::{NewClient, is_connection_error};
 use operator_access::{CHECK_INTERVAL, OperatorAccess};
+
+/// How long the acceptor waits for a worker to use or cancel its reservation of the last free slot.
+const RESERVATION_PAUSE: Duration = Duration::from_millis(1);
 
 pub(super) struct Acceptor {
     /// The acceptor receives only one kind of message, which tells it to stop.
     inbox: Inbox,
     shared: Arc<Shared>,
     server: Arc<RunningServer>,
-    listeners: Vec<Listener>,
+    listeners: Arc<[Listener]>,
     /// For each listener, whether there may be connections to accept.
     ready: Vec<bool>,
     /// A reserved descriptor. When descriptors run out, closing it makes room to accept a client and send it an error.
     spare: Option<File>,
-    /// The worker that gets the next connection if all have the same load.
-    next_worker: usize,
     warnings: LogLimit,
     /// `-o maxconns_fast`: reject clients above the limit instead of leaving them in the accept queue.
     rejects: bool,
@@ -71,6 +75,8 @@ enum Halt {
     BatchLimit,
     /// The connection limit is reached.
     Full,
+    /// Workers have reserved the remaining slots under the connection limit, and may not need them.
+    Reserved,
     /// `accept` failed, for example for lack of descriptors. No event reports the recovery, so it is retried on a
     /// timer.
     Failed,
@@ -82,45 +88,44 @@ impl Acceptor {
         listeners: Vec<Listener>,
         shared: Arc<Shared>,
         server: Arc<RunningServer>,
-    ) -> io::Result<Self> {
-        for (index, listener) in listeners.iter().enumerate() {
+    ) -> Self {
+        for listener in &listeners {
             let descriptor = listener.descriptor();
-            let registry = inbox.poll.registry();
-            registry.register(&mut SourceFd(&descriptor), Token(index), Interest::READABLE)?;
             // Same wording as memcached, because test harnesses wait for this line.
             let protocol = listener.info.dialect.name();
             log::debug!("<{descriptor} server listening ({protocol})");
         }
-        Ok(Self {
+        Self {
             rejects: shared.start_config.maxconns_fast,
             inbox,
             shared,
             server,
             ready: vec![false; listeners.len()],
-            listeners,
+            listeners: listeners.into(),
             spare: spare().ok(),
-            next_worker: 0,
             warnings: LogLimit::default(),
             operators: OperatorAccess::default(),
-        })
+        }
     }
 
     /// Accepts connections until the stop message arrives, then closes the listeners.
     pub(super) fn run(mut self) {
-        let mut events = Events::with_capacity(64);
+        let mut events = Events::with_capacity(1);
         let mut poll_timeout = self.accept_backlog();
         while self.inbox.messages.is_empty() {
+            // Without the spare descriptor, a worker could give the last free one to a client.
+            if self.spare.is_some() {
+                self.server.listeners.share(&self.listeners);
+            }
             if let Err(error) = self.inbox.wait(&mut events, poll_timeout) {
                 log::error!("cannot wait for connections, stopping: {error}");
                 self.shared.server.shutdown(false);
                 break;
             }
-            for event in &events {
-                if let Some(ready) = self.ready.get_mut(event.token().0) {
-                    *ready = true;
-                }
-            }
             self.server.connection_limit.acceptor.begin_reading();
+            if self.server.listeners.take_deferred() {
+                self.ready.fill(true);
+            }
             poll_timeout = self.accept_all(Abandoned::Serve);
             let now_s = self.shared.clock.now().uptime_s;
             self.operators.close_idle(&self.server, now_s);
@@ -128,7 +133,8 @@ impl Acceptor {
                 poll_timeout = poll_timeout.or(Some(CHECK_INTERVAL));
             }
         }
-        for listener in &self.listeners {
+        self.server.listeners.withdraw();
+        for listener in self.listeners.iter() {
             let table = &self.server.connection_table;
             table.remove(listener.descriptor());
         }
@@ -157,6 +163,7 @@ impl Acceptor {
                 Halt::Empty => self.ready[index] = false,
                 Halt::BatchLimit => poll_timeout = Some(Duration::ZERO),
                 Halt::Full => return None,
+                Halt::Reserved => return Some(RESERVATION_PAUSE),
                 Halt::Failed => return Some(Duration::from_millis(ACCEPT_PAUSE_MS)),
             }
         }
@@ -166,13 +173,20 @@ impl Acceptor {
     fn accept_some(&mut self, index: usize, abandoned: Abandoned) -> Halt {
         let server = Arc::clone(&self.server);
         let limit = &server.connection_limit;
+        let listeners = Arc::clone(&self.listeners);
+        let listener = &listeners[index];
         for _ in 0..ACCEPT_COUNT_MAX {
-            if !self.rejects && !limit.has_room() {
+            let slot = limit.reserve();
+            if slot.is_none() && limit.has_room() {
+                return Halt::Reserved;
+            }
+            if slot.is_none() && !self.rejects {
                 limit.pause_until_release();
-                if !limit.has_room() {
-                    self.warn("connection limit reached (-c), new connections wait");
-                    return Halt::Full;
+                if limit.has_room() {
+                    continue;
                 }
+                self.warn("connection limit reached (-c), new connections wait");
+                return Halt::Full;
             }
             // Reserve the spare descriptor before accepting, so that a client cannot take the last one.
             if self.spare.is_none() {
@@ -181,21 +195,19 @@ impl Acceptor {
                     Err(error) => return self.pause(&error),
                 }
             }
-            let listener = &self.listeners[index].socket;
-            let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
-            match rustix::net::acceptfrom_with(listener, flags) {
-                Ok((socket, _)) if abandoned == Abandoned::Discard && is_closed(&socket) => {}
-                Ok((socket, peer)) => {
+            match listener.accept() {
+                Ok(client) if abandoned == Abandoned::Discard && client.is_closed() => {}
+                Ok(client) => {
                     limit.resume();
-                    let peer = peer.and_then(|peer| SocketAddr::try_from(peer).ok());
-                    self.admit(index, socket, peer);
+                    // Another connection may have closed in the meantime.
+                    self.admit(client, slot.or_else(|| limit.reserve()));
                 }
                 Err(Errno::AGAIN) => {
                     limit.resume();
                     return Halt::Empty;
                 }
                 Err(Errno::MFILE | Errno::NFILE) if self.rejects => {
-                    if let Some(halt) = self.reject_without_descriptor(index) {
+                    if let Some(halt) = self.reject_without_descriptor(listener) {
                         return halt;
                     }
                 }
@@ -208,18 +220,17 @@ impl Acceptor {
 
     /// Closes the spare descriptor, so that one client can be accepted and sent an error although descriptors have run
     /// out. Returns the reason to stop accepting, if any.
-    fn reject_without_descriptor(&mut self, index: usize) -> Option<Halt> {
+    fn reject_without_descriptor(&mut self, listener: &Listener) -> Option<Halt> {
+        self.server.listeners.withdraw();
         self.spare = None;
-        let listener = &self.listeners[index].socket;
-        let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
-        let halt = match rustix::net::accept_with(listener, flags) {
+        let halt = match listener.accept() {
             // No client was waiting. The earlier `accept` reported a lack of descriptors anyway, because the kernel
             // allocates a descriptor before it checks the accept queue.
             Err(Errno::AGAIN) => Some(Halt::Empty),
             Err(error) => Some(self.pause(&error.into())),
             // The socket is closed at the end of this arm, which frees its descriptor for the spare again.
-            Ok(socket) => {
-                self.reject(index, &socket);
+            Ok(client) => {
+                self.reject(&client);
                 None
             }
         };
@@ -233,72 +244,37 @@ impl Acceptor {
         Halt::Failed
     }
 
-    fn reject(&self, index: usize, socket: &OwnedFd) {
+    fn reject(&self, client: &NewClient<'_>) {
         self.server.connection_limit.reject();
-        if self.listeners[index].info.tls.is_some() {
+        if client.listener.info.tls.is_some() {
             // A TLS client cannot read a plaintext error, and a handshake would need a free connection slot.
             return;
         }
         // If sending fails, the client just sees the connection close.
-        let _ = rustix::net::send(socket, REFUSAL, SendFlags::NOSIGNAL);
+        let _ = rustix::net::send(&client.socket, REFUSAL, SendFlags::NOSIGNAL);
     }
 
-    fn admit(&mut self, index: usize, socket: OwnedFd, peer: Option<SocketAddr>) {
-        let server = Arc::clone(&self.server);
-        let above_limit = self.rejects && !server.connection_limit.has_room();
-        if above_limit {
+    /// Sends a client to a worker. A client without a `slot` is above the connection limit.
+    fn admit(&mut self, mut client: NewClient<'_>, slot: Option<Reservation<'_>>) {
+        let server = &self.server;
+        if let Some(slot) = slot {
+            slot.admit();
+        } else {
             self.warn("connection limit reached (-c), rejecting clients");
-            self.operators.make_room(&server);
+            self.operators.make_room(server);
             if !self.operators.has_room() {
-                return self.reject(index, &socket);
+                return self.reject(&client);
             }
             server.connection_limit.reject();
-        } else {
-            server.connection_limit.admit();
+            client.above_limit = true;
         }
-        let listener = Arc::clone(&self.listeners[index].info);
-        let local = match &listener.bound_address {
-            // The listener has a wildcard address, so ask the kernel for this connection's local address.
-            BoundAddress::Tcp(address) if address.ip().is_unspecified() => {
-                rustix::net::getsockname(&socket).ok()
-            }
-            BoundAddress::Tcp(_) | BoundAddress::Udp(_) | BoundAddress::Unix(_) => None,
-        };
-        let local = local.and_then(|local| SocketAddr::try_from(local).ok());
-        let first_thread = match listener.tls {
-            Some(_) => ThreadKind::Handshake,
-            None => ThreadKind::Worker,
-        };
-        let worker = self.least_loaded();
-        server.workers[worker].load_up();
-        let accepted = AcceptInfo {
-            peer: peer.map(|peer| (peer.ip(), peer.port())),
-            local: local.map(|local| local.ip()),
-            listener,
-            worker: u16::try_from(worker).unwrap_or(u16::MAX),
-            above_limit,
-            now_s: self.shared.clock.now().uptime_s,
-        };
-        let table = &server.connection_table;
-        let info = table.insert_client(socket.as_raw_fd(), accepted);
-        if above_limit {
+        let assignment = Assignment::least_loaded(&server.workers, 0);
+        let now_s = self.shared.clock.now().uptime_s;
+        let (stream, info) = client.register(&server.connection_table, assignment, now_s);
+        if info.accepted.above_limit {
             self.operators.add(Arc::clone(&info));
         }
-        server.assign(Stream::plain(socket), info, first_thread);
-    }
-
-    fn least_loaded(&mut self) -> usize {
-        let workers = &self.server.workers;
-        let count = workers.len();
-        let mut best = self.next_worker % count;
-        for step in 1..count {
-            let index = (self.next_worker + step) % count;
-            if workers[index].load() < workers[best].load() {
-                best = index;
-            }
-        }
-        self.next_worker = best + 1;
-        best
+        server.dispatch(stream, info);
     }
 
     fn warn(&self, warning: &str) {
@@ -311,31 +287,8 @@ impl Acceptor {
     }
 }
 
-/// Whether the client has closed its side of the connection.
-fn is_closed(socket: &OwnedFd) -> bool {
-    let mut sockets = [PollFd::new(socket, PollFlags::RDHUP)];
-    rustix::event::poll(&mut sockets, Some(&Timespec::default())).is_ok_and(|count| count > 0)
-}
-
 fn spare() -> io::Result<File> {
     File::open("/dev/null")
-}
-
-/// Whether the error concerns only one connection, which is already gone. See accept(2), "Error handling".
-fn is_connection_error(error: Errno) -> bool {
-    matches!(
-        error,
-        Errno::CONNABORTED
-            | Errno::HOSTDOWN
-            | Errno::HOSTUNREACH
-            | Errno::INTR
-            | Errno::NETDOWN
-            | Errno::NETUNREACH
-            | Errno::NONET
-            | Errno::NOPROTOOPT
-            | Errno::OPNOTSUPP
-            | Errno::PROTO
-    )
 }
 
 fn accept_warning(error: &io::Error) -> String {

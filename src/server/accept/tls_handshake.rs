@@ -2,7 +2,7 @@
 //!
 //! The cryptography of one handshake takes as long as 100 requests, or 1000 with an RSA key, and cannot be interrupted.
 //! In a worker it would delay all other clients, so it runs in these lower-priority threads. A connection arrives from
-//! the acceptor and then moves on to the worker that the acceptor has chosen.
+//! the thread that has accepted it, and then moves on to the worker that it was assigned to.
 //!
 //! **Invariant:** a connection that can make progress without a new event is in `queue`.
 
@@ -11,7 +11,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mio::unix::SourceFd;
 use mio::{Events, Interest, Token};
 use slab::Slab;
 
@@ -123,8 +122,8 @@ impl HandshakeThread {
             match message {
                 WorkerMessage::Add(stream, info) => self.add_connection(stream, info),
                 WorkerMessage::Kill(key) => self.kill(key),
-                // Only workers receive this message.
-                WorkerMessage::Wake(_) => {}
+                // Only workers receive these messages.
+                WorkerMessage::Move(_) | WorkerMessage::Wake(_) => {}
                 WorkerMessage::Stop { .. } => self.stopping = true,
             }
         }
@@ -186,15 +185,10 @@ impl HandshakeThread {
     /// Sends a connection to its worker after the handshake.
     fn hand_over(&mut self, key: usize) {
         let PendingHandshake { stream, info, .. } = self.handshakes.remove(key);
-        info.clear_slot();
-        let descriptor = info.descriptor;
         if stream.is_new_session() {
             self.thread.counters.ssl_new_sessions.add(1);
         }
-        // No event is lost by deregistering: the worker's poll reports pending ones when it registers the socket.
-        let registry = self.inbox.poll.registry();
-        if let Err(error) = registry.deregister(&mut SourceFd(&descriptor)) {
-            log::error!("cannot move a connection to its worker: {error}  fd={descriptor}");
+        if self.inbox.disown(&info).is_err() {
             return self.thread.server.release(stream, &info);
         }
         self.thread.server.assign(stream, info, ThreadKind::Worker);

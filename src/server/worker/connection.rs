@@ -165,6 +165,17 @@ impl Connection {
         !has_work && self.session.is_idle()
     }
 
+    /// Has not been given its final worker yet, see `balance.rs`.
+    pub(in crate::server) fn is_provisional(&self) -> bool {
+        !self.info.accepted.assignment.is_final()
+    }
+
+    /// Whether another worker can take over. The session must not wait for a wake-up, which would go to this worker.
+    pub(in crate::server) fn can_move(&self) -> bool {
+        let may_be_woken = self.wait.is_some() || self.session.has_flash_reads();
+        !may_be_woken && !self.resume && !self.is_blocked()
+    }
+
     /// Whether reading from the socket is paused because the session is suspended.
     /// Some kinds of suspension (`WaitLimit::reads`) allow further reads, but only while the client keeps its side of
     /// the connection open. Reading the end of the stream would close the connection before the reply is sent.
@@ -407,11 +418,12 @@ impl Connection {
         self.info.set_buffers(bytes);
     }
 
-    pub(in crate::server) fn free_buffers(&mut self) {
-        self.input = Vec::new();
-        self.input_start = 0;
-        self.output = Vec::new();
-        self.output_start = 0;
+    /// Removes this connection from the gauges of buffer memory.
+    pub(in crate::server) fn uncount_buffers(&mut self, counters: &Counters) {
+        let bytes = std::mem::take(&mut self.counted_bytes);
+        let buffers = std::mem::take(&mut self.counted_buffers);
+        counters.buffer_bytes.sub(bytes as u64);
+        counters.buffers.sub(buffers.into());
     }
 
     /// Updates the state that `stats conns` shows, if it has changed.
@@ -458,6 +470,7 @@ const _: () = {
 mod tests {
     use std::os::unix::net::UnixStream;
 
+    use super::super::balance::Assignment;
     use super::super::connection_table::{AcceptInfo, BoundAddress, ConnectionTable, ListenerInfo};
     use super::*;
     use crate::config::Config;
@@ -478,7 +491,7 @@ mod tests {
             peer: None,
             local: None,
             listener: ListenerInfo::new(BoundAddress::Unix("".into()), Dialect::Auto, None),
-            worker: 0,
+            assignment: Assignment::provisional(0),
             above_limit: false,
             now_s: 0,
         };

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+use super::balance::Assignment;
 use crate::session::{
     CURSOR_START, Choice, Chosen, ClientReport, CommandName, ConnState, Dialect, Killed, Peer,
     SocketKind,
@@ -117,7 +118,7 @@ pub(in crate::server) struct AcceptInfo {
     /// The local address, if the listener accepts on all addresses.
     pub(in crate::server) local: Option<IpAddr>,
     pub(in crate::server) listener: Arc<ListenerInfo>,
-    pub(in crate::server) worker: u16,
+    pub(in crate::server) assignment: Assignment,
     /// Accepted above the connection limit: only operator commands are served, see `server/accept/operator_access.rs`.
     pub(in crate::server) above_limit: bool,
     /// Time of the accept, in seconds of uptime.
@@ -204,7 +205,7 @@ impl ConnectionInfo {
             peer: None,
             local: None,
             listener,
-            worker: 0,
+            assignment: Assignment::provisional(0),
             above_limit: false,
             now_s,
         };
@@ -238,7 +239,7 @@ impl ConnectionInfo {
 
     /// The worker that serves the connection, also during its TLS handshake.
     pub(in crate::server) fn worker(&self) -> usize {
-        self.accepted.worker.into()
+        self.accepted.assignment.worker().into()
     }
 
     /// Time of the last input, in seconds of uptime.
@@ -332,7 +333,7 @@ impl ConnectionInfo {
             kind: self.kind,
             addr: self.address(),
             listen_addr: self.listen_address(),
-            worker: self.accepted.worker,
+            worker: self.accepted.assignment.worker(),
             user,
             tls: self.accepted.listener.tls.is_some(),
             protocol: match dialect {
@@ -621,7 +622,7 @@ mod tests {
                 .map(|peer| (peer.ip(), peer.port())),
             local: local.map(|local| local.parse().unwrap()),
             listener: ListenerInfo::new(bound_address, Dialect::Auto, None),
-            worker: 1,
+            assignment: Assignment::provisional(1),
             above_limit: false,
             now_s: 5,
         }

@@ -3,6 +3,7 @@
 //! Messages go through a channel. The thread's poll is woken only when it may be asleep.
 
 use std::io;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering};
 use std::task::Wake;
@@ -11,7 +12,9 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
+use rustix::event::epoll::{self, EventData, EventFlags};
 
+use super::connection::Connection;
 use super::connection_table::{ConnectionInfo, ThreadKind};
 use crate::net::stream::Stream;
 use crate::session::CloseReason;
@@ -23,6 +26,8 @@ pub(in crate::server) const WAKE: Token = Token(usize::MAX);
 pub(in crate::server) enum WorkerMessage {
     /// Serve this connection, or perform its TLS handshake. The socket is non-blocking.
     Add(Stream, Arc<ConnectionInfo>),
+    /// Take over this connection from another worker.
+    Move(Box<Connection>),
     /// Close the connection with this slab key, provided that it is flagged for closing. The receiver must check that
     /// flag, because another connection may have reused the slab key since the message was sent.
     Kill(usize),
@@ -52,6 +57,14 @@ impl Inbox {
         }
     }
 
+    /// Subscribes to the input of a socket that all workers poll. Events are edge-triggered. Of the workers that are
+    /// asleep, the kernel wakes only one (`EPOLLEXCLUSIVE`). Busy workers may get the event too.
+    pub(in crate::server) fn poll_shared(&self, socket: impl AsFd, token: usize) -> io::Result<()> {
+        let flags = EventFlags::IN | EventFlags::ET | EventFlags::EXCLUSIVE;
+        let token = EventData::new_u64(token as u64);
+        Ok(epoll::add(self.poll.registry(), socket, token, flags)?)
+    }
+
     /// Makes this thread responsible for the connection with this slab key: subscribes to its events, and tells other
     /// threads where to send close requests. On error, the caller must close the connection for the returned reason.
     pub(in crate::server) fn adopt(
@@ -70,6 +83,16 @@ impl Inbox {
             return Err(CloseReason::Killed);
         }
         Ok(())
+    }
+
+    /// Reverses [`Self::adopt`] before a connection is sent to another thread. No event is lost, because that thread's
+    /// poll reports pending ones when it registers the socket. On error, the caller must close the connection.
+    pub(in crate::server) fn disown(&self, info: &ConnectionInfo) -> Result<(), CloseReason> {
+        info.clear_slot();
+        let registry = self.poll.registry();
+        registry
+            .deregister(&mut SourceFd(&info.descriptor))
+            .map_err(|error| poll_failure(&error, info.descriptor))
     }
 
     /// Changes the poll events of a connection. On error, the caller must close the connection for the returned reason.
@@ -104,7 +127,7 @@ pub(in crate::server) struct Mailbox {
     /// Set when the thread is woken, and cleared when it reads its messages. While it is set, further wake-ups are
     /// skipped, so a burst of messages costs one system call.
     signalled: AtomicBool,
-    /// Number of open connections assigned to this worker, including those not yet handed over.
+    /// Number of connections whose final worker this is, including those not yet handed over.
     load: AtomicUsize,
     /// Connections of this worker in `watch` mode.
     pub(in crate::server) watchers: Counter,
@@ -129,8 +152,8 @@ impl Wake for WakeConnection {
 impl Mailbox {
     pub(in crate::server) fn new(name: String) -> io::Result<(Arc<Self>, Inbox)> {
         let poll = Poll::new()?;
-        // The connection limit bounds this channel: there is one message per new connection, per connection closed by
-        // another thread and per wake-up of a waiting connection, plus one for shutdown.
+        // The connection limit bounds this channel: there is one message per new or moved connection, per connection
+        // closed by another thread and per wake-up of a waiting connection, plus one for shutdown.
         let (sender, messages) = crossbeam_channel::unbounded();
         let mailbox = Self {
             name,
@@ -171,8 +194,11 @@ impl Mailbox {
         self.load.load(Ordering::Relaxed)
     }
 
-    pub(in crate::server) fn load_up(&self) {
-        self.load.fetch_add(1, Ordering::Relaxed);
+    /// Adds a connection to the load, provided that the load is still `seen`. Returns whether it was.
+    pub(in crate::server) fn load_up_from(&self, seen: usize) -> bool {
+        self.load
+            .compare_exchange(seen, seen + 1, Ordering::Relaxed, Ordering::Relaxed)
+            .is_ok()
     }
 
     pub(in crate::server) fn load_down(&self) {

@@ -2,7 +2,7 @@
 //!
 //! Each iteration of [`Worker::run`] has three steps:
 //!
-//! 1. Wait for events, and add their connections to `ready`.
+//! 1. Wait for events, accept new connections, and add the connections with events to `ready`.
 //! 2. Run one request batch for each connection in `ready`, then for some in `backlog`, which holds the connections
 //!    that earlier batches left with work to do.
 //! 3. Once a second, handle connections whose timeout has expired.
@@ -19,7 +19,10 @@
 //! Start reading at `Worker::run`, then `request_batch.rs`, which runs one request batch. `connection.rs` has a
 //! connection's private state, and `connection_table.rs` the part that other threads can see. `mailbox.rs` delivers
 //! messages from other threads, and `thread_context.rs` has what workers and TLS handshake threads have in common.
+//! `accept.rs` accepts connections, and `balance.rs` spreads them over the workers.
 
+mod accept;
+pub(super) mod balance;
 pub(super) mod connection;
 pub(super) mod connection_table;
 pub(super) mod latency_sampler;
@@ -42,8 +45,10 @@ use slab::Slab;
 
 use crate::limits::{READ_BATCH_MAX, READ_BUFFER_SIZE, SCRATCH_SIZE};
 use crate::net::stream::Stream;
+use crate::server::accept::listener::Listener;
 use crate::session::{CloseReason, Context, FirstRequest, REFUSAL, Session};
 use crate::time::Now;
+use balance::AcceptRate;
 use connection::{Connection, IoCounts, TimeoutKind, enqueue};
 use connection_table::{ConnectionInfo, ThreadKind};
 use latency_sampler::LatencySampler;
@@ -52,7 +57,10 @@ use request_batch::{AfterBatch, ReadOutcome, RequestBatch, read_into_scratch};
 use thread_context::{ThreadContext, UnreadInput};
 use udp::UdpServer;
 
-/// Poll token of the first UDP socket; further ones count down from it. Connections use their slab key.
+/// Poll token of the first listener; further ones count up from it. Connections use their slab key, which is lower.
+const FIRST_LISTENER_TOKEN: usize = usize::MAX / 2;
+
+/// Poll token of the first UDP socket; further ones count down from it.
 const FIRST_UDP_TOKEN: usize = usize::MAX - 1;
 
 /// Maximum number of events returned by one poll.
@@ -93,6 +101,9 @@ pub(super) struct Worker {
     blocked: usize,
     /// Number of connections that have yet to authenticate.
     logging_in: usize,
+    /// Number of connections that have not been given their final worker yet.
+    provisional: usize,
+    accept_rate: AcceptRate,
 
     latency_sampler: LatencySampler,
     idle_timeout_s: u32,
@@ -112,8 +123,12 @@ impl Worker {
     pub(super) fn new(
         thread: ThreadContext,
         inbox: Inbox,
+        listeners: &[Listener],
         udp_servers: Vec<UdpServer>,
     ) -> io::Result<Self> {
+        for (index, listener) in listeners.iter().enumerate() {
+            inbox.poll_shared(&listener.socket, FIRST_LISTENER_TOKEN + index)?;
+        }
         for (index, server) in udp_servers.iter().enumerate() {
             let token = Token(FIRST_UDP_TOKEN - index);
             let descriptor = server.descriptor();
@@ -147,6 +162,8 @@ impl Worker {
             partial_max,
             blocked: 0,
             logging_in: 0,
+            provisional: 0,
+            accept_rate: AcceptRate::default(),
             scratch: vec![0; SCRATCH_SIZE].into_boxed_slice(),
             output: Vec::with_capacity(SCRATCH_SIZE),
         })
@@ -194,18 +211,20 @@ impl Worker {
         let has_timeouts = self.waiting > 0
             || self.blocked > 0
             || self.logging_in > 0
+            || self.provisional > 0
             || (self.idle_timeout_s > 0 && !self.connections.is_empty());
         has_timeouts.then_some(Duration::from_secs(1))
     }
 
     fn handle_event(&mut self, event: &Event) {
         let key = match event.token() {
+            Token(key) if key < FIRST_LISTENER_TOKEN => key,
             WAKE => return self.read_messages(),
             Token(token) if token > FIRST_UDP_TOKEN - self.udp_servers.len() => {
                 self.udp_servers[FIRST_UDP_TOKEN - token].ready = true;
                 return;
             }
-            Token(key) => key,
+            Token(token) => return self.accept(token - FIRST_LISTENER_TOKEN),
         };
         let Some(connection) = self.connections.get_mut(key) else {
             return;
@@ -231,6 +250,7 @@ impl Worker {
         while let Ok(message) = self.inbox.messages.try_recv() {
             match message {
                 WorkerMessage::Add(stream, info) => self.add_connection(stream, info),
+                WorkerMessage::Move(connection) => self.insert_connection(*connection),
                 WorkerMessage::Kill(key) => self.kill(key),
                 WorkerMessage::Wake(key) => self.wake(key),
                 WorkerMessage::Stop { until } => self.stop_deadline = Some(until),
@@ -287,17 +307,26 @@ impl Worker {
             let _ = connection.send(REFUSAL, &self.thread.context(self.now));
             connection.resume = true;
         }
-        let has_work = connection.readable || connection.resume;
-        let key = self.connections.insert(connection);
-        if has_work {
-            enqueue(&mut self.ready, &mut self.connections[key], key);
-        }
-        self.thread.counters.curr_connections.add(1);
         // The handshake thread has already counted and logged TLS connections.
         if !is_secured {
             self.thread.report_opened(&peer, self.now);
         }
-        let info = &self.connections[key].info;
+        self.insert_connection(connection);
+    }
+
+    /// Starts to serve a connection that is new or comes from another worker.
+    fn insert_connection(&mut self, connection: Connection) {
+        let key = self.connections.insert(connection);
+        let connection = &mut self.connections[key];
+        if connection.readable || connection.resume || connection.watching {
+            enqueue(&mut self.ready, connection, key);
+        }
+        self.partial += usize::from(connection.holds_partial());
+        self.logging_in += usize::from(connection.login_since_s.is_some());
+        self.provisional += usize::from(connection.is_provisional());
+        connection.count_buffers(&self.thread.counters);
+        self.thread.counters.curr_connections.add(1);
+        let info = &connection.info;
         let interest = Interest::READABLE;
         if let Err(reason) = self.inbox.adopt(info, key, interest, ThreadKind::Worker) {
             self.close(key, reason);
@@ -442,6 +471,9 @@ impl Worker {
             let user = connection.session.user();
             self.thread.connection_table.set_user(descriptor, user);
         }
+        if self.provisional > 0 {
+            self.rebalance(key);
+        }
     }
 
     /// Subscribes to writable events only while there is unsent output. A unix socket would otherwise raise one each
@@ -460,13 +492,16 @@ impl Worker {
         self.inbox.set_interest(descriptor, key, interest)
     }
 
-    /// Once a second, closes connections that have timed out and resumes sessions whose wait has expired.
+    /// Once a second, closes connections that have timed out, resumes sessions whose wait has expired, and rebalances.
     fn close_timed_out(&mut self) {
         let now_s = self.now.uptime_s;
         if now_s == self.timeouts_checked_s {
             return;
         }
         self.timeouts_checked_s = now_s;
+        if self.provisional > 0 {
+            self.rebalance_all();
+        }
         let idle_timeout_s = self.idle_timeout_s;
         if self.waiting + self.blocked + self.logging_in == 0 && idle_timeout_s == 0 {
             return;
@@ -500,9 +535,10 @@ impl Worker {
         }
     }
 
-    fn close(&mut self, key: usize, reason: CloseReason) {
+    /// Takes a connection out of this worker's queues and gauges.
+    fn remove_connection(&mut self, key: usize) -> Connection {
         let mut connection = self.connections.remove(key);
-        if connection.queued {
+        if std::mem::take(&mut connection.queued) {
             // Remove the slab key from the queues, because the next new connection may reuse it.
             self.ready.retain(|&queued| queued != key);
             self.backlog.retain(|&queued| queued != key);
@@ -512,14 +548,19 @@ impl Worker {
         recount(&mut self.blocked, connection.wants_writable, false);
         recount(&mut self.waiting, connection.wait.is_some(), false);
         recount(&mut self.logging_in, must_log_in, false);
-        connection.free_buffers();
-        connection.count_buffers(&self.thread.counters);
+        recount(&mut self.provisional, connection.is_provisional(), false);
+        connection.uncount_buffers(&self.thread.counters);
         if connection.watching {
             self.watchers.retain(|&watcher| watcher != key);
             let count = self.watchers.len() as u64;
             self.thread.mailbox.watchers.set(count);
         }
         self.thread.counters.curr_connections.sub(1);
+        connection
+    }
+
+    fn close(&mut self, key: usize, reason: CloseReason) {
+        let mut connection = self.remove_connection(key);
         let context = self.thread.context(self.now);
         connection.session.close(&context);
         let Connection {

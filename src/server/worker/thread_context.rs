@@ -130,8 +130,10 @@ impl ThreadContext {
     /// Closes connections that were sent to this thread and never served.
     pub(in crate::server) fn close_unserved(&self, inbox: &Inbox) {
         while let Ok(message) = inbox.messages.try_recv() {
-            if let WorkerMessage::Add(stream, info) = message {
-                self.server.release(stream, &info);
+            match message {
+                WorkerMessage::Add(stream, info) => self.server.release(stream, &info),
+                WorkerMessage::Move(moved) => self.server.release(moved.stream, &moved.info),
+                WorkerMessage::Kill(_) | WorkerMessage::Wake(_) | WorkerMessage::Stop { .. } => {}
             }
         }
     }

@@ -17,6 +17,7 @@ use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
+use super::Session;
 use super::request_context::RequestContext;
 use super::shared::Context;
 use crate::auth::{Permission, UserQuota};
@@ -76,6 +77,13 @@ impl<'k> FlashQuery<'k> {
             changes,
             no_bump,
         })
+    }
+}
+
+impl Session {
+    /// Whether reads from flash may be in progress. They wake the worker on which they were started.
+    pub(crate) const fn has_flash_reads(&self) -> bool {
+        self.flash_reads.is_some()
     }
 }
 
