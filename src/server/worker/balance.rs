@@ -15,6 +15,10 @@ use super::mailbox::{Mailbox, ThreadExited, WorkerMessage};
 /// a core.
 const HIGH_ACCEPT_RATE: u32 = 100;
 
+/// Maximum number of provisional connections of one worker. It bounds the imbalance after many long-lived clients have
+/// connected at once, and the slots that they leave unused in the worker's slab when they move.
+const PROVISIONAL_COUNT_MAX: usize = 128;
+
 /// Number of requests after which a connection gets its final worker. Moving it then adds little to its total cost.
 const PROVISIONAL_REQUESTS_MAX: u64 = 32;
 
@@ -109,7 +113,8 @@ impl Worker {
         let workers = &self.thread.server.workers;
         // Each worker enforces an equal share of `read_buf_mem_limit`, which assumes an equal share of connections.
         let may_be_uneven = workers.len() > 1 && self.partial_max == 0;
-        if may_be_uneven && self.accept_rate.is_high() {
+        let has_room = self.provisional < PROVISIONAL_COUNT_MAX;
+        if may_be_uneven && has_room && self.accept_rate.is_high() {
             Assignment::provisional(self.thread.index)
         } else {
             Assignment::least_loaded(workers, self.thread.index)
