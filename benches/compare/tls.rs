@@ -1,7 +1,8 @@
 //! A temporary certificate for the rows with TLS.
 
-use std::fs;
+use std::fs::{self, Permissions};
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 
 use larder::client::connection::tls::{ClientTls, ClientTlsSettings};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
@@ -14,7 +15,10 @@ impl Certificate {
     pub(crate) fn new() -> io::Result<Self> {
         let directory = tempfile::tempdir()?;
         for (name, pem) in generate().map_err(io::Error::other)? {
-            fs::write(directory.path().join(name), pem)?;
+            let path = directory.path().join(name);
+            fs::write(&path, pem)?;
+            // larderd warns about a private key that other users can read.
+            fs::set_permissions(&path, Permissions::from_mode(0o600))?;
         }
         Ok(Self(directory))
     }

@@ -64,7 +64,7 @@ Without TRACE, memcached and larderd get synthetic requests:
 With TRACE, larderd, Segcache and memcached get the requests of a real cache:
   --quick         few requests, to test the benchmark; the results mean nothing
   --requests N    requests per run; the first 30 % are warm-up (default 10000000)
-  --memory N      run with limits from 3/8 of this size to twice as much, in MiB (default 64)
+  --memory N      run with limits from a quarter of this size to 1.5 times as much, in MiB (default 64)
   --flags WORDS   flags for larderd; one row for each --flags
   --simulate      only larderd's store, in process, by its memory limit
   --trace-clock   move the clocks of the daemons with the timestamps of the trace, instead of

@@ -19,10 +19,10 @@ use crate::replay::Outcome;
 use crate::trace::{Trace, anonymous_memory};
 
 /// Memory limits of the runs, in eighths of `--memory`.
-const LIMITS: [u32; 6] = [3, 4, 6, 8, 12, 16];
+const LIMITS: [u32; 6] = [2, 3, 4, 6, 8, 12];
 
-/// Columns of the tables, also in eighths. Caches may use more or less than their limit, so there is a run beyond both
-/// ends.
+/// Columns of the tables, also in eighths. A full cache uses more than its limit, so the runs cover the last column.
+/// The smallest limits are those in which larderd has the hits of the first columns.
 const COLUMNS: [u32; 4] = [4, 6, 8, 12];
 
 const MIB: f64 = 1_048_576.0;

@@ -21,7 +21,7 @@ const VALUE_SIZE: usize = 400;
 const READ_KEYS_PER_MIB: u64 = 1700;
 
 /// Keys per MiB that are stored before them. Together they are more than either server holds.
-const OLDER_KEYS_PER_MIB: u64 = 700;
+const OLDER_KEYS_PER_MIB: u64 = 800;
 
 const ROUNDS: usize = 15;
 const REQUESTS_PER_TURN: u64 = 100_000;
