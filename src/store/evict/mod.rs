@@ -209,13 +209,35 @@ impl Shard {
     pub(super) fn ready_page(&mut self) -> Option<PageId> {
         let held = self.mover.take_held_page();
         let page = held.or_else(|| self.common.pool.take(&mut self.memory));
-        if page.is_some()
-            && let Some(flash) = self.common.flash.get()
+        if page.is_some() {
+            self.report_shortage_to_flash();
+        }
+        page
+    }
+
+    /// Prepares for `count` allocations in a chunk class that has no free chunk, by taking the pages for all of them
+    /// from the pool at once. Otherwise a large value would lock the pool once per page. Evicts nothing.
+    pub(super) fn take_pages_for(&mut self, chunk_class: ChunkClassId, count: usize) {
+        if self.slabs.free_chunks(chunk_class) > 0 || self.mover.has_held_page() {
+            return;
+        }
+        let page_count = count.div_ceil(self.slabs.chunk_class(chunk_class).capacity as usize);
+        let pages = self.common.pool.take_batch(&mut self.memory, page_count);
+        for &page in pages.iter().rev() {
+            self.slabs.add_page(&mut self.memory, chunk_class, page);
+        }
+        if !pages.is_empty() {
+            self.report_shortage_to_flash();
+        }
+    }
+
+    /// Wakes the flash tier if the pool is down to its reserve. Must be called after taking pages.
+    fn report_shortage_to_flash(&self) {
+        if let Some(flash) = self.common.flash.get()
             && self.common.pool.is_short()
         {
             flash.report_shortage();
         }
-        page
     }
 
     /// Frees a chunk of a chunk class, or adds a page to it. If a page is being emptied, each call runs one step of

@@ -1,11 +1,15 @@
 //! Page pool: the pages that belong to no shard, and the memory limit.
 //!
-//! One pool serves all shards. Its lock is taken inside a shard's lock, never the other way round,
-//! and only when a page changes its owner.
+//! One pool serves all shards. Its lock is taken inside a shard's lock, never the other way round. A request takes it
+//! only when pages change their owner, and then once for all the pages that a large value needs. The page counts are
+//! also published in atomics, so that the workers of a full store find the pool empty without writing to shared memory.
 
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use parking_lot::Mutex;
+use arrayvec::ArrayVec;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::arena::{Arena, ShardMemory};
 use super::geometry::Geometry;
@@ -21,10 +25,57 @@ const FLASH_RESERVE_SHARE: u32 = 32;
 /// Pages that may be lent above the limit, see `overdraft.rs`.
 pub(in crate::store) const OVERDRAFT_PAGES: u32 = 8;
 
+/// Maximum number of pages that change their owner under one lock. With the smallest pages, this is 1 MiB.
+const BATCH_PAGES_MAX: usize = 64;
+
+/// Pages that are taken from the pool, or returned to it, together.
+pub(in crate::store) type PageBatch = ArrayVec<PageId, BATCH_PAGES_MAX>;
+
 #[derive(Debug)]
 pub(in crate::store) struct Pool {
     arena: Arc<Arena>,
-    state: Mutex<PageLists>,
+    lists: CacheAligned<Mutex<PageLists>>,
+    /// The number of lent pages in the low half, and of warm pages in the high half. They share a word so that their
+    /// sum is consistent.
+    counts: CacheAligned<AtomicU64>,
+    /// Mirrors [`PageLists::limit`].
+    limit: AtomicU32,
+}
+
+/// Gives a frequently written value cache lines of its own, away from the fields that every request reads.
+#[derive(Debug)]
+#[repr(align(128))]
+struct CacheAligned<T>(T);
+
+/// The locked page lists. Dropping the guard publishes the page counts.
+struct ListsGuard<'p> {
+    pool: &'p Pool,
+    lists: MutexGuard<'p, PageLists>,
+}
+
+impl Deref for ListsGuard<'_> {
+    type Target = PageLists;
+
+    fn deref(&self) -> &PageLists {
+        &self.lists
+    }
+}
+
+impl DerefMut for ListsGuard<'_> {
+    fn deref_mut(&mut self) -> &mut PageLists {
+        &mut self.lists
+    }
+}
+
+impl Drop for ListsGuard<'_> {
+    fn drop(&mut self) {
+        let counts = (self.warm.len() as u64) << 32 | u64::from(self.lent);
+        let published = &self.pool.counts.0;
+        // Storing an unchanged value would still invalidate the cache line on all other cores.
+        if published.load(Ordering::Relaxed) != counts {
+            published.store(counts, Ordering::Relaxed);
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -62,7 +113,7 @@ impl Pool {
     pub(in crate::store) fn new(arena: Arc<Arena>, limit: u32) -> Self {
         Self {
             arena,
-            state: Mutex::new(PageLists {
+            lists: CacheAligned(Mutex::new(PageLists {
                 warm: Vec::new(),
                 ahead: Vec::new(),
                 condemned: Vec::new(),
@@ -73,7 +124,16 @@ impl Pool {
                 recent: 0,
                 limit: lendable(limit),
                 overdraft: 0,
-            }),
+            })),
+            counts: CacheAligned(AtomicU64::new(0)),
+            limit: AtomicU32::new(lendable(limit)),
+        }
+    }
+
+    fn lock(&self) -> ListsGuard<'_> {
+        ListsGuard {
+            pool: self,
+            lists: self.lists.0.lock(),
         }
     }
 
@@ -84,7 +144,7 @@ impl Pool {
         shards: &mut [ShardMemory],
         owners: &[(PageId, usize)],
     ) -> bool {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         let geometry = self.arena.geometry();
         let mut owner_of = std::collections::BTreeMap::new();
         for (page, owner) in owners {
@@ -111,17 +171,41 @@ impl Pool {
     }
 
     /// Lends a page to a shard. Returns `None` at the memory limit.
+    #[inline]
     pub(in crate::store) fn take(&self, memory: &mut ShardMemory) -> Option<PageId> {
-        let mut state = self.state.lock();
+        if self.is_exhausted() {
+            return None;
+        }
+        self.lend_within_limit(&mut self.lock(), memory)
+    }
+
+    /// Lends up to `count` pages to a shard under one lock, as far as the memory limit allows.
+    pub(in crate::store) fn take_batch(&self, memory: &mut ShardMemory, count: usize) -> PageBatch {
+        if self.is_exhausted() {
+            return PageBatch::new();
+        }
+        let mut state = self.lock();
+        std::iter::from_fn(|| self.lend_within_limit(&mut state, memory))
+            .take(count.min(BATCH_PAGES_MAX))
+            .collect()
+    }
+
+    #[inline]
+    fn is_exhausted(&self) -> bool {
+        let state = self.state();
+        state.lent >= state.limit
+    }
+
+    fn lend_within_limit(&self, state: &mut PageLists, memory: &mut ShardMemory) -> Option<PageId> {
         if state.lent >= state.limit {
             return None;
         }
-        self.lend(&mut state, memory)
+        self.lend(state, memory)
     }
 
     /// Like [`Self::take`], but may exceed the limit by up to [`OVERDRAFT_PAGES`] pages.
     pub(in crate::store) fn take_above_limit(&self, memory: &mut ShardMemory) -> Option<PageId> {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         if state.lent >= state.limit.saturating_add(OVERDRAFT_PAGES) {
             return None;
         }
@@ -169,21 +253,33 @@ impl Pool {
     /// Takes a page back from a shard. If the pool is above the limit, the page's memory will be returned to the
     /// system.
     pub(in crate::store) fn give(&self, memory: &mut ShardMemory, page: PageId) {
-        let mut state = self.state.lock();
-        memory.give(page);
-        state.lent -= 1;
-        state.overdraft = state.overdraft.saturating_sub(1);
-        if state.resident() >= state.limit {
-            state.condemned.push(page);
-        } else {
-            state.warm.push(page);
+        self.give_batch(memory, &[page]);
+    }
+
+    /// Like [`Self::give`], for several pages under one lock.
+    pub(in crate::store) fn give_batch(&self, memory: &mut ShardMemory, pages: &[PageId]) {
+        if pages.is_empty() {
+            return;
+        }
+        let mut state = self.lock();
+        for &page in pages {
+            memory.give(page);
+            state.lent -= 1;
+            state.overdraft = state.overdraft.saturating_sub(1);
+            if state.resident() >= state.limit {
+                state.condemned.push(page);
+            } else {
+                state.warm.push(page);
+            }
         }
     }
 
     /// Sets the limit in pages. Maintenance takes any excess pages back from the shards and calls
     /// [`Self::discard_some`].
     pub(in crate::store) fn set_limit(&self, limit: u32) {
-        self.state.lock().limit = lendable(limit);
+        let mut state = self.lock();
+        state.limit = lendable(limit);
+        self.limit.store(state.limit, Ordering::Relaxed);
     }
 
     /// Returns the memory of at most `step` excess pages to the system.
@@ -191,7 +287,7 @@ impl Pool {
         for _ in 0..step {
             // Do not hold the lock during the system call.
             let page = {
-                let state = &mut *self.state.lock();
+                let state = &mut *self.lock();
                 if state.resident() > state.limit
                     && let Some(page) = state.ahead.pop().or_else(|| state.warm.pop())
                 {
@@ -203,7 +299,7 @@ impl Pool {
                 }
             };
             self.arena.discard(page);
-            self.state.lock().cold.push(page);
+            self.lock().cold.push(page);
         }
         Progress::More
     }
@@ -214,7 +310,7 @@ impl Pool {
         let geometry = self.arena.geometry();
         let limit = u32::try_from(bytes >> geometry.page_shift).unwrap_or(u32::MAX);
         let is_possible = limit < geometry.page_count
-            && (geometry.can_discard() || lendable(limit) >= self.state.lock().resident())
+            && (geometry.can_discard() || lendable(limit) >= self.lock().resident())
             && self.arena.commit(limit).is_ok();
         if is_possible {
             self.set_limit(limit);
@@ -233,36 +329,39 @@ impl Pool {
     /// Whether the pool is nearly exhausted. The threshold is twice the reserve of free pages that a flash tier keeps,
     /// so that it is also reached with a flash tier.
     pub(in crate::store) fn is_nearly_full(&self) -> bool {
-        let state = self.state.lock();
+        let state = self.state();
         state.lent + 2 * state.limit / FLASH_RESERVE_SHARE >= state.limit
     }
 
     /// Whether the free pages are down to the reserve that the flash tier keeps for new items.
     pub(in crate::store) fn is_short(&self) -> bool {
-        let state = self.state.lock();
+        let state = self.state();
         state.lent + state.limit / FLASH_RESERVE_SHARE >= state.limit
     }
 
     /// Pages lent above the limit that must be taken back.
     pub(in crate::store) fn excess(&self) -> u32 {
-        let state = self.state.lock();
+        let state = self.lock();
         state
             .lent
             .saturating_sub(state.limit.saturating_add(state.overdraft))
     }
 
+    /// The published page counts. Takes no lock.
+    #[inline]
+    #[expect(clippy::cast_possible_truncation, reason = "the low half is wanted")]
     pub(in crate::store) fn state(&self) -> PoolState {
-        let state = self.state.lock();
+        let counts = self.counts.0.load(Ordering::Relaxed);
         PoolState {
-            lent: state.lent,
-            warm: u32::try_from(state.warm.len()).expect("page ids have 32 bits"),
-            limit: state.limit,
+            lent: counts as u32,
+            warm: (counts >> 32) as u32,
+            limit: self.limit.load(Ordering::Relaxed),
         }
     }
 
     /// Decays the count of recently used pages, which determines how many are prefaulted. Must be called once a second.
     pub(in crate::store) fn begin_second(&self) {
-        self.state.lock().recent /= 2;
+        self.lock().recent /= 2;
     }
 
     /// Keeps `count` free pages prefaulted, so that workers take no page faults. While the store grows, keeps as many
@@ -271,7 +370,7 @@ impl Pool {
         for _ in 0..step {
             // Do not hold the lock during the system call.
             let page = {
-                let state = &mut *self.state.lock();
+                let state = &mut *self.lock();
                 let ready = state.warm.len() + state.ahead.len();
                 let wanted = state.recent.min(state.limit / AHEAD_SHARE).max(count);
                 if ready >= wanted as usize || state.resident() >= state.limit {
@@ -283,7 +382,7 @@ impl Pool {
                 }
             };
             self.arena.populate(page);
-            self.state.lock().ahead.push(page);
+            self.lock().ahead.push(page);
         }
         Progress::More
     }
@@ -306,22 +405,52 @@ impl PageLists {
 
 #[cfg(test)]
 mod tests {
+    use super::super::arena::shard_memories;
     use super::*;
 
-    #[test]
-    fn repeated_changes_of_the_limit_reuse_addresses() {
+    fn arena() -> Arc<Arena> {
         let geometry = Geometry {
             page_shift: 16,
             grain_shift: 2,
             page_count: 1000,
         };
-        let pool = Pool::new(Arc::new(Arena::reserve(geometry, false).unwrap()), 100);
+        Arc::new(Arena::reserve(geometry, false).unwrap())
+    }
+
+    #[test]
+    fn an_exhausted_pool_answers_without_its_lock() {
+        let arena = arena();
+        let pool = Pool::new(Arc::clone(&arena), 11);
+        let memory = &mut shard_memories(&arena, 1)[0];
+        assert_eq!(pool.take_batch(memory, 4).len(), 4);
+        let pages = pool.take_batch(memory, usize::MAX);
+        assert_eq!(pages.len(), 6);
+        // Each of the following calls would deadlock if it took the lock.
+        let guard = pool.lock();
+        assert_eq!(pool.take(memory), None);
+        assert!(pool.take_batch(memory, 2).is_empty());
+        assert!(pool.is_short() && pool.is_nearly_full());
+        assert_eq!(pool.state().lent, 10);
+        drop(guard);
+        pool.give_batch(memory, &pages);
+        let expected = PoolState {
+            lent: 4,
+            warm: 6,
+            limit: 10,
+        };
+        assert_eq!(pool.state(), expected);
+        assert!(pool.take(memory).is_some());
+    }
+
+    #[test]
+    fn repeated_changes_of_the_limit_reuse_addresses() {
+        let pool = Pool::new(arena(), 100);
         for _ in 0..50 {
             pool.set_limit(100);
             while pool.warm_up(100, 8).has_more() {}
             pool.set_limit(10);
             while pool.discard_some(8).has_more() {}
         }
-        assert!(pool.state.lock().fresh <= PageId::new(101));
+        assert!(pool.lock().fresh <= PageId::new(101));
     }
 }

@@ -493,7 +493,7 @@ impl Shard {
             if tail.left == 0 {
                 let next = self.next_continuation(head, tail.last);
                 if next.is_none()
-                    && let Err(error) = self.extend(head, tail.last, now)
+                    && let Err(error) = self.extend(head, tail.last, bytes.len() - written, now)
                 {
                     return (written, Err(error));
                 }
@@ -552,14 +552,18 @@ impl Shard {
         }
     }
 
-    /// Adds a continuation chunk to a detached item whose last chunk is `last`.
+    /// Adds a continuation chunk to a detached item whose last chunk is `last`. The caller is about to add chunks for
+    /// `wanted` bytes in all.
     pub(in crate::store) fn extend(
         &mut self,
         head: ItemHandle,
         last: ItemHandle,
+        wanted: usize,
         now: Now,
     ) -> Result<(), AllocError> {
         let chunk_class = Slabs::chunk_class_of(&self.memory, head);
+        let room = self.common.classes.continuation_room(chunk_class);
+        self.take_pages_for(chunk_class, wanted.div_ceil(room));
         let continuation = self.allocate(chunk_class, Evict::Yes, now)?;
         item::write_continuation(self.memory.at_mut(continuation), last, head);
         if last == head {

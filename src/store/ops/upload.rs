@@ -354,16 +354,14 @@ impl Shard {
         }
         let mut last = state.tail.last;
         let mut ready = state.tail.left;
-        for _ in 1..part_count {
-            if ready >= expected {
-                break;
-            }
+        let room = self.next_tail(state.head, last).left;
+        let expected = expected.min(ready + (part_count - 1) * room);
+        while ready < expected {
             if self.next_continuation(state.head, last).is_none() {
-                self.extend(state.head, last, now)?;
+                self.extend(state.head, last, expected - ready, now)?;
             }
-            let next = self.next_tail(state.head, last);
-            last = next.last;
-            ready += next.left;
+            last = self.next_continuation(state.head, last);
+            ready += room;
         }
         Ok(Admission::Granted)
     }
