@@ -10,15 +10,17 @@
 //! ```
 //!
 //! A read consults this table only for items older than the newest prefix flush, with one lookup per distinct prefix
-//! length. A prefix is removed from the table after the expiry scan has visited all items.
+//! length. It takes no lock for that: each shard has a view of the table, which a prefix flush updates while it holds
+//! the shard's lock anyway. A prefix is removed from the table after the expiry scan has visited all items.
 //!
-//! `state.rs` has the flush state of a shard, and `prefixes.rs` has the table. Start reading at `Store::flush` and
-//! `Shard::is_flushed`.
+//! `state.rs` has the flush state of a shard, `prefixes.rs` has the table, and `prefix_set.rs` its lock-free hash
+//! table. Start reading at `Store::flush` and `Shard::is_flushed`.
 //!
 //! **Invariant:** a pass of the expiry scan may count a prefix flush as complete only if the prefix was already in the
 //! table when that pass began. Shards track completion as a single sequence number, so prefix flushes run one at a
 //! time, and each gets a higher sequence number than the previous one.
 
+mod prefix_set;
 pub(super) mod prefixes;
 pub(super) mod state;
 
@@ -32,7 +34,7 @@ use super::slot::Exempt;
 use super::uptime::Uptime;
 use super::{ShardSlot, Store};
 use crate::time::Now;
-use prefixes::PrefixFlushGuard;
+use prefixes::{PrefixFlushGuard, PrefixTable};
 
 /// Limits how long a stats report, or a request that is out of memory, spends freeing flushed items. Each step takes
 /// the lock once, and this many steps free a few thousand items.
@@ -106,9 +108,10 @@ impl Store {
             .map(|slot| slot.lock_without_flush(Exempt::Bookkeeping).sequence);
         let sequence = sequences.max().unwrap_or(0) + 1;
         guard.add(prefix, sequence);
+        let table = guard.table();
         for slot in &self.slots {
             slot.lock_without_flush(Exempt::Bookkeeping)
-                .flush_prefixes(sequence);
+                .flush_prefixes(&table, sequence);
         }
     }
 
@@ -141,14 +144,28 @@ impl Store {
     /// Removes prefixes from the table once all their flushed items are freed. Called after each round of the
     /// background expiry scan.
     pub(super) fn forget_prefixes(&self) {
-        if !self.common.prefixes.is_empty() {
-            let scanned = self.slots.iter().map(|slot| {
-                slot.lock_without_flush(Exempt::Bookkeeping)
-                    .flushes
-                    .prefixes_scanned()
-            });
-            self.common.prefixes.forget(scanned.min().unwrap_or(0));
+        if self.common.prefixes.is_empty() {
+            return;
         }
+        let scanned = self.slots.iter().map(|slot| {
+            slot.lock_without_flush(Exempt::Bookkeeping)
+                .flushes
+                .prefixes_scanned()
+        });
+        let scanned = scanned.min().unwrap_or(0);
+        let mut guard = self.common.prefixes.lock();
+        let Some(forgotten) = guard.forget(scanned) else {
+            return;
+        };
+        let table = guard.table();
+        for slot in &self.slots {
+            let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
+            shard.flushes.prefix_view.follow(&table);
+        }
+        drop(table);
+        drop(guard);
+        // Deallocation is slow, so it happens after the locks are released.
+        drop(forgotten);
     }
 }
 
@@ -166,7 +183,8 @@ impl Shard {
 
     /// Records a prefix flush: items up to this write sequence number must be checked against the table of flushed
     /// prefixes. Items stored later get higher numbers.
-    fn flush_prefixes(&mut self, sequence: u64) {
+    fn flush_prefixes(&mut self, table: &PrefixTable, sequence: u64) {
+        self.flushes.prefix_view.follow(table);
         self.sequence = self.sequence.max(sequence);
         self.flushes.flush_prefixes(sequence);
     }
@@ -186,8 +204,8 @@ impl Shard {
         self.flushes.covers_all(sequence)
             || self.flushes.may_cover_prefix(sequence)
                 && self
-                    .common
-                    .prefixes
+                    .flushes
+                    .prefix_view
                     .has_flushed(header.key(chunk), sequence)
     }
 

@@ -4,12 +4,16 @@
 use std::collections::HashMap;
 
 use ahash::RandomState;
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
+use super::prefix_set::PrefixReader;
+pub(in crate::store) use super::prefix_set::PrefixSet;
 use crate::limits::FLUSHED_PREFIX_COUNT_MAX;
 use crate::store::uptime::Uptime;
 
-/// Flushed prefixes of a store. Lock order: a shard, then the table.
+/// Flushed prefixes of a store. Requests read them through the [`PrefixView`] of their shard, without these locks.
+///
+/// Lock order: the table, then a shard.
 #[derive(Debug, Default)]
 pub(in crate::store) struct PrefixFlushes {
     pending: Mutex<PendingFlushes>,
@@ -26,7 +30,7 @@ struct PendingFlushes {
 }
 
 #[derive(Debug, Default)]
-struct PrefixTable {
+pub(super) struct PrefixTable {
     current: PrefixSet,
     /// Prefixes that were flushed before those in `current`. They are dropped together once all their items are freed.
     previous: PrefixSet,
@@ -35,36 +39,27 @@ struct PrefixTable {
     snapshots: u32,
 }
 
-/// Prefixes, with the write sequence number up to which their items are flushed.
-#[derive(Clone, Debug, Default)]
-pub(in crate::store) struct PrefixSet {
-    flushed: HashMap<Box<[u8]>, u64, RandomState>,
-    /// The distinct prefix lengths, in ascending order.
-    sizes: Vec<usize>,
-    newest: u64,
+/// A shard's lock-free view of the table. Each prefix flush brings it up to date.
+#[derive(Debug, Default)]
+pub(super) struct PrefixView {
+    current: PrefixReader,
+    previous: PrefixReader,
 }
 
-impl PrefixSet {
-    pub(in crate::store) fn add(&mut self, prefix: &[u8], sequence: u64) {
-        // The list in a snapshot can contain a prefix twice.
-        let flushed = self.flushed.entry(prefix.into()).or_default();
-        *flushed = sequence.max(*flushed);
-        if let Err(at) = self.sizes.binary_search(&prefix.len()) {
-            self.sizes.insert(at, prefix.len());
-        }
-        self.newest = self.newest.max(sequence);
+impl PrefixView {
+    pub(super) fn follow(&mut self, table: &PrefixTable) {
+        self.current.follow(&table.current);
+        self.previous.follow(&table.previous);
     }
 
-    pub(in crate::store) fn has_flushed(&self, key: &[u8], sequence: u64) -> bool {
-        let prefixes = self.sizes.iter().map_while(|size| key.get(..*size));
-        let mut flushed = prefixes.filter_map(|prefix| self.flushed.get(prefix));
-        flushed.any(|flushed| sequence <= *flushed)
+    pub(super) fn has_flushed(&self, key: &[u8], sequence: u64) -> bool {
+        self.current.has_flushed(key, sequence) || self.previous.has_flushed(key, sequence)
     }
 }
 
 impl PrefixTable {
     fn count(&self) -> usize {
-        self.current.flushed.len() + self.previous.flushed.len()
+        self.current.count() + self.previous.count()
     }
 }
 
@@ -113,6 +108,21 @@ impl PrefixFlushGuard<'_> {
     pub(in crate::store) fn add(&mut self, prefix: &[u8], sequence: u64) {
         self.table.write().current.add(prefix, sequence);
     }
+
+    pub(super) fn table(&self) -> RwLockReadGuard<'_, PrefixTable> {
+        self.table.read()
+    }
+
+    /// Removes and returns the previous generation of prefixes once all its items are freed. `scanned` is the write
+    /// sequence number up to which every shard has completed its flushes.
+    pub(super) fn forget(&mut self, scanned: u64) -> Option<PrefixSet> {
+        let mut table = self.table.write();
+        if table.snapshots > 0 || table.previous.newest() > scanned {
+            return None;
+        }
+        let current = std::mem::take(&mut table.current);
+        Some(std::mem::replace(&mut table.previous, current))
+    }
 }
 
 impl PrefixFlushes {
@@ -124,11 +134,6 @@ impl PrefixFlushes {
         }
     }
 
-    pub(in crate::store) fn has_flushed(&self, key: &[u8], sequence: u64) -> bool {
-        let table = self.table.read();
-        table.current.has_flushed(key, sequence) || table.previous.has_flushed(key, sequence)
-    }
-
     pub(in crate::store) fn is_empty(&self) -> bool {
         self.table.read().count() == 0
     }
@@ -136,19 +141,6 @@ impl PrefixFlushes {
     /// Number of flushed and scheduled prefixes. Both count towards the limit.
     pub(in crate::store) fn count(&self) -> usize {
         self.pending.lock().due_at.len() + self.table.read().count()
-    }
-
-    /// Drops the previous generation of prefixes once all its items are freed. `scanned` is the write sequence number
-    /// up to which every shard has completed its flushes.
-    pub(super) fn forget(&self, scanned: u64) {
-        let mut table = self.table.write();
-        if table.snapshots == 0 && table.previous.newest <= scanned {
-            let current = std::mem::take(&mut table.current);
-            let forgotten = std::mem::replace(&mut table.previous, current);
-            drop(table);
-            // Deallocation is slow, so it happens after the lock is released.
-            drop(forgotten);
-        }
     }
 
     /// Keeps all prefixes in the table until [`Self::end_snapshot`].
@@ -167,27 +159,10 @@ impl PrefixFlushes {
         let pending = self.pending.lock();
         let table = self.table.read();
         let flushed = [&table.current, &table.previous];
-        let flushed = flushed.into_iter().flat_map(|set| &set.flushed);
-        let pending = pending.due_at.keys().map(|prefix| (prefix, &u64::MAX));
+        let flushed = flushed.into_iter().flat_map(PrefixSet::iter);
+        let pending = pending.due_at.keys().map(|prefix| (&**prefix, u64::MAX));
         let all = flushed.chain(pending);
-        all.map(|(prefix, sequence)| (prefix.clone(), *sequence))
+        all.map(|(prefix, sequence)| (prefix.into(), sequence))
             .collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_last_flush_of_a_prefix_counts_in_any_order() {
-        let mut flushes = PrefixSet::default();
-        for (prefix, sequence) in [("a:", 20), ("a:", 10), ("a:b:", 5)] {
-            flushes.add(prefix.as_bytes(), sequence);
-        }
-        assert!(flushes.has_flushed(b"a:1", 15));
-        assert!(flushes.has_flushed(b"a:b:1", 20));
-        assert!(!flushes.has_flushed(b"a:1", 21));
-        assert!(!flushes.has_flushed(b"a", 1));
     }
 }

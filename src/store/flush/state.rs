@@ -1,6 +1,7 @@
 //! The flush state of a shard: the write sequence numbers up to which items are flushed, and what the expiry scan has
 //! yet to free. See `mod.rs` for the design.
 
+use super::prefixes::PrefixView;
 use crate::store::uptime::Uptime;
 use crate::time::Now;
 
@@ -35,6 +36,7 @@ pub(in crate::store) struct FlushState {
     prefixes_scanned: u64,
     /// Earliest start of the next scan of all items that prefix flushes cause.
     prefixes_due_at: Uptime,
+    pub(super) prefix_view: PrefixView,
 }
 
 impl FlushState {
