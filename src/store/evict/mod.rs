@@ -5,9 +5,11 @@
 //! reading at [`Shard::allocate`].
 //!
 //! `lru.rs` has the queues that define the eviction order. `size_weights.rs` decides how much item size counts when the
-//! ages of two classes are compared. This file also grows the index, which competes with items for pages.
+//! ages of two classes are compared, and `savings_trend.rs` which size counts for a compressed item. This file also
+//! grows the index, which competes with items for pages.
 
 pub(super) mod lru;
+mod savings_trend;
 pub(super) mod size_weights;
 #[cfg(test)]
 mod tests;
@@ -25,6 +27,7 @@ use super::shard::{AllocError, Shard};
 use super::uptime::Uptime;
 use crate::time::{Expiry, Now};
 use lru::Ghosts;
+use savings_trend::{SavingsSample, SavingsTrend, SizeBasis};
 use size_weights::{ShardUsage, SizeWeights};
 
 /// Maximum items examined at an LRU tail to find one to evict.
@@ -111,6 +114,7 @@ struct SearchBackoff {
 #[derive(Debug)]
 pub(super) struct EvictionState {
     size_weights: SizeWeights,
+    savings: SavingsTrend,
     /// The chunk class that the last search chose to take a page from, and how long its next eviction candidates had
     /// been idle at that time. Cached to avoid repeating the search.
     stalest_chunk_class: Option<(ChunkClassId, u32)>,
@@ -123,6 +127,7 @@ impl EvictionState {
     pub(super) fn new(classes: &Classes, size_bias: f64) -> Self {
         Self {
             size_weights: SizeWeights::new(classes, size_bias),
+            savings: SavingsTrend::default(),
             stalest_chunk_class: None,
             search_backoffs: classes.chunk_classes().with_each(SearchBackoff::default()),
             ghosts: Ghosts::default(),
@@ -326,11 +331,47 @@ impl Shard {
         if self.common.flash.get().is_some() {
             return;
         }
+        let items = self.index.len() as u64;
+        let mut memory = u64::from(self.data_pages()) * self.common.pool.page_size();
+        let saved = self.compression.dictionaries().saved_bytes();
+        let basis_before = self.eviction.savings.basis();
+        self.eviction.savings.update(SavingsSample {
+            saved,
+            memory,
+            items,
+            evicted: self.stats.iter().map(|stats| stats.evicted).sum(),
+        });
+        let basis = self.eviction.savings.basis();
+        if basis == SizeBasis::Uncompressed {
+            memory += saved;
+        }
+        if basis == SizeBasis::Uncompressed || basis != basis_before {
+            for chunk_class in self.chunk_class_ids() {
+                let size = self.item_size(chunk_class, basis);
+                self.eviction.size_weights.set_item_size(chunk_class, size);
+            }
+        }
         self.eviction.size_weights.update(ShardUsage {
-            items: self.index.len() as u64,
-            memory: u64::from(self.data_pages()) * self.common.pool.page_size(),
+            items,
+            memory,
             small_class_pages: 2 * self.protected_pages(),
         });
+    }
+
+    /// The size by which the items of a chunk class are weighed, in bytes.
+    fn item_size(&self, chunk_class: ChunkClassId, basis: SizeBasis) -> f64 {
+        let classes = &self.common.classes;
+        let class = classes.chunk_class(chunk_class);
+        let stored = classes.item_size(class);
+        let items = u64::from(self.queues[chunk_class].total());
+        if basis == SizeBasis::Stored || class.chunked || items == 0 {
+            return stored;
+        }
+        // `mem_requested` counts uncompressed values, with memcached's item header instead of ours.
+        let requested = self.stats[chunk_class].mem_requested / items;
+        let logical_header = item::logical_size(0, 0, 0, classes.has_cas());
+        let uncompressed = requested.saturating_sub(logical_header) + item::HEADER_SIZE as u64;
+        stored.max(uncompressed as f64)
     }
 
     /// An age multiplied by the weight of its chunk class. The class with the highest result gives up a page.

@@ -146,6 +146,11 @@ impl SizeWeights {
         self.ghost_count = ghost_count.min(GHOST_COUNT_MAX).next_power_of_two();
     }
 
+    /// Sets the size by which the items of a chunk class are weighed, in bytes.
+    pub(super) fn set_item_size(&mut self, chunk_class: ChunkClassId, size: f64) {
+        self.chunk_weights[chunk_class].by_size = size.powf(self.bias);
+    }
+
     /// The factor by which the age of a chunk class is multiplied when classes are compared. A class with a higher
     /// weight loses pages sooner. `slab_class_pages` returns the page count of its slab class.
     pub(super) fn weight(

@@ -1,5 +1,8 @@
 //! Tests of the eviction order, and of page moves between chunk classes.
 
+use std::cell::RefCell;
+
+use crate::store::compress::tests::compressing;
 use crate::store::slot::Exempt;
 use crate::store::testing;
 use crate::store::testing::NOW;
@@ -511,4 +514,35 @@ fn large_sessions_recover_in_a_class_whose_items_went_unread() {
     let lost = mix.lost_views(testing::config(8).lru);
     // Until the first sessions are requested, nothing distinguishes them from the unread items.
     assert!(lost[0] > 0 && lost[1..] == [0, 0], "{lost:?}");
+}
+
+#[test]
+fn old_compressed_items_do_not_displace_new_incompressible_ones() {
+    let store = compressing(4);
+    let text = "a value that the dictionary knows. ".repeat(12);
+    store.compress_with(text.clone().into_bytes());
+    let mut second = 0;
+    let mut for_a_second = |count: u32, write: &dyn Fn(&[u8], Now)| {
+        second += 1;
+        for number in 0..count {
+            write(format!("{second} {number}").as_bytes(), later(second));
+        }
+        store.lock(0, later(second)).begin_second();
+    };
+    while store.totals().evicted == 0 {
+        for_a_second(2000, &|key, now| {
+            store.put_compressed(&store.key(key), &SET, text.as_bytes(), now);
+        });
+    }
+    // Background compression does not run, so these values stay as they are. They fill two thirds of the memory.
+    let keys = RefCell::new(Vec::new());
+    for _ in 0..6 {
+        for_a_second(1000, &|key, now| {
+            set(&store, key, &[b'x'; 400], now);
+            keys.borrow_mut().push(key.to_vec());
+        });
+    }
+    let is_lost = |key: &&Vec<u8>| value(&store, key, later(second)).is_err();
+    assert_eq!(keys.borrow().iter().filter(is_lost).count(), 0);
+    store.check();
 }
