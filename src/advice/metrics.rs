@@ -100,6 +100,8 @@ pub(crate) struct ServerMetrics {
     pub(crate) period_s: u64,
     pub(crate) pid: u64,
     pub(crate) threads: u64,
+    /// Partitions of the store, each with its own lock.
+    pub(crate) shards: u64,
     pub(crate) connections: u64,
     pub(crate) connections_max: u64,
     pub(crate) connections_refused: EventCounts,
@@ -289,6 +291,7 @@ impl ServerMetrics {
             period_s: recent.number("period_s"),
             pid: general("pid"),
             threads: general("threads"),
+            shards: larder.number("shards"),
             connections: general("curr_connections"),
             connections_max: general("max_connections"),
             connections_refused: EventCounts {

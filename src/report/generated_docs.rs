@@ -48,6 +48,7 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
             ("free_pages", "pages not assigned to a slab class"),
             ("malloced_bytes", "memory of all pages"),
             ("index_bytes", "memory of the index"),
+            ("shards", "partitions of the store, each with its own lock"),
             (
                 "reassign_evictions",
                 "items evicted because their page was moved to another slab class",

@@ -1,4 +1,5 @@
-//! Checks of the load: a single client or key that dominates the traffic, and clients that do not reuse connections.
+//! Checks of the load: a single client or key that dominates the traffic, clients that do not reuse connections, and
+//! workers that contend for too few shards.
 
 use crate::advice::Severity::{Note, Warning};
 use crate::advice::metrics::KeyTraffic;
@@ -87,5 +88,36 @@ pub(super) fn reuse(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         let period = duration_words(metrics.period_s);
         report! { out, Note; "{opened} connections were opened for {requests} requests in the last {period}";
         "opening a connection takes longer than a request"; "configure clients to use persistent connections" }
+    }
+}
+
+/// With fewer shards per worker than this, busy workers often need the same lock.
+const SHARDS_PER_WORKER_MIN: u64 = 4;
+
+/// Operations per second and shard from which contention matters. An operation holds the lock for up to a microsecond
+/// or two, so a shard is then locked for up to a tenth of the time.
+const SHARD_RATE_MIN: u64 = 50_000;
+
+/// The store creates one shard per this many MiB of the memory limit, rounded down to a power of two.
+const SHARD_MIB: u64 = 32;
+
+pub(super) fn shards(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let shards = metrics.shards;
+    let threads = metrics.threads;
+    let wanted = threads.saturating_mul(SHARDS_PER_WORKER_MIN);
+    if shards == 0 || threads < 2 || shards >= wanted {
+        return;
+    }
+    // A multiget is one request, but takes a lock for each key.
+    let gets = metrics.get_hits.recent + metrics.get_misses.recent;
+    let rate = metrics.requests.recent.max(gets) / metrics.period_s.max(1);
+    if rate / shards >= SHARD_RATE_MIN {
+        let rate = count(rate);
+        let noun = if shards == 1 { "shard" } else { "shards" };
+        let wanted = wanted.checked_next_power_of_two().unwrap_or(wanted);
+        let memory_mib = count(wanted.saturating_mul(SHARD_MIB));
+        report! { out, Note; "{threads} workers share {shards} {noun} at {rate} operations per second";
+        "each shard has one lock, so workers wait for each other with fewer than four shards per worker";
+        format!("start larderd with at least {memory_mib} MiB, which gives {wanted} shards, or lower -t") }
     }
 }

@@ -43,6 +43,7 @@ pub(crate) const CHECKS: &[(&str, Check)] = &[
     ("files", clients::files),
     ("memory", memory::memory),
     ("threads", settings::threads),
+    ("shards", load::shards),
     ("latency", clients::latency),
     ("evictions", memory::evictions),
     ("size", memory::size),

@@ -620,3 +620,27 @@ fn values_that_arrive_expired_are_explained() {
     assert_eq!(worst(&metrics, "stores"), Some(Note));
     assert!(advice(&metrics, "stores").contains("2592000"));
 }
+
+#[test]
+fn few_shards_are_noted_only_while_several_workers_are_busy() {
+    let server = |threads, shards, gets_per_s: u64| ServerMetrics {
+        threads,
+        shards,
+        get_hits: recent(gets_per_s * 300),
+        ..settled()
+    };
+    for (threads, shards, gets_per_s, severity) in [
+        (4, 2, 99_999, None),
+        (4, 2, 100_000, Some(Note)),
+        (4, 8, 9_000_000, Some(Note)),
+        (4, 16, 9_000_000, None),
+        (1, 2, 9_000_000, None),
+        // memcached reports no shards.
+        (4, 0, 9_000_000, None),
+    ] {
+        let metrics = server(threads, shards, gets_per_s);
+        assert_eq!(worst(&metrics, "shards"), severity, "{threads} {shards}");
+    }
+    let expected = "start larderd with at least 512 MiB, which gives 16 shards, or lower -t";
+    assert_eq!(advice(&server(3, 2, 100_000), "shards"), expected);
+}

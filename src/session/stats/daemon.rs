@@ -31,6 +31,7 @@ pub(crate) struct DaemonReport {
     pub(crate) server: ServerStats,
     pub(crate) totals: Totals,
     pub(crate) store: StoreTotals,
+    shard_count: usize,
     pub(crate) workers: Vec<Arc<Counters>>,
     pub(in crate::session) hub: HubCounts,
     pub(crate) miss_locks: MissLockCounts,
@@ -46,6 +47,7 @@ impl DaemonReport {
             server: shared.server.stats(),
             totals: shared.registry.totals(),
             store: shared.store.totals(),
+            shard_count: shared.store.shard_count(),
             workers: workers(shared).to_vec(),
             hub: shared.hub.counts(),
             miss_locks: shared.miss_lock_counts(),
@@ -199,6 +201,7 @@ impl DaemonReport {
             out.add(name, value);
         }
         add_fields! { out, self.store; page_size free_pages malloced_bytes index_bytes }
+        out.add("shards", self.shard_count);
         add_fields! { out, self.store.general; reassign_evictions grace_hits grace_misses }
         for (name, _, value) in self.store.described() {
             out.add(name, value);
