@@ -110,7 +110,7 @@ pub const CERTIFICATE_FILE_SIZE_MAX: u64 = 1 << 20;
 /// Number of bytes that each partial request counts towards `read_buf_mem_limit`. Same as memcached's buffer size.
 pub const READ_BUFFER_SIZE: u64 = 16 << 10;
 
-/// Maximum number of connections that are accepted from one listener before the next listener is served.
+/// Maximum number of connections that are accepted from one listener before the thread turns to other work.
 pub const ACCEPT_COUNT_MAX: usize = 64;
 
 /// Largest authentication request, in bytes: command line, name and password. Bounds the memory that an unauthenticated
@@ -129,10 +129,10 @@ pub const ACCEPT_PAUSE_MS: u64 = 10;
 /// Largest UDP datagram sent, in bytes, with its header. Fixed by the protocol.
 pub const DATAGRAM_SIZE_MAX: usize = 1400;
 
-/// Maximum number of datagrams that are served from one socket per event loop iteration.
+/// Maximum number of datagrams that a worker serves from one socket per event loop iteration.
 pub const DATAGRAM_COUNT_MAX: usize = 64;
 
-/// Maximum number of bytes that are sent from one UDP socket per event loop iteration.
+/// Maximum number of bytes that a worker sends from one UDP socket per event loop iteration.
 pub const DATAGRAM_TURN_SIZE_MAX: usize = 64 << 10;
 
 /// Largest reply to one datagram, in bytes. Fits the default receive buffer of Linux (92 datagrams, 125 KiB), and

@@ -2,6 +2,7 @@
 //!
 //! * Client connections: `stream.rs` is a non-blocking byte stream, on top of the system calls in `socket.rs` and
 //!   optionally the encryption in `tls.rs`. `x509.rs` reads certificate fields.
+//! * UDP: `datagram.rs` receives and sends datagrams in batches.
 //! * Listeners: `unix_socket.rs` manages socket files, `fd_store.rs` keeps sockets open across a restart with systemd,
 //!   and `keepalive.rs` configures TCP keepalive.
 //! * Connections to etcd and to other nodes: `outgoing.rs` is a blocking stream with a deadline, and `http_client.rs`
@@ -9,6 +10,7 @@
 //!
 //! Start reading at `Stream` in `stream.rs`.
 
+pub(crate) mod datagram;
 pub mod fd_store;
 pub(crate) mod http_client;
 pub(crate) mod keepalive;

@@ -6,6 +6,7 @@
 //! from the file.
 
 use std::cell::{LazyCell, RefCell};
+use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -109,15 +110,19 @@ impl StartingServer {
             connection_table: Arc::clone(&control.connection_table),
             server: Arc::clone(&control),
         });
-        let (mut datagrams, listeners): (Vec<_>, Vec<_>) = self
+        let (udp, listeners): (Vec<_>, Vec<_>) = self
             .listeners
             .into_iter()
             .partition(|listener| matches!(listener.info.bound_address, BoundAddress::Udp(_)));
-        let inboxes = self.worker_inboxes.into_iter().zip(&mut contexts);
-        for (index, (inbox, context)) in inboxes.enumerate() {
-            // Distribute the UDP sockets evenly among the workers.
-            let count = datagrams.len().div_ceil(control.workers.len() - index);
-            let udp_servers = datagrams.drain(..count).map(UdpServer::new).collect();
+        let udp: Vec<_> = udp
+            .into_iter()
+            .map(|udp| (Arc::new(UdpSocket::from(udp.socket)), udp.info.dialect))
+            .collect();
+        for (inbox, context) in self.worker_inboxes.into_iter().zip(&mut contexts) {
+            let udp_servers = udp
+                .iter()
+                .map(|(socket, dialect)| UdpServer::new(Arc::clone(socket), *dialect))
+                .collect();
             let name = context.mailbox.name.clone();
             let worker =
                 Worker::new(context, inbox, &listeners, udp_servers).map_err(StartError::system)?;

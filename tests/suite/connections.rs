@@ -10,8 +10,9 @@ use rustix::net::SendFlags;
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 
 use crate::support::process::{descriptor_count, is_root, skip, test_timeout, wait_until};
-use crate::support::server::larderd;
+use crate::support::server::{larderd, run};
 use crate::support::{Client, Server};
+use crate::systemd::StoppedThread;
 
 pub(crate) fn port_of(server: &Server, kind: &str) -> u16 {
     let ports = server.ports();
@@ -505,4 +506,178 @@ fn tcp_keepalive_applies_to_own_and_inherited_listeners() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let activated = Server::start_given(vec![listener.into()], &["--tcp-keepalive", "200"], &[]);
     assert!(is_configured(activated.address()));
+}
+
+/// The number of open connections of each worker.
+fn connections_per_worker(client: &mut Client) -> Vec<u64> {
+    let lines = client.list("stats threads");
+    let counts = lines
+        .iter()
+        .filter_map(|line| line.split_once(":curr_connections "));
+    counts
+        .map(|(_, count)| count.parse().expect("a number"))
+        .collect()
+}
+
+fn served_client(server: &Server) -> Client {
+    let mut client = server.connect();
+    client.sync();
+    client
+}
+
+#[test]
+fn connections_that_arrive_one_at_a_time_are_spread_evenly() {
+    let server = Server::start(&["-t", "4"]);
+    let mut clients = Vec::new();
+    for each in 1..=3 {
+        clients.extend((0..4).map(|_| served_client(&server)));
+        assert_eq!(connections_per_worker(&mut clients[0]), [each; 4]);
+    }
+}
+
+#[test]
+fn long_lived_connections_among_short_ones_are_spread_evenly() {
+    let server = Server::start(&["-t", "4"]);
+    let mut witness = served_client(&server);
+    // At a high connection rate, a worker keeps the connections that it accepts.
+    for _ in 0..500 {
+        served_client(&server);
+    }
+    witness.await_stat("curr_connections", |count| count == 1);
+    let mut clients: Vec<Client> = (0..15).map(|_| served_client(&server)).collect();
+    // Busy connections move at once and idle ones after a while, both in the middle of a request.
+    for (number, client) in clients.iter_mut().enumerate() {
+        let count = if number % 2 == 0 { 100 } else { 1 };
+        let requests = "mn\r\n".repeat(count) + "set k 0 0 2\r\na";
+        client.ask(requests, "MN\r\n".repeat(count));
+    }
+    let mut counts = Vec::new();
+    let is_even = wait_until(|| {
+        counts = connections_per_worker(&mut witness);
+        counts == [4; 4]
+    });
+    assert!(is_even, "{counts:?}");
+    for client in &mut clients {
+        client.ask("b\r\nget k\r\n", "STORED\r\nVALUE k 0 2\r\nab\r\nEND\r\n");
+    }
+    assert_eq!(witness.stat("total_connections"), 516);
+    drop(clients);
+    witness.await_stat("curr_connections", |count| count == 1);
+}
+
+#[test]
+fn a_second_daemon_cannot_bind_the_same_port() {
+    let server = Server::start_bare(&["-l", "127.0.0.1", "-p", "-1", "-U", "-1", "-t", "2"]);
+    let tcp = port_of(&server, "TCP INET:").to_string();
+    let udp = port_of(&server, "UDP INET:").to_string();
+    let user: &[&str] = if is_root() { &["-u", "root"] } else { &[] };
+    for ports in [["-p", &tcp, "-U", "0"], ["-p", "-1", "-U", &udp]] {
+        let second = run(&[&["-l", "127.0.0.1"], &ports[..], user].concat(), &[]);
+        assert_eq!(second.code, Some(69), "{}", second.stderr);
+    }
+}
+
+#[test]
+fn either_worker_serves_tcp_and_udp_while_the_other_is_stuck() {
+    for stuck in ["larder-w0", "larder-w1"] {
+        let server = Server::start_bare(&["-l", "127.0.0.1", "-p", "-1", "-U", "-1", "-t", "2"]);
+        // Give each worker a connection. A tie then keeps the next one in the worker that accepts it.
+        let _clients = [served_client(&server), served_client(&server)];
+        // The acceptor goes to sleep only after it has let the workers accept.
+        for thread in ["larder-accept", stuck] {
+            assert!(wait_until(|| is_asleep(&server, thread)));
+        }
+        let Some(_stopped) = StoppedThread::new(server.pid(), stuck) else {
+            skip("this system does not let a test stop a thread");
+            return;
+        };
+        // The reply fills the largest number of datagrams that a request can get.
+        let value: String = ('a'..='z').cycle().take(120_000).collect();
+        let set = format!("set k 0 0 120000\r\n{value}\r\n");
+        server.connect().ask(set, "STORED\r\n");
+        let socket = udp_client(&server);
+        socket
+            .send(b"\0\x07\0\0\0\x01\0\0get k\r\n")
+            .expect("a send");
+        let mut reply = Vec::new();
+        for number in 0..87 {
+            let datagram = next_datagram(&socket);
+            assert_eq!(datagram[..8], [0, 7, 0, number, 0, 87, 0, 0]);
+            reply.extend_from_slice(&datagram[8..]);
+        }
+        assert!(reply == format!("VALUE k 0 120000\r\n{value}\r\nEND\r\n").as_bytes());
+    }
+}
+
+/// Whether the thread with this name is blocked in a system call.
+fn is_asleep(server: &Server, name: &str) -> bool {
+    let tasks = std::fs::read_dir(format!("/proc/{}/task", server.pid())).expect("its threads");
+    let mut states = tasks
+        .flatten()
+        .flat_map(|task| std::fs::read_to_string(task.path().join("stat")));
+    states.any(|state| state.contains(&format!("({name}) S ")))
+}
+
+fn udp_client(server: &Server) -> UdpSocket {
+    let socket = UdpSocket::bind("127.0.0.1:0").expect("a socket");
+    let port = port_of(server, "UDP INET:");
+    socket.connect(("127.0.0.1", port)).expect("an address");
+    socket
+        .set_read_timeout(Some(test_timeout()))
+        .expect("a timeout");
+    socket
+}
+
+fn next_datagram(socket: &UdpSocket) -> Vec<u8> {
+    let mut buffer = [0; 2048];
+    let size = socket.recv(&mut buffer).expect("an answer");
+    buffer[..size].to_vec()
+}
+
+#[test]
+fn datagrams_that_are_received_together_get_their_own_replies() {
+    let flags = [
+        "-l",
+        "127.0.0.1",
+        "-p",
+        "-1",
+        "-U",
+        "-1",
+        "-t",
+        "3",
+        "-o",
+        "drop_privileges",
+    ];
+    let server = Server::start_bare(&flags);
+    let mut client = server.connect();
+    // Together, the replies exceed what a worker sends in one event loop iteration.
+    let value = |id: u8| {
+        char::from(b'0' + id % 10)
+            .to_string()
+            .repeat(usize::from(id) * 100)
+    };
+    let ids = 0..100_u8;
+    for id in ids.clone() {
+        let value = value(id);
+        client.ask(format!("ms {id} {}\r\n{value}\r\n", value.len()), "HD\r\n");
+    }
+    let sockets: Vec<UdpSocket> = ids.clone().map(|_| udp_client(&server)).collect();
+    server.pause();
+    for (id, socket) in ids.clone().zip(&sockets) {
+        let request = [
+            &[0, id, 0, 0, 0, 1, 0, 0],
+            format!("mg {id} v\r\n").as_bytes(),
+        ]
+        .concat();
+        socket.send(&request).expect("a send");
+    }
+    server.signal(Signal::CONT);
+    for (id, socket) in ids.zip(&sockets) {
+        let value = value(id);
+        let reply = format!("VA {}\r\n{value}\r\n", value.len());
+        for payload in reply.as_bytes().chunks(1392) {
+            let datagram = next_datagram(socket);
+            assert_eq!((datagram[1], &datagram[8..]), (id, payload));
+        }
+    }
 }

@@ -115,11 +115,11 @@ fn notifications_work_with_the_system_call_filter() {
 }
 
 /// A thread of the daemon, stopped by ptrace.
-struct StoppedThread(Pid);
+pub(crate) struct StoppedThread(Pid);
 
 impl StoppedThread {
     /// Stops the thread with this name. `None` if the system does not allow ptrace.
-    fn new(process: u32, name: &str) -> Option<Self> {
+    pub(crate) fn new(process: u32, name: &str) -> Option<Self> {
         let tasks = fs::read_dir(format!("/proc/{process}/task")).expect("its threads");
         let task = tasks
             .map(|task| task.expect("a thread").path())

@@ -39,11 +39,11 @@ use std::time::{Duration, Instant};
 
 use arrayvec::ArrayVec;
 use mio::event::Event;
-use mio::unix::SourceFd;
 use mio::{Events, Interest, Token};
 use slab::Slab;
 
 use crate::limits::{READ_BATCH_MAX, READ_BUFFER_SIZE, SCRATCH_SIZE};
+use crate::net::datagram::SocketInput;
 use crate::net::stream::Stream;
 use crate::server::accept::listener::Listener;
 use crate::session::{CloseReason, Context, FirstRequest, REFUSAL, Session};
@@ -130,10 +130,7 @@ impl Worker {
             inbox.poll_shared(&listener.socket, FIRST_LISTENER_TOKEN + index)?;
         }
         for (index, server) in udp_servers.iter().enumerate() {
-            let token = Token(FIRST_UDP_TOKEN - index);
-            let descriptor = server.descriptor();
-            let registry = inbox.poll.registry();
-            registry.register(&mut SourceFd(&descriptor), token, Interest::READABLE)?;
+            inbox.poll_shared(&server.socket, FIRST_UDP_TOKEN - index)?;
         }
         let config = &thread.shared.start_config;
         let partial_max = match config.read_buf_mem_limit {
@@ -202,7 +199,7 @@ impl Worker {
 
     fn poll_timeout(&self) -> Option<Duration> {
         let has_work = !self.backlog.is_empty() || !self.ready.is_empty();
-        if has_work || self.udp_servers.iter().any(|server| server.ready) {
+        if has_work || self.udp_servers.iter().any(UdpServer::has_work) {
             return Some(Duration::ZERO);
         }
         if self.stop_deadline.is_some() {
@@ -221,7 +218,7 @@ impl Worker {
             Token(key) if key < FIRST_LISTENER_TOKEN => key,
             WAKE => return self.read_messages(),
             Token(token) if token > FIRST_UDP_TOKEN - self.udp_servers.len() => {
-                self.udp_servers[FIRST_UDP_TOKEN - token].ready = true;
+                self.udp_servers[FIRST_UDP_TOKEN - token].input = SocketInput::Possible;
                 return;
             }
             Token(token) => return self.accept(token - FIRST_LISTENER_TOKEN),
@@ -350,8 +347,10 @@ impl Worker {
         }
         self.thread.mailbox.set_current(-1);
         for server in &mut self.udp_servers {
-            self.thread.shared.run_due_flushes(self.now);
-            server.serve(&self.thread.context(self.now), &mut self.scratch);
+            if server.has_work() {
+                self.thread.shared.run_due_flushes(self.now);
+                server.serve(&self.thread.context(self.now));
+            }
         }
     }
 

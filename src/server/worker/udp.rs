@@ -1,98 +1,91 @@
-//! UDP transport: off by default, one request and its reply at a time.
+//! UDP transport: off by default. Every worker serves every UDP socket, and receives and sends in batches.
 //!
 //! Each datagram begins with an eight-byte big-endian header: request id, sequence number, number of datagrams in the
 //! message, and two zero bytes (memcached's `doc/protocol.txt`). A request must fit in one datagram; a reply may take
 //! several. Anything else is dropped silently, because the source address may be spoofed and a reply could be used for
 //! a reflection attack.
 
-use std::io::ErrorKind;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::UdpSocket;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
 use crate::limits::{DATAGRAM_COUNT_MAX, DATAGRAM_SIZE_MAX, DATAGRAM_TURN_SIZE_MAX};
-use crate::server::accept::listener::Listener;
-use crate::session::{Context, Peer, Session};
+use crate::net::datagram::{ReceiveQueue, SEGMENT_COUNT_MAX, SendQueue, SocketInput};
+use crate::session::{Context, Dialect, Peer, Session};
 
 const HEADER_SIZE: usize = 8;
 
+/// One worker's state for one UDP socket.
 pub(in crate::server) struct UdpServer {
-    socket: UdpSocket,
+    pub(super) socket: Arc<UdpSocket>,
+    pub(super) input: SocketInput,
     session: Session,
-    /// The socket may have datagrams to read.
-    pub(in crate::server) ready: bool,
+    requests: ReceiveQueue,
+    replies: SendQueue,
+    /// Buffer for [`frame`].
+    framed: Vec<u8>,
 }
 
 impl UdpServer {
-    pub(in crate::server) fn new(listener: Listener) -> Self {
-        let socket = UdpSocket::from(listener.socket);
+    pub(in crate::server) fn new(socket: Arc<UdpSocket>, dialect: Dialect) -> Self {
         let session = Session::new(&Peer {
             id: 0,
             fd: u64::try_from(socket.as_raw_fd()).expect("an open descriptor is not negative"),
             transport: "udp",
             address: String::new(),
             port: 0,
-            dialect: listener.info.dialect,
+            dialect,
             listener: Arc::from(""),
             certificate: None,
         });
         Self {
-            socket,
+            input: SocketInput::Drained,
             session,
-            ready: false,
+            requests: ReceiveQueue::default(),
+            replies: SendQueue::new(&socket),
+            framed: Vec::new(),
+            socket,
         }
     }
 
-    pub(in crate::server) fn descriptor(&self) -> i32 {
-        self.socket.as_raw_fd()
+    /// Whether [`Self::serve`] can make progress without a new event.
+    pub(super) fn has_work(&self) -> bool {
+        self.input == SocketInput::Possible || !self.requests.is_empty()
     }
 
-    /// Answers waiting datagrams, up to [`DATAGRAM_COUNT_MAX`].
-    pub(in crate::server) fn serve(&mut self, context: &Context<'_>, scratch: &mut [u8]) {
-        if !self.ready {
-            return;
-        }
-        let mut sent_size = 0;
+    /// Answers waiting datagrams, until it reaches [`DATAGRAM_COUNT_MAX`] or [`DATAGRAM_TURN_SIZE_MAX`].
+    pub(super) fn serve(&mut self, context: &Context<'_>) {
+        let mut replied_size = 0;
         for _ in 0..DATAGRAM_COUNT_MAX {
-            if sent_size >= DATAGRAM_TURN_SIZE_MAX {
-                return;
+            if !self.has_work() || replied_size >= DATAGRAM_TURN_SIZE_MAX {
+                break;
             }
-            let (size, from) = match self.socket.recv_from(scratch) {
-                Ok(received) => received,
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    self.ready = false;
-                    return;
-                }
-                // An ICMP error caused by an earlier reply.
-                Err(_) => continue,
-            };
-            context.counters.bytes_read.add(size as u64);
-            if let Some((id, request)) = parse(&scratch[..size]) {
-                sent_size += self.answer(context, id, request, from);
+            if self.requests.is_empty() {
+                self.input = self.requests.fill(&self.socket);
             }
+            replied_size += self.answer_next(context);
         }
+        let sent_size = self.replies.finish(&self.socket);
+        context.counters.bytes_written.add(sent_size as u64);
     }
 
-    /// Answers a request. Returns how many bytes were sent.
-    fn answer(&mut self, context: &Context<'_>, id: u16, request: &[u8], to: SocketAddr) -> usize {
-        let Self {
-            socket, session, ..
-        } = self;
-        let mut congested = false;
-        let mut sent_size = 0;
-        session.datagram(context, request, &mut |message| {
-            frame(id, message, |datagram| {
-                if !congested {
-                    match socket.send_to(datagram, to) {
-                        Ok(size) => sent_size += size,
-                        // Drop the rest of the reply. The client retries, as it would after packet loss.
-                        Err(_) => congested = true,
-                    }
-                }
+    /// Answers the next received datagram, if there is one. Returns the size of the reply, in bytes.
+    fn answer_next(&mut self, context: &Context<'_>) -> usize {
+        let Some((datagram, client)) = self.requests.pop() else {
+            return 0;
+        };
+        context.counters.bytes_read.add(datagram.len() as u64);
+        let Some((id, request)) = parse(datagram) else {
+            return 0;
+        };
+        let mut size = 0;
+        self.session.datagram(context, request, &mut |message| {
+            frame(id, message, &mut self.framed, |datagrams| {
+                size += datagrams.len();
+                self.replies.send(&self.socket, datagrams, client);
             });
         });
-        context.counters.bytes_written.add(sent_size as u64);
-        sent_size
+        size
     }
 }
 
@@ -104,20 +97,22 @@ fn parse(datagram: &[u8]) -> Option<(u16, &[u8])> {
     (whole && !request.is_empty()).then_some((u16::from_be_bytes([id_high, id_low]), request))
 }
 
-/// Splits a message into datagrams. A message that needs more than 65535 of them is not sent.
-fn frame(id: u16, message: &[u8], mut send: impl FnMut(&[u8])) {
+/// Splits a message into datagrams, and passes them to `send` in runs of up to [`SEGMENT_COUNT_MAX`], which it builds
+/// in `buffer`. A message that needs more than 65535 datagrams is not sent.
+fn frame(id: u16, message: &[u8], buffer: &mut Vec<u8>, mut send: impl FnMut(&[u8])) {
     const PAYLOAD_SIZE: usize = DATAGRAM_SIZE_MAX - HEADER_SIZE;
     let Ok(total) = u16::try_from(message.len().div_ceil(PAYLOAD_SIZE)) else {
         return;
     };
-    let mut datagram = [0; DATAGRAM_SIZE_MAX];
-    for (number, payload) in (0..total).zip(message.chunks(PAYLOAD_SIZE)) {
-        datagram[0..2].copy_from_slice(&id.to_be_bytes());
-        datagram[2..4].copy_from_slice(&number.to_be_bytes());
-        datagram[4..6].copy_from_slice(&total.to_be_bytes());
-        let end = HEADER_SIZE + payload.len();
-        datagram[HEADER_SIZE..end].copy_from_slice(payload);
-        send(&datagram[..end]);
+    let mut numbers = 0..total;
+    for run in message.chunks(SEGMENT_COUNT_MAX * PAYLOAD_SIZE) {
+        buffer.clear();
+        for (payload, number) in run.chunks(PAYLOAD_SIZE).zip(&mut numbers) {
+            let header = [id, number, total, 0].map(u16::to_be_bytes);
+            buffer.extend_from_slice(header.as_flattened());
+            buffer.extend_from_slice(payload);
+        }
+        send(buffer);
     }
 }
 
@@ -140,7 +135,9 @@ mod tests {
     fn a_message_is_split_after_1392_bytes_and_numbered() {
         let message = vec![b'x'; 1392 + 1];
         let mut sent = Vec::new();
-        frame(7, &message, |datagram| sent.push(datagram.to_vec()));
+        frame(7, &message, &mut Vec::new(), |run| {
+            sent.extend(run.chunks(DATAGRAM_SIZE_MAX).map(<[u8]>::to_vec))
+        });
         assert_eq!(sent.len(), 2);
         assert_eq!(sent[0][..8], [0, 7, 0, 0, 0, 2, 0, 0]);
         assert_eq!(sent[0].len(), 1400);
@@ -150,6 +147,6 @@ mod tests {
     #[test]
     fn a_message_of_too_many_datagrams_is_not_sent() {
         let message = vec![b'x'; 1392 * 65536];
-        frame(7, &message, |_| panic!("sent"));
+        frame(7, &message, &mut Vec::new(), |_| panic!("sent"));
     }
 }
