@@ -566,10 +566,13 @@ impl Worker {
             stream,
             info,
             readable,
+            ended,
             ..
         } = connection;
         let unread = if readable {
             UnreadInput::Possible
+        } else if ended {
+            UnreadInput::Ended
         } else {
             UnreadInput::None
         };

@@ -20,6 +20,8 @@ use crate::time::Now;
 pub(in crate::server) enum UnreadInput {
     Possible,
     None,
+    /// The client has closed its side, and all its input has been read.
+    Ended,
 }
 
 pub(in crate::server) struct ThreadContext {
@@ -117,13 +119,18 @@ impl ThreadContext {
         if let Some(failure) = stream.failure() {
             self.report_tls_failure(context, info, failure);
         }
-        context.log_closed(&info.as_peer(), reason);
+        if self.shared.hub.is_watched() {
+            context.log_closed(&info.as_peer(), reason);
+        }
         log::debug!(
             "connection closed  fd={} reason={}",
             info.descriptor,
             reason.name()
         );
-        stream.finish(unread == UnreadInput::Possible);
+        // Without TLS and with no more input to come, closing the socket is enough to end the stream in order.
+        if unread != UnreadInput::Ended || stream.is_secured() {
+            stream.finish(unread == UnreadInput::Possible);
+        }
         self.server.release(stream, info);
     }
 
