@@ -26,8 +26,8 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::Store;
 use super::api::{DumpCursor, HashedKey, Put, PutReply};
-use super::compress::Adoption;
 use super::compress::lz4::Effort;
+use super::compress::renewal::Adoption;
 use super::compress::state::{COMPRESSOR, NumberedDictionary, SIZES};
 use super::item::{Flag, ItemHeader, ValueForm};
 use super::memory::page_mover::{EvacuationStep, PageTarget};

@@ -12,7 +12,7 @@
 //! while no item uses it. If a dictionary leaves its slot while a value is being compressed, that value is stored
 //! uncompressed.
 //!
-//! `mod.rs` stores compressed items and manages the dictionaries. `background.rs` selects the items to compress.
+//! `items.rs` stores compressed items, `background.rs` selects the items to compress, and `slots.rs` fills the slots.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -28,14 +28,12 @@ use super::background::ShardShare;
 use super::census::CompressedCensus;
 use super::lz4::{Dictionary, Effort};
 use super::popular::CompressedReads;
-use super::training::DictionaryTrainer;
+use super::renewal::Renewal;
 use crate::limits::COMPRESSED_VALUE_SIZE_MAX;
-use crate::store::api::DumpCursor;
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::classes::Classes;
 use crate::store::memory::ids::{ByChunkClass, ChunkClassId};
 use crate::store::shard::LinkChange;
-use crate::store::uptime::Uptime;
 
 /// Value sizes that are eligible for compression. Smaller values shrink too little.
 pub(in crate::store) const SIZES: RangeInclusive<usize> = 48..=COMPRESSED_VALUE_SIZE_MAX;
@@ -316,28 +314,6 @@ impl ColdCursors {
             checked: classes.chunk_classes().with_each(ItemHandle::NONE),
         }
     }
-}
-
-/// State of the periodic retraining of the dictionary.
-#[derive(Debug, Default)]
-pub(super) struct Renewal {
-    pub(super) checked_at: Uptime,
-    /// Time of the next attempt.
-    pub(super) next_at: Uptime,
-    /// Delay before the next attempt. Doubles with each failure.
-    pub(super) pause_s: u32,
-    /// The write sequence number recorded by the most recent `flush_all` that training has seen. It is compared with
-    /// the store's to detect a new flush.
-    pub(super) flushes: u64,
-    pub(super) random: u64,
-    /// The training in progress for the next dictionary.
-    pub(super) text: Option<DictionaryTrainer>,
-    /// The training in progress for a bulk load, which does not wait for maintenance.
-    pub(super) bulk_trainer: Option<DictionaryTrainer>,
-    /// The dictionary whose items are being decompressed to free its slot, and the position of that scan.
-    pub(super) emptied: Option<(usize, DumpCursor)>,
-    /// Estimated number of items that would fit with compression, as a percentage of the current count.
-    pub(super) gain: Option<u64>,
 }
 
 /// Size limit for the LZ4 block of this value. A larger block saves too little to be worth storing.

@@ -1,0 +1,173 @@
+//! The dictionary slots: installs and retires dictionaries, frees a slot for reuse, and saves and restores the slots.
+
+use std::sync::Arc;
+
+use super::lz4::Dictionary;
+use super::state::{
+    DICTIONARY_COUNT, DictionarySlot, NumberedDictionary, SavedDictionary, number_of,
+};
+use crate::store::Store;
+use crate::store::api::DumpCursor;
+use crate::store::item::{ItemHeader, State};
+use crate::store::memory::arena::ItemHandle;
+use crate::store::progress::Progress;
+use crate::store::shard::Shard;
+use crate::store::slot::Exempt;
+use crate::time::Now;
+
+/// Limits for the scan that frees a dictionary slot by decompressing all items that use it. The first is the number of
+/// index buckets per lock acquisition, and the second is the number of lock acquisitions per call.
+const EMPTIED_BUCKETS: usize = 32;
+const EMPTY_STEPS: usize = 16;
+
+impl Store {
+    pub(super) fn is_free(&self, number: usize) -> bool {
+        let mut slots = self.slots.iter();
+        slots.all(|slot| slot.inspect().compression.dictionaries.slots[number].is_none())
+    }
+
+    /// Makes this the dictionary that values are compressed with. Its slot must be free.
+    pub(super) fn adopt(&self, dictionary: Arc<NumberedDictionary>) {
+        for slot in &self.slots {
+            let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
+            shard.install_dictionary(&dictionary);
+            shard.compression.current = Some(Arc::clone(&dictionary));
+        }
+        self.compression.current.store(Some(dictionary));
+    }
+
+    /// Stops compressing with the current dictionary. Each shard frees it once none of its items uses it.
+    pub(super) fn retire_dictionary(&self) {
+        if self.compression.current.swap(None).is_some() {
+            for slot in &self.slots {
+                let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
+                shard.compression.current = None;
+            }
+        }
+    }
+
+    /// The dictionary with the fewest items, except the current one.
+    pub(super) fn least_used_dictionary(&self) -> usize {
+        let current = self.compression.current.load();
+        let current = current.as_ref().map(|dictionary| dictionary.number);
+        let others = (0..DICTIONARY_COUNT).filter(|number| Some(*number) != current);
+        let items = |number: &usize| -> u64 {
+            let slots = self.slots.iter();
+            slots
+                .map(|slot| slot.inspect().compression.dictionaries.items_of(*number))
+                .sum()
+        };
+        others.min_by_key(items).unwrap_or(0)
+    }
+
+    pub(super) fn is_unused(&self, number: usize) -> bool {
+        let mut slots = self.slots.iter();
+        slots.all(|slot| slot.inspect().compression.dictionaries.items_of(number) == 0)
+    }
+
+    /// Decompresses some of the items that use a dictionary, so that its slot can be reused. The work is done once all
+    /// shards have been scanned.
+    pub(in crate::store) fn empty_dictionary(
+        &self,
+        number: usize,
+        cursor: &mut DumpCursor,
+        now: Now,
+    ) -> Progress {
+        for _ in 0..EMPTY_STEPS {
+            let Some(slot) = self.slots.get(cursor.shard as usize) else {
+                return Progress::Done;
+            };
+            let mut shard = slot.lock(now);
+            if cursor.bucket == 0 {
+                cursor.bits = shard.dump_bits();
+            }
+            let is_done = cursor.bucket >> cursor.bits != 0;
+            if is_done || shard.compression.dictionaries.items_of(number) == 0 {
+                cursor.shard += 1;
+                cursor.bucket = 0;
+                continue;
+            }
+            for _ in 0..EMPTIED_BUCKETS {
+                shard.decompress_items(number, cursor, now);
+                cursor.bucket += 1;
+            }
+        }
+        Progress::More
+    }
+
+    /// The dictionaries that items still use, to be saved for a warm restart.
+    pub(in crate::store) fn saved_dictionaries(&self) -> Vec<SavedDictionary> {
+        let used = (0..DICTIONARY_COUNT).filter_map(|number| {
+            self.slots.iter().find_map(|slot| {
+                let shard = slot.inspect();
+                let slot = shard.compression.dictionaries.slots[number].as_ref();
+                let slot = slot.filter(|slot| slot.items > 0)?;
+                Some(SavedDictionary {
+                    number: u8::try_from(number).expect("there are 16 dictionary slots"),
+                    is_current: false,
+                    text: slot.dictionary.dictionary.bytes().to_vec(),
+                })
+            })
+        });
+        used.collect()
+    }
+
+    /// Installs saved dictionaries. Must be called before any shard is restored. Returns false if a slot number is
+    /// invalid.
+    pub(in crate::store) fn try_restore_dictionaries(&self, saved: &[SavedDictionary]) -> bool {
+        saved.iter().all(|saved| {
+            let number = usize::from(saved.number);
+            if number >= DICTIONARY_COUNT || !self.is_free(number) {
+                return false;
+            }
+            let dictionary = Dictionary::new(saved.text.clone());
+            let dictionary = Arc::new(NumberedDictionary { number, dictionary });
+            for slot in &self.slots {
+                slot.lock_without_flush(Exempt::Restore)
+                    .install_dictionary(&dictionary);
+            }
+            true
+        })
+    }
+
+    /// Installs a dictionary with the given text, bypassing training.
+    #[cfg(any(test, fuzzing))]
+    pub fn compress_with(&self, text: Vec<u8>) {
+        let dictionary = Arc::new(NumberedDictionary {
+            number: 0,
+            dictionary: Dictionary::new(text),
+        });
+        self.adopt(dictionary);
+    }
+}
+
+impl Shard {
+    fn install_dictionary(&mut self, dictionary: &Arc<NumberedDictionary>) {
+        self.compression.dictionaries.slots[dictionary.number] = Some(DictionarySlot {
+            dictionary: Arc::clone(dictionary),
+            items: 0,
+        });
+        // Restart background compression, because items that did not shrink with the old dictionary may shrink with the
+        // new one.
+        for checked in self.compression.cold.checked.iter_mut() {
+            *checked = ItemHandle::NONE;
+        }
+    }
+
+    /// Decompresses the items of one index bucket that use dictionary `number`.
+    fn decompress_items(&mut self, number: usize, cursor: &DumpCursor, now: Now) {
+        let mut keys = Vec::new();
+        self.index
+            .for_each_in(cursor.bucket, cursor.bits, |handle| {
+                let chunk = self.memory.at(handle);
+                let header = ItemHeader::read(chunk);
+                if header.has(State::COMPRESSED) && number_of(header.inline_value(chunk)) == number
+                {
+                    keys.push(header.key(chunk).to_vec());
+                }
+            });
+        for key in keys {
+            self.decompress_item(&key, now);
+        }
+    }
+}
