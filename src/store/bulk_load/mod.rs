@@ -26,8 +26,8 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::Store;
 use super::api::{DumpCursor, HashedKey, Put, PutReply};
+use super::compress::adoption::Adoption;
 use super::compress::lz4::Effort;
-use super::compress::renewal::Adoption;
 use super::compress::state::{COMPRESSOR, NumberedDictionary, SIZES};
 use super::item::{Flag, ItemHeader, ValueForm};
 use super::memory::page_mover::{EvacuationStep, PageTarget};
@@ -214,8 +214,8 @@ impl Store {
         // Before the first pass, accept any real improvement: maintenance may have trained the current dictionary on
         // only a few items. Later, a new dictionary causes another pass over all items, so it must be much better.
         let adoption = match state.pass_dictionary {
-            None => Adoption::IfBetter,
-            Some(_) => Adoption::IfMuchBetter,
+            None => Adoption::Lenient,
+            Some(_) => Adoption::Strict,
         };
         if self.train_dictionary(adoption, now) == Progress::Done {
             let limit = self.memory_limit();

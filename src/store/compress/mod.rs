@@ -1,7 +1,7 @@
 //! Compression: stores small values as LZ4 blocks when memory is short, so that more items fit.
 //!
 //! Most of the saving comes from a dictionary of text that many values share. A background thread trains a
-//! dictionary on a random sample of the values, and periodically checks whether a new one would do better. This file
+//! dictionary on a random sample of the values, and trains another one when the values change. This file
 //! has the settings and the estimates for reports.
 //!
 //! Items:
@@ -15,19 +15,23 @@
 //!
 //! Dictionaries:
 //!
-//! * `renewal.rs`: decides when to train a dictionary, and whether to adopt it.
+//! * `renewal.rs`: schedules and runs the trainings.
+//! * `drift.rs`: detects that the current dictionary does not suit the recent values.
 //! * `sampling.rs`: takes random samples of the values.
 //! * `training.rs`: selects the text of a dictionary.
+//! * `adoption.rs`: decides whether a new dictionary saves enough.
 //! * `slots.rs`: installs, retires, saves and restores dictionaries.
 //!
 //! Start reading at `state.rs`, then `background.rs`.
 
+pub(super) mod adoption;
 pub(super) mod background;
 pub(super) mod census;
+mod drift;
 mod items;
 pub(super) mod lz4;
 mod popular;
-pub(super) mod renewal;
+mod renewal;
 mod sampling;
 mod slots;
 pub(super) mod state;

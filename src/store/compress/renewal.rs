@@ -1,20 +1,21 @@
-//! Decides when a dictionary is trained, and whether it replaces the current one. Start reading at
-//! [`Store::renew_dictionary`].
+//! Schedules the training of dictionaries. Start reading at [`Store::renew_dictionary`].
+//!
+//! A training has one of three causes: the periodic schedule, drift of the recent values (see `drift.rs`), or a bulk
+//! load.
 
 use std::sync::Arc;
 
+use super::adoption::Adoption;
+use super::drift::DriftDetector;
 use super::lz4::Dictionary;
-use super::sampling::TRIAL_COUNT;
-use super::state::{DICTIONARY_COUNT, NumberedDictionary, total_compressed_size};
+use super::sampling::Population;
+use super::state::{DICTIONARY_COUNT, NumberedDictionary};
 use super::training::DictionaryTrainer;
 use crate::store::Store;
 use crate::store::api::DumpCursor;
 use crate::store::progress::Progress;
 use crate::store::uptime::Uptime;
 use crate::time::Now;
-
-/// Total size of the values that are sampled to train a dictionary, in bytes.
-const SAMPLED_SIZE: usize = 384 << 10;
 
 /// Seconds after a successful training until the next dictionary is trained and compared with the current one.
 const RENEWAL_S: u32 = 300;
@@ -24,16 +25,6 @@ const TRAINING_BACKOFF_MAX_S: u32 = 600;
 
 /// Longest backoff while the store has too few values to sample, in seconds.
 const FIRST_PAUSE_MAX_S: u32 = 8;
-
-/// How much a new dictionary must save to be adopted. The baseline is the current dictionary, or the uncompressed size
-/// if there is none.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::store) enum Adoption {
-    /// Values shrink by another 3%.
-    IfBetter,
-    /// Values shrink by another 20%.
-    IfMuchBetter,
-}
 
 /// Result of trying out a newly trained dictionary.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -46,26 +37,39 @@ enum Trial {
     TooFewValues,
 }
 
-/// State of the periodic retraining of the dictionary.
+/// A training in progress.
+#[derive(Debug)]
+struct Training {
+    trainer: DictionaryTrainer,
+    /// The values on which the new dictionary must beat the current one: the recent ones after drift, otherwise all.
+    population: Population,
+}
+
+/// State of the retraining of the dictionary.
 #[derive(Debug, Default)]
 pub(super) struct Renewal {
     checked_at: Uptime,
-    /// Time of the next attempt.
+    /// Time of the next periodic attempt.
     pub(super) next_at: Uptime,
-    /// Delay before the next attempt. Doubles with each failure.
+    /// Delay before the next periodic attempt. Doubles with each failure.
     pause_s: u32,
     /// The write sequence number recorded by the most recent `flush_all` that training has seen. It is compared with
     /// the store's to detect a new flush.
     flushes: u64,
-    random: u64,
+    /// The state of the random number generator for sampling, which counts the numbers drawn.
+    pub(super) random: u64,
+    drift: DriftDetector,
     /// The training in progress for the next dictionary.
-    text: Option<DictionaryTrainer>,
+    training: Option<Training>,
     /// The training in progress for a bulk load, which does not wait for maintenance.
     bulk_trainer: Option<DictionaryTrainer>,
     /// The dictionary whose items are being decompressed to free its slot, and the position of that scan.
     emptied: Option<(usize, DumpCursor)>,
     /// Estimated number of items that would fit with compression, as a percentage of the current count.
     pub(super) gain: Option<u64>,
+    /// Number of trainings that were completed.
+    #[cfg(test)]
+    pub(super) trainings: u32,
 }
 
 impl Store {
@@ -76,7 +80,7 @@ impl Store {
     pub(crate) fn renew_dictionary(&self, now: Now) -> Progress {
         let mut renewal = self.compression.renewal.lock();
         let is_new_second = renewal.checked_at != now.uptime();
-        if !is_new_second && renewal.text.is_none() && renewal.emptied.is_none() {
+        if !is_new_second && renewal.training.is_none() && renewal.emptied.is_none() {
             return Progress::Done;
         }
         renewal.checked_at = now.uptime();
@@ -91,31 +95,60 @@ impl Store {
             renewal.emptied = None;
             return Progress::Done;
         }
-        let trial = match renewal.text.take() {
-            None if now.uptime() < renewal.next_at => return Progress::Done,
-            None => match self.random_values(usize::MAX, SAMPLED_SIZE, &mut renewal.random, now) {
-                Some(values) => {
-                    renewal.text = Some(DictionaryTrainer::new(values));
-                    return Progress::More;
-                }
-                None => Trial::TooFewValues,
-            },
-            Some(mut text) => {
-                if text.count_part().has_more() {
-                    renewal.text = Some(text);
-                    return Progress::More;
-                }
-                self.try_dictionary(text.dictionary(), Adoption::IfMuchBetter, &mut renewal, now)
-            }
+        let Some(mut training) = renewal.training.take() else {
+            return self.start_training_if_due(&mut renewal, now);
         };
+        if training.trainer.count_part().has_more() {
+            renewal.training = Some(training);
+            return Progress::More;
+        }
+        let population = training.population;
+        let adoption = match population {
+            Population::All => Adoption::Strict,
+            Population::Recent => Adoption::Moderate,
+        };
+        let dictionary = training.trainer.dictionary();
+        let trial = self.try_dictionary(dictionary, adoption, population, &mut renewal, now);
+        self.schedule_renewal(&mut renewal, population, trial, now);
+        Progress::Done
+    }
+
+    fn start_training_if_due(&self, renewal: &mut Renewal, now: Now) -> Progress {
+        let population = if now.uptime() >= renewal.next_at {
+            Population::All
+        } else if self.detect_drift(&mut renewal.drift, &mut renewal.random, now) {
+            Population::Recent
+        } else {
+            return Progress::Done;
+        };
+        let Some(values) = self.training_sample(population, &mut renewal.random, now) else {
+            self.schedule_renewal(renewal, population, Trial::TooFewValues, now);
+            return Progress::Done;
+        };
+        renewal.training = Some(Training {
+            trainer: DictionaryTrainer::new(values),
+            population,
+        });
+        Progress::More
+    }
+
+    /// Sets the time of the next periodic training, after a training on `population` has ended with `trial`.
+    fn schedule_renewal(
+        &self,
+        renewal: &mut Renewal,
+        population: Population,
+        trial: Trial,
+        now: Now,
+    ) {
         renewal.pause_s = match trial {
             Trial::Succeeded => RENEWAL_S,
+            // Drift detection has its own backoff.
+            _ if population == Population::Recent => return,
             Trial::Rejected => (renewal.pause_s * 2).clamp(1, TRAINING_BACKOFF_MAX_S),
             Trial::TooFewValues if !self.compresses() => (renewal.pause_s * 2).clamp(2, RENEWAL_S),
             Trial::TooFewValues => (renewal.pause_s * 2).clamp(1, FIRST_PAUSE_MAX_S),
         };
         renewal.next_at = now.uptime().plus_s(renewal.pause_s);
-        Progress::Done
     }
 
     /// Runs one step of dictionary training for a bulk load, which takes a few milliseconds. The last step makes the
@@ -124,7 +157,7 @@ impl Store {
         let mut renewal = self.compression.renewal.lock();
         self.reset_dictionary_after_flush(&mut renewal, now);
         let Some(mut text) = renewal.bulk_trainer.take() else {
-            let values = self.random_values(usize::MAX, SAMPLED_SIZE, &mut renewal.random, now);
+            let values = self.training_sample(Population::All, &mut renewal.random, now);
             renewal.bulk_trainer = values.map(DictionaryTrainer::new);
             return match renewal.bulk_trainer {
                 Some(_) => Progress::More,
@@ -135,7 +168,13 @@ impl Store {
             renewal.bulk_trainer = Some(text);
             return Progress::More;
         }
-        self.try_dictionary(text.dictionary(), adoption, &mut renewal, now);
+        self.try_dictionary(
+            text.dictionary(),
+            adoption,
+            Population::All,
+            &mut renewal,
+            now,
+        );
         Progress::Done
     }
 
@@ -144,9 +183,14 @@ impl Store {
         &self,
         dictionary: Dictionary,
         adoption: Adoption,
+        population: Population,
         renewal: &mut Renewal,
         now: Now,
     ) -> Trial {
+        #[cfg(test)]
+        {
+            renewal.trainings += 1;
+        }
         renewal.gain = self.estimate_gain(&dictionary, &mut renewal.random, now);
         if !self.compresses() {
             return match renewal.gain {
@@ -154,20 +198,12 @@ impl Store {
                 None => Trial::TooFewValues,
             };
         }
-        let Some(trials) = self.random_values(TRIAL_COUNT, usize::MAX, &mut renewal.random, now)
-        else {
+        let Some(trials) = self.trial_sample(population, &mut renewal.random, now) else {
             return Trial::TooFewValues;
         };
-        let size = total_compressed_size(&dictionary, &trials);
-        let before = match self.compression.current.load().as_ref() {
-            Some(current) => total_compressed_size(&current.dictionary, &trials),
-            None => trials.iter().map(Vec::len).sum(),
-        };
-        let size_max = match adoption {
-            Adoption::IfBetter => before / 32 * 31,
-            Adoption::IfMuchBetter => before / 5 * 4,
-        };
-        if size > size_max {
+        let current = self.compression.owned_dictionary();
+        let current = current.as_ref().map(|current| &current.dictionary);
+        if !adoption.accepts(&dictionary, current, &trials) {
             return Trial::Rejected;
         }
         let Some(number) = (0..DICTIONARY_COUNT).find(|number| self.is_free(*number)) else {

@@ -3,50 +3,112 @@
 //! Sampling only inspects the shards, so it causes no background work.
 
 use super::lz4::Dictionary;
-use super::state::{SIZES, total_compressed_size};
+use super::state::{SIZES, compressed_size};
 use crate::store::item::{ItemHeader, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::shard::Shard;
 use crate::store::{KeyHash, Store};
 use crate::time::Now;
 
+/// Total size of the values that are sampled to train a dictionary, in bytes.
+const SAMPLED_SIZE: usize = 384 << 10;
+
 /// Minimum sample size for training a dictionary, in bytes.
 const SAMPLED_SIZE_MIN: usize = 64 << 10;
 
 /// Number of values that are compressed on trial to measure how much a dictionary saves.
-pub(super) const TRIAL_COUNT: usize = 200;
+const TRIAL_COUNT: usize = 200;
 
-/// Maximum number of random index buckets visited to collect one sample.
+/// Maximum number of attempts to pick a value for a training or a trial.
 const SAMPLE_STEPS_MAX: usize = 4000;
 
+/// A recent item is the newest one in this many index buckets, which hold about 30 items together.
+const RECENT_BUCKETS: u32 = 4;
+
+/// The items that a sample is drawn from.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Population {
+    All,
+    /// Mostly the few percent of the items that were stored last.
+    Recent,
+}
+
+/// Sampling stops at the first of these limits.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SampleLimits {
+    pub(super) count: usize,
+    /// Total size of the values, in bytes.
+    pub(super) size: usize,
+    /// Attempts to pick a value, including those that find none.
+    pub(super) steps: usize,
+}
+
 impl Store {
-    /// Samples compressible values until there are `count` of them or `size` bytes. Returns `None` if the store has too
-    /// few.
-    pub(super) fn random_values(
+    /// Samples values to train a dictionary on. Returns `None` if the store has too few.
+    ///
+    /// Half of a sample of recent values still comes from all items. The dictionary then also serves the older values
+    /// that wait for compression, and applications that write in turns do not replace each other's dictionary.
+    pub(super) fn training_sample(
         &self,
-        count: usize,
-        size: usize,
+        population: Population,
         random: &mut u64,
         now: Now,
     ) -> Option<Vec<Vec<u8>>> {
+        let half = SampleLimits {
+            count: usize::MAX,
+            size: SAMPLED_SIZE / 2,
+            steps: SAMPLE_STEPS_MAX / 2,
+        };
+        let mut values = self.sample_values(Population::All, half, random, now);
+        values.extend(self.sample_values(population, half, random, now));
+        // With small values, the steps run out before `SAMPLED_SIZE` bytes are collected. A smaller sample will do.
+        (total_size(&values) >= SAMPLED_SIZE_MIN).then_some(values)
+    }
+
+    /// Samples values to compare two dictionaries with. Returns `None` if the store has too few.
+    pub(super) fn trial_sample(
+        &self,
+        population: Population,
+        random: &mut u64,
+        now: Now,
+    ) -> Option<Vec<Vec<u8>>> {
+        let limits = SampleLimits {
+            count: TRIAL_COUNT,
+            size: usize::MAX,
+            steps: SAMPLE_STEPS_MAX,
+        };
+        let values = self.sample_values(population, limits, random, now);
+        (values.len() == TRIAL_COUNT || total_size(&values) >= SAMPLED_SIZE_MIN).then_some(values)
+    }
+
+    /// Samples values whose size is eligible for compression. The same item can be picked several times.
+    pub(super) fn sample_values(
+        &self,
+        population: Population,
+        limits: SampleLimits,
+        random: &mut u64,
+        now: Now,
+    ) -> Vec<Vec<u8>> {
         let mut values = Vec::new();
-        let mut sampled = 0;
-        for _ in 0..SAMPLE_STEPS_MAX {
+        let mut size = 0;
+        for _ in 0..limits.steps {
             let hash = self.random_hash(random);
             let shard = self.slot(KeyHash(hash)).inspect();
-            let found = shard.random_item(hash, now, |size| SIZES.contains(&size));
+            let found = match population {
+                Population::All => shard.random_item(hash, now, |size| SIZES.contains(&size)),
+                Population::Recent => shard.recent_item(hash, now),
+            };
             if let Some((handle, header)) = found
                 && let Some(value) = shard.sampled_value(handle, &header)
             {
-                sampled += value.len();
+                size += value.len();
                 values.push(value);
             }
-            if values.len() >= count || sampled >= size {
-                return Some(values);
+            if values.len() >= limits.count || size >= limits.size {
+                break;
             }
         }
-        // With small values, `SAMPLE_STEPS_MAX` is reached before `size` bytes are collected. A smaller sample will do.
-        (sampled >= SAMPLED_SIZE_MIN).then_some(values)
+        values
     }
 
     /// Compresses a sample of the items to estimate how many would fit, as a percentage of the current count.
@@ -70,9 +132,7 @@ impl Store {
                 false => shard.sampled_value(handle, &header),
             };
             drop(shard);
-            let saved = value.map_or(0, |value| {
-                value.len() - total_compressed_size(dictionary, std::slice::from_ref(&value))
-            });
+            let saved = value.map_or(0, |value| value.len() - compressed_size(dictionary, &value));
             before += size;
             after += size - saved;
         }
@@ -94,19 +154,49 @@ impl Shard {
         now: Now,
         is_wanted: impl Fn(usize) -> bool,
     ) -> Option<(ItemHandle, ItemHeader)> {
-        // Use the low bits, because the high ones selected the shard.
-        let bucket = (hash & u64::from(u32::MAX)) % u64::from(self.index.buckets());
         let mut found = None;
-        let bucket = u32::try_from(bucket).expect("a remainder of a division by a u32");
-        self.index.for_each_in(bucket, 31, |handle| {
-            let chunk = self.memory.at(handle);
-            let header = ItemHeader::read(chunk);
-            let is_live = !self.is_dead(&header, chunk, now);
-            if is_live && is_wanted(header.plain_size(chunk) as usize) {
+        self.for_each_live_item(hash, 1, now, |handle, header, size| {
+            if is_wanted(size) {
                 found = Some((handle, header));
             }
         });
         found
+    }
+
+    /// Picks the newest item of a few random index buckets, among those whose size is eligible for compression.
+    fn recent_item(&self, hash: u64, now: Now) -> Option<(ItemHandle, ItemHeader)> {
+        let sequence = |header: &ItemHeader| self.sequence_of(header.sequence);
+        let mut newest = None;
+        self.for_each_live_item(hash, RECENT_BUCKETS, now, |handle, header, size| {
+            let is_newer = newest.is_none_or(|(_, other)| sequence(&header) > sequence(&other));
+            if is_newer && SIZES.contains(&size) {
+                newest = Some((handle, header));
+            }
+        });
+        newest
+    }
+
+    /// Calls `visit` with each live item and its uncompressed value size, in consecutive index buckets that start at
+    /// the one that `hash` selects.
+    fn for_each_live_item(
+        &self,
+        hash: u64,
+        bucket_count: u32,
+        now: Now,
+        mut visit: impl FnMut(ItemHandle, ItemHeader, usize),
+    ) {
+        for offset in 0..u64::from(bucket_count) {
+            // Use the low bits, because the high ones selected the shard.
+            let bucket = ((hash & u64::from(u32::MAX)) + offset) % u64::from(self.index.buckets());
+            let bucket = u32::try_from(bucket).expect("a remainder of a division by a u32");
+            self.index.for_each_in(bucket, 31, |handle| {
+                let chunk = self.memory.at(handle);
+                let header = ItemHeader::read(chunk);
+                if !self.is_dead(&header, chunk, now) {
+                    visit(handle, header, header.plain_size(chunk) as usize);
+                }
+            });
+        }
     }
 
     /// The uncompressed value of an item, if it is in memory and its size is eligible for compression.
@@ -119,4 +209,8 @@ impl Shard {
         self.read_value(handle, header, &mut value);
         Some(value)
     }
+}
+
+fn total_size(values: &[Vec<u8>]) -> usize {
+    values.iter().map(Vec::len).sum()
 }

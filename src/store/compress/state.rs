@@ -321,19 +321,13 @@ fn block_size_max(value: &[u8]) -> usize {
     value.len() - PREFIX_SIZE - (value.len() / 16).max(8)
 }
 
-pub(in crate::store) fn total_compressed_size(
-    dictionary: &Dictionary,
-    values: &[Vec<u8>],
-) -> usize {
-    let mut compressed = Vec::new();
-    let sizes = values.iter().map(|value| {
-        compressed.clear();
-        match dictionary.compress(value, Effort::Fast, block_size_max(value), &mut compressed) {
-            true => compressed.len() + PREFIX_SIZE,
-            false => value.len(),
-        }
-    });
-    sizes.sum()
+/// The size that a value would be stored with: its own size if it shrinks too little.
+pub(super) fn compressed_size(dictionary: &Dictionary, value: &[u8]) -> usize {
+    let mut block = Vec::new();
+    match dictionary.compress(value, Effort::Fast, block_size_max(value), &mut block) {
+        true => block.len() + PREFIX_SIZE,
+        false => value.len(),
+    }
 }
 
 /// The compression state of one shard.

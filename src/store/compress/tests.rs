@@ -1,6 +1,6 @@
 //! Tests of compression (`-o compress`) that the model test does not cover.
 
-use super::state::DICTIONARY_COUNT;
+use super::state::{DICTIONARY_COUNT, compressed_size};
 use crate::store::item::State;
 use crate::store::memory::slab::Slabs;
 use crate::store::slot::Exempt;
@@ -336,4 +336,116 @@ fn a_value_that_becomes_popular_is_stored_uncompressed() {
     );
     assert_eq!(cas(), cas_before);
     store.check();
+}
+
+/// A small cache that receives 1,000 new keys a second.
+struct WriteLoad {
+    store: Store,
+    second: u32,
+    written: usize,
+}
+
+impl WriteLoad {
+    fn new() -> Self {
+        Self {
+            store: compressing(2),
+            second: 0,
+            written: 0,
+        }
+    }
+
+    fn run(&mut self, seconds: u32, value_of: impl Fn(&Store, usize) -> Vec<u8>) {
+        for _ in 0..seconds {
+            self.second += 1;
+            let now = later(self.second);
+            for number in self.written..self.written + 1000 {
+                set(
+                    &self.store,
+                    &number.to_le_bytes(),
+                    &value_of(&self.store, number),
+                    now,
+                );
+            }
+            self.written += 1000;
+            run_maintenance(&self.store, now);
+        }
+    }
+
+    fn trainings(&self) -> u32 {
+        self.store.compression.renewal.lock().trainings
+    }
+
+    /// Whether the current dictionary shrinks a new record of this kind to less than half.
+    fn suits(&self, kind: usize) -> bool {
+        let value = record(&self.store, kind, self.written);
+        let current = self.store.compression.owned_dictionary();
+        current.is_some_and(|it| compressed_size(&it.dictionary, &value) < value.len() / 2)
+    }
+}
+
+/// A value of 400 bytes, of which 320 are shared by all values of its kind.
+fn record(store: &Store, kind: usize, number: usize) -> Vec<u8> {
+    [
+        noise(store, kind, 320),
+        incompressible(store, number)[..80].to_vec(),
+    ]
+    .concat()
+}
+
+fn incompressible(store: &Store, number: usize) -> Vec<u8> {
+    let words = (0..50).map(|part| store.common.hash(&(!(number << 8 | part)).to_le_bytes()));
+    words.flat_map(u64::to_le_bytes).collect()
+}
+
+#[test]
+fn the_dictionary_follows_new_values_within_seconds() {
+    let mut load = WriteLoad::new();
+    load.run(12, |store, number| record(store, 0, number));
+    assert!(load.suits(0) && !load.suits(1));
+    assert_eq!(load.trainings(), 1, "steady values need one training");
+
+    load.run(3, |store, number| record(store, 1, number));
+    assert!(load.suits(1));
+    assert!(load.suits(0), "the older values are still served");
+
+    let trainings = load.trainings();
+    load.run(10, incompressible);
+    assert_eq!(load.trainings(), trainings, "no dictionary would help");
+
+    load.run(3, |store, number| record(store, 2, number));
+    assert!(load.suits(2));
+    load.store.check();
+}
+
+#[test]
+fn values_that_keep_changing_cause_ever_fewer_trainings() {
+    let mut load = WriteLoad::new();
+    load.run(6, |store, number| record(store, 0, number));
+    // Each text is obsolete a second later, so every probe finds drift.
+    load.run(14, |store, number| record(store, number / 1000, number));
+    assert!((3..=5).contains(&load.trainings()), "{}", load.trainings());
+}
+
+#[test]
+fn a_store_without_writes_is_not_probed() {
+    let mut load = WriteLoad::new();
+    load.run(8, |store, number| record(store, 0, number));
+    run_maintenance(&load.store, later(20));
+    let samples_drawn = || load.store.compression.renewal.lock().random;
+    let before = samples_drawn();
+    for second in 21..200 {
+        run_maintenance(&load.store, later(second));
+    }
+    assert_eq!(samples_drawn(), before);
+}
+
+#[test]
+fn a_minority_of_compressible_values_is_compressed() {
+    let mut load = WriteLoad::new();
+    load.run(10, |store, number| match number % 5 {
+        0 => record(store, 0, number),
+        _ => incompressible(store, number),
+    });
+    assert!(load.suits(0));
+    assert!(load.store.totals().compressed_items > 300);
 }
