@@ -122,7 +122,8 @@ impl Root {
         let mut matches = matches(line, tag_of(hash));
         while let Some(position) = matches.next() {
             slot.position = position;
-            self.arena.prefetch(ItemHandle(handle_at(line, position)));
+            self.arena
+                .prefetch_chunk(ItemHandle(handle_at(line, position)));
         }
         slot
     }

@@ -283,6 +283,32 @@ impl Arena {
         }
     }
 
+    /// Like [`Self::prefetch`], but covers up to 1 KiB of a larger chunk. It also brings the page's entry into the CPU
+    /// cache, which every access to the item needs. With gigabytes of memory, the table of entries no longer fits
+    /// there.
+    ///
+    /// The caller need not hold a lock. A stale handle only prefetches the wrong bytes.
+    #[inline(always)]
+    pub(in crate::store) fn prefetch_chunk(&self, handle: ItemHandle) {
+        self.prefetch(handle);
+        let Some(entry) = self.pages.get(self.page_of(handle).index()) else {
+            return;
+        };
+        let chunk_size = PageEntry::unpack(entry.load(Ordering::Relaxed)).chunk_size;
+        if chunk_size > 256 {
+            self.prefetch_rest(handle, chunk_size.min(1024) as usize);
+        }
+    }
+
+    #[inline(never)]
+    fn prefetch_rest(&self, handle: ItemHandle, size: usize) {
+        let address = (handle.0 as usize) << self.geometry.grain_shift;
+        let first_line = (address + 256) & !63;
+        for line in (first_line..address + size).step_by(64) {
+            self.prefetch_address(line);
+        }
+    }
+
     /// Prefetches 64 bytes at an offset in a page.
     #[inline]
     pub(in crate::store) fn prefetch_in_page(&self, page: PageId, offset: usize) {
