@@ -27,7 +27,7 @@ use super::memory::arena::{ItemHandle, ShardMemory};
 use super::memory::classes::Classes;
 use super::memory::ids::{ByChunkClass, ChunkClassId, ChunkClassIds, PageId};
 use super::memory::page_mover::PageMover;
-use super::memory::page_pool::Pool;
+use super::memory::page_pool::{PageBatch, Pool};
 use super::memory::slab::Slabs;
 use super::ops::upload_state::Transfers;
 use super::sizing::simulation::AccessSample;
@@ -337,6 +337,7 @@ impl Shard {
     pub(super) fn free_continuations(&mut self, first: ItemHandle) {
         let mut continuation = first;
         let mut last_page = PageId::NONE;
+        let mut emptied = PageBatch::new();
         while !continuation.is_none() {
             let page = self.memory.arena().page_of(continuation);
             if page != last_page {
@@ -345,26 +346,36 @@ impl Shard {
                 last_page = page;
             }
             let next = item::continuation_next(self.memory.chunk_header(continuation));
-            self.free_chunk(continuation);
+            emptied.extend(self.free_chunk_and_detach_page(continuation));
             continuation = next;
+            if emptied.is_full() || continuation.is_none() {
+                self.common.pool.give_batch(&mut self.memory, &emptied);
+                emptied.clear();
+            }
         }
     }
 
     pub(super) fn free_chunk(&mut self, handle: ItemHandle) {
+        if let Some(page) = self.free_chunk_and_detach_page(handle) {
+            self.common.pool.give(&mut self.memory, page);
+        }
+    }
+
+    /// Frees a chunk. If that leaves a page that its chunk class does not need, removes the page from the class. The
+    /// caller must give it to the pool.
+    #[inline(always)]
+    fn free_chunk_and_detach_page(&mut self, handle: ItemHandle) -> Option<PageId> {
         let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
         let empty = self.slabs.free(&mut self.memory, handle);
         if !self.has_spare(chunk_class) {
-            return;
+            return None;
         }
         self.mover.record_spare(chunk_class);
         // Return an empty page only if the chunk class keeps another page's worth of free chunks.
         // Otherwise an item that is stored and deleted repeatedly would move a page each time.
-        if let Some(page) = empty
-            && !self.slabs.is_closed(&self.memory, page)
-        {
-            self.slabs.remove_page(&mut self.memory, page);
-            self.common.pool.give(&mut self.memory, page);
-        }
+        let page = empty.filter(|page| !self.slabs.is_closed(&self.memory, *page))?;
+        self.slabs.remove_page(&mut self.memory, page);
+        Some(page)
     }
 
     /// Whether the chunk class has at least two pages' worth of free chunks: one to keep and one to spare.
