@@ -214,6 +214,7 @@ impl Shard {
                 let size = header.stored_size(chunk);
                 if header.is_replaceable()
                     && !header.is(Flag::ACTIVE)
+                    && !self.is_growing(&header)
                     && SIZES.contains(&(size as usize))
                     && size <= size_max
                 {
@@ -236,6 +237,16 @@ impl Shard {
         let checked = &mut self.compression.cold.checked[chunk_class];
         if *checked == handle {
             *checked = ItemHandle::NONE;
+        }
+    }
+
+    /// Moves the position of background compression to the next older item if it is at this one, which is about to be
+    /// replaced. Otherwise compression would lose its place, and visit all the items that it has skipped again.
+    pub(in crate::store) fn step_back_from(&mut self, handle: ItemHandle) {
+        let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
+        let checked = &mut self.compression.cold.checked[chunk_class];
+        if *checked == handle {
+            *checked = ItemHeader::read(self.memory.at(handle)).next;
         }
     }
 
