@@ -13,6 +13,9 @@ use crate::time::Now;
 /// Steps that find work, per maintenance call. Each step takes a shard lock once.
 const JUGGLE_STEPS: usize = 32;
 
+/// Steps in a row that a shard with a backlog gets, at least.
+const SHARD_STEPS_MIN: usize = 3;
+
 /// Items also leave HOT and WARM because of their age, which takes no request. A shard without requests is therefore
 /// visited again after a second, and then at intervals that double up to this many seconds.
 const REST_MAX_S: u32 = 64;
@@ -54,9 +57,9 @@ impl Store {
     /// each shard that has work at most once.
     pub(super) fn juggle_step(&self, now: Now) -> Progress {
         let shard_count = self.slots.len();
-        // With many shards, a round over all of them takes long, and a shard that is locked is less often in the way.
-        // A shard with a backlog then gets several steps in a row.
-        let steps_per_shard = shard_count.div_ceil(JUGGLE_STEPS);
+        // A shard with a backlog gets several steps in a row, because each call has a fixed cost. That cost grows with
+        // the number of shards.
+        let steps_per_shard = shard_count.div_ceil(JUGGLE_STEPS).max(SHARD_STEPS_MIN);
         let first = self.maintenance.lock().juggling;
         let mut progress = Progress::Done;
         let mut steps = 0;
