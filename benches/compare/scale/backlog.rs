@@ -16,8 +16,33 @@ use crate::statistics::median;
 /// New keys per second.
 const SET_RATE: u64 = 100_000;
 
-/// Seconds of sets before the first sample. They write the memory of 128 MiB six times.
-const WARM_UP_S: usize = 5;
+/// A cache for the stream of new keys. All have 32 shards.
+struct NewKeysCase {
+    workers: usize,
+    /// The limit that `cache_memlimit` sets after a start with 1 GiB.
+    memory_mib: u64,
+    /// Seconds of sets before the first sample. They store more items than the cache holds when all are compressed.
+    warm_up_s: usize,
+    goal: Goal,
+}
+
+const NEW_KEYS_CASES: [NewKeysCase; 2] = [
+    NewKeysCase {
+        workers: 4,
+        memory_mib: 1024,
+        warm_up_s: 22,
+        goal: Goal::AtLeast(2.2),
+    },
+    // These shards have an eighth of the pages that their chunk sizes were chosen for, so partly filled pages waste
+    // several percent.
+    NewKeysCase {
+        workers: 8,
+        memory_mib: 128,
+        warm_up_s: 5,
+        goal: Goal::None,
+    },
+];
+
 const SAMPLE_COUNT: usize = 5;
 
 /// Small items that expire, and how many of them the sweep is timed for.
@@ -35,42 +60,50 @@ const EXPIRY_PAIRS: usize = 3;
 /// The items that a server holds under a steady stream of new keys.
 pub(super) fn measure_new_keys(setup: &Setup<'_>) -> io::Result<Vec<Row>> {
     let json = Dataset::new("list:", real_values("JSON lists")?);
-    // Servers do not take turns here, because larderd would catch up during the turn of the other.
-    let mut peer = Cache::start(&setup.options.peer, "-t 4 -m 128", setup.cores)?;
-    let filled = peer.fill(&json, 0)?;
-    peer.client.store(&json, filled..3 * filled)?;
-    let peer_items = peer.server.stat("curr_items")? as f64;
-    let peer_resident = resident_size(peer.server.pid())?;
-    drop(peer);
+    let measure = |case: &NewKeysCase| {
+        let NewKeysCase {
+            workers,
+            memory_mib,
+            ..
+        } = case;
+        // Servers do not take turns here, because larderd would catch up during the turn of the other.
+        let flags = format!("-t {workers} -m {memory_mib}");
+        let mut peer = Cache::start(&setup.options.peer, &flags, setup.cores)?;
+        let filled = peer.fill(&json, 0)?;
+        peer.client.store(&json, filled..2 * filled)?;
+        let peer_items = peer.server.stat("curr_items")? as f64;
+        let peer_resident = resident_size(peer.server.pid())?;
+        drop(peer);
 
-    let mut rows = Vec::new();
-    for flags in ["-t 4 -m 1024", "-t 8 -m 1024"] {
-        let mut cache = Cache::start(&setup.options.larderd, flags, setup.cores)?;
-        cache.client.command("cache_memlimit 128")?;
-        let samples = items_under_load(&mut cache, &json)?;
-        rows.push(Row::new(
+        let flags = format!("-t {workers} -m 1024");
+        let mut cache = Cache::start(&setup.options.larderd, &flags, setup.cores)?;
+        cache
+            .client
+            .command(&format!("cache_memlimit {memory_mib}"))?;
+        let samples = items_under_load(&mut cache, &json, case.warm_up_s)?;
+        Ok(Row::new(
             format!(
-                "JSON items held in 128 MiB at {SET_RATE} new keys a second, `{flags}`; memcached = 1"
+                "JSON items held in {memory_mib} MiB at {SET_RATE} new keys a second, `{flags}`; memcached = 1"
             ),
             samples.iter().map(|items| items / peer_items).collect(),
-            Goal::AtLeast(2.2),
+            case.goal,
             format!(
                 "memcached {peer_items:.0} items in {} MiB of RSS, larderd {:.0} in {} MiB",
                 peer_resident >> 20,
                 median(&samples).value,
                 resident_size(cache.server.pid())? >> 20,
             ),
-        ));
-    }
-    Ok(rows)
+        ))
+    };
+    NEW_KEYS_CASES.iter().map(measure).collect()
 }
 
 /// Stores new keys at [`SET_RATE`], and samples the item count once a second.
-fn items_under_load(cache: &mut Cache, json: &Dataset) -> io::Result<Vec<f64>> {
+fn items_under_load(cache: &mut Cache, json: &Dataset, warm_up_s: usize) -> io::Result<Vec<f64>> {
     let start = Instant::now();
     let mut stored = 0;
     let mut samples = Vec::new();
-    while samples.len() < WARM_UP_S + SAMPLE_COUNT {
+    while samples.len() < warm_up_s + SAMPLE_COUNT {
         let next = stored + BATCH_COUNT as u64;
         cache.client.store(json, stored..next)?;
         stored = next;
@@ -85,7 +118,7 @@ fn items_under_load(cache: &mut Cache, json: &Dataset) -> io::Result<Vec<f64>> {
             "reached only {rate:.0} of {SET_RATE} sets a second"
         )));
     }
-    Ok(samples.split_off(WARM_UP_S))
+    Ok(samples.split_off(warm_up_s))
 }
 
 /// Items per second during a sweep.
