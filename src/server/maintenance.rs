@@ -21,7 +21,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Initial sleep when the store has no work. It doubles until there is work again.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
-/// Shortest sleep between two calls to `Store::maintenance`, so that waiting workers can take the shard lock.
+/// Shortest sleep between two calls to `Store::maintain`, so that waiting workers can take the shard lock.
 const STEP_PAUSE_MIN: Duration = Duration::from_micros(50);
 
 /// Longest sleep between two steps while the store has work.
@@ -100,7 +100,7 @@ fn run(
             let process = ProcessInfo::of_daemon(std::process::id().into());
             health_log.update(shared, process, now);
         }
-        // Sleep as long as the step took, so that maintenance uses at most half a core.
+        // Sleep as long as the step took, so that a backlog takes about half a core.
         pause = if more {
             step.clamp(STEP_PAUSE_MIN, STEP_PAUSE_MAX)
         } else {

@@ -2,11 +2,16 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 use std::time::Instant;
 
 use parking_lot::Mutex;
 
 use crate::server::worker::mailbox::Mailbox;
+
+/// How long and how often the acceptor waits for a worker to use or drop its reservation, which takes one system call.
+const RESERVATION_WAIT: Duration = Duration::from_micros(100);
+const RESERVATION_WAITS_MAX: usize = 200;
 
 /// A thread calls [`Self::reserve`] before it accepts a connection, and [`Self::release`] after it has closed one.
 pub(in crate::server) struct ConnectionLimit {
@@ -108,6 +113,21 @@ impl ConnectionLimit {
             .taken
             .fetch_update(Ordering::SeqCst, Ordering::SeqCst, take);
         taken.ok().map(|_| Reservation(self))
+    }
+
+    /// Like [`Self::reserve`], for a client that is already accepted and would otherwise be rejected. If a free slot is
+    /// only reserved, waits briefly for the outcome: a worker may have reserved it for this very client.
+    pub(in crate::server) fn reserve_for_accepted(&self) -> Option<Reservation<'_>> {
+        for _ in 0..RESERVATION_WAITS_MAX {
+            if let Some(slot) = self.reserve() {
+                return Some(slot);
+            }
+            if !self.has_room() {
+                break;
+            }
+            std::thread::sleep(RESERVATION_WAIT);
+        }
+        None
     }
 
     /// Counts a closed connection, and wakes the acceptor if it is waiting for a free slot. Does nothing for a

@@ -200,7 +200,7 @@ impl Acceptor {
                 Ok(client) => {
                     limit.resume();
                     // Another connection may have closed in the meantime.
-                    self.admit(client, slot.or_else(|| limit.reserve()));
+                    self.admit(client, slot.or_else(|| limit.reserve_for_accepted()));
                 }
                 Err(Errno::AGAIN) => {
                     limit.resume();

@@ -193,6 +193,9 @@ impl Worker {
                 }
             }
         }
+        for server in &mut self.udp_servers {
+            server.finish(&self.thread.context(self.now));
+        }
         self.close_if(|_| true);
         self.thread.close_unserved(&self.inbox);
     }
@@ -317,6 +320,11 @@ impl Worker {
         let connection = &mut self.connections[key];
         if connection.readable || connection.resume || connection.watching {
             enqueue(&mut self.ready, connection, key);
+        }
+        if connection.watching {
+            // This must precede its first request batch, or a line that arrives in between would wake no worker.
+            self.watchers.push(key);
+            self.thread.mailbox.watchers.set(self.watchers.len() as u64);
         }
         self.partial += usize::from(connection.holds_partial());
         self.logging_in += usize::from(connection.login_since_s.is_some());

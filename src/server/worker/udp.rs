@@ -69,6 +69,15 @@ impl UdpServer {
         context.counters.bytes_written.add(sent_size as u64);
     }
 
+    /// Answers the datagrams that have already left the socket. Must be called at shutdown, because the next process
+    /// inherits only those that are still in it.
+    pub(super) fn finish(&mut self, context: &Context<'_>) {
+        self.input = SocketInput::Drained;
+        while self.has_work() {
+            self.serve(context);
+        }
+    }
+
     /// Answers the next received datagram, if there is one. Returns the size of the reply, in bytes.
     fn answer_next(&mut self, context: &Context<'_>) -> usize {
         let Some((datagram, client)) = self.requests.pop() else {
