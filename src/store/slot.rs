@@ -152,16 +152,23 @@ impl ShardSlot {
     /// Locks the shard for a job, and removes that job's mark. The job must call [`Self::mark`] if it does not finish,
     /// and [`Self::mark_all`] if it moves or frees an item, because that can make work for the other jobs.
     pub(super) fn lock_for(&self, job: Job, now: Now) -> MutexGuard<'_, Shard> {
+        let shard = self.lock_to_continue(now);
+        self.marks.fetch_and(!job.mark(), Ordering::Relaxed);
+        // Every job returns for a delayed flush, so that it is applied even if some of the jobs are disabled.
+        let due = shard.flushes.scheduled().unwrap_or(Uptime::MAX);
+        self.due_s[job as usize].store(due.seconds(), Ordering::Relaxed);
+        shard
+    }
+
+    /// Locks the shard for a later step of a visit that [`Self::lock_for`] has begun. A mark that was set in between
+    /// stays.
+    pub(super) fn lock_to_continue(&self, now: Now) -> MutexGuard<'_, Shard> {
         let mut shard = self.visit();
         if shard.flushes.is_due(now) {
             shard.flush_all();
             self.mark_all();
         }
-        self.marks.fetch_and(!job.mark(), Ordering::Relaxed);
         self.marks.fetch_or(SUMS, Ordering::Relaxed);
-        // Every job returns for a delayed flush, so that it is applied even if some of the jobs are disabled.
-        let due = shard.flushes.scheduled().unwrap_or(Uptime::MAX);
-        self.due_s[job as usize].store(due.seconds(), Ordering::Relaxed);
         shard
     }
 

@@ -163,9 +163,15 @@ impl Store {
             if !slot.is_marked(Job::Compression) {
                 continue;
             }
-            let (mut items, progress) = slot
-                .lock_for(Job::Compression, now)
-                .next_cold_items(size_max);
+            let mut shard = slot.lock_for(Job::Compression, now);
+            let current = shard.compression.current.as_ref();
+            if !current.is_some_and(|current| Arc::ptr_eq(current, &dictionary)) {
+                // The dictionary is being replaced. Leave the shard's items to a step that has the new one.
+                slot.mark(Job::Compression);
+                return Progress::More;
+            }
+            let (mut items, progress) = shard.next_cold_items(size_max);
+            drop(shard);
             if progress.has_more() {
                 slot.mark(Job::Compression);
                 finished = 0;

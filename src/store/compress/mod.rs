@@ -70,7 +70,7 @@ impl Store {
     /// Returns `None` if some values are already compressed, or if there are too few for an estimate.
     pub fn compression_gain(&self) -> Option<u64> {
         let is_compressed = |slot: &ShardSlot| slot.inspect().compression.dictionaries.items() > 0;
-        let gain = self.compression.renewal.lock().gain;
+        let gain = *self.compression.gain.lock();
         if gain.is_none() || self.slots.iter().any(is_compressed) {
             return None;
         }

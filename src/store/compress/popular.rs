@@ -7,7 +7,7 @@
 
 use ahash::RandomState;
 
-use crate::store::item::{ItemHeader, State};
+use crate::store::item::{Flag, ItemHeader, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::ChunkClassId;
 use crate::store::memory::slab::Slabs;
@@ -98,7 +98,8 @@ impl Shard {
             }
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);
-            if header.has(State::COMPRESSED) {
+            // Reads that ask for no LRU bump leave an item inactive, so it would be compressed again at once.
+            if header.has(State::COMPRESSED) && header.is(Flag::ACTIVE) {
                 let key = header.key(chunk).to_vec();
                 self.decompress_item(&key, now);
             }

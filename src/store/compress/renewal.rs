@@ -65,8 +65,6 @@ pub(super) struct Renewal {
     bulk_trainer: Option<DictionaryTrainer>,
     /// The dictionary whose items are being decompressed to free its slot, and the position of that scan.
     emptied: Option<(usize, DumpCursor)>,
-    /// Estimated number of items that would fit with compression, as a percentage of the current count.
-    pub(super) gain: Option<u64>,
     /// Number of trainings that were completed.
     #[cfg(test)]
     pub(super) trainings: u32,
@@ -191,9 +189,10 @@ impl Store {
         {
             renewal.trainings += 1;
         }
-        renewal.gain = self.estimate_gain(&dictionary, &mut renewal.random, now);
+        let gain = self.estimate_gain(&dictionary, &mut renewal.random, now);
+        *self.compression.gain.lock() = gain;
         if !self.compresses() {
-            return match renewal.gain {
+            return match gain {
                 Some(_) => Trial::Succeeded,
                 None => Trial::TooFewValues,
             };
@@ -217,7 +216,13 @@ impl Store {
 
     /// Drops the current dictionary and any training in progress if there has been a `flush_all`.
     fn reset_dictionary_after_flush(&self, renewal: &mut Renewal, now: Now) {
-        let flushes = self.slots[0].inspect().flushes.all();
+        let first = &self.slots[0];
+        let is_flush_due = first.inspect().flushes.is_due(now);
+        let flushes = if is_flush_due {
+            first.lock(now).flushes.all()
+        } else {
+            first.inspect().flushes.all()
+        };
         if flushes != renewal.flushes {
             *renewal = Renewal {
                 flushes,
@@ -225,6 +230,7 @@ impl Store {
                 random: renewal.random,
                 ..Renewal::default()
             };
+            *self.compression.gain.lock() = None;
             self.retire_dictionary();
         }
     }

@@ -185,6 +185,10 @@ impl Shard {
         now: Now,
         mut visit: impl FnMut(ItemHandle, ItemHeader, usize),
     ) {
+        // Sampling locks a shard without applying a due flush, so the flushed items would still look live.
+        if self.flushes.is_due(now) {
+            return;
+        }
         for offset in 0..u64::from(bucket_count) {
             // Use the low bits, because the high ones selected the shard.
             let bucket = ((hash & u64::from(u32::MAX)) + offset) % u64::from(self.index.buckets());

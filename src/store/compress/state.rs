@@ -1,6 +1,6 @@
 //! The format of compressed values, and the compression state of a store, a shard and a thread.
 //!
-//! A value is compressed while its shard is unlocked, and is decompressed straight into the reply. Most of the saving
+//! A value is usually compressed in the background, and is decompressed straight into the reply. Most of the saving
 //! comes from text that it shares with other values, which is kept in a dictionary (see `training.rs`).
 //!
 //! ```text
@@ -260,6 +260,9 @@ pub(in crate::store) struct CompressionState {
     /// The dictionary that values are compressed with.
     pub(super) current: ArcSwapOption<NumberedDictionary>,
     pub(super) renewal: Mutex<Renewal>,
+    /// Estimated number of items that would fit with compression, as a percentage of the current count. It has a lock
+    /// of its own, because training holds `renewal` for milliseconds and maintenance must not wait for that.
+    pub(super) gain: Mutex<Option<u64>>,
     /// Each step of background compression holds this lock for reading, so that a change of the settings can wait for
     /// the steps that still use the old ones.
     pub(super) steps: RwLock<()>,

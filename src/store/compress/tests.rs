@@ -7,7 +7,7 @@ use crate::store::slot::Exempt;
 use crate::store::testing;
 use crate::store::testing::NOW;
 use crate::store::tests::{SET, later, run_maintenance, set, store, value};
-use crate::store::{Delete, Fetch, Store, StoreConfig};
+use crate::store::{Delete, Fetch, Fetched, Store, StoreConfig};
 use crate::time::{Expiry, Now};
 
 /// Exact number of bytes saved by compression. Clients only see a rounded number.
@@ -314,7 +314,7 @@ fn a_value_that_becomes_popular_is_stored_uncompressed() {
     let now = await_dictionary(&store);
     fill(9000..12_000, now);
     let mut compressed = (4000..9000).filter(|number| is_compressed(*number));
-    let [popular, occasional] = [(); 2].map(|()| compressed.next().unwrap());
+    let [popular, occasional, unbumped] = [(); 3].map(|()| compressed.next().unwrap());
     let cas = || testing::fetch(&store, &popular.to_le_bytes(), now, |hit| hit.cas());
     let cas_before = cas();
 
@@ -325,6 +325,30 @@ fn a_value_that_becomes_popular_is_stored_uncompressed() {
             Ok(page(popular))
         );
     }
+    let no_bump = Fetch {
+        no_bump: true,
+        ..Fetch::default()
+    };
+    let unbumped_key = unbumped.to_le_bytes();
+    let handle_of_unbumped = || {
+        let hash = store.common.hash(&unbumped_key);
+        store.slots[0]
+            .inspect()
+            .find(&unbumped_key, hash)
+            .unwrap()
+            .handle
+    };
+    let handle_before = handle_of_unbumped();
+    for _ in 0..30 {
+        store.fetch(&store.key(&unbumped_key), now, &no_bump, |fetched| {
+            let Fetched::Hit(hit) = fetched else {
+                panic!("the item is gone");
+            };
+            testing::value_of(hit)
+        });
+    }
+    store.maintain(now);
+    assert!(is_compressed(unbumped) && handle_of_unbumped() == handle_before);
     for second in 100..130 {
         run_maintenance(&store, later(second));
         value(&store, &occasional.to_le_bytes(), later(second)).unwrap();

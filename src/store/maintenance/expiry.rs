@@ -182,7 +182,7 @@ impl Shard {
             || scan.forced.is_some()
             || self.slabs.shard_expiry() <= now.uptime()
             || self.flushes.is_pending()
-            || scan.flash_drops != self.flash_drops()
+            || scan.flash_drops != self.flash_drops() && self.common.pool.is_nearly_full()
     }
 
     /// When [`Self::needs_expiry_scan`] may become true although no request has changed the shard.

@@ -94,7 +94,7 @@ impl Store {
             && steps < PAGE_STEPS
         {
             let slot = &self.slots[number];
-            let mut shard = slot.lock_for(Job::Pages, now);
+            let mut shard = slot.lock_to_continue(now);
             let step = shard.spare_page(now);
             if step != EvacuationStep::Idle || moved > 0 {
                 steps += 1;
