@@ -29,7 +29,6 @@ use super::memory::ids::{ByChunkClass, ChunkClassId, ChunkClassIds, PageId};
 use super::memory::page_mover::PageMover;
 use super::memory::page_pool::{PageBatch, Pool};
 use super::memory::slab::Slabs;
-use super::ops::growing::GrowingItems;
 use super::ops::upload_state::Transfers;
 use super::sizing::simulation::AccessSample;
 use super::stampede::grace::ShardGrace;
@@ -94,7 +93,6 @@ pub(super) struct Shard {
     pub(super) grace: ShardGrace,
     pub(super) eviction: EvictionState,
     pub(super) compression: ShardCompression,
-    pub(super) growing: GrowingItems,
     pub(super) transfers: Transfers,
     pub(super) mover: PageMover,
     pub(super) events: EventBuffer,
@@ -181,7 +179,6 @@ impl Shard {
             grace: ShardGrace::default(),
             eviction: EvictionState::new(&common.classes, balance.size_bias),
             compression: ShardCompression::new(&common.classes),
-            growing: GrowingItems::default(),
             transfers: Transfers::default(),
             mover: PageMover::default(),
             events: EventBuffer::default(),

@@ -220,7 +220,7 @@ impl Shard {
                 let size = header.stored_size(chunk);
                 if header.is_replaceable()
                     && !header.is(Flag::ACTIVE)
-                    && !self.is_growing(&header)
+                    && !self.skips_compression(&header)
                     && SIZES.contains(&(size as usize))
                     && size <= size_max
                 {

@@ -10,6 +10,7 @@
 //! * `items.rs`: stores compressed items.
 //! * `background.rs`: compresses cold items in the background.
 //! * `popular.rs`: decompresses values that are read often.
+//! * `skip.rs`: marks the items that are not worth compressing again.
 //! * `lz4.rs`: the encoders.
 //! * `census.rs`: counts compressed items per slab class, for `stats`.
 //!
@@ -33,6 +34,7 @@ pub(super) mod lz4;
 mod popular;
 mod renewal;
 mod sampling;
+mod skip;
 mod slots;
 pub(super) mod state;
 #[cfg(test)]

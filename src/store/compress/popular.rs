@@ -2,8 +2,8 @@
 //!
 //! Each read of a compressed value decompresses it under the shard lock, which takes many times as long as a copy. A
 //! shard therefore counts these reads in a small hash table that it clears at least once a second. An item that reaches
-//! [`POPULAR_READS`] is stored uncompressed by the next maintenance step. It is compressed again like any other item,
-//! once it has gone unread for long enough to reach the COLD queue.
+//! [`POPULAR_READS`] is stored uncompressed by the next maintenance step, and marked so that it stays
+//! uncompressed (see `skip.rs`).
 
 use ahash::RandomState;
 
@@ -74,7 +74,7 @@ impl Shard {
     #[inline(never)]
     pub(in crate::store) fn read_for_hit(&self, handle: ItemHandle, out: &mut Vec<u8>) {
         let header = ItemHeader::read(self.memory.at(handle));
-        // With a flat LRU, items have no flag that would keep a popular one from being compressed again at once.
+        // A flat LRU does not flag items as active, so none would be decompressed.
         if header.has(State::COMPRESSED) && self.lru.segmented {
             let chunk_class = || Slabs::chunk_class_of(&self.memory, handle);
             let mut reads = self.compression.reads.borrow_mut();
@@ -98,9 +98,10 @@ impl Shard {
             }
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);
-            // Reads that ask for no LRU bump leave an item inactive, so it would be compressed again at once.
+            // Reads that ask for no LRU bump leave an item inactive. They must not change its position in the queue.
             if header.has(State::COMPRESSED) && header.is(Flag::ACTIVE) {
                 let key = header.key(chunk).to_vec();
+                self.skip_compression_of(&header);
                 self.decompress_item(&key, now);
             }
         }

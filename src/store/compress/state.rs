@@ -29,6 +29,7 @@ use super::census::CompressedCensus;
 use super::lz4::{Dictionary, Effort};
 use super::popular::CompressedReads;
 use super::renewal::Renewal;
+use super::skip::SkipMarks;
 use crate::limits::COMPRESSED_VALUE_SIZE_MAX;
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::classes::Classes;
@@ -340,6 +341,7 @@ pub(in crate::store) struct ShardCompression {
     pub(super) dictionaries: Dictionaries,
     pub(super) census: CompressedCensus,
     pub(super) cold: ColdCursors,
+    pub(super) skip_marks: SkipMarks,
     /// The same as `CompressionState::current`. A set reads it from here, under the lock that it holds anyway.
     pub(super) current: Option<Arc<NumberedDictionary>>,
     /// Reads have only a shared reference to the shard.
@@ -352,6 +354,7 @@ impl ShardCompression {
             dictionaries: Dictionaries::default(),
             census: CompressedCensus::new(classes.max()),
             cold: ColdCursors::new(classes),
+            skip_marks: SkipMarks::default(),
             current: None,
             reads: RefCell::default(),
         }

@@ -1,7 +1,7 @@
 //! Tests of compression (`-o compress`) that the model test does not cover.
 
 use super::state::{DICTIONARY_COUNT, compressed_size};
-use crate::store::item::State;
+use crate::store::item::{Queue, State};
 use crate::store::memory::slab::Slabs;
 use crate::store::slot::Exempt;
 use crate::store::testing;
@@ -354,6 +354,15 @@ fn a_value_that_becomes_popular_is_stored_uncompressed() {
         value(&store, &occasional.to_le_bytes(), later(second)).unwrap();
     }
     assert!(!is_compressed(popular) && is_compressed(occasional));
+    {
+        // Whatever moves the item to COLD, it is not compressed again.
+        let key = popular.to_le_bytes();
+        let mut shard = store.lock(0, now);
+        let found = shard.find(&key, store.common.hash(&key)).unwrap();
+        shard.move_to_queue(found.handle, Queue::Cold);
+    }
+    while store.force_compress_step(later(130)).has_more() {}
+    assert!(!is_compressed(popular));
     assert_eq!(
         value(&store, &popular.to_le_bytes(), now),
         Ok(page(popular))

@@ -6,14 +6,12 @@
 //! * `get.rs`: lookups, and pins that keep a value unchanged while it is sent.
 //! * `put.rs`: set, add, replace, cas, delete, incr, decr and touch.
 //! * `append.rs`: append and prepend.
-//! * `growing.rs`: marks the items that keep being appended to, which are not worth compressing.
 //! * `upload.rs` and `upload_state.rs`: large values that are received or sent in parts.
 //! * `rewrite.rs`: converting a stored value to or from its compressed form or a flash stub.
 //! * `scan.rs`: incremental scans for the largest items, the size histogram, and random samples.
 
 pub(super) mod append;
 pub(super) mod get;
-pub(super) mod growing;
 pub(super) mod put;
 pub(super) mod rewrite;
 pub(super) mod scan;

@@ -1,8 +1,12 @@
-//! Remembers which items are growing through appends, so that background compression can skip them.
+//! Remembers the items that background compression must skip, because they would soon be decompressed again.
 //!
-//! An append decompresses the old value and stores the result uncompressed. Compressing a list between any two appends
-//! would cost more CPU time than all requests for it. So once an append has met a compressed value, the result counts
-//! as growing, and so does the result of each further append. Any other write ends that.
+//! * An append decompresses the old value. Compressing a list between any two appends would cost more CPU time than all
+//!   requests for it. So once an append has met a compressed value, the result is marked, and so is the result of each
+//!   further append.
+//! * A value that was decompressed for its popularity is marked too. If most items of its chunk class are popular, it
+//!   passes through the COLD queue again and again, however often it is read.
+//!
+//! Any other write to the key removes the mark.
 //!
 //! The item header has no spare bit. The marks are therefore a bitmap over the shard's most recent write sequence
 //! numbers. A mark may be overwritten by a later one, after which its item is compressed like any other.
@@ -27,12 +31,12 @@ struct Block {
 
 /// The marks of one shard. Allocates no memory until the first one is set.
 #[derive(Debug, Default)]
-pub(in crate::store) struct GrowingItems {
+pub(super) struct SkipMarks {
     /// A ring whose length is a power of two.
     blocks: Vec<Block>,
 }
 
-impl GrowingItems {
+impl SkipMarks {
     /// The position of a block in the ring. It is out of range while the ring is empty.
     fn position(&self, number: u32) -> usize {
         number as usize & self.blocks.len().wrapping_sub(1)
@@ -65,17 +69,21 @@ fn bit_of(sequence: u32) -> u32 {
 }
 
 impl Shard {
-    /// Whether the item is likely to be appended to again, so that compressing it would be wasted.
     #[inline]
-    pub(in crate::store) fn is_growing(&self, header: &ItemHeader) -> bool {
-        self.growing.contains(header.sequence)
+    pub(super) fn skips_compression(&self, header: &ItemHeader) -> bool {
+        self.compression.skip_marks.contains(header.sequence)
+    }
+
+    pub(super) fn skip_compression_of(&mut self, header: &ItemHeader) {
+        let shard_memory = self.common.memory_per_shard();
+        let marks = &mut self.compression.skip_marks;
+        marks.insert(header.sequence, shard_memory);
     }
 
     /// Records that an append or prepend has replaced the item `old` with `new`.
-    pub(super) fn record_append(&mut self, old: &ItemHeader, new: &ItemHeader) {
-        if old.has(State::COMPRESSED) || self.is_growing(old) {
-            let shard_memory = self.common.memory_per_shard();
-            self.growing.insert(new.sequence, shard_memory);
+    pub(in crate::store) fn record_append(&mut self, old: &ItemHeader, new: &ItemHeader) {
+        if old.has(State::COMPRESSED) || self.skips_compression(old) {
+            self.skip_compression_of(new);
         }
     }
 }
@@ -89,7 +97,7 @@ mod tests {
     use crate::store::{Put, PutMode};
 
     #[test]
-    fn an_item_grows_from_an_append_to_its_compressed_value_until_the_next_set() {
+    fn an_item_is_marked_from_an_append_to_its_compressed_value_until_the_next_set() {
         let store = compressing(2);
         let text = "an entry of a list. ".repeat(10);
         store.compress_with(text.clone().into_bytes());
@@ -98,30 +106,30 @@ mod tests {
             mode: PutMode::Append,
             ..SET
         };
-        let is_growing = || {
+        let is_marked = || {
             let shard = store.lock(0, NOW);
-            shard.is_growing(&shard.find(key.bytes, key.hash.0).unwrap().header)
+            shard.skips_compression(&shard.find(key.bytes, key.hash.0).unwrap().header)
         };
         set(&store, key.bytes, text.as_bytes(), NOW);
         store.put(&key, &append, text.as_bytes(), NOW);
-        assert!(!is_growing());
+        assert!(!is_marked());
         store.put_compressed(&key, &SET, text.as_bytes(), NOW);
         // The empty part is appended in place, and the others need a larger chunk.
         for part in [text.as_str(), "", text.as_str()] {
             store.put(&key, &append, part.as_bytes(), NOW);
-            assert!(is_growing());
+            assert!(is_marked());
         }
         set(&store, key.bytes, text.as_bytes(), NOW);
-        assert!(!is_growing());
+        assert!(!is_marked());
     }
 
     #[test]
     fn a_later_mark_replaces_the_block_in_its_position() {
-        let mut growing = GrowingItems::default();
-        assert!(!growing.contains(5));
-        growing.insert(5, 2 * MEMORY_PER_BLOCK);
-        assert!(growing.contains(5) && !growing.contains(6) && !growing.contains(5 + 64));
-        growing.insert(6 + 64, 2 * MEMORY_PER_BLOCK);
-        assert!(growing.contains(6 + 64) && !growing.contains(5) && !growing.contains(5 + 64));
+        let mut marks = SkipMarks::default();
+        assert!(!marks.contains(5));
+        marks.insert(5, 2 * MEMORY_PER_BLOCK);
+        assert!(marks.contains(5) && !marks.contains(6) && !marks.contains(5 + 64));
+        marks.insert(6 + 64, 2 * MEMORY_PER_BLOCK);
+        assert!(marks.contains(6 + 64) && !marks.contains(5) && !marks.contains(5 + 64));
     }
 }
