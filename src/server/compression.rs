@@ -38,8 +38,11 @@ impl CompressionThreads {
         threads: &mut Vec<JoinHandle<()>>,
     ) -> Result<Self, StartError> {
         let workers = shared.start_config.store.workers.max(1);
+        // With more workers than cores, further threads would only take the CPU from requests and maintenance.
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let thread_count = workers
             .div_ceil(WORKERS_PER_THREAD)
+            .min(cores)
             .min(shared.store.shard_count());
         let mut wakers = Vec::new();
         for index in 0..thread_count {
