@@ -13,6 +13,7 @@ use crate::load::server::Server;
 
 const SET_COUNT: u64 = 5000;
 const SAMPLE_COUNT: u64 = 3;
+const WARM_UP_ROUNDS_MAX: usize = 40;
 
 pub(super) fn measure(setup: &Setup<'_>) -> io::Result<Vec<Row>> {
     let plain = Dataset::new("item:", random_values(100));
@@ -41,9 +42,18 @@ fn count(setup: &Setup<'_>, name: &str, flags: &[&str], items: &Dataset) -> io::
     if flags.is_empty() {
         cache.await_compressed(1000)?;
     }
-    // Uses up the memory that compression has freed.
-    cache.client.store(items, next..next + 6 * SET_COUNT)?;
-    next += 6 * SET_COUNT;
+    // Use up the memory that compression frees.
+    let mut full_rounds = 0;
+    for _ in 0..WARM_UP_ROUNDS_MAX {
+        let evictions = cache.server.stat("evictions")?;
+        cache.client.store(items, next..next + SET_COUNT)?;
+        next += SET_COUNT;
+        let is_full = cache.server.stat("evictions")? - evictions >= SET_COUNT * 9 / 10;
+        full_rounds += u32::from(is_full);
+        if full_rounds == 4 {
+            break;
+        }
+    }
 
     let evictions_before = cache.server.stat("evictions")?;
     let mut samples = Vec::new();

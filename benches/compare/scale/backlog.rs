@@ -49,10 +49,9 @@ const SAMPLE_COUNT: usize = 5;
 const EXPIRING_COUNT: u64 = 600_000;
 const TIMED_COUNT: u64 = 400_000;
 
-/// JSON lists that are stored before and after the expiring items. The first part leaves more than a third of 1 GiB
-/// free, so compression starts during the second part, which stops just short of evicting.
-const EARLY_JSON_COUNT: u64 = 300_000;
-const LATE_JSON_COUNT: u64 = 240_000;
+/// JSON lists that are stored beside the expiring items. Together they nearly fill 1 GiB. They are stored under a limit
+/// of 2 GiB, so that all of them are waiting to be compressed when the limit is lowered.
+const JSON_COUNT: u64 = 520_000;
 
 const SWEEP_TIMEOUT: Duration = Duration::from_millis(1500);
 const EXPIRY_PAIRS: usize = 3;
@@ -140,7 +139,8 @@ pub(super) fn measure_expiry(setup: &Setup<'_>) -> io::Result<Vec<Row>> {
         let start = |flags| -> io::Result<Cache> {
             let mut cache = Cache::start(&setup.options.larderd, flags, setup.cores)?;
             cache.client.command("lru_crawler disable")?;
-            cache.client.store(&json, 0..EARLY_JSON_COUNT)?;
+            cache.client.command("cache_memlimit 2048")?;
+            cache.client.store(&json, 0..JSON_COUNT)?;
             cache.client.store(&expiring, 0..EXPIRING_COUNT)?;
             Ok(cache)
         };
@@ -148,8 +148,8 @@ pub(super) fn measure_expiry(setup: &Setup<'_>) -> io::Result<Vec<Row>> {
         let plain = start("-t 32 -m 1024 -o no_compress")?;
         // The items expire, and the first dictionary is trained.
         thread::sleep(Duration::from_secs(2));
-        freed[1].push(sweep(plain, &json)?.freed);
-        let rates = sweep(default, &json)?;
+        freed[1].push(sweep(plain)?.freed);
+        let rates = sweep(default)?;
         if rates.compressed <= 0.0 {
             return Err(io::Error::other("nothing was compressed during the sweep"));
         }
@@ -171,9 +171,8 @@ pub(super) fn measure_expiry(setup: &Setup<'_>) -> io::Result<Vec<Row>> {
 }
 
 /// Makes memory short, then enables the sweep and times it.
-fn sweep(mut cache: Cache, json: &Dataset) -> io::Result<SweepRates> {
-    let late = EARLY_JSON_COUNT..EARLY_JSON_COUNT + LATE_JSON_COUNT;
-    cache.client.store(json, late)?;
+fn sweep(mut cache: Cache) -> io::Result<SweepRates> {
+    cache.client.command("cache_memlimit 1024")?;
     let server = &cache.server;
     cache.client.command("lru_crawler enable")?;
     // The clock starts with the first freed item, because an idle maintenance thread takes a while to wake up.
