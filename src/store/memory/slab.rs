@@ -460,7 +460,7 @@ impl Slabs {
         set_field(memory, page, EXPIRY, time.seconds());
     }
 
-    #[inline]
+    #[inline(always)]
     pub(in crate::store) fn record_expiry(
         &mut self,
         memory: &mut ShardMemory,
