@@ -145,6 +145,8 @@ fn client_kill_closes_clients_by_id_and_by_address() {
 
     admin.ask(format!("client kill {first_id}\r\n"), "OK\r\n");
     first.expect_close();
+    // The worker ends the stream before it removes the client from the list.
+    assert!(wait_until(|| !clients(&mut admin).contains_key(&first_id)));
     admin.ask(format!("client kill {first_id}\r\n"), "NOT_FOUND\r\n");
     second.sync();
     let address = clients(&mut admin)[&second_id]["addr"].clone();
