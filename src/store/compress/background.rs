@@ -246,16 +246,6 @@ impl Shard {
         }
     }
 
-    /// Moves the position of background compression to the next older item if it is at this one, which is about to be
-    /// replaced. Otherwise compression would lose its place, and visit all the items that it has skipped again.
-    pub(in crate::store) fn step_back_from(&mut self, handle: ItemHandle) {
-        let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
-        let checked = &mut self.compression.cold.checked[chunk_class];
-        if *checked == handle {
-            *checked = ItemHeader::read(self.memory.at(handle)).next;
-        }
-    }
-
     /// The queue whose items are compressed: COLD, or WARM under the eviction policies that leave COLD empty.
     fn cold_queue(&self, chunk_class: ChunkClassId) -> Queue {
         let is_empty = self.queues[chunk_class].count(Queue::Cold) == 0;

@@ -10,7 +10,7 @@
 //! * `items.rs`: stores compressed items.
 //! * `background.rs`: compresses cold items in the background.
 //! * `popular.rs`: decompresses values that are read often.
-//! * `skip.rs`: marks the items that are not worth compressing again.
+//! * `skip.rs`: marks those values, so that they are not compressed again.
 //! * `lz4.rs`: the encoders.
 //! * `census.rs`: counts compressed items per slab class, for `stats`.
 //!

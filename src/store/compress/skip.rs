@@ -1,17 +1,12 @@
-//! Remembers the items that background compression must skip, because they would soon be decompressed again.
+//! Remembers the items that were decompressed for their popularity, so that background compression skips them.
 //!
-//! * An append decompresses the old value. Compressing a list between any two appends would cost more CPU time than all
-//!   requests for it. So once an append has met a compressed value, the result is marked, and so is the result of each
-//!   further append.
-//! * A value that was decompressed for its popularity is marked too. If most items of its chunk class are popular, it
-//!   passes through the COLD queue again and again, however often it is read.
-//!
-//! Any other write to the key removes the mark.
+//! If most items of a chunk class are popular, they pass through the COLD queue again and again, however often they are
+//! read. A write to the key removes the mark.
 //!
 //! The item header has no spare bit. The marks are therefore a bitmap over the shard's most recent write sequence
 //! numbers. A mark may be overwritten by a later one, after which its item is compressed like any other.
 
-use crate::store::item::{ItemHeader, State};
+use crate::store::item::ItemHeader;
 use crate::store::shard::Shard;
 
 /// The bitmap has one block per this many bytes of shard memory. It takes 0.1% of the memory, and spans about as many
@@ -79,49 +74,11 @@ impl Shard {
         let marks = &mut self.compression.skip_marks;
         marks.insert(header.sequence, shard_memory);
     }
-
-    /// Records that an append or prepend has replaced the item `old` with `new`.
-    pub(in crate::store) fn record_append(&mut self, old: &ItemHeader, new: &ItemHeader) {
-        if old.has(State::COMPRESSED) || self.skips_compression(old) {
-            self.skip_compression_of(new);
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::compress::tests::compressing;
-    use crate::store::testing::NOW;
-    use crate::store::tests::{SET, set};
-    use crate::store::{Put, PutMode};
-
-    #[test]
-    fn an_item_is_marked_from_an_append_to_its_compressed_value_until_the_next_set() {
-        let store = compressing(2);
-        let text = "an entry of a list. ".repeat(10);
-        store.compress_with(text.clone().into_bytes());
-        let key = store.key(b"list");
-        let append = Put {
-            mode: PutMode::Append,
-            ..SET
-        };
-        let is_marked = || {
-            let shard = store.lock(0, NOW);
-            shard.skips_compression(&shard.find(key.bytes, key.hash.0).unwrap().header)
-        };
-        set(&store, key.bytes, text.as_bytes(), NOW);
-        store.put(&key, &append, text.as_bytes(), NOW);
-        assert!(!is_marked());
-        store.put_compressed(&key, &SET, text.as_bytes(), NOW);
-        // The empty part is appended in place, and the others need a larger chunk.
-        for part in [text.as_str(), "", text.as_str()] {
-            store.put(&key, &append, part.as_bytes(), NOW);
-            assert!(is_marked());
-        }
-        set(&store, key.bytes, text.as_bytes(), NOW);
-        assert!(!is_marked());
-    }
 
     #[test]
     fn a_later_mark_replaces_the_block_in_its_position() {

@@ -67,17 +67,13 @@ impl Shard {
         if put.mode == PutMode::Prepend {
             self.read_at(old.handle, &mut joined);
         }
-        let handle = if self.fits_in_place(old, &spec, chunk_class, now) {
+        if self.fits_in_place(old, &spec, chunk_class, now) {
             self.overwrite(old, &spec, chunk_class, key.bytes, &joined, now);
-            old.handle
-        } else {
-            let build = |shard: &mut Self| shard.build(&spec, key.bytes, &joined, Evict::Yes, now);
-            let handle = self.while_pinned(old, build)?;
-            self.step_back_from(old.handle);
-            self.link_over(handle, key.bytes, key.hash.0, now)?;
-            handle
-        };
-        self.record_append(&old.header, &ItemHeader::read(self.memory.at(handle)));
+            return Ok(self.stored(old.handle, class));
+        }
+        let build = |shard: &mut Self| shard.build(&spec, key.bytes, &joined, Evict::Yes, now);
+        let handle = self.while_pinned(old, build)?;
+        self.link_over(handle, key.bytes, key.hash.0, now)?;
         Ok(self.stored(handle, class))
     }
 
