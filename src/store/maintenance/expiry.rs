@@ -5,6 +5,8 @@
 
 use std::sync::atomic::Ordering;
 
+use parking_lot::MutexGuard;
+
 use super::MaintenanceState;
 use crate::store::Store;
 use crate::store::api::StoreEvent;
@@ -17,8 +19,10 @@ use crate::store::slot::{Exempt, Job};
 use crate::store::uptime::Uptime;
 use crate::time::Now;
 
-/// Steps of the expiry scan per maintenance call. Each step takes the shard lock once.
-const EXPIRY_SCAN_STEPS: usize = 4;
+/// Steps of the expiry scan per maintenance call: this many for each shard of the store, up to the maximum. The other
+/// jobs of a call also grow with the number of shards, and must not crowd out the scan. Each step takes a lock once.
+const STEPS_PER_SHARD: usize = 4;
+const STEPS_MAX: usize = 128;
 
 /// Work budget of one step of the expiry scan, in visited chunks. A step takes tens of microseconds.
 const EXPIRY_SCAN_WORK: usize = 512;
@@ -132,10 +136,11 @@ impl Store {
     /// Runs a few steps of the scan, from this shard on. Returns the shard at which to continue, or `None` at the end
     /// of the round.
     fn scan_shards(&self, mut first: usize, now: Now) -> Option<usize> {
+        let steps_max = (STEPS_PER_SHARD * self.slots.len()).min(STEPS_MAX);
         let mut steps = 0;
         loop {
             let number = self.next_with_work(Job::Expiry, first, now)?;
-            if steps == EXPIRY_SCAN_STEPS {
+            if steps == steps_max {
                 return Some(number);
             }
             let slot = &self.slots[number];
@@ -149,6 +154,8 @@ impl Store {
                 slot.mark_all();
             }
             slot.revisit_by(Job::Expiry, shard.next_expiry_scan(now));
+            // The next step may lock the same shard again at once, so hand the lock to a waiting request first.
+            MutexGuard::unlock_fair(shard);
         }
     }
 
