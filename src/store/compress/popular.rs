@@ -77,14 +77,14 @@ impl Shard {
         // A flat LRU does not flag items as active, so none would be decompressed.
         if header.has(State::COMPRESSED) && self.lru.segmented {
             let chunk_class = || Slabs::chunk_class_of(&self.memory, handle);
-            let mut reads = self.compression.reads.borrow_mut();
+            let mut reads = self.compression.reads.lock();
             reads.count(handle, chunk_class);
         }
         self.read_value(handle, &header, out);
     }
 
     pub(in crate::store) fn has_popular_compressed_items(&self) -> bool {
-        !self.compression.reads.borrow().popular.is_empty()
+        !self.compression.reads.lock().popular.is_empty()
     }
 
     /// Decompresses some of the items that have become popular.

@@ -344,8 +344,9 @@ pub(in crate::store) struct ShardCompression {
     pub(super) skip_marks: SkipMarks,
     /// The same as `CompressionState::current`. A set reads it from here, under the lock that it holds anyway.
     pub(super) current: Option<Arc<NumberedDictionary>>,
-    /// Reads have only a shared reference to the shard.
-    pub(super) reads: RefCell<CompressedReads>,
+    /// Reads have only a shared reference to the shard. The mutex is never contended, but a `RefCell` would keep the
+    /// public type `Hit` from being `Send`.
+    pub(super) reads: Mutex<CompressedReads>,
 }
 
 impl ShardCompression {
@@ -356,7 +357,7 @@ impl ShardCompression {
             cold: ColdCursors::new(classes),
             skip_marks: SkipMarks::default(),
             current: None,
-            reads: RefCell::default(),
+            reads: Mutex::default(),
         }
     }
 
