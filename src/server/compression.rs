@@ -1,7 +1,7 @@
 //! Compression threads: compress cold items while memory is short. The first one also trains the dictionaries.
 //!
 //! Each thread has its own share of the shards, and sleeps until the maintenance thread finds work in one of them.
-//! Maintenance never waits for these threads, so expiry and page balancing keep their pace when compression is behind.
+//! Maintenance does not share their pauses, so a compression backlog does not throttle expiry or page balancing.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

@@ -23,7 +23,7 @@ impl PrefixFilter {
         self.0.store(bits | u64::from(size), Ordering::Relaxed);
     }
 
-    /// False if the key certainly starts with none of the prefixes.
+    /// Whether the key may start with one of the prefixes. There are false positives, but no false negatives.
     #[inline(always)]
     pub(in crate::session) fn may_match(&self, key: &[u8]) -> bool {
         let filter = self.0.load(Ordering::Relaxed);

@@ -94,8 +94,8 @@ struct ColdItem {
 }
 
 impl Store {
-    /// Decides whether free memory is short, which turns compression on. Call it often: a store can fill up within a
-    /// second.
+    /// Decides whether free memory is short, which turns compression on. Must be called several times a second,
+    /// because a store can fill up that quickly.
     pub(in crate::store) fn update_memory_pressure(&self) {
         let pages = self.common.pool.state();
         // Hysteresis: start below 25% free memory and stop at 33%.

@@ -72,7 +72,7 @@ pub(super) struct Renewal {
 
 impl Store {
     /// Trains a new dictionary, and adopts it if it saves enough compared with the current one or with no compression.
-    /// Call it often: the work is split into short steps so that the caller can compress in between.
+    /// Each call runs one short step, so that the caller can compress in between.
     ///
     /// After `flush_all` the current dictionary is retired, because it contains text from flushed values.
     pub(crate) fn renew_dictionary(&self, now: Now) -> Progress {

@@ -3,8 +3,8 @@
 //! If most items of a chunk class are popular, they pass through the COLD queue again and again, however often they are
 //! read. A write to the key removes the mark.
 //!
-//! The item header has no spare bit. The marks are therefore a bitmap over the shard's most recent write sequence
-//! numbers. A mark may be overwritten by a later one, after which its item is compressed like any other.
+//! The item header has no spare bit. The marks are therefore bits in a small table that is indexed by the item's
+//! write sequence number. A mark may be overwritten by a later one, after which its item is compressed like any other.
 
 use crate::store::item::ItemHeader;
 use crate::store::shard::Shard;
