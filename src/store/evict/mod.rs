@@ -101,6 +101,11 @@ fn is_recent(idle_s: u32, earlier_idle_s: u32) -> bool {
     earlier_idle_s >= STEAL_AGE_MIN_S && idle_s * RECENT_RATIO < earlier_idle_s
 }
 
+/// Whether `idle_s` is shorter than `earlier_idle_s` by more than the spread that is common among neighbours in a queue.
+fn is_younger(idle_s: u32, earlier_idle_s: u32) -> bool {
+    earlier_idle_s >= STEAL_AGE_MIN_S && idle_s < earlier_idle_s - earlier_idle_s / RECENT_RATIO
+}
+
 /// A chunk class that needs memory searches for a class with older items, to take a page from it. If it finds none,
 /// this backoff delays its next search.
 #[derive(Clone, Copy, Debug, Default)]
@@ -446,13 +451,14 @@ impl Shard {
         let with_age = |id| (id, self.age(id, now));
         let is_staler =
             |other: &(ChunkClassId, Age)| self.is_staler(*other, (chunk_class, own_age));
-        // Reuse the result of the last search until that class has run out of old items.
+        // Reuse the result of the last search until the next items of that class are younger than those it had then.
+        // Other classes may have older ones by now.
         let mut stalest = self.eviction.stalest_chunk_class;
         let last = stalest
             .filter(|(id, _)| has_pages(id))
             .and_then(|(id, found_idle_s)| {
                 let (id, age) = with_age(id);
-                (!is_recent(age.idle_s, found_idle_s)).then_some((id, age))
+                (!is_younger(age.idle_s, found_idle_s)).then_some((id, age))
             });
         let mut victim = last.filter(is_staler);
         let mut compared = 1;

@@ -546,3 +546,39 @@ fn old_compressed_items_do_not_displace_new_incompressible_ones() {
     assert_eq!(keys.borrow().iter().filter(is_lost).count(), 0);
     store.check();
 }
+
+/// The eviction candidates of both old classes are equally old at first. The class that gives up the first page must
+/// not give up all the others too.
+#[test]
+fn a_burst_of_a_new_size_takes_the_oldest_items_of_every_class() {
+    const SECONDS: u32 = 20;
+    const PER_SECOND: u32 = 600;
+    let mut config = testing::config(8);
+    config.balance.size_bias = 0.0;
+    let store = store(&config);
+    let key = |size, second, number| format!("{size} {second:02} {number:03}");
+    for second in 0..SECONDS {
+        for number in 0..PER_SECOND {
+            for size in [200, 300] {
+                let key = key(size, second, number);
+                set(&store, key.as_bytes(), &vec![b'x'; size], later(second));
+            }
+        }
+        run_maintenance(&store, later(second));
+    }
+    let now = later(SECONDS);
+    let mut number = 0;
+    while store.totals().evicted < u64::from(SECONDS * PER_SECOND * 2 / 3) {
+        set(&store, key(1000, 0, number).as_bytes(), &[b'x'; 1000], now);
+        number += 1;
+    }
+    // A third of the items was evicted, so the newer half of each class must be left.
+    for size in [200, 300] {
+        let is_lost = |number: &u32| {
+            let key = key(size, SECONDS / 2, *number);
+            value(&store, key.as_bytes(), now).is_err()
+        };
+        assert_eq!((0..PER_SECOND).filter(is_lost).count(), 0, "size {size}");
+    }
+    store.check();
+}
