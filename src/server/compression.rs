@@ -1,7 +1,8 @@
 //! Compression threads: compress cold items while memory is short. The first one also trains the dictionaries.
 //!
 //! Each thread has its own share of the shards, and sleeps until the maintenance thread finds work in one of them.
-//! Maintenance does not share their pauses, so a compression backlog does not throttle expiry or page balancing.
+//! Maintenance does not share their pauses, so a compression backlog does not throttle expiry or page balancing. While
+//! maintenance frees expired items in bulk, the threads also leave it the cores and the shard locks.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -18,6 +19,11 @@ use crate::store::{ShardShare, Store};
 
 /// A thread uses at most half a core, so compression gets up to a quarter of a core per worker.
 const WORKERS_PER_THREAD: usize = 2;
+
+/// The time from the start of one step to the next, as a multiple of the CPU time of a step: normally, and while the
+/// store frees expired items in bulk.
+const PERIOD: u32 = 2;
+const YIELDING_PERIOD: u32 = 32;
 
 /// Shortest pause between two steps, so that waiting workers can take the shard lock.
 const PAUSE_MIN: Duration = Duration::from_micros(50);
@@ -99,12 +105,16 @@ impl CompressionThread {
             let is_training = self.trains && store.renew_dictionary(now).has_more();
             let is_behind = store.compress_share(&mut self.share, now).has_more();
             // Time in which the thread waited for a core or a lock counts toward its pause.
-            let pause = (2 * (cpu_time() - cpu_before)).saturating_sub(began.elapsed());
+            let cost = cpu_time() - cpu_before;
+            let pause = (PERIOD * cost).saturating_sub(began.elapsed());
             if !is_training && !is_behind {
                 std::thread::sleep(pause.max(REST));
                 return ControlFlow::Continue(());
             }
             std::thread::sleep(pause.max(PAUSE_MIN));
+            while store.is_freeing_in_bulk() && began.elapsed() < YIELDING_PERIOD * cost {
+                std::thread::sleep(REST);
+            }
             if self
                 .wake_ups
                 .try_recv()

@@ -139,6 +139,8 @@ pub struct Store {
 
     compression: CompressionState,
     maintenance: Mutex<MaintenanceState>,
+    /// See [`Self::is_freeing_in_bulk`].
+    is_freeing_in_bulk: AtomicBool,
     sizing: Mutex<Sizing>,
 }
 
@@ -312,6 +314,7 @@ impl Store {
             grace: StoreGrace::default(),
             compression: CompressionState::default(),
             maintenance: Mutex::new(MaintenanceState::default()),
+            is_freeing_in_bulk: AtomicBool::new(false),
             sizing: Mutex::default(),
         };
         store.set_grace(&config.grace);

@@ -36,6 +36,21 @@ const FREE_SIZE: usize = 8 << 10;
 /// Page headers checked per step.
 const EXPIRY_SCAN_PAGES_MAX: usize = 256;
 
+/// What the expiry scan did in one maintenance call.
+#[derive(Debug, Default)]
+struct ScanEffort {
+    steps: usize,
+    /// Items freed.
+    freed: usize,
+}
+
+impl ScanEffort {
+    /// Whether freeing items took more than half of the budget of the steps.
+    fn is_mostly_freeing(&self) -> bool {
+        2 * self.freed * FREE_WORK > self.steps * EXPIRY_SCAN_WORK
+    }
+}
+
 /// Progress of the expiry scan within one shard.
 #[derive(Debug, Default)]
 pub(in crate::store) struct ExpiryScan {
@@ -107,9 +122,26 @@ impl Store {
         maintenance.restart_expiry_scan();
     }
 
+    /// Whether the expiry scan has a backlog that consists mostly of expired or flushed items. Freeing those gains
+    /// memory at a fraction of the cost of compression. Takes no lock.
+    pub(crate) fn is_freeing_in_bulk(&self) -> bool {
+        self.is_freeing_in_bulk.load(Ordering::Relaxed)
+    }
+
     /// Continues the expiry scan. A new round over the shards starts at most once per second, unless a client requests
     /// one.
     pub(super) fn expiry_scan_step(&self, now: Now) -> Progress {
+        let mut effort = ScanEffort::default();
+        let progress = self.continue_scan(&mut effort, now);
+        let is_bulk = progress.has_more() && effort.is_mostly_freeing();
+        // The flag may share a cache line with fields that requests read.
+        if is_bulk != self.is_freeing_in_bulk() {
+            self.is_freeing_in_bulk.store(is_bulk, Ordering::Relaxed);
+        }
+        progress
+    }
+
+    fn continue_scan(&self, effort: &mut ScanEffort, now: Now) -> Progress {
         let mut maintenance = self.maintenance.lock();
         if !self.crawler() && !maintenance.is_crawling() && self.common.prefixes.is_empty() {
             maintenance.scanning = None;
@@ -122,7 +154,7 @@ impl Store {
         let Some(first) = maintenance.scanning else {
             return Progress::Done;
         };
-        maintenance.scanning = self.scan_shards(first, now);
+        maintenance.scanning = self.scan_shards(first, effort, now);
         if maintenance.scanning.is_some() {
             return Progress::More;
         }
@@ -135,22 +167,23 @@ impl Store {
 
     /// Runs a few steps of the scan, from this shard on. Returns the shard at which to continue, or `None` at the end
     /// of the round.
-    fn scan_shards(&self, mut first: usize, now: Now) -> Option<usize> {
+    fn scan_shards(&self, mut first: usize, effort: &mut ScanEffort, now: Now) -> Option<usize> {
         let steps_max = (STEPS_PER_SHARD * self.slots.len()).min(STEPS_MAX);
-        let mut steps = 0;
         loop {
             let number = self.next_with_work(Job::Expiry, first, now)?;
-            if steps == steps_max {
+            if effort.steps == steps_max {
                 return Some(number);
             }
             let slot = &self.slots[number];
             let mut shard = slot.lock_for(Job::Expiry, now);
             first = number + 1;
             if shard.needs_expiry_scan(now) {
-                steps += 1;
+                let item_count = shard.index.len();
                 if shard.scan_for_expired(now).has_more() {
                     first = number;
                 }
+                effort.steps += 1;
+                effort.freed += item_count - shard.index.len();
                 slot.mark_all();
             }
             slot.revisit_by(Job::Expiry, shard.next_expiry_scan(now));

@@ -134,3 +134,19 @@ fn resting_shards_apply_a_delayed_flush_and_finish_a_crawl() {
     assert!(!store.totals().crawler_running);
     assert_eq!(testing::used_chunks(&store), 0);
 }
+
+/// Compression yields to the expiry scan in the first case only. With mixed TTLs, a large store scans all the time.
+#[test]
+fn only_a_scan_that_frees_most_items_counts_as_freeing_in_bulk() {
+    for (expiring_one_in, is_bulk) in [(1, true), (50, false)] {
+        let store = Store::new(&testing::config(64)).unwrap();
+        for number in 0..50_000_u32 {
+            let expiry = if number % expiring_one_in == 0 { 5 } else { 99 };
+            set_until(&store, &number.to_be_bytes(), later(expiry), NOW);
+        }
+        assert!(store.expiry_scan_step(later(6)).has_more());
+        assert_eq!(store.is_freeing_in_bulk(), is_bulk);
+        while store.expiry_scan_step(later(6)).has_more() {}
+        assert!(!store.is_freeing_in_bulk());
+    }
+}
