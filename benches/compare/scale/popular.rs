@@ -49,7 +49,9 @@ fn compare(setup: &Setup<'_>, json: &Dataset, filler: &Dataset, key_count: u64) 
         }
         cache.fill(filler, filled)?;
     }
-    caches[0].await_compressed(key_count)?;
+    // The last few items of a chunk class can stay in its HOT queue, where they are not compressed.
+    caches[0].await_compressed(key_count - key_count / 100)?;
+    let compressed_before = caches[0].server.compressed_items()?;
 
     let numbers: Vec<u64> = (0..key_count).cycle().take(KEYS_PER_TURN).collect();
     let turn = |_, cache: &mut Cache| {
@@ -72,7 +74,7 @@ fn compare(setup: &Setup<'_>, json: &Dataset, filler: &Dataset, key_count: u64) 
         ratios(&default, &plain),
         Goal::AtMost(1.1),
         format!(
-            "{:.2} us, {:.2} us with `-o no_compress`; all were compressed before, {} afterwards",
+            "{:.2} us, {:.2} us with `-o no_compress`; {compressed_before} were compressed before, {} afterwards",
             median(&default).value,
             median(&plain).value,
             caches[0].server.compressed_items()?
