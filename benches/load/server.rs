@@ -121,6 +121,9 @@ impl Server {
         let deadline = Instant::now() + Duration::from_secs(30);
         loop {
             match TcpStream::connect(self.address) {
+                // Before the server listens, the kernel may pick its port as the source, and connect the socket to
+                // itself.
+                Ok(stream) if stream.local_addr()? == self.address => {}
                 Ok(_) => return Ok(()),
                 Err(error) if Instant::now() > deadline => return Err(error),
                 Err(_) => std::thread::sleep(Duration::from_millis(10)),
