@@ -19,6 +19,7 @@
 //! * `store`: item storage: memory, index, eviction, expiry, compression, flash tier, snapshots.
 //! * `auth`: users, password verification, ACLs.
 //! * `cluster`: the node list that clients read, consistent hashing, replication state.
+//! * `compat`: superseded code that a release has made public.
 //! * `stats`: counters, histograms, hot keys, slow log.
 //! * `report`: human-readable lists and units, shared by the terminal and the admin page.
 //! * `advice`: health checks that diagnose a daemon and suggest fixes.
@@ -45,6 +46,7 @@ pub mod auth;
 #[cfg(feature = "client")]
 pub mod client;
 pub mod cluster;
+mod compat;
 pub mod config;
 pub mod daemon;
 #[cfg(test)]

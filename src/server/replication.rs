@@ -18,7 +18,7 @@ use zeroize::Zeroizing;
 use super::auth::credentials::CredentialFiles;
 use super::threads::{POLL_INTERVAL, join, pause_and_receive, spawn};
 use crate::cluster::Node;
-use crate::cluster::replication::{CopyReply, CopyRequest};
+use crate::compat::replication::{CopyReply, CopyRequest};
 use crate::config::Config;
 use crate::config::cluster::ClientCredentials;
 use crate::net::outgoing::{OutgoingStream, OutgoingTls};

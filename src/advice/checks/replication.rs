@@ -4,7 +4,7 @@
 use crate::advice::Severity::{Note, Warning};
 use crate::advice::metrics::ReplicationPeerMetrics;
 use crate::advice::{Diagnoses, ServerMetrics};
-use crate::cluster::replication::{CopyState, PROOF_KEY_COUNT};
+use crate::compat::replication::{CopyState, PROOF_KEY_COUNT};
 use crate::report::units::{count, duration_words};
 
 /// Replication lag above this many seconds is reported.

@@ -134,7 +134,7 @@ impl Client {
     }
 
     /// The string that this client hashes to represent a node, such as `name:port`.
-    pub(super) fn label(self, node: &Node) -> String {
+    pub(crate) fn label(self, node: &Node) -> String {
         let name = node.name();
         let port = node.port();
         let with_port = format!("{name}:{port}");

@@ -18,7 +18,7 @@ use super::Shared;
 use super::write::prefix_filter::PrefixFilter;
 use super::write::{Origin, Writer};
 use crate::cluster::own_keys::SAVED_LINKS;
-use crate::cluster::replication::{CopiedItem, Copies, CopyLimits, NodeItems, SavedLink};
+use crate::compat::replication::{CopiedItem, Copies, CopyLimits, NodeItems, SavedLink};
 use crate::limits::{COPIED_VALUE_SIZE_MAX, COPY_SIZE_MAX};
 use crate::protocol::key::is_size;
 use crate::store::{Delete, Fetch, Fetched, FlashValue, HashedKey, Put, PutMode, PutStatus};

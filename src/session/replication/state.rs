@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU64;
 use parking_lot::Mutex;
 
 use crate::cluster::Node;
-use crate::cluster::replication::Copies;
+use crate::compat::replication::Copies;
 use crate::session::write::prefix_filter::PrefixFilter;
 use crate::store::DumpCursor;
 

@@ -13,7 +13,7 @@ use crate::client::rebalance::nodes::change_feed::Effect;
 use crate::cluster::Node;
 use crate::cluster::own_keys::NODE_CHANGE_RECORD;
 use crate::cluster::placement::{Client, Placement};
-use crate::cluster::replication::CopySafeguard;
+use crate::compat::replication::CopySafeguard;
 
 pub(super) const NODE_COUNT: usize = 4;
 

@@ -25,7 +25,7 @@ use crate::client::rebalance::rules::phases::{Rebalance, RebalanceOptions};
 use crate::client::rebalance::rules::routes::Routes;
 use crate::cluster::own_keys::is_own_key;
 use crate::cluster::placement::{Client, PlacementRules};
-use crate::cluster::replication::CopySafeguard;
+use crate::compat::replication::CopySafeguard;
 use crate::protocol::client::archive::ListedItem;
 
 /// Time after which a node reports a change.

@@ -21,7 +21,7 @@ use std::thread;
 
 use super::detect_placement::Certainty;
 use crate::client::loadgen::random::Random;
-use crate::cluster::replication::CopySafeguard;
+use crate::compat::replication::CopySafeguard;
 use cluster::{Choices, Defect, SimulatedCluster};
 
 /// The maximum number of node list changes in a run.

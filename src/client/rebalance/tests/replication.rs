@@ -7,10 +7,8 @@ use std::time::Duration;
 use super::cluster::{Defect, KEYS, NODE_COUNT, SimulatedCluster, SimulatedNode, nodes};
 use super::history::DELAY_MAX;
 use crate::cluster::own_keys::{NODE_CHANGE, NODE_CHANGE_RECORD, is_unfinished_record};
-use crate::cluster::replication::tests::node::{LastKey, item_of, next_keys, proven_copies};
-use crate::cluster::replication::{
-    CopiedItem, Copies, CopyLimits, CopyState, NodeItems, SavedLink,
-};
+use crate::compat::replication::tests::node::{LastKey, item_of, next_keys, proven_copies};
+use crate::compat::replication::{CopiedItem, Copies, CopyLimits, CopyState, NodeItems, SavedLink};
 
 const PREFIXES: [&str; 2] = ["session:", "c"];
 

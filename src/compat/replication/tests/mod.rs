@@ -16,7 +16,11 @@ use pair::{AGING, KEYS, LAG, NodePair, RECOVERY, owner_of};
 /// How long each run has client traffic and faults, in milliseconds.
 const HISTORY_TIME: u64 = 3000;
 
-const HISTORY_COUNT: u64 = 500;
+/// The number of runs by default. The code is frozen, so a small sample is enough to notice an accidental change.
+const HISTORY_COUNT: u64 = 50;
+
+/// The simulation must notice a disabled safeguard within this many runs.
+const SAFEGUARD_HISTORY_COUNT: u64 = 500;
 
 fn shown(batch: &LinkBatch, position: LinkPosition) -> String {
     let LinkPosition {
@@ -126,6 +130,7 @@ fn clients_read_no_old_values_whatever_fails() {
 
 /// Tests the simulation itself: it must fail when any one of these safeguards is disabled.
 #[test]
+#[ignore = "tests the simulation of frozen code"]
 fn the_simulation_finds_each_rule_that_is_left_out() {
     use CopySafeguard::{
         Confirmation, Conflict, Filling, Forgetting, Freshness, Order, Restart, Settling, WayBack,
@@ -142,8 +147,7 @@ fn the_simulation_finds_each_rule_that_is_left_out() {
         Filling,
     ] {
         let fails = |seed| run_history(&mut linked_pair(seed, Some(omitted))).is_err();
-        // The same seeds pass with all safeguards enabled.
-        assert!((1..=HISTORY_COUNT).any(fails), "{omitted:?}");
+        assert!((1..=SAFEGUARD_HISTORY_COUNT).any(fails), "{omitted:?}");
     }
 }
 

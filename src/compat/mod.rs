@@ -1,0 +1,5 @@
+//! Released code that has been superseded, and is kept so that programs written against a release keep working.
+//!
+//! * `replication/`: the replication engine of release 0.5.0.
+
+pub(crate) mod replication;
