@@ -33,6 +33,18 @@
 //! has to be rewritten to add them.
 //!
 //! All integers are little-endian. A free chunk has a shape of zero.
+//!
+//! The lowest two bits of the shape give the kind of a chunk. The header has no spare bit for the mark of a replica, not
+//! even in the value size, because the chunks of large values can exceed 32 KiB. But only items have a key, so a replica
+//! can do without bit 0:
+//!
+//! ```text
+//!   bit 1   bit 0   key size zero         otherwise
+//!   0       0       free chunk            linked replica
+//!   1       0       continuation chunk    detached replica
+//!   0       1                             linked item
+//!   1       1                             detached item
+//! ```
 
 pub(super) use super::api::LruQueue as Queue;
 use super::compress;
@@ -112,6 +124,12 @@ pub(super) enum ValueForm {
 }
 
 const TIME_MASK: u32 = (1 << 24) - 1;
+
+/// Set in the shape of every item that is not a replica.
+const UNMARKED: u8 = 1;
+
+/// Set in the shape of a detached item, and of a continuation chunk.
+const DETACHED: u8 = 1 << 1;
 
 /// The first 20 bytes of an item.
 #[derive(Clone, Copy, Debug)]
@@ -293,17 +311,28 @@ const fn queue_bits(queue: Queue) -> u32 {
 
 #[inline]
 pub(super) fn kind_of(chunk: &[u8]) -> ChunkKind {
-    match chunk[0] & 3 {
-        0 => ChunkKind::Free,
-        1 => ChunkKind::Linked,
-        2 => ChunkKind::Continuation,
-        _ => ChunkKind::Detached,
+    let is_item = chunk[0] & UNMARKED != 0 || chunk[1] != 0;
+    match (is_item, chunk[0] & DETACHED != 0) {
+        (false, false) => ChunkKind::Free,
+        (true, false) => ChunkKind::Linked,
+        (false, true) => ChunkKind::Continuation,
+        (true, true) => ChunkKind::Detached,
     }
 }
 
-pub(super) fn set_kind(chunk: &mut [u8], kind: ChunkKind) {
-    let bits = kind_bits(kind).to_le_bytes()[0];
-    chunk[0] = chunk[0] & !3 | bits;
+/// Changes the kind of an item to [`ChunkKind::Linked`].
+pub(super) fn set_linked(chunk: &mut [u8]) {
+    chunk[0] &= !DETACHED;
+}
+
+/// Changes the kind of an item to [`ChunkKind::Detached`].
+pub(super) fn set_detached(chunk: &mut [u8]) {
+    chunk[0] |= DETACHED;
+}
+
+/// Sets or clears the mark of a replica. The key of a replica must not be empty.
+pub(super) fn set_replica(chunk: &mut [u8], is_replica: bool) {
+    chunk[0] = chunk[0] & !UNMARKED | if is_replica { 0 } else { UNMARKED };
 }
 
 pub(super) fn write_continuation(chunk: &mut [u8], prev: ItemHandle, head: ItemHandle) {
@@ -378,8 +407,10 @@ pub(super) fn set_access(chunk: &mut [u8], time: Uptime) {
     set_word(chunk, 4, access & !TIME_MASK | time.seconds() & TIME_MASK);
 }
 
-/// Copies the write sequence number, the access time, the hit flags and the state flags from another item's header.
+/// Copies the write sequence number, the mark of a replica, the access time, the hit flags and the state flags from
+/// another item's header.
 pub(super) fn copy_state(chunk: &mut [u8], from: &ItemHeader) {
+    set_replica(chunk, from.is_replica());
     set_sequence(chunk, from.sequence);
     set_access(chunk, Uptime::at(from.access & TIME_MASK));
     for flag in [Flag::FETCHED, Flag::ACTIVE] {
@@ -423,6 +454,18 @@ impl ItemHeader {
     #[inline]
     pub(super) fn has(&self, state: State) -> bool {
         self.access & state.0 != 0
+    }
+
+    #[inline(always)]
+    pub(super) fn is_replica(&self) -> bool {
+        self.shape & u32::from(UNMARKED) == 0
+    }
+
+    /// Whether a further hit would set no flag.
+    #[inline(always)]
+    pub(super) fn has_both_hit_flags(&self) -> bool {
+        let hits = Flag::FETCHED.0 | Flag::ACTIVE.0;
+        self.shape & hits == hits
     }
 
     #[inline]
@@ -618,20 +661,19 @@ impl ItemHeader {
     /// and the item must have no state flag that needs special handling.
     #[inline]
     pub(super) fn is_settled(&self) -> bool {
-        let hits = Flag::FETCHED.0 | Flag::ACTIVE.0;
         // The fast path handles none of these cases. One mask rules them all out in a single test.
         let special = State::CHUNKED.0
             | State::ON_FLASH.0
             | State::COMPRESSED.0
             | State::STALE.0
             | State::TOKEN_SENT.0;
-        self.shape & hits == hits && self.access & special == 0
+        self.has_both_hit_flags() && self.access & special == 0
     }
 
     /// A blank header with no hits. It serves as the previous state of an item that a fetch has just created.
     pub(super) const fn unused(now: Uptime) -> Self {
         Self {
-            shape: 0,
+            shape: kind_bits(ChunkKind::Linked),
             access: now.seconds() & TIME_MASK,
             sequence: 0,
             next: ItemHandle::NONE,
@@ -735,9 +777,32 @@ mod tests {
     }
 
     #[test]
+    fn the_mark_is_independent_of_kind_and_size() {
+        let spec = ItemSpec {
+            value_size: 70_000,
+            ..PLAIN
+        };
+        for is_replica in [false, true] {
+            let mut chunk = written(spec, b"key", u16::MAX.into());
+            assert!(!ItemHeader::read(&chunk).is_replica());
+            set_replica(&mut chunk, is_replica);
+            assert_eq!(kind_of(&chunk), ChunkKind::Detached);
+            set_linked(&mut chunk);
+            assert_eq!(kind_of(&chunk), ChunkKind::Linked);
+            set_detached(&mut chunk);
+            let header = ItemHeader::read(&chunk);
+            assert_eq!(header.is_replica(), is_replica);
+            assert_eq!(header.inline_size(), usize::from(u16::MAX));
+            write_continuation(&mut chunk, ItemHandle(7), ItemHandle(8));
+            assert_eq!(kind_of(&chunk), ChunkKind::Continuation);
+        }
+        assert_eq!(kind_of(&[0; 4]), ChunkKind::Free);
+    }
+
+    #[test]
     fn flags_do_not_change_other_fields() {
         let mut chunk = written(PLAIN, b"key", 5);
-        set_kind(&mut chunk, ChunkKind::Linked);
+        set_linked(&mut chunk);
         set_queue(&mut chunk, Queue::Temp);
         set_flag(&mut chunk, Flag::ACTIVE, true);
         set_state(&mut chunk, State::STALE, true);

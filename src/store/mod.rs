@@ -22,6 +22,7 @@
 //! * `memory/` and `evict/`: pages and chunks, and which items to evict when memory is full.
 //! * `compress/` and `flash/`: values that are stored compressed, or on an SSD.
 //! * `flush/`: invalidation of all items, or of all keys with a prefix.
+//! * `replicas/`: the mark on items that came from another node, and what else replication needs.
 //! * `stampede/`: stale-while-revalidate.
 //! * `warm_restart/`, `snapshot/` and `bulk_load/`: persistence, and refilling an empty store.
 //! * `sizing/`: estimates of the hit ratio at other memory limits.
@@ -50,6 +51,7 @@ mod maintenance;
 mod memory;
 mod ops;
 mod progress;
+mod replicas;
 mod shard;
 mod sizing;
 mod slot;
@@ -76,8 +78,11 @@ pub(crate) use bulk_load::{ActiveItems, BulkLoad, RoomStep};
 pub(crate) use compress::background::ShardShare;
 pub use compress::state::SavedDictionary;
 pub use config::*;
+pub(crate) use flush::filtered::KeyFilter;
 pub use ops::get::{Fetched, Hit};
 pub use ops::scan::{BigKeyScan, ClassWalk, LargeItem, Largest, SizeWalk};
+pub(crate) use replicas::keys::KeyCursor;
+pub(crate) use replicas::{Compress, ItemStamp, ReplicaStats};
 pub use sizing::simulation::{SizeEstimate, SizingReport};
 pub use stampede::computing_clients::ComputingClients;
 #[cfg(any(test, fuzzing))]
@@ -96,6 +101,7 @@ use memory::geometry::{Geometry, shard_count};
 use memory::ids::PageId;
 use memory::page_mover::EvacuationStep;
 use memory::page_pool::Pool;
+use replicas::reads::ReportingShards;
 use shard::{AllocError, Common, Shard};
 use sizing::simulation::Sizing;
 use slot::{Exempt, ShardSlot};
@@ -268,6 +274,7 @@ impl Store {
             record: AtomicBool::new(false),
             flash: OnceLock::new(),
             prefixes: PrefixFlushes::default(),
+            reporting_shards: ReportingShards::new(shards),
         });
         let mut shard_memories = memory::arena::shard_memories(&arena, common.shard_count);
         if let Some(owners) = &build.owners
@@ -336,6 +343,12 @@ impl Store {
     #[inline]
     fn slot(&self, hash: KeyHash) -> &ShardSlot {
         &self.slots[self.shard_number(hash)]
+    }
+
+    /// The highest write sequence number of any shard.
+    fn newest_sequence(&self) -> u64 {
+        let sequences = self.slots.iter().map(|slot| slot.inspect().sequence);
+        sequences.max().unwrap_or(0)
     }
 
     pub fn shard_count(&self) -> usize {

@@ -20,7 +20,7 @@ use super::flash::{FlashPages, ShardFlash};
 use super::flush::prefixes::PrefixFlushes;
 use super::flush::state::FlushState;
 use super::index::{Index, Slot};
-use super::item::{self, ChunkKind, Flag, ItemHeader, Queue, State};
+use super::item::{self, Flag, ItemHeader, Queue, State};
 use super::maintenance::expiry::ExpiryScan;
 use super::maintenance::queues::QueueBalancing;
 use super::memory::arena::{ItemHandle, ShardMemory};
@@ -30,6 +30,8 @@ use super::memory::page_mover::PageMover;
 use super::memory::page_pool::{PageBatch, Pool};
 use super::memory::slab::Slabs;
 use super::ops::upload_state::Transfers;
+use super::replicas::ReplicaCounts;
+use super::replicas::reads::{ReadTracker, ReportingShards};
 use super::sizing::simulation::AccessSample;
 use super::stampede::grace::ShardGrace;
 use crate::time::{Expiry, Now};
@@ -47,6 +49,7 @@ pub(super) struct Common {
     /// Empty without a flash tier.
     pub(super) flash: OnceLock<Arc<FlashPages>>,
     pub(super) prefixes: PrefixFlushes,
+    pub(super) reporting_shards: ReportingShards,
 }
 
 impl Common {
@@ -101,6 +104,9 @@ pub(super) struct Shard {
     pub(super) expiry_scan: ExpiryScan,
     pub(super) queue_balancing: QueueBalancing,
     pub(super) flash: ShardFlash,
+    pub(super) replicas: ReplicaCounts,
+    /// `None` without replication.
+    pub(super) reads: Option<Box<ReadTracker>>,
     #[cfg(any(test, fuzzing))]
     pub(super) hostile: Option<super::testing::hostile::HostileAllocator>,
 }
@@ -186,6 +192,8 @@ impl Shard {
             expiry_scan: ExpiryScan::default(),
             queue_balancing: QueueBalancing::default(),
             flash: ShardFlash::default(),
+            replicas: ReplicaCounts::default(),
+            reads: None,
             #[cfg(any(test, fuzzing))]
             hostile: None,
         })
@@ -314,12 +322,14 @@ impl Shard {
             self.count_compressed(handle, LinkChange::Unlinked);
         }
         self.stats[chunk_class].mem_requested -= size;
+        self.replicas.remove(&header);
         if self.is_flushed_by_flush_all(&header) {
             self.flushes.count_freed(size);
+            self.replicas.remove_flushed(&header);
         }
         self.queues[chunk_class].unlink(&mut self.memory, handle);
         if header.has(State::PINNED) {
-            item::set_kind(self.memory.item_header_mut(handle), ChunkKind::Detached);
+            item::set_detached(self.memory.item_header_mut(handle));
         } else {
             self.free_chunks(handle);
         }
@@ -458,7 +468,8 @@ impl Shard {
             self.count_on_flash(handle, &header, LinkChange::Linked);
         }
         let queue = self.entry_queue.of(expiry, now.uptime());
-        item::set_kind(self.memory.item_header_mut(handle), ChunkKind::Linked);
+        item::set_linked(self.memory.item_header_mut(handle));
+        self.replicas.add(&header);
         self.queues[chunk_class].push(&mut self.memory, queue, handle);
         if header.has(State::COMPRESSED) {
             self.count_compressed(handle, LinkChange::Linked);

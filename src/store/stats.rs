@@ -3,6 +3,7 @@
 use super::api::{ClassStats, DumpCursor, ItemInfo, SlabCounters, StoreCounters, StoreTotals};
 use super::compress::census::CompressedSums;
 use super::item::{ItemHeader, Queue};
+use super::replicas::ItemStamp;
 use super::shard::Shard;
 use super::slot::Exempt;
 use super::{Store, index};
@@ -31,6 +32,18 @@ impl Store {
         budget: usize,
         visit: &mut dyn FnMut(&ItemInfo<'_>),
     ) -> bool {
+        self.dump_stamped(cursor, classes, now, budget, &mut |item, _| visit(item))
+    }
+
+    /// Like [`Self::dump`], but also passes the stamp of each item.
+    pub(crate) fn dump_stamped(
+        &self,
+        cursor: &mut DumpCursor,
+        classes: u64,
+        now: Now,
+        budget: usize,
+        visit: &mut dyn FnMut(&ItemInfo<'_>, ItemStamp),
+    ) -> bool {
         let mut shown = 0;
         while let Some(slot) = self.slots.get(cursor.shard as usize) {
             let shard = slot.lock(now);
@@ -53,10 +66,16 @@ impl Store {
                 if shown >= budget {
                     return false;
                 }
-                shard.dump(cursor.bucket, cursor.bits, classes, now, &mut |info| {
-                    shown += 1;
-                    visit(info);
-                });
+                shard.dump(
+                    cursor.bucket,
+                    cursor.bits,
+                    classes,
+                    now,
+                    &mut |info, stamp| {
+                        shown += 1;
+                        visit(info, stamp);
+                    },
+                );
                 // Empty buckets also count against the budget.
                 shown += 1;
                 cursor.bucket += 1;
@@ -148,7 +167,7 @@ impl Shard {
         bits: u32,
         classes: u64,
         now: Now,
-        visit: &mut dyn FnMut(&ItemInfo<'_>),
+        visit: &mut dyn FnMut(&ItemInfo<'_>, ItemStamp),
     ) {
         self.index.for_each_in(low, bits, |handle| {
             let chunk = self.memory.at(handle);
@@ -161,7 +180,7 @@ impl Shard {
                 && !self.is_dead(&header, chunk, now)
                 && !self.is_lost(handle, &header)
             {
-                visit(&self.info(handle, now));
+                visit(&self.info(handle, now), self.stamp_of(&header));
             }
         });
     }
@@ -256,6 +275,7 @@ impl Shard {
     /// Resets the counters. Gauges are not affected.
     pub(super) fn reset_stats(&mut self) {
         self.totals = StoreCounters::default();
+        self.replicas.reset_stats();
         for stats in self.stats.iter_mut() {
             *stats = SlabCounters {
                 mem_requested: stats.mem_requested,

@@ -28,7 +28,7 @@ use super::Store;
 use super::api::{DumpCursor, HashedKey, Put, PutReply};
 use super::compress::adoption::Adoption;
 use super::compress::lz4::Effort;
-use super::compress::state::{COMPRESSOR, NumberedDictionary, SIZES};
+use super::compress::state::{COMPRESSOR, Compressed, NumberedDictionary, SIZES};
 use super::item::{Flag, ItemHeader, ValueForm};
 use super::memory::page_mover::{EvacuationStep, PageTarget};
 use super::memory::slab::Slabs;
@@ -159,6 +159,20 @@ impl Store {
         value: &[u8],
         now: Now,
     ) -> PutReply {
+        self.with_compressed(put, value, |compressed| {
+            self.put_by(key, put, value, now, |shard| {
+                shard.put_precompressed(key, put, value, compressed, now)
+            })
+        })
+    }
+
+    /// Calls `store` with the compressed form of a value, or with `None` if the value is to be stored as it is.
+    pub(super) fn with_compressed(
+        &self,
+        put: &Put,
+        value: &[u8],
+        store: impl FnOnce(Option<&Compressed<'_>>) -> PutReply,
+    ) -> PutReply {
         let current = self.compression.dictionary();
         COMPRESSOR.with_borrow_mut(|compressor| {
             let compressed = match current.as_ref() {
@@ -167,9 +181,7 @@ impl Store {
                 }
                 _ => None,
             };
-            self.put_by(key, put, value, now, |shard| {
-                shard.put_precompressed(key, put, value, compressed.as_ref(), now)
-            })
+            store(compressed.as_ref())
         })
     }
 

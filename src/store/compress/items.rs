@@ -26,6 +26,12 @@ impl Store {
             && !put.mode.appends()
     }
 
+    /// Whether the value of this put may be compressed during the put, if memory is short.
+    #[inline]
+    pub(in crate::store) fn may_shrink(&self, put: &Put, value: &[u8]) -> bool {
+        value.len() <= PUT_SIZE_MAX && self.may_compress(put, value)
+    }
+
     /// The variant of [`Self::put`] used while memory is short. If no chunk is free for the value, it is compressed
     /// right away: otherwise it would evict a recent item that background compression has not reached yet.
     #[inline(never)]
@@ -36,7 +42,7 @@ impl Store {
         value: &[u8],
         now: Now,
     ) -> PutReply {
-        let may_shrink = value.len() <= PUT_SIZE_MAX && self.may_compress(put, value);
+        let may_shrink = self.may_shrink(put, value);
         self.put_by(key, put, value, now, |shard| {
             if may_shrink {
                 shard.put_or_compress(key, put, value, now)
@@ -50,7 +56,7 @@ impl Store {
 impl Shard {
     /// Like [`Self::put`], but compresses the value if it would otherwise evict an item. That happens under the lock,
     /// so that a set takes the lock only once. The thread's budget limits it to a fraction of a microsecond per set.
-    fn put_or_compress(
+    pub(in crate::store) fn put_or_compress(
         &mut self,
         key: &HashedKey<'_>,
         put: &Put,

@@ -803,6 +803,8 @@ impl Shard {
         if header.is(Flag::ACTIVE) {
             stats.evicted_active += 1;
         }
+        self.replicas.count_eviction(&header);
+        self.record_eviction_age(chunk_class, idle_s, now);
         self.forget_visit(chunk_class, handle);
         self.record_eviction_event(handle, None, now);
         if let Some((hash, found)) = self.find_at(handle, header) {

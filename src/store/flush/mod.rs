@@ -13,13 +13,17 @@
 //! length. It takes no lock for that: each shard has a view of the table, which a prefix flush updates while it holds
 //! the shard's lock anyway. A prefix is removed from the table after the expiry scan has visited all items.
 //!
-//! `state.rs` has the flush state of a shard, `prefixes.rs` has the table, and `prefix_set.rs` its lock-free hash
-//! table. Start reading at `Store::flush` and `Shard::is_flushed`.
+//! A filtered flush is a prefix flush that also asks a filter about each item. Replication uses it to drop the keys that
+//! belong to one peer.
+//!
+//! `state.rs` has the flush state of a shard, `prefixes.rs` has the table, `prefix_set.rs` its lock-free hash table, and
+//! `filtered.rs` the filtered flushes. Start reading at `Store::flush` and `Shard::is_flushed`.
 //!
 //! **Invariant:** a pass of the expiry scan may count a prefix flush as complete only if the prefix was already in the
 //! table when that pass began. Shards track completion as a single sequence number, so prefix flushes run one at a
 //! time, and each gets a higher sequence number than the previous one.
 
+pub(super) mod filtered;
 mod prefix_set;
 pub(super) mod prefixes;
 pub(super) mod state;
@@ -34,6 +38,7 @@ use super::slot::Exempt;
 use super::uptime::Uptime;
 use super::{ShardSlot, Store};
 use crate::time::Now;
+use filtered::{FilteredFlush, KeyFilter};
 use prefixes::{PrefixFlushGuard, PrefixTable};
 
 /// Limits how long a stats report, or a request that is out of memory, spends freeing flushed items. Each step takes
@@ -102,12 +107,39 @@ impl Store {
     }
 
     fn flush_prefix_now(&self, prefix: &[u8], guard: &mut PrefixFlushGuard<'_>) {
-        let sequences = self
-            .slots
-            .iter()
-            .map(|slot| slot.lock_without_flush(Exempt::Bookkeeping).sequence);
-        let sequence = sequences.max().unwrap_or(0) + 1;
+        let sequence = self.newest_sequence() + 1;
         guard.add(prefix, sequence);
+        self.publish_prefix_flush(sequence, guard);
+    }
+
+    /// Like an immediate [`Self::flush_prefix`], but only for the items that `filter` selects. It cancels no delayed
+    /// flush, and does not count towards the limit on flushed prefixes.
+    ///
+    /// The flush replaces an earlier one with the same prefix and the same group, if it has a group. Its filter must
+    /// then select every item that the earlier flush has invalidated.
+    pub(crate) fn flush_where(&self, prefix: &[u8], group: Option<u64>, filter: KeyFilter) {
+        let mut guard = self.common.prefixes.lock();
+        let sequence = self.newest_sequence() + 1;
+        let flush = FilteredFlush {
+            sequence,
+            group,
+            filter,
+        };
+        let replaced = guard.add_filtered(prefix, flush);
+        self.publish_prefix_flush(sequence, &guard);
+        drop(guard);
+        // A filter may own a lot of memory, so it is dropped after the locks are released.
+        drop(replaced);
+    }
+
+    /// Whether few enough calls of [`Self::flush_where`] are waiting for the expiry scan. Further calls still succeed,
+    /// but take memory and slow down reads.
+    pub(crate) fn has_room_for_flushes(&self) -> bool {
+        self.common.prefixes.has_room_for_filtered()
+    }
+
+    /// Makes all shards apply the flush that was just added to the table.
+    fn publish_prefix_flush(&self, sequence: u64, guard: &PrefixFlushGuard<'_>) {
         let table = guard.table();
         for slot in &self.slots {
             slot.lock_without_flush(Exempt::Bookkeeping)
@@ -154,9 +186,10 @@ impl Store {
         });
         let scanned = scanned.min().unwrap_or(0);
         let mut guard = self.common.prefixes.lock();
-        let Some(forgotten) = guard.forget(scanned) else {
+        let forgotten = (guard.forget(scanned), guard.forget_filtered(scanned));
+        if matches!(forgotten, (None, None)) {
             return;
-        };
+        }
         let table = guard.table();
         for slot in &self.slots {
             let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
@@ -177,6 +210,7 @@ impl Shard {
         let bytes = self.stats.iter().map(|stats| stats.mem_requested).sum();
         let items = self.index.len() as u64;
         self.flushes.flush_all(self.sequence, items, bytes);
+        self.replicas.flush_all();
         self.restart_expiry_scan();
         self.record_sampled_flush();
     }
@@ -206,7 +240,7 @@ impl Shard {
                 && self
                     .flushes
                     .prefix_view
-                    .has_flushed(header.key(chunk), sequence)
+                    .has_flushed(header.key(chunk), self.stamp_of(&header))
     }
 
     /// Whether the item was invalidated by a full flush, as opposed to a prefix flush.
@@ -224,7 +258,8 @@ impl Shard {
         Progress::more_if(has_more(self))
     }
 
-    /// Frees all items with a flushed prefix. Needed before a warm restart, which does not save the prefix table.
+    /// Frees all items that a prefix flush or a filtered flush covers. Needed before a warm restart, which does not save
+    /// the prefix table.
     pub(super) fn finish_prefix_flushes(&mut self, now: Now) {
         if !self.flushes.awaits_prefixes() {
             return;

@@ -2,13 +2,16 @@
 //! for the design.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use ahash::RandomState;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
+use super::filtered::{FilteredFlush, FilteredSet};
 use super::prefix_set::PrefixReader;
 pub(in crate::store) use super::prefix_set::PrefixSet;
 use crate::limits::FLUSHED_PREFIX_COUNT_MAX;
+use crate::store::replicas::ItemStamp;
 use crate::store::uptime::Uptime;
 
 /// Flushed prefixes of a store. Requests read them through the [`PrefixView`] of their shard, without these locks.
@@ -34,6 +37,8 @@ pub(super) struct PrefixTable {
     current: PrefixSet,
     /// Prefixes that were flushed before those in `current`. They are dropped together once all their items are freed.
     previous: PrefixSet,
+    /// These do not count towards the limit for clients, and are not listed in snapshots.
+    filtered: Arc<FilteredSet>,
     /// Number of snapshots being written. Each must list all flushes since it started, so no prefix is removed
     /// meanwhile.
     snapshots: u32,
@@ -44,16 +49,24 @@ pub(super) struct PrefixTable {
 pub(super) struct PrefixView {
     current: PrefixReader,
     previous: PrefixReader,
+    /// `None` while the set is empty.
+    filtered: Option<Arc<FilteredSet>>,
 }
 
 impl PrefixView {
     pub(super) fn follow(&mut self, table: &PrefixTable) {
         self.current.follow(&table.current);
         self.previous.follow(&table.previous);
+        self.filtered = (!table.filtered.is_empty()).then(|| Arc::clone(&table.filtered));
     }
 
-    pub(super) fn has_flushed(&self, key: &[u8], sequence: u64) -> bool {
-        self.current.has_flushed(key, sequence) || self.previous.has_flushed(key, sequence)
+    pub(super) fn has_flushed(&self, key: &[u8], stamp: ItemStamp) -> bool {
+        self.current.has_flushed(key, stamp.serial)
+            || self.previous.has_flushed(key, stamp.serial)
+            || self
+                .filtered
+                .as_ref()
+                .is_some_and(|filtered| filtered.has_flushed(key, stamp))
     }
 }
 
@@ -109,6 +122,20 @@ impl PrefixFlushGuard<'_> {
         self.table.write().current.add(prefix, sequence);
     }
 
+    /// Adds a filtered flush, whose write sequence number must be higher than that of the previous flush. Returns the
+    /// set that it replaces, which the shards still use.
+    pub(super) fn add_filtered(&mut self, prefix: &[u8], flush: FilteredFlush) -> Arc<FilteredSet> {
+        let mut filtered = FilteredSet::clone(&self.table().filtered);
+        filtered.add(prefix, flush);
+        std::mem::replace(&mut self.table.write().filtered, Arc::new(filtered))
+    }
+
+    /// Like [`Self::forget`], for filtered flushes. If any is complete, returns the set that contained it.
+    pub(super) fn forget_filtered(&mut self, scanned: u64) -> Option<Arc<FilteredSet>> {
+        let rest = Arc::new(self.table().filtered.without_up_to(scanned)?);
+        Some(std::mem::replace(&mut self.table.write().filtered, rest))
+    }
+
     pub(super) fn table(&self) -> RwLockReadGuard<'_, PrefixTable> {
         self.table.read()
     }
@@ -135,7 +162,12 @@ impl PrefixFlushes {
     }
 
     pub(in crate::store) fn is_empty(&self) -> bool {
-        self.table.read().count() == 0
+        let table = self.table.read();
+        table.count() == 0 && table.filtered.is_empty()
+    }
+
+    pub(super) fn has_room_for_filtered(&self) -> bool {
+        self.table.read().filtered.has_room()
     }
 
     /// Number of flushed and scheduled prefixes. Both count towards the limit.

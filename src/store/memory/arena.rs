@@ -283,6 +283,14 @@ impl Arena {
         }
     }
 
+    /// Like [`Self::prefetch`], but covers only the header and a key of typical length.
+    #[inline]
+    pub(in crate::store) fn prefetch_key(&self, handle: ItemHandle) {
+        let address = (handle.0 as usize) << self.geometry.grain_shift;
+        self.prefetch_address(address);
+        self.prefetch_address(address + 64);
+    }
+
     /// Like [`Self::prefetch`], but covers up to 1 KiB of a larger chunk. It also brings the page's entry into the CPU
     /// cache, which every access to the item needs. With gigabytes of memory, the table of entries no longer fits
     /// there.

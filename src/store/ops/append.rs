@@ -157,7 +157,7 @@ impl Shard {
 
     /// Updates the header and the stats after an append in place. Clients see the result as a newly stored item.
     fn record_growth(&mut self, old: &FoundItem, spec: &ItemSpec, now: Now) {
-        let sequence = self.next_sequence();
+        self.restamp(old.handle);
         let chunk_class = Slabs::chunk_class_of(&self.memory, old.handle);
         let old_size = self.logical_size(&old.header, self.memory.at(old.handle));
         let new_size = spec.logical_size(self.common.classes.has_cas());
@@ -168,7 +168,6 @@ impl Shard {
         let chunk = self.memory.at_mut(old.handle);
         header.set_value_size(chunk, spec.value_size);
         header.set_fields(chunk, spec);
-        item::set_sequence(chunk, sequence);
         item::set_access(chunk, now.uptime());
         item::set_flag(chunk, Flag::FETCHED, false);
         item::set_flag(chunk, Flag::ACTIVE, true);

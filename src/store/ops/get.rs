@@ -10,6 +10,7 @@ use crate::store::item;
 use crate::store::item::{CONTINUATION_HEADER_SIZE, ChunkKind, Flag, ItemHeader, Queue, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
+use crate::store::replicas::ItemStamp;
 use crate::store::shard::{AllocError, FoundItem, Shard};
 use crate::store::sizing::simulation::AccessKind;
 use crate::store::slot::Exempt;
@@ -18,7 +19,7 @@ use crate::store::{OUT_OF_MEMORY_ATTEMPTS_MAX, Store};
 use crate::time::{Expiry, Now};
 
 /// With a single LRU queue (`lru mode flat`), a hit moves an item to the head at most once in this many seconds.
-const FLAT_BUMP_INTERVAL_S: u32 = 60;
+pub(in crate::store) const FLAT_BUMP_INTERVAL_S: u32 = 60;
 
 impl PinState {
     pub(in crate::store) fn at_start(head: ItemHandle, header: &ItemHeader) -> Self {
@@ -176,6 +177,10 @@ impl Hit<'_> {
     pub fn cas(&self) -> u64 {
         let header = self.header;
         self.shard.cas_of(&header, self.chunk)
+    }
+
+    pub(crate) fn stamp(&self) -> ItemStamp {
+        self.shard.stamp_of(&self.header)
     }
 
     /// The cas before any touch by this fetch.
@@ -494,6 +499,9 @@ impl Shard {
         if handle.is_none() || !self.flushes.is_idle() || !self.lru.segmented {
             return None;
         }
+        if self.must_report_hit(key.bytes, handle, now) {
+            return None;
+        }
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
         let is_it = header.is_settled()
@@ -586,9 +594,12 @@ impl Shard {
         if won {
             item::set_state(self.memory.item_header_mut(handle), State::TOKEN_SENT, true);
         }
-        let counted = before.is(Flag::FETCHED) && before.is(Flag::ACTIVE) && self.lru.segmented;
+        let counted = before.has_both_hit_flags() && self.lru.segmented;
         if !fetch.no_bump && !counted {
             self.bump(handle, &before, now);
+        }
+        if self.reads.is_some() && !fetch.no_bump {
+            self.report_hit(handle, before, now);
         }
         Ok(Fetched::Hit(Hit {
             before,

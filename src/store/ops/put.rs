@@ -344,6 +344,7 @@ impl Shard {
         now: Now,
     ) {
         let sequence = self.next_sequence();
+        self.replicas.remove(&old.header);
         let chunk = self.memory.at_mut(old.handle);
         let old_size = old.header.stored_size(chunk);
         let old_flags = old.header.client_flags(chunk);
@@ -718,9 +719,8 @@ impl Shard {
             spec.set_expiry(expiry);
         }
         let handle = self.set_fields(handle, key.hash.0, &spec, now)?;
-        let sequence = self.next_sequence();
+        self.restamp(handle);
         let chunk = self.memory.item_header_mut(handle);
-        item::set_sequence(chunk, sequence);
         item::set_state(chunk, State::STALE, true);
         item::set_state(chunk, State::TOKEN_SENT, false);
         Ok(())
@@ -797,10 +797,9 @@ impl Shard {
         let size = old.header.plain_size(self.memory.at(old.handle)) as usize;
         let fits = text.len() <= size;
         let handle = if fits && old.header.is_replaceable() && old.header.has_room_for(&spec) {
-            let sequence = self.next_sequence();
+            self.restamp(old.handle);
             let chunk = self.memory.at_mut(old.handle);
             old.header.set_fields(chunk, &spec);
-            item::set_sequence(chunk, sequence);
             let at = old.header.value_at();
             chunk[at..at + text.len()].copy_from_slice(text);
             chunk[at + text.len()..at + size].fill(b' ');

@@ -12,6 +12,7 @@ use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::PageId;
 use crate::store::memory::slab::Slabs;
 use crate::store::progress::Progress;
+use crate::store::replicas::ItemStamp;
 use crate::store::shard::Shard;
 use crate::store::slot::Exempt;
 use crate::store::{ShardSlot, Store};
@@ -286,13 +287,23 @@ impl Store {
         now: Now,
         visit: &mut dyn FnMut(&ItemInfo<'_>),
     ) -> bool {
+        self.walk_class_stamped(walk, now, &mut |item, _| visit(item))
+    }
+
+    /// Like [`Self::walk_class`], but also passes the stamp of each item.
+    pub(crate) fn walk_class_stamped(
+        &self,
+        walk: &mut ClassWalk,
+        now: Now,
+        visit: &mut dyn FnMut(&ItemInfo<'_>, ItemStamp),
+    ) -> bool {
         let [shard, bucket, bits] = walk.position;
         let mut cursor = DumpCursor {
             shard,
             bucket,
             bits,
         };
-        let is_finished = self.dump(&mut cursor, walk.classes, now, INDEX_STEP, visit);
+        let is_finished = self.dump_stamped(&mut cursor, walk.classes, now, INDEX_STEP, visit);
         walk.position = [cursor.shard, cursor.bucket, cursor.bits];
         is_finished
     }

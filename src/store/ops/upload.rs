@@ -89,6 +89,16 @@ impl Store {
 
     /// Stores the uploaded value under the key and conditions given to [`Self::begin_upload`].
     pub fn finish_upload(&self, upload: Upload, now: Now) -> PutReply {
+        self.finish_upload_by(upload, now, |shard, id| shard.finish_upload(id, now))
+    }
+
+    /// Runs `step`, which stores the upload with the given id.
+    pub(in crate::store) fn finish_upload_by(
+        &self,
+        upload: Upload,
+        now: Now,
+        step: impl Fn(&mut Shard, usize) -> Result<PutReply, AllocError>,
+    ) -> PutReply {
         let number = upload.shard as usize;
         let id = upload.id as usize;
         let mut shard = self.lock(number, now);
@@ -97,7 +107,7 @@ impl Store {
         let sampled_key = is_sampled.then(|| shard.upload_key(id));
         drop(shard);
         let stored = match is_held {
-            true => self.with_memory(number, now, |shard| shard.finish_upload(id, now)),
+            true => self.with_memory(number, now, |shard| step(shard, id)),
             false => Err(AllocError::OutOfMemory),
         };
         let reply = stored.unwrap_or_else(|_| {
@@ -307,7 +317,7 @@ impl Shard {
         !paused.is_empty()
     }
 
-    fn upload_key(&self, id: usize) -> Vec<u8> {
+    pub(in crate::store) fn upload_key(&self, id: usize) -> Vec<u8> {
         let chunk = self.memory.at(self.upload_head(id));
         ItemHeader::read(chunk).key(chunk).to_vec()
     }

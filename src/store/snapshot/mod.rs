@@ -14,7 +14,8 @@
 //! A step locks one shard for some tens of microseconds. Small values are copied under that lock. Larger ones are
 //! pinned and copied in parts, taking the lock once per part. So every item is complete and existed at some point
 //! during the snapshot, but the snapshot is not a point-in-time view. Items that are flushed while it is being written
-//! are not restored.
+//! are not restored. A filtered flush is the exception, because the file cannot store its filter: like a delete, it
+//! affects only the items that have not been written yet. Replicas are skipped.
 //!
 //! **CAS.** Items keep their CAS value. New write sequence numbers start above any that may have been used since the
 //! snapshot, assuming `WRITES_PER_S_MAX` for each elapsed second. If that gap exceeds the 32 bits that an item stores,
@@ -269,7 +270,7 @@ impl Shard {
         for handle in handles.drain(..) {
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);
-            if self.is_dead(&header, chunk, now) {
+            if header.is_replica() || self.is_dead(&header, chunk, now) {
                 continue;
             }
             let mut head = self.head_of(&header, chunk, now);

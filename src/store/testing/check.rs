@@ -15,6 +15,8 @@ impl Shard {
         self.check_shard_expiry();
         let mut queued = HashSet::new();
         let mut flushed = (0, 0);
+        let mut replicas = 0;
+        let mut flushed_replicas = 0;
         let mut census = CompressedCensus::new(self.common.classes.max());
         for (chunk_class, queues) in self.chunk_class_ids().zip(self.queues.iter()) {
             let mut requested = 0;
@@ -36,8 +38,10 @@ impl Shard {
                     assert!(queued.insert(handle), "an item is queued twice");
                     let size = self.logical_size(&header, chunk);
                     requested += size;
+                    replicas += u64::from(header.is_replica());
                     if self.is_flushed_by_flush_all(&header) {
                         flushed = (flushed.0 + 1, flushed.1 + size);
+                        flushed_replicas += u64::from(header.is_replica());
                     }
                     if header.has(State::COMPRESSED) {
                         assert!(
@@ -62,6 +66,7 @@ impl Shard {
         }
         assert_eq!(queued.len(), self.index.len());
         assert_eq!(self.flushes.left(), flushed);
+        self.replicas.check(replicas, flushed_replicas);
         for class in 0..=self.common.classes.max() {
             assert_eq!(self.compression.census().owned(class), census.owned(class));
             assert_eq!(

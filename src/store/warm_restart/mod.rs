@@ -268,12 +268,13 @@ impl Store {
         }
     }
 
-    /// Aborts a shard's uploads, releases its pins, and returns its metadata. The store must not be used afterwards.
-    /// Takes as long as reading all items.
+    /// Aborts a shard's uploads, releases its pins, frees its replicas, and returns its metadata. The store must not be
+    /// used afterwards. Takes as long as reading all items.
     pub fn save_shard(&self, number: usize, now: Now) -> SavedShard {
         // Run delayed prefix flushes early, because the metadata cannot record them.
         self.flush_due_prefixes(Uptime::MAX);
         let mut shard = self.lock(number, now);
+        shard.free_replicas();
         shard.finish_prefix_flushes(now);
         shard.save()
     }
@@ -464,7 +465,8 @@ impl Shard {
         let shape = self.common.classes.chunk_class(chunk_class);
         let is_whole = (1..=KEY_SIZE_MAX).contains(&header.key_size())
             && header.value_at() + header.inline_size() <= shape.chunk_size
-            && !header.has(State::PINNED);
+            && !header.has(State::PINNED)
+            && !header.is_replica();
         if !is_whole {
             return Err(Corruption::Item);
         }

@@ -1,0 +1,123 @@
+//! A scan of all keys, for a resync. It reads only item headers and keys, and prefetches them in batches.
+
+use parking_lot::MutexGuard;
+
+use super::ItemStamp;
+use crate::store::Store;
+use crate::store::item::ItemHeader;
+use crate::store::shard::Shard;
+use crate::time::Now;
+
+/// Items and index buckets visited per step, rounded up to a whole bucket. A step takes some microseconds.
+const STEP_COUNT: usize = 256;
+
+/// Position in a scan of all keys.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(crate) struct KeyCursor {
+    shard: usize,
+    bucket: u32,
+    /// The number of low hash bits that select a bucket. It is fixed when the scan enters a shard, so that the position
+    /// stays valid if the index grows.
+    bits: u32,
+}
+
+/// Keys that are collected under a shard lock and visited after it is released.
+#[derive(Debug, Default)]
+pub(super) struct KeyBuffer {
+    bytes: Vec<u8>,
+    /// Where each key ends in `bytes`.
+    ends: Vec<usize>,
+}
+
+impl KeyBuffer {
+    pub(super) fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    pub(super) fn push(&mut self, key: &[u8]) {
+        self.bytes.extend_from_slice(key);
+        self.ends.push(self.bytes.len());
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.bytes.clear();
+        self.ends.clear();
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        let mut start = 0;
+        self.ends
+            .iter()
+            .map(move |&end| &self.bytes[std::mem::replace(&mut start, end)..end])
+    }
+}
+
+impl Store {
+    /// Visits the next few live items, and returns true at the end of the scan. A key that exists throughout the scan
+    /// is visited exactly once. `visit` runs without a shard lock, so the item may have changed by then.
+    pub(crate) fn scan_keys(
+        &self,
+        cursor: &mut KeyCursor,
+        now: Now,
+        visit: &mut dyn FnMut(&[u8], ItemStamp),
+    ) -> bool {
+        let Some(slot) = self.slots.get(cursor.shard) else {
+            return true;
+        };
+        let mut keys = KeyBuffer::default();
+        let shard = slot.lock(now);
+        let stamps = shard.collect_keys(cursor, &mut keys, now);
+        // The next step may lock the same shard again at once, so hand the lock to a waiting request first.
+        MutexGuard::unlock_fair(shard);
+        for (key, stamp) in keys.iter().zip(stamps) {
+            visit(key, stamp);
+        }
+        cursor.shard == self.slots.len()
+    }
+}
+
+impl Shard {
+    /// Adds the live keys of the next buckets to `keys`, returns their stamps, and advances the cursor.
+    fn collect_keys(
+        &self,
+        cursor: &mut KeyCursor,
+        keys: &mut KeyBuffer,
+        now: Now,
+    ) -> Vec<ItemStamp> {
+        if cursor.bucket == 0 {
+            cursor.bits = self.dump_bits();
+        }
+        let end = if self.index.len() == 0 {
+            0
+        } else {
+            1 << cursor.bits
+        };
+        let mut handles = Vec::with_capacity(STEP_COUNT);
+        let mut bucket_count = 0;
+        while cursor.bucket < end && bucket_count + handles.len() < STEP_COUNT {
+            self.index
+                .for_each_in(cursor.bucket, cursor.bits, |handle| {
+                    self.memory.arena().prefetch_key(handle);
+                    handles.push(handle);
+                });
+            cursor.bucket += 1;
+            bucket_count += 1;
+        }
+        if cursor.bucket >= end {
+            *cursor = KeyCursor {
+                shard: cursor.shard + 1,
+                ..KeyCursor::default()
+            };
+        }
+        let mut stamps = Vec::with_capacity(handles.len());
+        for handle in handles {
+            let chunk = self.memory.at(handle);
+            let header = ItemHeader::read(chunk);
+            if self.is_served(handle, &header, now) {
+                keys.push(header.key(chunk));
+                stamps.push(self.stamp_of(&header));
+            }
+        }
+        stamps
+    }
+}

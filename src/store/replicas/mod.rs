@@ -1,0 +1,286 @@
+//! What replication needs from the store: the mark on replicas, and the order of writes.
+//!
+//! A *replica* is an item that was received from the key's primary node. It is served and evicted like any other item,
+//! but carries a mark in its header. An item's *serial* is its write sequence number. [`ItemStamp`] holds both.
+//!
+//! ```text
+//!                                                  mark        serial
+//!   put_replica, finish_replica_upload             set         new
+//!   any other write, including incr and append     cleared     new
+//!   promote                                        cleared     kept
+//!   touch, compression, page moves, flash          kept        kept
+//! ```
+//!
+//! **Invariant:** a replica never outlives the process, because a node that was down cannot know what the primary has
+//! deleted meanwhile. Snapshots skip replicas, and saving the memory file frees them.
+//!
+//! `keys.rs` scans all keys for a resync, and `reads.rs` reports hits, so that the peer can keep the replicas of items
+//! that are being read. `Store::flush_where` in `flush/` drops replicas in bulk.
+
+pub(super) mod keys;
+pub(super) mod reads;
+#[cfg(test)]
+mod tests;
+
+use super::Store;
+use super::api::{HashedKey, Put, PutReply, PutStatus, Upload};
+use super::item::{self, ChunkKind, ItemHeader};
+use super::memory::arena::ItemHandle;
+use super::memory::ids::PageId;
+use super::memory::slab::Slabs;
+use super::shard::{FoundItem, Shard};
+use super::slot::Exempt;
+use crate::time::Now;
+
+/// When an item was written, and by whom.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct ItemStamp {
+    /// Comparable with the result of [`Store::serial`], but not with the serial of another key.
+    pub(crate) serial: u64,
+    pub(crate) is_replica: bool,
+}
+
+/// When the value of a replica is compressed.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Compress {
+    /// Before it is stored, as in a bulk load.
+    Now,
+    /// When memory gets short, like a client's value.
+    Later,
+}
+
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) struct ReplicaStats {
+    /// Like `curr_items`, this includes items that have expired or were flushed by prefix, until they are freed.
+    pub(crate) count: u64,
+    pub(crate) evicted: u64,
+}
+
+/// The replica counters of one shard.
+#[derive(Debug, Default)]
+pub(super) struct ReplicaCounts {
+    /// Replicas in the index.
+    linked: u64,
+    /// Those of them that a full flush has invalidated.
+    flushed: u64,
+    evicted: u64,
+}
+
+impl ReplicaCounts {
+    pub(super) fn flush_all(&mut self) {
+        self.flushed = self.linked;
+    }
+
+    pub(super) fn reset_stats(&mut self) {
+        self.evicted = 0;
+    }
+
+    /// Counts an item that has been added to the index, if it is a replica.
+    #[inline(always)]
+    pub(super) fn add(&mut self, header: &ItemHeader) {
+        self.linked += u64::from(header.is_replica());
+    }
+
+    /// Counts an item that has been removed or overwritten, if it was a replica.
+    #[inline(always)]
+    pub(super) fn remove(&mut self, header: &ItemHeader) {
+        self.linked -= u64::from(header.is_replica());
+    }
+
+    /// Must be called in addition to [`Self::remove`] for an item that a full flush had invalidated.
+    pub(super) fn remove_flushed(&mut self, header: &ItemHeader) {
+        self.flushed -= u64::from(header.is_replica());
+    }
+
+    #[inline]
+    pub(super) fn count_eviction(&mut self, header: &ItemHeader) {
+        self.evicted += u64::from(header.is_replica());
+    }
+
+    #[cfg(any(test, fuzzing))]
+    pub(super) fn check(&self, linked: u64, flushed: u64) {
+        assert_eq!((self.linked, self.flushed), (linked, flushed), "replicas");
+    }
+}
+
+impl Store {
+    /// Returns a position in the order of writes: items stored before this call have a serial up to the result, and
+    /// items stored after it have a higher one. The position stays valid across a warm restart. Locks every shard.
+    pub(crate) fn serial(&self) -> u64 {
+        let serial = self.newest_sequence();
+        for slot in &self.slots {
+            let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
+            shard.sequence = shard.sequence.max(serial);
+        }
+        serial
+    }
+
+    /// Returns the stamp of a live item and its TTL in seconds, which is `None` if it never expires. Does not count as
+    /// an access.
+    pub(crate) fn stamp(&self, key: &HashedKey<'_>, now: Now) -> Option<(ItemStamp, Option<u32>)> {
+        let shard = self.slot(key.hash).lock(now);
+        let found = shard.peek_live(key, now)?;
+        let expiry = shard.expiry_at(found.handle, &found.header);
+        Some((shard.stamp_of(&found.header), expiry.ttl_s(now)))
+    }
+
+    /// Like [`Self::put`], but the item is a replica from the moment that it is visible.
+    pub(crate) fn put_replica(
+        &self,
+        key: &HashedKey<'_>,
+        put: &Put,
+        value: &[u8],
+        compress: Compress,
+        now: Now,
+    ) -> PutReply {
+        match compress {
+            Compress::Now => self.with_compressed(put, value, |compressed| {
+                self.put_by(key, put, value, now, |shard| {
+                    let reply = shard.put_precompressed(key, put, value, compressed, now)?;
+                    shard.mark_if_stored(key, &reply);
+                    Ok(reply)
+                })
+            }),
+            Compress::Later => {
+                let may_shrink = self.compression.is_memory_short() && self.may_shrink(put, value);
+                self.put_by(key, put, value, now, |shard| {
+                    let reply = if may_shrink {
+                        shard.put_or_compress(key, put, value, now)?
+                    } else {
+                        shard.put(key, put, value, now)?
+                    };
+                    shard.mark_if_stored(key, &reply);
+                    Ok(reply)
+                })
+            }
+        }
+    }
+
+    /// Like [`Self::finish_upload`], but the item is a replica from the moment that it is visible.
+    pub(crate) fn finish_replica_upload(&self, upload: Upload, now: Now) -> PutReply {
+        let hash = upload.hash;
+        self.finish_upload_by(upload, now, |shard, id| {
+            let key = shard.upload_key(id);
+            let reply = shard.finish_upload(id, now)?;
+            shard.mark_if_stored(&HashedKey::new(&key, hash), &reply);
+            Ok(reply)
+        })
+    }
+
+    /// Turns a replica into an ordinary item. Returns false if the key has no live item.
+    ///
+    /// The item keeps its serial, unless a pending [`Self::flush_where`] has spared it only because it was a replica.
+    pub(crate) fn promote(&self, key: &HashedKey<'_>, now: Now) -> bool {
+        let mut shard = self.slot(key.hash).lock(now);
+        let Some(found) = shard.peek_live(key, now) else {
+            return false;
+        };
+        shard.clear_mark(found.handle);
+        if shard.is_flushed(shard.memory.at(found.handle)) {
+            shard.restamp(found.handle);
+        }
+        true
+    }
+
+    /// Sums the replica counters of all shards, locking one at a time.
+    pub(crate) fn replica_stats(&self) -> ReplicaStats {
+        let mut stats = ReplicaStats::default();
+        for slot in &self.slots {
+            let shard = slot.inspect();
+            stats.count += shard.replicas.linked - shard.replicas.flushed;
+            stats.evicted += shard.replicas.evicted;
+        }
+        stats
+    }
+}
+
+impl Shard {
+    #[inline]
+    pub(super) fn stamp_of(&self, header: &ItemHeader) -> ItemStamp {
+        ItemStamp {
+            serial: self.sequence_of(header.sequence),
+            is_replica: header.is_replica(),
+        }
+    }
+
+    /// Records that a client has changed a linked item in place: gives it a new write sequence number, and clears its
+    /// mark.
+    pub(super) fn restamp(&mut self, handle: ItemHandle) {
+        self.clear_mark(handle);
+        let sequence = self.next_sequence();
+        item::set_sequence(self.memory.item_header_mut(handle), sequence);
+    }
+
+    fn clear_mark(&mut self, handle: ItemHandle) {
+        let chunk = self.memory.item_header_mut(handle);
+        self.replicas.remove(&ItemHeader::read(chunk));
+        item::set_replica(chunk, false);
+    }
+
+    /// Marks the item that a put has just stored. The shard must not have been unlocked since.
+    fn mark_if_stored(&mut self, key: &HashedKey<'_>, reply: &PutReply) {
+        // The header of a replica with an empty key would look like a free chunk. No protocol allows such a key.
+        if reply.status == PutStatus::Stored
+            && !key.bytes.is_empty()
+            && let Some(found) = self.find(key.bytes, key.hash.0)
+        {
+            item::set_replica(self.memory.item_header_mut(found.handle), true);
+            self.replicas.linked += 1;
+        }
+    }
+
+    /// Like [`Self::find_live`], but frees nothing and changes no counter.
+    fn peek_live(&self, key: &HashedKey<'_>, now: Now) -> Option<FoundItem> {
+        let found = self.find(key.bytes, key.hash.0)?;
+        self.is_served(found.handle, &found.header, now)
+            .then_some(found)
+    }
+
+    /// Whether a linked item is live. Unlike for [`Self::is_dead`], an item in its grace period is not.
+    fn is_served(&self, handle: ItemHandle, header: &ItemHeader, now: Now) -> bool {
+        let chunk = self.memory.at(handle);
+        !header.expiry(chunk).is_past(now)
+            && !self.is_flushed(chunk)
+            && !self.is_lost(handle, header)
+    }
+
+    /// Frees all replicas, before the memory file is saved.
+    pub(super) fn free_replicas(&mut self) {
+        for chunk_class in self.chunk_class_ids() {
+            // The pages are listed first, because freeing a large value can release any of them.
+            let mut pages = Vec::new();
+            let mut page = self.slabs.oldest_page(chunk_class);
+            while !page.is_none() {
+                pages.push(page);
+                page = Slabs::newer_page(&self.memory, page);
+            }
+            for page in pages {
+                if self.replicas.linked == 0 {
+                    return;
+                }
+                if self.owns(page, chunk_class) {
+                    self.free_replicas_in(page);
+                }
+            }
+        }
+    }
+
+    fn free_replicas_in(&mut self, page: PageId) {
+        let mut replicas = Vec::new();
+        for handle in self.used_chunks(page) {
+            if item::kind_of(self.memory.chunk_header(handle)) == ChunkKind::Linked
+                && ItemHeader::read(self.memory.at(handle)).is_replica()
+            {
+                let hash = self.hash_at(handle);
+                self.index.prefetch_line(hash);
+                replicas.push((hash, handle));
+            }
+        }
+        for (hash, handle) in replicas {
+            let slot = self.slot_of(hash, handle);
+            self.index
+                .remove(hash, slot.expect("a linked item is in the index"));
+            self.unlink(handle);
+        }
+    }
+}

@@ -1,0 +1,251 @@
+//! Read tracking: keeps a replica from being evicted while clients read its original.
+//!
+//! Nobody reads a replica, so it would be evicted like any unread item. The primary therefore reports hits
+//! ([`Store::take_reads`]), and the peer applies them to its replicas ([`Store::refresh`]). Two kinds of hit are
+//! reported:
+//!
+//! * A hit that bumps the item, which means that it sets a hit flag or moves the item in a flat LRU queue.
+//! * A hit on an item that is already active, once per *report interval*. Such an item may stay active for as long as
+//!   it is read, while its replica passes through the peer's queues many times.
+//!
+//! The report interval is a fraction of the eviction age of the item's chunk class, on the assumption that the peer
+//! evicts at a similar age. The item's access time records the last report.
+//!
+//! Each shard has a small buffer of reports. While it is full, hits are not reported, and an active item stays due
+//! until its next hit.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::keys::KeyBuffer;
+use crate::store::Store;
+use crate::store::api::HashedKey;
+use crate::store::config::LruPolicy;
+use crate::store::item::{self, Flag, ItemHeader, Queue};
+use crate::store::memory::arena::ItemHandle;
+use crate::store::memory::ids::{ByChunkClass, ChunkClassId};
+use crate::store::memory::slab::Slabs;
+use crate::store::ops::get::FLAT_BUMP_INTERVAL_S;
+use crate::store::shard::Shard;
+use crate::store::slot::Exempt;
+use crate::store::uptime::Uptime;
+use crate::time::Now;
+
+/// An item that is read all the time is reported this often within the eviction age. The margin covers lost reports,
+/// and a peer that evicts sooner.
+const REPORTS_PER_EVICTION_AGE: u32 = 8;
+
+/// Longest report interval, in seconds.
+const INTERVAL_MAX_S: u32 = 60;
+
+/// Keys that the buffers of all shards hold together, and the minimum for one shard.
+const BUFFERED_KEYS_MAX: usize = 1024;
+const SHARD_KEYS_MIN: usize = 4;
+
+/// The shards that have reports in their buffer, as a bitmap. It lets [`Store::take_reads`] skip the others.
+#[derive(Debug)]
+pub(in crate::store) struct ReportingShards(Box<[AtomicU64]>);
+
+impl ReportingShards {
+    pub(in crate::store) fn new(shard_count: usize) -> Self {
+        let words = 0..shard_count.div_ceil(64);
+        Self(words.map(|_| AtomicU64::new(0)).collect())
+    }
+
+    fn insert(&self, shard: u32) {
+        self.0[shard as usize / 64].fetch_or(1 << (shard % 64), Ordering::Relaxed);
+    }
+
+    /// Removes and returns the shard numbers.
+    fn drain(&self) -> impl Iterator<Item = usize> {
+        let words = self.0.iter().enumerate();
+        words
+            .filter(|(_, word)| word.load(Ordering::Relaxed) != 0)
+            .flat_map(|(index, word)| {
+                let bits = word.swap(0, Ordering::Relaxed);
+                let set = (0..64).filter(move |bit| bits & (1 << bit) != 0);
+                set.map(move |bit| index * 64 + bit)
+            })
+    }
+}
+
+/// The read tracking of one shard.
+#[derive(Debug)]
+pub(in crate::store) struct ReadTracker {
+    prefixes: Arc<[Vec<u8>]>,
+    /// Whether any tracked key starts with this byte. It spares most other keys the comparison with the prefixes.
+    first_bytes: [bool; 256],
+    /// The access time of the item that each chunk class has evicted last. The time since then is its eviction age,
+    /// which keeps growing while the class evicts nothing.
+    evicted_up_to: ByChunkClass<Uptime>,
+    keys: KeyBuffer,
+    keys_max: usize,
+}
+
+impl ReadTracker {
+    #[inline(always)]
+    fn may_track(&self, key: &[u8]) -> bool {
+        key.first()
+            .is_some_and(|first| self.first_bytes[usize::from(*first)])
+    }
+
+    fn interval_s(&self, chunk_class: ChunkClassId, now: Now) -> u32 {
+        let eviction_age_s = now.uptime().since_s(self.evicted_up_to[chunk_class]);
+        (eviction_age_s / REPORTS_PER_EVICTION_AGE).clamp(1, INTERVAL_MAX_S)
+    }
+}
+
+impl Store {
+    /// Starts to report the hits of keys with these prefixes, whether they are replicas or not. Replaces the prefixes
+    /// of an earlier call.
+    pub(crate) fn track_reads(&self, prefixes: Vec<Vec<u8>>) {
+        let prefixes: Arc<[Vec<u8>]> = prefixes.into();
+        let mut first_bytes = [false; 256];
+        for prefix in prefixes.iter() {
+            match prefix.first() {
+                Some(first) => first_bytes[usize::from(*first)] = true,
+                None => first_bytes.fill(true),
+            }
+        }
+        let chunk_classes = self.common.classes.chunk_classes();
+        for slot in &self.slots {
+            let tracker = Box::new(ReadTracker {
+                prefixes: Arc::clone(&prefixes),
+                first_bytes,
+                evicted_up_to: chunk_classes.with_each(Uptime::MIN),
+                keys: KeyBuffer::default(),
+                keys_max: (BUFFERED_KEYS_MAX / self.slots.len()).max(SHARD_KEYS_MIN),
+            });
+            slot.lock_without_flush(Exempt::Bookkeeping).reads = Some(tracker);
+        }
+    }
+
+    /// Visits the keys that were reported since the last call. `visit` runs without a shard lock.
+    pub(crate) fn take_reads(&self, visit: &mut dyn FnMut(&[u8])) {
+        let mut keys = KeyBuffer::default();
+        for number in self.common.reporting_shards.drain() {
+            let mut shard = self.slots[number].lock_without_flush(Exempt::Bookkeeping);
+            if let Some(tracker) = &mut shard.reads {
+                std::mem::swap(&mut tracker.keys, &mut keys);
+            }
+            drop(shard);
+            keys.iter().for_each(&mut *visit);
+            keys.clear();
+        }
+    }
+
+    /// Protects an item from eviction as repeated hits would, but is neither counted nor reported as a hit. Returns
+    /// false if the key has no live item.
+    pub(crate) fn refresh(&self, key: &HashedKey<'_>, now: Now) -> bool {
+        let mut shard = self.slot(key.hash).lock(now);
+        let Some(found) = shard.peek_live(key, now) else {
+            return false;
+        };
+        shard.refresh(found.handle, &found.header, now);
+        true
+    }
+}
+
+impl Shard {
+    /// Whether a hit on this item must be reported, which the fast read path cannot do.
+    #[inline(always)]
+    pub(in crate::store) fn must_report_hit(
+        &self,
+        key: &[u8],
+        handle: ItemHandle,
+        now: Now,
+    ) -> bool {
+        self.reads
+            .as_ref()
+            .is_some_and(|tracker| tracker.may_track(key))
+            && self.is_report_due_at(handle, now)
+    }
+
+    /// Reads the header itself, so that the fast read path can keep its own in registers.
+    #[cold]
+    #[inline(never)]
+    fn is_report_due_at(&self, handle: ItemHandle, now: Now) -> bool {
+        self.is_report_due(handle, &ItemHeader::read(self.memory.at(handle)), now)
+    }
+
+    /// `before` is the item's header before the hit.
+    fn is_report_due(&self, handle: ItemHandle, before: &ItemHeader, now: Now) -> bool {
+        let Some(tracker) = &self.reads else {
+            return false;
+        };
+        let idle_s = before.idle_s(now.uptime());
+        let is_due = if self.lru.segmented {
+            let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
+            !before.has_both_hit_flags() || idle_s >= tracker.interval_s(chunk_class, now)
+        } else {
+            !before.is(Flag::FETCHED) || idle_s >= FLAT_BUMP_INTERVAL_S
+        };
+        if !is_due || tracker.keys.len() >= tracker.keys_max {
+            return false;
+        }
+        let chunk = self.memory.at(handle);
+        let key = ItemHeader::read(chunk).key(chunk);
+        let mut prefixes = tracker.prefixes.iter();
+        prefixes.any(|prefix| key.starts_with(prefix))
+    }
+
+    /// Reports a hit if that is due. `before` is the item's header before the hit.
+    #[inline(never)]
+    pub(in crate::store) fn report_hit(
+        &mut self,
+        handle: ItemHandle,
+        before: ItemHeader,
+        now: Now,
+    ) {
+        if !self.is_report_due(handle, &before, now) {
+            return;
+        }
+        if self.lru.segmented && before.has_both_hit_flags() {
+            self.reset_idle_time(handle, now);
+        }
+        let chunk = self.memory.at(handle);
+        if let Some(tracker) = &mut self.reads {
+            tracker.keys.push(ItemHeader::read(chunk).key(chunk));
+            if tracker.keys.len() == 1 {
+                self.common.reporting_shards.insert(self.number);
+            }
+        }
+    }
+
+    /// Updates the eviction age of a chunk class, which has just evicted an item with this idle time.
+    #[inline]
+    pub(in crate::store) fn record_eviction_age(
+        &mut self,
+        chunk_class: ChunkClassId,
+        idle_s: u32,
+        now: Now,
+    ) {
+        if let Some(tracker) = &mut self.reads {
+            tracker.evicted_up_to[chunk_class] = Uptime::at(now.uptime_s.saturating_sub(idle_s));
+        }
+    }
+
+    fn refresh(&mut self, handle: ItemHandle, header: &ItemHeader, now: Now) {
+        self.bump(handle, header, now);
+        if self.lru.segmented {
+            // One refresh may stand for many hits, so it has the effect of a second hit.
+            item::set_flag(self.memory.item_header_mut(handle), Flag::ACTIVE, true);
+        }
+        if !self.lru.segmented || header.has_both_hit_flags() {
+            self.reset_idle_time(handle, now);
+        }
+    }
+
+    /// Sets the access time of an item, and moves it to the head of a queue if the policy orders that queue by age.
+    /// Otherwise the item would stay at the tail of HOT or WARM and keep the older items there from aging out.
+    fn reset_idle_time(&mut self, handle: ItemHandle, now: Now) {
+        let chunk = self.memory.item_header_mut(handle);
+        item::set_access(chunk, now.uptime());
+        let queue = ItemHeader::read(chunk).queue();
+        if !self.lru.segmented {
+            self.change_queue(handle, queue);
+        } else if self.lru.policy == LruPolicy::Segmented && queue != Queue::Temp {
+            self.change_queue(handle, Queue::Warm);
+        }
+    }
+}

@@ -1,0 +1,1 @@
+//! Tests of marks, serials, filtered flushes, the key scan and read tracking.
