@@ -10,8 +10,8 @@ use super::{Config, flags};
 pub struct LoadedConfig {
     pub config: Config,
     pub warnings: Vec<String>,
-    /// Words in the configuration that look like settings but were ignored, each with where it was found. `warnings`
-    /// has a message for each of them.
+    /// The parts of the configuration that will have no effect: words that only look like settings, each with where it
+    /// was found, and settings that cannot work. `warnings` has a message for each of them.
     pub(crate) ignored: Vec<String>,
     /// The source of each setting, indexed by its position in the settings table.
     pub(super) sources: Vec<SettingSource>,

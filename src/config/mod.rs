@@ -21,6 +21,7 @@ pub mod flash;
 mod foreign_options;
 pub mod loaded;
 pub mod parse;
+mod peer_access;
 pub mod render;
 mod sysconfig;
 #[cfg(test)]

@@ -16,7 +16,9 @@ use super::flags::{self, GROUPS, PRESETS, Setting, SettingKind};
 pub use super::loaded::{LoadedConfig, SettingSource};
 use super::sysconfig::{self, FileEntry, is_redirection};
 use super::value::{self, ValueError, closest};
-use super::{BindingProtocol, Config, abbreviation, foreign_options, render, validate};
+use super::{
+    BindingProtocol, Config, abbreviation, foreign_options, peer_access, render, validate,
+};
 use crate::VERSION;
 use crate::retired::{self, RetiredName};
 use crate::util::host_memory;
@@ -697,6 +699,11 @@ impl LoadedConfig {
             return Err(ConfigError(errors));
         }
         self.warnings.extend(validate::warnings(&self.config));
+        let peer_warnings = peer_access::warnings(&self.config);
+        if !peer_warnings.is_empty() {
+            self.ignored.push("--copies".to_owned());
+        }
+        self.warnings.extend(peer_warnings);
         let usable = host_memory::usable_memory("self");
         let warning = validate::memory_warning(self.config.store.memory_limit, usable);
         self.warnings.extend(warning);
