@@ -155,10 +155,13 @@ pub(super) const ROWS: &[Setting] = &[
     Setting {
         name: "copies",
         kind: SettingKind::Value("PREFIX=CLIENT"),
-        help: "Enable replication for keys with this prefix, such as session:=dalli. Replicas are kept on the \
-               node that this client library fails over to. At startup, a node resyncs from its peers before it \
-               serves clients. `larder cluster owner --help` lists the clients. Can be repeated; the longest \
-               matching prefix applies. Must be the same on all nodes.",
+        help: "Replicate the keys that begin with PREFIX to the node that the client library CLIENT fails over to. \
+               PREFIX includes the namespace that the client adds: shop:_session_id:=dalli covers the sessions of \
+               a Rails application with the namespace shop. `larder keys` shows your keys, and `larder cluster \
+               owner --help` lists the clients. A restarted or replaced node recovers its items from the replicas. \
+               When restarting several nodes, wait for /readyz after each. Shutdown waits up to 60 seconds for \
+               replication to catch up. Can be repeated; the longest matching prefix applies. Use the same rules \
+               on all nodes.",
         apply: |config, text| {
             text.split(',')
                 .try_for_each(|rule| add_rule(&mut config.cluster.copies, rule))
@@ -177,7 +180,8 @@ pub(super) const ROWS: &[Setting] = &[
     },
     Setting {
         name: "copies-user",
-        help: "User that this node authenticates as for replication. Needs +@all and no prefix.",
+        help: "User that this node authenticates as for replication, if peers require authentication (-Y). Needs \
+               +@all and no prefix.",
         ..text!("NAME", cluster.copies_credentials.user)
     },
     Setting {
@@ -189,7 +193,8 @@ pub(super) const ROWS: &[Setting] = &[
     Setting {
         name: "copies-ca",
         help: "Use TLS for replication, and verify the certificates of peers with the CA certificates in this \
-               PEM file.",
+               PEM file. Required if peers use TLS (-Z). Each certificate must be valid for the peer's name in the \
+               node list.",
         ..text!("FILE", cluster.copies_credentials.ca_file)
     },
     Setting {
