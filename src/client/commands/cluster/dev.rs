@@ -3,6 +3,7 @@
 //! Each node is a larderd process on its own loopback address, so that clients can distinguish nodes by address as they
 //! do in production. Every node is sent the same node list once it is up.
 
+use std::fmt::Write;
 use std::io;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -17,6 +18,7 @@ use signal_hook::iterator::Signals;
 
 use crate::client::rebalance::nodes::node_lists;
 use crate::client::{CliContext, ClientConnection, ClientError, ClientResult};
+use crate::cluster::replication::CopyRule;
 use crate::cluster::{Node, NodeList};
 use crate::limits::PORT_DEFAULT;
 
@@ -38,12 +40,29 @@ pub(in crate::client) struct Dev {
     /// Port of each node
     #[arg(long, default_value_t = PORT_DEFAULT, value_parser = crate::client::connection::address::port)]
     port: u16,
+    /// Replicate the keys that begin with PREFIX to the node that the client library CLIENT fails over to
+    #[arg(long, value_name = "PREFIX=CLIENT", value_delimiter = ',', value_parser = parse_rule)]
+    copies: Vec<CopyRule>,
     /// The larderd to run [default: larderd beside this program, or in PATH]
     #[arg(long, value_name = "FILE")]
     larderd: Option<PathBuf>,
     /// Options for each larderd, after --
     #[arg(last = true)]
     options: Vec<String>,
+}
+
+fn parse_rule(text: &str) -> Result<CopyRule, String> {
+    text.parse().map_err(|what| format!("expected {what}"))
+}
+
+impl Dev {
+    /// Whether the nodes get replication rules, from this command or directly.
+    fn has_replication(&self) -> bool {
+        let is_rule = |word: &String| word == "--copies" || word.starts_with("--copies=");
+        !self.copies.is_empty()
+            || self.options.iter().any(is_rule)
+            || std::env::var_os("LARDER_COPIES").is_some_and(|rules| !rules.is_empty())
+    }
 }
 
 /// Child processes with their addresses, stopped when dropped.
@@ -87,6 +106,11 @@ pub(in crate::client) fn run(context: &CliContext, options: &Dev) -> ClientResul
     let members = members(options.count, options.port)?;
     // Registered before the first child, so that a signal cannot leave one running.
     let mut signals = Signals::new([SIGCHLD, SIGHUP, SIGINT, SIGTERM])?;
+    // Replication requires a state file for the node list. Declared before the nodes, so that it outlives them.
+    let state_directory = options
+        .has_replication()
+        .then(tempfile::tempdir)
+        .transpose()?;
     let mut nodes = Nodes(Vec::new());
     for node in members.nodes() {
         let mut process = Command::new(&program);
@@ -96,6 +120,12 @@ pub(in crate::client) fn run(context: &CliContext, options: &Dev) -> ClientResul
         if geteuid().is_root() {
             process.args(["-u", "root"]);
         }
+        if let Some(directory) = &state_directory {
+            process
+                .arg("--cluster-state")
+                .arg(directory.path().join(node.name()));
+        }
+        process.args(options.copies.iter().map(|rule| format!("--copies={rule}")));
         let child = process.args(&options.options).stdin(Stdio::null()).spawn();
         let child = child.map_err(|error| {
             let program = program.display();
@@ -110,7 +140,12 @@ pub(in crate::client) fn run(context: &CliContext, options: &Dev) -> ClientResul
         let pid = pids[index].to_string();
         send_list(context, &mut nodes, node, &pid, &members)?;
     }
-    context.print(usage_text(&members))?;
+    let usage = if options.has_replication() {
+        replication_usage(&members, &pids)
+    } else {
+        discovery_usage(&members)
+    };
+    context.print(format!("{usage}\nPress Ctrl-C to stop the cluster.\n"))?;
     for signal in signals.forever() {
         if signal != SIGCHLD {
             break;
@@ -173,11 +208,31 @@ fn send_list(
     }
 }
 
-fn usage_text(members: &NodeList) -> String {
+fn addresses(members: &NodeList) -> Vec<String> {
     let nodes = members.nodes().iter();
-    let nodes: Vec<_> = nodes
+    nodes
         .map(|node| format!("{}:{}", node.name(), node.port()))
-        .collect();
+        .collect()
+}
+
+fn replication_usage(members: &NodeList, pids: &[u32]) -> String {
+    let nodes = addresses(members);
+    let first = &nodes[0];
+    let all = nodes.join("\n");
+    let mut text = format!(
+        "{all}\n\nReplication is enabled. Give your client exactly these addresses, in this order.\n\
+         After it has stored some keys, check that they are replicated:\n\n    \
+         larder -s {first} doctor\n\n\
+         To try a failover, kill one node:\n\n"
+    );
+    for (address, pid) in nodes.iter().zip(pids) {
+        let _ = writeln!(text, "    kill -9 {pid}    # {address}");
+    }
+    text
+}
+
+fn discovery_usage(members: &NodeList) -> String {
+    let nodes = addresses(members);
     let endpoint = &nodes[0];
     let all = nodes.join("\n");
     format!(
@@ -187,7 +242,6 @@ fn usage_text(members: &NodeList) -> String {
          \"LOCATION\": \"{endpoint}\",\n    }}}}\n\n\
          With pymemcache, where its ElastiCache client is installed:\n\n    \
          from pymemcache.client.ext.aws_ec_client import AWSElastiCacheHashClient\n    \
-         client = AWSElastiCacheHashClient(\"{endpoint}\")\n\n\
-         Press Ctrl-C to stop the cluster.\n"
+         client = AWSElastiCacheHashClient(\"{endpoint}\")\n"
     )
 }

@@ -97,9 +97,14 @@ Examples:
         dry_run: bool,
     },
     /// Run a cluster on loopback addresses, until interrupted
-    #[command(
-        after_help = "Examples:\n  larder cluster dev\n  larder cluster dev --nodes 5 -- -m 16"
-    )]
+    #[command(after_help = "\
+The prefix of --copies includes the namespace that the client adds. The last example replicates the sessions of a \
+Rails application with the namespace shop.
+
+Examples:
+  larder cluster dev
+  larder cluster dev --nodes 5 -- -m 16
+  larder cluster dev --copies shop:_session_id:=dalli")]
     Dev(dev::Dev),
 }
 
