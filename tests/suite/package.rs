@@ -373,11 +373,13 @@ fn command_lines_of_images_and_manifests_are_accepted() {
             4,
         ),
         ("more options", manifests(&[options]), 6),
+        ("replication", manifests(&[CHART_RULES]), 6),
     ] {
         let arguments: Vec<String> = text
             .lines()
             .filter_map(|line| line.trim().strip_prefix("- \"--")?.strip_suffix('"'))
             .map(|word| word.replace("/var/lib/larder", &volume))
+            .map(|word| word.replace("$(POD_NAME)", "cache-larder-0"))
             .map(|word| format!("--{}", word.replace("/etc/larder/cluster/nodes", &nodes)))
             .collect();
         assert_eq!(arguments.len(), count, "{file}");
@@ -390,12 +392,18 @@ fn command_lines_of_images_and_manifests_are_accepted() {
     }
 }
 
+const CHART_RULES: &str = "replication.rules={shop:_session_id:=dalli}";
+
 /// Renders the chart with these values, or returns the error of Helm.
 fn render(values: &[&str]) -> Result<String, String> {
+    render_chart(&packaging().join("kubernetes/larder"), values)
+}
+
+fn render_chart(chart: &Path, values: &[&str]) -> Result<String, String> {
     let program = Path::new(env!("CARGO_MANIFEST_DIR")).join(".venv/bin/helm");
     let mut command = Command::new(program);
     command.args(["template", "cache", "--namespace", "web"]);
-    command.arg(packaging().join("kubernetes/larder"));
+    command.arg(chart);
     for value in values {
         let is_json = value.contains('"');
         command.args([if is_json { "--set-json" } else { "--set" }, value]);
@@ -408,6 +416,23 @@ fn render(values: &[&str]) -> Result<String, String> {
 
 fn manifests(values: &[&str]) -> String {
     render(values).unwrap_or_else(|error| panic!("{values:?}: {error}"))
+}
+
+/// Returns the notes that Helm prints after an installation. `helm template` omits them, so this wraps them in a
+/// manifest.
+fn notes(values: &[&str]) -> String {
+    let directory = tempfile::tempdir().expect("a directory");
+    let chart = directory.path().join("larder");
+    let mut duplicate = Command::new("cp");
+    duplicate
+        .arg("-r")
+        .arg(packaging().join("kubernetes/larder"));
+    assert!(duplicate.arg(&chart).status().expect("cp").success());
+    let wrapper = r#"notes: {{ include "larder/templates/NOTES.txt" . | toJson }}"#;
+    fs::write(chart.join("templates/notes.yaml"), wrapper).expect("a file");
+    let all = render_chart(&chart, values).expect("manifests");
+    let notes = all.lines().find_map(|line| line.strip_prefix("notes: "));
+    serde_json::from_str(notes.expect("the notes")).expect("a string")
 }
 
 /// The manifest of this kind.
@@ -515,6 +540,53 @@ fn another_source_of_the_node_list_replaces_that_of_the_chart() {
 }
 
 #[test]
+fn a_replicating_pod_has_the_same_name_for_itself_its_peers_and_its_clients() {
+    needs!("Python clients");
+    let domain = "cache-larder.web.svc.cluster.local";
+    for value in [CHART_RULES, "extraArgs={--copies=shop:_session_id:=dalli}"] {
+        let all = manifests(&[value]);
+        for line in [
+            "- \"--copies=shop:_session_id:=dalli\"\n",
+            &format!("- \"--advertise=$(POD_NAME).{domain}\"\n"),
+            "- name: POD_NAME\n",
+            "terminationGracePeriodSeconds: 90\n",
+        ] {
+            assert!(pod_template(&all).contains(line), "{line} in {all}");
+        }
+        let notes = notes(&[value]);
+        for index in 0..3 {
+            let name = format!("cache-larder-{index}.{domain}");
+            assert!(all.contains(&format!("    {name}.:11211\n")), "{all}");
+            assert!(notes.contains(&format!("    {name}:11211\n")), "{notes}");
+        }
+    }
+    // Another source has names of its own.
+    let etcd = [CHART_RULES, "extraArgs={--cluster-etcd=http://etcd:2379}"];
+    assert!(!manifests(&etcd).contains("--advertise"));
+    assert!(!notes(&etcd).contains(domain));
+    assert!(!manifests(&[]).contains("POD_NAME\n"));
+}
+
+#[test]
+fn the_chart_passes_credentials_to_replication() {
+    needs!("Python clients");
+    let credentials = "replication.user=node,replication.passwordFile=/p,replication.caFile=/a,\
+                       replication.certFile=/c,replication.keyFile=/k";
+    let all = manifests(&[CHART_RULES, credentials]);
+    for option in [
+        "user=node",
+        "password-file=/p",
+        "ca=/a",
+        "cert=/c",
+        "key=/k",
+    ] {
+        assert!(all.contains(&format!("- \"--copies-{option}\"\n")), "{all}");
+    }
+    // larderd rejects credentials without a rule, so removing the rules must be enough to disable replication.
+    assert_eq!(manifests(&[credentials]), manifests(&[]));
+}
+
+#[test]
 fn limits_of_the_chart_can_have_units() {
     needs!("Python clients");
     for cpu in ["2", "0.5", "500m"] {
@@ -554,6 +626,8 @@ fn the_chart_refuses_unknown_names_and_wrong_values() {
         "connLimit=0",
         "connLimit=4x",
         "replicaCount=many",
+        "replication.rules={session:}",
+        "replication.rule={session:=dalli}",
         // Kubernetes would refuse these after it has created a part of the objects.
         "cpu=lots",
         "fullnameOverride=My_Cache",
@@ -588,7 +662,11 @@ fn the_chart_fits_into_other_clusters() {
     manifests(&["enabled=true", "global.registry=example"]);
 
     // `helm upgrade --reuse-values` from a release without these values.
-    let old = manifests(&["podSecurityContext=null", "podMonitor=null"]);
+    let old = manifests(&[
+        "podSecurityContext=null",
+        "podMonitor=null",
+        "replication=null",
+    ]);
     assert_eq!(old, manifests(&[]));
 
     let all = manifests(&[

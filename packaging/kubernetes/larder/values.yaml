@@ -25,6 +25,19 @@ connLimit: 4096
 # Requested CPU time.
 cpu: "1"
 
+# Replication, so that sessions survive the loss of a pod. Each rule is PREFIX=CLIENT: the keys to replicate, including the
+# client's namespace, and the client library. Clients must use the node names that Helm prints, or auto discovery.
+replication:
+  # For Rails with dalli and the namespace "shop": ["shop:_session_id:=dalli"]
+  rules: []
+  # With authentication: the user that nodes authenticate as, and the path of its password in the container.
+  user: ""
+  passwordFile: ""
+  # With TLS: the path of the CA certificates, and of a client certificate and its key if the nodes require one.
+  caFile: ""
+  certFile: ""
+  keyFile: ""
+
 # More options of larderd, and volumes with the files that they name, such as certificates and users. Another source of
 # the node list, such as --cluster-etcd, replaces the list of this chart.
 extraArgs: []

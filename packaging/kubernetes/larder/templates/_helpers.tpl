@@ -46,3 +46,13 @@ seccompProfile:
 {{- define "larder.otherSource" -}}
 {{- regexFind "(^| )--cluster-(dns|dns-names|etcd|file|source[= ]none)([= ]|$)|(^|[ ,=])(--drop-privileges|drop_privileges)([ ,]|$)" (join " " .Values.extraArgs) }}
 {{- end }}
+
+{{/* The name of a node is that of its pod, followed by this domain. Clients hash the name, so it has only one spelling. */}}
+{{- define "larder.domain" -}}
+{{ include "larder.fullname" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{/* Not empty if replication is enabled, by its own values or in extraArgs. */}}
+{{- define "larder.replicates" -}}
+{{- if or (.Values.replication | default dict).rules (regexMatch "(^| )--copies[= ]" (join " " .Values.extraArgs)) }}true{{ end }}
+{{- end }}

@@ -2,6 +2,9 @@
 {{- $labels := include "larder.labels" . }}
 {{- $memoryLimit := include "larder.number" .Values.memoryLimit | int64 }}
 {{- $connLimit := include "larder.number" .Values.connLimit | int64 }}
+{{- $domain := include "larder.domain" . }}
+{{- $replicates := include "larder.replicates" . }}
+{{- $replication := .Values.replication | default dict }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -33,7 +36,7 @@ metadata:
 data:
   nodes: |
     {{- range until (int (.Values.listedCount | default .Values.replicaCount)) }}
-    {{ $name }}-{{ . }}.{{ $name }}.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}.:11211
+    {{ $name }}-{{ . }}.{{ $domain }}.:11211
     {{- end }}
 ---
 apiVersion: policy/v1
@@ -68,7 +71,7 @@ spec:
         - podSelector:
             matchLabels:
               {{ $name }}-client: "true"
-        # The nodes agree on the version of their list.
+        # The nodes replicate to each other, and agree on the version of their list.
         - podSelector:
             matchLabels:
               {{- $labels | nindent 14 }}
@@ -129,6 +132,10 @@ spec:
       # larderd does not use variables such as CACHE_PORT.
       enableServiceLinks: false
       automountServiceAccountToken: false
+      {{- if $replicates }}
+      # Shutdown waits up to 60 seconds for replication to catch up. The default of 30 remains for the rest.
+      terminationGracePeriodSeconds: 90
+      {{- end }}
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets:
         {{- toYaml . | nindent 8 }}
@@ -167,6 +174,13 @@ spec:
                 fieldRef:
                   apiVersion: v1
                   fieldPath: metadata.namespace
+            {{- if $replicates }}
+            - name: POD_NAME
+              valueFrom:
+                fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.name
+            {{- end }}
             # For `larder` in the pod: other folders are read-only.
             - name: TMPDIR
               value: /var/lib/larder
@@ -176,6 +190,19 @@ spec:
             - "--cluster-state=/var/lib/larder/cluster"
             {{- if not (include "larder.otherSource" .) }}
             - "--cluster-dns-names=/etc/larder/cluster/nodes"
+            {{- if $replicates }}
+            - "--advertise=$(POD_NAME).{{ $domain }}"
+            {{- end }}
+            {{- end }}
+            {{- range $replication.rules }}
+            - {{ printf "--copies=%s" . | quote }}
+            {{- end }}
+            {{- if $replicates }}
+            {{- range $value, $option := dict "user" "user" "passwordFile" "password-file" "caFile" "ca" "certFile" "cert" "keyFile" "key" }}
+            {{- with get $replication $value }}
+            - {{ printf "--copies-%s=%s" $option . | quote }}
+            {{- end }}
+            {{- end }}
             {{- end }}
             {{- range .Values.extraArgs }}
             - {{ . | quote }}
