@@ -1,7 +1,261 @@
 //! Replication of selected keys to their failover node (`--copies`).
+//!
+//! A rule names a key prefix and a client library. That library's hashing scheme gives each key a *primary*, and a
+//! *replica node* that clients try when the primary is down. Replication is asynchronous, and both nodes accept writes,
+//! because clients decide when to fail over.
+//!
+//! ```text
+//!   client write --> tracking.rs --> dirty.rs --> link/ <==== requests and replies ====> link/ of the peer
+//!                                                  ^
+//!   maintain ------> topology.rs, scanner.rs ------+
+//! ```
+//!
+//! * `tracking.rs` records what clients do, in the dirty sets of `dirty.rs`.
+//! * `link/` has the rules of the exchange, and `message.rs` its messages. Start reading there.
+//! * `topology.rs` creates the links for a node list, and pauses them during a rebalance. `routing.rs` maps keys to
+//!   them.
+//! * `scanner.rs` finds the keys for resyncs and recoveries.
+//! * `readiness.rs` decides when a node may serve and stop, and `saved.rs` what survives a restart.
+//! * `status.rs` and `survey.rs` report on all of this.
+//!
+//! Nothing here does I/O: `items.rs` is the interface to the store and the clocks, and `tests` simulates nodes.
+//!
+//! **Invariants,** compared with the same history without replication:
+//!
+//! * An item that a client stored on a node is removed or replaced only because a client changed, deleted or flushed
+//!   the key on the other node. Absence is never evidence.
+//! * No read returns a value that a client has overwritten or deleted, except as `docs/replication.md` says.
+//! * If a node is lost while its links are current, only the writes of the last moment are lost.
+//!
+//! **Lock order:** topology, a link, stripes in ascending order, the store.
 
+mod dirty;
+mod items;
+mod limits;
+mod link;
+mod message;
+mod readiness;
+mod routing;
 mod rule;
+mod saved;
+mod scanner;
 mod status;
+mod survey;
+mod topology;
+mod tracking;
 
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::{Mutex, RwLock};
+
+pub(crate) use dirty::Change;
+pub(crate) use items::{Cause, ItemFilter, Items, Mark, ScanStep, Stamp, Value};
+pub(crate) use limits::{Limits, Safeguard};
+pub(crate) use message::{Reply, Request};
 pub use rule::CopyRule;
+pub(crate) use saved::{FileKind, LoadedFile, SaveKind, SavedState, Startup};
 pub use status::{CopyState, CopyStatus};
+pub(crate) use status::{Counters, Membership, RuleStatus};
+
+use super::Node;
+use dirty::{DirtySet, Stripe, Stripes};
+use message::Obstacle;
+use readiness::Readiness;
+use routing::{Role, Rules};
+use status::SharedCounters;
+use survey::Survey;
+use topology::Topology;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    pub(crate) rules: Vec<CopyRule>,
+    /// Prefixes that clients add to keys and do not hash.
+    pub(crate) unhashed: Vec<String>,
+    pub(crate) node: Node,
+    pub(crate) limits: Limits,
+    /// Must be random, and different at every startup.
+    pub(crate) seed: u64,
+}
+
+/// A link on which this node is the primary, and so sends the requests.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct OutgoingLink {
+    /// The index in [`Replication::rules`].
+    pub(crate) rule: usize,
+    pub(crate) peer: Node,
+}
+
+/// When the next request of a link is due.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Pace {
+    /// There is a backlog.
+    AtOnce,
+    /// In a few milliseconds. The peer's changes travel in replies, so requests continue without writes.
+    Streaming,
+    /// The peer cannot take part.
+    Idle,
+}
+
+/// The items that this process has loaded from a file.
+#[derive(Clone, Copy, Debug)]
+struct FileItems {
+    saved_at_ms: u64,
+    /// Their highest serial number.
+    serial: u64,
+}
+
+/// The replication state of one node. `C` is the cursor of a scan of its keys.
+#[derive(Debug)]
+pub(crate) struct Replication<C> {
+    rules: Rules,
+    node: Node,
+    limits: Limits,
+    file: Option<FileItems>,
+    stripes: Stripes,
+    topology: RwLock<Topology<C>>,
+    /// A rebalance was observed, and maintenance has yet to pause the links. The rebalance may already be over.
+    saw_rebalance: AtomicBool,
+    readiness: Readiness,
+    survey: Mutex<Survey>,
+    counters: SharedCounters,
+    last_id: AtomicU64,
+}
+
+impl<C: Clone + Default + Eq> Replication<C> {
+    /// Changes are recorded from now on. The first call of [`Self::maintain`] creates the links.
+    pub(crate) fn new(settings: Settings, startup: Startup, items: &dyn Items<Cursor = C>) -> Self {
+        let rules = Rules::new(settings.rules, settings.unhashed);
+        let limits = settings.limits;
+        let rule_count = rules.list().len();
+        let serial = items.serial();
+        let stripe = || Stripe {
+            unrouted: DirtySet::new(topology::stripe_capacity(&limits, 1)),
+            write_counts: vec![0; rule_count],
+            ..Stripe::default()
+        };
+        let stripes = Stripes::new(limits.stripe_count, stripe);
+        let file = startup.file.map(|file| FileItems {
+            saved_at_ms: file.saved_at_ms,
+            serial,
+        });
+        Self {
+            topology: RwLock::new(Topology::new(startup.restore(&stripes), serial)),
+            readiness: Readiness::new(items.now()),
+            survey: Mutex::new(Survey::new(rule_count)),
+            counters: SharedCounters::new(rule_count),
+            saw_rebalance: AtomicBool::new(false),
+            last_id: AtomicU64::new(settings.seed),
+            node: settings.node,
+            rules,
+            limits,
+            file,
+            stripes,
+        }
+    }
+
+    /// The rules, those with the longest prefix first.
+    pub(crate) fn rules(&self) -> &[CopyRule] {
+        self.rules.list()
+    }
+
+    /// Returns a number that no other call returns, in this process or another.
+    fn new_id(&self) -> u64 {
+        self.last_id.fetch_add(1, Ordering::Relaxed).wrapping_add(1)
+    }
+
+    /// Follows the node list and rebalances, and advances the scans. Must be called every few milliseconds from a
+    /// single thread, and again at once if it returns [`ScanStep::More`].
+    pub(crate) fn maintain(&self, nodes: &[Node], items: &dyn Items<Cursor = C>) -> ScanStep {
+        let now = items.now();
+        self.tick(now);
+        self.follow_cluster(nodes, items);
+        let topology = self.topology.read();
+        self.survey(&topology, items);
+        self.update_gates(&topology, now);
+        self.scan(&topology, items)
+    }
+
+    pub(crate) fn outgoing_links(&self) -> Vec<OutgoingLink> {
+        let topology = self.topology.read();
+        let pairs = topology
+            .links
+            .iter()
+            .flat_map(|links| links.routing.pairs());
+        let link = |(rule, peer): (usize, usize)| OutgoingLink {
+            rule,
+            peer: topology.nodes[peer].clone(),
+        };
+        pairs.map(link).collect()
+    }
+
+    /// Builds the next request of a link. Returns `None` during a rebalance, or if the link no longer exists.
+    pub(crate) fn request(
+        &self,
+        link: &OutgoingLink,
+        items: &dyn Items<Cursor = C>,
+    ) -> Option<Request> {
+        let topology = self.topology.read();
+        if self.is_rebalancing(&topology, items) {
+            return None;
+        }
+        let (links, pair) = topology.find(link)?;
+        let mut primary = links.pairs[pair].primary.lock();
+        let cx = links.context(self, pair, Role::Primary, items);
+        Some(primary.request(self.is_serving(), &cx))
+    }
+
+    /// Handles the reply to a request. It is `None` if the peer did not answer.
+    pub(crate) fn take_reply(
+        &self,
+        link: &OutgoingLink,
+        request: &Request,
+        reply: Option<Reply>,
+        items: &dyn Items<Cursor = C>,
+    ) -> Pace {
+        let topology = self.topology.read();
+        let Some((links, pair)) = topology.find(link) else {
+            return Pace::Idle;
+        };
+        if self.is_rebalancing(&topology, items) {
+            return Pace::Idle;
+        }
+        let is_untracked = match reply {
+            Some(Reply::NoSuchRule) => self.limits.has(Safeguard::NoRuleDrops),
+            Some(Reply::Waiting(Obstacle::OtherList)) => !self.limits.has(Safeguard::NoListWaits),
+            _ => false,
+        };
+        if is_untracked {
+            // The peer is also the primary of this pair's other link, but without the rule it sends no requests.
+            let mut replica = links.pairs[pair].replica.lock();
+            replica.forget_primary(&links.context(self, pair, Role::Replica, items));
+        }
+        let mut primary = links.pairs[pair].primary.lock();
+        let cx = links.context(self, pair, Role::Primary, items);
+        primary.take_reply(request, reply, &cx)
+    }
+
+    /// Answers the request of a primary.
+    pub(crate) fn answer(&self, request: Request, items: &dyn Items<Cursor = C>) -> Reply {
+        let name = request.link;
+        let Some(rule) = self.rules.by_hash(name.rule) else {
+            return Reply::NoSuchRule;
+        };
+        let topology = self.topology.read();
+        if !topology.has_read_list {
+            return Reply::Waiting(Obstacle::Busy);
+        }
+        if self.is_rebalancing(&topology, items) {
+            return Reply::Waiting(Obstacle::Rebalance);
+        }
+        let found = topology.links.as_ref().and_then(|links| {
+            let routing = &links.routing;
+            let is_same = routing.list_hashes[rule] == name.list && routing.own == name.replica;
+            Some((links, routing.pair(rule, name.primary).filter(|_| is_same)?))
+        });
+        let Some((links, pair)) = found else {
+            return Reply::Waiting(Obstacle::OtherList);
+        };
+        let mut replica = links.pairs[pair].replica.lock();
+        replica.answer(request, &links.context(self, pair, Role::Replica, items))
+    }
+}

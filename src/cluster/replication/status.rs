@@ -1,8 +1,18 @@
 //! The status of replication, as reported by `stats`.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use super::link::primary::Contact;
+use super::routing::{LinkId, Role};
+use super::rule::CopyRule;
+use super::topology::Links;
+use super::{OutgoingLink, Replication};
+use crate::cluster::Node;
 use crate::named_enum::named_enum;
+
+/// A link that lags by more than this is not reported as current. It allows for a few slow round trips.
+const CURRENT_LAG_MAX: Duration = Duration::from_secs(2);
 
 named_enum! {
     /// The state of replication from this node to a peer, ordered from best to worst.
@@ -24,8 +34,168 @@ named_enum! {
 pub struct CopyStatus {
     pub state: CopyState,
     /// The replication lag: the time since both nodes last had all of each other's changes, or since the link was
-    /// created. Zero until client writes have shown that the rule names the right client library.
+    /// created.
     pub behind: Duration,
     /// The number of dirty keys: changed here by clients, and not yet acknowledged by the peer.
     pub waiting_count: usize,
+}
+
+/// Whether a node has peers to replicate with.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Membership {
+    Member,
+    /// The node list has no other node.
+    Alone,
+    /// The node does not find itself in the list.
+    NotListed,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct RuleStatus {
+    pub(crate) rule: CopyRule,
+    /// Writes by clients on this node.
+    pub(crate) writes: u64,
+    /// Keys that peers have acknowledged, and keys that they have sent.
+    pub(crate) sent: u64,
+    pub(crate) received: u64,
+    /// If clients evidently use another hashing scheme, the share of writes whose primary is not this node.
+    pub(crate) misplaced_percent: Option<u8>,
+}
+
+/// Events since startup.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Counters {
+    /// Items that a client wrote here, and that a resync found to differ from the primary's.
+    pub(crate) strays: u64,
+    /// Deletions and flushes that a primary will never learn of.
+    pub(crate) lost_tombstones: u64,
+    /// Times that a stripe of a dirty set was full.
+    pub(crate) overflows: u64,
+    /// Items that were deleted because clients had changed their key on both nodes.
+    pub(crate) conflicts: u64,
+    pub(crate) resyncs: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct RuleCounters {
+    pub(super) sent: AtomicU64,
+    pub(super) received: AtomicU64,
+}
+
+/// See [`Counters`].
+#[derive(Debug, Default)]
+pub(super) struct SharedCounters {
+    pub(super) strays: AtomicU64,
+    pub(super) lost_tombstones: AtomicU64,
+    pub(super) overflows: AtomicU64,
+    pub(super) conflicts: AtomicU64,
+    pub(super) resyncs: AtomicU64,
+    pub(super) rules: Vec<RuleCounters>,
+}
+
+impl SharedCounters {
+    pub(super) fn new(rule_count: usize) -> Self {
+        Self {
+            rules: (0..rule_count).map(|_| RuleCounters::default()).collect(),
+            ..Self::default()
+        }
+    }
+}
+
+pub(super) fn count(counter: &AtomicU64, amount: usize) {
+    counter.fetch_add(amount as u64, Ordering::Relaxed);
+}
+
+impl<C: Clone + Default + Eq> Replication<C> {
+    pub(crate) fn membership(&self) -> Membership {
+        let topology = self.topology.read();
+        match (&topology.links, topology.own) {
+            (Some(_), _) => Membership::Member,
+            (None, None) if !topology.nodes.is_empty() => Membership::NotListed,
+            (None, _) => Membership::Alone,
+        }
+    }
+
+    pub(crate) fn peers(&self) -> Vec<Node> {
+        let links = self.outgoing_links().into_iter();
+        links
+            .filter(|link| link.rule == 0)
+            .map(|link| link.peer)
+            .collect()
+    }
+
+    /// The worst status among the links with a peer.
+    pub(crate) fn peer_status(&self, peer: &Node, now: Duration) -> Option<CopyStatus> {
+        let topology = self.topology.read();
+        let status = |rule| {
+            let peer = peer.clone();
+            let (links, pair) = topology.find(&OutgoingLink { rule, peer })?;
+            let mut status = self.pair_status(links, pair, now);
+            if topology.pause.is_some() {
+                status.state = CopyState::Paused;
+            }
+            Some(status)
+        };
+        let each = (0..self.rules().len()).filter_map(status);
+        each.reduce(|one, other| CopyStatus {
+            state: one.state.max(other.state),
+            behind: one.behind.max(other.behind),
+            waiting_count: one.waiting_count + other.waiting_count,
+        })
+    }
+
+    fn pair_status(&self, links: &Links<C>, pair: usize, now: Duration) -> CopyStatus {
+        let (is_full, heard_at) = {
+            let replica = links.pairs[pair].replica.lock();
+            (replica.is_full, replica.heard_at)
+        };
+        let primary = links.pairs[pair].primary.lock();
+        let synced_at = primary.synced_at.min(heard_at).filter(|_| is_full);
+        let behind = now.saturating_sub(synced_at.unwrap_or(links.began));
+        let is_current = synced_at.is_some() && primary.is_streaming() && behind < CURRENT_LAG_MAX;
+        let state = match primary.contact {
+            Contact::Connected if is_current => CopyState::Current,
+            Contact::Connected | Contact::Unknown => CopyState::Filling,
+            Contact::Rebalancing => CopyState::Paused,
+            Contact::OtherSettings => CopyState::OtherSettings,
+            Contact::Unreachable => CopyState::Apart,
+        };
+        let key_count = |role| self.stripes.key_count(LinkId { pair, role });
+        CopyStatus {
+            state,
+            behind,
+            waiting_count: key_count(Role::Primary) + key_count(Role::Replica),
+        }
+    }
+
+    /// The number of items that recoveries have stored since the node list last changed.
+    pub(crate) fn recovered_count(&self) -> u64 {
+        let topology = self.topology.read();
+        let pairs = topology.links.iter().flat_map(|links| &links.pairs);
+        pairs.map(|pair| pair.primary.lock().recovered_count).sum()
+    }
+
+    pub(crate) fn rule_status(&self) -> Vec<RuleStatus> {
+        let writes = self.survey.lock().rules.clone();
+        let each = self.rules().iter().zip(writes).zip(&self.counters.rules);
+        each.map(|((rule, writes), counters)| RuleStatus {
+            rule: rule.clone(),
+            writes: writes.total,
+            sent: counters.sent.load(Ordering::Relaxed),
+            received: counters.received.load(Ordering::Relaxed),
+            misplaced_percent: writes.misplaced_percent(),
+        })
+        .collect()
+    }
+
+    pub(crate) fn counters(&self) -> Counters {
+        let counters = &self.counters;
+        Counters {
+            strays: counters.strays.load(Ordering::Relaxed),
+            lost_tombstones: counters.lost_tombstones.load(Ordering::Relaxed),
+            overflows: counters.overflows.load(Ordering::Relaxed),
+            conflicts: counters.conflicts.load(Ordering::Relaxed),
+            resyncs: counters.resyncs.load(Ordering::Relaxed),
+        }
+    }
 }

@@ -1,0 +1,252 @@
+//! The dirty sets: the keys that clients have changed on this node, and that the peer has not yet acknowledged.
+//!
+//! Keys are spread over *stripes* by their hash. A stripe holds its part of every link's dirty set behind one lock, so
+//! a write takes no lock that all workers share.
+//!
+//! A full set *overflows*: it notes the store's serial number, and every unmarked item with a higher one then counts as
+//! changed until a scan has sent it. Deletions leave no item to find, so tombstones have a reserve.
+//!
+//! **Invariant:** a replicated key changes only under the lock of its stripe, whether a client or the peer changes it.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
+use twox_hash::XxHash64;
+
+use super::items::Stamp;
+use super::routing::{LinkId, Routing};
+
+/// Bytes that an entry takes in addition to its key, about.
+pub(super) const ENTRY_OVERHEAD: usize = 56;
+
+/// What a client has done to a key.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum Change {
+    /// Only the expiry has changed.
+    Touched,
+    Stored,
+    /// The key was deleted, whether or not it existed on this node.
+    Deleted,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct DirtyKey {
+    change: Change,
+    /// The key's current state is in a batch.
+    is_offered: bool,
+}
+
+/// Bytes that one stripe of a dirty set may use.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Capacity {
+    pub(super) writes: usize,
+    pub(super) tombstones: usize,
+}
+
+/// One stripe of the dirty set of a link.
+#[derive(Debug, Default)]
+pub(super) struct DirtySet {
+    keys: BTreeMap<Vec<u8>, DirtyKey>,
+    size: usize,
+    capacity: Capacity,
+    /// The serial number at an overflow that no scan covers yet, and at one that the running scan covers.
+    overflow: Option<u64>,
+    scanned_overflow: Option<u64>,
+    /// Client writes since the last survey.
+    pub(super) write_count: u64,
+}
+
+impl DirtySet {
+    pub(super) fn new(capacity: Capacity) -> Self {
+        Self {
+            capacity,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// Forgets all changes, and that any are missing.
+    pub(super) fn clear(&mut self) {
+        *self = Self::new(self.capacity);
+    }
+
+    pub(super) fn has_room(&self, key: &[u8], change: Change) -> bool {
+        let capacity = match change {
+            Change::Deleted => self.capacity.tombstones,
+            Change::Stored | Change::Touched => self.capacity.writes,
+        };
+        self.size < capacity || self.keys.contains_key(key)
+    }
+
+    /// Marks a key dirty, regardless of the capacity.
+    pub(super) fn insert(&mut self, key: &[u8], change: Change) {
+        let is_offered = false;
+        if let Some(dirty) = self.keys.get_mut(key) {
+            let is_touch = change == Change::Touched;
+            let change = if is_touch { dirty.change } else { change };
+            *dirty = DirtyKey { change, is_offered };
+        } else {
+            self.size += key.len() + ENTRY_OVERHEAD;
+            self.keys
+                .insert(key.to_vec(), DirtyKey { change, is_offered });
+        }
+    }
+
+    pub(super) fn remove(&mut self, key: &[u8]) {
+        if self.keys.remove(key).is_some() {
+            self.size -= key.len() + ENTRY_OVERHEAD;
+        }
+    }
+
+    /// Whether a client has stored or deleted the key. A touch conflicts with nothing.
+    pub(super) fn has_changed(&self, key: &[u8]) -> bool {
+        let dirty = self.keys.get(key);
+        dirty.is_some_and(|dirty| dirty.change != Change::Touched)
+    }
+
+    /// The keys in a range, in ascending order.
+    pub(super) fn range(
+        &self,
+        range: (Bound<&[u8]>, Bound<&[u8]>),
+    ) -> impl Iterator<Item = (&Vec<u8>, Change)> {
+        let keys = self.keys.range::<[u8], _>(range);
+        keys.map(|(key, dirty)| (key, dirty.change))
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Vec<u8>, Change)> {
+        self.range((Bound::Unbounded, Bound::Unbounded))
+    }
+
+    /// Records that the key's current state is being put into a batch.
+    pub(super) fn offer(&mut self, key: &[u8]) -> Option<Change> {
+        let dirty = self.keys.get_mut(key)?;
+        dirty.is_offered = true;
+        Some(dirty.change)
+    }
+
+    /// Removes an offered key, unless it has changed again.
+    pub(super) fn confirm(&mut self, key: &[u8]) -> Option<Change> {
+        let dirty = *self.keys.get(key).filter(|dirty| dirty.is_offered)?;
+        self.remove(key);
+        Some(dirty.change)
+    }
+
+    /// Whether changes are missing that the running scan will not send.
+    pub(super) const fn needs_scan(&self) -> bool {
+        self.overflow.is_some()
+    }
+
+    pub(super) fn overflow_at(&mut self, serial: u64) {
+        self.overflow = earlier(self.overflow, Some(serial));
+    }
+
+    /// The serial number above which unmarked items count as changed.
+    pub(super) fn inferred_above(&self) -> Option<u64> {
+        earlier(self.overflow, self.scanned_overflow)
+    }
+
+    pub(super) fn infers_change(&self, stamp: Stamp) -> bool {
+        is_inferred(self.inferred_above(), stamp)
+    }
+
+    pub(super) fn begin_scan(&mut self) {
+        self.scanned_overflow = self.inferred_above();
+        self.overflow = None;
+    }
+
+    pub(super) fn abort_scan(&mut self) {
+        self.overflow = self.inferred_above();
+        self.scanned_overflow = None;
+    }
+
+    pub(super) fn finish_scan(&mut self) {
+        self.scanned_overflow = None;
+    }
+}
+
+/// Whether an item counts as changed, given [`DirtySet::inferred_above`].
+pub(super) fn is_inferred(above: Option<u64>, stamp: Stamp) -> bool {
+    !stamp.is_replica && above.is_some_and(|serial| stamp.serial > serial)
+}
+
+fn earlier(one: Option<u64>, other: Option<u64>) -> Option<u64> {
+    one.into_iter().chain(other).min()
+}
+
+/// What a client write needs, for the keys of one stripe.
+#[derive(Debug, Default)]
+pub(super) struct Stripe {
+    /// `None` while the node has no peers.
+    pub(super) routing: Option<Arc<Routing>>,
+    /// By [`LinkId::index`].
+    pub(super) sets: Vec<DirtySet>,
+    /// The changes that were made without peers. They are assigned to links once there are some.
+    pub(super) unrouted: DirtySet,
+    pub(super) is_paused: bool,
+    /// For each rule, the client writes since the last survey.
+    pub(super) write_counts: Vec<u64>,
+}
+
+impl Stripe {
+    pub(super) fn set(&mut self, link: LinkId) -> &mut DirtySet {
+        &mut self.sets[link.index()]
+    }
+}
+
+/// The alignment keeps the locks of two stripes out of the same cache line.
+#[derive(Debug)]
+#[repr(align(128))]
+struct StripeLock(Mutex<Stripe>);
+
+#[derive(Debug)]
+pub(super) struct Stripes(Box<[StripeLock]>);
+
+impl Stripes {
+    pub(super) fn new(count: usize, stripe: impl Fn() -> Stripe) -> Self {
+        Self(
+            (0..count)
+                .map(|_| StripeLock(Mutex::new(stripe())))
+                .collect(),
+        )
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn lock(&self, index: usize) -> MutexGuard<'_, Stripe> {
+        self.0[index].0.lock()
+    }
+
+    pub(super) fn lock_key(&self, key: &[u8]) -> MutexGuard<'_, Stripe> {
+        self.lock(stripe_of(key, self.count()))
+    }
+
+    /// Locks the stripes in order, each when the iterator reaches it.
+    pub(super) fn each(&self) -> impl Iterator<Item = MutexGuard<'_, Stripe>> {
+        self.0.iter().map(|stripe| stripe.0.lock())
+    }
+
+    pub(super) fn any_set(&self, link: LinkId, test: impl Fn(&DirtySet) -> bool) -> bool {
+        self.each().any(|mut stripe| test(stripe.set(link)))
+    }
+
+    /// The number of dirty keys of a link.
+    pub(super) fn key_count(&self, link: LinkId) -> usize {
+        self.each().map(|mut stripe| stripe.set(link).len()).sum()
+    }
+}
+
+#[expect(
+    clippy::cast_possible_truncation,
+    reason = "some bits of the hash are enough"
+)]
+pub(super) fn stripe_of(key: &[u8], stripe_count: usize) -> usize {
+    XxHash64::oneshot(0, key) as u32 as usize % stripe_count
+}

@@ -1,0 +1,98 @@
+//! The interface through which replication accesses the node's store and clocks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// The parts of an item that are replicated.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Value {
+    #[serde(with = "super::message::bytes")]
+    pub(crate) data: Vec<u8>,
+    pub(crate) client_flags: u32,
+    /// `None` if the item never expires.
+    pub(crate) ttl_s: Option<u32>,
+    /// The key was sent as base64.
+    pub(crate) binary_key: bool,
+}
+
+impl Value {
+    /// Whether a client that reads either value gets the same reply.
+    pub(super) fn reads_like(&self, other: &Self) -> bool {
+        self.data == other.data && self.client_flags == other.client_flags
+    }
+}
+
+/// When an item was stored, and by whom.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Stamp {
+    /// See [`Items::serial`].
+    pub(crate) serial: u64,
+    /// The item came from its primary, and may be dropped at any time.
+    pub(crate) is_replica: bool,
+}
+
+/// Whether a write marks its item as a replica.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Mark {
+    Replica,
+    None,
+}
+
+/// Why a peer has sent an item.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Cause {
+    /// A client has written it.
+    Change,
+    /// It exists on the peer. Such items arrive in bulk.
+    Fill,
+}
+
+/// Whether incremental work needs another step.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum ScanStep {
+    More,
+    Done,
+}
+
+/// Selects the items of a flush. It runs under a lock of the store, so it must not take any lock itself.
+pub(crate) type ItemFilter = Arc<dyn Fn(&[u8], Stamp) -> bool + Send + Sync>;
+
+/// The store and the clocks of a node. The engine may hold its own locks during every call.
+pub(crate) trait Items {
+    /// A position in a scan of all keys. The default is the beginning.
+    type Cursor: Clone + Default + Eq;
+
+    /// Returns `None` if the key does not exist.
+    fn stamp(&self, key: &[u8]) -> Option<Stamp>;
+    /// Returns `None` if the key does not exist, and `Some(None)` if it never expires.
+    fn ttl_s(&self, key: &[u8]) -> Option<Option<u32>>;
+    /// Returns `None` if the key does not exist, or if its item cannot be replicated.
+    fn read(&self, key: &[u8]) -> Option<Value>;
+    /// Stores an item with a new serial number. The old item is deleted even if the new one cannot be stored.
+    fn write(&self, key: &[u8], value: &Value, mark: Mark, cause: Cause);
+    fn delete(&self, key: &[u8]);
+    /// Sets the expiry of an item. Returns false if the key does not exist.
+    fn touch(&self, key: &[u8], ttl_s: Option<u32>) -> bool;
+    /// Protects an item from eviction as a hit would. Returns false if the key does not exist.
+    fn refresh(&self, key: &[u8]) -> bool;
+    /// Turns a replica into an ordinary item.
+    fn promote(&self, key: &[u8]);
+    /// A number that no existing item's serial number exceeds, and that of every later write does.
+    fn serial(&self) -> u64;
+    /// Invalidates the existing items with this prefix that the filter selects. A flush covers all earlier ones with
+    /// the same prefix and group, so the store may forget those.
+    fn flush_where(&self, prefix: &[u8], group: Option<u64>, filter: ItemFilter);
+    /// Whether the store keeps up with freeing the items of [`Self::flush_where`].
+    fn has_room_for_flushes(&self) -> bool;
+    /// Visits the next few keys. A key that exists throughout a scan is visited at least once.
+    fn scan(&self, cursor: &mut Self::Cursor, visit: &mut dyn FnMut(&[u8])) -> ScanStep;
+    /// Whether `larder cluster` is migrating keys, or was interrupted while it did.
+    fn is_rebalancing(&self) -> bool;
+    /// Keeps a suspended `larder cluster` command from continuing, because replication is about to resume.
+    fn end_rebalance(&self);
+    /// The time since an arbitrary fixed point. The clock must keep running while the process is stalled.
+    fn now(&self) -> Duration;
+    fn unix_ms(&self) -> u64;
+}

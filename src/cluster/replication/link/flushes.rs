@@ -1,0 +1,99 @@
+//! The flushes of a link. Unlike an entry, a flush must not be applied twice, so flushes are numbered.
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::replication::message::{Batch, FLUSH_COUNT_MAX, Flush};
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Flushes {
+    /// A random number that identifies the numbering, which continues after a warm restart.
+    sequence: u64,
+    last_number: u64,
+    /// In the order of their numbers.
+    undelivered: Vec<Flush>,
+    /// The sequence and the number of the last flush that was received.
+    received: (u64, u64),
+}
+
+impl Flushes {
+    pub(crate) const fn new(sequence: u64) -> Self {
+        Self {
+            sequence,
+            last_number: 0,
+            undelivered: Vec::new(),
+            received: (0, 0),
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.undelivered.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.undelivered.is_empty()
+    }
+
+    /// Queues a flush in place of the earlier ones that it covers. Returns false if `count_max` others are waiting.
+    pub(super) fn push(
+        &mut self,
+        prefix: &[u8],
+        applies_to_peer: bool,
+        unix_ms: u64,
+        count_max: usize,
+    ) -> bool {
+        let is_covered = |flush: &Flush| {
+            flush.applies_to_peer == applies_to_peer && flush.prefix.starts_with(prefix)
+        };
+        self.undelivered.retain(|flush| !is_covered(flush));
+        if self.undelivered.len() >= count_max {
+            return false;
+        }
+        self.last_number += 1;
+        self.undelivered.push(Flush {
+            number: self.last_number,
+            prefix: prefix.to_vec(),
+            applies_to_peer,
+            unix_ms,
+        });
+        true
+    }
+
+    /// Removes the flushes that do not apply to the peer.
+    pub(super) fn take_local(&mut self) -> Vec<Flush> {
+        let is_local = |flush: &mut Flush| !flush.applies_to_peer;
+        self.undelivered.extract_if(.., is_local).collect()
+    }
+
+    /// Whether the peer will delete this key once it has received the flushes.
+    pub(super) fn covers(&self, key: &[u8]) -> bool {
+        let covers = |flush: &Flush| flush.applies_to_peer && key.starts_with(&flush.prefix);
+        self.undelivered.iter().any(covers)
+    }
+
+    /// Puts the oldest flushes into a batch.
+    pub(super) fn offer(&self, batch: &mut Batch) {
+        batch.flush_sequence = self.sequence;
+        let oldest = self.undelivered.iter().take(FLUSH_COUNT_MAX);
+        batch.flushes = oldest.cloned().collect();
+    }
+
+    /// Removes the flushes up to this number, which the peer has received.
+    pub(super) fn confirm(&mut self, number: u64) -> Vec<Flush> {
+        let count = self
+            .undelivered
+            .partition_point(|flush| flush.number <= number);
+        self.undelivered.drain(..count).collect()
+    }
+
+    /// Returns the flushes of a batch that were not received before.
+    pub(super) fn receive(&mut self, batch: &mut Batch) -> Vec<Flush> {
+        let mut flushes = std::mem::take(&mut batch.flushes);
+        let (sequence, number) = self.received;
+        flushes.retain(|flush| batch.flush_sequence != sequence || flush.number > number);
+        flushes.truncate(FLUSH_COUNT_MAX);
+        if let Some(last) = flushes.last() {
+            self.received = (batch.flush_sequence, last.number);
+        }
+        flushes
+    }
+}

@@ -1,0 +1,78 @@
+//! The deletions and flushes that both nodes of a link have already applied.
+//!
+//! A primary that crashes and loads an old snapshot gets deleted items back. The replica node repeats the deletions
+//! during the recovery, as far as its bounded history reaches.
+
+use std::collections::BTreeMap;
+
+use crate::cluster::replication::dirty::ENTRY_OVERHEAD;
+use crate::cluster::replication::message::{FLUSH_COUNT_MAX, Flush};
+
+#[derive(Debug, Default)]
+pub(super) struct History {
+    /// Deleted keys with their numbers, in two generations. The older one is dropped when the newer one is full.
+    tombstones: [BTreeMap<Vec<u8>, u64>; 2],
+    newer_size: usize,
+    last_number: u64,
+    flushes: Vec<Flush>,
+}
+
+impl History {
+    /// `size_max` bounds the bytes of all tombstones.
+    pub(super) fn add_tombstone(&mut self, key: &[u8], size_max: usize) {
+        self.forget(key);
+        let [older, newer] = &mut self.tombstones;
+        if self.newer_size >= size_max / 2 {
+            *older = std::mem::take(newer);
+            self.newer_size = 0;
+        }
+        self.last_number += 1;
+        self.newer_size += key.len() + ENTRY_OVERHEAD;
+        newer.insert(key.to_vec(), self.last_number);
+    }
+
+    /// Must be called when a key is written again.
+    pub(super) fn forget(&mut self, key: &[u8]) {
+        let [older, newer] = &mut self.tombstones;
+        older.remove(key);
+        if newer.remove(key).is_some() {
+            self.newer_size -= key.len() + ENTRY_OVERHEAD;
+        }
+    }
+
+    /// The number of the newest tombstone.
+    pub(super) const fn last_number(&self) -> u64 {
+        self.last_number
+    }
+
+    pub(super) fn forget_up_to(&mut self, last: u64) {
+        for generation in &mut self.tombstones {
+            generation.retain(|_, number| *number > last);
+        }
+        let sizes = self.tombstones[1]
+            .keys()
+            .map(|key| key.len() + ENTRY_OVERHEAD);
+        self.newer_size = sizes.sum();
+    }
+
+    pub(super) fn has_tombstone(&self, key: &[u8]) -> bool {
+        self.tombstones.iter().any(|keys| keys.contains_key(key))
+    }
+
+    pub(super) fn deleted_keys(&self) -> impl Iterator<Item = Vec<u8>> {
+        self.tombstones.iter().flat_map(BTreeMap::keys).cloned()
+    }
+
+    pub(super) fn add_flush(&mut self, flush: Flush) {
+        self.flushes
+            .retain(|past| !past.prefix.starts_with(&flush.prefix));
+        if self.flushes.len() == FLUSH_COUNT_MAX {
+            self.flushes.remove(0);
+        }
+        self.flushes.push(flush);
+    }
+
+    pub(super) fn flushes(&self) -> &[Flush] {
+        &self.flushes
+    }
+}

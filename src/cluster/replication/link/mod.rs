@@ -1,0 +1,173 @@
+//! A link: the exchange about the keys of one rule that have the same primary and the same replica node.
+//!
+//! The primary sends a request, and the replica node replies. Each message carries a batch and acknowledges the
+//! previous one. Messages therefore never cross, and a key that has changed on both nodes is always noticed.
+//!
+//! * `primary.rs` and `replica.rs`: the rules of the two ends. Start reading there.
+//! * `outbox.rs`: builds batches from the dirty set and from a scan, and handles their acknowledgement.
+//! * `flushes.rs`: the flushes that the peer has yet to receive.
+//! * `history.rs`: the deletions that a replica node remembers for a primary that loads an old snapshot.
+//!
+//! This file has what both ends do with the entries and flushes that they receive.
+
+pub(super) mod flushes;
+mod history;
+pub(super) mod outbox;
+pub(super) mod primary;
+pub(super) mod replica;
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use twox_hash::XxHash64;
+
+use super::Replication;
+use super::dirty::{Change, DirtySet, is_inferred, stripe_of};
+use super::items::{Items, Stamp, Value};
+use super::limits::Safeguard;
+use super::message::{LinkName, Source};
+use super::routing::{LinkId, Role, Routing};
+use super::status::count;
+
+/// What the operations of a link need from their node.
+pub(super) struct Context<'a, C> {
+    pub(super) node: &'a Replication<C>,
+    pub(super) items: &'a dyn Items<Cursor = C>,
+    pub(super) routing: &'a Arc<Routing>,
+    pub(super) link: LinkId,
+    pub(super) now: Duration,
+}
+
+/// The kinds of flush in which a later one covers all earlier ones of the same link and prefix.
+#[derive(Clone, Copy, Debug)]
+enum FlushGroup {
+    AllItems,
+    Replicas,
+    Sweep,
+}
+
+/// What becomes of a change that the peer has sent.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Verdict {
+    Apply,
+    Ignore,
+}
+
+impl<C: Clone + Default + Eq> Context<'_, C> {
+    fn has(&self, safeguard: Safeguard) -> bool {
+        self.node.limits.has(safeguard)
+    }
+
+    /// Whether a key belongs to this link. A peer with other rules may send keys that do not.
+    fn carries(&self, key: &[u8]) -> bool {
+        key.len() <= crate::limits::KEY_SIZE_MAX && self.routing.link_of(key) == Some(self.link)
+    }
+
+    /// Runs `work` under the lock of a key's stripe.
+    fn with_key<R>(&self, key: &[u8], work: impl FnOnce(&mut DirtySet) -> R) -> R {
+        work(self.node.stripes.lock_key(key).set(self.link))
+    }
+
+    fn for_each_set(&self, mut work: impl FnMut(&mut DirtySet)) {
+        for mut stripe in self.node.stripes.each() {
+            work(stripe.set(self.link));
+        }
+    }
+
+    fn any_set(&self, test: impl Fn(&DirtySet) -> bool) -> bool {
+        self.node.stripes.any_set(self.link, test)
+    }
+
+    fn rule(&self) -> usize {
+        self.routing.parts(self.link.pair).0
+    }
+
+    fn has_same_value(&self, key: &[u8], value: &Value) -> bool {
+        self.items
+            .read(key)
+            .is_some_and(|own| own.reads_like(value))
+    }
+
+    /// Invalidates the link's items with this prefix that `filter` selects.
+    fn flush(
+        &self,
+        prefix: &[u8],
+        group: Option<FlushGroup>,
+        filter: impl Fn(&[u8], Stamp) -> bool + Send + Sync + 'static,
+    ) {
+        let rule_prefix = self.routing.rules.list()[self.rule()].prefix.as_bytes();
+        let prefix = std::cmp::max_by_key(prefix, rule_prefix, |prefix| prefix.len());
+        let routing = Arc::clone(self.routing);
+        let link = self.link;
+        let group = group.map(|group| group_number(routing.name(link), group));
+        let filter =
+            move |key: &[u8], stamp| filter(key, stamp) && routing.link_of(key) == Some(link);
+        self.items.flush_where(prefix, group, Arc::new(filter));
+    }
+
+    /// Like [`Self::flush`] for the items up to a serial number, but spares those that the peer has not received yet.
+    fn flush_delivered(&self, prefix: &[u8], serial_max: u64) {
+        // No client may write between the look at the dirty set and the flush.
+        let mut stripes: Vec<_> = self.node.stripes.each().collect();
+        let mut changed = BTreeSet::new();
+        let mut overflows = Vec::new();
+        for stripe in &mut stripes {
+            let set = stripe.set(self.link);
+            let keys = set.range((Bound::Included(prefix), Bound::Unbounded));
+            let keys = keys.take_while(|(key, _)| key.starts_with(prefix));
+            let keys = keys.filter(|(_, change)| *change == Change::Stored);
+            changed.extend(keys.map(|(key, _)| key.clone()));
+            overflows.push(set.inferred_above());
+        }
+        self.flush(prefix, None, move |key, stamp| {
+            stamp.serial <= serial_max
+                && !changed.contains(key)
+                && !is_inferred(overflows[stripe_of(key, overflows.len())], stamp)
+        });
+    }
+
+    /// Decides about a change from the peer. If clients have changed the key on both nodes, the order of the changes is
+    /// unknown, and only a miss is correct for either order. The key is then deleted, and stays dirty so that the peer
+    /// deletes it too.
+    fn resolve(
+        &self,
+        set: &mut DirtySet,
+        key: &[u8],
+        (source, value): (Source, Option<&Value>),
+        is_simultaneous: bool,
+    ) -> Verdict {
+        if !set.has_changed(key) || !self.has(Safeguard::Conflict) {
+            return Verdict::Apply;
+        }
+        let yields = source == Source::Inferred && self.has(Safeguard::WeakInferred);
+        if yields || self.items.stamp(key).is_none() {
+            return Verdict::Ignore;
+        }
+        if let Some(value) = value {
+            if self.has_same_value(key, value) || is_simultaneous && self.link.role == Role::Primary
+            {
+                return Verdict::Ignore;
+            }
+            if is_simultaneous {
+                set.remove(key);
+                return Verdict::Apply;
+            }
+        }
+        count(&self.node.counters.conflicts, 1);
+        self.items.delete(key);
+        set.insert(key, Change::Stored);
+        Verdict::Ignore
+    }
+}
+
+fn group_number(name: LinkName, group: FlushGroup) -> u64 {
+    let words = [
+        name.rule,
+        name.list,
+        name.primary as u64,
+        name.replica as u64,
+    ];
+    XxHash64::oneshot(group as u64, words.map(u64::to_le_bytes).as_flattened())
+}

@@ -1,0 +1,305 @@
+//! What one end of a link has to send: flushes first, then dirty keys, then the keys that a scan has found.
+
+use std::collections::VecDeque;
+use std::ops::Bound;
+use std::time::Duration;
+
+use super::Context;
+use super::flushes::Flushes;
+use crate::cluster::replication::dirty::{Change, DirtySet, Stripes};
+use crate::cluster::replication::items::Stamp;
+use crate::cluster::replication::message::{Batch, Content, Entry, Flush, Source};
+use crate::cluster::replication::routing::LinkId;
+use crate::cluster::replication::status::count;
+
+/// A batch is closed once its keys and values reach this many bytes.
+const BATCH_SIZE: usize = 256 << 10;
+
+/// A scan waits while it has found the keys for this many batches.
+const QUEUED_BATCHES_MAX: usize = 16;
+
+/// A scan for the keys of one link. `scanner.rs` advances it.
+#[derive(Debug)]
+pub(crate) struct Scan<C> {
+    pub(crate) id: u64,
+    /// `None` once all keys have been found.
+    pub(crate) cursor: Option<C>,
+    pub(crate) created: Duration,
+    /// If there are any, only keys with one of these prefixes are wanted.
+    prefixes: Vec<Vec<u8>>,
+    found: VecDeque<Vec<u8>>,
+}
+
+impl<C> Scan<C> {
+    pub(crate) fn has_room(&self, batch_count: usize) -> bool {
+        self.found.len() < QUEUED_BATCHES_MAX * batch_count
+    }
+
+    pub(crate) fn add(&mut self, keys: impl Iterator<Item = Vec<u8>>) {
+        let prefixes = &self.prefixes;
+        let is_wanted =
+            |key: &Vec<u8>| prefixes.is_empty() || prefixes.iter().any(|it| key.starts_with(it));
+        self.found.extend(keys.filter(is_wanted));
+    }
+}
+
+/// What the last batch contained.
+#[derive(Debug, Default)]
+struct Offered {
+    dirty_keys: Vec<Vec<u8>>,
+    scanned_count: usize,
+    ends_scan: bool,
+    last_flush: u64,
+    is_drained: bool,
+}
+
+/// What the peer has acknowledged.
+#[derive(Debug, Default)]
+pub(super) struct Delivered {
+    pub(super) changes: Vec<(Vec<u8>, Change)>,
+    pub(super) flushes: Vec<Flush>,
+    /// The caller must call [`Outbox::finish_scan`].
+    pub(super) ends_scan: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Outbox<C> {
+    pub(crate) flushes: Flushes,
+    pub(crate) scan: Option<Scan<C>>,
+    offered: Option<Offered>,
+    /// The stripe and the key after which the next batch continues, so that no key starves.
+    position: (usize, Vec<u8>),
+    /// The last batch that the peer has acknowledged left nothing to send.
+    was_drained: bool,
+}
+
+/// A batch that is being filled.
+pub(super) struct Builder {
+    pub(super) batch: Batch,
+    size: usize,
+    count_max: usize,
+}
+
+impl Builder {
+    /// How many more entries fit, at most.
+    pub(super) fn room(&self) -> usize {
+        if self.size >= BATCH_SIZE {
+            return 0;
+        }
+        self.count_max - self.batch.entries.len()
+    }
+
+    pub(super) fn push(&mut self, key: &[u8], content: Option<Content>) {
+        if let Some(content) = content {
+            let key = key.to_vec();
+            let entry = Entry { key, content };
+            self.size += entry.size();
+            self.batch.entries.push(entry);
+        }
+    }
+}
+
+impl<C: Clone + Default + Eq> Outbox<C> {
+    pub(super) const fn new(flushes: Flushes) -> Self {
+        Self {
+            flushes,
+            scan: None,
+            offered: None,
+            position: (0, Vec::new()),
+            was_drained: false,
+        }
+    }
+
+    /// Whether nothing is waiting to be sent or acknowledged.
+    pub(crate) fn is_empty(&self, stripes: &Stripes, link: LinkId) -> bool {
+        let has_work = |set: &DirtySet| set.len() > 0 || set.needs_scan();
+        self.flushes.is_empty() && self.scan.is_none() && !stripes.any_set(link, has_work)
+    }
+
+    /// Whether the peer has all changes that were made before [`Self::begin_shutdown`]. Clients may keep writing, so
+    /// the outbox need not ever be empty.
+    pub(super) fn has_caught_up(&self, stripes: &Stripes, link: LinkId) -> bool {
+        self.was_drained && !stripes.any_set(link, DirtySet::needs_scan)
+            || self.is_empty(stripes, link)
+    }
+
+    pub(crate) fn begin_shutdown(&mut self) {
+        self.was_drained = false;
+        if let Some(offered) = &mut self.offered {
+            offered.is_drained = false;
+        }
+    }
+
+    /// Starts a scan in place of a running one. Without prefixes, it covers all keys and makes up for an overflow.
+    pub(super) fn begin_scan(&mut self, prefixes: Vec<Vec<u8>>, cx: &Context<'_, C>) {
+        if prefixes.is_empty() {
+            cx.for_each_set(DirtySet::begin_scan);
+        }
+        self.offered = None;
+        self.scan = Some(Scan {
+            id: cx.node.new_id(),
+            cursor: Some(C::default()),
+            created: cx.now,
+            prefixes,
+            found: VecDeque::new(),
+        });
+    }
+
+    pub(super) fn finish_scan(&mut self, cx: &Context<'_, C>) {
+        self.scan = None;
+        cx.for_each_set(DirtySet::finish_scan);
+    }
+
+    /// Forgets the scan and the batch in flight. Must be called when a session ends.
+    pub(super) fn reset(&mut self, cx: &Context<'_, C>) {
+        self.scan = None;
+        self.offered = None;
+        self.was_drained = false;
+        cx.for_each_set(DirtySet::abort_scan);
+    }
+
+    /// Builds the next batch. `fill` gives the entry for a scanned key that no client has changed.
+    pub(super) fn offer(
+        &mut self,
+        cx: &Context<'_, C>,
+        fill: impl Fn(&[u8], Option<Stamp>) -> Option<Content>,
+    ) -> Builder {
+        let mut builder = Builder {
+            batch: Batch::default(),
+            size: 0,
+            count_max: cx.node.limits.batch_count,
+        };
+        self.flushes.offer(&mut builder.batch);
+        let has_all_flushes = builder.batch.flushes.len() == self.flushes.len();
+        if !has_all_flushes {
+            // A later flush would delete the entries again.
+            builder.count_max = 0;
+        }
+        let mut offered = Offered {
+            last_flush: builder.batch.flushes.last().map_or(0, |flush| flush.number),
+            ..Offered::default()
+        };
+        // A scan keeps a share of each batch, or a stream of writes could keep it from ever ending.
+        let found_count = self.scan.as_ref().map_or(0, |scan| scan.found.len());
+        let scan_share = found_count.min(builder.count_max / 4);
+        self.offer_scanned(scan_share, &mut builder, &mut offered, cx, &fill);
+        let has_all_changes = self.offer_changes(&mut builder, &mut offered, cx);
+        self.offer_scanned(builder.room(), &mut builder, &mut offered, cx, &fill);
+
+        let is_exhausted = |scan: &Scan<C>| {
+            scan.cursor.is_none() && scan.found.len() == offered.scanned_count && has_all_flushes
+        };
+        offered.ends_scan = self.scan.as_ref().is_some_and(is_exhausted);
+        builder.batch.ends_scan = self.scan.is_none() || offered.ends_scan;
+        offered.is_drained = has_all_flushes
+            && has_all_changes
+            && builder.batch.ends_scan
+            && !cx.any_set(DirtySet::needs_scan);
+        builder.batch.is_drained = offered.is_drained;
+        self.offered = Some(offered);
+        builder
+    }
+
+    /// Adds dirty keys to a batch. Returns true if all of them fitted.
+    fn offer_changes(
+        &mut self,
+        builder: &mut Builder,
+        offered: &mut Offered,
+        cx: &Context<'_, C>,
+    ) -> bool {
+        let stripes = &cx.node.stripes;
+        let (first, last_key) = self.position.clone();
+        // The first stripe is visited twice: after the last key that was sent, and finally up to it.
+        for step in 0..=stripes.count() {
+            let index = (first + step) % stripes.count();
+            let range = match step {
+                0 => (Bound::Excluded(&last_key[..]), Bound::Unbounded),
+                _ if index == first => (Bound::Unbounded, Bound::Included(&last_key[..])),
+                _ => (Bound::Unbounded, Bound::Unbounded),
+            };
+            let keys: Vec<Vec<u8>> = {
+                let mut stripe = stripes.lock(index);
+                let keys = stripe.set(cx.link).range(range).take(builder.room() + 1);
+                keys.map(|(key, _)| key.clone()).collect()
+            };
+            let fitting_count = builder.room();
+            for (number, key) in keys.into_iter().enumerate() {
+                if number == fitting_count || builder.room() == 0 {
+                    return false;
+                }
+                let content = cx.with_key(&key, |set| content_of(&key, set.offer(&key)?, cx));
+                builder.push(&key, content);
+                self.position.0 = index;
+                self.position.1.clone_from(&key);
+                offered.dirty_keys.push(key);
+            }
+        }
+        true
+    }
+
+    /// Adds up to `count` keys that the scan has found to a batch.
+    fn offer_scanned(
+        &self,
+        count: usize,
+        builder: &mut Builder,
+        offered: &mut Offered,
+        cx: &Context<'_, C>,
+        fill: &impl Fn(&[u8], Option<Stamp>) -> Option<Content>,
+    ) {
+        let Some(scan) = &self.scan else {
+            return;
+        };
+        for key in scan.found.iter().skip(offered.scanned_count).take(count) {
+            if builder.room() == 0 {
+                break;
+            }
+            let content = cx.with_key(key, |set| {
+                let stamp = cx.items.stamp(key);
+                if set.has_changed(key) {
+                    None
+                } else if stamp.is_some_and(|stamp| set.infers_change(stamp)) {
+                    Some(Content::Change(Source::Inferred, cx.items.read(key)))
+                } else {
+                    fill(key, stamp)
+                }
+            });
+            builder.push(key, content);
+            offered.scanned_count += 1;
+        }
+    }
+
+    /// Handles the peer's acknowledgement of the last batch.
+    pub(super) fn confirm(&mut self, cx: &Context<'_, C>) -> Delivered {
+        let Some(offered) = self.offered.take() else {
+            return Delivered::default();
+        };
+        let confirm = |key: Vec<u8>| {
+            let change = cx.with_key(&key, |set| set.confirm(&key))?;
+            Some((key, change))
+        };
+        let sent_count = offered.dirty_keys.len() + offered.scanned_count;
+        count(&cx.node.counters.rules[cx.rule()].sent, sent_count);
+        if let Some(scan) = &mut self.scan {
+            scan.found.drain(..offered.scanned_count);
+        }
+        self.was_drained = offered.is_drained;
+        Delivered {
+            changes: offered.dirty_keys.into_iter().filter_map(confirm).collect(),
+            flushes: self.flushes.confirm(offered.last_flush),
+            ends_scan: offered.ends_scan,
+        }
+    }
+}
+
+/// The current state of a dirty key. There is nothing to say about a touched item that no longer exists.
+fn content_of<C: Clone + Default + Eq>(
+    key: &[u8],
+    change: Change,
+    cx: &Context<'_, C>,
+) -> Option<Content> {
+    match change {
+        Change::Touched => cx.items.ttl_s(key).map(Content::Touch),
+        Change::Stored => Some(Content::Change(Source::Write, cx.items.read(key))),
+        Change::Deleted => Some(Content::Change(Source::Tombstone, None)),
+    }
+}

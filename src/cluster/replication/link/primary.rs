@@ -1,0 +1,451 @@
+//! The primary's end of a link. It drives the exchange, and decides on the [`Phase`].
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::flushes::Flushes;
+use super::outbox::Outbox;
+use super::{Context, Verdict};
+use crate::cluster::replication::Pace;
+use crate::cluster::replication::dirty::{DirtySet, Stripes};
+use crate::cluster::replication::items::{Cause, Mark, Value};
+use crate::cluster::replication::limits::Safeguard;
+use crate::cluster::replication::message::{
+    Batch, Content, Entry, Flush, Obstacle, Phase, Reply, Request, Source, Turn,
+};
+use crate::cluster::replication::routing::{LinkId, overlap};
+use crate::cluster::replication::status::count;
+
+/// Reads and missing replicas are queued for at most this many batches. Further ones are dropped.
+const HINT_BATCHES_MAX: usize = 16;
+
+/// With more prefixes to refill than this, all keys are sent again.
+const REFILL_PREFIXES_MAX: usize = 64;
+
+/// A peer counts as unreachable after this many failed requests in a row. One failure may be a timeout under load.
+const FAILURES_MAX: u32 = 2;
+
+/// What the last requests have shown about the peer.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Contact {
+    Unknown,
+    Connected,
+    Rebalancing,
+    /// The peer has another node list, or lacks the rule.
+    OtherSettings,
+    Unreachable,
+}
+
+/// How the primary's items relate to the replicas.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Holdings {
+    /// The primary lacks nothing that only the replica node has.
+    Complete,
+    Incomplete,
+    /// The items come from a file that is older than the replicas.
+    Outdated,
+}
+
+#[derive(Debug)]
+struct Session {
+    peer_epoch: u64,
+    phase: Phase,
+    acknowledged: u64,
+    /// The peer's last batch left nothing to send.
+    is_peer_drained: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Primary<C> {
+    pub(crate) outbox: Outbox<C>,
+    epoch: u64,
+    session: Option<Session>,
+    holdings: Holdings,
+    /// The node has loaded a file whose age has yet to be compared with that of the replicas.
+    checks_file: bool,
+    number: u64,
+    pub(crate) contact: Contact,
+    failure_count: u32,
+    /// Only handshakes are sent until this time.
+    resume_at: Duration,
+    sent_at: Duration,
+    /// When the nodes last had all of each other's changes.
+    pub(crate) synced_at: Option<Duration>,
+    /// The recovery is over, and the changes that clients made on the peer have arrived.
+    pub(crate) has_failed_back: bool,
+    needs_resync: bool,
+    /// Prefixes that were flushed on the replica node only, and the earliest time to send their keys again.
+    refills: Vec<Vec<u8>>,
+    refill_at: Duration,
+    /// Keys that clients have read, and keys of which the peer has no replica.
+    reads: VecDeque<Vec<u8>>,
+    wanted: VecDeque<Vec<u8>>,
+    /// The number of items that recoveries have stored.
+    pub(crate) recovered_count: u64,
+}
+
+impl<C: Clone + Default + Eq> Primary<C> {
+    pub(crate) fn new(epoch: u64, flushes: Flushes, is_complete: bool, checks_file: bool) -> Self {
+        Self {
+            outbox: Outbox::new(flushes),
+            epoch,
+            session: None,
+            holdings: if is_complete {
+                Holdings::Complete
+            } else {
+                Holdings::Incomplete
+            },
+            checks_file,
+            number: 0,
+            contact: Contact::Unknown,
+            failure_count: 0,
+            resume_at: Duration::ZERO,
+            sent_at: Duration::ZERO,
+            synced_at: None,
+            has_failed_back: false,
+            needs_resync: false,
+            refills: Vec::new(),
+            refill_at: Duration::ZERO,
+            reads: VecDeque::new(),
+            wanted: VecDeque::new(),
+            recovered_count: 0,
+        }
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.holdings == Holdings::Complete
+    }
+
+    /// Whether the last request has failed.
+    pub(crate) const fn is_failing(&self) -> bool {
+        self.failure_count > 0
+    }
+
+    pub(crate) fn is_streaming(&self) -> bool {
+        let phase = self.session.as_ref().map(|session| session.phase);
+        phase == Some(Phase::Streaming) && !self.needs_resync
+    }
+
+    /// Whether the peer has a replica of every item that existed when shutdown began.
+    pub(crate) fn may_stop(&self, stripes: &Stripes, link: LinkId) -> bool {
+        self.is_streaming()
+            && self.refills.is_empty()
+            && self.outbox.scan.is_none()
+            && self.outbox.has_caught_up(stripes, link)
+    }
+
+    pub(crate) fn note_read(&mut self, key: &[u8], batch_count: usize) {
+        let has_room = self.reads.len() < HINT_BATCHES_MAX * batch_count;
+        if has_room && self.contact == Contact::Connected {
+            self.reads.push_back(key.to_vec());
+        }
+    }
+
+    pub(crate) fn note_flush(&mut self, prefix: &[u8], unix_ms: u64, cx: &Context<'_, C>) {
+        let count_max = cx.node.limits.flush_count;
+        // If the flush cannot be queued, a resync sweeps the replicas of the flushed items.
+        self.needs_resync |= !self.outbox.flushes.push(prefix, true, unix_ms, count_max);
+    }
+
+    /// Ends the session. The next one begins with a recovery or a failback, and includes a resync.
+    pub(crate) fn end_session(&mut self, cx: &Context<'_, C>) {
+        self.outbox.reset(cx);
+        self.epoch = cx.node.new_id();
+        self.session = None;
+    }
+
+    pub(crate) fn request(&mut self, is_ready: bool, cx: &Context<'_, C>) -> Request {
+        let is_settled = cx.now >= self.resume_at && !cx.node.is_settling(cx.now);
+        let may_send = is_settled && self.contact == Contact::Connected && !self.is_failing();
+        Request {
+            link: cx.routing.name(cx.link),
+            epoch: self.epoch,
+            is_ready,
+            turn: if may_send { self.turn(cx) } else { None },
+        }
+    }
+
+    fn turn(&mut self, cx: &Context<'_, C>) -> Option<Turn> {
+        self.advance_phase(cx);
+        let session = self.session.as_ref()?;
+        let unix_ms = cx.items.unix_ms();
+        let fill = |key: &[u8], _| cx.items.read(key).map(Content::Fill);
+        let mut builder = self.outbox.offer(cx, fill);
+        while session.phase == Phase::Streaming
+            && builder.room() > 0
+            && let Some(key) = self.wanted.pop_front()
+        {
+            let content = cx.with_key(&key, |set| {
+                // A change, recorded or not, is sent as a change.
+                let is_changed = set.has_changed(&key) || set.inferred_above().is_some();
+                if is_changed { None } else { fill(&key, None) }
+            });
+            builder.push(&key, content);
+        }
+        let read_count = self.reads.len().min(cx.node.limits.batch_count);
+        builder.batch.hints = self.reads.drain(..read_count).collect();
+        self.number += 1;
+        self.sent_at = cx.now;
+        Some(Turn {
+            peer_epoch: session.peer_epoch,
+            number: self.number,
+            acknowledged: session.acknowledged,
+            phase: session.phase,
+            unix_ms,
+            is_fresh: self.is_fresh(cx),
+            batch: builder.batch,
+        })
+    }
+
+    fn is_fresh(&self, cx: &Context<'_, C>) -> bool {
+        let window = cx.node.limits.simultaneous;
+        self.synced_at.is_some_and(|time| cx.now < time + window)
+    }
+
+    /// Starts the resync or the refill that is due.
+    fn advance_phase(&mut self, cx: &Context<'_, C>) {
+        let Some(session) = &mut self.session else {
+            return;
+        };
+        match session.phase {
+            Phase::Streaming if self.needs_resync || cx.any_set(DirtySet::needs_scan) => {
+                session.phase = Phase::Failback;
+                session.is_peer_drained = false;
+            }
+            Phase::Streaming => {
+                let is_due = cx.now >= self.refill_at || cx.node.is_stopping();
+                if is_due && !self.refills.is_empty() && self.outbox.scan.is_none() {
+                    self.refill_at = cx.now + cx.node.limits.refill_interval;
+                    self.outbox
+                        .begin_scan(std::mem::take(&mut self.refills), cx);
+                }
+            }
+            Phase::Failback if session.is_peer_drained => {
+                session.phase = Phase::Resync(cx.node.new_id());
+                self.holdings = Holdings::Complete;
+                self.needs_resync = false;
+                self.refills.clear();
+                self.outbox.begin_scan(Vec::new(), cx);
+                count(&cx.node.counters.resyncs, 1);
+            }
+            Phase::Recovery | Phase::Failback | Phase::Resync(_) => {}
+        }
+    }
+
+    /// Handles the reply to a request. It is `None` if the peer did not answer.
+    pub(crate) fn take_reply(
+        &mut self,
+        request: &Request,
+        reply: Option<Reply>,
+        cx: &Context<'_, C>,
+    ) -> Pace {
+        if request.epoch != self.epoch {
+            return Pace::Streaming;
+        }
+        let Some(reply) = reply else {
+            self.failure_count = self.failure_count.saturating_add(1);
+            if self.failure_count >= FAILURES_MAX {
+                self.contact = Contact::Unreachable;
+            }
+            return Pace::Idle;
+        };
+        if std::mem::take(&mut self.failure_count) > 0 && cx.has(Safeguard::Settling) {
+            self.resume_at = cx.now + cx.node.limits.settling;
+        }
+        let (contact, pace) = match reply {
+            Reply::Hello { epoch, synced_ms } => {
+                self.take_hello(epoch, synced_ms, cx);
+                (Contact::Connected, Pace::Streaming)
+            }
+            Reply::Batch {
+                batch,
+                past_flushes,
+            } => {
+                let turn = request
+                    .turn
+                    .as_ref()
+                    .filter(|turn| turn.number == self.number);
+                let has_room = batch.flushes.is_empty() || cx.items.has_room_for_flushes();
+                let pace = match turn {
+                    Some(turn) if has_room && !cx.node.is_settling(cx.now) => {
+                        self.take_batch(turn, batch, &past_flushes, cx)
+                    }
+                    _ => Pace::Streaming,
+                };
+                (Contact::Connected, pace)
+            }
+            Reply::UnknownSession => {
+                self.end_session(cx);
+                (Contact::Connected, Pace::Streaming)
+            }
+            Reply::Waiting(Obstacle::Busy) => (Contact::Connected, Pace::Streaming),
+            Reply::Waiting(Obstacle::Rebalance) => (Contact::Rebalancing, Pace::Idle),
+            Reply::Waiting(Obstacle::OtherList) | Reply::NoSuchRule => {
+                (Contact::OtherSettings, Pace::Idle)
+            }
+        };
+        self.contact = contact;
+        pace
+    }
+
+    fn take_hello(&mut self, peer_epoch: u64, synced_ms: Option<u64>, cx: &Context<'_, C>) {
+        let known_epoch = self.session.as_ref().map(|session| session.peer_epoch);
+        if known_epoch == Some(peer_epoch) {
+            return;
+        }
+        self.outbox.reset(cx);
+        if std::mem::take(&mut self.checks_file)
+            && let Some(file) = cx.node.file
+            && synced_ms.is_some_and(|ms| ms >= file.saved_at_ms || !cx.has(Safeguard::FileAge))
+        {
+            self.holdings = Holdings::Outdated;
+        }
+        let recovers = !self.is_complete() && cx.has(Safeguard::RecoverFirst);
+        self.session = Some(Session {
+            peer_epoch,
+            phase: if recovers {
+                Phase::Recovery
+            } else {
+                Phase::Failback
+            },
+            acknowledged: 0,
+            is_peer_drained: false,
+        });
+    }
+
+    fn take_batch(
+        &mut self,
+        turn: &Turn,
+        mut batch: Batch,
+        past_flushes: &[Flush],
+        cx: &Context<'_, C>,
+    ) -> Pace {
+        // The flushes spare the writes in flight, so they apply before those are confirmed.
+        for flush in self.outbox.flushes.receive(&mut batch) {
+            self.take_flush(flush, cx);
+        }
+        let delivered = self.outbox.confirm(cx);
+        if let Some(file) = cx.node.file.filter(|_| self.holdings == Holdings::Outdated) {
+            for flush in past_flushes
+                .iter()
+                .filter(|it| it.unix_ms >= file.saved_at_ms)
+            {
+                cx.flush_delivered(&flush.prefix, file.serial);
+            }
+        }
+        let has_entries = !batch.entries.is_empty() || !turn.batch.entries.is_empty();
+        count(
+            &cx.node.counters.rules[cx.rule()].received,
+            batch.entries.len(),
+        );
+        for entry in batch.entries.iter().filter(|entry| cx.carries(&entry.key)) {
+            cx.with_key(&entry.key, |set| self.take_entry(set, entry, cx));
+        }
+        // The peer has built its reply without knowing whether the last inferred changes were newer than its own, so
+        // the overflow ends only now.
+        if delivered.ends_scan {
+            self.outbox.finish_scan(cx);
+        }
+        let room =
+            (HINT_BATCHES_MAX * cx.node.limits.batch_count).saturating_sub(self.wanted.len());
+        let wanted = batch.hints.into_iter().filter(|key| cx.carries(key));
+        self.wanted.extend(wanted.take(room));
+
+        let Some(session) = &mut self.session else {
+            return Pace::Streaming;
+        };
+        session.acknowledged = turn.number;
+        session.is_peer_drained = batch.is_drained;
+        match session.phase {
+            Phase::Recovery if batch.ends_scan => {
+                session.phase = Phase::Failback;
+                self.holdings = Holdings::Complete;
+            }
+            Phase::Resync(_) if delivered.ends_scan => session.phase = Phase::Streaming,
+            Phase::Recovery | Phase::Failback | Phase::Resync(_) | Phase::Streaming => {}
+        }
+        self.has_failed_back |= session.phase != Phase::Recovery && batch.is_drained;
+        let is_drained = batch.is_drained && turn.batch.is_drained;
+        if is_drained && session.phase == Phase::Streaming {
+            self.synced_at = Some(self.sent_at);
+        }
+        let has_hints = self.reads.len() >= cx.node.limits.batch_count;
+        if has_entries && !is_drained || has_hints {
+            Pace::AtOnce
+        } else {
+            Pace::Streaming
+        }
+    }
+
+    fn take_flush(&mut self, flush: Flush, cx: &Context<'_, C>) {
+        let rule_prefix = &cx.routing.rules.list()[cx.rule()].prefix;
+        if !overlap(&flush.prefix, rule_prefix.as_bytes()) {
+            return;
+        }
+        if flush.applies_to_peer && cx.has(Safeguard::FlushSpares) {
+            cx.flush_delivered(&flush.prefix, u64::MAX);
+        } else if flush.applies_to_peer {
+            cx.flush(&flush.prefix, None, |_, _| true);
+        } else if self.refills.len() >= REFILL_PREFIXES_MAX {
+            self.refills = vec![Vec::new()];
+        } else if !self.refills.iter().any(|it| flush.prefix.starts_with(it)) {
+            self.refills.push(flush.prefix);
+        }
+    }
+
+    fn take_entry(&mut self, set: &mut DirtySet, entry: &Entry, cx: &Context<'_, C>) {
+        let key = &entry.key;
+        // After an overflow, this node cannot rule out that a client has changed the key here.
+        let is_uncertain = set.inferred_above().is_some() && cx.has(Safeguard::Vouch);
+        let is_blocked = is_uncertain || set.has_changed(key) || self.outbox.flushes.covers(key);
+        match &entry.content {
+            Content::Change(source, value) => {
+                self.take_change(set, key, (*source, value.as_ref()), is_uncertain, cx);
+            }
+            Content::Touch(_) | Content::Fill(_) | Content::PastTombstone if is_blocked => {}
+            Content::Touch(ttl_s) => drop(cx.items.touch(key, *ttl_s)),
+            Content::Fill(value) => {
+                if cx.items.stamp(key).is_none() || self.is_outdated(key, cx) {
+                    cx.items.write(key, value, Mark::None, Cause::Fill);
+                    self.recovered_count += 1;
+                }
+            }
+            Content::PastTombstone => {
+                if self.is_outdated(key, cx) {
+                    cx.items.delete(key);
+                }
+            }
+        }
+    }
+
+    fn take_change(
+        &mut self,
+        set: &mut DirtySet,
+        key: &[u8],
+        (source, value): (Source, Option<&Value>),
+        is_uncertain: bool,
+        cx: &Context<'_, C>,
+    ) {
+        if cx.resolve(set, key, (source, value), self.is_fresh(cx)) == Verdict::Ignore {
+            return;
+        }
+        let is_blocked = is_uncertain || self.outbox.flushes.covers(key);
+        match value {
+            Some(value) if !is_blocked => cx.items.write(key, value, Mark::None, Cause::Change),
+            Some(value) if cx.has_same_value(key, value) => {}
+            Some(_) => {
+                cx.items.delete(key);
+                // A resync turns the peer's item into a stray, so that no recovery brings it back.
+                self.needs_resync |= is_uncertain;
+            }
+            None => cx.items.delete(key),
+        }
+    }
+
+    /// Whether the key's item comes from a file that is older than the replicas.
+    fn is_outdated(&self, key: &[u8], cx: &Context<'_, C>) -> bool {
+        self.holdings == Holdings::Outdated
+            && (cx.items.stamp(key).zip(cx.node.file))
+                .is_some_and(|(stamp, file)| stamp.serial <= file.serial)
+    }
+}

@@ -1,0 +1,453 @@
+//! The replica node's end of a link. It answers the primary's requests.
+//!
+//! The node holds two kinds of item. A replica carries a mark, and may be dropped at any time. An item that a client
+//! wrote here is never marked, because this node may be its real home if the rule names the wrong client library. If a
+//! resync does not confirm such an item, it becomes a *stray*, which is served but never sent.
+
+use std::time::Duration;
+
+use super::flushes::Flushes;
+use super::history::History;
+use super::outbox::Outbox;
+use super::{Context, FlushGroup, Verdict};
+use crate::cluster::replication::dirty::{Change, DirtySet, Stripes};
+use crate::cluster::replication::items::{Cause, Mark, Stamp, Value};
+use crate::cluster::replication::limits::Safeguard;
+use crate::cluster::replication::message::{
+    Batch, Content, Entry, Flush, Obstacle, Phase, Reply, Request, Source, Turn,
+};
+use crate::cluster::replication::routing::{LinkId, overlap};
+use crate::cluster::replication::status::count;
+
+/// A moment in the order of this node's writes and tombstones.
+#[derive(Clone, Copy, Debug, Default)]
+struct Checkpoint {
+    serial: u64,
+    tombstone: u64,
+}
+
+/// How far this node has got with sending its items to a recovering primary.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Recovery {
+    NotRequested,
+    Begun,
+    /// The primary has applied a batch, and with it the past flushes.
+    Acknowledged,
+}
+
+#[derive(Debug)]
+struct Session {
+    epoch: u64,
+    peer_epoch: u64,
+    last_number: u64,
+    /// The phase of the last batch.
+    phase: Option<Phase>,
+    recovery: Recovery,
+}
+
+#[derive(Debug)]
+pub(crate) struct Replica<C> {
+    pub(crate) outbox: Outbox<C>,
+    session: Option<Session>,
+    history: History,
+    /// When the last request arrived.
+    pub(crate) heard_at: Option<Duration>,
+    /// The last contact, read or write. `None` while there are no replicas that could age.
+    used_at: Option<Duration>,
+    /// When the nodes last had all of each other's changes.
+    synced_at: Option<Duration>,
+    /// The primary's clock at its last request, and when this node last had all of its items.
+    heard_ms: u64,
+    synced_ms: Option<u64>,
+    is_peer_ready: bool,
+    /// The last moment before a resync up to which the primary was sent all changes. The resync confirms or sweeps
+    /// whatever is older.
+    drained: Checkpoint,
+    /// Unmarked items up to this serial number are strays.
+    stray_serial: u64,
+    /// A resync has finished since the replicas were last dropped.
+    pub(crate) is_full: bool,
+}
+
+impl<C: Clone + Default + Eq> Replica<C> {
+    /// Items up to the serial number `stray_serial` were stored before changes were recorded for this link.
+    pub(crate) fn new(flushes: Flushes, stray_serial: u64) -> Self {
+        Self {
+            outbox: Outbox::new(flushes),
+            session: None,
+            history: History::default(),
+            heard_at: None,
+            used_at: None,
+            synced_at: None,
+            heard_ms: 0,
+            synced_ms: None,
+            is_peer_ready: false,
+            drained: Checkpoint {
+                serial: stray_serial,
+                tombstone: 0,
+            },
+            stray_serial,
+            is_full: false,
+        }
+    }
+
+    pub(crate) fn was_heard_within(&self, time: Duration, now: Duration) -> bool {
+        self.heard_at.is_some_and(|heard_at| now < heard_at + time)
+    }
+
+    fn phase(&self) -> Option<Phase> {
+        self.session.as_ref()?.phase
+    }
+
+    /// Whether the primary has said in this session that it needs none of the replicas.
+    pub(crate) fn is_peer_complete(&self) -> bool {
+        self.phase().is_some_and(|phase| phase != Phase::Recovery)
+    }
+
+    /// Whether the primary has everything that would be lost with this process.
+    pub(crate) fn may_stop(&self, stripes: &Stripes, link: LinkId) -> bool {
+        self.is_peer_complete() && self.outbox.has_caught_up(stripes, link)
+    }
+
+    /// Records that clients are using the link's keys on this node.
+    pub(crate) fn note_use(&mut self, now: Duration) {
+        if let Some(used_at) = &mut self.used_at {
+            *used_at = now;
+        }
+    }
+
+    /// A flush applies to the primary if clients could not flush that node themselves.
+    pub(crate) fn note_flush(&mut self, prefix: &[u8], cx: &Context<'_, C>) {
+        let applies_to_peer = !self.is_peer_ready || !cx.has(Safeguard::FlushLocal);
+        let count_max = cx.node.limits.flush_count;
+        let flushes = &mut self.outbox.flushes;
+        if flushes.push(prefix, applies_to_peer, 0, count_max) {
+            return;
+        }
+        if applies_to_peer {
+            count(&cx.node.counters.lost_tombstones, 1);
+        } else {
+            // A new session refills all prefixes.
+            self.end_session(cx);
+        }
+    }
+
+    /// Reacts to the passing of time.
+    pub(crate) fn maintain(&mut self, cx: &Context<'_, C>) {
+        let limits = &cx.node.limits;
+        if !self.was_heard_within(limits.silence, cx.now) {
+            self.lose_contact(cx);
+        }
+        let is_aged = self
+            .used_at
+            .is_some_and(|it| cx.now > it + limits.replica_age);
+        if is_aged && cx.has(Safeguard::Aging) {
+            self.drop_replicas(cx);
+        }
+    }
+
+    /// The primary may have failed before clients could repeat their last flushes there, so these now apply to it.
+    pub(crate) fn lose_contact(&mut self, cx: &Context<'_, C>) {
+        self.is_peer_ready = false;
+        for flush in self.outbox.flushes.take_local() {
+            // Replicas may have arrived since the flush.
+            cx.flush(&flush.prefix, Some(FlushGroup::Replicas), |_, stamp| {
+                stamp.is_replica
+            });
+            self.note_flush(&flush.prefix, cx);
+        }
+    }
+
+    pub(crate) fn end_session(&mut self, cx: &Context<'_, C>) {
+        self.session = None;
+        self.outbox.reset(cx);
+    }
+
+    pub(crate) fn drop_replicas(&mut self, cx: &Context<'_, C>) {
+        cx.flush(&[], Some(FlushGroup::Replicas), |_, stamp| stamp.is_replica);
+        self.end_session(cx);
+        self.used_at = None;
+        self.synced_ms = None;
+        self.is_full = false;
+    }
+
+    /// The primary serves without recording its changes, so nothing that this node knows about its keys is reliable.
+    pub(crate) fn forget_primary(&mut self, cx: &Context<'_, C>) {
+        if self.used_at.is_some() {
+            self.drop_replicas(cx);
+        }
+        let has_changes = !self.outbox.is_empty(&cx.node.stripes, cx.link);
+        if has_changes || self.heard_at.is_some() {
+            cx.for_each_set(DirtySet::clear);
+            *self = Self::new(Flushes::new(cx.node.new_id()), cx.items.serial());
+        }
+    }
+
+    pub(crate) fn answer(&mut self, request: Request, cx: &Context<'_, C>) -> Reply {
+        let session = self
+            .session
+            .as_ref()
+            .filter(|it| it.peer_epoch == request.epoch);
+        let reply = match (request.turn, session) {
+            (None, Some(session)) => self.hello(session.epoch),
+            (None, None) => {
+                self.lose_contact(cx);
+                self.outbox.reset(cx);
+                // Each session has its own epoch, so a delayed request of an earlier one is never applied.
+                let epoch = cx.node.new_id();
+                self.session = Some(Session {
+                    epoch,
+                    peer_epoch: request.epoch,
+                    last_number: 0,
+                    phase: None,
+                    recovery: Recovery::NotRequested,
+                });
+                self.hello(epoch)
+            }
+            (Some(turn), Some(session)) if turn.peer_epoch == session.epoch => {
+                let is_late = turn.number <= session.last_number && cx.has(Safeguard::Order);
+                let has_room = turn.batch.flushes.is_empty() || cx.items.has_room_for_flushes();
+                if is_late || !has_room || cx.node.is_settling(cx.now) {
+                    return Reply::Waiting(Obstacle::Busy);
+                }
+                self.take_turn(turn, cx)
+            }
+            (Some(_), _) => return Reply::UnknownSession,
+        };
+        self.heard_at = Some(cx.now);
+        self.used_at = Some(cx.now);
+        self.is_peer_ready = request.is_ready;
+        reply
+    }
+
+    const fn hello(&self, epoch: u64) -> Reply {
+        let synced_ms = self.synced_ms;
+        Reply::Hello { epoch, synced_ms }
+    }
+
+    fn take_turn(&mut self, mut turn: Turn, cx: &Context<'_, C>) -> Reply {
+        let Some(session) = &mut self.session else {
+            return Reply::UnknownSession;
+        };
+        let is_acknowledged = turn.acknowledged == session.last_number;
+        let recovery = match session.recovery {
+            Recovery::NotRequested if turn.phase == Phase::Recovery => Recovery::Begun,
+            Recovery::Begun if is_acknowledged => Recovery::Acknowledged,
+            unchanged => unchanged,
+        };
+        let begins_recovery = recovery == Recovery::Begun && session.recovery != recovery;
+        session.recovery = recovery;
+        session.last_number = turn.number;
+        session.phase = Some(turn.phase);
+        if is_acknowledged {
+            self.confirm(cx);
+        }
+        self.heard_ms = turn.unix_ms;
+
+        let wanted = self.take_batch(&mut turn, cx);
+        if matches!(turn.phase, Phase::Resync(_)) && turn.batch.ends_scan {
+            self.sweep(cx);
+        }
+        if matches!(turn.phase, Phase::Resync(_) | Phase::Streaming) && turn.batch.is_drained {
+            self.synced_ms = Some(turn.unix_ms);
+        }
+
+        if begins_recovery || self.outbox.scan.is_none() && cx.any_set(DirtySet::needs_scan) {
+            self.outbox.begin_scan(Vec::new(), cx);
+        }
+        if let Some(scan) = self.outbox.scan.as_mut().filter(|_| begins_recovery) {
+            scan.add(self.history.deleted_keys());
+        }
+        let mut batch = self.offer(turn.phase, cx);
+        batch.hints = wanted;
+        if batch.is_drained && turn.batch.is_drained {
+            self.synced_at = Some(cx.now);
+        }
+        let past_flushes = match recovery {
+            Recovery::Begun => self.history.flushes().to_vec(),
+            Recovery::NotRequested | Recovery::Acknowledged => Vec::new(),
+        };
+        Reply::Batch {
+            batch,
+            past_flushes,
+        }
+    }
+
+    fn offer(&mut self, phase: Phase, cx: &Context<'_, C>) -> Batch {
+        // Taking a serial number locks all shards, so it is done only when a resync may follow.
+        let checkpoint = matches!(phase, Phase::Recovery | Phase::Failback).then(|| Checkpoint {
+            serial: cx.items.serial(),
+            tombstone: self.history.last_number(),
+        });
+        let is_stray = |stamp: Stamp| !stamp.is_replica && stamp.serial <= self.stray_serial;
+        let fill = |key: &[u8], stamp| match stamp {
+            _ if phase != Phase::Recovery => None,
+            Some(stamp) if is_stray(stamp) && cx.has(Safeguard::Strays) => None,
+            Some(_) => cx.items.read(key).map(Content::Fill),
+            None => self
+                .history
+                .has_tombstone(key)
+                .then_some(Content::PastTombstone),
+        };
+        let batch = self.outbox.offer(cx, fill).batch;
+        if let Some(checkpoint) = checkpoint.filter(|_| batch.is_drained) {
+            self.drained = checkpoint;
+        }
+        for entry in &batch.entries {
+            if matches!(
+                entry.content,
+                Content::Change(Source::Inferred | Source::Write, _)
+            ) {
+                self.history.forget(&entry.key);
+            }
+        }
+        batch
+    }
+
+    fn confirm(&mut self, cx: &Context<'_, C>) {
+        let delivered = self.outbox.confirm(cx);
+        if delivered.ends_scan {
+            self.outbox.finish_scan(cx);
+        }
+        for (key, change) in delivered.changes {
+            if change == Change::Deleted {
+                self.remember_tombstone(&key, cx);
+            } else if !cx.has(Safeguard::NeverMarkWrites)
+                && let Some(value) = cx.items.read(&key)
+            {
+                cx.items.write(&key, &value, Mark::Replica, Cause::Change);
+            }
+        }
+        for flush in delivered
+            .flushes
+            .into_iter()
+            .filter(|it| it.applies_to_peer)
+        {
+            let unix_ms = self.heard_ms;
+            self.remember_flush(Flush { unix_ms, ..flush }, cx);
+        }
+    }
+
+    fn remember_tombstone(&mut self, key: &[u8], cx: &Context<'_, C>) {
+        if cx.has(Safeguard::History) {
+            let size_max = cx.node.limits.link_dirty_size(2 * cx.routing.pair_count());
+            self.history
+                .add_tombstone(key, size_max * cx.node.limits.tombstone_factor);
+        }
+    }
+
+    fn remember_flush(&mut self, flush: Flush, cx: &Context<'_, C>) {
+        if cx.has(Safeguard::History) {
+            self.history.add_flush(flush);
+        }
+    }
+
+    /// Applies the primary's batch. Returns the keys that clients are using there, and that have no replica here.
+    fn take_batch(&mut self, turn: &mut Turn, cx: &Context<'_, C>) -> Vec<Vec<u8>> {
+        let rule_prefix = cx.routing.rules.list()[cx.rule()].prefix.as_bytes();
+        let flushes = self.outbox.flushes.receive(&mut turn.batch);
+        for flush in flushes
+            .into_iter()
+            .filter(|it| overlap(&it.prefix, rule_prefix))
+        {
+            if cx.has(Safeguard::FlushWins) {
+                cx.flush(&flush.prefix, Some(FlushGroup::AllItems), |_, _| true);
+            } else {
+                cx.flush_delivered(&flush.prefix, u64::MAX);
+            }
+            self.remember_flush(flush, cx);
+        }
+        let window = cx.node.limits.simultaneous;
+        let is_fresh = turn.is_fresh && self.synced_at.is_some_and(|it| cx.now < it + window);
+        let mut wanted = Vec::new();
+        let entries = &turn.batch.entries;
+        count(&cx.node.counters.rules[cx.rule()].received, entries.len());
+        for entry in entries.iter().filter(|entry| cx.carries(&entry.key)) {
+            cx.with_key(&entry.key, |set| {
+                self.take_entry(set, entry, is_fresh, &mut wanted, cx)
+            });
+        }
+        let is_missing = |key: &Vec<u8>| cx.carries(key) && !cx.items.refresh(key);
+        wanted.extend(turn.batch.hints.drain(..).filter(is_missing));
+        wanted.truncate(cx.node.limits.batch_count);
+        wanted
+    }
+
+    fn take_entry(
+        &mut self,
+        set: &mut DirtySet,
+        Entry { key, content }: &Entry,
+        is_fresh: bool,
+        wanted: &mut Vec<Vec<u8>>,
+        cx: &Context<'_, C>,
+    ) {
+        match content {
+            Content::Change(source, value) => {
+                if cx.resolve(set, key, (*source, value.as_ref()), is_fresh) == Verdict::Ignore {
+                    return;
+                }
+                self.history.forget(key);
+                match value {
+                    Some(value) => {
+                        cx.items
+                            .write(key, value, mark_for(key, value, cx), Cause::Change)
+                    }
+                    None => cx.items.delete(key),
+                }
+                if *source == Source::Tombstone {
+                    self.remember_tombstone(key, cx);
+                }
+            }
+            Content::Touch(_) | Content::Fill(_) if set.has_changed(key) => {}
+            Content::Touch(ttl_s) => {
+                if !cx.items.touch(key, *ttl_s) {
+                    wanted.push(key.clone());
+                }
+            }
+            Content::Fill(value) => self.take_fill(set, key, value, cx),
+            // Only a replica node sends these.
+            Content::PastTombstone => {}
+        }
+    }
+
+    fn take_fill(&mut self, set: &DirtySet, key: &[u8], value: &Value, cx: &Context<'_, C>) {
+        let stamp = cx.items.stamp(key);
+        if self.outbox.flushes.covers(key) || stamp.is_some_and(|it| set.infers_change(it)) {
+            return;
+        }
+        let mark = match stamp {
+            Some(stamp) if !stamp.is_replica && cx.has_same_value(key, value) => Mark::None,
+            Some(stamp) if !stamp.is_replica && cx.has(Safeguard::FillSpares) => {
+                return count(&cx.node.counters.strays, 1);
+            }
+            Some(_) | None => Mark::Replica,
+        };
+        self.history.forget(key);
+        cx.items.write(key, value, mark, Cause::Fill);
+    }
+
+    /// Ends a resync. It has given each item that the primary has a new serial number, so older replicas are obsolete.
+    fn sweep(&mut self, cx: &Context<'_, C>) {
+        let Checkpoint { serial, tombstone } = self.drained;
+        let spares_unmarked = cx.has(Safeguard::SweepMarkedOnly);
+        if cx.has(Safeguard::Sweep) {
+            cx.flush(&[], Some(FlushGroup::Sweep), move |_, stamp| {
+                stamp.serial <= serial && (stamp.is_replica || !spares_unmarked)
+            });
+        }
+        // The primary may have written these keys again without this node learning of it.
+        self.history.forget_up_to(tombstone);
+        self.stray_serial = serial;
+        self.is_full = true;
+    }
+}
+
+/// An item that a client wrote on this node stays unmarked if the primary sends the same value.
+fn mark_for<C: Clone + Default + Eq>(key: &[u8], value: &Value, cx: &Context<'_, C>) -> Mark {
+    let is_unmarked = cx.items.stamp(key).is_some_and(|stamp| !stamp.is_replica);
+    if is_unmarked && cx.has_same_value(key, value) {
+        Mark::None
+    } else {
+        Mark::Replica
+    }
+}

@@ -1,0 +1,220 @@
+//! The messages between a primary and its replica node. They are serialized with postcard.
+//!
+//! A session begins with a handshake, in which the nodes exchange epochs. After that, each request and each reply
+//! carries a [`Batch`] and acknowledges the previous message.
+
+use std::fmt;
+use std::marker::PhantomData;
+
+use serde::de::{Error, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
+
+use super::items::Value;
+
+/// The maximum length of each list in a batch.
+pub(super) const ENTRY_COUNT_MAX: usize = 1024;
+
+/// The maximum number of flushes in a batch. Each one locks all shards of the receiver's store.
+pub(super) const FLUSH_COUNT_MAX: usize = 64;
+
+/// Identifies a link on both of its nodes.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct LinkName {
+    /// A hash of the rule.
+    pub(super) rule: u64,
+    /// A hash of the node list, as the rule's client library sees it.
+    pub(super) list: u64,
+    /// The positions of the two nodes in that list.
+    pub(super) primary: usize,
+    pub(super) replica: usize,
+}
+
+/// What a session is doing. The phases follow each other in this order.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) enum Phase {
+    /// The replica node sends the items that the primary may lack.
+    Recovery,
+    /// The replica node sends its changes.
+    Failback,
+    /// The primary sends all items. The number tells one resync from the next.
+    Resync(u64),
+    /// Only changes flow.
+    Streaming,
+}
+
+/// A message from the primary.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Request {
+    pub(super) link: LinkName,
+    /// The primary's epoch.
+    pub(super) epoch: u64,
+    /// Whether clients are using the primary.
+    pub(super) is_ready: bool,
+    /// `None` in a handshake.
+    pub(super) turn: Option<Turn>,
+}
+
+impl Request {
+    /// False for a handshake, which is always small.
+    pub(crate) const fn has_batch(&self) -> bool {
+        self.turn.is_some()
+    }
+}
+
+/// The primary's part of one exchange.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Turn {
+    /// The replica node's epoch.
+    pub(super) peer_epoch: u64,
+    pub(super) number: u64,
+    /// The number of the last request whose reply the primary has applied.
+    pub(super) acknowledged: u64,
+    pub(super) phase: Phase,
+    /// The primary's clock before it built the batch.
+    pub(super) unix_ms: u64,
+    /// The nodes were in sync a moment ago.
+    pub(super) is_fresh: bool,
+    pub(super) batch: Batch,
+}
+
+/// The replica node's answer. Only `Batch` means that the batch of the request was applied.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) enum Reply {
+    /// The answer to a handshake.
+    Hello {
+        epoch: u64,
+        /// The primary's clock when this node last had all of its items.
+        synced_ms: Option<u64>,
+    },
+    Batch {
+        batch: Batch,
+        /// At the start of a recovery: flushes that were delivered earlier, for a primary that has loaded an old file.
+        #[serde(deserialize_with = "limited")]
+        past_flushes: Vec<Flush>,
+    },
+    /// The request belongs to a session that has ended.
+    UnknownSession,
+    /// The node cannot take part now. This says nothing about its items.
+    Waiting(Obstacle),
+    /// The node serves the keys of the rule without recording their changes.
+    NoSuchRule,
+}
+
+/// Why a node cannot take part in an exchange.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum Obstacle {
+    /// The node has another node list, or none.
+    OtherList,
+    Rebalance,
+    /// The request may be repeated in a moment.
+    Busy,
+}
+
+/// The payload of one message. The peer's next message acknowledges all of it.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Batch {
+    /// Identifies the sequence in which the flushes are numbered.
+    pub(super) flush_sequence: u64,
+    /// They apply before the entries.
+    #[serde(deserialize_with = "limited")]
+    pub(super) flushes: Vec<Flush>,
+    #[serde(deserialize_with = "limited")]
+    pub(super) entries: Vec<Entry>,
+    /// From the primary: keys that clients have read. From the replica node: those of them that it lacks.
+    #[serde(deserialize_with = "limited")]
+    pub(super) hints: Vec<Vec<u8>>,
+    /// No scan has keys left to send after this batch.
+    pub(super) ends_scan: bool,
+    /// Nothing at all is left to send.
+    pub(super) is_drained: bool,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Flush {
+    pub(super) number: u64,
+    pub(super) prefix: Vec<u8>,
+    /// False if the flush concerns only the replica node, whose replicas the primary must then send again.
+    pub(super) applies_to_peer: bool,
+    /// When the flush happened, by the primary's clock.
+    pub(super) unix_ms: u64,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Entry {
+    #[serde(with = "bytes")]
+    pub(super) key: Vec<u8>,
+    pub(super) content: Content,
+}
+
+/// What the sender knows about a key. It is always a state, never an operation, so a batch can be sent twice.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) enum Content {
+    /// A client has changed the key. `None` if the item is gone by now, or cannot be replicated.
+    Change(Source, Option<Value>),
+    /// A client has set the expiry of the item.
+    Touch(Option<u32>),
+    /// The item exists.
+    Fill(Value),
+    /// A client deleted the key some time ago.
+    PastTombstone,
+}
+
+/// How the sender has learned of a change.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) enum Source {
+    Write,
+    Tombstone,
+    /// The dirty set had overflowed, and the item is newer than the overflow.
+    Inferred,
+}
+
+impl Entry {
+    /// Bytes of the key and the value.
+    pub(super) fn size(&self) -> usize {
+        let value = match &self.content {
+            Content::Change(_, value) => value.as_ref(),
+            Content::Fill(value) => Some(value),
+            Content::Touch(_) | Content::PastTombstone => None,
+        };
+        self.key.len() + value.map_or(0, |value| value.data.len())
+    }
+}
+
+/// Deserializes a list, and rejects one with more than [`ENTRY_COUNT_MAX`] elements.
+fn limited<'d, D: Deserializer<'d>, T: Deserialize<'d>>(from: D) -> Result<Vec<T>, D::Error> {
+    struct List<T>(PhantomData<T>);
+
+    impl<'d, T: Deserialize<'d>> Visitor<'d> for List<T> {
+        type Value = Vec<T>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            write!(f, "at most {ENTRY_COUNT_MAX} elements")
+        }
+
+        fn visit_seq<A: SeqAccess<'d>>(self, mut elements: A) -> Result<Vec<T>, A::Error> {
+            let mut list = Vec::new();
+            while let Some(element) = elements.next_element()? {
+                if list.len() == ENTRY_COUNT_MAX {
+                    return Err(A::Error::invalid_length(list.len() + 1, &self));
+                }
+                list.push(element);
+            }
+            Ok(list)
+        }
+    }
+
+    from.deserialize_seq(List(PhantomData))
+}
+
+/// Serializes a byte string with one copy. By default, serde handles each byte separately.
+pub(super) mod bytes {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(crate) fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_bytes(bytes)
+    }
+
+    pub(crate) fn deserialize<'d, D: Deserializer<'d>>(from: D) -> Result<Vec<u8>, D::Error> {
+        <&[u8]>::deserialize(from).map(<[u8]>::to_vec)
+    }
+}

@@ -1,0 +1,265 @@
+//! When a node may serve a key, count as ready, take its peers' changes after a stall, and stop.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
+
+use super::Replication;
+use super::limits::Safeguard;
+use super::link::primary::Contact;
+use super::routing::{LinkId, Role, Routing};
+use super::topology::{LinkPair, Links, Topology};
+
+/// The longest time for which requests wait for the recovery of their keys.
+const HOLD_MAX: Duration = Duration::from_secs(30);
+
+/// The longest time for which a rebalance keeps a new node from being ready.
+const REBALANCE_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// A peer that answers requests but sends none for this long cannot connect to this node. Readiness does not wait for
+/// its resync.
+const RESYNC_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// The most that the interval between two ticks counts towards the settling time. A longer interval may have been
+/// another stall, in which no client request ran.
+const SETTLING_STEP_MAX: Duration = Duration::from_millis(20);
+
+/// A node that has stalled executes queued requests on which its clients have long since timed out. If it applied its
+/// peers' newer values first, those requests would overwrite them, and no conflict would be detected.
+#[derive(Debug)]
+struct Settling {
+    ticked_at: Duration,
+    left: Duration,
+}
+
+/// What workers need to know about the links, without a lock. Each vector has an element for each pair.
+#[derive(Debug)]
+struct Gates {
+    routing: Arc<Routing>,
+    /// Requests for this node's keys wait.
+    holds_requests: Vec<AtomicBool>,
+    /// Listings skip the replicas of the peer's keys.
+    hides_replicas: Vec<AtomicBool>,
+}
+
+#[derive(Debug)]
+pub(super) struct Readiness {
+    gates: ArcSwapOption<Gates>,
+    is_holding_requests: AtomicBool,
+    /// The node has been ready while it had peers. It then stays ready.
+    has_synced: AtomicBool,
+    is_stopping: AtomicBool,
+    settling: Mutex<Settling>,
+}
+
+impl Readiness {
+    pub(super) fn new(now: Duration) -> Self {
+        Self {
+            gates: ArcSwapOption::empty(),
+            is_holding_requests: AtomicBool::new(true),
+            has_synced: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
+            settling: Mutex::new(Settling {
+                ticked_at: now,
+                left: Duration::ZERO,
+            }),
+        }
+    }
+
+    /// Must be called when the links are replaced.
+    pub(super) fn follow(&self, routing: Option<&Arc<Routing>>) {
+        let is_new = !self.has_synced.load(Ordering::Relaxed);
+        let gates = routing.map(|routing| {
+            let flags = |value| routing.pairs().map(|_| AtomicBool::new(value)).collect();
+            Arc::new(Gates {
+                routing: Arc::clone(routing),
+                holds_requests: flags(is_new),
+                hides_replicas: flags(false),
+            })
+        });
+        let holds = is_new && gates.is_some();
+        self.gates.store(gates);
+        self.is_holding_requests.store(holds, Ordering::SeqCst);
+    }
+}
+
+impl<C: Clone + Default + Eq> Replication<C> {
+    pub(super) fn tick(&self, now: Duration) {
+        let mut settling = self.readiness.settling.lock();
+        let interval = now.saturating_sub(std::mem::replace(&mut settling.ticked_at, now));
+        settling.left = if interval > self.limits.stall {
+            self.limits.settling
+        } else {
+            settling
+                .left
+                .saturating_sub(interval.min(SETTLING_STEP_MAX))
+        };
+    }
+
+    /// Whether this process has just stalled. How long its peers take to answer does not matter, so a slow link still
+    /// makes progress.
+    pub(super) fn is_settling(&self, now: Duration) -> bool {
+        let settling = self.readiness.settling.lock();
+        let is_stalled = now > settling.ticked_at + self.limits.stall;
+        (is_stalled || !settling.left.is_zero()) && self.limits.has(Safeguard::Settling)
+    }
+
+    pub(super) fn update_gates(&self, topology: &Topology<C>, now: Duration) {
+        let readiness = &self.readiness;
+        let gates = readiness.gates.load();
+        let (Some(links), Some(gates)) = (&topology.links, &*gates) else {
+            return;
+        };
+        let is_running = topology.pause.is_none();
+        let mut is_holding = false;
+        for (number, pair) in links.pairs.iter().enumerate() {
+            let hides = is_running && pair.has_live_primary(&self.limits, now);
+            gates.hides_replicas[number].store(hides, Ordering::Relaxed);
+            let primary = pair.primary.lock();
+            let holds = is_running
+                && now < links.began + HOLD_MAX
+                && !primary.has_failed_back
+                && matches!(primary.contact, Contact::Unknown | Contact::Connected);
+            // A gate that has opened stays open.
+            is_holding |= gates.holds_requests[number].fetch_and(holds, Ordering::SeqCst) && holds;
+        }
+        // Every request reads this flag, so it is written only when it changes.
+        if !is_holding && self.is_holding_requests() {
+            readiness.is_holding_requests.store(false, Ordering::SeqCst);
+        }
+        self.is_ready_in(topology, now);
+    }
+
+    /// Whether [`Self::must_wait`] is true for any key.
+    pub(crate) fn is_holding_requests(&self) -> bool {
+        self.readiness.is_holding_requests.load(Ordering::SeqCst)
+    }
+
+    /// Whether the current value of a key may still be on its way from the replica node. Takes no lock.
+    pub(crate) fn must_wait(&self, key: &[u8]) -> bool {
+        if !self.is_holding_requests() || !self.covers(key) {
+            return false;
+        }
+        let Some(gates) = &*self.readiness.gates.load() else {
+            return true;
+        };
+        gates.routing.link_of(key).is_some_and(|link| {
+            link.role == Role::Primary && gates.holds_requests[link.pair].load(Ordering::SeqCst)
+        })
+    }
+
+    /// Whether listings show the replica of this key, because no primary would list the original. Takes no lock, so it
+    /// may be called under a lock of the store.
+    pub(crate) fn is_listed(&self, key: &[u8], _now: Duration) -> bool {
+        let Some(gates) = &*self.readiness.gates.load() else {
+            return true;
+        };
+        gates.routing.link_of(key).is_none_or(|link| {
+            link.role == Role::Primary || !gates.hides_replicas[link.pair].load(Ordering::Relaxed)
+        })
+    }
+
+    /// Whether the node has its own items and the replicas of all reachable peers, so that another node may stop.
+    pub(crate) fn is_ready(&self, now: Duration) -> bool {
+        self.readiness.has_synced.load(Ordering::Relaxed)
+            || self.is_ready_in(&self.topology.read(), now)
+    }
+
+    fn is_ready_in(&self, topology: &Topology<C>, now: Duration) -> bool {
+        if self.readiness.has_synced.load(Ordering::Relaxed) {
+            return true;
+        }
+        if let Some(pause) = topology.pause {
+            return now >= pause.began + REBALANCE_WAIT_MAX;
+        }
+        let Some(links) = &topology.links else {
+            return topology.has_read_list;
+        };
+        let is_ready = links
+            .pairs
+            .iter()
+            .all(|pair| self.is_pair_ready(links, pair, now));
+        self.readiness
+            .has_synced
+            .fetch_or(is_ready, Ordering::Relaxed);
+        is_ready
+    }
+
+    fn is_pair_ready(&self, links: &Links<C>, pair: &LinkPair<C>, now: Duration) -> bool {
+        let (contact, has_failed_back) = {
+            let primary = pair.primary.lock();
+            (primary.contact, primary.has_failed_back)
+        };
+        let replica = pair.replica.lock();
+        let is_mute =
+            now >= links.began + RESYNC_WAIT_MAX && !replica.was_heard_within(RESYNC_WAIT_MAX, now);
+        let has_replicas = replica.is_full || is_mute || !self.limits.has(Safeguard::ReadyAndStop);
+        match contact {
+            Contact::Unknown => false,
+            Contact::Connected => has_failed_back && has_replicas,
+            Contact::Rebalancing => now >= links.began + REBALANCE_WAIT_MAX,
+            Contact::OtherSettings | Contact::Unreachable => true,
+        }
+    }
+
+    /// Whether peers may assume that clients reach this node, and flush it themselves.
+    pub(super) fn is_serving(&self) -> bool {
+        self.readiness.has_synced.load(Ordering::Relaxed) && !self.is_stopping()
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.readiness.is_stopping.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn begin_shutdown(&self) {
+        self.readiness.is_stopping.store(true, Ordering::Relaxed);
+        let topology = self.topology.read();
+        for pair in topology.links.iter().flat_map(|links| &links.pairs) {
+            pair.primary.lock().outbox.begin_shutdown();
+            pair.replica.lock().outbox.begin_shutdown();
+        }
+    }
+
+    /// Whether the reachable peers have everything that this node had at [`Self::begin_shutdown`].
+    pub(crate) fn may_stop(&self, now: Duration) -> bool {
+        let waits_for_resyncs = self.limits.has(Safeguard::ReadyAndStop);
+        self.all_pairs(|number, pair| {
+            let link = |role| LinkId { pair: number, role };
+            let primary = pair.primary.lock();
+            let is_answering = primary.contact == Contact::Connected;
+            let is_primary_done = if waits_for_resyncs {
+                primary.may_stop(&self.stripes, link(Role::Primary))
+            } else {
+                self.stripes.key_count(link(Role::Primary)) == 0
+            };
+            drop(primary);
+            let replica = pair.replica.lock();
+            let is_asking = replica.was_heard_within(self.limits.silence, now);
+            let is_replica_done = replica.may_stop(&self.stripes, link(Role::Replica));
+            (is_primary_done || !is_answering) && (is_replica_done || !is_asking)
+        })
+    }
+
+    /// Whether the reachable peers have all changes of the keys whose primary is this node.
+    pub(crate) fn is_delivered(&self, _now: Duration) -> bool {
+        self.all_pairs(|number, pair| {
+            let link = LinkId {
+                pair: number,
+                role: Role::Primary,
+            };
+            let primary = pair.primary.lock();
+            primary.contact != Contact::Connected || primary.outbox.is_empty(&self.stripes, link)
+        })
+    }
+
+    /// Whether a condition holds for all pairs of links that are running.
+    fn all_pairs(&self, test: impl Fn(usize, &LinkPair<C>) -> bool) -> bool {
+        let topology = self.topology.read();
+        let links = topology.links.iter().filter(|_| topology.pause.is_none());
+        let mut pairs = links.flat_map(|links| links.pairs.iter().enumerate());
+        pairs.all(|(number, pair)| test(number, pair))
+    }
+}

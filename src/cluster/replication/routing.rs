@@ -1,0 +1,177 @@
+//! Maps keys to links, for one node list.
+
+use twox_hash::XxHash64;
+
+use super::message::LinkName;
+use super::rule::CopyRule;
+use crate::cluster::Node;
+use crate::cluster::own_keys::is_own_key;
+use crate::cluster::placement::Placement;
+
+/// The replication rules of a node.
+#[derive(Clone, Debug)]
+pub(super) struct Rules {
+    /// Sorted by the length of the prefix, the longest first.
+    list: Vec<CopyRule>,
+    /// For each rule, its [`LinkName::rule`].
+    hashes: Vec<u64>,
+    /// Prefixes that clients add to keys and do not hash.
+    unhashed: Vec<Vec<u8>>,
+}
+
+impl Rules {
+    pub(super) fn new(mut list: Vec<CopyRule>, mut unhashed: Vec<String>) -> Self {
+        list.sort_by_key(|rule| std::cmp::Reverse(rule.prefix.len()));
+        unhashed.sort_unstable();
+        // Other rules are not part of a rule's identity, so adding one does not disturb the replicas of the rest.
+        let hash = |rule: &CopyRule| {
+            let is_related = |prefix: &&String| overlap(prefix.as_bytes(), rule.prefix.as_bytes());
+            let related = unhashed.iter().filter(is_related);
+            let text = related.fold(rule.to_string(), |text, prefix| text + " " + prefix);
+            XxHash64::oneshot(0, text.as_bytes())
+        };
+        Self {
+            hashes: list.iter().map(hash).collect(),
+            unhashed: unhashed.into_iter().map(String::into_bytes).collect(),
+            list,
+        }
+    }
+
+    pub(super) fn list(&self) -> &[CopyRule] {
+        &self.list
+    }
+
+    /// The index of the rule that covers a key.
+    pub(super) fn of(&self, key: &[u8]) -> Option<usize> {
+        let covers = |rule: &CopyRule| key.starts_with(rule.prefix.as_bytes());
+        self.list
+            .iter()
+            .position(covers)
+            .filter(|_| !is_own_key(key))
+    }
+
+    pub(super) fn by_hash(&self, hash: u64) -> Option<usize> {
+        self.hashes.iter().position(|own| *own == hash)
+    }
+
+    /// For each rule, a hash of all that determines which node a key maps to. An address is included only if the client
+    /// hashes it, so that a node can otherwise return with a new one.
+    pub(super) fn list_hashes(&self, nodes: &[Node]) -> Vec<u64> {
+        let hash = |rule: &CopyRule| {
+            let entry = |node: &Node| {
+                format!(
+                    "{}:{}={} ",
+                    node.name(),
+                    node.port(),
+                    rule.client.label(node)
+                )
+            };
+            XxHash64::oneshot(0, nodes.iter().map(entry).collect::<String>().as_bytes())
+        };
+        self.list.iter().map(hash).collect()
+    }
+}
+
+/// Whether some key starts with both prefixes.
+pub(super) fn overlap(one: &[u8], other: &[u8]) -> bool {
+    one.starts_with(other) || other.starts_with(one)
+}
+
+/// This node's end of a link.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Role {
+    Primary,
+    Replica,
+}
+
+/// Identifies a link on this node.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct LinkId {
+    /// The position of the link's rule and peer in the order of [`Routing::pairs`].
+    pub(super) pair: usize,
+    pub(super) role: Role,
+}
+
+impl LinkId {
+    /// A number below twice the number of pairs.
+    pub(super) const fn index(self) -> usize {
+        2 * self.pair + self.role as usize
+    }
+}
+
+/// The links of a node that has peers. Each rule has a *pair* of links with each peer, one in either role.
+#[derive(Debug)]
+pub(super) struct Routing {
+    pub(super) rules: Rules,
+    /// For each rule.
+    placements: Vec<Placement>,
+    pub(super) list_hashes: Vec<u64>,
+    /// The position of this node in the list.
+    pub(super) own: usize,
+    peer_count: usize,
+}
+
+impl Routing {
+    pub(super) fn new(rules: &Rules, nodes: &[Node], own: usize) -> Self {
+        let placement = |rule: &CopyRule| Placement::new(rule.client, nodes, &rules.unhashed);
+        Self {
+            placements: rules.list.iter().map(placement).collect(),
+            list_hashes: rules.list_hashes(nodes),
+            rules: rules.clone(),
+            own,
+            peer_count: nodes.len() - 1,
+        }
+    }
+
+    pub(super) fn pair_count(&self) -> usize {
+        self.rules.list.len() * self.peer_count
+    }
+
+    /// The rule and the peer of each pair.
+    pub(super) fn pairs(&self) -> impl Iterator<Item = (usize, usize)> {
+        (0..self.pair_count()).map(|pair| self.parts(pair))
+    }
+
+    /// The rule and the peer of a pair.
+    pub(super) fn parts(&self, pair: usize) -> (usize, usize) {
+        let peer = pair % self.peer_count;
+        (pair / self.peer_count, peer + usize::from(peer >= self.own))
+    }
+
+    /// Returns `None` unless `peer` is the position of another node.
+    pub(super) fn pair(&self, rule: usize, peer: usize) -> Option<usize> {
+        let is_peer = peer != self.own && peer <= self.peer_count && rule < self.placements.len();
+        is_peer.then(|| rule * self.peer_count + peer - usize::from(peer > self.own))
+    }
+
+    pub(super) fn name(&self, link: LinkId) -> LinkName {
+        let (rule, peer) = self.parts(link.pair);
+        let (primary, replica) = match link.role {
+            Role::Primary => (self.own, peer),
+            Role::Replica => (peer, self.own),
+        };
+        LinkName {
+            rule: self.rules.hashes[rule],
+            list: self.list_hashes[rule],
+            primary,
+            replica,
+        }
+    }
+
+    /// Returns `None` if no rule covers the key, or if this node is neither its primary nor its replica node.
+    pub(super) fn link_of(&self, key: &[u8]) -> Option<LinkId> {
+        let rule = self.rules.of(key)?;
+        let placement = &self.placements[rule];
+        let primary = placement.owner(key)?;
+        let replica = placement.next(key, primary)?;
+        let (role, peer) = if primary == self.own {
+            (Role::Primary, replica)
+        } else if replica == self.own {
+            (Role::Replica, primary)
+        } else {
+            return None;
+        };
+        let pair = self.pair(rule, peer)?;
+        Some(LinkId { pair, role })
+    }
+}

@@ -1,0 +1,266 @@
+//! The state that survives a restart together with the items. Replicas never do: a node that was down cannot know
+//! which of them were deleted meanwhile.
+//!
+//! A memory file is loaded once, so it carries the undelivered changes and flushes. A snapshot can be loaded again long
+//! after those were delivered, so all that counts in it is which links had not finished their recovery.
+
+use std::ops::DerefMut;
+
+use serde::{Deserialize, Serialize};
+
+use super::Replication;
+use super::dirty::{Change, DirtySet, Stripe, Stripes, stripe_of};
+use super::items::Items;
+use super::link::flushes::Flushes;
+use super::message::LinkName;
+use super::routing::{LinkId, Role};
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum FileKind {
+    Memory,
+    Snapshot,
+}
+
+/// The file from which a node has loaded its items.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LoadedFile {
+    pub(crate) kind: FileKind,
+    /// When the file was complete, as Unix time.
+    pub(crate) saved_at_ms: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Startup {
+    /// `None` if the node starts empty.
+    pub(crate) file: Option<LoadedFile>,
+    pub(crate) saved: Option<SavedState>,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum SaveKind {
+    /// No request follows.
+    Final,
+    /// For the snapshots of a running node.
+    Periodic,
+}
+
+/// A dirty set.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct SavedChanges {
+    keys: Vec<(Vec<u8>, Change)>,
+    /// The stripes that have overflowed, each with the serial number at that time.
+    overflows: Vec<(usize, u64)>,
+}
+
+impl SavedChanges {
+    fn of(stripes: &Stripes, set_of: impl Fn(&mut Stripe) -> &mut DirtySet) -> Self {
+        let mut changes = Self::default();
+        for (index, mut stripe) in stripes.each().enumerate() {
+            let set = set_of(&mut stripe);
+            changes
+                .keys
+                .extend(set.iter().map(|(key, change)| (key.clone(), change)));
+            changes
+                .overflows
+                .extend(set.inferred_above().map(|serial| (index, serial)));
+        }
+        changes
+    }
+
+    pub(super) fn restore(
+        &self,
+        stripes: &mut [impl DerefMut<Target = Stripe>],
+        set_of: impl Fn(&mut Stripe) -> &mut DirtySet,
+    ) {
+        for (key, change) in &self.keys {
+            let index = stripe_of(key, stripes.len());
+            set_of(&mut stripes[index]).insert(key, *change);
+        }
+        for (index, serial) in &self.overflows {
+            if let Some(stripe) = stripes.get_mut(*index) {
+                set_of(stripe).overflow_at(*serial);
+            }
+        }
+    }
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct SavedLink {
+    name: LinkName,
+    /// False for a primary that had not finished its recovery.
+    pub(super) is_complete: bool,
+    pub(super) changes: SavedChanges,
+    pub(super) flushes: Option<Flushes>,
+}
+
+/// What new links inherit from an earlier process, and from the time without links.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Prior {
+    /// A link applies only to the same rule and node list.
+    links: Vec<SavedLink>,
+    /// Whether a primary that is not among `links` has all of its items.
+    pub(super) is_complete: bool,
+    /// Prefixes that clients flushed without links, each with its Unix time.
+    pub(super) flushes: Vec<(Vec<u8>, u64)>,
+    /// A rebalance has run while there were no links.
+    pub(super) has_rebalanced: bool,
+    /// The items come from a file that may be older than their replicas.
+    #[serde(skip)]
+    pub(super) has_file: bool,
+}
+
+impl Prior {
+    const fn new(is_complete: bool) -> Self {
+        Self {
+            links: Vec::new(),
+            is_complete,
+            flushes: Vec::new(),
+            has_rebalanced: false,
+            has_file: false,
+        }
+    }
+
+    pub(super) const fn after_list_change() -> Self {
+        Self::new(true)
+    }
+
+    pub(super) fn link(&self, name: LinkName) -> Option<&SavedLink> {
+        self.links.iter().find(|link| link.name == name)
+    }
+
+    pub(super) fn add_flush(&mut self, prefix: &[u8], unix_ms: u64, count_max: usize) {
+        self.flushes
+            .retain(|(earlier, _)| !earlier.starts_with(prefix));
+        if self.flushes.len() < count_max {
+            self.flushes.push((prefix.to_vec(), unix_ms));
+        }
+    }
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct SavedState {
+    final_at_ms: Option<u64>,
+    prior: Prior,
+    /// The changes that no link had yet.
+    unrouted: SavedChanges,
+}
+
+impl SavedState {
+    /// The state of a node that has all of its items, and whose peers lack the changes of these keys.
+    pub(crate) fn with_dirty_keys(keys: Vec<Vec<u8>>) -> Self {
+        Self {
+            final_at_ms: None,
+            prior: Prior::new(true),
+            unrouted: SavedChanges {
+                keys: keys.into_iter().map(|key| (key, Change::Stored)).collect(),
+                overflows: Vec::new(),
+            },
+        }
+    }
+
+    /// When the node stopped, as Unix time.
+    pub(crate) const fn final_at_ms(&self) -> Option<u64> {
+        self.final_at_ms
+    }
+
+    /// Makes the state small, at the cost of the changes that were not delivered.
+    pub(crate) fn without_dirty_keys(mut self) -> Self {
+        self.unrouted.keys.clear();
+        for link in &mut self.prior.links {
+            link.changes.keys.clear();
+        }
+        self
+    }
+
+    fn for_snapshot(mut self) -> Self {
+        self.unrouted = SavedChanges::default();
+        self.prior.flushes.clear();
+        for link in &mut self.prior.links {
+            link.changes = SavedChanges::default();
+            link.flushes = None;
+        }
+        self
+    }
+}
+
+impl Startup {
+    /// Puts the changes that belong to no link into the stripes, and returns the rest.
+    pub(super) fn restore(self, stripes: &Stripes) -> Prior {
+        let Some(file) = self.file else {
+            return Prior::new(false);
+        };
+        let saved = match (self.saved, file.kind) {
+            (Some(saved), FileKind::Memory) => saved,
+            (Some(saved), FileKind::Snapshot) => saved.for_snapshot(),
+            (None, _) => SavedState::with_dirty_keys(Vec::new()),
+        };
+        let mut stripes: Vec<_> = stripes.each().collect();
+        saved
+            .unrouted
+            .restore(&mut stripes, |stripe| &mut stripe.unrouted);
+        Prior {
+            has_file: true,
+            ..saved.prior
+        }
+    }
+}
+
+impl<C: Clone + Default + Eq> Replication<C> {
+    /// Whether no link has a recovery to finish. A snapshot then needs no saved state.
+    pub(crate) fn is_complete(&self) -> bool {
+        let topology = self.topology.read();
+        let prior = &topology.prior;
+        match &topology.links {
+            Some(links) => links
+                .pairs
+                .iter()
+                .all(|pair| pair.primary.lock().is_complete()),
+            None => prior.is_complete && prior.links.iter().all(|link| link.is_complete),
+        }
+    }
+
+    pub(crate) fn save(&self, kind: SaveKind, items: &dyn Items<Cursor = C>) -> SavedState {
+        let topology = self.topology.read();
+        let changes = |set_of: &dyn Fn(&mut Stripe) -> &mut DirtySet| match kind {
+            SaveKind::Final => SavedChanges::of(&self.stripes, set_of),
+            SaveKind::Periodic => SavedChanges::default(),
+        };
+        let mut prior = topology.prior.clone();
+        prior.has_rebalanced |= topology.links.is_none() && self.notices_rebalance(items);
+        if let Some(links) = &topology.links {
+            for (number, pair) in links.pairs.iter().enumerate() {
+                let mut save = |role, is_complete, flushes: &Flushes| {
+                    let link = LinkId { pair: number, role };
+                    prior.links.push(SavedLink {
+                        name: links.routing.name(link),
+                        is_complete,
+                        changes: changes(&|stripe| stripe.set(link)),
+                        flushes: Some(flushes.clone()),
+                    });
+                };
+                let primary = pair.primary.lock();
+                save(
+                    Role::Primary,
+                    primary.is_complete(),
+                    &primary.outbox.flushes,
+                );
+                drop(primary);
+                let mut replica = pair.replica.lock();
+                // A flush that the primary has not confirmed by now applies to it.
+                if kind == SaveKind::Final {
+                    replica.lose_contact(&links.context(self, number, Role::Replica, items));
+                }
+                save(Role::Replica, true, &replica.outbox.flushes);
+            }
+        }
+        let state = SavedState {
+            final_at_ms: (kind == SaveKind::Final).then(|| items.unix_ms()),
+            prior,
+            unrouted: changes(&|stripe| &mut stripe.unrouted),
+        };
+        match kind {
+            SaveKind::Final => state,
+            SaveKind::Periodic => state.for_snapshot(),
+        }
+    }
+}

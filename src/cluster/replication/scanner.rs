@@ -1,0 +1,139 @@
+//! Scans the store for the keys of resyncs and recoveries, and for replicas that no link covers any more.
+//!
+//! Each link has its own cursor, and links whose cursors are equal share the steps of the scan. Scans that start at
+//! about the same time therefore cost as much as one, and a slow link falls behind without holding the others back.
+
+use super::Replication;
+use super::items::{Items, ScanStep};
+use super::link::outbox::Scan;
+use super::routing::{LinkId, Role};
+use super::topology::{Links, Topology};
+
+/// Steps of the store per cursor and call.
+const STEP_COUNT: usize = 8;
+
+/// Scans that are at the same position.
+struct Group<C> {
+    cursor: C,
+    /// The links, each with the id of its scan.
+    members: Vec<(LinkId, u64)>,
+    is_due: bool,
+}
+
+impl<C: Clone + Default + Eq> Links<C> {
+    fn with_scan<R>(&self, link: LinkId, work: impl FnOnce(&mut Scan<C>) -> R) -> Option<R> {
+        let pair = &self.pairs[link.pair];
+        match link.role {
+            Role::Primary => pair.primary.lock().outbox.scan.as_mut().map(work),
+            Role::Replica => pair.replica.lock().outbox.scan.as_mut().map(work),
+        }
+    }
+}
+
+impl<C: Clone + Default + Eq> Replication<C> {
+    pub(super) fn scan(&self, topology: &Topology<C>, items: &dyn Items<Cursor = C>) -> ScanStep {
+        if topology.pause.is_some() {
+            return ScanStep::Done;
+        }
+        let mut result = self.scan_for_orphans(topology, items);
+        let Some(links) = &topology.links else {
+            return result;
+        };
+        for mut group in self.groups(links, items).into_iter().filter(|it| it.is_due) {
+            let (keys, step) = self.covered_keys(&mut group.cursor, items);
+            let route = |key: Vec<u8>| Some((links.routing.link_of(&key)?, key));
+            let mut keys: Vec<_> = keys.into_iter().filter_map(route).collect();
+            for (link, id) in group.members {
+                links.with_scan(link, |scan| {
+                    if scan.id == id {
+                        let own = keys.extract_if(.., |(route, _)| *route == link);
+                        scan.add(own.map(|(_, key)| key));
+                        scan.cursor = (step == ScanStep::More).then(|| group.cursor.clone());
+                    }
+                });
+            }
+            result = ScanStep::More;
+        }
+        result
+    }
+
+    /// Groups the scans that can take more keys.
+    fn groups(&self, links: &Links<C>, items: &dyn Items<Cursor = C>) -> Vec<Group<C>> {
+        let now = items.now();
+        let mut groups: Vec<Group<C>> = Vec::new();
+        for pair in 0..links.pairs.len() {
+            for role in [Role::Primary, Role::Replica] {
+                let link = LinkId { pair, role };
+                let state = links.with_scan(link, |scan| {
+                    let has_room = scan.has_room(self.limits.batch_count);
+                    let cursor = scan.cursor.clone().filter(|_| has_room)?;
+                    Some((
+                        cursor,
+                        scan.id,
+                        now >= scan.created + self.limits.scan_delay,
+                    ))
+                });
+                let Some((cursor, id, is_due)) = state.flatten() else {
+                    continue;
+                };
+                if let Some(group) = groups.iter_mut().find(|group| group.cursor == cursor) {
+                    group.members.push((link, id));
+                    group.is_due |= is_due;
+                } else {
+                    let members = vec![(link, id)];
+                    groups.push(Group {
+                        cursor,
+                        members,
+                        is_due,
+                    });
+                }
+            }
+        }
+        groups
+    }
+
+    /// Advances a cursor, and returns the keys that a rule covers.
+    fn covered_keys(
+        &self,
+        cursor: &mut C,
+        items: &dyn Items<Cursor = C>,
+    ) -> (Vec<Vec<u8>>, ScanStep) {
+        let mut keys = Vec::new();
+        for _ in 0..STEP_COUNT {
+            let mut visit = |key: &[u8]| keys.extend(self.covers(key).then(|| key.to_vec()));
+            if items.scan(cursor, &mut visit) == ScanStep::Done {
+                return (keys, ScanStep::Done);
+            }
+        }
+        (keys, ScanStep::More)
+    }
+
+    /// After a change of the node list, promotes the replicas whose primary is now this node, and deletes those that
+    /// belong to two other nodes.
+    fn scan_for_orphans(&self, topology: &Topology<C>, items: &dyn Items<Cursor = C>) -> ScanStep {
+        let mut scan = topology.orphan_scan.lock();
+        let Some(cursor) = &mut *scan else {
+            return ScanStep::Done;
+        };
+        let (keys, step) = self.covered_keys(cursor, items);
+        for key in keys {
+            let _stripe = self.stripes.lock_key(&key);
+            if !items.stamp(&key).is_some_and(|stamp| stamp.is_replica) {
+                continue;
+            }
+            let role = match &topology.links {
+                Some(links) => links.routing.link_of(&key).map(|link| link.role),
+                None => topology.own.map(|_| Role::Primary),
+            };
+            match role {
+                Some(Role::Primary) => items.promote(&key),
+                Some(Role::Replica) => {}
+                None => items.delete(&key),
+            }
+        }
+        if step == ScanStep::Done {
+            *scan = None;
+        }
+        step
+    }
+}

@@ -1,0 +1,346 @@
+//! The links for the current node list, and what happens to them when the list changes or keys are migrated.
+//!
+//! While `larder cluster` migrates keys, all links pause. Replicas would go stale meanwhile, so a node drops them,
+//! except for those whose primary is unreachable or still recovering. Those may be the only items for their keys, and
+//! the migration treats them like any other item.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::dirty::{Capacity, DirtySet};
+use super::items::Items;
+use super::limits::{Limits, Safeguard};
+use super::link::Context;
+use super::link::flushes::Flushes;
+use super::link::primary::Primary;
+use super::link::replica::Replica;
+use super::routing::{LinkId, Role, Routing, overlap};
+use super::saved::Prior;
+use super::{OutgoingLink, Replication};
+use crate::cluster::Node;
+
+/// The two links that one rule has with one peer.
+#[derive(Debug)]
+pub(super) struct LinkPair<C> {
+    pub(super) primary: Mutex<Primary<C>>,
+    pub(super) replica: Mutex<Replica<C>>,
+    /// A client has read one of the peer's keys here since the last survey.
+    pub(super) was_read: AtomicBool,
+}
+
+impl<C: Clone + Default + Eq> LinkPair<C> {
+    /// Whether the peer is running, and has the originals of the replicas that this node holds.
+    pub(super) fn has_live_primary(&self, limits: &Limits, now: Duration) -> bool {
+        let is_failing = self.primary.lock().is_failing();
+        let replica = self.replica.lock();
+        !is_failing && replica.is_peer_complete() && replica.was_heard_within(limits.silence, now)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Links<C> {
+    pub(super) routing: Arc<Routing>,
+    pub(super) pairs: Vec<LinkPair<C>>,
+    /// When the links were created or resumed.
+    pub(super) began: Duration,
+}
+
+impl<C: Clone + Default + Eq> Links<C> {
+    pub(super) fn context<'a>(
+        &'a self,
+        node: &'a Replication<C>,
+        pair: usize,
+        role: Role,
+        items: &'a dyn Items<Cursor = C>,
+    ) -> Context<'a, C> {
+        Context {
+            node,
+            items,
+            routing: &self.routing,
+            link: LinkId { pair, role },
+            now: items.now(),
+        }
+    }
+
+    pub(super) fn note_flush(
+        &self,
+        node: &Replication<C>,
+        pair: usize,
+        role: Role,
+        (prefix, unix_ms): (&[u8], u64),
+        items: &dyn Items<Cursor = C>,
+    ) {
+        let cx = self.context(node, pair, role, items);
+        let links = &self.pairs[pair];
+        match role {
+            Role::Primary => links.primary.lock().note_flush(prefix, unix_ms, &cx),
+            Role::Replica => links.replica.lock().note_flush(prefix, &cx),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pause {
+    pub(super) began: Duration,
+    until: Duration,
+}
+
+#[derive(Debug)]
+pub(super) struct Topology<C> {
+    pub(super) has_read_list: bool,
+    pub(super) nodes: Vec<Node>,
+    /// The position of this node in `nodes`.
+    pub(super) own: Option<usize>,
+    /// `None` if the node has no peers.
+    pub(super) links: Option<Links<C>>,
+    pub(super) pause: Option<Pause>,
+    /// What the next links inherit.
+    pub(super) prior: Prior,
+    /// The serial number up to which items were stored before the changes in `prior` were recorded.
+    prior_serial: u64,
+    /// The scan for replicas that an earlier node list has left behind.
+    pub(super) orphan_scan: Mutex<Option<C>>,
+}
+
+impl<C> Topology<C> {
+    pub(super) const fn new(prior: Prior, prior_serial: u64) -> Self {
+        Self {
+            has_read_list: false,
+            nodes: Vec::new(),
+            own: None,
+            links: None,
+            pause: None,
+            prior,
+            prior_serial,
+            orphan_scan: Mutex::new(None),
+        }
+    }
+
+    /// The links, and the position of a link's pair among them.
+    pub(super) fn find(&self, link: &OutgoingLink) -> Option<(&Links<C>, usize)> {
+        let links = self.links.as_ref()?;
+        let peer = self.nodes.iter().position(|node| *node == link.peer)?;
+        Some((links, links.routing.pair(link.rule, peer)?))
+    }
+}
+
+/// The capacity of one stripe of a dirty set, on a node with this many links.
+pub(super) fn stripe_capacity(limits: &Limits, link_count: usize) -> Capacity {
+    let writes = limits.link_dirty_size(link_count) / limits.stripe_count;
+    Capacity {
+        writes,
+        tombstones: writes.saturating_mul(limits.tombstone_factor),
+    }
+}
+
+impl<C: Clone + Default + Eq> Replication<C> {
+    /// Whether the links must not be used. A rebalance stops them at once, before maintenance has paused them.
+    pub(super) fn is_rebalancing(
+        &self,
+        topology: &Topology<C>,
+        items: &dyn Items<Cursor = C>,
+    ) -> bool {
+        topology.pause.is_some() || self.notices_rebalance(items)
+    }
+
+    /// Whether replication is paused: the replicas have been dropped, and no new ones are created.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.topology.read().pause.is_some()
+    }
+
+    pub(super) fn follow_cluster(&self, nodes: &[Node], items: &dyn Items<Cursor = C>) {
+        let now = items.now();
+        let is_rebalancing = self.notices_rebalance(items);
+        let has_work = |topology: &Topology<C>| match topology.pause {
+            Some(pause) => now >= pause.until,
+            None => !topology.has_read_list || topology.nodes != nodes,
+        };
+        if !is_rebalancing && !has_work(&self.topology.read()) {
+            return;
+        }
+        let topology = &mut *self.topology.write();
+        if !is_rebalancing && topology.pause.take().is_some() {
+            items.end_rebalance();
+            self.resume(topology, items);
+        }
+        // The first list is read even during a rebalance, because the saved state may belong to it.
+        if !is_rebalancing || !topology.has_read_list {
+            topology.prior.has_rebalanced |= is_rebalancing;
+            self.adopt_list(topology, nodes, items);
+        }
+        if is_rebalancing {
+            if topology.pause.is_none() {
+                self.pause(topology, items);
+            }
+            topology.pause = Some(Pause {
+                began: topology.pause.map_or(now, |pause| pause.began),
+                until: now + self.limits.pause,
+            });
+            self.saw_rebalance.store(false, Ordering::SeqCst);
+            self.update_gates(topology, now);
+        }
+    }
+
+    fn pause(&self, topology: &mut Topology<C>, items: &dyn Items<Cursor = C>) {
+        for mut stripe in self.stripes.each() {
+            stripe.is_paused = true;
+        }
+        match &topology.links {
+            Some(links) => self.drop_replicas_of_live_primaries(links, items),
+            None => topology.prior.has_rebalanced = true,
+        }
+    }
+
+    fn resume(&self, topology: &mut Topology<C>, items: &dyn Items<Cursor = C>) {
+        for mut stripe in self.stripes.each() {
+            stripe.is_paused = false;
+        }
+        let Some(links) = &mut topology.links else {
+            return;
+        };
+        links.began = items.now();
+        for (number, pair) in links.pairs.iter().enumerate() {
+            pair.primary
+                .lock()
+                .end_session(&links.context(self, number, Role::Primary, items));
+            pair.replica
+                .lock()
+                .end_session(&links.context(self, number, Role::Replica, items));
+        }
+    }
+
+    fn drop_replicas_of_live_primaries(&self, links: &Links<C>, items: &dyn Items<Cursor = C>) {
+        for (number, pair) in links.pairs.iter().enumerate() {
+            let cx = links.context(self, number, Role::Replica, items);
+            if pair.has_live_primary(&self.limits, cx.now) && self.limits.has(Safeguard::Ending) {
+                pair.replica.lock().drop_replicas(&cx);
+            }
+        }
+    }
+
+    /// A node can have several names, so it looks for its address if its name is not listed.
+    fn own_position(&self, nodes: &[Node]) -> Option<usize> {
+        let own = &self.node;
+        let has_name = |node: &Node| node.name() == own.name() && node.port() == own.port();
+        let has_address =
+            |node: &Node| own.ip().is_some() && node.ip() == own.ip() && node.port() == own.port();
+        let by_name = nodes.iter().position(has_name);
+        by_name.or_else(|| nodes.iter().position(has_address))
+    }
+
+    fn adopt_list(
+        &self,
+        topology: &mut Topology<C>,
+        nodes: &[Node],
+        items: &dyn Items<Cursor = C>,
+    ) {
+        let own = self.own_position(nodes);
+        topology.has_read_list = true;
+        topology.nodes = nodes.to_vec();
+        topology.own = own;
+        if let Some(links) = &topology.links {
+            let routing = &links.routing;
+            if own == Some(routing.own) && self.rules.list_hashes(nodes) == routing.list_hashes {
+                return;
+            }
+            self.drop_replicas_of_live_primaries(links, items);
+            // Keys now map to other nodes, for which the recorded changes mean nothing.
+            for mut stripe in self.stripes.each() {
+                stripe.routing = None;
+                stripe.sets.clear();
+            }
+            topology.links = None;
+            topology.prior = Prior::after_list_change();
+            topology.prior_serial = items.serial();
+            *topology.orphan_scan.get_mut() = Some(C::default());
+        }
+        if let Some(own) = own.filter(|_| nodes.len() > 1) {
+            let routing = Arc::new(Routing::new(&self.rules, nodes, own));
+            let prior = std::mem::replace(&mut topology.prior, Prior::after_list_change());
+            topology.links = Some(self.create_links(routing, &prior, topology.prior_serial, items));
+        }
+        self.readiness
+            .follow(topology.links.as_ref().map(|links| &links.routing));
+    }
+
+    fn create_links(
+        &self,
+        routing: Arc<Routing>,
+        prior: &Prior,
+        prior_serial: u64,
+        items: &dyn Items<Cursor = C>,
+    ) -> Links<C> {
+        // Without links, this node could not tell the deletions of a rebalance from those of clients. They are harmless
+        // for keys whose primary it is, because a rebalance leaves those keys here.
+        let inherits = |link: &LinkId| link.role == Role::Primary || !prior.has_rebalanced;
+        let link_ids: Vec<LinkId> = (0..routing.pair_count())
+            .flat_map(|pair| [Role::Primary, Role::Replica].map(|role| LinkId { pair, role }))
+            .collect();
+        let capacity = stripe_capacity(&self.limits, link_ids.len());
+        let mut stripes: Vec<_> = self.stripes.each().collect();
+        for stripe in &mut stripes {
+            stripe.routing = Some(Arc::clone(&routing));
+            stripe.sets = link_ids.iter().map(|_| DirtySet::new(capacity)).collect();
+        }
+        for link in &link_ids {
+            if let Some(saved) = prior.link(routing.name(*link)) {
+                saved
+                    .changes
+                    .restore(&mut stripes, |stripe| stripe.set(*link));
+            }
+        }
+        for stripe in &mut stripes {
+            let empty = DirtySet::new(stripe_capacity(&self.limits, 1));
+            let unrouted = std::mem::replace(&mut stripe.unrouted, empty);
+            for (key, change) in unrouted.iter() {
+                if let Some(link) = routing.link_of(key).filter(inherits) {
+                    stripe.set(link).insert(key, change);
+                }
+            }
+            if let Some(serial) = unrouted.inferred_above() {
+                for link in link_ids.iter().copied().filter(inherits) {
+                    stripe.set(link).overflow_at(serial);
+                }
+            }
+        }
+        drop(stripes);
+
+        let stray_serial = if prior.has_rebalanced {
+            items.serial()
+        } else {
+            prior_serial
+        };
+        let pair = |pair| {
+            let saved = |role| prior.link(routing.name(LinkId { pair, role }));
+            let flushes = |role| {
+                let flushes = saved(role).and_then(|saved| saved.flushes.clone());
+                flushes.unwrap_or_else(|| Flushes::new(self.new_id()))
+            };
+            let is_complete = saved(Role::Primary).map_or(prior.is_complete, |it| it.is_complete);
+            let epoch = self.new_id();
+            let primary = Primary::new(epoch, flushes(Role::Primary), is_complete, prior.has_file);
+            LinkPair {
+                primary: Mutex::new(primary),
+                replica: Mutex::new(Replica::new(flushes(Role::Replica), stray_serial)),
+                was_read: AtomicBool::new(false),
+            }
+        };
+        let links = Links {
+            pairs: (0..routing.pair_count()).map(pair).collect(),
+            routing,
+            began: items.now(),
+        };
+        for (prefix, unix_ms) in &prior.flushes {
+            for link in link_ids.iter().copied().filter(inherits) {
+                let (rule, _) = links.routing.parts(link.pair);
+                if overlap(prefix, self.rules()[rule].prefix.as_bytes()) {
+                    links.note_flush(self, link.pair, link.role, (prefix, *unix_ms), items);
+                }
+            }
+        }
+        links
+    }
+}

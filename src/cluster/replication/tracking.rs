@@ -1,0 +1,145 @@
+//! Records what clients do on this node: changes, flushes and reads.
+
+use std::sync::atomic::Ordering;
+
+use super::Replication;
+use super::dirty::{Change, DirtySet, Stripe};
+use super::items::Items;
+use super::limits::Safeguard;
+use super::routing::{Role, overlap};
+use super::status::count;
+
+impl<C: Clone + Default + Eq> Replication<C> {
+    pub(crate) fn covers(&self, key: &[u8]) -> bool {
+        self.rules.of(key).is_some()
+    }
+
+    /// Runs a client request that may change `key`, and marks the key dirty if it did. `intent` is the change that is
+    /// expected, and `run` returns the actual one with its result.
+    pub(crate) fn change<R>(
+        &self,
+        key: &[u8],
+        intent: Change,
+        items: &dyn Items<Cursor = C>,
+        run: impl FnOnce() -> (R, Option<Change>),
+    ) -> R {
+        let Some(rule) = self.rules.of(key) else {
+            return run().0;
+        };
+        let stripe = &mut *self.stripes.lock_key(key);
+        stripe.write_counts[rule] += 1;
+        let Some((set, role)) = self.dirty_set(stripe, key, intent, items) else {
+            return run().0;
+        };
+        set.write_count += 1;
+        // The serial number of an overflow must be lower than that of the item that causes it.
+        if !set.has_room(key, intent) {
+            self.overflow(set, items);
+        }
+        let (result, change) = run();
+        match change {
+            Some(change) if set.has_room(key, change) => set.insert(key, change),
+            Some(change) => {
+                self.overflow(set, items);
+                // On a primary, the resync that follows an overflow removes the replica.
+                if change == Change::Deleted && role == Some(Role::Replica) {
+                    count(&self.counters.lost_tombstones, 1);
+                }
+            }
+            None => {}
+        }
+        result
+    }
+
+    /// The set in which a change of this key is recorded, and this node's role for the key if it has links.
+    fn dirty_set<'a>(
+        &self,
+        stripe: &'a mut Stripe,
+        key: &[u8],
+        intent: Change,
+        items: &dyn Items<Cursor = C>,
+    ) -> Option<(&'a mut DirtySet, Option<Role>)> {
+        // A rebalance deletes items on nodes that are not their primary, which must never reach the primary.
+        let Some(routing) = &stripe.routing else {
+            if intent == Change::Deleted {
+                self.notices_rebalance(items);
+            }
+            let is_tracked = self.limits.has(Safeguard::TrackWithoutList);
+            return is_tracked.then_some((&mut stripe.unrouted, None));
+        };
+        let link = routing.link_of(key)?;
+        if link.role == Role::Replica && (stripe.is_paused || self.notices_rebalance(items)) {
+            return None;
+        }
+        Some((stripe.set(link), Some(link.role)))
+    }
+
+    /// Whether a rebalance is running, or has run since maintenance last looked.
+    pub(super) fn notices_rebalance(&self, items: &dyn Items<Cursor = C>) -> bool {
+        if items.is_rebalancing() && self.limits.has(Safeguard::Pause) {
+            self.saw_rebalance.store(true, Ordering::SeqCst);
+        }
+        self.saw_rebalance.load(Ordering::SeqCst)
+    }
+
+    fn overflow(&self, set: &mut DirtySet, items: &dyn Items<Cursor = C>) {
+        if !set.needs_scan() && self.limits.has(Safeguard::Scan) {
+            set.overflow_at(items.serial());
+            count(&self.counters.overflows, 1);
+        }
+    }
+
+    /// Runs a client's flush of `prefix`, or of all keys if it is empty, and queues it for the peers. `run` returns its
+    /// result and whether the flush took place.
+    pub(crate) fn flush<R>(
+        &self,
+        prefix: &[u8],
+        items: &dyn Items<Cursor = C>,
+        run: impl FnOnce() -> (R, bool),
+    ) -> R {
+        let is_affected = |rule: usize| overlap(prefix, self.rules()[rule].prefix.as_bytes());
+        if !(0..self.rules().len()).any(is_affected) || !self.limits.has(Safeguard::FlushTravels) {
+            return run().0;
+        }
+        // No batch may be built or applied between the flush and its entry in the queues.
+        let topology = &mut *self.topology.write();
+        let (result, has_flushed) = run();
+        if !has_flushed {
+            return result;
+        }
+        let unix_ms = items.unix_ms();
+        let Some(links) = &topology.links else {
+            topology
+                .prior
+                .add_flush(prefix, unix_ms, self.limits.flush_count);
+            return result;
+        };
+        for (pair, (rule, _)) in links.routing.pairs().enumerate() {
+            if is_affected(rule) {
+                links.note_flush(self, pair, Role::Primary, (prefix, unix_ms), items);
+            }
+            // During a pause, clients can reach each primary that will still be one afterwards.
+            if is_affected(rule) && topology.pause.is_none() {
+                links.note_flush(self, pair, Role::Replica, (prefix, unix_ms), items);
+            }
+        }
+        result
+    }
+
+    /// Reports that a client has read a key, so that its replica is not evicted before the original.
+    pub(crate) fn report_read(&self, key: &[u8]) {
+        let topology = self.topology.read();
+        let Some(links) = &topology.links else {
+            return;
+        };
+        let Some(link) = links.routing.link_of(key) else {
+            return;
+        };
+        let pair = &links.pairs[link.pair];
+        match link.role {
+            Role::Primary if !self.limits.has(Safeguard::Refresh) => {}
+            Role::Primary => pair.primary.lock().note_read(key, self.limits.batch_count),
+            Role::Replica => pair.was_read.store(true, Ordering::Relaxed),
+        }
+    }
+}
