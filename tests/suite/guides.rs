@@ -3,6 +3,9 @@
 //! The pages of frameworks install packages, so only `make test-frameworks` runs them. `docs/contributing.md` describes
 //! how such a page is written.
 
+mod failover;
+mod site;
+
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;

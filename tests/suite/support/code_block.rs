@@ -3,6 +3,8 @@
 use super::third_party::root;
 
 pub(crate) struct CodeBlock {
+    /// Title of the section that contains the block.
+    pub(crate) section: String,
     /// The word after the opening fence.
     pub(crate) language: String,
     /// File that the line before the block names at its end, as in "Add to `app.py`:".
@@ -14,16 +16,21 @@ pub(crate) struct CodeBlock {
 pub(crate) fn code_blocks(page: &str) -> Vec<CodeBlock> {
     let page = std::fs::read_to_string(root().join(page)).expect("a page of the documentation");
     let mut blocks = Vec::new();
+    let mut section = "";
     let mut paragraph = "";
     let mut lines = page.lines();
     while let Some(line) = lines.next() {
         if let Some(language) = line.strip_prefix("```") {
             let text = lines.by_ref().take_while(|line| *line != "```");
             blocks.push(CodeBlock {
+                section: section.to_owned(),
                 language: language.to_owned(),
                 file: named_file(paragraph),
                 text: text.flat_map(|line| [line, "\n"]).collect(),
             });
+            paragraph = "";
+        } else if line.starts_with('#') {
+            section = line.trim_start_matches(['#', ' ']);
             paragraph = "";
         } else if !line.is_empty() {
             paragraph = line;
