@@ -155,8 +155,12 @@ pub const DOCUMENT_SIZE_ADVISED: usize = 8196;
 /// block while a value is read for replication.
 pub const COPIED_VALUE_SIZE_MAX: usize = 1 << 20;
 
-/// Largest replication message, in bytes: a nearly full batch whose last value has the maximum size.
+/// Largest message of the `copies` command, in bytes: a nearly full batch whose last value has the maximum size.
 pub const COPY_MESSAGE_SIZE_MAX: usize = COPIED_VALUE_SIZE_MAX + (512 << 10);
+
+/// Largest message of the `replicate` command, in bytes: a nearly full batch with all of its refreshes and flushes,
+/// whose last value has the maximum size.
+pub(crate) const REPLICATE_MESSAGE_SIZE_MAX: usize = COPIED_VALUE_SIZE_MAX + (1 << 20);
 
 /// File descriptors reserved for listeners, polls, logs and files.
 pub const SPARE_DESCRIPTORS: u64 = 64;

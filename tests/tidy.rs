@@ -300,6 +300,8 @@ fn items_are_changed_through_the_write_path_only() {
         "put",
         "put_compressed",
         "put_above_limit",
+        "put_replica",
+        "finish_replica_upload",
         "begin_upload",
         "fill_upload",
         "finish_upload",

@@ -297,7 +297,7 @@ fn start_server(feature: Feature) -> io::Result<Shared> {
         shared.endpoint = ConfigEndpoint::new(nodes[0].clone());
         let list = NodeList::new(2, nodes.into()).expect("a valid list");
         shared.endpoint.publish(&list).expect("the first list");
-        shared.start_copies(1).expect("replication is configured");
+        shared.start_replication_in_process();
     }
     Ok(shared)
 }

@@ -1,7 +1,7 @@
 //! Reserved keys: the names of the items and `config set` entries that larder stores for its own use.
 //!
 //! They hold the lock and the progress record of a rebalance (`src/client/rebalance`), and the replication state across
-//! a restart.
+//! a restart. Only users with the admin permission may change these items.
 
 /// The name that a rebalance (adding or removing a node with `larder cluster`) uses for three things:
 ///
@@ -18,12 +18,16 @@ pub const NODE_CHANGE_RECORD: &[u8] = b"larder:node-change-record";
 /// flushed or has expired. Otherwise another process has held the lock in the meantime.
 pub const NODE_CHANGE_OWNER: &[u8] = b"larder:node-change-owner";
 
-/// The item that holds the state of the replication links from a clean shutdown until the next startup.
+/// The item that holds the state of the replication links for the next startup, and the prefix of the items that hold
+/// the rest of that state.
 pub const SAVED_LINKS: &[u8] = b"larder:saved-links";
+
+/// The item that holds the dirty set from a clean shutdown until the next startup.
+pub(crate) const SAVED_DIRTY_SET: &[u8] = b"larder:saved-links:dirty";
 
 /// Whether the key is reserved by larder, and so does not belong to an application.
 pub fn is_own_key(key: &[u8]) -> bool {
-    key.starts_with(NODE_CHANGE) || key == SAVED_LINKS
+    key.starts_with(NODE_CHANGE) || matches!(key.strip_prefix(SAVED_LINKS), Some([] | [b':', ..]))
 }
 
 /// Whether this progress record describes a rebalance that has published its new node list, but has not yet deleted the

@@ -104,6 +104,11 @@ errors! {
     RateExceeded = "SERVER_ERROR rate limit exceeded",
     ReassignDisabled = "CLIENT_ERROR slab reassignment disabled",
     ReassignSame = "SAME src and dst class are identical",
+    /// `replicate` arrived before the engine has started.
+    ReplicationNotStarted = "SERVER_ERROR replication has not started",
+    /// The answer to `copies`. It must not be `ERROR`, which makes release 0.5.0 delete the writes that it has taken
+    /// during a failover.
+    ReplicationVersion = "SERVER_ERROR this node uses a newer replication protocol",
     /// `shutdown` needs `-A`. The stray colon matches memcached.
     ShutdownNotEnabled = "SERVER_ERROR: shutdown not enabled",
     SnapshotBusy = "BUSY a snapshot is being written already",

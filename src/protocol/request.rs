@@ -51,6 +51,7 @@ named_enum! {
         Quit = "quit",
         RefreshCerts = "refresh_certs",
         Replace = "replace",
+        Replicate = "replicate",
         /// Any SASL packet.
         Sasl = "sasl",
         Set = "set",
@@ -268,7 +269,9 @@ impl OtherRequest<'_> {
             OtherCommand::Config(ConfigRequest::Set { size, .. }) => {
                 size as usize + self.format.block_end().len()
             }
-            OtherCommand::Copies { block_size } => block_size as usize,
+            OtherCommand::Copies { block_size } | OtherCommand::Replicate { block_size } => {
+                block_size as usize
+            }
             _ => 0,
         }
     }
@@ -283,7 +286,7 @@ pub enum OtherCommand<'i> {
         size: u32,
     },
     Config(ConfigRequest<'i>),
-    /// A replication message from another node.
+    /// A replication message from a node that runs release 0.5.0.
     Copies {
         block_size: u32,
     },
@@ -297,6 +300,10 @@ pub enum OtherCommand<'i> {
     Keys(KeyList<'i>),
     Noop,
     Quit,
+    /// A replication message from another node.
+    Replicate {
+        block_size: u32,
+    },
     /// Starts or continues a SASL exchange.
     SaslAuth {
         message_size: u32,

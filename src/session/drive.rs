@@ -14,7 +14,7 @@ use super::flash::FlashQuery;
 use super::flash::tier::FlashContext;
 use super::prefetch::FirstRequest;
 use super::request_context::RequestContext;
-use super::watch::MISS_LOCKS;
+use super::watch::{MISS_LOCKS, RECOVERY};
 use super::{Context, Dialect, DriveResult, Next, Session, SessionState, SessionStep, WaitLimit};
 use crate::limits::{
     BATCH_COUNT_MAX, COPY_ALONE_MAX, LINE_SIZE_MAX, OUTPUT_SIZE_HIGH, WAITING_LIST_SIZE_MAX,
@@ -26,6 +26,8 @@ use crate::protocol::request::{
 };
 use crate::protocol::text;
 use crate::store::{HashedKey, Store};
+
+type Batch<'i> = ArrayVec<(HashedKey<'i>, KeyRequest<'i>), BATCH_COUNT_MAX>;
 
 /// Decodes the request at the start of `input`, which must not be empty.
 #[inline(always)]
@@ -61,6 +63,18 @@ fn prefetch_items(store: &Store, requests: &mut [(HashedKey<'_>, KeyRequest<'_>)
     }
 }
 
+/// The position of the first request that must wait for the recovery of its key. `incomplete` follows the batch.
+#[cold]
+#[inline(never)]
+fn first_held<'i>(
+    ctx: &RequestContext<'_>,
+    batch: &[(HashedKey<'i>, KeyRequest<'i>)],
+    incomplete: Option<KeyRequest<'i>>,
+) -> Option<usize> {
+    let requests = batch.iter().map(|(_, request)| request).chain(&incomplete);
+    ctx.first_held(requests.map(KeyRequest::decoded_key))
+}
+
 /// True for operator commands: those that report stats, change settings or manage clients. Commands that access keys or
 /// keep a connection busy are excluded.
 fn is_for_operators(request: &Result<Request<'_>, Undecoded>, input: &[u8]) -> bool {
@@ -81,7 +95,8 @@ fn is_for_operators(request: &Result<Request<'_>, Undecoded>, input: &[u8]) -> b
             | OtherCommand::Copies { .. }
             | OtherCommand::Flush { .. }
             | OtherCommand::Keys(_)
-            | OtherCommand::Noop => false,
+            | OtherCommand::Noop
+            | OtherCommand::Replicate { .. } => false,
         },
         // The command is not known yet, so wait for the rest of the line. A line above the size limit can only be a
         // multiget, which is not an operator command.
@@ -214,7 +229,7 @@ impl Session {
         binary: bool,
         allowance: u32,
     ) -> SessionStep {
-        let mut batch = ArrayVec::<(HashedKey<'_>, KeyRequest<'_>), BATCH_COUNT_MAX>::new();
+        let mut batch = Batch::new();
         let batch_max = BATCH_COUNT_MAX.min(allowance as usize);
         let mut ahead = 0;
         let mut last = None;
@@ -246,9 +261,8 @@ impl Session {
                 }
             }
         }
-        if ctx.watched & MISS_LOCKS != 0
-            && self.may_await_values(ctx.shared(), batch.first().map(|(_, request)| request))
-            && let Some(wait) = self.await_values(ctx, input, binary)
+        if ctx.watched & (MISS_LOCKS | RECOVERY) != 0
+            && let Some(wait) = self.await_keys(ctx, input, binary, &mut batch, &mut last)
         {
             return SessionStep::wait(0, wait);
         }
@@ -315,6 +329,39 @@ impl Session {
             }
         };
         SessionStep::new(consumed + step.consumed, served + step.served, step.next)
+    }
+
+    /// Decides whether the first request must wait, for the recovery of its key or for a value that another client is
+    /// computing. Otherwise the batch is cut short before the first key that is still being recovered. `last` is the
+    /// request that follows the batch.
+    #[inline(always)]
+    fn await_keys<'i>(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        input: &[u8],
+        binary: bool,
+        batch: &mut Batch<'i>,
+        last: &mut Option<Result<Request<'i>, Undecoded>>,
+    ) -> Option<WaitLimit> {
+        if ctx.watched & RECOVERY != 0 {
+            let incomplete = match last {
+                Some(Ok(Request::Key(request))) => Some(*request),
+                _ => None,
+            };
+            match first_held(ctx, batch, incomplete) {
+                None => {}
+                Some(0) => return Some(WaitLimit::FOR_RECOVERY),
+                Some(ready) => {
+                    batch.truncate(ready);
+                    *last = None;
+                }
+            }
+        }
+        let first = batch.first().map(|(_, request)| request);
+        if ctx.watched & MISS_LOCKS != 0 && self.may_await_values(ctx.shared(), first) {
+            return self.await_values(ctx, input, binary);
+        }
+        None
     }
 
     /// Handles the request that ended a batch: either a command other than a single-key request, or a storage request

@@ -61,10 +61,11 @@ pub use command::admin::LimitError;
 pub use command::audit_log::CommandLog;
 pub use command::delayed_flushes::DelayedFlushes;
 pub use command::flush::FlushRequest;
+pub use compat::copies::NodeCopies;
 pub use conn_state::{CloseReason, ConnState, Dialect, Peer, first_command};
 pub use flash::tier as flash_tier;
 pub use prefetch::FirstRequest;
-pub use replication::state::NodeCopies;
+pub(crate) use replication::state::NodeReplication;
 pub use runtime_config::RuntimeConfig;
 pub use shared::{
     CURSOR_START, Choice, Chosen, Context, Killed, ServerControl, ServerStats, Shared,

@@ -11,6 +11,7 @@ use super::execute;
 use super::flash::FlashQuery;
 use super::flash::tier::FlashCounters;
 use super::request_context::RequestContext;
+use super::watch::RECOVERY;
 use super::{Next, Session, SessionState, SessionStep, WaitLimit};
 use crate::limits::{BATCH_COUNT_MAX, KEY_SIZE_MAX, OUTPUT_SIZE_HIGH};
 use crate::protocol::ProtocolError;
@@ -49,6 +50,19 @@ impl Session {
     ) -> SessionStep {
         let mut group = ArrayVec::new();
         let mut tail = find(ctx, input, keys_max, &mut group);
+        if ctx.watched & RECOVERY != 0 {
+            match ctx.first_held(group.iter().map(|found| found.key.bytes)) {
+                None => {}
+                Some(0) => {
+                    self.state = SessionState::Keys(keys);
+                    return SessionStep::wait(0, WaitLimit::FOR_RECOVERY);
+                }
+                Some(ready) => {
+                    group.truncate(ready);
+                    tail = KeyListEnd::More;
+                }
+            }
+        }
         if ctx.flash.is_some() {
             let ready =
                 ctx.await_flash(group.iter().map(|found| Some(FlashQuery::read(&found.key))));
@@ -74,13 +88,7 @@ impl Session {
         for found in &mut group {
             ctx.store().prefetch_item(&mut found.key);
         }
-        let name = match (keys.with_cas, keys.touch) {
-            (true, None) => CommandName::Gets,
-            (false, None) => CommandName::Get,
-            (true, Some(_)) => CommandName::Gats,
-            (false, Some(_)) => CommandName::Gat,
-        };
-        let mut request = get_request(name, b"", keys.touch, 0);
+        let mut request = get_request(command_name(keys), b"", keys.touch, 0);
         request.reply.listed = true;
         let mut consumed = 0;
         for found in &group {
@@ -151,6 +159,15 @@ impl Session {
                 SessionStep::read(input.len(), 1)
             }
         }
+    }
+}
+
+const fn command_name(keys: Multiget) -> CommandName {
+    match (keys.with_cas, keys.touch) {
+        (true, None) => CommandName::Gets,
+        (false, None) => CommandName::Get,
+        (true, Some(_)) => CommandName::Gats,
+        (false, Some(_)) => CommandName::Gat,
     }
 }
 

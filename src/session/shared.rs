@@ -8,9 +8,10 @@ use parking_lot::Mutex;
 use super::auth::authenticator::{Authenticator, HashJob};
 use super::command::audit_log::CommandLog;
 use super::command::delayed_flushes::DelayedFlushes;
+use super::compat::copies::NodeCopies;
 use super::conn_state::{CloseReason, Peer};
 use super::flash::tier::{FlashRead, FlashTier};
-use super::replication::state::NodeCopies;
+use super::replication::state::ReplicationSlot;
 use super::runtime_config::RuntimeConfig;
 use super::stampede::table::MissWait;
 use super::stats::clients::ClientReport;
@@ -49,7 +50,9 @@ pub struct Shared {
     pub authenticator: Authenticator,
     /// The node list for clients with auto discovery.
     pub endpoint: ConfigEndpoint,
-    /// Replication state, set by [`Self::start_copies`].
+    /// The state of replication (`--copies`).
+    pub replication: ReplicationSlot,
+    /// The state of the replication engine of release 0.5.0, set by [`Self::start_copies`].
     pub copies: OnceLock<NodeCopies>,
     pub server: Box<dyn ServerControl>,
     pub flash: Option<Arc<FlashTier>>,
@@ -81,6 +84,7 @@ impl Shared {
             delayed_flushes: DelayedFlushes::default(),
             authenticator,
             endpoint: ConfigEndpoint::new(config.advertise.node(&[], None)),
+            replication: ReplicationSlot::default(),
             copies: OnceLock::new(),
             server: Box::new(InProcess(Waker::noop().clone())),
             flash: None,

@@ -1,5 +1,6 @@
 //! How a request is suspended and resumed. A request may have to wait for a password hash, a read from flash, free
-//! memory, a service such as etcd to accept a new node list, or a value that another client is computing.
+//! memory, a service such as etcd to accept a new node list, a value that another client is computing, or the recovery of
+//! a replicated key.
 //!
 //! The request is left in the input buffer, or its command is kept in the session state, and
 //! [`Session::drive`](super::Session::drive) returns [`Next::Wait`](super::Next::Wait). The component being waited for
@@ -29,6 +30,12 @@ impl WaitLimit {
         until_s: u32::MAX,
         reads: true,
     };
+
+    /// Waits until replication has recovered the request's key. If the client closes the connection meanwhile, the
+    /// session must not be driven again: the client has given up, and may have stored a newer value on another node.
+    ///
+    /// The deadline is never reached, and only distinguishes this wait from the others.
+    pub(crate) const FOR_RECOVERY: Self = Self::until(u32::MAX - 1);
 
     pub const fn until(until_s: u32) -> Self {
         Self {

@@ -42,7 +42,10 @@ pub(super) const MISS_LOCKS: u32 = 1 << 31;
 /// Feature bit: `stats detail` is on.
 pub(super) const DETAIL: u32 = 1 << 30;
 
-const FEATURE_BITS: u32 = MISS_LOCKS | DETAIL;
+/// Feature bit: replication is recovering keys from a peer, and requests for these keys must wait.
+pub(super) const RECOVERY: u32 = 1 << 29;
+
+const FEATURE_BITS: u32 = MISS_LOCKS | DETAIL | RECOVERY;
 
 #[derive(Debug, Default)]
 pub struct Hub {

@@ -117,6 +117,15 @@ pub struct SavedLink {
 }
 
 impl SavedLink {
+    pub(crate) fn dirty_keys(&self) -> &[Vec<u8>] {
+        &self.noted
+    }
+
+    /// On a failover node, whether all items of the link are replicas, except those of its dirty keys.
+    pub(super) const fn identifies_replicas(&self) -> bool {
+        self.position.history != 0 && !self.has_forgotten
+    }
+
     /// Drops the dirty set to save space, which forces a full resync.
     pub fn forget(&mut self) {
         self.has_forgotten |= !std::mem::take(&mut self.noted).is_empty();

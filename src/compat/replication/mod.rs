@@ -635,6 +635,30 @@ impl<P: Default> Copies<P> {
     }
 }
 
+impl Copies<()> {
+    /// Returns a test for the keys of the saved links in which this node was the failover node, and whose dirty set is
+    /// complete. `None` if there is no such link.
+    pub(super) fn into_replica_filter(
+        self,
+        nodes: &[Node],
+        saved: &[SavedLink],
+    ) -> Option<impl Fn(&[u8]) -> bool + Send + Sync + use<>> {
+        let sharing = self.share(nodes, true, Duration::ZERO);
+        let saved = saved.iter().filter(|link| link.identifies_replicas());
+        let places: Vec<_> = saved
+            .filter_map(|link| sharing.find_link(|pair| pair.held.lock().id == link.id))
+            .map(|(rule, own, other)| (rule, other, own))
+            .collect();
+        if places.is_empty() {
+            return None;
+        }
+        Some(move |key: &[u8]| {
+            self.place(&sharing, key)
+                .is_some_and(|place| places.contains(&place))
+        })
+    }
+}
+
 impl<P: Default> Sharing<P> {
     fn others(&self) -> impl Iterator<Item = usize> {
         (0..self.nodes.len()).filter(|other| self.own.is_some_and(|own| own != *other))

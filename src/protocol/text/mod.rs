@@ -16,7 +16,9 @@ pub mod replication;
 
 use memchr::{memchr, memrchr};
 
-use crate::limits::{KEY_SIZE_MAX, TOKEN_COUNT_MAX};
+use crate::limits::{
+    COPY_MESSAGE_SIZE_MAX, KEY_SIZE_MAX, REPLICATE_MESSAGE_SIZE_MAX, TOKEN_COUNT_MAX,
+};
 use crate::store::{Arithmetic, Delete, Fetch, GraceRole, Put, PutMode};
 use crate::time::{Expiry, Now};
 
@@ -260,13 +262,14 @@ pub fn decode(line: &[u8], now: Now) -> Result<Request<'_>, Undecoded> {
             other(CommandName::Config, command, false, line)
         }
         b"copies" => {
-            let block_size = replication::decode(tokens)?;
-            other(
-                CommandName::Copies,
-                OtherCommand::Copies { block_size },
-                false,
-                line,
-            )
+            let block_size = replication::decode(tokens, COPY_MESSAGE_SIZE_MAX)?;
+            let command = OtherCommand::Copies { block_size };
+            other(CommandName::Copies, command, false, line)
+        }
+        b"replicate" => {
+            let block_size = replication::decode(tokens, REPLICATE_MESSAGE_SIZE_MAX)?;
+            let command = OtherCommand::Replicate { block_size };
+            other(CommandName::Replicate, command, false, line)
         }
         _ => admin_or_unknown(verb, tokens, line),
     }

@@ -1,26 +1,28 @@
-//! The `copies` command, which carries replication messages between two nodes; see `src/cluster/replication`. Clients
-//! do not use it.
+//! The `replicate` command, which carries replication messages between two nodes; see `src/cluster/replication`.
+//! Clients do not use it. `copies` is its predecessor in release 0.5.0, with the same framing.
 //!
 //! ```text
+//! replicate\r\n                         REPLICATE 0\r\n\r\n
+//! replicate <bytes>\r\n<data>\r\n       REPLICATE <bytes>\r\n<data>\r\n
 //! copies\r\n                            COPIES 0\r\n\r\n
 //! copies <bytes>\r\n<data>\r\n          COPIES <bytes>\r\n<data>\r\n
 //! ```
 //!
-//! A node first sends the bare `copies` line, to probe whether its peer knows the command. Sending a data block right
+//! A node first sends the bare command, to probe whether its peer knows the command. Sending a data block right
 //! away would be unsafe, because a server that does not know the command would execute the block's contents as
 //! commands.
 
 use super::{CRLF, Tokens, data_size};
-use crate::limits::COPY_MESSAGE_SIZE_MAX;
+use crate::limits::{COPY_MESSAGE_SIZE_MAX, REPLICATE_MESSAGE_SIZE_MAX};
 use crate::protocol::error::ProtocolError;
 use crate::protocol::number;
 use crate::protocol::request::{AfterRefusal, LineRefusal};
 
-/// Decodes the line after `copies`. Returns the size of its data block, with the line end.
-pub(super) fn decode(mut tokens: Tokens<'_>) -> Result<u32, LineRefusal> {
+/// Decodes the line after the command name. Returns the size of its data block, with the line end.
+pub(super) fn decode(mut tokens: Tokens<'_>, size_max: usize) -> Result<u32, LineRefusal> {
     match (tokens.next().map(data_size), tokens.next()) {
         (None, _) => Ok(0),
-        (Some(Some(size)), None) if size as usize <= COPY_MESSAGE_SIZE_MAX => Ok(size + 2),
+        (Some(Some(size)), None) if size as usize <= size_max => Ok(size + 2),
         (Some(Some(size)), None) => Err(LineRefusal {
             then: AfterRefusal::SkipBlock(size),
             ..LineRefusal::plain(ProtocolError::LargeObject)
@@ -29,7 +31,24 @@ pub(super) fn decode(mut tokens: Tokens<'_>) -> Result<u32, LineRefusal> {
     }
 }
 
-/// Appends a request. An empty message is sent as a bare `copies` line.
+/// Appends a `replicate` request. An empty message is sent as the bare command.
+pub(crate) fn replicate_request(out: &mut Vec<u8>, message: &[u8]) {
+    match message {
+        [] => out.extend_from_slice(b"replicate\r\n"),
+        _ => push_block(out, b"replicate ", message),
+    }
+}
+
+pub(crate) fn replicate_reply(out: &mut Vec<u8>, message: &[u8]) {
+    push_block(out, b"REPLICATE ", message);
+}
+
+/// Parses a `REPLICATE` line and returns the size of the message that follows. Returns `None` for any other reply.
+pub(crate) fn replicate_reply_size(line: &[u8]) -> Option<usize> {
+    block_size(line, b"REPLICATE ", REPLICATE_MESSAGE_SIZE_MAX)
+}
+
+/// Appends a `copies` request. An empty message is sent as a bare `copies` line.
 pub fn request(out: &mut Vec<u8>, message: &[u8]) {
     match message {
         [] => out.extend_from_slice(b"copies\r\n"),
@@ -56,6 +75,10 @@ fn push_block(out: &mut Vec<u8>, head: &[u8], block: &[u8]) {
 
 /// Parses a `COPIES` line and returns the size of the message that follows. Returns `None` for any other reply.
 pub fn reply_size(line: &[u8]) -> Option<usize> {
-    let size = data_size(line.strip_prefix(b"COPIES ")?.strip_suffix(CRLF)?)? as usize;
-    (size <= COPY_MESSAGE_SIZE_MAX).then_some(size)
+    block_size(line, b"COPIES ", COPY_MESSAGE_SIZE_MAX)
+}
+
+fn block_size(line: &[u8], head: &[u8], size_max: usize) -> Option<usize> {
+    let size = data_size(line.strip_prefix(head)?.strip_suffix(CRLF)?)? as usize;
+    (size <= size_max).then_some(size)
 }

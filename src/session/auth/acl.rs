@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use crate::auth::{Permission, UserQuota};
+use crate::cluster::own_keys::is_own_key;
 use crate::config::Config;
 use crate::protocol::ProtocolError;
 use crate::protocol::admin::{AdminCommand, ClientCommand, Crawler, Detail, Stats, streams};
@@ -143,7 +144,9 @@ pub(crate) fn command_rule(command: &OtherCommand<'_>) -> AccessRule {
         OtherCommand::Config(ConfigRequest::Get { .. }) => LOOK,
         OtherCommand::Config(ConfigRequest::Set { .. } | ConfigRequest::Delete { .. }) => ADMIN,
         OtherCommand::BulkLoad { .. } => AccessRule::plain(Permission::Write),
-        OtherCommand::Copies { .. } => AccessRule::plain(Permission::All),
+        OtherCommand::Copies { .. } | OtherCommand::Replicate { .. } => {
+            AccessRule::plain(Permission::All)
+        }
         OtherCommand::Admin(command) => of_admin(command),
         OtherCommand::Noop
         | OtherCommand::Quit
@@ -246,6 +249,10 @@ impl RequestContext<'_> {
         };
         let permissions = rights.permissions();
         let allowed = match key {
+            // Reserved items control rebalancing and replication for all users.
+            Some(key) if need != Permission::Read && is_own_key(key) => {
+                permissions.allows_key(need, key) && permissions.allows(Permission::Admin)
+            }
             Some(key) => permissions.allows_key(need, key),
             None => permissions.allows(need),
         };

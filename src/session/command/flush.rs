@@ -29,7 +29,10 @@ impl Shared {
     #[inline]
     pub fn run_due_flushes(&self, now: Now) {
         if !self.delayed_flushes.is_empty() && !self.clock.is_paused() {
-            let run = |prefix: Option<&[u8]>| self.store.run_pending_flush(prefix, now);
+            let run = |prefix: Option<&[u8]>| {
+                let flush = || self.store.run_pending_flush(prefix, now);
+                self.run_delayed_flush(prefix.unwrap_or_default(), flush);
+            };
             self.delayed_flushes.run_due(self.clock.uptime(), run);
         }
     }
@@ -60,7 +63,14 @@ impl Shared {
                 CommandName::FlushPrefix
             }
         };
-        self.delayed_flushes.replace(flush.prefix, flush.at_uptime);
+        let at_uptime = match (flush.at_uptime, at_s) {
+            // The store runs a flush at a full second by itself, but replication must learn of it before the next write.
+            (None, Some(at_s)) if self.replication().is_some() => {
+                Some(Duration::from_secs(at_s.into()))
+            }
+            (at_uptime, _) => at_uptime,
+        };
+        self.delayed_flushes.replace(flush.prefix, at_uptime);
         // Check for watchers only after the flush is applied. A watcher that joins too late for the log line then finds
         // the items already flushed.
         if self.hub.watched() & streams::CHANGES != 0 {

@@ -8,8 +8,8 @@ use crate::protocol::ReplyFormat;
 use crate::protocol::admin::{self, DumpedItem};
 use crate::protocol::text::reply;
 use crate::session::request_context::RequestContext;
-use crate::session::{DatagramReply, ReplyProgress, Session};
-use crate::store::{ClassWalk, DumpCursor, ItemInfo, SizeWalk};
+use crate::session::{DatagramReply, ReplyProgress, Session, Shared};
+use crate::store::{ClassWalk, DumpCursor, ItemInfo, ItemStamp, SizeWalk};
 use crate::time::Now;
 
 /// Maximum number of items listed, or buckets scanned, per lock acquisition.
@@ -46,15 +46,18 @@ pub(in crate::session) fn all(session: &mut Session, classes: u64, as_commands: 
         let shared = ctx.shared();
         let now = ctx.now();
         let out = &mut *ctx.out;
-        let is_done = shared
-            .store
-            .dump(&mut cursor, classes, now, ITEM_COUNT_MAX, &mut |item| {
-                if as_commands {
-                    admin::mgdump_line(out, item.key, item.binary_key);
-                } else {
-                    admin::metadump_line(out, &listed(item, now));
-                }
-            });
+        let mut visit = |item: &ItemInfo<'_>, stamp: ItemStamp| {
+            if is_hidden(shared, item, stamp) {
+                return;
+            }
+            if as_commands {
+                admin::mgdump_line(out, item.key, item.binary_key);
+            } else {
+                admin::metadump_line(out, &listed(item, now));
+            }
+        };
+        let store = &shared.store;
+        let is_done = store.dump_stamped(&mut cursor, classes, now, ITEM_COUNT_MAX, &mut visit);
         if !is_done {
             return ReplyProgress::More;
         }
@@ -76,9 +79,9 @@ pub(in crate::session) fn class(session: &mut Session, class: u8, limit: u32) {
         let shared = ctx.shared();
         let now = ctx.now();
         let out = &mut *ctx.out;
-        let is_done = shared.store.walk_class(&mut walk, now, &mut |item| {
+        let mut visit = |item: &ItemInfo<'_>, stamp: ItemStamp| {
             // Binary keys are skipped because they may contain line terminators.
-            if count_left == 0 || item.binary_key {
+            if count_left == 0 || item.binary_key || is_hidden(shared, item, stamp) {
                 return;
             }
             let expires = match item.expiry.uptime_s() {
@@ -94,7 +97,8 @@ pub(in crate::session) fn class(session: &mut Session, class: u8, limit: u32) {
                 out.truncate(begun_at);
                 count_left = 0;
             }
-        });
+        };
+        let is_done = shared.store.walk_class_stamped(&mut walk, now, &mut visit);
         if !is_done && count_left > 0 {
             return ReplyProgress::More;
         }
@@ -123,6 +127,14 @@ pub(in crate::session) fn sizes(session: &mut Session, format: ReplyFormat) {
         }
         ReplyProgress::More
     });
+}
+
+/// A replica is hidden while its primary lists the original, so that a listing of all nodes has each key once.
+fn is_hidden(shared: &Shared, item: &ItemInfo<'_>, stamp: ItemStamp) -> bool {
+    stamp.is_replica
+        && shared
+            .replication()
+            .is_some_and(|it| !it.engine.is_listed(item.key, shared.clock.uptime()))
 }
 
 fn listed<'i>(item: &ItemInfo<'i>, now: Now) -> DumpedItem<'i> {

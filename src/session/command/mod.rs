@@ -19,7 +19,7 @@ pub(super) mod metadump;
 use std::time::Duration;
 
 use super::auth::sasl;
-use super::replication;
+use super::replication::command::PeerCommand;
 use super::request_context::RequestContext;
 use super::{Next, Session, SessionState, SessionStep};
 use crate::protocol::ProtocolError;
@@ -68,7 +68,8 @@ impl Session {
                 return config::answer(self, ctx, request, command, &input[head_size..]);
             }
             OtherCommand::Copies { .. } => {
-                return replication::command::answer(self, ctx, request, &input[head_size..]);
+                let rest = &input[head_size..];
+                return self.answer_peer(ctx, PeerCommand::Copies, request, rest);
             }
             OtherCommand::Flush { prefix, exptime } => match flush(ctx, prefix, exptime) {
                 Ok(()) => reply::OK,
@@ -89,6 +90,10 @@ impl Session {
                     format.done(ctx.out, b"");
                 }
                 return SessionStep::leave(head_size, Next::Close);
+            }
+            OtherCommand::Replicate { .. } => {
+                let rest = &input[head_size..];
+                return self.answer_peer(ctx, PeerCommand::Replicate, request, rest);
             }
             OtherCommand::SaslAuth { .. } => {
                 // Log out first, so that a failed attempt does not keep the previous identity.

@@ -1,7 +1,8 @@
-//! The `copies` command, which carries replication messages from other nodes.
+//! The `replicate` command, which carries the messages of peers, and `copies`, its predecessor in release 0.5.0.
 
 use std::sync::Arc;
 
+use crate::cluster::replication::Reply;
 use crate::protocol::ProtocolError;
 use crate::protocol::request::OtherRequest;
 use crate::protocol::text::replication;
@@ -9,14 +10,24 @@ use crate::protocol::tokens::CRLF;
 use crate::session::conn_state::ConnState;
 use crate::session::request_context::RequestContext;
 use crate::session::value::data_block::is_block_buffered;
-use crate::session::{LongCommand, Session, SessionState, SessionStep};
+use crate::session::{
+    DatagramReply, LongCommand, ReplyProgress, Session, SessionState, SessionStep,
+};
+use crate::store::RoomStep;
 
 /// Maximum number of large messages that can be received concurrently.
 pub(in crate::session) const UPLOAD_COUNT_MAX: usize = 128;
 
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::session) enum PeerCommand {
+    Replicate,
+    Copies,
+}
+
 /// A message that is too large for a worker's read buffer.
 #[derive(Debug)]
 struct MessageUpload {
+    command: PeerCommand,
     block_size: usize,
     bytes: Vec<u8>,
     _counted: Arc<()>,
@@ -35,7 +46,7 @@ impl LongCommand for MessageUpload {
             session.state = SessionState::Long(self);
             return SessionStep::read(received, 1);
         }
-        answer_block(ctx, &self.bytes);
+        session.answer_message(ctx, self.command, &self.bytes);
         SessionStep::go(received)
     }
 
@@ -44,55 +55,103 @@ impl LongCommand for MessageUpload {
     }
 }
 
-/// Answers the `copies` command. `rest` is the input after its command line. A successful message is not counted as a
-/// client request.
-pub(in crate::session) fn answer(
-    session: &mut Session,
-    ctx: &mut RequestContext<'_>,
-    request: &OtherRequest<'_>,
-    rest: &[u8],
-) -> SessionStep {
-    let head_size = request.head_size;
-    let block_size = request.block_size();
-    let error = match ctx.shared().copies.get() {
-        None => ProtocolError::Unknown,
-        // Not available over UDP (client 0), where the source address can be spoofed.
-        Some(_) if ctx.client == 0 => ProtocolError::Unknown,
-        Some(_) if rest.len() >= block_size => {
-            answer_block(ctx, &rest[..block_size]);
+impl Session {
+    /// Answers a peer's command. `rest` is the input after its command line. A successful message is not counted as a
+    /// client request.
+    pub(in crate::session) fn answer_peer(
+        &mut self,
+        ctx: &mut RequestContext<'_>,
+        command: PeerCommand,
+        request: &OtherRequest<'_>,
+        rest: &[u8],
+    ) -> SessionStep {
+        let head_size = request.head_size;
+        let block_size = request.block_size();
+        let uploads = &ctx.shared().replication.uploads;
+        let error = if let Some(error) = refusal(ctx, command) {
+            error
+        } else if rest.len() >= block_size {
+            self.answer_message(ctx, command, &rest[..block_size]);
             return SessionStep::go(head_size + block_size);
-        }
-        Some(_) if is_block_buffered(block_size, rest.len()) => {
-            session.awaits_block = true;
+        } else if is_block_buffered(block_size, rest.len()) {
+            self.awaits_block = true;
             return SessionStep::read(0, head_size + block_size);
-        }
-        Some(copies) if Arc::strong_count(&copies.uploads) <= UPLOAD_COUNT_MAX => {
-            session.start(MessageUpload {
-                block_size,
-                bytes: Vec::new(),
-                _counted: Arc::clone(&copies.uploads),
+        } else if command == PeerCommand::Replicate && ctx.shared().replication().is_none() {
+            // The reply does not depend on the message, so a node without replication does not buffer it.
+            self.skip(ctx, block_size as u64, |ctx| {
+                replication::replicate_reply(ctx.out, &encode(&Reply::NoSuchRule));
             });
             return SessionStep::go(head_size);
+        } else if Arc::strong_count(uploads) <= UPLOAD_COUNT_MAX {
+            self.start(MessageUpload {
+                command,
+                block_size,
+                bytes: Vec::new(),
+                _counted: Arc::clone(uploads),
+            });
+            return SessionStep::go(head_size);
+        } else {
+            ProtocolError::OutOfMemoryRead
+        };
+        self.skip(ctx, block_size as u64, |ctx| ctx.write(error.reply()));
+        SessionStep::served(head_size)
+    }
+
+    /// `block` is a message with its line end, or empty for the bare command.
+    fn answer_message(&mut self, ctx: &mut RequestContext<'_>, command: PeerCommand, block: &[u8]) {
+        let shared = ctx.shared();
+        let answer = |message| match (command, shared.replication()) {
+            (PeerCommand::Copies, _) => shared.answer_copies(message),
+            (PeerCommand::Replicate, None) => Some(encode(&Reply::NoSuchRule)),
+            (PeerCommand::Replicate, Some(replication)) => {
+                let request = postcard::from_bytes(message).ok()?;
+                Some(encode(&replication.engine.answer(request, shared)))
+            }
+        };
+        let reply = match block {
+            [] => Some(Vec::new()),
+            _ => block.strip_suffix(CRLF).and_then(answer),
+        };
+        match (reply, command) {
+            (Some(reply), PeerCommand::Replicate) => replication::replicate_reply(ctx.out, &reply),
+            (Some(reply), PeerCommand::Copies) => replication::reply(ctx.out, &reply),
+            (None, _) => ctx.write(ProtocolError::BadDataChunk.reply()),
         }
-        Some(_) => ProtocolError::OutOfMemoryRead,
-    };
-    session.skip(ctx, block_size as u64, |ctx| ctx.write(error.reply()));
-    SessionStep::served(head_size)
+        // The peer's next message waits until there is room for it. Other clients are served meanwhile.
+        if shared.replication().is_some_and(|it| it.announce_fills()) {
+            self.start_steps(DatagramReply::Refused, make_room_for_fills);
+        }
+    }
 }
 
-fn answer_block(ctx: &mut RequestContext<'_>, block: &[u8]) {
+/// The error with which this server answers every message of this command, if it does.
+fn refusal(ctx: &RequestContext<'_>, command: PeerCommand) -> Option<ProtocolError> {
     let shared = ctx.shared();
-    let answer = || {
-        let request = postcard::from_bytes(block.strip_suffix(CRLF)?).ok()?;
-        postcard::to_allocvec(&shared.copies.get()?.links.answer(request, shared)).ok()
-    };
-    let reply = if block.is_empty() {
-        Some(Vec::new())
-    } else {
-        answer()
-    };
-    match reply {
-        Some(reply) => replication::reply(ctx.out, &reply),
-        None => ctx.write(ProtocolError::BadDataChunk.reply()),
+    // Not available over UDP (client 0), where the source address can be spoofed.
+    if ctx.client == 0 {
+        return Some(ProtocolError::Unknown);
+    }
+    let is_configured = !shared.start_config.cluster.copies.is_empty();
+    match command {
+        PeerCommand::Replicate if shared.replication().is_some() => None,
+        PeerCommand::Replicate if shared.has_copies() => Some(ProtocolError::Unknown),
+        // `NoSuchRule` would make the peer drop its replicas.
+        PeerCommand::Replicate if is_configured => Some(ProtocolError::ReplicationNotStarted),
+        PeerCommand::Replicate => None,
+        PeerCommand::Copies if shared.has_copies() => None,
+        PeerCommand::Copies if is_configured => Some(ProtocolError::ReplicationVersion),
+        PeerCommand::Copies => Some(ProtocolError::Unknown),
+    }
+}
+
+fn encode(reply: &Reply) -> Vec<u8> {
+    postcard::to_allocvec(reply).expect("all lengths are known")
+}
+
+fn make_room_for_fills(ctx: &mut RequestContext<'_>) -> ReplyProgress {
+    let step = |it: &super::NodeReplication| ctx.store().make_room(&it.fills, ctx.now());
+    match ctx.shared().replication().map(step) {
+        Some(RoomStep::More) => ReplyProgress::More,
+        Some(RoomStep::Done) | None => ReplyProgress::Complete,
     }
 }

@@ -1,33 +1,88 @@
-//! Replication (`--copies`) state that all threads share. The operations on it are in `mod.rs`.
+//! Replication (`--copies`) state that all threads share.
 
 use std::collections::HashMap;
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::Waker;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use crate::cluster::Node;
-use crate::compat::replication::Copies;
+use crate::cluster::replication::Replication;
 use crate::session::write::prefix_filter::PrefixFilter;
-use crate::store::DumpCursor;
+use crate::store::{ActiveItems, BulkLoad, KeyCursor};
 
 /// The Unix time at which each delayed flush is due, by prefix. The store limits the number of delayed flushes.
 pub(in crate::session) type DueFlushes = HashMap<Vec<u8>, i64>;
 
-/// Cursor of a key scan, and whether the scan has finished.
-pub(in crate::session) type WalkPosition = (DumpCursor, bool);
-
-#[derive(Debug)]
-pub struct NodeCopies {
-    pub links: Copies<WalkPosition>,
-    /// Rules out most keys that no rule covers, so that their writes take none of the locks in `links`.
+/// The part of the state that exists with and without replication.
+#[derive(Default)]
+pub struct ReplicationSlot {
+    /// Rules out most keys that no rule covers, so that their writes never reach the engine. It is empty until
+    /// replication starts.
     pub(in crate::session) filter: PrefixFilter,
-    /// For each node whose last request failed, the reason.
-    pub errors: Mutex<Vec<(Node, String)>>,
-    /// Number of values that were not replicated because they were too large or on flash.
-    pub(in crate::session) skipped: AtomicU64,
-    pub(in crate::session) due_flushes: Mutex<DueFlushes>,
+    pub(super) node: OnceLock<NodeReplication>,
     /// Each large message that is being received holds a clone of this `Arc`, so its reference count tracks how many
     /// there are.
-    pub(in crate::session) uploads: Arc<()>,
+    pub(super) uploads: Arc<()>,
+}
+
+/// A request that waits for the recovery of its key.
+pub(super) struct HeldRequest {
+    pub(super) key: Box<[u8]>,
+    pub(super) waker: Waker,
+}
+
+/// The engine, and what the session needs to drive it.
+pub(crate) struct NodeReplication {
+    pub(crate) engine: Replication<KeyCursor>,
+    /// For each peer whose last request failed, the reason.
+    pub(crate) errors: Mutex<Vec<(Node, String)>>,
+    pub(super) skipped: AtomicU64,
+    pub(super) due_flushes: Mutex<DueFlushes>,
+    /// Indexed by worker and by position in that worker's connection table, which bounds the size. The entry of a closed
+    /// connection causes at most a spurious wake-up.
+    pub(super) held: Mutex<HashMap<(usize, usize), HeldRequest>>,
+    /// Fills arrive faster than the maintenance thread compresses, so they are stored as a bulk load.
+    pub(super) fills: BulkLoad,
+    /// Bytes of fills that have been stored since [`Self::announce_fills`].
+    pub(super) fill_size: AtomicU64,
+    /// The store holds the state for periodic snapshots.
+    pub(super) has_periodic_state: AtomicBool,
+    /// When maintenance last did the work that does not belong to a scan.
+    pub(super) last_chores: Mutex<Duration>,
+}
+
+impl NodeReplication {
+    pub(super) fn new(engine: Replication<KeyCursor>, due_flushes: DueFlushes) -> Self {
+        Self {
+            engine,
+            errors: Mutex::default(),
+            skipped: AtomicU64::new(0),
+            due_flushes: Mutex::new(due_flushes),
+            held: Mutex::default(),
+            fills: BulkLoad::new(ActiveItems::Skip),
+            fill_size: AtomicU64::new(0),
+            has_periodic_state: AtomicBool::new(false),
+            last_chores: Mutex::default(),
+        }
+    }
+
+    /// The number of values that were not replicated because they were too large or on flash.
+    pub(crate) fn skipped_count(&self) -> u64 {
+        self.skipped.load(Ordering::Relaxed)
+    }
+
+    /// Announces the next batch of fills to the bulk load, assuming that it is as large as the last one. Returns false
+    /// if no fills have arrived.
+    ///
+    /// Room is made between batches because the engine holds its locks while it stores a batch.
+    pub(super) fn announce_fills(&self) -> bool {
+        let size = self.fill_size.swap(0, Ordering::Relaxed);
+        if size > 0 {
+            self.fills.announce(size);
+        }
+        size > 0
+    }
 }

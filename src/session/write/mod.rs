@@ -18,17 +18,17 @@ pub(super) mod prefix_filter;
 mod tests;
 
 use super::Shared;
-use super::replication::state::NodeCopies;
 use super::watch::MISS_LOCKS;
-use crate::cluster::own_keys::NODE_CHANGE;
+use crate::cluster::own_keys::is_own_key;
+use crate::cluster::replication::Change;
 use crate::protocol::admin::streams;
 use crate::protocol::request::CommandName;
 use crate::protocol::watch_log::{self, ItemAction};
 use crate::store::{
-    Arithmetic, ArithmeticError, Counted, Delete, DeleteStatus, Fetch, Fetched, HashedKey, Put,
-    PutReply, PutStatus, Store, Upload,
+    Arithmetic, ArithmeticError, Compress, Counted, Delete, DeleteStatus, Fetch, Fetched,
+    HashedKey, Put, PutMode, PutReply, PutStatus, Store, Upload,
 };
-use crate::time::Now;
+use crate::time::{Expiry, Now};
 
 /// Who makes a change.
 #[derive(Clone, Copy, Debug)]
@@ -104,25 +104,26 @@ pub(super) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    /// Runs a store operation and notifies replication, waiting clients and watchers of its effect. `effect_of` is
-    /// called only if one of them needs it.
+    /// Runs a store operation and notifies replication, waiting clients and watchers of its effect. `intent` says what
+    /// the operation does if it succeeds. It and `effect_of` are called only if one of these features needs them.
     #[inline(always)]
     fn mutate<R>(
         self,
+        intent: impl FnOnce() -> Option<Change>,
         operation: impl FnOnce(&'a Store) -> R,
         effect_of: impl Fn(&R) -> Effect + Copy,
     ) -> R {
         let Self { shared, key, .. } = self;
-        let result = match self.replication() {
-            None => operation(&shared.store),
-            // `change` holds the lock of the key's replication link, and marks the key dirty before it releases it.
-            Some(replication) => out_of_line(move || {
-                replication.links.change(key.bytes, shared, || {
+        let result = if self.may_be_replicated() {
+            out_of_line(move || {
+                replicate(shared, key.bytes, intent(), || {
                     let result = operation(&shared.store);
-                    let has_changed = effect_of(&result).action().is_some();
-                    (result, has_changed)
+                    let action = effect_of(&result).action();
+                    (result, action)
                 })
-            }),
+            })
+        } else {
+            operation(&shared.store)
         };
         // Look for waiters and watchers only after the store has changed. A client that registers too late to be
         // notified is then guaranteed to read the new value.
@@ -142,22 +143,17 @@ impl<'a> Writer<'a> {
         result
     }
 
-    /// The replication state, if this change may have to be replicated.
     #[inline(always)]
-    fn replication(self) -> Option<&'a NodeCopies> {
-        let replication = self.shared.copies.get()?;
-        match self.origin {
-            Origin::Client { .. } if replication.filter.may_match(self.key.bytes) => {
-                Some(replication)
-            }
-            Origin::Client { .. } | Origin::Peer => None,
-        }
+    fn may_be_replicated(self) -> bool {
+        let filter = &self.shared.replication.filter;
+        filter.is_set_and_may_match(self.key.bytes) && matches!(self.origin, Origin::Client { .. })
     }
 
     #[inline(always)]
     pub(super) fn put(self, put: &Put, value: &[u8]) -> PutReply {
         let Self { key, now, .. } = self;
         self.mutate(
+            move || intent_of_put(put, now),
             #[inline(always)]
             move |store| {
                 let reply = store.put(key, put, value, now);
@@ -175,6 +171,7 @@ impl<'a> Writer<'a> {
     pub(super) fn put_compressed(self, put: &Put, value: &[u8]) -> PutReply {
         let Self { key, now, .. } = self;
         self.mutate(
+            move || intent_of_put(put, now),
             move |store| {
                 let reply = store.put_compressed(key, put, value, now);
                 if reply.status == PutStatus::NoMemory {
@@ -189,6 +186,7 @@ impl<'a> Writer<'a> {
     /// Starts storing a value that arrives in several parts. If the value is rejected, the old item may be deleted.
     pub(super) fn begin_upload(self, put: &Put, size: u32) -> Result<Upload, PutStatus> {
         self.mutate(
+            || intent_of_put(put, self.now),
             |store| store.begin_upload(self.key, put, size, self.now),
             |result| Effect::of_upload_step(put, result),
         )
@@ -202,6 +200,7 @@ impl<'a> Writer<'a> {
         part: &[u8],
     ) -> Result<(), PutStatus> {
         self.mutate(
+            || intent_of_put(put, self.now),
             |store| store.fill_upload(upload, part, self.now),
             |result| Effect::of_upload_step(put, result),
         )
@@ -209,7 +208,26 @@ impl<'a> Writer<'a> {
 
     pub(super) fn finish_upload(self, put: &Put, upload: Upload) -> PutReply {
         self.mutate(
+            || intent_of_put(put, self.now),
             |store| store.finish_upload(upload, self.now),
+            |reply| Effect::of_put(put, reply.status),
+        )
+    }
+
+    /// Like [`Self::put`], but marks the item as a replica.
+    pub(super) fn put_replica(self, put: &Put, value: &[u8], compress: Compress) -> PutReply {
+        self.mutate(
+            || intent_of_put(put, self.now),
+            |store| store.put_replica(self.key, put, value, compress, self.now),
+            |reply| Effect::of_put(put, reply.status),
+        )
+    }
+
+    /// Like [`Self::finish_upload`], but marks the item as a replica.
+    pub(super) fn finish_replica_upload(self, put: &Put, upload: Upload) -> PutReply {
+        self.mutate(
+            || intent_of_put(put, self.now),
+            |store| store.finish_replica_upload(upload, self.now),
             |reply| Effect::of_put(put, reply.status),
         )
     }
@@ -217,6 +235,13 @@ impl<'a> Writer<'a> {
     /// Deletes the item, empties it, or marks it stale.
     pub(super) fn delete(self, how: &Delete) -> DeleteStatus {
         self.mutate(
+            || {
+                if how.invalidate || how.drop_value {
+                    Some(unless_expired(Change::Stored, how.touch, self.now))
+                } else {
+                    Some(Change::Deleted)
+                }
+            },
             |store| store.delete(self.key, how, self.now),
             |status| match status {
                 // A miss is reported too: the key may still exist on another node, or here as an expired item in its
@@ -232,6 +257,7 @@ impl<'a> Writer<'a> {
 
     pub(super) fn arithmetic(self, how: &Arithmetic) -> Result<Counted, ArithmeticError> {
         self.mutate(
+            || Some(unless_expired(Change::Stored, how.touch, self.now)),
             |store| store.arithmetic(self.key, how, self.now),
             |result| match result {
                 Ok(_) => Effect::Changed(ItemAction::Stored),
@@ -254,12 +280,63 @@ impl<'a> Writer<'a> {
             })
         };
         if how.touch.is_some() || how.vivify.is_some() {
-            self.mutate(operation, |(_, effect)| *effect).0
+            let intent = || match how.touch {
+                Some(_) => Some(unless_expired(Change::Touched, how.touch, self.now)),
+                None => Some(Change::Stored),
+            };
+            self.mutate(intent, operation, |(_, effect)| *effect).0
         } else {
-            // A pure read must not wait for the lock of a replication link.
+            // A pure read must not wait for a lock of the replication engine.
             operation(&self.shared.store).0
         }
     }
+}
+
+/// An expiry in the past makes any change a deletion. Some clients end a session that way.
+fn unless_expired(change: Change, expiry: Option<Expiry>, now: Now) -> Change {
+    match expiry {
+        Some(expiry) if expiry.is_past(now) => Change::Deleted,
+        _ => change,
+    }
+}
+
+fn intent_of_put(put: &Put, now: Now) -> Option<Change> {
+    match put.mode {
+        PutMode::Append | PutMode::Prepend => Some(Change::Stored),
+        // This changes nothing, whether the key exists or not. libmemcached tests for a key that way.
+        PutMode::Add if put.expiry.is_past(now) => None,
+        PutMode::Add | PutMode::Replace | PutMode::Set => {
+            Some(unless_expired(Change::Stored, Some(put.expiry), now))
+        }
+    }
+}
+
+/// Runs a client's operation under the engine's lock for this key, so that the key is marked dirty atomically with the
+/// change.
+fn replicate<R>(
+    shared: &Shared,
+    key: &[u8],
+    intent: Option<Change>,
+    operation: impl FnOnce() -> (R, Option<ItemAction>),
+) -> R {
+    let Some(replication) = shared.replication() else {
+        return shared.change_copy(key, || {
+            let (result, action) = operation();
+            (result, action.is_some())
+        });
+    };
+    let Some(intent) = intent else {
+        return operation().0;
+    };
+    replication.engine.change(key, intent, shared, || {
+        let (result, action) = operation();
+        let change = action.map(|action| match (intent, action) {
+            (Change::Deleted, _) | (_, ItemAction::Deleted) => Change::Deleted,
+            (_, ItemAction::Stored) => Change::Stored,
+            (_, ItemAction::Touched) => Change::Touched,
+        });
+        (result, change)
+    })
 }
 
 /// Runs rarely used code in a function of its own. Only then are its arguments copied to the stack, which keeps that
@@ -270,8 +347,8 @@ fn out_of_line<R>(run: impl FnOnce() -> R) -> R {
     run()
 }
 
-/// Retries a put that ran out of memory above the memory limit, if the item is the lock or the record of a rebalance.
-/// A rebalance must work on a full node too.
+/// Retries a put that ran out of memory above the memory limit, if the key is reserved. A rebalance and the saving of
+/// the replication state must work on a full node too.
 #[cold]
 fn put_if_reserved(
     store: &Store,
@@ -280,7 +357,7 @@ fn put_if_reserved(
     value: &[u8],
     now: Now,
 ) -> Option<PutReply> {
-    if !key.bytes.starts_with(NODE_CHANGE) {
+    if !is_own_key(key.bytes) {
         return None;
     }
     store.put_above_limit(key, put, value, now)

@@ -27,10 +27,22 @@ impl PrefixFilter {
     #[inline(always)]
     pub(in crate::session) fn may_match(&self, key: &[u8]) -> bool {
         let filter = self.0.load(Ordering::Relaxed);
-        let size = usize::from(filter.to_le_bytes()[0]);
-        key.get(..size)
-            .is_some_and(|start| filter & bit_of(start) != 0)
+        matches(filter, key)
     }
+
+    /// Like [`Self::may_match`], but takes a single comparison if the filter has no prefixes.
+    #[inline(always)]
+    pub(in crate::session) fn is_set_and_may_match(&self, key: &[u8]) -> bool {
+        let filter = self.0.load(Ordering::Relaxed);
+        filter != 0 && matches(filter, key)
+    }
+}
+
+#[inline(always)]
+fn matches(filter: u64, key: &[u8]) -> bool {
+    let size = usize::from(filter.to_le_bytes()[0]);
+    key.get(..size)
+        .is_some_and(|start| filter & bit_of(start) != 0)
 }
 
 /// Hashes the last four bytes to one bit of the filter. Of a shorter prefix, only the first byte is hashed.

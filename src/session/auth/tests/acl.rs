@@ -229,6 +229,8 @@ const LINES: &[(&str, Expect)] = &[
     ("bulk_load 1000", Denied),
     ("copies", Denied),
     ("copies 2\r\nhi", Denied),
+    ("replicate", Denied),
+    ("replicate 2\r\nhi", Denied),
     ("shutdown", Denied),
     ("shutdown graceful", Denied),
     ("quit", Free),
@@ -256,6 +258,7 @@ names! {
     OtherCommand::Keys(_) => "get of several keys",
     OtherCommand::Noop => "mn",
     OtherCommand::Quit => "quit",
+    OtherCommand::Replicate { .. } => "replicate",
     OtherCommand::SaslAuth { .. } | OtherCommand::SaslList => "binary only",
     OtherCommand::Version => "version",
     OtherCommand::Config(ConfigRequest::Delete { .. }) => "config delete",
@@ -341,6 +344,7 @@ const fn is_about_key(name: CommandName) -> bool {
         | Name::Nothing => false,
         Name::Quit
         | Name::RefreshCerts
+        | Name::Replicate
         | Name::Sasl
         | Name::Shutdown
         | Name::Slabs

@@ -1,0 +1,53 @@
+//! Suspends requests for keys that this node is still recovering from a peer.
+//!
+//! Until then a get would miss, and `add`, `incr` or `append` would act on the wrong item. A held request stays in the
+//! input buffer, and its session returns [`WaitLimit::FOR_RECOVERY`]. The request loop calls this module only while the
+//! feature bit `RECOVERY` is set.
+//!
+//! [`WaitLimit::FOR_RECOVERY`]: crate::session::WaitLimit::FOR_RECOVERY
+
+use super::state::{HeldRequest, NodeReplication};
+use crate::session::request_context::RequestContext;
+
+impl RequestContext<'_> {
+    /// Returns the position of the first key that must wait, if there is one. If that is the very first key, the
+    /// session is woken once the key can be served.
+    #[cold]
+    pub(in crate::session) fn first_held<K: AsRef<[u8]>>(
+        &self,
+        mut keys: impl Iterator<Item = K>,
+    ) -> Option<usize> {
+        let replication = self.shared().replication()?;
+        let engine = &replication.engine;
+        let first = keys.next()?;
+        if !engine.must_wait(first.as_ref()) {
+            let position = keys.position(|key| engine.must_wait(key.as_ref()))?;
+            return Some(1 + position);
+        }
+        // A datagram (client 0) cannot wait, and is dropped.
+        if self.client != 0 {
+            let request = HeldRequest {
+                key: first.as_ref().into(),
+                waker: self.context.waker(),
+            };
+            let connection = (self.context.worker, self.context.connection);
+            replication.held.lock().insert(connection, request);
+        }
+        Some(0)
+    }
+}
+
+impl NodeReplication {
+    /// Wakes the sessions whose key can now be served. This is also called after the recovery, because a session may
+    /// register just as the recovery ends.
+    pub(super) fn wake_held_requests(&self) {
+        let released: Vec<_> = self
+            .held
+            .lock()
+            .extract_if(|_, request| !self.engine.must_wait(&request.key))
+            .collect();
+        for (_, request) in released {
+            request.waker.wake();
+        }
+    }
+}

@@ -1,0 +1,265 @@
+//! The store and the clocks, as the replication engine sees them.
+//!
+//! Keys and values come from peers, so their sizes are checked here. All changes go through `session/write`, which
+//! wakes waiting clients and feeds `watch`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::cluster::own_keys::{
+    NODE_CHANGE, NODE_CHANGE_OWNER, NODE_CHANGE_RECORD, is_unfinished_record,
+};
+use crate::cluster::replication::{Cause, ItemFilter, Items, Mark, ScanStep, Stamp, Value};
+use crate::limits::{COPIED_VALUE_SIZE_MAX, COPY_SIZE_MAX};
+use crate::protocol::key::is_size;
+use crate::session::Shared;
+use crate::session::write::{Origin, Writer};
+use crate::store::{
+    Compress, Delete, Fetch, Fetched, FlashValue, HashedKey, ItemStamp, KeyCursor, Put, PutMode,
+    PutStatus,
+};
+use crate::time::{Expiry, Now, unix_us};
+
+const fn stamp_of(stamp: ItemStamp) -> Stamp {
+    Stamp {
+        serial: stamp.serial,
+        is_replica: stamp.is_replica,
+    }
+}
+
+fn expiry_of(ttl_s: Option<u32>, now: Now) -> Expiry {
+    ttl_s.map_or(Expiry::NEVER, |ttl_s| {
+        Expiry::at(now.uptime_s.saturating_add(ttl_s))
+    })
+}
+
+impl Shared {
+    /// `None` if no item can have this key.
+    fn checked_key<'k>(&self, key: &'k [u8]) -> Option<HashedKey<'k>> {
+        is_size(key.len()).then(|| self.store.key(key))
+    }
+
+    fn peer_writer<'a>(&'a self, key: &'a HashedKey<'a>) -> Writer<'a> {
+        Writer {
+            shared: self,
+            key,
+            origin: Origin::Peer,
+            now: self.clock.now(),
+        }
+    }
+
+    /// Reads an item if it can be replicated. `skipped` counts the values that are too large or on flash.
+    pub(in crate::session) fn read_value(
+        &self,
+        key: &[u8],
+        skipped: Option<&AtomicU64>,
+    ) -> Option<Value> {
+        let store = &self.store;
+        let now = self.clock.now();
+        let key = self.checked_key(key)?;
+        let how = Fetch {
+            no_bump: true,
+            flash_value: FlashValue::Unneeded,
+            ..Fetch::default()
+        };
+        let (mut value, pin) = store.fetch(&key, now, &how, |fetched| {
+            let Fetched::Hit(hit) = fetched else {
+                return None;
+            };
+            let size = hit.value_size() as usize;
+            // Do not replicate items that are marked stale, or the empty placeholders that `mg` with `N` creates. These
+            // flags are not replicated, so the replica would look like a valid value.
+            if hit.stale() || hit.token_sent() && size == 0 {
+                return None;
+            }
+            if hit.is_on_flash() || size > COPIED_VALUE_SIZE_MAX {
+                skipped?.fetch_add(1, Ordering::Relaxed);
+                return None;
+            }
+            let mut value = Value {
+                data: Vec::new(),
+                client_flags: hit.client_flags(),
+                ttl_s: hit.expiry().ttl_s(now),
+                binary_key: hit.binary_key(),
+            };
+            let pin = (size > COPY_SIZE_MAX).then(|| hit.pin());
+            if pin.is_none() {
+                hit.copy_value(&mut value.data);
+            }
+            Some((value, pin))
+        })?;
+        if let Some(mut pin) = pin {
+            while pin.remaining > 0 {
+                store.read_pin(&mut pin, COPY_SIZE_MAX, &mut value.data);
+            }
+            store.unpin(pin);
+        }
+        Some(value)
+    }
+
+    /// Stores a value that does not come from a client. Returns false if the store rejects it.
+    pub(in crate::session) fn store_value(
+        &self,
+        key: &[u8],
+        value: &Value,
+        mode: PutMode,
+        mark: Mark,
+        compress: Compress,
+    ) -> bool {
+        let Some(hashed) = self.checked_key(key) else {
+            return false;
+        };
+        let key = hashed.with_bytes(key, value.binary_key);
+        let writer = self.peer_writer(&key);
+        let put = Put {
+            mode,
+            client_flags: value.client_flags,
+            expiry: expiry_of(value.ttl_s, writer.now),
+            ..Put::SET
+        };
+        let data = &value.data;
+        let status = match (mark, compress) {
+            _ if data.len() > COPY_SIZE_MAX => upload(writer, &put, data, mark),
+            (Mark::Replica, _) => writer.put_replica(&put, data, compress).status,
+            (Mark::None, Compress::Now) => writer.put_compressed(&put, data).status,
+            (Mark::None, Compress::Later) => writer.put(&put, data).status,
+        };
+        status == PutStatus::Stored
+    }
+}
+
+/// Stores a large value in parts, so that the shard's lock is never held for long.
+fn upload(writer: Writer<'_>, put: &Put, data: &[u8], mark: Mark) -> PutStatus {
+    let size = u32::try_from(data.len()).unwrap_or(u32::MAX);
+    let mut upload = match writer.begin_upload(put, size) {
+        Ok(upload) => upload,
+        Err(status) => return status,
+    };
+    for part in data.chunks(COPY_SIZE_MAX) {
+        if let Err(status) = writer.fill_upload(put, &mut upload, part) {
+            writer.shared.store.abort_upload(upload);
+            return status;
+        }
+    }
+    match mark {
+        Mark::Replica => writer.finish_replica_upload(put, upload).status,
+        Mark::None => writer.finish_upload(put, upload).status,
+    }
+}
+
+impl Items for Shared {
+    type Cursor = KeyCursor;
+
+    fn stamp(&self, key: &[u8]) -> Option<Stamp> {
+        let key = self.checked_key(key)?;
+        let (stamp, _) = self.store.stamp(&key, self.clock.now())?;
+        Some(stamp_of(stamp))
+    }
+
+    fn ttl_s(&self, key: &[u8]) -> Option<Option<u32>> {
+        let key = self.checked_key(key)?;
+        let (_, ttl_s) = self.store.stamp(&key, self.clock.now())?;
+        Some(ttl_s)
+    }
+
+    fn read(&self, key: &[u8]) -> Option<Value> {
+        self.read_value(key, self.replication().map(|it| &it.skipped))
+    }
+
+    fn write(&self, key: &[u8], value: &Value, mark: Mark, cause: Cause) {
+        let mut compress = Compress::Later;
+        if let (Cause::Fill, Some(replication)) = (cause, self.replication()) {
+            let size = key.len() + value.data.len();
+            replication
+                .fill_size
+                .fetch_add(size as u64, Ordering::Relaxed);
+            if replication.fills.is_compressing() {
+                compress = Compress::Now;
+            }
+        }
+        if !self.store_value(key, value, PutMode::Set, mark, compress) {
+            self.delete(key);
+        }
+    }
+
+    fn delete(&self, key: &[u8]) {
+        if let Some(key) = self.checked_key(key) {
+            self.peer_writer(&key).delete(&Delete::default());
+        }
+    }
+
+    fn touch(&self, key: &[u8], ttl_s: Option<u32>) -> bool {
+        let Some(key) = self.checked_key(key) else {
+            return false;
+        };
+        let writer = self.peer_writer(&key);
+        let how = Fetch {
+            touch: Some(expiry_of(ttl_s, writer.now)),
+            // A bump would be reported to the peer as a read.
+            no_bump: true,
+            flash_value: FlashValue::Unneeded,
+            ..Fetch::default()
+        };
+        writer.fetch(&how, |fetched| matches!(fetched, Fetched::Hit(_)))
+    }
+
+    fn refresh(&self, key: &[u8]) -> bool {
+        self.checked_key(key)
+            .is_some_and(|key| self.store.refresh(&key, self.clock.now()))
+    }
+
+    fn promote(&self, key: &[u8]) {
+        if let Some(key) = self.checked_key(key) {
+            self.store.promote(&key, self.clock.now());
+        }
+    }
+
+    fn serial(&self) -> u64 {
+        self.store.serial()
+    }
+
+    fn flush_where(&self, prefix: &[u8], group: Option<u64>, filter: ItemFilter) {
+        let filter = move |key: &[u8], stamp| filter(key, stamp_of(stamp));
+        self.store.flush_where(prefix, group, Arc::new(filter));
+    }
+
+    fn has_room_for_flushes(&self) -> bool {
+        self.store.has_room_for_flushes()
+    }
+
+    fn scan(&self, cursor: &mut KeyCursor, visit: &mut dyn FnMut(&[u8])) -> ScanStep {
+        let now = self.clock.now();
+        if self.store.scan_keys(cursor, now, &mut |key, _| visit(key)) {
+            ScanStep::Done
+        } else {
+            ScanStep::More
+        }
+    }
+
+    /// A `larder cluster` command holds the lock, or was interrupted while clients were using both the old and the new
+    /// node list.
+    fn is_rebalancing(&self) -> bool {
+        if self.stamp(NODE_CHANGE).is_some() {
+            return true;
+        }
+        if let Some(entry) = self.endpoint.view().entry(NODE_CHANGE) {
+            return is_unfinished_record(&entry.bytes);
+        }
+        self.read_value(NODE_CHANGE_RECORD, None)
+            .is_some_and(|record| is_unfinished_record(&record.data))
+    }
+
+    fn end_rebalance(&self) {
+        // Ignore the result: deleting can only fail for the node list, not for other `config` entries.
+        let _ = self.endpoint.delete(NODE_CHANGE_OWNER);
+    }
+
+    fn now(&self) -> Duration {
+        self.clock.uptime()
+    }
+
+    fn unix_ms(&self) -> u64 {
+        unix_us() / 1000
+    }
+}

@@ -1,0 +1,208 @@
+//! Keeps the engine's state in reserved items, so that it is persisted along with all other items.
+//!
+//! There are two records. The summary says which links need recovery, and is small enough to fit even into a full cache
+//! that must not evict. The full record adds the dirty set, and is used if all of its parts have survived.
+//!
+//! ```text
+//!   record = MAGIC, checksum (8 bytes), postcard of (SavedState, DueFlushes)
+//!   items  = NAME, NAME:1, NAME:2, ...
+//! ```
+
+use std::iter;
+use std::sync::atomic::Ordering;
+
+use twox_hash::XxHash64;
+
+use super::state::{DueFlushes, NodeReplication};
+use crate::cluster::own_keys::{SAVED_DIRTY_SET, SAVED_LINKS};
+use crate::cluster::replication::{
+    FileKind, Items, LoadedFile, Mark, SaveKind, SavedState, Startup, Value,
+};
+use crate::compat::replication::SavedLink;
+use crate::compat::upgrade::upgrade_links;
+use crate::session::Shared;
+use crate::store::{Compress, PutMode};
+
+/// Release 0.5.0 expects a varint here. This one overflows, so that release discards the record. The last byte is the
+/// version of the format.
+const MAGIC: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01";
+
+/// Largest part of a record, in bytes. It fits into one chunk of the smallest page, because the store lends only single
+/// pages above the memory limit.
+const PART_SIZE_MAX: usize = 7000;
+
+/// The state lasts as long as any node is likely to stay down. It has a TTL because earlier releases do not delete it.
+const TTL_S: u32 = 30 * 24 * 3600;
+
+/// A file that was finished this long after its final state was saved comes from a later process. That process was a
+/// release without replication, which kept the state while clients changed other items.
+const SAVING_TIME_MAX_MS: u64 = 3600 * 1000;
+
+/// What the previous process left for this one.
+pub(super) struct Restored {
+    pub(super) startup: Startup,
+    pub(super) due_flushes: DueFlushes,
+}
+
+impl Restored {
+    fn without_state(file: Option<LoadedFile>) -> Self {
+        Self {
+            startup: Startup { file, saved: None },
+            due_flushes: DueFlushes::new(),
+        }
+    }
+}
+
+fn encode(state: &SavedState, due_flushes: &DueFlushes) -> Vec<u8> {
+    let body = postcard::to_allocvec(&(state, due_flushes)).expect("all lengths are known");
+    [MAGIC, &XxHash64::oneshot(0, &body).to_le_bytes(), &body].concat()
+}
+
+fn decode(record: &[u8]) -> Option<(SavedState, DueFlushes)> {
+    let (checksum, body) = record.strip_prefix(MAGIC)?.split_first_chunk()?;
+    if u64::from_le_bytes(*checksum) != XxHash64::oneshot(0, body) {
+        return None;
+    }
+    postcard::from_bytes(body).ok()
+}
+
+fn part_keys(name: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    let numbered = (1_u64..).map(move |number| [name, format!(":{number}").as_bytes()].concat());
+    iter::once(name.to_vec()).chain(numbered)
+}
+
+impl Shared {
+    /// Stores the final state of replication. Must be called after the last request.
+    pub(crate) fn save_replication(&self) {
+        let Some(replication) = self.replication() else {
+            return;
+        };
+        let state = replication.engine.save(SaveKind::Final, self);
+        let due_flushes = replication.due_flushes.lock().clone();
+        let full = encode(&state, &due_flushes);
+        let summary = encode(&state.without_dirty_keys(), &due_flushes);
+        self.delete_record(SAVED_DIRTY_SET);
+        if !self.store_record(SAVED_LINKS, &summary) {
+            log::warn!("replication: no memory to save its state");
+        } else if full != summary && !self.store_record(SAVED_DIRTY_SET, &full) {
+            log::warn!(
+                "replication: no memory to save the undelivered changes  bytes={}",
+                full.len()
+            );
+        }
+    }
+
+    /// Keeps the summary in the store while a recovery is unfinished, so that a periodic snapshot is not mistaken for a
+    /// complete one.
+    pub(super) fn update_periodic_state(&self, replication: &NodeReplication) {
+        if self.start_config.snapshot_file.is_none() {
+            return;
+        }
+        let has_state = &replication.has_periodic_state;
+        if !replication.engine.is_complete() {
+            let state = replication.engine.save(SaveKind::Periodic, self);
+            let record = encode(&state, &DueFlushes::new());
+            // Compare with the store, because a flush or an eviction may have removed the record.
+            if self.read_record(SAVED_LINKS) != record {
+                self.store_record(SAVED_LINKS, &record);
+            }
+            has_state.store(true, Ordering::Relaxed);
+        } else if has_state.load(Ordering::Relaxed) {
+            // A snapshot that began during the recovery lacks items, so it must still get the record.
+            if !self.server.stats().snapshot.is_some_and(|it| it.taking) {
+                self.delete_record(SAVED_LINKS);
+                has_state.store(false, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Reads and deletes the state that was loaded with the items of `file`.
+    pub(super) fn take_saved_state(&self, mut file: Option<LoadedFile>) -> Restored {
+        let [summary, full] = [SAVED_LINKS, SAVED_DIRTY_SET].map(|name| {
+            let record = self.read_record(name);
+            self.delete_record(name);
+            record
+        });
+        let Some(summary) = decode(&summary) else {
+            return self.upgrade_saved_links(&summary, file);
+        };
+        let final_at_ms = summary.0.final_at_ms();
+        if let (Some(at_ms), Some(loaded)) = (final_at_ms, &mut file) {
+            if loaded.saved_at_ms > at_ms.saturating_add(SAVING_TIME_MAX_MS) {
+                return Restored::without_state(file);
+            }
+            // The file's own time is rounded to seconds.
+            loaded.saved_at_ms = at_ms;
+        }
+        let full = decode(&full).filter(|(state, _)| state.final_at_ms() == final_at_ms);
+        let (state, due_flushes) = full.unwrap_or(summary);
+        let saved = Some(state);
+        Restored {
+            startup: Startup { file, saved },
+            due_flushes,
+        }
+    }
+
+    /// Converts the state that release 0.5.0 has saved, and deletes that release's replicas, which carry no mark.
+    fn upgrade_saved_links(&self, record: &[u8], file: Option<LoadedFile>) -> Restored {
+        let Ok((links, due_flushes)) = postcard::from_bytes::<(Vec<SavedLink>, DueFlushes)>(record)
+        else {
+            return Restored::without_state(file);
+        };
+        let cluster = &self.start_config.cluster;
+        let upgrade = upgrade_links(
+            &links,
+            &cluster.copies,
+            &cluster.copies_unhashed,
+            self.endpoint.node(),
+            self.endpoint.view().nodes(),
+        );
+        for (prefix, is_replica) in upgrade.replicas {
+            self.flush_where(&prefix, None, is_replica);
+        }
+        // The engine ignores the dirty keys of a snapshot. Here they must count, because they include all logouts since
+        // the first node was upgraded.
+        let file = file.map(|file| LoadedFile {
+            kind: FileKind::Memory,
+            ..file
+        });
+        let saved = Some(SavedState::with_dirty_keys(upgrade.dirty_keys));
+        Restored {
+            startup: Startup { file, saved },
+            due_flushes,
+        }
+    }
+
+    /// Returns false, and leaves nothing behind, if the record does not fit.
+    fn store_record(&self, name: &[u8], record: &[u8]) -> bool {
+        self.delete_record(name);
+        let part_size = PART_SIZE_MAX.min(self.start_config.store.item_size_max as usize / 2);
+        let is_stored = part_keys(name)
+            .zip(record.chunks(part_size))
+            .all(|(key, part)| {
+                let value = Value {
+                    data: part.to_vec(),
+                    client_flags: 0,
+                    ttl_s: Some(TTL_S),
+                    binary_key: false,
+                };
+                self.store_value(&key, &value, PutMode::Set, Mark::None, Compress::Later)
+            });
+        if !is_stored {
+            self.delete_record(name);
+        }
+        is_stored
+    }
+
+    /// Joins the parts of a record, up to the first one that is missing.
+    fn read_record(&self, name: &[u8]) -> Vec<u8> {
+        let parts = part_keys(name).map_while(|key| self.read_value(&key, None));
+        parts.flat_map(|part| part.data).collect()
+    }
+
+    fn delete_record(&self, name: &[u8]) {
+        for key in part_keys(name).take_while(|key| self.stamp(key).is_some()) {
+            self.delete(&key);
+        }
+    }
+}
