@@ -49,6 +49,8 @@ type ClientSet = u32;
 pub struct RequestSample {
     /// Pairs of node index and key. This is a set, so a hot key counts only once.
     requests: BTreeSet<(usize, Vec<u8>)>,
+    /// The nodes that were down, so that clients may have sent their keys to a failover node.
+    down: BTreeSet<usize>,
 }
 
 /// What a sample shows about the clients.
@@ -70,6 +72,25 @@ impl RequestSample {
 
     pub fn extend(&mut self, other: Self) {
         self.requests.extend(other.requests);
+        self.down.extend(other.down);
+    }
+
+    /// Records that a node was down while the sample was taken.
+    pub(crate) fn add_down_node(&mut self, node: usize) {
+        self.down.insert(node);
+    }
+
+    /// Whether a client with this placement could have sent the key to `node`.
+    fn is_predicted(&self, placement: &Placement, key: &[u8], node: usize) -> bool {
+        let Some(owner) = placement.owner(key) else {
+            return false;
+        };
+        if !self.down.contains(&owner) {
+            return owner == node;
+        }
+        // Only the first failover node is modelled. If that is down too, any node is plausible.
+        let next = placement.next(key, owner);
+        next.is_some_and(|next| next == node || self.down.contains(&next))
     }
 
     pub fn count(&self) -> usize {
@@ -81,6 +102,16 @@ impl RequestSample {
     pub fn clients(&self, nodes: &[Node], unhashed: &[Vec<u8>]) -> FoundClients {
         if self.count() < SAMPLE_COUNT_MIN {
             return FoundClients::TooFew;
+        }
+        if !self.down.is_empty() {
+            // Try without failover first. It makes more schemes fit, and all of them if only one node is up.
+            let without_failover = Self {
+                requests: self.requests.clone(),
+                down: BTreeSet::new(),
+            };
+            if let found @ FoundClients::Known(_) = without_failover.clients(nodes, unhashed) {
+                return found;
+            }
         }
         let found = self.clients_with(nodes, unhashed);
         if matches!(found, FoundClients::Known(_)) {
@@ -104,7 +135,8 @@ impl RequestSample {
         let mut keys = BTreeMap::new();
         for (node, key) in &self.requests {
             let mut placements = placements.iter();
-            *keys.entry(key).or_insert(true) &= placements.any(|it| it.owner(key) == Some(*node));
+            *keys.entry(key).or_insert(true) &=
+                placements.any(|it| self.is_predicted(it, key, *node));
         }
         let explained = keys.values().filter(|explained| **explained).count();
         let outlier_max = OUTLIER_KEY_COUNT + keys.len() * (100 - EXPLAINED_PERCENT) / 100;
@@ -157,7 +189,7 @@ impl RequestSample {
             let outlier_max = group.len() * (100 - EXPLAINED_PERCENT) / 100;
             let explains = |placement: &Placement| {
                 let is_strange = |(key, node): &&&(&[u8], usize)| {
-                    placement.owner(&key[prefix.len()..]) != Some(*node)
+                    !self.is_predicted(placement, &key[prefix.len()..], *node)
                 };
                 // Tolerate up to `outlier_max` mispredicted requests, and stop searching at the next one.
                 let strange = group.iter().filter(is_strange).nth(outlier_max);
@@ -178,7 +210,7 @@ impl RequestSample {
         let mut requests = BTreeMap::new();
         for (node, key) in &self.requests {
             let clients = placements.iter();
-            let clients = clients.filter(|(placement, _)| placement.owner(key) == Some(*node));
+            let clients = clients.filter(|(placement, _)| self.is_predicted(placement, key, *node));
             let clients: ClientSet = clients.map(|(_, bit)| bit).sum();
             *requests.entry(clients).or_insert(0) += 1;
         }
@@ -242,6 +274,40 @@ mod tests {
     fn nodes(count: usize) -> Vec<Node> {
         let node = |number: usize| format!("cache-{number}|10.0.0.{number}|11311").parse();
         (1..=count).map(|number| node(number).unwrap()).collect()
+    }
+
+    #[test]
+    fn a_scheme_is_identified_while_its_clients_fail_over() {
+        let nodes = nodes(3);
+        for client in [Client::Dalli, Client::PymemcacheNames, Client::Gomemcache] {
+            let placement = Placement::new(client, &nodes, &[]);
+            let mut sample = RequestSample::default();
+            sample.add_down_node(1);
+            for number in 0..1000 {
+                let key = format!("user:{number}").into_bytes();
+                match placement.owner(&key).unwrap() {
+                    1 if client.can_fail_over() => {
+                        sample.add(placement.next(&key, 1).unwrap(), key)
+                    }
+                    1 => {}
+                    owner => sample.add(owner, key),
+                }
+            }
+            let rules = |client| PlacementRules {
+                clients: vec![client],
+                unhashed: Vec::new(),
+            };
+            assert_eq!(
+                sample.clients(&nodes, &[]),
+                FoundClients::Known(rules(client))
+            );
+            assert_eq!(sample.contradiction(&nodes, &rules(client)), None);
+            assert!(
+                sample
+                    .contradiction(&nodes, &rules(Client::Ketama))
+                    .is_some()
+            );
+        }
     }
 
     /// Requests for `count` keys, sent by the clients in round-robin order.

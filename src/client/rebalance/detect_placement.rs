@@ -203,7 +203,7 @@ impl KnownClients {
     }
 }
 
-/// Samples the requests to the node at position `index` of the list. The sample is empty if the node is unreachable.
+/// Samples the requests to the node at position `index` of the list. An unreachable node is recorded as down.
 fn sample_node(
     context: &CliContext,
     index: usize,
@@ -213,6 +213,7 @@ fn sample_node(
     let mut sample = RequestSample::default();
     let address = node_lists::address(node);
     let Ok(mut connection) = context.connect_to(&address) else {
+        sample.add_down_node(index);
         return Ok(sample);
     };
     let streams = match can_watch_mutations(&mut connection)? {
