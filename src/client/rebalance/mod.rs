@@ -10,6 +10,7 @@
 //!  nodes/               executes those requests on the real nodes
 //!  record.rs            the progress record from which the next coordinator resumes
 //!  detect_placement.rs  detects the hashing schemes of the clients
+//!  replicas.rs          computes where replication keeps the replica of a key
 //!  summary.rs           the output of the commands
 //!  tests/               runs the state machine against a simulated cluster
 //! ```
@@ -19,6 +20,7 @@
 pub(super) mod detect_placement;
 pub(super) mod nodes;
 mod record;
+pub(super) mod replicas;
 mod rules;
 pub(super) mod summary;
 #[cfg(test)]
@@ -32,6 +34,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::{CliContext, ClientError, ClientResult, seconds};
+use crate::cluster::placement::Client;
 use crate::cluster::{Node, NodeList};
 use crate::time::unix_us;
 use detect_placement::{Certainty, KnownClients};
@@ -39,10 +42,11 @@ use nodes::cache_node::now;
 use nodes::driver::{CacheNodes, ClusterDriver, RebalanceOperation, Work};
 use nodes::node_lists;
 use nodes::node_lists::Published;
+use nodes::replication;
 use record::RebalanceRecord;
 use rules::channel::{NodeIndex, RequestChannel};
 use rules::phases::{Rebalance, RebalanceOptions};
-use rules::routes::Routes;
+use rules::routes::{Failover, Routes};
 use summary::Cleanup;
 
 /// The default of `--refresh`: every client is assumed to fetch the node list at least this often.
@@ -73,7 +77,9 @@ pub(super) fn change_node_list(
 ) -> ClientResult<()> {
     // This also sorts the nodes into the order that clients will see.
     let new = NodeList::new(old.version().saturating_add(1), nodes).map_err(ClientError::usage)?;
-    let is_migrating = old.nodes() != new.nodes() && has_items(context, old);
+    let is_migrating = old.nodes() != new.nodes()
+        && has_items(context, old)
+        && !is_replacement_host(context, old, &new);
     if options.dry_run && !is_migrating {
         return context.show(("no items move\n".to_owned(), json!({ "items": 0 })));
     }
@@ -148,6 +154,58 @@ pub(super) fn clean(context: &CliContext, dry_run: bool) -> ClientResult<()> {
     run(context, &options, [&list; 3], known, work)
 }
 
+/// Whether the change only gives a failed node the address of its replacement, without remapping any key. Replication
+/// then restores the node's items. A migration would do harm, because clients may already be using the new host under
+/// the node's name, and it would replace what they have written and deleted there.
+fn is_replacement_host(context: &CliContext, old: &NodeList, new: &NodeList) -> bool {
+    let pairs = old.nodes().iter().zip(new.nodes());
+    let changed: Vec<_> = pairs.filter(|(before, after)| before != after).collect();
+    let [(before, after)] = changed[..] else {
+        return false;
+    };
+    if old.nodes().len() != new.nodes().len() || !before.is_same_node(after) {
+        return false;
+    }
+    let is_remapped = |client: &Client| client.label(before) != client.label(after);
+    let others: Vec<&Node> = old.nodes().iter().filter(|node| *node != before).collect();
+    let replicated = replication::rules(context, &others);
+    if !replicated.is_enabled()
+        || replicated
+            .rules
+            .iter()
+            .any(|rule| is_remapped(&rule.client))
+        || context.placements.iter().any(is_remapped)
+        || context.connect_to(&node_lists::address(before)).is_ok()
+    {
+        return false;
+    }
+    // Keys without a rule may belong to other clients, for which the address matters. Any scheme seems to fit the
+    // requests to a single node, so this takes two.
+    others.len() < 2
+        || !KnownClients::find(context, old.nodes(), &[]).is_ok_and(|known| {
+            known.certainty == Certainty::Seen && known.rules.clients.iter().any(is_remapped)
+        })
+}
+
+/// Refuses work that would leave a failed node in the list, but unable to get its items back from the replicas. The
+/// removal of one failed node is allowed while others remain, or none of them could ever be removed.
+fn check_failed_nodes(routes: &Routes, work: &Work) -> ClientResult<()> {
+    let failed = &routes.failover.failed;
+    if failed.is_empty() || failed.iter().any(|index| !routes.is_in_new_list(*index)) {
+        return Ok(());
+    }
+    match work {
+        Work::Clean => Err(ClientError::ConditionFailed(
+            "this would delete the replicas of a node that is down: start it first",
+        )),
+        Work::Migrate | Work::DryRun => Err(ClientError::ConditionFailed(
+            "a node is down, and could not get its items back from the replicas after this change: start it first, \
+             or remove it with `larder cluster leave` or `replace`",
+        )),
+        Work::Resume(_) | Work::DryRunClean => Ok(()),
+    }
+}
+
 fn has_items(context: &CliContext, list: &NodeList) -> bool {
     list.nodes().iter().any(|node| {
         let address = node_lists::address(node);
@@ -219,17 +277,48 @@ fn run(
     known: KnownClients,
     work: Work,
 ) -> ClientResult<()> {
-    let routes = Arc::new(Routes::new(&known.rules, old.nodes(), new.nodes()));
-    let mut nodes = CacheNodes::open(context, &routes.nodes)?;
+    let all = Routes::all_nodes(old.nodes(), new.nodes());
+    let mut nodes = CacheNodes::open(context, &all)?;
     let reachable = nodes.reachable();
-    for (index, node) in routes.nodes.iter().enumerate() {
-        if !reachable.contains(&index) {
-            context.warn(&format!("{node} does not answer, so its items cannot move"));
+    let old_indices = 0..old.nodes().len();
+    let running = old_indices
+        .clone()
+        .filter(|index| reachable.contains(index));
+    let running: Vec<&Node> = running.map(|index| &all[index]).collect();
+    let rules = replication::rules(context, &running);
+    let failed = match &work {
+        _ if !rules.is_enabled() => Vec::new(),
+        // The replicas of a node that has failed since were dropped when the rebalance began.
+        Work::Resume(record) => record.failed_nodes(old_indices.len()),
+        _ => old_indices
+            .filter(|index| !reachable.contains(index))
+            .collect(),
+    };
+    let failover = Failover { failed, rules };
+    let routes = Arc::new(Routes::new(
+        &known.rules,
+        old.nodes(),
+        new.nodes(),
+        failover,
+    ));
+    check_failed_nodes(&routes, &work)?;
+    for (index, node) in all.iter().enumerate() {
+        if reachable.contains(&index) {
+            continue;
         }
+        context.warn(&match routes.has_failed(index) {
+            true => format!("{node} does not answer, so only its replicated items are kept"),
+            false => format!("{node} does not answer, so its items cannot move"),
+        });
     }
     if matches!(work, Work::Migrate) {
         let is_new = |index: &NodeIndex| !routes.is_in_old_list(*index);
         let needs_new = routes.nodes.len() > old.nodes().len();
+        if needs_new && !reachable.iter().any(is_new) && !routes.failover.failed.is_empty() {
+            return Err(ClientError::ConditionFailed(
+                "the new node does not answer, so it cannot take the replicated items: start it first",
+            ));
+        }
         if reachable.len() < 2 || needs_new && !reachable.iter().any(is_new) {
             // No migration is possible, because the target or all other nodes are unreachable. Only change the list.
             record_orphans(context, old, new);
@@ -237,15 +326,12 @@ fn run(
         }
     }
     nodes.check_settings(&routes)?;
+    let rules = &routes.failover.rules;
     match work {
-        Work::Clean
-            if reachable.len() < routes.nodes.len() && nodes.is_replication_enabled()? =>
-        {
-            return Err(ClientError::ConditionFailed(
-                "this would delete the replicas of a node that is down: start it first",
-            ));
+        Work::Migrate | Work::Clean if rules.is_enabled() => {
+            replication::wait_until_settled(context, old.nodes(), &running)?;
         }
-        Work::DryRun | Work::DryRunClean if nodes.is_replication_enabled()? => {
+        Work::DryRun | Work::DryRunClean if rules.lists_all_replicas() => {
             context
                 .warn("replicas (--copies) count as orphaned here; they are resynced afterwards");
         }

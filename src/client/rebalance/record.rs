@@ -36,7 +36,8 @@ pub(super) struct RebalanceRecord {
     pub(super) stage: RebalanceStage,
     pub(super) cas_range: MigrationCasRange,
     /// For each node, the value of its CAS counter when the migration began, so that later client writes can be
-    /// recognized by a higher CAS value. 0 if the node has lost its items since, and `None` if it was unreachable.
+    /// recognized by a higher CAS value. 0 if the node has lost its items since or was unreachable, and `None` if it
+    /// had failed and replica nodes stand in for it.
     pub(super) start_cas_values: Vec<Option<u64>>,
     /// The node lists and hashing schemes, as written by `encode_lists`. The state machine does not interpret them.
     pub(super) lists: Vec<u8>,
@@ -49,6 +50,14 @@ impl RebalanceRecord {
             self.stage,
             RebalanceStage::Published | RebalanceStage::Cleaning
         )
+    }
+
+    /// Which of the first `count` nodes had failed when the rebalance began.
+    pub(super) fn failed_nodes(&self, count: usize) -> Vec<NodeIndex> {
+        // Earlier releases leave out trailing nodes that were unreachable.
+        let has_failed =
+            |node: &NodeIndex| self.start_cas_values.get(*node).is_none_or(Option::is_none);
+        (0..count).filter(has_failed).collect()
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {

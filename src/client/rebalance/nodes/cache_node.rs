@@ -264,6 +264,27 @@ impl CacheNode {
         Ok(())
     }
 
+    /// Clears the replica mark of these items, as any write by a client does.
+    pub(in crate::client::rebalance) fn promote(&mut self, keys: &[Vec<u8>]) -> ClientResult<()> {
+        let mut updates = Vec::new();
+        self.fetch_each(keys.iter(), "p c", |_, _, reply| {
+            // An item with memcached's stale flag is never a replica, and the write would clear that flag.
+            if let Reply::Head(flags) = reply
+                && !flags.has(b'X')
+                && let Some(key) = flags.opaque().and_then(|index| keys.get(index))
+                && let Some(cas) = flags.number(b'c')
+            {
+                updates.push(CasUpdate {
+                    key: key.clone(),
+                    expected_cas: cas,
+                    new_cas: cas,
+                });
+            }
+            Ok(())
+        })?;
+        self.set_cas(&updates)
+    }
+
     /// Deletes each item if its CAS value still matches. Returns how many were deleted.
     pub(in crate::client::rebalance) fn delete(
         &mut self,

@@ -116,21 +116,6 @@ impl<'c> CacheNodes<'c> {
         }
     }
 
-    /// Whether any node has replication enabled (`--copies`).
-    pub(in crate::client::rebalance) fn is_replication_enabled(&mut self) -> ClientResult<bool> {
-        for (_, node) in self.each() {
-            if node
-                .connection
-                .stats_if_any(&[b"cluster"])?
-                .get("copies")
-                .is_some()
-            {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
     fn node(&mut self, index: NodeIndex) -> ClientResult<&mut CacheNode> {
         let node = self.all.get_mut(index).and_then(Option::as_mut);
         node.ok_or(ClientError::NotFound)
@@ -177,6 +162,9 @@ impl<'c> CacheNodes<'c> {
             }
             ClusterRequest::SetCas(index, updates, reply) => {
                 reply.set(self.node(index)?.set_cas(&updates)?)
+            }
+            ClusterRequest::Promote(index, keys, reply) => {
+                reply.set(self.node(index)?.promote(&keys)?);
             }
             ClusterRequest::Delete(index, items, reply) => {
                 reply.set(self.node(index)?.delete(&items)?);
@@ -538,6 +526,7 @@ impl<'c, 's> ClusterDriver<'c, 's> {
         };
         let is_seen = self.known.certainty == Certainty::Seen;
         let old = self.operation.old.nodes();
-        Ok(is_seen.then(|| Routes::new(&self.known.rules, old, new)))
+        let failover = self.routes.failover.clone();
+        Ok(is_seen.then(|| Routes::new(&self.known.rules, old, new, failover)))
     }
 }

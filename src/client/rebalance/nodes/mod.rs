@@ -5,9 +5,11 @@
 //! * `change_feed.rs`: collects client writes from all nodes with `watch changes`.
 //! * `key_file.rs`: keeps key listings in temporary files.
 //! * `node_lists.rs`: reads and publishes the node list.
+//! * `replication.rs`: waits until replication can be paused safely.
 
 pub(super) mod cache_node;
 pub(in crate::client) mod change_feed;
 pub(super) mod driver;
 pub(in crate::client) mod key_file;
 pub(in crate::client) mod node_lists;
+pub(in crate::client) mod replication;

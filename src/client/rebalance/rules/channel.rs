@@ -60,6 +60,8 @@ requests! {
     Migrate, migrate(from: NodeIndex, to: NodeIndex, items: Vec<MigrationItem>) -> Vec<MigrationResult>;
     /// Changes the CAS values of items, and nothing else.
     SetCas, set_cas(node: NodeIndex, updates: Vec<CasUpdate>) -> ();
+    /// Turns replicas into ordinary items, without changing their values or CAS values.
+    Promote, promote(node: NodeIndex, keys: Vec<Vec<u8>>) -> ();
     /// Deletes each item if its CAS value still matches. Returns how many were deleted.
     Delete, delete(node: NodeIndex, items: Vec<(Vec<u8>, u64)>) -> u64;
     /// Returns the CAS value and the value of an item.
@@ -74,8 +76,8 @@ requests! {
     Connection, connection(node: NodeIndex) -> Vec<u8>;
     /// Whether the node still has the named connection. If not, the process that opened it has exited.
     IsConnected, is_connected(node: NodeIndex, connection: Vec<u8>) -> bool;
-    /// Whether the node still has replicas or is replicating (`--copies`). A node drops its replicas when it sees the
-    /// rebalance lock. The driver sleeps briefly before it replies true, so the caller can poll in a loop.
+    /// Whether the node is still replicating (`--copies`). When it sees the rebalance lock, it pauses, and drops the
+    /// replicas of running primaries. The driver sleeps briefly before it replies true, so the caller can poll in a loop.
     HasReplicas, has_replicas(node: NodeIndex) -> bool;
     /// Flushes the keys with this prefix.
     FlushPrefix, flush_prefix(node: NodeIndex, prefix: Vec<u8>) -> FlushResult;
@@ -101,6 +103,7 @@ impl ClusterRequest {
             | Self::List(node, ..)
             | Self::CasValues(node, ..)
             | Self::SetCas(node, ..)
+            | Self::Promote(node, ..)
             | Self::Delete(node, ..)
             | Self::Get(node, ..)
             | Self::Store(node, ..)

@@ -169,6 +169,7 @@ impl<'p> Rebalance<'p> {
         self.channel.changes(None).await;
         self.plan().await?;
         self.remove_leftovers().await?;
+        self.promote_replicas().await?;
         for node in self.reachable() {
             // Find a CAS value that is above that of every existing item on the node, and below that of every later
             // write. Each shard has its own CAS counter, but a prefix flush raises all counters to the same value. A
@@ -247,8 +248,11 @@ impl<'p> Rebalance<'p> {
     }
 
     async fn store_record(&mut self, stage: RebalanceStage) -> ClientResult<()> {
-        let count = self.nodes.keys().last().map_or(0, |last| last + 1);
-        let start_cas = |node| self.nodes.get(&node).map(|state| state.start_cas);
+        let count = self.routes.nodes.len();
+        let start_cas = |node| {
+            let start_cas = self.nodes.get(&node).map_or(0, |state| state.start_cas);
+            (!self.routes.has_failed(node)).then_some(start_cas)
+        };
         let record = RebalanceRecord {
             stage,
             cas_range: self.cas_range,
@@ -381,7 +385,8 @@ impl<'p> Rebalance<'p> {
     }
 
     /// Whether an item is orphaned under the old list, meaning that no client looks for its key on this node. While the
-    /// key's owner is down, clients may have failed over to any listed node, so only items on unlisted nodes count.
+    /// key's owner is down and has no stand-in, clients may have failed over to any listed node, so only items on
+    /// unlisted nodes count.
     fn is_orphaned(&self, key: &[u8], node: NodeIndex) -> bool {
         let is_owner = |node: &NodeIndex| self.routes.is_old_owner(key, *node);
         !self.routes.is_in_old_list(node) || !is_owner(&node) && self.reachable.iter().any(is_owner)
@@ -430,6 +435,26 @@ impl<'p> Rebalance<'p> {
                     || is_orphaned && rebalance.is_deletable(node)
             };
             self.remove(node, ListFrom::Start, is_leftover).await?;
+        }
+        Ok(())
+    }
+
+    /// Turns the replicas of failed nodes into ordinary items. They are the only items for their keys, and a node
+    /// would drop them if it restarted.
+    async fn promote_replicas(&mut self) -> ClientResult<()> {
+        if self.routes.failover.failed.is_empty() {
+            return Ok(());
+        }
+        for node in self.reachable() {
+            let mut from = ListFrom::Start;
+            while let Some(items) = self.list(node, &mut from).await? {
+                let mut keys: Vec<_> = items.into_iter().map(|item| item.key).collect();
+                keys.retain(|key| is_nameable(key) && self.routes.is_stand_in(key, node));
+                if !keys.is_empty() {
+                    self.lock.check(node).await?;
+                    self.channel.promote(node, keys).await;
+                }
+            }
         }
         Ok(())
     }

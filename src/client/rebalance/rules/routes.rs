@@ -1,12 +1,30 @@
 //! Nodes on which clients look for a key before and after a change of the node list.
+//!
+//! With replication, the replica node of a key stands in for an owner that has failed. The key is then migrated from
+//! or to that node.
+
+use std::sync::Arc;
 
 use arrayvec::ArrayVec;
 
+use crate::client::rebalance::replicas::{ReplicaMap, ReplicationRules};
 use crate::cluster::Node;
 use crate::cluster::placement::{Client, Placement, PlacementRules};
 
+/// The maximum number of pairs of nodes that a key connects. Each hashing scheme pairs its old with its new owner, and
+/// each of those with its stand-in.
+const PAIR_COUNT_MAX: usize = 3 * Client::ALL.len();
+
 /// A set of indices into [`Routes::nodes`].
-pub(in crate::client::rebalance) type NodeSet = ArrayVec<usize, { 2 * Client::ALL.len() + 1 }>;
+pub(in crate::client::rebalance) type NodeSet = ArrayVec<usize, { PAIR_COUNT_MAX + 1 }>;
+
+/// The nodes that were down when a rebalance began, and the rules by which their keys have been replicated.
+#[derive(Clone, Default)]
+pub(in crate::client::rebalance) struct Failover {
+    /// Indices into [`Routes::nodes`]. Empty without replication.
+    pub(in crate::client::rebalance) failed: Vec<usize>,
+    pub(in crate::client::rebalance) rules: ReplicationRules,
+}
 
 pub(in crate::client::rebalance) struct Routes {
     /// The nodes of both lists.
@@ -14,6 +32,7 @@ pub(in crate::client::rebalance) struct Routes {
     /// The number of nodes in the old list. They come first in `nodes`.
     old_count: usize,
     schemes: Vec<SchemeRoutes>,
+    pub(in crate::client::rebalance) failover: Failover,
 }
 
 /// One hashing scheme, applied to the old and the new list.
@@ -26,19 +45,44 @@ struct ListPlacement {
     placement: Placement,
     /// Maps an index in this list to an index in [`Routes::nodes`].
     indices: Vec<usize>,
+    replicas: Arc<ReplicaMap>,
+}
+
+/// Where clients of one hashing scheme look for a key under one list.
+#[derive(Clone, Copy)]
+struct Location {
+    owner: usize,
+    /// The replica node if the owner has failed, and otherwise the owner.
+    serving: usize,
+}
+
+impl Location {
+    fn includes(self, index: usize) -> bool {
+        index == self.owner || index == self.serving
+    }
 }
 
 impl ListPlacement {
-    fn new(client: Client, unhashed: &[Vec<u8>], list: &[Node], all: &[Node]) -> Self {
-        let index = |node: &Node| all.iter().position(|other| other == node).unwrap_or(0);
-        Self {
-            placement: Placement::new(client, list, unhashed),
-            indices: list.iter().map(index).collect(),
-        }
+    fn locate(&self, key: &[u8], failed: &[usize]) -> Option<Location> {
+        let position = self.placement.owner(key)?;
+        let owner = *self.indices.get(position)?;
+        let stand_in = match failed.contains(&owner) {
+            true => self.replica_node(key, position),
+            false => None,
+        };
+        Some(Location {
+            owner,
+            serving: stand_in.unwrap_or(owner),
+        })
     }
 
-    fn owner(&self, key: &[u8]) -> Option<usize> {
-        self.indices.get(self.placement.owner(key)?).copied()
+    /// The replica node of a key whose owner is at `position` in this list. `None` if the key's rule names a client
+    /// that hashes it differently, because an item on that node would then be unrelated to the owner's.
+    fn replica_node(&self, key: &[u8], position: usize) -> Option<usize> {
+        let found = self.replicas.find(key)?;
+        let is_same_scheme =
+            found.primary == position && self.placement.next(key, position) == Some(found.replica);
+        is_same_scheme.then(|| self.indices[found.replica])
     }
 }
 
@@ -47,43 +91,79 @@ impl Routes {
         rules: &PlacementRules,
         old: &[Node],
         new: &[Node],
+        failover: Failover,
     ) -> Self {
-        let mut nodes = old.to_vec();
-        nodes.extend(new.iter().filter(|node| !old.contains(node)).cloned());
+        let nodes = Self::all_nodes(old, new);
+        let index = |node: &Node| nodes.iter().position(|other| other == node).unwrap_or(0);
+        let [old_replicas, new_replicas] =
+            [old, new].map(|list| Arc::new(failover.rules.map(list, &rules.unhashed)));
+        let placement = |client, list: &[Node], replicas| ListPlacement {
+            placement: Placement::new(client, list, &rules.unhashed),
+            indices: list.iter().map(index).collect(),
+            replicas: Arc::clone(replicas),
+        };
         let schemes = rules.clients.iter().map(|&client| SchemeRoutes {
-            old: ListPlacement::new(client, &rules.unhashed, old, &nodes),
-            new: ListPlacement::new(client, &rules.unhashed, new, &nodes),
+            old: placement(client, old, &old_replicas),
+            new: placement(client, new, &new_replicas),
         });
         Self {
             schemes: schemes.collect(),
             nodes,
             old_count: old.len(),
+            failover,
         }
+    }
+
+    /// The nodes of both lists, in the order of [`Self::nodes`].
+    pub(in crate::client::rebalance) fn all_nodes(old: &[Node], new: &[Node]) -> Vec<Node> {
+        let added = new.iter().filter(|node| !old.contains(node));
+        old.iter().chain(added).cloned().collect()
+    }
+
+    /// The location of a key under the old and the new list, for each hashing scheme.
+    fn locations(&self, key: &[u8]) -> impl Iterator<Item = (Location, Location)> {
+        let failed = &self.failover.failed;
+        self.schemes.iter().filter_map(move |scheme| {
+            Some((
+                scheme.old.locate(key, failed)?,
+                scheme.new.locate(key, failed)?,
+            ))
+        })
+    }
+
+    /// Whether the node was down when the rebalance began, so that replica nodes stand in for it.
+    pub(in crate::client::rebalance) fn has_failed(&self, index: usize) -> bool {
+        self.failover.failed.contains(&index)
+    }
+
+    /// Whether clients with the old list look for the key on this node only because its owner has failed.
+    pub(in crate::client::rebalance) fn is_stand_in(&self, key: &[u8], index: usize) -> bool {
+        let mut locations = self.locations(key);
+        locations.any(|(old, _)| old.serving == index && old.owner != index)
     }
 
     /// The nodes to which a key must be migrated from the node at `index`. These are the key's new owners for
     /// all hashing schemes that currently map it to that node.
     pub(in crate::client::rebalance) fn targets(&self, key: &[u8], index: usize) -> NodeSet {
         let mut targets = NodeSet::new();
-        for scheme in &self.schemes {
-            if scheme.old.owner(key) == Some(index)
-                && let Some(target) = scheme.new.owner(key)
-                && target != index
-                && !targets.contains(&target)
-            {
-                targets.push(target);
+        for (old, new) in self.locations(key) {
+            if old.includes(index) && new.serving != index && !targets.contains(&new.serving) {
+                targets.push(new.serving);
             }
         }
         targets
     }
 
     /// The nodes that must hold the same value for this key as the node at `index`, including that node. Each
-    /// hashing scheme pairs the key's old owner with its new owner, and pairs that share a node are merged.
+    /// hashing scheme pairs the key's old owner with its new owner, and pairs that share a node are merged. A failed
+    /// owner is included besides its stand-in, because clients return to it if it restarts.
     pub(in crate::client::rebalance) fn linked(&self, key: &[u8], index: usize) -> NodeSet {
-        let schemes = self.schemes.iter();
-        let pairs: ArrayVec<_, { Client::ALL.len() }> = schemes
-            .filter_map(|scheme| Some((scheme.old.owner(key)?, scheme.new.owner(key)?)))
-            .collect();
+        let mut pairs: ArrayVec<_, PAIR_COUNT_MAX> = ArrayVec::new();
+        for (old, new) in self.locations(key) {
+            pairs.push((old.owner, new.owner));
+            let failed_over = [old, new].into_iter().filter(|it| it.serving != it.owner);
+            pairs.extend(failed_over.map(|it| (it.owner, it.serving)));
+        }
         let mut linked = NodeSet::from_iter([index]);
         // Every iteration except the last adds one node.
         loop {
@@ -109,13 +189,15 @@ impl Routes {
     }
 
     pub(in crate::client::rebalance) fn is_old_owner(&self, key: &[u8], index: usize) -> bool {
-        let mut schemes = self.schemes.iter();
-        schemes.any(|scheme| scheme.old.owner(key) == Some(index))
+        let schemes = self.schemes.iter();
+        let mut locations = schemes.filter_map(|it| it.old.locate(key, &self.failover.failed));
+        locations.any(|location| location.includes(index))
     }
 
     pub(in crate::client::rebalance) fn is_new_owner(&self, key: &[u8], index: usize) -> bool {
-        let mut schemes = self.schemes.iter();
-        schemes.any(|scheme| scheme.new.owner(key) == Some(index))
+        let schemes = self.schemes.iter();
+        let mut locations = schemes.filter_map(|it| it.new.locate(key, &self.failover.failed));
+        locations.any(|location| location.includes(index))
     }
 }
 
@@ -143,7 +225,7 @@ mod tests {
     fn a_key_moves_from_its_old_node_to_its_new_one() {
         let old = nodes(&[1, 2, 3]);
         let new = nodes(&[1, 2, 3, 4]);
-        let routes = Routes::new(&rules(&[Client::Dalli]), &old, &new);
+        let routes = Routes::new(&rules(&[Client::Dalli]), &old, &new, Failover::default());
         let mut moved = 0;
         for number in 0..1000 {
             let key = format!("user:{number}").into_bytes();
@@ -166,11 +248,41 @@ mod tests {
     }
 
     #[test]
+    fn only_replicated_keys_of_a_failed_node_move_from_their_replica_node() {
+        let old = nodes(&[1, 2, 3]);
+        let new = nodes(&[1, 2, 4]);
+        let failover = Failover {
+            failed: vec![2],
+            rules: ReplicationRules {
+                rules: vec!["session:=dalli".parse().unwrap()],
+                unhashed: None,
+            },
+        };
+        let routes = Routes::new(&rules(&[Client::Dalli]), &old, &new, failover);
+        let [before, after] = [&old, &new].map(|list| Placement::new(Client::Dalli, list, &[]));
+        for number in 0..1000 {
+            for (prefix, is_replicated) in [("session:", true), ("page:", false)] {
+                let key = format!("{prefix}{number}").into_bytes();
+                if before.owner(&key) != Some(2) {
+                    continue;
+                }
+                let replica = before.next(&key, 2).unwrap();
+                let target = [0, 1, 3][after.owner(&key).unwrap()];
+                let expected =
+                    Vec::from_iter((is_replicated && target != replica).then_some(target));
+                assert_eq!(routes.targets(&key, replica)[..], expected);
+                assert_eq!(routes.is_old_owner(&key, replica), is_replicated);
+                assert!(routes.linked(&key, target).contains(&2));
+            }
+        }
+    }
+
+    #[test]
     fn keys_are_linked_across_the_nodes_of_all_hashing_schemes() {
         let old = nodes(&[1, 2]);
         let new = nodes(&[1, 2, 3]);
         let both = [Client::Dalli, Client::Gomemcache];
-        let routes = Routes::new(&rules(&both), &old, &new);
+        let routes = Routes::new(&rules(&both), &old, &new, Failover::default());
         let mut all = 0;
         for number in 0..1000 {
             let key = format!("user:{number}").into_bytes();

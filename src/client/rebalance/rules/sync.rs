@@ -209,6 +209,17 @@ impl Rebalance<'_> {
             self.counts.conflicts += u64::from(!changed.is_empty());
             return Decision::Delete;
         }
+        // A failed node that has come back may still have a value from before its failure. Its CAS value does not tell
+        // that value from a new one, and the new one may be the last write, so no value of the key can be trusted.
+        let is_undated = |state: &KeyState| {
+            self.routes.has_failed(state.node)
+                && state.effect != Some(Effect::Stored)
+                && state.cas.is_some_and(|cas| !self.cas_range.contains(cas))
+        };
+        if states.iter().any(is_undated) {
+            self.counts.unsure += 1;
+            return Decision::Delete;
+        }
         let is_missing = states.iter().any(|state| state.cas.is_none());
         let is_unconfirmed = |cas| self.cas_range.is_unconfirmed(cas, self.compared_from);
         let is_unsure = is_missing && !changed.is_empty()
@@ -322,8 +333,10 @@ impl Rebalance<'_> {
             let is_changed = |cas: &u64| self.cas_range.is_changed(*cas, start_cas);
             let linked = self.routes.linked(&key, node);
             // If one of the key's nodes is unreachable, it has not received the item, so do not mark the original as
-            // migrated.
-            let is_everywhere = linked.iter().all(|it| self.reachable.contains(it));
+            // migrated. A failed node is exempt, because its items are never trusted.
+            let has_item =
+                |it: &NodeIndex| self.reachable.contains(it) || self.routes.has_failed(*it);
+            let is_everywhere = linked.iter().all(has_item);
             if let Some(cas) = cas.filter(|cas| is_everywhere && is_changed(cas)) {
                 let update = CasUpdate {
                     key,

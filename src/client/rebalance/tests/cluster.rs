@@ -13,7 +13,7 @@ use crate::client::rebalance::nodes::change_feed::Effect;
 use crate::cluster::Node;
 use crate::cluster::own_keys::NODE_CHANGE_RECORD;
 use crate::cluster::placement::{Client, Placement};
-use crate::compat::replication::CopySafeguard;
+use crate::cluster::replication::{Safeguard, Stamp};
 
 pub(super) const NODE_COUNT: usize = 4;
 
@@ -65,7 +65,9 @@ pub(super) enum Defect {
     UnnoticedRestart,
     UncheckedDelete,
     /// A safeguard of replication is disabled.
-    Without(CopySafeguard),
+    Without(Safeguard),
+    /// The coordinator ignores the replicas of a failed node.
+    NoStandIns,
 }
 
 /// The number of random bytes that one rebalance may consume. After that every draw returns zero, which injects no
@@ -111,6 +113,7 @@ pub(super) struct SimulatedItem {
     pub(super) value: Vec<u8>,
     pub(super) cas: u64,
     pub(super) expires: Option<Duration>,
+    pub(super) stamp: Stamp,
 }
 
 pub(super) struct LoggedChange {
@@ -123,13 +126,15 @@ pub(super) struct LoggedChange {
 
 #[derive(Default)]
 pub(super) struct SimulatedNode {
-    items: BTreeMap<Vec<u8>, SimulatedItem>,
+    pub(super) items: BTreeMap<Vec<u8>, SimulatedItem>,
+    /// The serial number of the last write.
+    pub(super) serial: u64,
     /// The last CAS value that each shard has assigned.
     counted: [u64; 2],
     pub(super) entries: BTreeMap<&'static [u8], Vec<u8>>,
     pub(super) log: Vec<LoggedChange>,
     /// The time of the node's latest start, which is in the future while the node is down.
-    starts: Duration,
+    pub(super) starts: Duration,
 }
 
 impl SimulatedNode {
@@ -145,10 +150,6 @@ impl SimulatedNode {
             .then_some(item)
     }
 
-    pub(super) fn items(&self) -> impl Iterator<Item = (&Vec<u8>, &SimulatedItem)> {
-        self.items.iter()
-    }
-
     /// Stores an item with the given CAS value, or with the next value of the shard's counter.
     pub(super) fn put(
         &mut self,
@@ -160,7 +161,12 @@ impl SimulatedNode {
         let shard = usize::from(key.iter().fold(0, |sum: u8, byte| sum.wrapping_add(*byte)) % 2);
         self.counted[shard] += 1;
         let cas = cas.unwrap_or(self.counted[shard]);
+        self.serial += 1;
         let item = SimulatedItem {
+            stamp: Stamp {
+                serial: self.serial,
+                is_replica: false,
+            },
             value,
             cas,
             expires,
@@ -199,7 +205,7 @@ pub(super) struct SimulatedCluster {
     /// The earliest time at which some client will refresh its list.
     refreshes: Duration,
     /// By index of [`KEYS`].
-    histories: [KeyHistory; KEYS.len()],
+    pub(super) histories: [KeyHistory; KEYS.len()],
     coordinators: Vec<SimulatedCoordinator>,
     /// Coordinators whose host has dropped off the network, so that the nodes do not see their connections close.
     vanished: Vec<usize>,
@@ -278,7 +284,9 @@ impl SimulatedCluster {
                     return Ok(changes);
                 }
             }
+            self.fail_removed_node(&target);
             self.rebalance(&target)?;
+            self.replace_failed_node();
         }
         Ok(change_count)
     }
@@ -334,7 +342,11 @@ impl SimulatedCluster {
             1 => self.suspend(target)?,
             2 => {
                 let other = [target.to_vec(), self.list.clone(), vec![0, 2]];
-                let other = other[self.choices.below(3)].clone();
+                let mut other = other[self.choices.below(3)].clone();
+                if self.lost.is_some_and(|lost| other.contains(&lost)) {
+                    // The real coordinator refuses a list with a failed node.
+                    other = target.to_vec();
+                }
                 self.begin(&other, Certainty::Seen)?;
             }
             3 => self.restart(),
@@ -367,6 +379,9 @@ impl SimulatedCluster {
         self.histories.iter_mut().for_each(KeyHistory::settle);
         self.now += 2 * DELAY_MAX;
         for key in 0..KEYS.len() {
+            while self.is_held_back(self.node_for(0, key), key) {
+                self.pass(DELAY_MAX);
+            }
             self.read(0, key)?;
         }
         Ok(())
@@ -472,8 +487,8 @@ impl SimulatedCluster {
         self.list = list.to_vec();
         self.published = self.now;
         let now = self.now;
-        let mut nodes = self.nodes.iter();
-        if nodes.any(|node| node.started(now).is_none()) {
+        let mut nodes = (0..NODE_COUNT).filter(|node| self.lost != Some(*node));
+        if nodes.any(|node| self.nodes[node].started(now).is_none()) {
             for history in &mut self.histories {
                 history.is_unsettled = true;
             }
@@ -547,6 +562,13 @@ impl SimulatedCluster {
     /// Restarts a node, with or without its items.
     fn restart(&mut self) {
         let node_index = self.choices.below(NODE_COUNT);
+        if self.lost == Some(node_index) {
+            if self.list.contains(&node_index) {
+                // A listed node that returns while replication is paused serves stale values, as without replication.
+                return;
+            }
+            self.lost = None;
+        }
         let is_running = self
             .coordinators
             .iter()
@@ -566,7 +588,7 @@ impl SimulatedCluster {
         is_empty: bool,
         is_lost: fn(usize) -> bool,
     ) {
-        self.stop_links(node_index, is_empty);
+        let only_replicas = self.stop_links(node_index, is_empty);
         let node = &mut self.nodes[node_index];
         node.starts = self.now + down;
         node.entries.clear();
@@ -577,7 +599,7 @@ impl SimulatedCluster {
         let is_changing = self.now < self.published + REFRESH + DELAY_MAX;
         let now = self.now;
         for (key, history) in self.histories.iter_mut().enumerate() {
-            if is_empty && is_lost(key) {
+            if is_empty && is_lost(key) || only_replicas.contains(&key) {
                 history.lose(node_index, now);
             }
             history.is_unsettled |= is_changing;
@@ -596,15 +618,16 @@ impl SimulatedCluster {
         }
     }
 
+    fn serves(&mut self, node_index: usize, key: usize) -> bool {
+        self.nodes[node_index].started(self.now).is_some() && !self.is_held_back(node_index, key)
+    }
+
     pub(super) fn client_step(&mut self) -> Result<(), String> {
         self.pass(Duration::from_micros(300));
         let client = self.choices.below(CLIENT_COUNT);
         let key = self.choices.below(KEYS.len());
         let action = self.choices.below(4);
-        if self.nodes[self.node_for(client, key)]
-            .started(self.now)
-            .is_none()
-        {
+        if !self.serves(self.node_for(client, key), key) {
             return Ok(());
         }
         match (KEYS[key].split(':').next(), action) {
@@ -714,7 +737,7 @@ impl SimulatedCluster {
     }
 
     fn log(&mut self, node_index: usize, key: usize, effect: Effect) {
-        self.mark_dirty_for_replication(node_index, KEYS[key].as_bytes());
+        self.mark_dirty_for_replication(node_index, KEYS[key].as_bytes(), effect);
         self.nodes[node_index].log.push(LoggedChange {
             at: self.now,
             key: KEYS[key].as_bytes().to_vec(),

@@ -12,6 +12,7 @@ use super::super::record::RebalanceRecord;
 use super::cluster::{
     Defect, LoggedChange, NODE_COUNT, REFRESH, SimulatedCluster, SimulatedItem, nodes,
 };
+use super::replication::replication_rules;
 use crate::client::ClientResult;
 use crate::client::rebalance::detect_placement::Certainty;
 use crate::client::rebalance::nodes::change_feed::{Changes, Effect};
@@ -22,10 +23,10 @@ use crate::client::rebalance::rules::channel::{
 use crate::client::rebalance::rules::lock::READ_AGE_MAX;
 use crate::client::rebalance::rules::node_memory::NodeMemory;
 use crate::client::rebalance::rules::phases::{Rebalance, RebalanceOptions};
-use crate::client::rebalance::rules::routes::Routes;
+use crate::client::rebalance::rules::routes::{Failover, Routes};
 use crate::cluster::own_keys::is_own_key;
 use crate::cluster::placement::{Client, PlacementRules};
-use crate::compat::replication::CopySafeguard;
+use crate::cluster::replication::Safeguard;
 use crate::protocol::client::archive::ListedItem;
 
 /// Time after which a node reports a change.
@@ -118,9 +119,26 @@ fn found_record(cluster: &SimulatedCluster) -> Option<Vec<u8>> {
     found.unwrap()
 }
 
+/// Determines the failed nodes of the list `old` in the same way as the real coordinator.
+fn failover(
+    cluster: &SimulatedCluster,
+    old: &[usize],
+    resumed: Option<&RebalanceRecord>,
+) -> Failover {
+    if cluster.links.is_empty() || cluster.defect == Some(Defect::NoStandIns) {
+        return Failover::default();
+    }
+    let failed = match resumed {
+        Some(record) => record.failed_nodes(old.len()),
+        None => Vec::from_iter(old.iter().position(|node| cluster.lost == Some(*node))),
+    };
+    let rules = replication_rules();
+    Failover { failed, rules }
+}
+
 impl SimulatedCoordinator {
-    /// Starts a coordinator that changes the node list to `target`. Returns `None` if a node is down, unless the
-    /// coordinator resumes an interrupted rebalance whose list is already published.
+    /// Starts a coordinator that changes the node list to `target`. Returns `None` if a node is restarting, unless
+    /// the coordinator resumes an interrupted rebalance whose list is already published.
     pub(super) fn begin(
         cluster: &SimulatedCluster,
         number: usize,
@@ -154,14 +172,18 @@ impl SimulatedCoordinator {
             clients: clients.to_vec(),
             unhashed: Vec::new(),
         };
-        let routes = Arc::new(Routes::new(&rules, &nodes(&old), &nodes(&new)));
+        let failover = failover(cluster, &old, unfinished.as_ref().filter(|_| is_resumed));
+        let routes = Arc::new(Routes::new(&rules, &nodes(&old), &nodes(&new), failover));
         let mut simulated_nodes = old.clone();
         simulated_nodes.extend(new.iter().filter(|node| !old.contains(node)));
         let connections = connections(cluster, &simulated_nodes);
         let is_reachable = |node_index: &usize| connections[*node_index].is_some();
         let initially_reachable: Vec<usize> =
             (0..simulated_nodes.len()).filter(is_reachable).collect();
-        if initially_reachable.len() < simulated_nodes.len() && !(is_resumed && new == listed) {
+        let expected = simulated_nodes
+            .iter()
+            .filter(|node| cluster.lost != Some(**node));
+        if initially_reachable.len() < expected.count() && !(is_resumed && new == listed) {
             return None;
         }
         let node_index = |node: &usize| simulated_nodes.iter().position(|other| other == node);
@@ -322,8 +344,12 @@ impl SimulatedCoordinator {
             }
             ClusterRequest::List(node_index, from, reply) => {
                 if *from == ListFrom::NewListing {
-                    let items = cluster.nodes[self.simulated_nodes[*node_index]].items();
-                    let items = items.filter(|(key, _)| !is_own_key(key));
+                    let node = self.simulated_nodes[*node_index];
+                    let items = cluster.nodes[node].items.iter();
+                    let items = items.filter(|(key, item)| {
+                        !is_own_key(key)
+                            && (!item.stamp.is_replica || cluster.lists_replica(node, key))
+                    });
                     let items = items.map(|(key, item)| ListedItem {
                         key: key.clone(),
                         cas: item.cas,
@@ -398,6 +424,18 @@ impl SimulatedCoordinator {
                 }
                 reply.set(());
             }
+            ClusterRequest::Promote(node_index, keys, reply) => {
+                let node = self.simulated_nodes[*node_index];
+                let key = &keys[index];
+                if let Some(item) = cluster.nodes[node].get(key, now).cloned() {
+                    cluster.nodes[node].put(key, item.value, Some(item.cas), item.expires);
+                    self.log(cluster, node, key, Effect::Stored);
+                }
+                if index + 1 < keys.len() {
+                    return Ok(ControlFlow::Continue(()));
+                }
+                reply.set(());
+            }
             ClusterRequest::Delete(node_index, items, reply) => {
                 let node = self.simulated_nodes[*node_index];
                 let (key, cas) = &items[index];
@@ -447,7 +485,7 @@ impl SimulatedCoordinator {
                 reply.set(number != self.number && cluster.is_connected(number));
             }
             ClusterRequest::HasReplicas(node_index, reply) => {
-                let is_pausing = defect != Some(Defect::Without(CopySafeguard::Pause));
+                let is_pausing = defect != Some(Defect::Without(Safeguard::Pause));
                 let has_replicas =
                     is_pausing && cluster.has_replicas(self.simulated_nodes[*node_index]);
                 self.wakes = now + LOG_DELAY * u32::from(has_replicas);
@@ -514,7 +552,7 @@ impl SimulatedCoordinator {
     }
 
     fn log(&self, cluster: &mut SimulatedCluster, node: usize, key: &[u8], effect: Effect) {
-        cluster.mark_dirty_for_replication(node, key);
+        cluster.mark_dirty_for_replication(node, key, effect);
         let at = cluster.now;
         let key = key.to_vec();
         cluster.trace_event(|| {

@@ -7,7 +7,7 @@
 //! * `cluster.rs`: the nodes, clients, faults and clock. Start reading here.
 //! * `coordinator.rs`: drives the real state machine in place of `nodes/driver.rs`.
 //! * `history.rs`: the model of which values a client may read.
-//! * `replication.rs`: adds replication to the nodes.
+//! * `replication.rs`: adds replication to the nodes, and lets one fail before a rebalance.
 //!
 //! Each run is determined by a list of bytes, its "choices". A failure prints its seed, and the event trace of the
 //! shortest failing list that shrinking finds.
@@ -21,7 +21,7 @@ use std::thread;
 
 use super::detect_placement::Certainty;
 use crate::client::loadgen::random::Random;
-use crate::compat::replication::CopySafeguard;
+use crate::cluster::replication::Safeguard;
 use cluster::{Choices, Defect, SimulatedCluster};
 
 /// The maximum number of node list changes in a run.
@@ -137,7 +137,7 @@ fn simulate_rebalances(has_replication: bool, count: u64) {
 #[track_caller]
 fn finds(defect: Defect) {
     let setup = Setup {
-        has_replication: matches!(defect, Defect::Without(_)),
+        has_replication: matches!(defect, Defect::Without(_) | Defect::NoStandIns),
         defect: Some(defect),
     };
     let is_found = (1..2000).any(|seed| setup.simulate(&choices(seed)).is_err());
@@ -166,10 +166,15 @@ fn the_simulation_finds_a_delete_without_a_check() {
 
 #[test]
 fn the_simulation_finds_replication_that_continues_during_a_rebalance() {
-    finds(Defect::Without(CopySafeguard::Pause));
+    finds(Defect::Without(Safeguard::Pause));
 }
 
 #[test]
 fn the_simulation_finds_replicas_that_survive_a_rebalance() {
-    finds(Defect::Without(CopySafeguard::Ending));
+    finds(Defect::Without(Safeguard::Ending));
+}
+
+#[test]
+fn the_simulation_finds_replicas_of_a_failed_node_that_are_not_migrated() {
+    finds(Defect::NoStandIns);
 }

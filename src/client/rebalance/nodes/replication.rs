@@ -1,0 +1,178 @@
+//! The checks before a rebalance of a cluster with replication (`--copies`).
+//!
+//! A rebalance pauses replication and deletes replicas. That is safe only if each running node has received its own
+//! items, and if the replica nodes of a failed node have noticed its failure, so that they keep its replicas.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use super::node_lists;
+use crate::client::rebalance::replicas::ReplicationRules;
+use crate::client::{CliContext, ClientError, ClientResult};
+use crate::cluster::Node;
+use crate::cluster::replication::CopyState;
+use crate::report::figures::{Report, ReportRow};
+
+/// How long to wait for resyncs to finish, and for nodes to notice a failure.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Release 0.5.0 keeps the replicas of an unreachable primary only after three seconds of silence.
+const OLD_RELEASE_SILENCE: Duration = Duration::from_millis(3500);
+
+/// The replication rules of the first node that responds and has any.
+pub(in crate::client) fn rules(context: &CliContext, nodes: &[&Node]) -> ReplicationRules {
+    let read = |node: &&Node| {
+        context
+            .ask(&node_lists::address(node), ReplicationRules::read)
+            .ok()
+    };
+    let mut rules = nodes.iter().filter_map(read);
+    rules.find(ReplicationRules::is_enabled).unwrap_or_default()
+}
+
+/// What keeps replication from being paused safely, from the least to the most serious.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+enum Obstacle {
+    /// The node has yet to notice that a peer has failed.
+    UnnoticedFailure,
+    /// The node is resyncing with a peer.
+    Resync,
+    /// The node lacks items that exist only as replicas on a peer.
+    Recovery,
+}
+
+/// Waits until a rebalance can pause replication without losing items. `running` are the reachable nodes of `list`.
+pub(in crate::client::rebalance) fn wait_until_settled(
+    context: &CliContext,
+    list: &[Node],
+    running: &[&Node],
+) -> ClientResult<()> {
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    loop {
+        let mut worst = None;
+        for node in running {
+            let mut connection = context.connect_to(&node_lists::address(node))?;
+            let report = connection.stats_if_any(&[b"cluster"])?;
+            let has_list = !ReplicationRules::parse(&report).is_enabled()
+                || node_lists::served(&mut connection)?.nodes() == list;
+            let obstacle = match (has_list, report.word("source")) {
+                (true, _) => obstacle(&report, running),
+                (false, "none") => {
+                    return Err(ClientError::refused(format!(
+                        "{node} lacks the node list, so its items may exist only as replicas. Run \
+                         `larder cluster join '{node}'` first, or stop that node"
+                    )));
+                }
+                // The node will get the list from etcd, a file or DNS.
+                (false, _) => Some(Obstacle::Recovery),
+            };
+            worst = worst.max(obstacle.map(|obstacle| (obstacle, node)));
+        }
+        match worst {
+            None => return Ok(()),
+            Some((_, node)) if Instant::now() < deadline => {
+                context
+                    .progress
+                    .show(format!("{node}: waiting for replication"));
+                sleep(POLL_INTERVAL);
+            }
+            Some((Obstacle::Recovery, node)) => {
+                return Err(ClientError::refused(format!(
+                    "{node} has not received its items from the replicas yet; repeat the command when \
+                     `larder cluster nodes` shows it as current"
+                )));
+            }
+            // An overloaded cluster may never finish a resync, and must still be able to grow.
+            Some((Obstacle::Resync | Obstacle::UnnoticedFailure, node)) => {
+                context.warn(&format!(
+                    "replication on {node} has not settled; continuing"
+                ));
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// Evaluates one node's reply to `stats cluster`.
+fn obstacle(report: &Report, running: &[&Node]) -> Option<Obstacle> {
+    let needs_silence = ReplicationRules::parse(report).lists_all_replicas();
+    let of_peer = |peer: &ReportRow<'_>| {
+        let is_running = running.iter().any(|node| {
+            peer.get("name") == Some(node.name())
+                && peer.get("port") == Some(&node.port().to_string())
+        });
+        let mut states = CopyState::ALL.into_iter();
+        let state = states.find(|state| peer.get("copies") == Some(state.name()))?;
+        let is_silent = peer.number("copies_behind_us") / 1e6 >= OLD_RELEASE_SILENCE.as_secs_f64();
+        match state {
+            CopyState::Filling if is_running && report.word("copies_recovering") == "yes" => {
+                Some(Obstacle::Recovery)
+            }
+            CopyState::Filling if is_running => Some(Obstacle::Resync),
+            _ if is_running => None,
+            CopyState::Current | CopyState::Filling => Some(Obstacle::UnnoticedFailure),
+            CopyState::Apart if needs_silence && !is_silent => Some(Obstacle::UnnoticedFailure),
+            _ => None,
+        }
+    };
+    report.rows("node").iter().filter_map(of_peer).max()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CURRENT_RELEASE: &str = "copies=s:=dalli copies_unhashed_prefixes=";
+    const OLD_RELEASE: &str = "copies=s:=dalli";
+
+    /// The obstacle on a node with these totals and a single peer.
+    fn find(totals: &str, peer: &str, peer_fields: &str) -> Option<Obstacle> {
+        let mut report = Report::default();
+        let row = format!("node:0:name={peer} node:0:port=1 {peer_fields}");
+        for field in totals.split(' ').chain(row.split(' ')) {
+            let (name, value) = field.split_once('=').unwrap();
+            report.add(name, value);
+        }
+        obstacle(&report, &[&"running||1".parse().unwrap()])
+    }
+
+    #[test]
+    fn a_rebalance_waits_for_resyncs_with_running_peers() {
+        let recovering = format!("{CURRENT_RELEASE} copies_recovering=yes");
+        for (totals, state, expected) in [
+            (CURRENT_RELEASE, "current", None),
+            (CURRENT_RELEASE, "paused", None),
+            (CURRENT_RELEASE, "filling", Some(Obstacle::Resync)),
+            (&recovering, "filling", Some(Obstacle::Recovery)),
+            (&recovering, "current", None),
+        ] {
+            let fields = format!("node:0:copies={state}");
+            assert_eq!(
+                find(totals, "running", &fields),
+                expected,
+                "{totals} {state}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_rebalance_waits_until_a_failure_is_noticed() {
+        let unnoticed = Some(Obstacle::UnnoticedFailure);
+        for (totals, state, behind_us, expected) in [
+            (CURRENT_RELEASE, "current", 0, unnoticed),
+            (CURRENT_RELEASE, "apart", 200_000, None),
+            (OLD_RELEASE, "apart", 200_000, unnoticed),
+            (OLD_RELEASE, "apart", 4_000_000, None),
+            (OLD_RELEASE, "unproven", 0, None),
+        ] {
+            let fields = format!("node:0:copies={state} node:0:copies_behind_us={behind_us}");
+            assert_eq!(
+                find(totals, "failed", &fields),
+                expected,
+                "{totals} {fields}"
+            );
+        }
+    }
+}

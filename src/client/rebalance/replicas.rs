@@ -1,0 +1,177 @@
+//! Where replication (`--copies`) keeps the replica of a key, computed from the rules that a node reports.
+//!
+//! While a node is down, the only values of its replicated keys are on their replica nodes. Rebalancing and
+//! `larder dump` read them there. `larder load` avoids writing there, because the write would reach the primary.
+
+use std::cmp::Reverse;
+
+use super::nodes::node_lists;
+use crate::client::{ClientConnection, ClientResult};
+use crate::cluster::Node;
+use crate::cluster::placement::Placement;
+use crate::cluster::replication::CopyRule;
+use crate::report::figures::Report;
+
+/// The field of `stats cluster` with the values of `--copies-unhashed-prefix`. Release 0.5.0 does not have it.
+const UNHASHED_FIELD: &str = "copies_unhashed_prefixes";
+
+/// The replication settings of a node. The default has no rules, like a node without replication.
+#[derive(Clone, Debug, Default)]
+pub(in crate::client) struct ReplicationRules {
+    pub(in crate::client) rules: Vec<CopyRule>,
+    /// The key prefixes that clients do not hash; `None` if the node does not report them.
+    pub(in crate::client) unhashed: Option<Vec<Vec<u8>>>,
+}
+
+impl ReplicationRules {
+    pub(in crate::client) fn read(connection: &mut ClientConnection) -> ClientResult<Self> {
+        Ok(Self::parse(&connection.stats_if_any(&[b"cluster"])?))
+    }
+
+    /// Takes the settings from the reply to `stats cluster`.
+    pub(in crate::client) fn parse(report: &Report) -> Self {
+        let unhashed = report.get(UNHASHED_FIELD).map(|prefixes| {
+            let prefixes = prefixes.split(',').filter(|prefix| !prefix.is_empty());
+            prefixes.map(Vec::from).collect()
+        });
+        Self {
+            rules: parse_rules(report.word("copies")),
+            unhashed,
+        }
+    }
+
+    pub(in crate::client) fn is_enabled(&self) -> bool {
+        !self.rules.is_empty()
+    }
+
+    /// Whether the node lists its replicas like any other item, as release 0.5.0 does.
+    pub(in crate::client) fn lists_all_replicas(&self) -> bool {
+        self.is_enabled() && self.unhashed.is_none()
+    }
+
+    /// Applies the rules to a node list. `assumed_unhashed` is used if the node does not report its own prefixes.
+    pub(in crate::client) fn map(
+        &self,
+        nodes: &[Node],
+        assumed_unhashed: &[Vec<u8>],
+    ) -> ReplicaMap {
+        let unhashed = self.unhashed.as_deref().unwrap_or(assumed_unhashed);
+        let with_placement =
+            |rule: &CopyRule| (rule.clone(), Placement::new(rule.client, nodes, unhashed));
+        let mut rules: Vec<_> = self.rules.iter().map(with_placement).collect();
+        rules.sort_by_key(|(rule, _)| Reverse(rule.prefix.len()));
+        ReplicaMap { rules }
+    }
+}
+
+/// Parses a list of rules from `stats cluster`. A rule for a client that this release does not know is skipped.
+fn parse_rules(text: &str) -> Vec<CopyRule> {
+    let rules = text.split(',').map(str::parse);
+    rules.filter_map(Result::ok).collect()
+}
+
+/// The replication rules, applied to one node list.
+#[derive(Default)]
+pub(in crate::client) struct ReplicaMap {
+    /// Sorted by prefix length, longest first.
+    rules: Vec<(CopyRule, Placement)>,
+}
+
+/// The rule that covers a key, and the two nodes that hold it, as indices into the node list.
+pub(in crate::client) struct ReplicatedKey<'m> {
+    rule: &'m CopyRule,
+    pub(in crate::client) primary: usize,
+    pub(in crate::client) replica: usize,
+}
+
+impl ReplicaMap {
+    /// Returns `None` if the key is not replicated.
+    pub(in crate::client) fn find(&self, key: &[u8]) -> Option<ReplicatedKey<'_>> {
+        let mut rules = self.rules.iter();
+        let (rule, placement) = rules.find(|(rule, _)| key.starts_with(rule.prefix.as_bytes()))?;
+        let primary = placement.owner(key)?;
+        Some(ReplicatedKey {
+            rule,
+            primary,
+            replica: placement.next(key, primary)?,
+        })
+    }
+}
+
+/// The keys of which one node holds the replicas.
+#[derive(Default)]
+pub(in crate::client) struct HeldKeys {
+    map: ReplicaMap,
+    /// The node's index in its own list.
+    node: usize,
+    /// The rules for which the node's role is in doubt, so that it may be the real home of any key.
+    doubtful: Vec<CopyRule>,
+}
+
+impl HeldKeys {
+    pub(in crate::client) fn read(connection: &mut ClientConnection) -> ClientResult<Self> {
+        let report = connection.stats_if_any(&[b"cluster"])?;
+        let rules = ReplicationRules::parse(&report);
+        let rows = report.rows("node");
+        // A node reports the state of replication for every listed node but itself.
+        let mut own = (0..rows.len()).filter(|index| rows[*index].get("copies").is_none());
+        let (true, Some(node), None) = (rules.is_enabled(), own.next(), own.next()) else {
+            return Ok(Self::default());
+        };
+        let mut doubtful = parse_rules(report.word("copies_misplaced"));
+        if rules.unhashed.is_none() {
+            let all = rules.rules.iter();
+            doubtful.extend(
+                all.filter(|rule| rule.client.has_unhashed_prefixes())
+                    .cloned(),
+            );
+        }
+        let map = rules.map(node_lists::served(connection)?.nodes(), &[]);
+        Ok(Self {
+            map,
+            node,
+            doubtful,
+        })
+    }
+
+    pub(in crate::client) fn contains(&self, key: &[u8]) -> bool {
+        let found = self.map.find(key);
+        found.is_some_and(|found| found.replica == self.node && !self.doubtful.contains(found.rule))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::placement::Client;
+
+    fn rules(fields: &[(&str, &str)]) -> ReplicationRules {
+        let mut report = Report::default();
+        for (name, value) in fields {
+            report.add(*name, value);
+        }
+        ReplicationRules::parse(&report)
+    }
+
+    #[test]
+    fn the_longest_prefix_selects_the_rule() {
+        let nodes = ["a||1", "b||1", "c||1"].map(|node| node.parse().unwrap());
+        let rules = rules(&[("copies", "s:=dalli,s:x:=ketama,t:=unknown")]);
+        let map = rules.map(&nodes, &[]);
+        let client = |key: &[u8]| map.find(key).map(|found| found.rule.client);
+        assert_eq!(client(b"s:1"), Some(Client::Dalli));
+        assert_eq!(client(b"s:x:1"), Some(Client::Ketama));
+        assert_eq!(client(b"t:1"), None);
+        assert!(rules.map(&nodes[..1], &[]).find(b"s:1").is_none());
+    }
+
+    #[test]
+    fn an_earlier_release_is_recognized_by_its_stats() {
+        let enabled = ("copies", "s:=dalli");
+        assert!(!rules(&[]).is_enabled() && !rules(&[]).lists_all_replicas());
+        assert!(rules(&[enabled]).lists_all_replicas());
+        let current = rules(&[enabled, (UNHASHED_FIELD, "")]);
+        assert!(!current.lists_all_replicas());
+        assert_eq!(current.unhashed, Some(Vec::new()));
+    }
+}
