@@ -90,6 +90,7 @@ impl CliContext {
         let Some(&client) = self.placements.first() else {
             return Ok(KeyRouter {
                 servers: vec![self.server()?],
+                nodes: Vec::new(),
                 placement: None,
             });
         };
@@ -247,6 +248,8 @@ impl CliContext {
 struct KeyRouter {
     /// Never empty.
     servers: Vec<Address>,
+    /// The same servers as the hashing scheme sees them. Empty if there is no scheme.
+    nodes: Vec<Node>,
     /// Maps a key to an index into `servers`. `None` if there is only one server.
     placement: Option<Placement>,
 }
@@ -255,6 +258,7 @@ impl KeyRouter {
     fn new(client: Client, nodes: &[Node], unhashed: &[Vec<u8>]) -> Self {
         Self {
             servers: nodes.iter().map(node_lists::address).collect(),
+            nodes: nodes.to_vec(),
             placement: Some(Placement::new(client, nodes, unhashed)),
         }
     }

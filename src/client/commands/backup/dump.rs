@@ -15,6 +15,8 @@
 //! A server's items are written from least to most recently used, so that loading them into a smaller cache evicts the
 //! coldest ones.
 //!
+//! With replication, nodes list a replica only while its primary is unreachable, and the dump then includes it.
+//!
 //! Rebalancing can migrate keys while the dump runs; `write_cluster` handles that.
 //!
 //! **Invariant:** a file or backup is replaced or removed only after the new one is complete on disk, see
@@ -40,6 +42,7 @@ use crate::client::output::progress::TransferProgress;
 use crate::client::rebalance::detect_placement::{Certainty, KnownClients};
 use crate::client::rebalance::nodes::key_file::{Fingerprint, FingerprintFile, KeyFile};
 use crate::client::rebalance::nodes::node_lists;
+use crate::client::rebalance::replicas::{ReplicaMap, ReplicationRules};
 use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientResult, KeyRouter};
 use crate::cluster::own_keys::{NODE_CHANGE, is_own_key};
 use crate::protocol::client::archive::{ARCHIVE_END, LINE_END, ListedItem, Record, push_record};
@@ -344,6 +347,32 @@ fn routers(context: &CliContext) -> ClientResult<Vec<KeyRouter>> {
     Ok(Vec::new())
 }
 
+/// Decides from which server each key is taken.
+struct KeySources {
+    /// One for each hashing scheme, all with the same servers. If there is none, every listed item is taken.
+    routers: Vec<KeyRouter>,
+    /// The servers that are unreachable.
+    down: Vec<Address>,
+    /// Empty unless a server is down.
+    replicas: ReplicaMap,
+}
+
+impl KeySources {
+    /// Whether clients look for the key on this server, or the server has the replica of an owner that is down.
+    fn includes(&self, key: &[u8], server: &Address) -> bool {
+        let includes = |router: &KeyRouter| {
+            let owner = router.server(key);
+            owner == server
+                || self.down.contains(owner)
+                    && self.replicas.find(key).is_some_and(|found| {
+                        router.servers[found.primary] == *owner
+                            && router.servers[found.replica] == *server
+                    })
+        };
+        self.routers.is_empty() || self.routers.iter().any(includes)
+    }
+}
+
 struct ArchiveWriter<'a> {
     context: &'a CliContext,
     prefix: &'a [u8],
@@ -418,9 +447,34 @@ impl ArchiveWriter<'_> {
                 Err(error) => context.record_server_failure(&nodes, node, error, &mut failed)?,
             }
         }
+        let down = nodes.iter().filter(|node| !reachable.contains(node));
+        let down: Vec<Address> = down.cloned().collect();
+        let replicas = match routers.first() {
+            Some(router) if !down.is_empty() => {
+                let read = |node: &&Address| context.ask(node, ReplicationRules::read).ok();
+                let rules = reachable
+                    .iter()
+                    .filter_map(read)
+                    .find(ReplicationRules::is_enabled);
+                if rules.is_some() {
+                    context.warn(
+                        "the replicated items of unreachable servers are taken from their replicas",
+                    );
+                }
+                rules
+                    .unwrap_or_default()
+                    .map(&router.nodes, &context.unhashed)
+            }
+            _ => ReplicaMap::default(),
+        };
+        let sources = KeySources {
+            routers,
+            down,
+            replicas,
+        };
         let progress = TransferProgress::new(&context.progress, total);
         for node in reachable {
-            let written = self.write_server(node, &routers, &progress);
+            let written = self.write_server(node, &sources, &progress);
             written
                 .or_else(|error| context.record_server_failure(&nodes, node, error, &mut failed))?;
         }
@@ -434,7 +488,7 @@ impl ArchiveWriter<'_> {
     fn write_server(
         &mut self,
         node: &Address,
-        routers: &[KeyRouter],
+        sources: &KeySources,
         progress: &TransferProgress<'_>,
     ) -> ClientResult<()> {
         let context = self.context;
@@ -443,7 +497,7 @@ impl ArchiveWriter<'_> {
             key.starts_with(self.prefix)
                 && !is_own_key(key)
                 && (known.is_empty() || !known.contains(&fingerprint(key)))
-                && (routers.is_empty() || routers.iter().any(|router| router.server(key) == node))
+                && sources.includes(key, node)
         };
         context.progress.show(format!("{node}: listing keys"));
         let groups = KeyFile::create(context, node, is_wanted)?.by_age()?;

@@ -4,6 +4,9 @@
 //! compressing values instead of evicting items. The next batch is read from the archive while the server processes the
 //! previous one. Memory use is bounded by two batches per server, or by the largest value. Gzipped archives are
 //! decompressed on the fly.
+//!
+//! A load into a single node skips the keys of which that node holds the replicas. Replication would pass those items
+//! on to their primaries, where they would replace newer values and undo deletions.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read};
@@ -23,6 +26,7 @@ use crate::client::connection::server_clock::ServerClock;
 use crate::client::connection::{error_text, text};
 use crate::client::key::{Key, shown};
 use crate::client::output::progress::TransferProgress;
+use crate::client::rebalance::replicas::HeldKeys;
 use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientResult, KeyRouter};
 use crate::cluster::own_keys::is_own_key;
 use crate::protocol::client::archive::{
@@ -167,6 +171,8 @@ struct LoadCounts {
     present: u64,
     /// Expired items, and skipped stale ones.
     expired: u64,
+    /// Items that were skipped because the server is their replica node.
+    replicas: u64,
     refused: u64,
     error: String,
 }
@@ -235,7 +241,8 @@ pub(in crate::client) fn run(context: &CliContext, options: &LoadArgs) -> Client
     text.push('\n');
     let mut summary = json!({
         "items": stored, "value_bytes": counts.size, "present": counts.present,
-        "expired": counts.expired, "refused": counts.refused, "evicted": evicted, "seconds": seconds,
+        "replicas": counts.replicas, "expired": counts.expired,
+        "refused": counts.refused, "evicted": evicted, "seconds": seconds,
     });
     if loader.batches.len() > 1 {
         let each = loader.batches.iter().map(|batch| {
@@ -247,6 +254,13 @@ pub(in crate::client) fn run(context: &CliContext, options: &LoadArgs) -> Client
         summary["servers"] = Value::Array(each.collect());
     }
     context.show((text, summary))?;
+    if counts.replicas > 0 {
+        context.warn(&format!(
+            "{} items were skipped, because replication (--copies) would overwrite them on their primary nodes. To \
+             restore them there, use --cluster --placement CLIENT",
+            units::count(counts.replicas)
+        ));
+    }
     if counts.refused > 0 {
         let words = format!("{} items: {}", counts.refused, counts.error);
         return Err(ClientError::refused(words));
@@ -331,6 +345,8 @@ struct ArchiveLoader {
     router: KeyRouter,
     /// One entry per server, in the order of `router.servers`.
     batches: Vec<ServerBatch>,
+    /// Empty with `--placement`, which sends each key to its primary.
+    held_keys: HeldKeys,
     add_only: bool,
     /// Number of records in the batch, and its last key.
     count: u64,
@@ -361,9 +377,16 @@ impl ArchiveLoader {
                 })
             })
             .collect();
+        let mut batches = batches?;
+        // A user may be allowed to store items, but not to read stats or the node list.
+        let held_keys = match context.placements.is_empty() {
+            true => HeldKeys::read(&mut batches[0].connection).unwrap_or_default(),
+            false => HeldKeys::default(),
+        };
         Ok(Self {
             router,
-            batches: batches?,
+            batches,
+            held_keys,
             add_only,
             count: 0,
             last: None,
@@ -376,6 +399,10 @@ impl ArchiveLoader {
     /// Adds a record to the batch, unless it has expired or must be skipped.
     fn put(&mut self, record: Record, value: &[u8]) -> BatchState {
         if is_own_key(&record.key) {
+            return BatchState::HasRoom;
+        }
+        if self.held_keys.contains(&record.key) {
+            self.counts.replicas += 1;
             return BatchState::HasRoom;
         }
         let count_max = BATCH_COUNT * self.batches.len() as u64;
