@@ -5,7 +5,7 @@
 //!
 //! * They rehash the key until it maps to another node.
 //! * They remove the dead node from their list, and map the key again.
-//! * They do not fail over at all. The next node in the list then serves as the failover node.
+//! * They do not fail over at all. The next node in the list, or on the hash ring, then holds the replica.
 
 use super::{Client, Placement, ring_from};
 
@@ -14,9 +14,19 @@ const DALLI_TRY_COUNT: u32 = 20;
 const JAVA_TRY_COUNT: u32 = 7;
 const PYTHON_TRY_COUNT: u32 = 10;
 
+impl Client {
+    /// Whether the client can be configured to try another node while the owner of a key is down.
+    pub(crate) const fn can_fail_over(self) -> bool {
+        !matches!(
+            self,
+            Self::Libmemcached | Self::Gomemcache | Self::JumpHash | Self::MemcachedProxy
+        )
+    }
+}
+
 impl Placement {
-    /// Index of the failover node: the one that the client tries when the owner of a key is down. For clients without
-    /// failover, it is the next node in the list. `None` if there is no second node.
+    /// Index of the failover node: the one that the client tries when the owner of a key is down. A client without
+    /// failover gets one too, because its keys need a replica node. `None` if there is no second node.
     pub fn next(&self, key: &[u8], owner: usize) -> Option<usize> {
         let key = self.hashed_part(key);
         let count = self.labels.len();

@@ -34,7 +34,8 @@ macro_rules! rebalance_help {
 The affected keys are migrated first, then the list changes, then the originals are deleted. While some clients \
 have the old list, changes reach the others within 10 to 20 ms. Items already on a new node are deleted. The \
 hashing scheme is detected from client requests; name it with --placement if there are too few. A rebalance can be \
-interrupted and repeated at any time.
+interrupted and repeated at any time. With --copies, `leave` and `replace` keep the replicated items of a node that \
+is down.
 
 "
     };
@@ -119,7 +120,7 @@ pub(in crate::client) struct Owner {
     /// Use this node list instead of asking the server. A node can also be HOST:PORT
     #[arg(long, value_name = "NAME|IP|PORT,...", value_delimiter = ',', value_parser = Node::parse_entry_or_address)]
     nodes: Vec<Node>,
-    /// Print the failover node while this node is down, for clients that fail over
+    /// Print the failover node while this node is down, or `none` if the client does not fail over
     #[arg(long, value_name = "NAME[:PORT]")]
     without: Option<String>,
 }
@@ -305,16 +306,24 @@ fn owner(context: &CliContext, options: &Owner) -> ClientResult<()> {
     for client in clients {
         let placement = Placement::new(*client, node_list.nodes(), &context.unhashed);
         for key in &options.key {
-            let owner = match placement.owner(key) {
-                Some(owner) if Some(owner) == dead => placement.next(key, owner),
-                owner => owner,
+            let owner = placement.owner(key).ok_or(ClientError::NotFound)?;
+            let index = if Some(owner) != dead {
+                owner
+            } else if client.can_fail_over() {
+                placement.next(key, owner).ok_or(ClientError::NotFound)?
+            } else {
+                lines.push(vec![
+                    shown(key),
+                    client.name().to_owned(),
+                    "none".to_owned(),
+                ]);
+                continue;
             };
-            let owner = owner.and_then(|index| node_list.nodes().get(index));
-            let owner = owner.ok_or(ClientError::NotFound)?;
+            let node = &node_list.nodes()[index];
             lines.push(vec![
                 shown(key),
                 client.name().to_owned(),
-                format!("{}:{}", owner.name(), owner.port()),
+                format!("{}:{}", node.name(), node.port()),
             ]);
         }
     }
