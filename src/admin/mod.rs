@@ -193,7 +193,8 @@ impl AdminServer {
         &self.address
     }
 
-    /// Marks the daemon as ready, and records the addresses on which the cache serves clients.
+    /// Marks the daemon as ready, and records the addresses on which the cache serves clients. With replication,
+    /// `/readyz` also waits for the sync with the peers.
     pub fn set_ready(&self, addresses: String) {
         let _ = self.state.addresses.set(addresses);
         self.set_phase(Phase::Ready);

@@ -56,13 +56,23 @@ impl AdminState {
         }
     }
 
+    /// A serving node counts as loading while it syncs with its replication peers. That can also happen long after
+    /// startup, when the node gets its node list.
     pub(super) fn phase(&self) -> Phase {
-        *self.phase.lock()
+        let phase = *self.phase.lock();
+        let replication = self.shared.replication();
+        let now = self.shared.clock.uptime();
+        let is_syncing = replication.is_some_and(|replication| !replication.engine.is_ready(now));
+        match phase {
+            Phase::Ready if is_syncing => Phase::Loading,
+            _ => phase,
+        }
     }
 
     /// Names of threads that stopped responding. Must be called at least once a second.
     pub(super) fn stuck(&self, now: Instant) -> Vec<String> {
-        match self.phase() {
+        let phase = *self.phase.lock();
+        match phase {
             Phase::Ready => (self.find_stuck.lock())(now),
             // Threads are starting or shutting down in these phases, so they are not expected to respond.
             Phase::Loading | Phase::Draining => Vec::new(),

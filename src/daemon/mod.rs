@@ -188,13 +188,13 @@ fn serve(
         .spawn(move || handle(signals, &control, &shared, reload, &notify))
         .map_err(StartError::system)?;
     let is_prepared = starting.load(&|| sd_notify.extend_timeout("Loading the snapshot"))
-        && starting.await_nodes(&|| sd_notify.extend_timeout("Waiting for the node list"))
-        && starting.take_items(&|| sd_notify.extend_timeout("Resyncing items from peers"))?;
+        && starting.await_nodes(&|| sd_notify.extend_timeout("Waiting for the node list"));
     if !is_prepared {
         log::info!("stopped during startup");
         sd_notify.stopping();
         return Ok(ExitCode::SUCCESS);
     }
+    starting.start_replication()?;
     if config.lock_memory {
         privileges::lock_memory();
     }
@@ -217,18 +217,17 @@ fn serve(
         admin.set_ready(startup_message::addresses(&config, &server));
         log::info!("metrics and API  admin={}", admin.address());
     }
-    sd_notify.ready(&startup_message::status(&config, &server));
-    if config.daemonize {
-        daemonize::ready(config.verbosity > 0)?;
-    } else if io::stdout().is_terminal() {
-        let admin = admin.as_ref().map(AdminServer::address);
-        print(&startup_message::terminal(&config, &server, admin));
+    if server.await_ready(&sd_notify.timeout_extender("Resyncing items from peers")) {
+        announce_ready(&config, &server, admin.as_ref(), &sd_notify)?;
     }
     let stop = server.wait();
     log::info!("stopping  graceful={}", stop.graceful);
     sd_notify.stopping();
     if let Some(admin) = &admin {
         admin.set_phase(Phase::Draining);
+    }
+    if stop.graceful {
+        server.hand_over(&sd_notify.timeout_extender("Serving until the peers are in sync"));
     }
     if config.cluster.leave && server.leave_cluster() {
         let grace_s = config.cluster.leave_grace_s;
@@ -240,12 +239,29 @@ fn serve(
     }
     // Stop the watchdog first, or it would report the exited threads as stuck.
     drop(watched);
-    let stopped = server.stop(stop.graceful);
+    let stopped = server.stop_serving(stop.graceful);
     drop(admin);
     stopped.keep(&|| sd_notify.extend_timeout("Writing the snapshot"));
     drop(pid_file);
     log::info!("stopped");
     Ok(ExitCode::SUCCESS)
+}
+
+/// Reports readiness to whoever has started the daemon: a service manager, the parent process of `-d`, or a terminal.
+fn announce_ready(
+    config: &Config,
+    server: &Server,
+    admin: Option<&AdminServer>,
+    sd_notify: &SdNotify,
+) -> io::Result<()> {
+    sd_notify.ready(&startup_message::status(config, server));
+    if config.daemonize {
+        daemonize::ready(config.verbosity > 0)?;
+    } else if io::stdout().is_terminal() {
+        let admin = admin.map(AdminServer::address);
+        print(&startup_message::terminal(config, server, admin));
+    }
+    Ok(())
 }
 
 /// Starts the thread that feeds systemd's watchdog. The thread exits when the returned sender is dropped.
@@ -417,6 +433,11 @@ fn handle(
                     shared.server.shutdown(signal != SIGINT);
                 }
                 Some(since) if since.elapsed() < DUPLICATE_SIGNAL_WINDOW => {}
+                Some(_) if control.skip_handover() => {
+                    log::warn!("second signal, no longer waiting for peers  signal={signal}");
+                    // This signal may have duplicates too, which must not prevent the items from being saved.
+                    stopping_since = Some(Instant::now());
+                }
                 Some(_) => {
                     log::warn!("second signal, stopping immediately  signal={signal}");
                     // 128 plus the signal number, as shells report it.

@@ -3,6 +3,7 @@
 //! Other service managers use the same protocol. Without a service manager, all functions do nothing. The file
 //! descriptor store preserves the item memory and the listening sockets across a restart.
 
+use std::cell::Cell;
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice, Read};
 use std::mem::MaybeUninit;
@@ -28,6 +29,9 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time by which one message extends the start and stop timeouts.
 const EXTENSION: Duration = Duration::from_secs(60);
+
+/// Interval between the messages that extend a timeout during a wait for other nodes.
+const EXTENSION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Number of thread liveness checks per watchdog period. There are several, so that a single failed check does not
 /// trigger the watchdog.
@@ -127,6 +131,18 @@ impl SdNotify {
     pub(super) fn extend_timeout(&self, status: &str) {
         let more_us = EXTENSION.as_micros();
         self.send(&format!("EXTEND_TIMEOUT_USEC={more_us}\nSTATUS={status}\n"));
+    }
+
+    /// Returns a progress callback that calls [`Self::extend_timeout`] at most once a second.
+    pub(super) fn timeout_extender(&self, status: &str) -> impl Fn() {
+        let due = Cell::new(Instant::now());
+        move || {
+            let now = Instant::now();
+            if now >= due.get() {
+                due.set(now + EXTENSION_INTERVAL);
+                self.extend_timeout(status);
+            }
+        }
     }
 
     pub(super) fn stopping(&self) {

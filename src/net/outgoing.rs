@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, ClientConnection, Stream};
+use rustls::{CertificateError, ClientConfig, ClientConnection, Stream};
 
-use crate::trusted_certificates::{Certificates, client_config};
+use crate::trusted_certificates::{Certificates, client_config, explain};
 
 /// See [`tls_config`].
 pub(crate) type OutgoingTls = Arc<ClientConfig>;
@@ -52,6 +52,12 @@ impl OutgoingStream {
         socket.set_nonblocking(true).is_ok()
             && socket.peek(&mut [0]).is_err_and(has_none)
             && socket.set_nonblocking(false).is_ok()
+    }
+
+    /// Whether the TLS handshake is incomplete. Always false without TLS.
+    pub(crate) fn is_handshaking(&self) -> bool {
+        let session = self.session.as_ref();
+        session.is_some_and(|session| session.is_handshaking())
     }
 
     pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -105,6 +111,28 @@ pub(crate) fn is_closed_by_peer(error: &io::Error) -> bool {
             error.kind(),
             ErrorKind::BrokenPipe | ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof
         ),
+    }
+}
+
+/// Why this side has ended a TLS connection.
+#[derive(Debug)]
+pub(crate) enum TlsProblem {
+    /// The server's reply is not TLS.
+    Plaintext,
+    UntrustedCertificate,
+    Other(String),
+}
+
+impl TlsProblem {
+    /// Returns `None` if the error does not come from TLS.
+    pub(crate) fn of(error: &io::Error) -> Option<Self> {
+        Some(match error.get_ref()?.downcast_ref()? {
+            rustls::Error::InvalidMessage(_) => Self::Plaintext,
+            rustls::Error::InvalidCertificate(
+                CertificateError::UnknownIssuer | CertificateError::BadSignature,
+            ) => Self::UntrustedCertificate,
+            other => Self::Other(explain(other)),
+        })
     }
 }
 

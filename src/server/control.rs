@@ -1,6 +1,7 @@
 //! State shared by all threads of a running server, and the `ServerControl` operations that a session can call:
 //! shutdown, client listings, certificate refresh, password hashing, flash reads and snapshots.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
@@ -42,6 +43,8 @@ pub struct Stop {
 /// Shared by the threads of a server, by sessions and by the signal thread.
 pub struct RunningServer {
     pub(super) stops: Sender<Stop>,
+    /// Set while a graceful shutdown waits for replication peers. Clearing it ends the wait.
+    pub(super) is_handing_over: AtomicBool,
     /// Set once the cluster thread runs.
     pub(super) cluster: OnceLock<Sender<ClusterMessage>>,
     pub(super) logins: Sender<HashRequest>,
@@ -67,6 +70,11 @@ impl RunningServer {
         {
             log::warn!("cluster: request dropped, too many are waiting");
         }
+    }
+
+    /// Makes a shutdown stop waiting for replication peers. Returns false if it is not waiting for them.
+    pub(crate) fn skip_handover(&self) -> bool {
+        self.is_handing_over.swap(false, Ordering::Relaxed)
     }
 
     /// The mailbox of a worker, or of its TLS handshake thread.

@@ -10,7 +10,7 @@
 //! * `worker/` has the event loop that accepts and serves connections.
 //! * `auth/` loads credential files and hashes passwords off the workers.
 //! * `storage/` persists items: warm restart, snapshots and the flash tier.
-//! * `cluster/` keeps the node list up to date, and `replication.rs` runs the replication threads.
+//! * `cluster/` keeps the node list up to date, and `replication/` runs the replication threads.
 //! * `startup.rs` has the startup steps between allocating memory and serving clients.
 //! * `control.rs` has the state that all threads share.
 //! * `maintenance.rs` runs background work on the store, and `watchdog.rs` detects stuck threads.
@@ -33,6 +33,7 @@ mod worker;
 
 use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -112,6 +113,9 @@ pub struct Server {
 
 /// Number of workers per TLS handshake thread. One thread completes about 1000 RSA or 3000 ECDSA handshakes a second.
 const WORKERS_PER_HANDSHAKER: usize = 4;
+
+/// File descriptors reserved for each replication rule, which needs a connection to every peer.
+const DESCRIPTORS_PER_RULE: u64 = 64;
 
 // Thread names, as `top -H` shows them. The kernel truncates them to 15 characters.
 const ACCEPTOR: &str = "larder-accept";
@@ -203,6 +207,32 @@ impl Server {
         Watchdog::new(mailboxes.chain([(MAINTENANCE.to_owned(), maintenance)]))
     }
 
+    /// With replication, waits until this node has its own items and the replicas of its reachable peers. Calls
+    /// `progress` many times a second. Returns false if shutdown was requested first.
+    pub(crate) fn await_ready(&self, progress: &dyn Fn()) -> bool {
+        let may_continue = || {
+            progress();
+            self.requests.is_empty()
+        };
+        let replication = self.replication.as_ref();
+        replication.is_none_or(|replication| replication.await_ready(&may_continue).is_continue())
+    }
+
+    /// With replication, keeps serving clients until the reachable peers are in sync, for at most a minute. This is the
+    /// first step of a graceful shutdown. Calls `progress` many times a second.
+    pub(crate) fn hand_over(&self, progress: &dyn Fn()) {
+        let Some(replication) = &self.replication else {
+            return;
+        };
+        let is_handing_over = &self.control.is_handing_over;
+        is_handing_over.store(true, Ordering::Relaxed);
+        replication.hand_over(&|| {
+            progress();
+            is_handing_over.load(Ordering::Relaxed)
+        });
+        is_handing_over.store(false, Ordering::Relaxed);
+    }
+
     /// Blocks until a client or a signal requests shutdown. Call [`Self::stop`] afterwards.
     pub fn wait(&self) -> Stop {
         // The channel cannot disconnect, because `self.control` holds the sender.
@@ -222,8 +252,17 @@ impl Server {
     }
 
     /// Stops accepting, finishes requests, closes all connections and joins all threads that modify items. A graceful
-    /// shutdown waits up to `drain_timeout_s` for requests in progress and for clients to read their replies.
-    pub fn stop(mut self, graceful: bool) -> StoppedServer {
+    /// shutdown waits up to `drain_timeout_s` for requests in progress and for clients to read their replies. With
+    /// replication, it first keeps serving until the reachable peers are in sync, for at most a minute.
+    pub fn stop(self, graceful: bool) -> StoppedServer {
+        if graceful {
+            self.hand_over(&|| ());
+        }
+        self.stop_serving(graceful)
+    }
+
+    /// The part of [`Self::stop`] that follows [`Self::hand_over`].
+    pub(crate) fn stop_serving(mut self, graceful: bool) -> StoppedServer {
         self.halt(graceful);
         StoppedServer { server: self }
     }
@@ -258,7 +297,7 @@ impl Drop for Server {
         // Replication is still running here only if startup was aborted. The items are about to be saved again, so the
         // replication state must be saved with them.
         if was_replicating {
-            self.shared.save_copies();
+            self.shared.save_replication();
         }
         self.storage.close(&self.shared.store, &self.shared.clock);
     }
@@ -277,7 +316,7 @@ impl StoppedServer {
         let Server {
             storage, shared, ..
         } = &mut self.server;
-        shared.save_copies();
+        shared.save_replication();
         storage.save(&shared.store, &shared.clock, progress);
     }
 }
@@ -318,6 +357,7 @@ impl BoundServer {
         let (login_sender, logins) = crossbeam_channel::unbounded();
         let control = Arc::new(RunningServer {
             stops,
+            is_handing_over: AtomicBool::new(false),
             cluster: OnceLock::new(),
             logins: login_sender,
             listeners: SharedListeners::new(Arc::clone(&acceptor)),
@@ -426,13 +466,8 @@ pub fn fit_connection_limit(config: &mut Config) -> Result<(), StartError> {
 /// Fails if the limit is less than half of `-c`.
 pub fn raise_descriptor_limit(config: &Config) -> Result<u32, StartError> {
     let workers = config.store.workers as u64;
-    // Reserve twice as many spare descriptors with replication, which needs a connection to every other node.
-    let others = if config.cluster.copies.is_empty() {
-        SPARE_DESCRIPTORS
-    } else {
-        2 * SPARE_DESCRIPTORS
-    };
-    let spare = workers.saturating_mul(2) + config.admin.descriptors() + others;
+    let links = config.cluster.copies.len() as u64 * DESCRIPTORS_PER_RULE;
+    let spare = workers.saturating_mul(2) + config.admin.descriptors() + SPARE_DESCRIPTORS + links;
     let wanted = u64::from(config.conn_limit);
     let needed = wanted + spare;
     let limit = rustix::process::getrlimit(Resource::Nofile);

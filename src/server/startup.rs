@@ -1,5 +1,5 @@
-//! Startup: loads the snapshot, waits for the cluster's node list, runs the initial sync from replication peers, then
-//! starts the remaining threads.
+//! Startup: loads the snapshot, waits for the cluster's node list, starts replication, then starts the remaining
+//! threads.
 //!
 //! The clock and the maintenance thread already run during these steps, but new connections wait in the accept queue.
 //! Serving clients before the last item is loaded would be wrong: a key that a client deletes could be brought back
@@ -64,8 +64,9 @@ impl StartingServer {
             .is_continue()
     }
 
-    /// Waits for the node list if it comes from etcd and is not known yet. Calls `progress` a few times a second.
-    /// Returns false if shutdown was requested, in which case the caller should drop the server.
+    /// Waits for the node list if it is not known yet and comes from etcd, or from DNS with `--copies`. Calls
+    /// `progress` about once a second or more often. Returns false if shutdown was requested, in which case the caller
+    /// should drop the server.
     pub fn await_nodes(&mut self, progress: &dyn Fn()) -> bool {
         let server = &self.server;
         let may_continue = || {
@@ -80,12 +81,22 @@ impl StartingServer {
         })
     }
 
-    /// Starts replication (`--copies`) and waits for the initial sync from the peers. Calls `progress` many times a
-    /// second. Returns false if shutdown was requested, in which case the caller should drop the server.
-    pub fn take_items(&mut self, progress: &dyn Fn()) -> Result<bool, StartError> {
+    /// Starts replication (`--copies`) without waiting for the peers. Once the server is open, requests for keys that
+    /// are still being recovered are held back, and all others are served.
+    pub(crate) fn start_replication(&mut self) -> Result<(), StartError> {
         let server = &mut self.server;
-        server.replication =
-            ReplicationThreads::start(&server.shared, self.replication_credentials.clone())?;
+        let file = server.storage.loaded_file();
+        let credentials = self.replication_credentials.clone();
+        server.replication = ReplicationThreads::start(&server.shared, file, credentials)?;
+        Ok(())
+    }
+
+    /// Starts replication (`--copies`) and waits until this node has recovered its items from the peers, for at most 30
+    /// seconds. Calls `progress` many times a second. Returns false if shutdown was requested, in which case the caller
+    /// should drop the server.
+    pub fn take_items(&mut self, progress: &dyn Fn()) -> Result<bool, StartError> {
+        self.start_replication()?;
+        let server = &self.server;
         let may_continue = || {
             progress();
             server.requests.is_empty()
@@ -93,7 +104,7 @@ impl StartingServer {
         Ok(server
             .replication
             .as_ref()
-            .is_none_or(|replication| replication.await_initial_sync(&may_continue).is_continue()))
+            .is_none_or(|replication| replication.await_recovery(&may_continue).is_continue()))
     }
 
     /// Starts the threads that serve clients.

@@ -143,7 +143,7 @@ impl Acceptor {
     /// With replication, drops the queued connections that clients abandoned during startup. Those clients have failed
     /// over to another node, so their old requests would overwrite newer values. Returns the timeout of the first poll.
     fn accept_backlog(&mut self) -> Option<Duration> {
-        self.shared.copies.get()?;
+        self.shared.replication()?;
 
         self.ready.fill(true);
         for _ in 0..=self.shared.start_config.backlog as usize / ACCEPT_COUNT_MAX {

@@ -71,6 +71,8 @@ impl ClusterEditor for Sender<ClusterMessage> {
 /// Keeps the node list up to date: first during startup, then as the body of the cluster thread.
 pub(super) struct ListUpdater {
     kind: ClusterSource,
+    /// Whether startup must wait for the first list.
+    needs_list: bool,
     source: Box<dyn NodeSource>,
     list: ServedList,
     sender: Sender<ClusterMessage>,
@@ -102,8 +104,15 @@ impl ListUpdater {
             ClusterSource::Dns => Box::new(DnsSource::open(config, list.last.as_ref())?),
         };
         let (sender, messages) = crossbeam_channel::bounded(MESSAGE_COUNT_MAX);
+        let needs_list = match kind {
+            ClusterSource::Etcd => true,
+            // Without its list, a node cannot recover its items from its peers, and would serve misses for them.
+            ClusterSource::Dns => !cluster.copies.is_empty(),
+            ClusterSource::None | ClusterSource::File => false,
+        };
         Ok(Some(Self {
             kind,
+            needs_list,
             source,
             list,
             sender,
@@ -131,7 +140,9 @@ impl ListUpdater {
             ClusterSource::File | ClusterSource::Dns => {
                 endpoint.set_source(ListSource::Declared(name));
                 self.source.poll(list, endpoint);
-                if list.last.is_none() {
+                if list.last.is_none() && self.needs_list {
+                    log::warn!("cluster: waiting for the node list, which replication needs");
+                } else if list.last.is_none() {
                     log::warn!(
                         "cluster: no other nodes are known, serving a list with this node only"
                     );
@@ -144,13 +155,13 @@ impl ListUpdater {
         }
     }
 
-    /// Waits for the first list from etcd, without which clients must not be served. `may_continue` can abort the wait.
+    /// Waits for the first list, if clients must not be served without it. `may_continue` can abort the wait.
     pub(super) fn await_list(
         &mut self,
         endpoint: &ConfigEndpoint,
         may_continue: &dyn Fn() -> bool,
     ) -> ControlFlow<()> {
-        while self.kind == ClusterSource::Etcd && self.list.last.is_none() {
+        while self.needs_list && self.list.last.is_none() {
             let pause = self.source.poll(&mut self.list, endpoint);
             if !may_continue() {
                 return ControlFlow::Break(());

@@ -31,6 +31,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Receiver;
 
 use super::threads::join_within;
+use crate::cluster::replication::{FileKind, LoadedFile};
 use crate::config::Config;
 use crate::session::Shared;
 use crate::start_error::StartError;
@@ -39,7 +40,7 @@ use crate::time::Clock;
 use encryption::StorageSecret;
 use flash::FlashReader;
 use item_file::ItemFile;
-use snapshot::{ProgressReporter, Snapshots};
+use snapshot::{LoadOutcome, ProgressReporter, Snapshots};
 use store_lease::LeaseEnd;
 use warm_restart::MemoryFile;
 
@@ -131,6 +132,24 @@ impl Storage {
             }
         }
         ControlFlow::Continue(())
+    }
+
+    /// Says which file the items in the store came from. `None` if the store started empty.
+    pub(super) fn loaded_file(&self) -> Option<LoadedFile> {
+        let snapshots = self.snapshots.as_ref();
+        // Files record whole seconds. A memory file is rounded up, because it has every change up to its time. A
+        // snapshot is rounded down, so that replicas win if it is not known which is newer.
+        let (kind, unix_s) = match snapshots.map(|snapshots| snapshots.outcome()) {
+            None | Some(LoadOutcome::Skipped) => {
+                (FileKind::Memory, u64::try_from(self.kept_unix_s?).ok()? + 1)
+            }
+            Some(LoadOutcome::Loaded { written_unix_s }) => (FileKind::Snapshot, written_unix_s),
+            Some(LoadOutcome::Empty) => return None,
+        };
+        Some(LoadedFile {
+            kind,
+            saved_at_ms: unix_s.saturating_mul(1000),
+        })
     }
 
     /// Starts the threads of the files. They exit when `stopped` is disconnected.

@@ -183,6 +183,12 @@ impl Connection {
         self.wait.is_some_and(|wait| !wait.reads || self.ended)
     }
 
+    /// Whether the client has closed the connection while its request was held for a replication recovery. That client
+    /// has probably failed over, so executing the request could overwrite a newer value.
+    pub(in crate::server) fn is_abandoned(&self) -> bool {
+        self.ended && self.wait == Some(WaitLimit::FOR_RECOVERY)
+    }
+
     /// Ends the session's suspension, because the session is about to run again. Time spent waiting does not count as
     /// idle time.
     pub(in crate::server) fn end_wait(&mut self, now_s: u32) {

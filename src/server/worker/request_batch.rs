@@ -93,6 +93,9 @@ impl RequestBatch<'_> {
         if connection.watching {
             return self.watch(connection);
         }
+        if connection.is_abandoned() {
+            return AfterBatch::Close(CloseReason::Normal);
+        }
         if connection.resume {
             connection.resume = false;
             let (input, start) = connection.take_input();
@@ -244,7 +247,11 @@ impl RequestBatch<'_> {
                 Next::Wait(wait) => {
                     connection.wait = Some(wait);
                     connection.at_least = 1;
-                    AfterBatch::Wait
+                    if connection.is_abandoned() {
+                        AfterBatch::Close(CloseReason::Normal)
+                    } else {
+                        AfterBatch::Wait
+                    }
                 }
                 Next::Watch => {
                     connection.watching = true;

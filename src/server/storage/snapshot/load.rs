@@ -28,8 +28,21 @@ impl<T: Read + Seek> ReadSeek for T {}
 
 type SnapshotBlocks = BlockReader<BufReader<Box<dyn ReadSeek>>>;
 
+/// What loading has done to the store.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::server) enum LoadOutcome {
+    /// The store is unchanged, so it still has the items of a warm restart, if there was one.
+    #[default]
+    Skipped,
+    /// The store has the items of the snapshot that was completed at this time.
+    Loaded { written_unix_s: u64 },
+    /// The store is empty, because the snapshot is missing or damaged.
+    Empty,
+}
+
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LoadedSnapshot {
+    pub(super) outcome: LoadOutcome,
     pub(super) items: u64,
     /// The snapshot was not loaded completely, but a later start may succeed, so the file must be preserved.
     pub(super) needed: bool,
@@ -61,9 +74,13 @@ pub(super) fn load(
     Some(match restored {
         Ok(None) => {
             log::info!("no snapshot yet, starting with an empty cache  file={file}");
-            LoadedSnapshot::default()
+            LoadedSnapshot {
+                outcome: LoadOutcome::Empty,
+                ..LoadedSnapshot::default()
+            }
         }
-        Ok(Some(restored)) => LoadedSnapshot {
+        Ok(Some((restored, written_unix_s))) => LoadedSnapshot {
+            outcome: LoadOutcome::Loaded { written_unix_s },
             items: restored.items.saturating_sub(restored.evicted),
             needed: needs_flash(&restored, store),
         },
@@ -86,6 +103,7 @@ pub(super) fn not_loaded(path: &Path, error: &SnapshotError) -> LoadedSnapshot {
         not_loaded_path(path).display()
     );
     LoadedSnapshot {
+        outcome: LoadOutcome::Empty,
         items: 0,
         needed: true,
     }
@@ -113,6 +131,7 @@ pub(super) fn warn_flash_disabled(path: &Path, lost: u64) {
     );
 }
 
+/// Stores the items, and also returns the Unix time at which the snapshot was completed. `None` if there is none.
 fn read(
     path: &Path,
     current: Option<&File>,
@@ -120,11 +139,12 @@ fn read(
     store: &Store,
     clock: &Clock,
     may_continue: &dyn Fn() -> bool,
-) -> Result<Option<Restored>, LoadError> {
+) -> Result<Option<(Restored, u64)>, LoadError> {
     let began = Instant::now();
     let Some((mut blocks, size)) = open_blocks(current, secret)? else {
         return Ok(None);
     };
+    let written_unix_s = blocks.end().ended_unix_s;
     clock.tick();
     let shift = TimeShift::new(blocks.end(), clock.now());
     store.begin_restore(
@@ -137,10 +157,11 @@ fn read(
             "snapshot not loaded: all items were flushed later  file={} items={dead}",
             path.display()
         );
-        return Ok(Some(Restored {
+        let restored = Restored {
             dead,
             ..Restored::default()
-        }));
+        };
+        return Ok(Some((restored, written_unix_s)));
     }
     let restored = restore(store, clock, &mut blocks, &shift, may_continue)?;
     store.end_restore_of(&shift, clock.now());
@@ -170,7 +191,7 @@ fn read(
             restored.evicted
         );
     }
-    Ok(Some(restored))
+    Ok(Some((restored, written_unix_s)))
 }
 
 /// Opens a snapshot for reading, and also returns its size. `None` if the file is missing or empty.

@@ -23,8 +23,8 @@ use std::io::{self, ErrorKind, Read};
 use std::ops::ControlFlow;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -47,6 +47,7 @@ use crate::util::atomic_file::AtomicFile;
 use load::{LoadedSnapshot, not_loaded_path};
 use save::{MODE, Pace, SaveError, SnapshotCommand, SnapshotOutput};
 
+pub(in crate::server) use load::LoadOutcome;
 pub(in crate::server) use save::ProgressReporter;
 
 /// How long shutdown waits for a hung write. Syncing a file can take minutes on a busy disk.
@@ -63,7 +64,7 @@ pub(in crate::server) struct Snapshots {
     stats: Mutex<SnapshotFacts>,
     /// Set once startup has loaded the snapshot, or has decided not to load it. A snapshot written earlier would
     /// replace the file with an incomplete set of items.
-    loaded: AtomicBool,
+    outcome: OnceLock<LoadOutcome>,
     /// The snapshot was not loaded completely, but a later start may succeed, so the file must be preserved.
     needed: AtomicBool,
     is_stopping: AtomicBool,
@@ -101,7 +102,7 @@ impl Snapshots {
             commands,
             received_commands,
             stats: Mutex::default(),
-            loaded: AtomicBool::new(false),
+            outcome: OnceLock::new(),
             needed: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             lease: Arc::new(StoreLease::new(SHUTDOWN_IO_TIMEOUT)),
@@ -110,7 +111,11 @@ impl Snapshots {
     }
 
     fn is_loaded(&self) -> bool {
-        self.loaded.load(Ordering::Acquire)
+        self.outcome.get().is_some()
+    }
+
+    pub(in crate::server) fn outcome(&self) -> LoadOutcome {
+        self.outcome.get().copied().unwrap_or_default()
     }
 
     /// Requests a snapshot.
@@ -270,7 +275,10 @@ impl ItemFile for Snapshots {
         });
         let file = self.path.display();
         let loaded = match newer {
-            Some(Err(error)) => Some(load::not_loaded(&self.path, &error)),
+            Some(Err(error)) => Some(LoadedSnapshot {
+                outcome: LoadOutcome::Skipped,
+                ..load::not_loaded(&self.path, &error)
+            }),
             Some(Ok(false)) => {
                 log::info!("snapshot not loaded: the warm restart has newer items  file={file}");
                 Some(LoadedSnapshot::default())
@@ -285,12 +293,17 @@ impl ItemFile for Snapshots {
                 load::load(&self.path, current, secret, store, clock, may_continue)
             }
         };
-        let Some(LoadedSnapshot { items, needed }) = loaded else {
+        let Some(LoadedSnapshot {
+            outcome,
+            items,
+            needed,
+        }) = loaded
+        else {
             return ControlFlow::Break(());
         };
         self.stats.lock().restored_items = items;
         self.needed.fetch_or(needed, Ordering::Relaxed);
-        self.loaded.store(true, Ordering::Release);
+        self.outcome.get_or_init(|| outcome);
         ControlFlow::Continue(())
     }
 

@@ -1,0 +1,100 @@
+//! Why a request to a peer has failed. The messages reach the log, `stats cluster` and `larder doctor`, so each one
+//! names the fix if there is one.
+
+use std::{fmt, io};
+
+use crate::net::outgoing::{self, TlsProblem};
+use crate::protocol::ProtocolError;
+
+/// The first bytes of a TLS alert record.
+pub(super) const TLS_ALERT: &[u8] = b"\x15\x03";
+
+#[derive(Debug)]
+pub(super) enum PeerError {
+    TimedOut,
+    Closed,
+    Io(io::Error),
+    /// The peer knows only the `copies` command.
+    OldVersion,
+    TlsRequired,
+    Tls(TlsProblem),
+    TlsTimedOut,
+    ClientCertificateRequired,
+    ClientCertificateRejected,
+    AuthenticationRequired,
+    WrongPassword,
+    PermissionDenied,
+    /// Any other error line.
+    Refused(Vec<u8>),
+    InvalidReply,
+    NoThread(io::Error),
+}
+
+impl PeerError {
+    /// Classifies a reply line other than the expected one.
+    pub(super) fn from_reply(line: &[u8]) -> Self {
+        if line == ProtocolError::Unauthenticated.reply() {
+            Self::AuthenticationRequired
+        } else if line == ProtocolError::LoginFailed.reply() {
+            Self::WrongPassword
+        } else if line == ProtocolError::PermissionDenied.reply() {
+            Self::PermissionDenied
+        } else {
+            Self::Refused(line.trim_ascii_end().to_vec())
+        }
+    }
+}
+
+impl From<io::Error> for PeerError {
+    fn from(error: io::Error) -> Self {
+        if outgoing::is_closed_by_peer(&error) {
+            Self::Closed
+        } else if let Some(problem) = TlsProblem::of(&error) {
+            Self::Tls(problem)
+        } else if error.kind() == io::ErrorKind::TimedOut {
+            Self::TimedOut
+        } else {
+            Self::Io(error)
+        }
+    }
+}
+
+impl fmt::Display for PeerError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Io(error) => return error.fmt(f),
+            Self::Refused(line) => return write!(f, "it replies {}", line.escape_ascii()),
+            Self::NoThread(error) => return write!(f, "cannot start a thread: {error}"),
+            Self::Tls(TlsProblem::Other(cause)) => return write!(f, "TLS: {cause}"),
+            Self::TimedOut => "no answer in time",
+            Self::Closed => "it has closed the connection",
+            Self::OldVersion => {
+                "it runs larder 0.5, which has another replication protocol; upgrade that node"
+            }
+            Self::TlsRequired => "it requires TLS; set `copies-ca`",
+            Self::Tls(TlsProblem::Plaintext) => {
+                "it does not use TLS; enable TLS on that node, or remove `copies-ca`"
+            }
+            Self::Tls(TlsProblem::UntrustedCertificate) => {
+                "its certificate is not trusted; add the CA that has signed it to `copies-ca`"
+            }
+            Self::TlsTimedOut => "no answer to the TLS handshake in time",
+            Self::ClientCertificateRequired => {
+                "it has closed the connection; if it requires a client certificate, set `copies-cert` and `copies-key`"
+            }
+            Self::ClientCertificateRejected => {
+                "it has closed the connection; check that it trusts the certificate in `copies-cert`"
+            }
+            Self::AuthenticationRequired => {
+                "it requires authentication; set `copies-user` and `copies-password-file`"
+            }
+            Self::WrongPassword => {
+                "authentication failure; check `copies-user` and the password in `copies-password-file`"
+            }
+            Self::PermissionDenied => {
+                "permission denied; in its users file, give this node's user `+@all` without a key prefix"
+            }
+            Self::InvalidReply => "its reply is invalid",
+        })
+    }
+}

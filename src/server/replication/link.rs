@@ -1,0 +1,165 @@
+//! The thread of an outgoing link, which sends the link's requests and hands the replies to the engine.
+//!
+//! A request on a slow link can take 30 seconds, so nothing waits for this thread to exit. Instead, dropping its
+//! [`LinkThread`] cuts it off from the store and the engine, and it exits when its request has ended.
+
+use std::io;
+use std::sync::Arc;
+use std::thread::{self, Builder};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::credentials::ReplicationCredentials;
+use super::error::PeerError;
+use super::peer::{HANDSHAKE_TIMEOUT, PeerConnection, PeerProtocol};
+use super::timeout::BatchTimeout;
+use crate::cluster::replication::{OutgoingLink, Pace, Reply, Request};
+use crate::session::{NodeReplication, Shared};
+
+/// Interval between requests while changes are streamed.
+const STREAMING_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Interval between requests while the peer is unreachable or the link is paused. The requests double as heartbeats, so
+/// this must stay below the timeout after which the peer considers this node unreachable.
+const IDLE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What a link's thread shares with its handle.
+struct LinkAccess {
+    /// `None` once the handle has been dropped. The thread never holds this lock during I/O.
+    shared: Mutex<Option<Arc<Shared>>>,
+    /// Why the last request has failed.
+    error: Mutex<Option<String>>,
+}
+
+impl LinkAccess {
+    /// Calls `use_engine`, unless the thread must exit.
+    fn with_engine<R>(&self, use_engine: impl FnOnce(&NodeReplication, &Shared) -> R) -> Option<R> {
+        let shared = self.shared.lock();
+        let shared = shared.as_deref()?;
+        Some(use_engine(shared.replication()?, shared))
+    }
+}
+
+/// Handle to a link's thread. Once it has been dropped, the thread no longer uses the store.
+pub(super) struct LinkThread {
+    pub(super) link: OutgoingLink,
+    access: Arc<LinkAccess>,
+}
+
+impl LinkThread {
+    pub(super) fn start(
+        link: OutgoingLink,
+        shared: &Arc<Shared>,
+        credentials: &Arc<Mutex<ReplicationCredentials>>,
+    ) -> io::Result<Self> {
+        let access = Arc::new(LinkAccess {
+            shared: Mutex::new(Some(Arc::clone(shared))),
+            error: Mutex::new(None),
+        });
+        let sender = LinkSender {
+            link: link.clone(),
+            access: Arc::clone(&access),
+            credentials: Arc::clone(credentials),
+            connection: None,
+            batch_timeout: BatchTimeout::new(Instant::now()),
+        };
+        Builder::new()
+            .name("larder-link".to_owned())
+            .spawn(move || sender.run())?;
+        Ok(Self { link, access })
+    }
+
+    /// Why the last request has failed, if it has.
+    pub(super) fn error(&self) -> Option<String> {
+        self.access.error.lock().clone()
+    }
+}
+
+impl Drop for LinkThread {
+    fn drop(&mut self) {
+        *self.access.shared.lock() = None;
+    }
+}
+
+struct LinkSender {
+    link: OutgoingLink,
+    access: Arc<LinkAccess>,
+    /// The credentials that any link has last read successfully.
+    credentials: Arc<Mutex<ReplicationCredentials>>,
+    connection: Option<PeerConnection>,
+    batch_timeout: BatchTimeout,
+}
+
+impl LinkSender {
+    fn run(mut self) {
+        while let Some(pace) = self.take_turn() {
+            match pace {
+                Pace::AtOnce => {}
+                Pace::Streaming => thread::sleep(STREAMING_INTERVAL),
+                Pace::Idle => thread::sleep(IDLE_INTERVAL),
+            }
+        }
+    }
+
+    /// Sends the next request, if there is one. Returns `None` if the thread must exit.
+    fn take_turn(&mut self) -> Option<Pace> {
+        let request = self
+            .access
+            .with_engine(|replication, shared| replication.engine.request(&self.link, shared))?;
+        let Some(request) = request else {
+            // The link is paused. Close the connection now, before the peer's idle timeout closes it.
+            self.connection = None;
+            return Some(Pace::Idle);
+        };
+        let reply = self.send(&request);
+        *self.access.error.lock() = reply.as_ref().err().map(PeerError::to_string);
+        self.access.with_engine(|_, shared| {
+            shared.take_replication_reply(&self.link, &request, reply.ok())
+        })
+    }
+
+    /// Sends one request, connecting first if necessary. The connection is closed after an I/O or protocol error.
+    fn send(&mut self, request: &Request) -> Result<Reply, PeerError> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.connect()?,
+        };
+        let reply = match connection.protocol()? {
+            PeerProtocol::Current if request.has_batch() => {
+                Ok(self.send_batch(&mut connection, request)?)
+            }
+            PeerProtocol::Current => Ok(connection.exchange(request, HANDSHAKE_TIMEOUT)?),
+            // An old peer tracks changes and will deliver them after its upgrade, so it counts as unreachable.
+            PeerProtocol::Old => Err(PeerError::OldVersion),
+            PeerProtocol::None => Ok(Reply::NoSuchRule),
+        };
+        self.connection = Some(connection);
+        reply
+    }
+
+    fn send_batch(
+        &mut self,
+        connection: &mut PeerConnection,
+        request: &Request,
+    ) -> Result<Reply, PeerError> {
+        let sent_at = Instant::now();
+        let reply = connection.exchange(request, self.batch_timeout.get());
+        let now = Instant::now();
+        match reply {
+            Ok(_) => self.batch_timeout.record_success(now - sent_at, now),
+            Err(PeerError::TimedOut) => self.batch_timeout.record_timeout(now),
+            Err(_) => {}
+        }
+        reply
+    }
+
+    fn connect(&self) -> Result<PeerConnection, PeerError> {
+        let credentials = {
+            let mut credentials = self.credentials.lock();
+            credentials.reload();
+            credentials.clone()
+        };
+        PeerConnection::open(&self.link.peer, &credentials)
+    }
+}

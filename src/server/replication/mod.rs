@@ -1,0 +1,130 @@
+//! Replication (`--copies`): its threads and connections, and its part in startup and shutdown. All decisions are made
+//! by the engine in `src/cluster/replication`, which does no I/O.
+//!
+//! ```text
+//! maintainer.rs --starts--> link.rs, one thread per rule and peer --peer.rs--> a worker of the peer
+//! ```
+//!
+//! Incoming links need no threads of their own, because workers answer their requests. `credentials.rs` loads what this
+//! node presents to its peers, `timeout.rs` adapts to slow links, and `error.rs` explains failures. Start reading at
+//! [`ReplicationThreads::start`].
+
+mod credentials;
+mod error;
+mod link;
+mod maintainer;
+mod peer;
+mod timeout;
+
+use std::hash::{BuildHasher, RandomState};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::Sender;
+
+pub(super) use credentials::ReplicationCredentials;
+
+use super::threads::{POLL_INTERVAL, join, spawn};
+use crate::cluster::replication::LoadedFile;
+use crate::session::{NodeReplication, Shared};
+use crate::start_error::StartError;
+use maintainer::Maintainer;
+
+/// Longest time for which a graceful shutdown keeps serving clients while links catch up.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long shutdown waits for peers to receive the last changes.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Interval between the checks of a wait that can take long.
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Handle to the replication threads. Once it has been dropped, none of them uses the store.
+pub(super) struct ReplicationThreads {
+    shared: Arc<Shared>,
+    stop: Option<Sender<()>>,
+    maintainer: Option<JoinHandle<()>>,
+}
+
+impl ReplicationThreads {
+    /// Starts replication. `file` says where the items in the store came from. Returns `None` without `--copies`.
+    pub(super) fn start(
+        shared: &Arc<Shared>,
+        file: Option<LoadedFile>,
+        credentials: ReplicationCredentials,
+    ) -> Result<Option<Self>, StartError> {
+        let seed = RandomState::new().hash_one(0);
+        if shared.start_replication(file, seed).is_none() {
+            return Ok(None);
+        }
+        let maintainer = Maintainer::new(Arc::clone(shared), credentials);
+        let (stop, stopped) = crossbeam_channel::bounded(0);
+        let thread = spawn("larder-copies".to_owned(), move || maintainer.run(&stopped))?;
+        Ok(Some(Self {
+            shared: Arc::clone(shared),
+            stop: Some(stop),
+            maintainer: Some(thread),
+        }))
+    }
+
+    /// Waits until this node has recovered its own items, or until the engine's deadline for that.
+    pub(super) fn await_recovery(&self, may_continue: &dyn Fn() -> bool) -> ControlFlow<()> {
+        let engine = &self.replication().engine;
+        wait_until(&|| !engine.is_holding_requests(), may_continue)
+    }
+
+    /// Waits until this node also holds the replicas of its reachable peers. The workers must be running.
+    pub(super) fn await_ready(&self, may_continue: &dyn Fn() -> bool) -> ControlFlow<()> {
+        let engine = &self.replication().engine;
+        let is_ready = || engine.is_ready(self.shared.clock.uptime());
+        wait_until(&is_ready, may_continue)
+    }
+
+    /// Waits until no reachable peer depends on this node. The workers must still be running.
+    pub(super) fn hand_over(&self, may_continue: &dyn Fn() -> bool) {
+        let engine = &self.replication().engine;
+        engine.begin_shutdown();
+        let begun = Instant::now();
+        let may_stop = || engine.may_stop(self.shared.clock.uptime());
+        let may_continue = || begun.elapsed() < HANDOVER_TIMEOUT && may_continue();
+        if wait_until(&may_stop, &may_continue).is_break() {
+            let seconds = begun.elapsed().as_secs_f64();
+            log::warn!("replication: stopping before all peers are in sync  seconds={seconds:.1}");
+        }
+    }
+
+    /// Gives the peers time to receive the last changes. Call it after the last client request has been executed.
+    pub(super) fn finish(self) {
+        let engine = &self.replication().engine;
+        let begun = Instant::now();
+        while !engine.is_delivered(self.shared.clock.uptime()) && begun.elapsed() < DELIVERY_TIMEOUT
+        {
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    fn replication(&self) -> &NodeReplication {
+        let replication = self.shared.replication();
+        replication.expect("the threads are started after the engine")
+    }
+}
+
+impl Drop for ReplicationThreads {
+    fn drop(&mut self) {
+        self.stop = None;
+        join(self.maintainer.take());
+    }
+}
+
+/// Polls `is_done`. Breaks if `may_continue` aborts the wait.
+fn wait_until(is_done: &dyn Fn() -> bool, may_continue: &dyn Fn() -> bool) -> ControlFlow<()> {
+    while !is_done() {
+        if !may_continue() {
+            return ControlFlow::Break(());
+        }
+        thread::sleep(CHECK_INTERVAL);
+    }
+    ControlFlow::Continue(())
+}

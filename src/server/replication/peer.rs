@@ -1,0 +1,170 @@
+//! A connection to a peer: TLS, authentication, protocol detection, and the framing of messages.
+
+use std::io::{self, BufRead, BufReader, Read};
+use std::time::{Duration, Instant};
+
+use zeroize::Zeroizing;
+
+use super::credentials::ReplicationCredentials;
+use super::error::{PeerError, TLS_ALERT};
+use crate::cluster::Node;
+use crate::cluster::replication::{Reply, Request};
+use crate::net::outgoing::OutgoingStream;
+use crate::protocol::ProtocolError;
+use crate::protocol::text::{replication, reply};
+use crate::protocol::tokens::CRLF;
+
+/// Timeout for connecting and for small messages. It is short, because a starting node is not ready until it knows
+/// which of its peers are unreachable.
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Timeout for authentication, for which the peer may have to hash a password.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Longest reply line, in bytes.
+const LINE_SIZE_MAX: u64 = 200;
+
+/// The replication protocol that a peer speaks.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum PeerProtocol {
+    /// The `replicate` command.
+    Current,
+    /// Only the `copies` command of larder 0.5.
+    Old,
+    /// Neither, so the peer serves clients without tracking their changes.
+    None,
+}
+
+pub(super) struct PeerConnection {
+    stream: BufReader<OutgoingStream>,
+    protocol: PeerProtocol,
+}
+
+impl PeerConnection {
+    pub(super) fn open(
+        node: &Node,
+        credentials: &ReplicationCredentials,
+    ) -> Result<Self, PeerError> {
+        let host = node
+            .ip()
+            .map_or_else(|| node.name().to_owned(), |ip| ip.to_string());
+        let tls = credentials.tls.as_ref().map(|tls| (tls, node.name()));
+        let until = Instant::now() + HANDSHAKE_TIMEOUT;
+        let stream = OutgoingStream::connect(&host, node.port(), tls, until);
+        let mut connection = Self {
+            stream: BufReader::new(stream.map_err(PeerError::Io)?),
+            protocol: PeerProtocol::None,
+        };
+        match (connection.protocol(), &credentials.login) {
+            (Ok(_), _) => Ok(connection),
+            // Authenticate only if the peer demands it. The credentials are sent as a `set`, so a peer without
+            // authentication would store the password as an item.
+            (Err(PeerError::AuthenticationRequired), Some(login)) => {
+                connection.log_in(login)?;
+                Ok(connection)
+            }
+            (Err(PeerError::TimedOut), _) if connection.stream.get_ref().is_handshaking() => {
+                Err(PeerError::TlsTimedOut)
+            }
+            (Err(PeerError::Closed), _) if tls.is_some() => match credentials.has_certificate() {
+                true => Err(PeerError::ClientCertificateRejected),
+                false => Err(PeerError::ClientCertificateRequired),
+            },
+            (Err(error), _) => Err(error),
+        }
+    }
+
+    /// Returns the peer's protocol. A peer without the current one is probed on every call, because no other traffic
+    /// would reveal that it has been restarted.
+    pub(super) fn protocol(&mut self) -> Result<PeerProtocol, PeerError> {
+        if self.protocol != PeerProtocol::Current {
+            self.protocol = self.probe()?;
+        }
+        Ok(self.protocol)
+    }
+
+    /// Sends a request and returns the reply. The protocol must be [`PeerProtocol::Current`], because any other server
+    /// would execute the message's contents as commands.
+    pub(super) fn exchange(
+        &mut self,
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<Reply, PeerError> {
+        let message = postcard::to_allocvec(request).map_err(io::Error::other)?;
+        let mut framed = Vec::with_capacity(message.len() + 32);
+        replication::replicate_request(&mut framed, &message);
+        let line = self.ask(&framed, timeout)?;
+        let block = self.read_block(&line, replication::replicate_reply_size)?;
+        postcard::from_bytes(&block).map_err(|_| PeerError::InvalidReply)
+    }
+
+    /// Sends each command without a data block, which is safe with any server.
+    fn probe(&mut self) -> Result<PeerProtocol, PeerError> {
+        if self.knows_command(
+            replication::replicate_request,
+            replication::replicate_reply_size,
+        )? {
+            Ok(PeerProtocol::Current)
+        } else if self.knows_command(replication::request, replication::reply_size)? {
+            Ok(PeerProtocol::Old)
+        } else {
+            Ok(PeerProtocol::None)
+        }
+    }
+
+    fn knows_command(
+        &mut self,
+        encode: fn(&mut Vec<u8>, &[u8]),
+        reply_size: fn(&[u8]) -> Option<usize>,
+    ) -> Result<bool, PeerError> {
+        let mut request = Vec::new();
+        encode(&mut request, &[]);
+        let line = self.ask(&request, HANDSHAKE_TIMEOUT)?;
+        if line == ProtocolError::Unknown.reply() {
+            return Ok(false);
+        }
+        self.read_block(&line, reply_size)?;
+        Ok(true)
+    }
+
+    fn log_in(&mut self, login: &str) -> Result<(), PeerError> {
+        let mut request = Zeroizing::new(Vec::with_capacity(login.len() + 32));
+        replication::login(&mut request, login.as_bytes());
+        let line = self.ask(&request, LOGIN_TIMEOUT)?;
+        if line != reply::STORED {
+            return Err(PeerError::from_reply(&line));
+        }
+        Ok(())
+    }
+
+    /// Sends a request and returns the first line of the reply. The timeout also covers the rest of the reply.
+    fn ask(&mut self, request: &[u8], timeout: Duration) -> Result<Vec<u8>, PeerError> {
+        self.stream.get_mut().set_deadline(Instant::now() + timeout);
+        self.stream.get_mut().send(request)?;
+        let mut line = Vec::new();
+        let read = (&mut self.stream)
+            .take(LINE_SIZE_MAX)
+            .read_until(b'\n', &mut line);
+        // Check this before the result, because an alert has no line end and may be followed by a connection reset.
+        if line.starts_with(TLS_ALERT) {
+            return Err(PeerError::TlsRequired);
+        }
+        match read? {
+            0 => Err(PeerError::Closed),
+            _ => Ok(line),
+        }
+    }
+
+    /// Reads the data block that `line` announces. `reply_size` parses the line, and bounds the size.
+    fn read_block(
+        &mut self,
+        line: &[u8],
+        reply_size: fn(&[u8]) -> Option<usize>,
+    ) -> Result<Vec<u8>, PeerError> {
+        let size = reply_size(line).ok_or_else(|| PeerError::from_reply(line))?;
+        let mut block = vec![0; size + CRLF.len()];
+        self.stream.read_exact(&mut block)?;
+        block.truncate(size);
+        Ok(block)
+    }
+}
