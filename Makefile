@@ -253,6 +253,8 @@ soak: fuzz ## Long tests: fuzzing, random traffic for an hour, 100 million comma
 		$(CARGO) test --locked --release --lib clients_lose_nothing
 	seed=$$(date +%s); echo "LARDER_SEED=$$seed"; LARDER_SEED=$$seed LARDER_COPY_HISTORIES=100000 LARDER_COPY_NODE_CHANGES=10000 \
 		$(CARGO) test --locked --release --lib -- clients_read_no_old_values replication_adds_no_stale_values
+	LARDER_TEST_TIMEOUT_S=600 \
+		$(CARGO) test --locked --release --test suite cluster::replication::large -- --ignored --nocapture --test-threads 1
 	LARDER_TRAFFIC_SECONDS=$(TRAFFIC_SECONDS) $(CARGO) test --locked --test suite traffic::random_traffic -- --nocapture
 	LARDER_TRAFFIC_COMMANDS=$(TRAFFIC_COMMANDS) $(CARGO) test --locked --release --test suite traffic::commands_on_cold -- --nocapture
 	LARDER_REFILL_MB=16,1024 LARDER_TEST_TIMEOUT_S=2400 \

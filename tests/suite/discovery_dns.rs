@@ -732,3 +732,22 @@ fn invalid_dns_settings_are_refused_at_start() {
         assert!(ended.stderr.contains(message), "{}", ended.stderr);
     }
 }
+
+#[test]
+fn a_replicating_node_serves_no_client_before_it_has_its_list() {
+    let dns = NameServer::start(DnsAnswer::NoSuchName);
+    let address = dns.address.to_string();
+    // The only listed node is this one, so it connects to no peer.
+    let ip = fresh_address();
+    let listen = format!("-l{ip}:11311");
+    let more = ["--copies=s:=dalli", &listen];
+    let server = Server::start_bare(&flags(SERVICE, &address, &more));
+    let mut client = Client::tcp((ip, 11311).into());
+    client.send("stats cluster\r\n");
+    let is_waiting = || server.log().contains("waiting for the node list");
+    assert!(wait_until(is_waiting), "{}", server.log());
+    dns.set_answer(DnsAnswer::Hosts(vec![("cache-0.cache.lan", ip)]));
+    let lines = std::iter::repeat_with(|| client.line());
+    let stats: String = lines.take_while(|line| line != "END").collect();
+    assert!(stats.contains("cache-0.cache.lan"), "{stats}");
+}

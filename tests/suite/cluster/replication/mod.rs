@@ -1,0 +1,32 @@
+//! Replication (`--copies`): real nodes that are killed, hang and restart, and real clients.
+//!
+//! `nodes.rs` runs the daemons, `keys.rs` is a client that fails over, and `proxy.rs` slows a link down.
+
+mod clients;
+mod failures;
+mod keys;
+mod large;
+mod nodes;
+mod peer_errors;
+mod proxy;
+mod restarts;
+mod slow_links;
+mod status;
+
+pub(super) use clients::Sessions;
+
+use crate::support::{Client, Server};
+
+/// The rule of most tests. With this client, the replicas of each node are on the next node in the list.
+const RULE: &str = "--copies=s:=gomemcache";
+
+fn set(client: &mut Client, key: &str, value: &str) {
+    client.ask(
+        format!("set {key} 0 0 {}\r\n{value}\r\n", value.len()),
+        "STORED\r\n",
+    );
+}
+
+fn value(server: &Server, key: &str) -> Option<String> {
+    server.connect().list(&format!("get {key}")).get(1).cloned()
+}

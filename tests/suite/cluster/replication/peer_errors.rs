@@ -1,0 +1,115 @@
+//! Authentication and TLS between nodes, and the errors that tell an operator what to fix.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::{Ipv4Addr, TcpListener};
+
+use super::RULE;
+use super::nodes::{Cluster, link_states};
+use crate::admin::{admin_address, get};
+use crate::support::Server;
+use crate::support::authority::Authority;
+use crate::support::process::wait_until;
+
+#[track_caller]
+fn await_text(server: &Server, text: &str) {
+    let page = || get(admin_address(server), "/api/v1/cluster").body;
+    assert!(wait_until(|| page().contains(text)), "{}", page());
+}
+
+/// Starts two nodes with different flags, and waits until the first one reports this error.
+#[track_caller]
+fn expect_error(flags: &[&str], peer_flags: &[&str], error: &str) {
+    let mut cluster = Cluster::prepare(2, &[&[RULE], peer_flags].concat(), None);
+    let _peer = cluster.launch(1);
+    cluster.flags.truncate(1);
+    cluster.flags.extend(flags.iter().map(ToString::to_string));
+    await_text(&cluster.launch(0), error);
+}
+
+/// An option whose value is a file of the authority's directory.
+fn file_flag(option: &str, authority: &Authority, name: &str, ending: &str) -> String {
+    format!("--{option}={}", authority.path(name, ending).display())
+}
+
+#[test]
+fn nodes_use_authentication_and_tls() {
+    let authority = Authority::new();
+    let password = authority.path("password", "txt");
+    std::fs::write(authority.path("users", "txt"), "node:s3cret\n").expect("a file");
+    std::fs::write(&password, "wrong\n").expect("a file");
+    let flags = [
+        RULE,
+        "--copies-user=node",
+        "-Z",
+        &format!("-o{},ssl_verify_mode=2", authority.words()),
+        &file_flag("auth-file", &authority, "users", "txt"),
+        &file_flag("copies-password-file", &authority, "password", "txt"),
+        &file_flag("copies-ca", &authority, "ca", "pem"),
+        &file_flag("copies-cert", &authority, "server", "pem"),
+        &file_flag("copies-key", &authority, "server", "key"),
+    ];
+    let cluster = Cluster::prepare(2, &flags, None);
+    let servers = [0, 1].map(|index| cluster.launch(index));
+    await_text(&servers[0], "authentication failure; check `copies-user`");
+    std::fs::write(&password, "s3cret\n").expect("a file");
+    await_text(&servers[0], "\"current\"");
+    assert!(!servers[0].log().contains("s3cret") && !servers[1].log().contains("s3cret"));
+}
+
+#[test]
+fn tls_errors_name_their_fix() {
+    let authority = Authority::new();
+    let stranger = Authority::new();
+    let ca = &*file_flag("copies-ca", &authority, "ca", "pem");
+    let other_ca = &*file_flag("copies-ca", &stranger, "ca", "pem");
+    let tls = ["-Z", &format!("-o{}", authority.words()), ca];
+    expect_error(&[], &tls, "it requires TLS; set `copies-ca`");
+    expect_error(&[ca], &[], "it does not use TLS");
+    expect_error(&[other_ca], &tls, "its certificate is not trusted");
+    let mutual = [
+        "-ossl_verify_mode=2",
+        &file_flag("copies-cert", &authority, "server", "pem"),
+        &file_flag("copies-key", &authority, "server", "key"),
+    ];
+    expect_error(&[ca], &[tls, mutual].concat(), "set `copies-cert`");
+}
+
+#[test]
+fn authentication_errors_name_their_fix() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let file_flag = |option: &str, text: &str| {
+        let path = directory.path().join(option);
+        std::fs::write(&path, text).expect("a file");
+        format!("--{option}={}", path.display())
+    };
+    let users = file_flag("auth-file", "reader:s3cret\nuser reader +@read\n");
+    let password = file_flag("copies-password-file", "s3cret\n");
+    let peer = ["--copies-user=reader", &password, &users];
+    expect_error(&[], &peer, "it requires authentication; set `copies-user`");
+    expect_error(&peer[..2], &peer, "give this node's user `+@all`");
+}
+
+#[test]
+fn a_peer_with_only_the_old_protocol_is_unreachable() {
+    let cluster = Cluster::prepare(2, &[RULE], None);
+    let address = (Ipv4Addr::LOCALHOST, cluster.list.nodes()[1].port());
+    let listener = TcpListener::bind(address).expect("a free port");
+    let server = cluster.launch(0);
+    let has_reported = wait_until(|| {
+        let (mut stream, _) = listener.accept().expect("a connection");
+        let lines = BufReader::new(stream.try_clone().expect("a descriptor")).lines();
+        // The node reconnects if a reply is late.
+        lines.map_while(Result::ok).any(|line| {
+            let reply = match line.as_str() {
+                "replicate" => "ERROR\r\n",
+                "copies" => "COPIES 0\r\n\r\n",
+                _ => panic!("an old node would execute this: {line}"),
+            };
+            drop(stream.write_all(reply.as_bytes()));
+            let page = get(admin_address(&server), "/api/v1/cluster").body;
+            page.contains("upgrade that node")
+        })
+    });
+    assert!(has_reported, "{}", server.log());
+    assert_eq!(link_states(&server)[0].0, "apart");
+}

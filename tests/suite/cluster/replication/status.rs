@@ -1,0 +1,81 @@
+//! What `larder doctor`, the admin page and the metrics say about replication.
+
+use rustix::process::Signal;
+
+use super::nodes::Cluster;
+use super::{RULE, set, value};
+use crate::admin::{admin_address, get, scrape};
+use crate::cluster::rebalance::name;
+use crate::support::Server;
+use crate::support::cli::{larder, larder_fails, larder_ok};
+use crate::support::process::{thread_count, wait_until};
+
+/// Waits until doctor, the page and a metric show a problem.
+#[track_caller]
+fn await_report(server: &Server, finding: &str, metric: &str, above: f64) {
+    let doctor =
+        || String::from_utf8_lossy(&larder(&name(server), &["doctor"], b"").stdout).into_owned();
+    let words = |text: String| text.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(
+        wait_until(|| words(doctor()).contains(finding)),
+        "{}",
+        doctor()
+    );
+    let admin = admin_address(server);
+    assert!(get(admin, "/").body.contains(finding));
+    assert!(scrape(admin).value(metric) > above);
+}
+
+#[test]
+fn a_lost_node_and_one_without_copies_are_reported() {
+    let mut cluster = Cluster::start(2, &[RULE]);
+    let keys = cluster.fill("1");
+    cluster.await_current();
+    let table = larder_ok(&name(&cluster.servers[0]), &["cluster", "nodes"]);
+    assert!(
+        table.contains("COPIES") && table.contains("current"),
+        "{table}"
+    );
+    cluster.stop(1, Signal::KILL);
+    set(&mut cluster.servers[0].connect(), &keys[0], "2");
+    let clean = ["cluster", "clean", "--placement", "gomemcache"];
+    larder_fails(
+        &name(&cluster.servers[0]),
+        &clean,
+        1,
+        "replicas of a node that is down",
+    );
+    assert_eq!(cluster.servers[0].connect().stat("curr_items"), 200);
+    let metric = "larder_copies_behind_seconds";
+    await_report(&cluster.servers[0], ", with 1 changes pending", metric, 5.0);
+    cluster.flags.clear();
+    cluster.resume(1);
+    await_report(
+        &cluster.servers[0],
+        "have differed from this node",
+        metric,
+        5.0,
+    );
+    let [with, without] = [0, 1].map(|index| thread_count(cluster.servers[index].pid()));
+    assert_eq!(with - without, 2);
+    assert_eq!(cluster.servers[1].connect().stat("curr_items"), 0);
+}
+
+#[test]
+fn a_wrong_client_name_is_reported_and_deletes_nothing() {
+    let cluster = Cluster::start(3, &["--copies=s:=libmemcached"]);
+    let keys = cluster.fill("1");
+    let (first, finding) = (
+        &cluster.servers[0],
+        "do not use the hashing scheme that --copies s:=libmemcached names",
+    );
+    await_report(first, finding, "larder_copies_misplaced_rules", 0.0);
+    assert!(
+        larder_ok(&name(first), &["cluster", "nodes"])
+            .contains("Clients do not use the hashing scheme")
+    );
+    cluster.await_current();
+    for key in keys {
+        assert_eq!(value(first, &key).as_deref(), Some("1"));
+    }
+}
