@@ -672,18 +672,20 @@ impl Shard {
         }
     }
 
-    /// Whether the chunk holds a flash stub that may be moved.
+    /// Whether the chunk holds a flash stub that may be moved. A flushed one must stay: in a page that the expiry scan
+    /// has already passed, it would not be freed and would become visible again.
     fn is_movable_stub(&self, handle: ItemHandle) -> bool {
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
         item::kind_of(chunk) == ChunkKind::Linked
             && header.has(State::ON_FLASH)
             && !header.has(State::PINNED)
+            && !self.is_flushed(chunk)
     }
 
     /// Moves a flash stub that still occupies the chunk of its former value to a smaller chunk, if one is free.
     fn shrink(&mut self, handle: ItemHandle, header: &ItemHeader, now: Now) {
-        if !self.try_reserve_stub_chunk(handle, header) {
+        if !self.is_movable_stub(handle) || !self.try_reserve_stub_chunk(handle, header) {
             return;
         }
         let key = header.key(self.memory.at(handle)).to_vec();
@@ -705,7 +707,8 @@ mod tests {
     use super::*;
     use crate::store::flash::FlashBucket;
     use crate::store::testing::{self, NOW};
-    use crate::store::{Put, PutStatus, Store};
+    use crate::store::tests::{later, run_maintenance};
+    use crate::store::{Compress, Put, PutStatus, Store};
 
     const RULE: PickRule = PickRule {
         item_size: 512,
@@ -803,6 +806,88 @@ mod tests {
             }
         }
         assert!((10_000..20_000).contains(&in_memory), "{in_memory}");
+    }
+
+    /// Fills a store, and replaces all values of its oldest memory page but one with stubs, in place. Then flushes those
+    /// stubs, and lets the expiry scan pass the chunk classes for stubs. Returns their keys, and the remaining value.
+    fn flush_oversized_stubs(store: &Store, pages: &FlashPages) -> (Vec<Box<[u8]>>, PickedItem) {
+        for number in 0.. {
+            let key = format!("{number:06}");
+            let stored = store.put(&store.key(key.as_bytes()), &Put::SET, &[b'v'; 600], NOW);
+            if stored.status != PutStatus::Stored {
+                break;
+            }
+        }
+        let mut items = Vec::new();
+        for (item, pin) in store.pick_for_flash(0, &RULE, 4 << 20, NOW) {
+            store.unpin(pin);
+            items.push(item);
+        }
+        let last = items.pop().unwrap();
+        assert!(!items.is_empty());
+        for item in &items {
+            assert!(store.move_to_flash(item, pages.reference(0, 0, 600), NOW));
+            store.flush_prefix(&item.key, None, NOW).unwrap();
+        }
+        assert!(store.lock(0, NOW).scan_for_expired(NOW).has_more());
+        (items.into_iter().map(|item| item.key).collect(), last)
+    }
+
+    fn assert_stay_flushed(store: &Store, keys: &[Box<[u8]>]) {
+        for seconds in 0..60 {
+            run_maintenance(store, later(seconds));
+        }
+        assert_eq!(store.totals().flushed_prefixes, 0);
+        for key in keys {
+            assert!(store.is_missing(&store.key(key), later(60)), "{key:?}");
+        }
+        store.check();
+    }
+
+    #[test]
+    fn flushed_stubs_do_not_escape_the_expiry_scan_when_their_page_is_converted() {
+        let (store, pages) = store_with_flash();
+        let (flushed, last) = flush_oversized_stubs(&store, &pages);
+        assert!(store.move_to_flash(&last, pages.reference(0, 0, 600), NOW));
+        assert_stay_flushed(&store, &flushed);
+    }
+
+    #[test]
+    fn flushed_stubs_do_not_escape_the_expiry_scan_by_moving_to_smaller_chunks() {
+        let (store, pages) = store_with_flash();
+        let (flushed, _) = flush_oversized_stubs(&store, &pages);
+        assert!(store.set_memory_limit(8 << 20));
+        let rule = PickRule {
+            idle_min_s: 0,
+            ..RULE
+        };
+        for (_, pin) in store.pick_for_flash(0, &rule, 4 << 20, NOW) {
+            store.unpin(pin);
+        }
+        assert_stay_flushed(&store, &flushed);
+    }
+
+    #[test]
+    fn replicas_keep_their_stamp_when_they_become_stubs_in_place() {
+        let (store, pages) = store_with_flash();
+        let mut stamps = Vec::new();
+        for number in 0.. {
+            let key = format!("{number}");
+            let hashed = store.key(key.as_bytes());
+            let stored = store.put_replica(&hashed, &Put::SET, &[b'v'; 600], Compress::Later, NOW);
+            if stored.status != PutStatus::Stored {
+                break;
+            }
+            stamps.push((store.stamp(&hashed, NOW).unwrap(), key));
+        }
+        let mut written = 0;
+        while write(&store, &pages, &mut written) > 0 {}
+        assert!(written > 0);
+        store.check();
+        assert_eq!(store.replica_stats().count, stamps.len() as u64);
+        for (stamp, key) in stamps {
+            assert_eq!(store.stamp(&store.key(key.as_bytes()), NOW), Some(stamp));
+        }
     }
 
     #[test]
