@@ -1,18 +1,17 @@
 //! Read tracking: keeps a replica from being evicted while clients read its original.
 //!
 //! Nobody reads a replica, so it would be evicted like any unread item. The primary therefore reports hits
-//! ([`Store::take_reads`]), and the peer applies them to its replicas ([`Store::refresh`]). Two kinds of hit are
-//! reported:
+//! ([`Store::take_reads`]), and the peer applies them to its replicas ([`Store::refresh`]).
 //!
-//! * A hit that bumps the item, which means that it sets a hit flag or moves the item in a flat LRU queue.
-//! * A hit on an item that is already active, once per *report interval*. Such an item may stay active for as long as
-//!   it is read, while its replica passes through the peer's queues many times.
+//! The first hit after a write is reported, and from then on the first hit in each *report interval*. LRU bumps would
+//! be a poor trigger: an item can stay active for as long as it is read, while its replica passes through the peer's
+//! queues many times, and in a crowded WARM queue nearly every hit is a bump.
 //!
-//! The report interval is a fraction of the eviction age of the item's chunk class, on the assumption that the peer
-//! evicts at a similar age. The item's access time records the last report.
+//! The interval is a fraction of the eviction age of the item's chunk class, on the assumption that the peer evicts at
+//! a similar age. A report updates the item's access time, which therefore shows whether the current interval has had
+//! one. With a flat LRU queue, the hits that move the item are reported instead.
 //!
-//! Each shard has a small buffer of reports. While it is full, hits are not reported, and an active item stays due
-//! until its next hit.
+//! Each shard has a small buffer of reports. While it is full, hits are not reported, and the item stays due.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -89,10 +88,22 @@ impl ReadTracker {
             .is_some_and(|first| self.first_bytes[usize::from(*first)])
     }
 
+    fn tracks(&self, key: &[u8]) -> bool {
+        self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    fn has_room(&self) -> bool {
+        self.keys.len() < self.keys_max
+    }
+
     fn interval_s(&self, chunk_class: ChunkClassId, now: Now) -> u32 {
         let eviction_age_s = now.uptime().since_s(self.evicted_up_to[chunk_class]);
         (eviction_age_s / REPORTS_PER_EVICTION_AGE).clamp(1, INTERVAL_MAX_S)
     }
+}
+
+fn accessed_at(idle_s: u32, now: Now) -> Uptime {
+    Uptime::at(now.uptime_s.saturating_sub(idle_s))
 }
 
 impl Store {
@@ -158,14 +169,17 @@ impl Shard {
         self.reads
             .as_ref()
             .is_some_and(|tracker| tracker.may_track(key))
-            && self.is_report_due_at(handle, now)
+            && self.can_report_now(handle, now)
     }
 
     /// Reads the header itself, so that the fast read path can keep its own in registers.
     #[cold]
     #[inline(never)]
-    fn is_report_due_at(&self, handle: ItemHandle, now: Now) -> bool {
-        self.is_report_due(handle, &ItemHeader::read(self.memory.at(handle)), now)
+    fn can_report_now(&self, handle: ItemHandle, now: Now) -> bool {
+        self.reads
+            .as_ref()
+            .is_some_and(|tracker| tracker.has_room())
+            && self.is_report_due(handle, &ItemHeader::read(self.memory.at(handle)), now)
     }
 
     /// `before` is the item's header before the hit.
@@ -174,22 +188,21 @@ impl Shard {
             return false;
         };
         let idle_s = before.idle_s(now.uptime());
-        let is_due = if self.lru.segmented {
-            let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
-            !before.has_both_hit_flags() || idle_s >= tracker.interval_s(chunk_class, now)
+        let is_due = if !before.is(Flag::FETCHED) {
+            true
+        } else if self.lru.segmented {
+            let interval_s = tracker.interval_s(Slabs::chunk_class_of(&self.memory, handle), now);
+            // The write sequence number shifts the intervals, so that not all items are due in the same second.
+            let elapsed_s = now.uptime_s.wrapping_add(before.sequence) % interval_s;
+            idle_s > elapsed_s
         } else {
-            !before.is(Flag::FETCHED) || idle_s >= FLAT_BUMP_INTERVAL_S
+            idle_s >= FLAT_BUMP_INTERVAL_S
         };
-        if !is_due || tracker.keys.len() >= tracker.keys_max {
-            return false;
-        }
         let chunk = self.memory.at(handle);
-        let key = ItemHeader::read(chunk).key(chunk);
-        let mut prefixes = tracker.prefixes.iter();
-        prefixes.any(|prefix| key.starts_with(prefix))
+        is_due && tracker.tracks(ItemHeader::read(chunk).key(chunk))
     }
 
-    /// Reports a hit if that is due. `before` is the item's header before the hit.
+    /// Reports a hit if that is due. Must be called after the bump. `before` is the item's header before the hit.
     #[inline(never)]
     pub(in crate::store) fn report_hit(
         &mut self,
@@ -200,16 +213,30 @@ impl Shard {
         if !self.is_report_due(handle, &before, now) {
             return;
         }
-        if self.lru.segmented && before.has_both_hit_flags() {
+        let is_reported = self.try_buffer_key(handle);
+        if !self.lru.segmented {
+            return;
+        }
+        if !is_reported {
+            // A bump may have set the access time. Undo that, so that the next hit is due as well.
+            let accessed_at = accessed_at(before.idle_s(now.uptime()), now);
+            item::set_access(self.memory.item_header_mut(handle), accessed_at);
+        } else if before.has_both_hit_flags() {
             self.reset_idle_time(handle, now);
         }
+    }
+
+    /// Returns false if the buffer is full.
+    fn try_buffer_key(&mut self, handle: ItemHandle) -> bool {
+        let Some(tracker) = self.reads.as_mut().filter(|tracker| tracker.has_room()) else {
+            return false;
+        };
         let chunk = self.memory.at(handle);
-        if let Some(tracker) = &mut self.reads {
-            tracker.keys.push(ItemHeader::read(chunk).key(chunk));
-            if tracker.keys.len() == 1 {
-                self.common.reporting_shards.insert(self.number);
-            }
+        tracker.keys.push(ItemHeader::read(chunk).key(chunk));
+        if tracker.keys.len() == 1 {
+            self.common.reporting_shards.insert(self.number);
         }
+        true
     }
 
     /// Updates the eviction age of a chunk class, which has just evicted an item with this idle time.
@@ -221,7 +248,7 @@ impl Shard {
         now: Now,
     ) {
         if let Some(tracker) = &mut self.reads {
-            tracker.evicted_up_to[chunk_class] = Uptime::at(now.uptime_s.saturating_sub(idle_s));
+            tracker.evicted_up_to[chunk_class] = accessed_at(idle_s, now);
         }
     }
 
