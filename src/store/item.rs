@@ -34,9 +34,9 @@
 //!
 //! All integers are little-endian. A free chunk has a shape of zero.
 //!
-//! The lowest two bits of the shape give the kind of a chunk. The header has no spare bit for the mark of a replica, not
-//! even in the value size, because the chunks of large values can exceed 32 KiB. But only items have a key, so a replica
-//! can do without bit 0:
+//! The lowest two bits of the shape give the kind of a chunk. The header has no spare bit for the mark of a replica,
+//! not even in the value size, because the chunks of large values can exceed 32 KiB. But only items have a key, so a
+//! replica can do without bit 0:
 //!
 //! ```text
 //!   bit 1   bit 0   key size zero         otherwise

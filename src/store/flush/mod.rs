@@ -13,11 +13,11 @@
 //! length. It takes no lock for that: each shard has a view of the table, which a prefix flush updates while it holds
 //! the shard's lock anyway. A prefix is removed from the table after the expiry scan has visited all items.
 //!
-//! A filtered flush is a prefix flush that also asks a filter about each item. Replication uses it to drop the keys that
-//! belong to one peer.
+//! A filtered flush is a prefix flush that also asks a filter about each item. Replication uses it to drop the keys
+//! that belong to one peer.
 //!
-//! `state.rs` has the flush state of a shard, `prefixes.rs` has the table, `prefix_set.rs` its lock-free hash table, and
-//! `filtered.rs` the filtered flushes. Start reading at `Store::flush` and `Shard::is_flushed`.
+//! `state.rs` has the flush state of a shard, `prefixes.rs` has the table, `prefix_set.rs` its lock-free hash table,
+//! and `filtered.rs` the filtered flushes. Start reading at `Store::flush` and `Shard::is_flushed`.
 //!
 //! **Invariant:** a pass of the expiry scan may count a prefix flush as complete only if the prefix was already in the
 //! table when that pass began. Shards track completion as a single sequence number, so prefix flushes run one at a

@@ -31,6 +31,7 @@ const USUAL_CHUNK_MAX: usize = 8 << 10;
 const CHUNKS_PER_PAGE_MIN: usize = 8;
 
 /// Upper limit of a chunk size, because an item header has only 16 bits for the number of value bytes in its chunk.
+/// Chunks are then enlarged to fill their page, which can take them beyond this size, but not to twice as much.
 const CHUNK_SIZE_MAX: usize = 1 << 15;
 
 /// Minimum size of the chunks that large values are split into.

@@ -2,20 +2,26 @@
 //!
 //! Each operation is encoded in eight bytes, so any byte string is a valid run, which also suits the fuzzer. Runs
 //! include eviction, expiry, page moves, index growth, uploads, pinned values, flushes and changes of the memory limit.
-//! The model checks three rules:
+//! They also include replicas and filtered flushes. The model checks these rules:
 //!
 //! * The store returns the same values as the map.
+//! * An item is marked if it was stored as a replica, and its serial changes exactly when it is written.
 //! * An item may be missing only if the store has counted an eviction for it.
 //! * A request may run out of memory only while values are pinned or being uploaded, or if eviction is disabled.
 
 use std::collections::HashMap;
 use std::fs::File;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use crate::limits::COPY_ALONE_MAX;
+#[cfg(test)]
+use crate::store::flash::FlashBucket;
+use crate::store::flash::{FlashPages, PickRule};
 use crate::store::{
-    Arithmetic, ArithmeticError, ComputingClients, Contents, Delete, DeleteStatus, DumpCursor,
-    Fetch, Fetched, GraceRole, ItemInfo, OpenError, Pin, Put, PutMode, PutReply, PutStatus, Store,
-    StoreConfig, StoreMeta, Upload,
+    Arithmetic, ArithmeticError, Compress, ComputingClients, Contents, Delete, DeleteStatus,
+    DumpCursor, Fetch, Fetched, GraceRole, ItemInfo, ItemStamp, KeyCursor, OpenError, Pin, Put,
+    PutMode, PutReply, PutStatus, Store, StoreConfig, StoreMeta, Upload, snapshot,
 };
 use crate::time::{Expiry, Now};
 
@@ -43,10 +49,14 @@ struct Entry {
     computing_since_s: Option<u32>,
     /// Clients that have been told to recompute the value since `computing_since_s`.
     computing: ComputingClients,
+    is_replica: bool,
+    /// What is known of the item's serial. Once the store has shown it, this is a single number.
+    serial: RangeInclusive<u64>,
 }
 
 impl Entry {
-    fn new(value: Vec<u8>, cas: u64) -> Self {
+    /// `serial` is the last result of [`Store::serial`].
+    fn new(value: Vec<u8>, cas: u64, serial: u64) -> Self {
         Self {
             value,
             client_flags: 0,
@@ -56,7 +66,21 @@ impl Entry {
             token_sent: false,
             computing_since_s: None,
             computing: ComputingClients::default(),
+            is_replica: false,
+            serial: serial + 1..=u64::MAX,
         }
+    }
+
+    /// Records that a client has changed the item.
+    fn restamp(&mut self, serial: u64) {
+        self.is_replica = false;
+        self.serial = serial.max(*self.serial.start()) + 1..=u64::MAX;
+    }
+
+    fn check_stamp(&mut self, stamp: ItemStamp) {
+        assert_eq!(stamp.is_replica, self.is_replica, "the mark differs");
+        assert!(self.serial.contains(&stamp.serial), "the serial differs");
+        self.serial = stamp.serial..=stamp.serial;
     }
 }
 
@@ -73,6 +97,7 @@ struct Storing {
     compare: Option<u64>,
     assign_cas: Option<u64>,
     invalidate: bool,
+    is_replica: bool,
 }
 
 pub struct Model {
@@ -96,6 +121,11 @@ pub struct Model {
     pause: u8,
     item_size_max: usize,
     key_count: u64,
+    /// The last result of [`Store::serial`].
+    serial: u64,
+    /// Whether a filtered flush has selected unmarked items only, which may make a promotion change the serial.
+    has_spared_replicas: bool,
+    flash: Option<Arc<FlashPages>>,
 }
 
 /// Runs operations of eight bytes each, and checks every result against the model.
@@ -161,6 +191,9 @@ impl Model {
             holds_forever: false,
             item_size_max: config.item_size_max as usize,
             key_count: KEY_COUNT,
+            serial: 0,
+            has_spared_replicas: false,
+            flash: None,
         }
     }
 
@@ -174,11 +207,21 @@ impl Model {
         }
     }
 
+    /// Adds a flash tier, to which some operations move values and from which they bring them back.
+    #[cfg(test)]
+    pub(in crate::store) fn with_flash(mut self) -> Self {
+        let pages = Arc::new(FlashPages::new(vec![FlashBucket::Default], 64 << 20));
+        pages.open(0, 1, FlashBucket::Default);
+        self.store.set_flash(Some(Arc::clone(&pages)));
+        self.flash = Some(pages);
+        self
+    }
+
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// Restarts the store on the same file. It must have the same items afterwards.
+    /// Restarts the store on the same file. It must have the same items afterwards, except for the replicas.
     pub fn restart(&mut self, config: &StoreConfig, file: &File) {
         // The eviction counters start from zero after a restart, so account for evicted items first.
         let keys: Vec<Vec<u8>> = self.entries.keys().cloned().collect();
@@ -194,9 +237,11 @@ impl Model {
         for (prefix, _) in self.prefixes_at_s.drain() {
             self.entries.retain(|key, _| !key.starts_with(&prefix));
         }
+        self.entries.retain(|_, entry| !entry.is_replica);
         self.store = restore(config, file, &saved).expect("nothing has changed");
         self.store.check();
         assert_eq!(self.store.totals().curr_items, items);
+        self.check_keys();
     }
 
     pub fn step(&mut self, bytes: [u8; 8]) {
@@ -240,6 +285,7 @@ impl Model {
             compare: None,
             assign_cas: (c & 6 == 6).then_some(u64::from(c) << 33 | 7),
             invalidate: c & 8 != 0,
+            is_replica: mode == PutMode::Set && d >> 4 & 3 == 3,
         };
         match code {
             0..70 => self.get(&key, c, None),
@@ -252,7 +298,9 @@ impl Model {
             176..190 => self.compare_and_swap(storing(PutMode::Set), c),
             190..205 => self.delete(&key, c, expiry),
             205..220 => self.arithmetic(&key, d, c, expiry),
-            220..226 => self.get(&key, 0, Some(expiry)),
+            220..223 => self.get(&key, 0, Some(expiry)),
+            223..225 => self.replicate(&key, c, d),
+            225 => self.flush_where(&key, c >> 4, d),
             226..230 => self.pin(&key),
             230..232 => self.read_pins(),
             232..234 => self.finish_uploads(),
@@ -319,7 +367,18 @@ impl Model {
                 None
             }
             (None, true) => panic!("the store has an item that should be gone"),
-            (expected, _) => expected,
+            (None, false) => {
+                assert_eq!(self.store.stamp(&self.store.key(key), self.now), None);
+                None
+            }
+            (Some(_), true) => {
+                let found = self.store.stamp(&self.store.key(key), self.now);
+                let (stamp, ttl_s) = found.expect("the item is live");
+                let entry = self.entries.get_mut(key)?;
+                assert_eq!(ttl_s, entry.expiry.ttl_s(self.now));
+                entry.check_stamp(stamp);
+                Some(entry.clone())
+            }
         }
     }
 
@@ -425,7 +484,7 @@ impl Model {
             // The key may have existed: adding an expiry to an item can need memory, and the item may be evicted for
             // it.
             assert!(expected.is_none() || self.evictions() > evictions);
-            expected = Some(Entry::new(Vec::new(), cas));
+            expected = Some(Entry::new(Vec::new(), cas, self.serial));
         }
         let mut entry = expected.expect("what is found has been stored");
         if let Some(touch) = touch.filter(|_| !created) {
@@ -491,7 +550,15 @@ impl Model {
         let evictions = self.evictions();
         let put = storing.put();
         let store_key = self.store.key(&storing.key);
-        let reply = if options & 16 == 0 && self.is_bulk_load {
+        let reply = if options & 16 == 0 && storing.is_replica {
+            let compress = if self.is_bulk_load {
+                Compress::Now
+            } else {
+                Compress::Later
+            };
+            self.store
+                .put_replica(&store_key, &put, &storing.value, compress, self.now)
+        } else if options & 16 == 0 && self.is_bulk_load {
             self.store
                 .put_compressed(&store_key, &put, &storing.value, self.now)
         } else if options & 16 == 0 {
@@ -541,7 +608,11 @@ impl Model {
         } else {
             let old = self.agree_on_old(&storing);
             let evictions = self.evictions();
-            let reply = self.store.finish_upload(upload, self.now);
+            let reply = if storing.is_replica {
+                self.store.finish_replica_upload(upload, self.now)
+            } else {
+                self.store.finish_upload(upload, self.now)
+            };
             self.check_reply(&storing, reply, old, evictions);
         }
     }
@@ -584,6 +655,7 @@ impl Model {
             (_, exists) => assert!(exists),
         }
         let value = &storing.value;
+        let old_serial = old.as_ref().map_or(0, |old| *old.serial.start());
         let entry = Entry {
             value: match (mode, &old) {
                 (PutMode::Append, Some(old)) => [&old.value[..], value].concat(),
@@ -600,7 +672,8 @@ impl Model {
             },
             stale,
             token_sent: stale && old.is_some_and(|old| old.token_sent),
-            ..Entry::new(Vec::new(), reply.cas)
+            is_replica: storing.is_replica,
+            ..Entry::new(Vec::new(), reply.cas, self.serial.max(old_serial))
         };
         self.entries.insert(storing.key.clone(), entry);
     }
@@ -666,6 +739,7 @@ impl Model {
                     entry.client_flags = 0;
                     entry.expiry = Expiry::NEVER;
                 }
+                entry.restamp(self.serial);
                 entry.stale = delete.invalidate;
                 entry.token_sent = false;
                 entry.expiry = delete.touch.unwrap_or(entry.expiry);
@@ -708,7 +782,7 @@ impl Model {
                 }
                 let digits = counted.value.to_string().into_bytes();
                 let entry = match old {
-                    None => Entry::new(digits, counted.cas),
+                    None => Entry::new(digits, counted.cas, self.serial),
                     Some(mut entry) => {
                         let number = number_in(&entry.value).expect("the value is a number");
                         let expected = match request.decrement {
@@ -721,6 +795,7 @@ impl Model {
                             // A number that needs more digits is stored as a new item, which is not stale.
                             entry.stale = false;
                         }
+                        entry.restamp(self.serial);
                         entry.value = digits;
                         entry.value.resize(width, b' ');
                         entry.cas = counted.cas;
@@ -832,11 +907,173 @@ impl Model {
         self.holds_forever = false;
         self.read_pins();
         self.finish_uploads();
+        self.check_keys();
+        if self.key_count == HOSTILE_KEY_COUNT {
+            self.check_snapshot();
+        }
         let keys: Vec<Vec<u8>> = self.entries.keys().cloned().collect();
         for key in keys {
             self.get(&key, 1, None);
         }
         self.store.check();
+    }
+}
+
+/// The operations that replication uses.
+impl Model {
+    fn replicate(&mut self, key: &[u8], options: u8, detail: u8) {
+        match options % 16 {
+            0..3 => self.take_serial(),
+            3..6 => self.promote(key),
+            6..8 => {
+                let is_live = self.agree(key).is_some();
+                assert_eq!(self.store.refresh(&self.store.key(key), self.now), is_live);
+            }
+            8 if self.entries.len() < 200 => self.check_keys(),
+            _ => self.visit_flash(key, options >> 4, detail),
+        }
+    }
+
+    fn take_serial(&mut self) {
+        let serial = self.store.serial();
+        assert!(serial >= self.serial);
+        self.serial = serial;
+        for entry in self.entries.values_mut() {
+            entry.serial = *entry.serial.start()..=serial.min(*entry.serial.end());
+        }
+    }
+
+    fn promote(&mut self, key: &[u8]) {
+        let old = self.agree(key);
+        assert_eq!(
+            self.store.promote(&self.store.key(key), self.now),
+            old.is_some()
+        );
+        let Some(mut entry) = old else { return };
+        let (stamp, _) = self
+            .store
+            .stamp(&self.store.key(key), self.now)
+            .expect("a promoted item stays live");
+        if entry.is_replica && self.has_spared_replicas && !entry.serial.contains(&stamp.serial) {
+            entry.restamp(self.serial);
+            let cas = |item: Option<ItemInfo<'_>>| item.expect("it is live").cas;
+            entry.cas = self.store.peek(&self.store.key(key), self.now, cas);
+        }
+        entry.is_replica = false;
+        entry.check_stamp(stamp);
+        self.entries.insert(key.to_vec(), entry);
+    }
+
+    /// Flushes keys with a prefix of `key` and a last digit of a certain parity. The low three bits of `kind` select the
+    /// parity and the conditions on the stamp, so they can also serve as the group.
+    fn flush_where(&mut self, key: &[u8], kind: u8, detail: u8) {
+        let size = match detail {
+            0..4 => 0,
+            _ => key.len().min(4 + usize::from(detail & 1)),
+        };
+        let prefix = &key[..size];
+        let serial = self.serial;
+        let filter = move |key: &[u8], stamp: ItemStamp| {
+            key[key.len() - 1] & 1 == kind & 1
+                && match kind >> 1 & 3 {
+                    0 => true,
+                    1 => stamp.is_replica,
+                    2 => !stamp.is_replica,
+                    _ => stamp.is_replica && stamp.serial <= serial,
+                }
+        };
+        self.has_spared_replicas |= kind >> 1 & 3 == 2;
+        let group = (kind & 8 != 0).then_some(kind.into());
+        self.store.flush_where(prefix, group, Arc::new(filter));
+        self.entries.retain(|key, entry| {
+            // The range lies entirely on one side of the last serial, so any number in it gives the same answer.
+            let stamp = ItemStamp {
+                serial: *entry.serial.start(),
+                is_replica: entry.is_replica,
+            };
+            !key.starts_with(prefix) || !filter(key, stamp)
+        });
+    }
+
+    /// Moves some values to flash and back, with a filtered flush before, between or after these steps.
+    fn visit_flash(&mut self, key: &[u8], kind: u8, detail: u8) {
+        let Some(pages) = self.flash.clone() else {
+            return;
+        };
+        let rule = PickRule {
+            item_size: 100,
+            idle_min_s: 0,
+        };
+        let mut picked = Vec::new();
+        for (item, pin) in self.store.pick_for_flash(0, &rule, 64 << 10, self.now) {
+            let place = pages.reference(0, 0, pin.remaining);
+            picked.push((item, place, super::send(&self.store, pin, 64 << 10)));
+        }
+        if detail >> 6 == 0 {
+            self.flush_where(key, kind, detail);
+        }
+        picked.retain(|(item, place, _)| self.store.move_to_flash(item, *place, self.now));
+        if detail >> 6 == 1 {
+            self.flush_where(key, kind, detail);
+        }
+        self.check_keys();
+        for (item, place, value) in picked {
+            let key = self.store.key(&item.key);
+            if !self
+                .store
+                .return_from_flash(key.bytes, key.hash, place, &value, self.now)
+            {
+                // The other operations of the model cannot read from flash.
+                let _ = self.store.delete(&key, &Delete::default(), self.now);
+                self.entries.remove(key.bytes);
+            }
+        }
+    }
+
+    /// Checks that a scan visits each live item once, with the right stamp, and nothing else.
+    fn check_keys(&mut self) {
+        let mut cursor = KeyCursor::default();
+        let mut stamps = HashMap::new();
+        while !self
+            .store
+            .scan_keys(&mut cursor, self.now, &mut |key, stamp| {
+                assert_eq!(stamps.insert(key.to_vec(), stamp), None, "visited twice");
+            })
+        {}
+        for key in self.entries.keys() {
+            let found = self.store.stamp(&self.store.key(key), self.now);
+            assert_eq!(stamps.get(key).copied(), found.map(|(stamp, _)| stamp));
+        }
+        for (key, stamp) in stamps {
+            let entry = self.entries.get_mut(&key);
+            let entry = entry.expect("the store has an item that should be gone");
+            assert!(!entry.expiry.is_past(self.now));
+            entry.check_stamp(stamp);
+        }
+    }
+
+    /// Checks that a snapshot has the live items that are not replicas, and no others.
+    fn check_snapshot(&mut self) {
+        let mut walk = self.store.begin_snapshot(self.now);
+        while !self.store.snapshot_step(&mut walk, self.now) {}
+        let (_, file) = self.store.end_snapshot(walk, self.now);
+        let config = StoreConfig {
+            item_size_max: self.store.item_size_max,
+            ..super::config(256)
+        };
+        let restored = Store::new(&config).expect("the store is built");
+        snapshot::fuzz::read(&restored, &file).expect("the snapshot is valid");
+        for number in 0..self.key_count {
+            let key = format!("key{number}").into_bytes();
+            // A snapshot applies a delayed prefix flush early.
+            let is_flushed = self
+                .prefixes_at_s
+                .keys()
+                .any(|prefix| key.starts_with(prefix));
+            let is_saved = self.agree(&key).is_some_and(|entry| !entry.is_replica) && !is_flushed;
+            let found = restored.stamp(&restored.key(&key), super::NOW);
+            assert_eq!(found.is_some(), is_saved, "{key:?}");
+        }
     }
 }
 

@@ -126,6 +126,18 @@ proptest! {
     }
 
     #[test]
+    fn values_keep_their_state_on_the_way_to_flash_and_back(
+        operations in proptest::collection::vec(any::<[u8; 8]>(), 0..1000),
+        compress in any::<bool>(),
+    ) {
+        let mut model = Model::hostile(&StoreConfig { compress, ..config(4) }).with_flash();
+        for operation in operations {
+            model.step(operation);
+        }
+        model.finish();
+    }
+
+    #[test]
     fn without_eviction_no_item_is_lost(
         operations in operations(2000),
         row in 0..settings().len(),
@@ -194,7 +206,8 @@ fn long_run(config: &StoreConfig) -> u64 {
     for (step, mut operation) in (0..150_000_u32).zip(random_operations()) {
         // Mostly short values, so that there are many items.
         operation[3] = operation[3].min(200 + operation[3] % 56 * u8::from(step % 8 == 0));
-        if operation[0] == 250 && step % 64 != 0 {
+        // Flushes must be rare, or the store would never fill up.
+        if matches!(operation[0], 225 | 250) && step % 64 != 0 {
             continue;
         }
         model.step(operation);
