@@ -808,8 +808,8 @@ mod tests {
         assert!((10_000..20_000).contains(&in_memory), "{in_memory}");
     }
 
-    /// Fills a store, and replaces all values of its oldest memory page but one with stubs, in place. Then flushes those
-    /// stubs, and lets the expiry scan pass the chunk classes for stubs. Returns their keys, and the remaining value.
+    /// Fills a store, and replaces all values of its oldest memory page but one with stubs, in place. Then flushes
+    /// the stubs, and lets the expiry scan pass the chunk classes for stubs. Returns their keys, and the other value.
     fn flush_oversized_stubs(store: &Store, pages: &FlashPages) -> (Vec<Box<[u8]>>, PickedItem) {
         for number in 0.. {
             let key = format!("{number:06}");

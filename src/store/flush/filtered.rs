@@ -65,6 +65,10 @@ impl FilteredSet {
         self.count < FLUSH_COUNT_MAX && self.ungrouped_count < UNGROUPED_COUNT_MAX
     }
 
+    pub(super) fn is_half_full(&self) -> bool {
+        2 * self.count >= FLUSH_COUNT_MAX || 2 * self.ungrouped_count >= UNGROUPED_COUNT_MAX
+    }
+
     #[expect(clippy::cast_possible_truncation, reason = "the low bits are wanted")]
     fn partition_of(&self, prefix: &[u8]) -> usize {
         self.hasher.hash_one(prefix) as usize % PARTITION_COUNT

@@ -128,6 +128,7 @@ impl Store {
         let replaced = guard.add_filtered(prefix, flush);
         self.publish_prefix_flush(sequence, &guard);
         drop(guard);
+        self.expedite_filtered_flushes();
         // A filter may own a lot of memory, so it is dropped after the locks are released.
         drop(replaced);
     }
@@ -136,6 +137,18 @@ impl Store {
     /// but take memory and slow down reads.
     pub(crate) fn has_room_for_flushes(&self) -> bool {
         self.common.prefixes.has_room_for_filtered()
+    }
+
+    /// Lifts the rate limit on the expiry scan while many filtered flushes are waiting for it, because replication
+    /// stalls when there is no room for more.
+    fn expedite_filtered_flushes(&self) {
+        if !self.common.prefixes.is_filtered_half_full() {
+            return;
+        }
+        for slot in &self.slots {
+            let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
+            shard.flushes.expedite_prefix_expiry_scan();
+        }
     }
 
     /// Makes all shards apply the flush that was just added to the table.
@@ -179,6 +192,8 @@ impl Store {
         if self.common.prefixes.is_empty() {
             return;
         }
+        // The pass that has just ended has postponed the next one.
+        self.expedite_filtered_flushes();
         let scanned = self.slots.iter().map(|slot| {
             slot.lock_without_flush(Exempt::Bookkeeping)
                 .flushes
@@ -258,8 +273,8 @@ impl Shard {
         Progress::more_if(has_more(self))
     }
 
-    /// Frees all items that a prefix flush or a filtered flush covers. Needed before a warm restart, which does not save
-    /// the prefix table.
+    /// Frees all items that a prefix flush or a filtered flush covers. Needed before a warm restart, which does not
+    /// save the prefix table.
     pub(super) fn finish_prefix_flushes(&mut self, now: Now) {
         if !self.flushes.awaits_prefixes() {
             return;

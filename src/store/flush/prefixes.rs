@@ -166,6 +166,10 @@ impl PrefixFlushes {
         table.count() == 0 && table.filtered.is_empty()
     }
 
+    pub(super) fn is_filtered_half_full(&self) -> bool {
+        self.table.read().filtered.is_half_full()
+    }
+
     pub(super) fn has_room_for_filtered(&self) -> bool {
         self.table.read().filtered.has_room()
     }

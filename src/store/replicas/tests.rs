@@ -283,6 +283,18 @@ fn filtered_flushes_have_their_own_limit_and_leave_delayed_flushes_alone() {
 }
 
 #[test]
+fn a_full_set_of_filtered_flushes_has_room_again_after_a_second() {
+    let store = sharded_store();
+    for seconds in 1..5 {
+        while store.has_room_for_flushes() {
+            store.flush_where(b"a:", None, only_replicas());
+        }
+        run_maintenance(&store, later(seconds));
+        assert!(store.has_room_for_flushes(), "{seconds}");
+    }
+}
+
+#[test]
 fn a_memory_file_has_neither_replicas_nor_flushed_items() {
     let config = testing::config(16);
     let file = tempfile::tempfile().unwrap();

@@ -964,8 +964,8 @@ impl Model {
         self.entries.insert(key.to_vec(), entry);
     }
 
-    /// Flushes keys with a prefix of `key` and a last digit of a certain parity. The low three bits of `kind` select the
-    /// parity and the conditions on the stamp, so they can also serve as the group.
+    /// Flushes keys with a prefix of `key` and a last digit of a certain parity. The low three bits of `kind` select
+    /// the parity and the conditions on the stamp, so they can also serve as the group.
     fn flush_where(&mut self, key: &[u8], kind: u8, detail: u8) {
         let size = match detail {
             0..4 => 0,
