@@ -213,6 +213,10 @@ spec:
             - name: metrics
               containerPort: 9150
           {{- $memory := add $memoryLimit 64 (div $connLimit 128) }}
+          {{- if $replicates }}
+          {{- /* Changes and deletions that wait for an absent peer do not count against the memory limit of larderd. */}}
+          {{- $memory = add $memory 32 (div $memoryLimit 25) }}
+          {{- end }}
           resources:
             requests:
               cpu: {{ .Values.cpu | quote }}
