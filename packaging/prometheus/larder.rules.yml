@@ -252,7 +252,7 @@ groups:
           rule: copies
         annotations:
           summary: "The replication lag of {{ $labels.instance }} is {{ $value | humanizeDuration }}"
-          description: "If either node fails, clients get misses or stale values for its keys. Check the peer with `larder cluster nodes`. If it is down, restart it or start a new host under its name; it resyncs automatically."
+          description: "If either node fails, clients get misses or stale values for its keys. If the peer is down, restart it or start a new host with its name and the node list; it recovers its items from the replicas. If it is gone for good, `larder cluster leave NAME` keeps those items. Restart no other node before that, because a restart drops the replicas."
 
       - alert: LarderCopiesMisplaced
         expr: larder_copies_misplaced_rules > 0
@@ -262,4 +262,34 @@ groups:
           rule: copies
         annotations:
           summary: "Clients of {{ $labels.instance }} do not use the hashing scheme that --copies names"
-          description: "Replicas are not on the nodes that clients fail over to, so a node failure would cause misses. Run `larder cluster clean --dry-run` to detect the clients' hashing scheme, and set it in --copies on all nodes."
+          description: "Replicas are not on the nodes that clients fail over to, so a node failure would cause misses. Give clients the node names of `larder cluster nodes`, without weights. If they have those, run `larder cluster clean --dry-run` to detect their hashing scheme, and set it in --copies on all nodes."
+
+      - alert: LarderCopiesUnmatched
+        expr: larder_copies_unmatched_rules > 0
+        for: 1h
+        labels:
+          severity: warning
+          rule: copies
+        annotations:
+          summary: "A rule of --copies on {{ $labels.instance }} matches no key"
+          description: "Keys that no rule covers are lost when their node fails. Compare the prefix with the output of `larder keys`; it must include the namespace that the client adds. Correct --copies on all nodes."
+
+      # A new node is not listed until it has joined.
+      - alert: LarderCopiesUnlisted
+        expr: larder_copies_unlisted > 0
+        for: 1h
+        labels:
+          severity: warning
+          rule: copies
+        annotations:
+          summary: "{{ $labels.instance }} is missing from its own node list"
+          description: "It replicates nothing, and holds no replicas for other nodes. Set --advertise to this node's name and port as `larder cluster nodes` prints them, or add the node with `larder cluster join`."
+
+      - alert: LarderCopiesLostTombstones
+        expr: increase(larder_copies_lost_tombstones_total[1h]) > 0
+        labels:
+          severity: warning
+          rule: copies
+        annotations:
+          summary: "{{ $labels.instance }} could not keep all deletions for a peer"
+          description: "If that peer still has its items, deleted keys such as ended sessions come back. Start the peer empty, without its memory file or snapshot, so that it recovers from the replicas. If it is already back, flush the replicated prefixes on all nodes to remove the stale values."

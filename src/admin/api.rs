@@ -236,5 +236,8 @@ pub(super) fn cluster(state: &AdminState) -> Value {
     all["source"] = cluster.source.into();
     all["source_error"] = json!(cluster.source_error.as_deref());
     all["version"] = cluster.version.into();
+    if let Some(replication) = &cluster.replication {
+        all["replication"] = object(&[("rule", "rules", "")], |out| replication.write(out));
+    }
     all
 }

@@ -44,9 +44,10 @@ fn paths() -> String {
 fn series() -> String {
     let mut config = Config::default();
     config.store.workers = 1;
-    config.cluster.copies = vec!["s:=dalli".parse().unwrap()];
+    // The table lists label values that start with a letter, and this prefix is only an example.
+    config.cluster.copies = vec!["_s:=dalli".parse().unwrap()];
     let server = TestServer::new(config);
-    server.shared.start_copies(1);
+    server.shared.start_replication(None, 1);
     server.client(1).send(b"set a 0 0 1\r\n1\r\n");
     let now = server.context().now;
     let shared = server.shared;

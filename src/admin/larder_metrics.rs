@@ -6,9 +6,11 @@ use super::prometheus_text::{Page, series, series_of_each};
 use super::state::{AdminState, Phase};
 use crate::VERSION;
 use crate::cluster::NodeHealth;
-use crate::session::stats::cluster::ClusterReport;
+use crate::cluster::replication::Membership;
+use crate::session::stats::cluster::{ClusterReport, NodeReport};
 use crate::session::stats::daemon::DaemonReport;
 use crate::session::stats::diagnosis::health;
+use crate::session::stats::replication::ReplicationReport;
 use crate::session::stats::slabs::SlabsReport;
 use crate::session::stats::writer::StatValue;
 use crate::session::{Shared, SnapshotFacts};
@@ -242,14 +244,38 @@ fn cluster(page: &mut Page, cluster: &ClusterReport) {
         Gauge "larder_cluster_config_version" "Version of the node list. It never decreases." = cluster.version;
         Counter "larder_cluster_config_requests_total" "Requests for the node list or another entry of `config`." = cluster.gets;
     }
-    if let Some(copies) = &cluster.copies {
-        let each = nodes.iter().filter_map(|node| node.copies);
-        let behind = each.clone().map(|it| it.behind).max().unwrap_or_default();
-        series! { page;
-            Gauge "larder_copies_behind_seconds" "Replication lag (--copies) of the slowest peer." = StatValue::Micros(u64::try_from(behind.as_micros()).unwrap_or(u64::MAX));
-            Gauge "larder_copies_waiting_changes" "Changed keys that peers have not yet acknowledged." = each.map(|it| it.waiting_count).sum::<usize>();
-            Gauge "larder_copies_misplaced_rules" "Replication rules (--copies) whose hashing scheme does not match where clients write their keys." = copies.misplaced.len();
-        }
+    if let Some(report) = &cluster.replication {
+        replication(page, report, nodes);
+    }
+}
+
+fn replication(page: &mut Page, report: &ReplicationReport, nodes: &[NodeReport]) {
+    let peers = nodes.iter().filter_map(|node| node.replication.status);
+    let lag = peers.clone().map(|it| it.behind).max().unwrap_or_default();
+    series! { page;
+        Gauge "larder_copies_behind_seconds" "Replication lag (--copies) of the slowest peer." = StatValue::Micros(u64::try_from(lag.as_micros()).unwrap_or(u64::MAX));
+        Gauge "larder_copies_waiting_changes" "Changed keys that peers have not yet acknowledged." = peers.map(|it| it.waiting_count).sum::<usize>();
+        Gauge "larder_copies_misplaced_rules" "Replication rules (--copies) whose hashing scheme does not match where clients write their keys." = report.misplaced.len();
+    }
+    let Some(details) = &report.details else {
+        return;
+    };
+    let counters = &details.counters;
+    series! { page;
+        Gauge "larder_copies_unmatched_rules" "Replication rules that match no key, although clients write other keys." = details.unmatched.len();
+        Gauge "larder_copies_unlisted" "1 if this node is missing from its own node list, and therefore does not replicate." = u8::from(details.membership == Membership::NotListed);
+        Gauge "larder_copies_replicas" "Replicas that this node holds for its peers." = details.replicas.count;
+        Counter "larder_copies_replicas_evicted_total" "Replicas evicted to free memory." = details.replicas.evicted;
+        Counter "larder_copies_strays_total" "Times that a resync kept an item that a client stored here, although the primary has another value." = counters.strays;
+        Counter "larder_copies_lost_tombstones_total" "Deletions and flushes that their primary will never receive, because too many piled up while it was away." = counters.lost_tombstones;
+        Counter "larder_copies_overflows_total" "Times that a stripe of a dirty set was full, which costs a scan of the items." = counters.overflows;
+        Counter "larder_copies_conflicts_total" "Items deleted because clients changed their key on both nodes." = counters.conflicts;
+        Counter "larder_copies_resyncs_total" "Resyncs, in which a primary sends all items of a rule to a peer." = counters.resyncs;
+    }
+    series_of_each! { page; "prefix" = status.rule.prefix, for status in &details.rules;
+        Counter "larder_copies_writes_total" "Changes that clients made on this node to the keys of a replication rule." = status.writes;
+        Counter "larder_copies_sent_total" "Keys of a replication rule sent to peers, including resyncs." = status.sent;
+        Counter "larder_copies_received_total" "Keys of a replication rule received from peers, including resyncs." = status.received;
     }
 }
 

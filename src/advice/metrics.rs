@@ -245,6 +245,15 @@ pub(crate) struct ReplicationMetrics {
     /// client library is not the one that the application uses.
     pub(crate) rules: String,
     pub(crate) misplaced: Option<String>,
+    /// The highest share of misplaced writes among those rules.
+    pub(crate) misplaced_percent: Option<u64>,
+    /// The rules that no key has matched since startup.
+    pub(crate) unused: Vec<String>,
+    /// The unused rules, once the server has seen enough other keys to conclude that their prefix is wrong.
+    pub(crate) unmatched: Option<String>,
+    /// Whether the node list lacks this node.
+    pub(crate) is_unlisted: bool,
+    pub(crate) lost_tombstones: u64,
     pub(crate) skipped: u64,
     /// The replication state of each peer.
     pub(crate) nodes: Vec<ReplicationPeerMetrics>,
@@ -439,9 +448,26 @@ fn replication_metrics(report: &Report) -> Option<ReplicationMetrics> {
             error: node.get("copies_error").map(str::to_owned),
         })
     };
+    let rules = report.rows("rule");
+    let is_unused = |rule: &&ReportRow<'_>| {
+        let counters = ["writes", "sent", "received"];
+        counters.iter().all(|name| rule.number(name) == 0.0)
+    };
+    let rule_text =
+        |rule: &ReportRow<'_>| Some(format!("{}={}", rule.get("prefix")?, rule.get("client")?));
+    let misplaced_percent = |rule: &ReportRow<'_>| rule.get("misplaced_percent")?.parse().ok();
     Some(ReplicationMetrics {
         rules: report.get("copies")?.to_owned(),
         misplaced: report.get("copies_misplaced").map(str::to_owned),
+        misplaced_percent: rules.iter().filter_map(misplaced_percent).max(),
+        unused: rules
+            .iter()
+            .filter(is_unused)
+            .filter_map(rule_text)
+            .collect(),
+        unmatched: report.get("copies_unmatched").map(str::to_owned),
+        is_unlisted: report.word("copies_membership") == "not-listed",
+        lost_tombstones: report.number("copies_lost_tombstones"),
         skipped: report.number("copies_skipped"),
         nodes: report.rows("node").iter().filter_map(node).collect(),
     })

@@ -126,11 +126,67 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
             ),
             (
                 "copies_paused",
-                "`yes` while rebalancing has paused replication and dropped the replicas",
+                "1 while rebalancing has paused replication, otherwise 0",
             ),
             (
                 "copies_skipped",
                 "times that a value was not replicated because it is larger than 1 MiB or on flash",
+            ),
+            (
+                "copies_unmatched",
+                "rules that no key has matched since startup, although clients have written other keys and all peers are current",
+            ),
+            (
+                "copies_unhashed_prefixes",
+                "value of `--copies-unhashed-prefix`",
+            ),
+            (
+                "copies_membership",
+                "`member`; `alone` if this node has no peers; `not-listed` if it is missing from its own node list",
+            ),
+            (
+                "copies_recovering",
+                "`yes` while peers may hold replicas of items that this node has not recovered yet",
+            ),
+            (
+                "copies_replicas",
+                "replicas that this node holds for its peers",
+            ),
+            ("copies_replicas_evicted", "replicas evicted to free memory"),
+            (
+                "copies_strays",
+                "times that a resync kept an item that a client stored here, although the primary has another value",
+            ),
+            (
+                "copies_lost_tombstones",
+                "deletions and flushes that their primary will never receive, because too many piled up while it was away",
+            ),
+            (
+                "copies_overflows",
+                "times that a stripe of a dirty set was full, which costs a scan of the items",
+            ),
+            (
+                "copies_conflicts",
+                "items deleted because clients changed their key on both nodes",
+            ),
+            (
+                "copies_resyncs",
+                "resyncs, in which a primary sends all items of a rule to a peer",
+            ),
+            ("rule:<n>:prefix", "key prefix of a replication rule"),
+            ("rule:<n>:client", "its client library"),
+            (
+                "rule:<n>:writes",
+                "changes that clients made to its keys on this node",
+            ),
+            ("rule:<n>:sent", "its keys sent to peers, including resyncs"),
+            (
+                "rule:<n>:received",
+                "its keys received from peers, including resyncs",
+            ),
+            (
+                "rule:<n>:misplaced_percent",
+                "share of its recent writes that belong on another node; present only for the rules in `copies_misplaced`",
             ),
             (
                 "cmd_config_get",

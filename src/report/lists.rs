@@ -1,6 +1,7 @@
 //! Definitions of all lists: their columns with descriptions, the summary line above the table, and the text to show
 //! when there are no rows.
 
+use super::figures::Report;
 use super::units::{count, duration_s, duration_us};
 use super::{Column, List};
 
@@ -306,10 +307,6 @@ pub(crate) const CLUSTER: List = List {
     empty: "The node list is empty.",
     summary: |report, shown| {
         let version = report.number("config_version");
-        let misplaced = report.get("copies_misplaced");
-        let misplaced = misplaced.map(|rules| {
-            format!(" Clients do not use the hashing scheme that --copies {rules} names: see `larder doctor`.")
-        });
         let list = match (report.word("source"), report.get("source_error")) {
             (_, Some(error)) => {
                 format!(
@@ -338,7 +335,7 @@ pub(crate) const CLUSTER: List = List {
                 "Node list version {version}, source {source}. `larder --cluster top` shows the load of all nodes."
             ),
         };
-        list + &misplaced.unwrap_or_default()
+        list + &replication_problem(report).unwrap_or_default()
     },
     columns: columns! {
         "name" "Node" "name that clients use";
@@ -346,7 +343,7 @@ pub(crate) const CLUSTER: List = List {
         "port" "Port" "TCP port";
         "state" "State" "reachability as seen from this node";
         "since" "Since" "time in this state; in JSON, the Unix time of the last state change";
-        "copies" "Copies" "state of replication (--copies) with this node: current, filling, unproven, paused, other-settings or apart";
+        "copies" "Copies" "state of replication (--copies) with this node: current, filling (resync), paused (rebalancing), other-settings or apart (unreachable); unproven only up to 0.5.0";
         "copies_behind_us" "Behind" "replication lag: time since the two nodes were last in sync";
         "copies_waiting" "Waiting" "keys changed on this node that the peer has not yet acknowledged";
         "requests_per_s" "Requests/s" "requests of any kind, over the last minute";
@@ -357,6 +354,21 @@ pub(crate) const CLUSTER: List = List {
     },
     ..LIST
 };
+
+/// Returns a sentence about a setup in which replication protects nothing, even though the table shows no lag.
+fn replication_problem(report: &Report) -> Option<String> {
+    let problem = if report.word("copies_membership") == "not-listed" {
+        "This node is not in the list, so it does not replicate".to_owned()
+    } else if let Some(rules) = report.get("copies_misplaced") {
+        format!("Clients do not use the hashing scheme that --copies {rules} names")
+    } else {
+        format!(
+            "No key matches --copies {}",
+            report.get("copies_unmatched")?
+        )
+    };
+    Some(format!(" {problem}: see `larder doctor`."))
+}
 
 // The remaining lists are only displayed on the admin page.
 

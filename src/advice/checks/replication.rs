@@ -1,10 +1,10 @@
-//! Checks that replication (`--copies`) is keeping up, and that replicas are on the nodes that clients would fail over
-//! to.
+//! Checks that replication (`--copies`) protects the keys it is meant to: the rules match them, the replicas are on the
+//! nodes that clients would fail over to, and the peers are keeping up.
 
 use crate::advice::Severity::{Note, Warning};
-use crate::advice::metrics::ReplicationPeerMetrics;
+use crate::advice::metrics::{ReplicationMetrics, ReplicationPeerMetrics};
 use crate::advice::{Diagnoses, ServerMetrics};
-use crate::compat::replication::{CopyState, PROOF_KEY_COUNT};
+use crate::cluster::replication::CopyState;
 use crate::report::units::{count, duration_words};
 
 /// Replication lag above this many seconds is reported.
@@ -14,32 +14,18 @@ pub(super) fn replication(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let Some(replication) = &metrics.replication else {
         return;
     };
-    let rules = &replication.rules;
     let diagnoses_before = out.diagnoses.len();
-    let is_lagging = |node: &&ReplicationPeerMetrics| node.lag_s > REPLICATION_LAG_MAX_S;
-    let worst = replication
-        .nodes
-        .iter()
-        .filter(is_lagging)
-        .max_by_key(|node| node.state);
-    if let Some(misplaced) = &replication.misplaced {
-        report! { out, Warning; "clients do not use the hashing scheme that --copies {misplaced} names";
-        "replicas are not on the nodes that clients fail over to, so a node failure would cause misses";
-        "run `larder cluster clean --dry-run` to detect the clients' hashing scheme, and set it in --copies on all nodes" }
-    } else if replication.nodes.is_empty() {
-        report! { out, Note; "this node has no peers in its node list"; "--copies has no effect";
-        "add nodes with `larder cluster join`, and check --advertise" }
-    } else if replication
-        .nodes
-        .iter()
-        .all(|node| node.state == Some(CopyState::Unproven))
-    {
-        report! { out, Note; "replication has not started: no node has seen writes to {PROOF_KEY_COUNT} keys that match {rules}";
-        "replication starts once enough writes have confirmed the configured hashing scheme";
-        "if your application is running, check the prefix against the output of `larder keys`" }
-    }
-    if let Some(node) = worst {
+    report_setup(replication, out);
+    let peers = replication.nodes.iter();
+    let lagging = peers.filter(|node| node.lag_s > REPLICATION_LAG_MAX_S);
+    if let Some(node) = lagging.max_by_key(|node| node.state) {
         report_lag(node, out);
+    }
+    if replication.lost_tombstones > 0 {
+        let lost = count(replication.lost_tombstones);
+        report! { out, Warning; "{lost} deletions since startup could not be kept for a peer that was away or lagging";
+        "if that peer still has its items, deleted keys such as ended sessions come back";
+        "start the peer empty, without its memory file or snapshot, so that it recovers from the replicas. If it is already back, flush the replicated prefixes on all nodes to remove the stale values" }
     }
     if replication.skipped > 0 {
         let skipped = count(replication.skipped);
@@ -47,31 +33,82 @@ pub(super) fn replication(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         "keep values under 1 MiB, and under ext_item_size if you use flash" }
     }
     if out.diagnoses.len() == diagnoses_before {
+        let rules = &replication.rules;
         report! { out, Fine; "replication is healthy for {rules}" }
     }
+}
+
+/// Reports a node list or rules with which replication has no effect.
+fn report_setup(replication: &ReplicationMetrics, out: &mut Diagnoses<'_>) {
+    if replication.is_unlisted {
+        report! { out, Warning; "this node is missing from its own node list"; "it replicates nothing, and holds no replicas for other nodes";
+        "set --advertise to this node's name and port as `larder cluster nodes` prints them, or add the node with `larder cluster join`" }
+        return;
+    }
+    if replication.nodes.is_empty() {
+        report! { out, Note; "this node has no peers in its node list"; "--copies has no effect";
+        "add nodes with `larder cluster join`" }
+        return;
+    }
+    if let Some(misplaced) = &replication.misplaced {
+        let share = replication
+            .misplaced_percent
+            .map_or(String::new(), |percent| {
+                format!(": {percent} % of the writes to this node belong on another")
+            });
+        report! { out, Warning; "clients do not use the hashing scheme that --copies {misplaced} names{share}";
+        "replicas are not on the nodes that clients fail over to, so a node failure would cause misses";
+        "give clients the node names of `larder cluster nodes`, without weights. If they have those, run `larder cluster clean --dry-run` to detect their hashing scheme, and set it in --copies on all nodes" }
+    }
+    if let Some(unmatched) = &replication.unmatched {
+        report! { out, Warning; "no key matches --copies {unmatched}, although clients are writing other keys";
+        "keys that no rule covers are lost when their node fails";
+        "compare the prefix with the output of `larder keys`; it must include the namespace that the client adds. Correct --copies on all nodes" }
+    } else if let Some(unused) = unused_rules(replication) {
+        report! { out, Note; "no key has matched --copies {unused} yet"; "there is nothing to replicate so far";
+        "if your application has stored such keys, compare the prefix with the output of `larder keys`" }
+    }
+}
+
+/// Returns the rules that have not been seen to work, if the server is too new or too idle to call them wrong.
+fn unused_rules(replication: &ReplicationMetrics) -> Option<String> {
+    // Servers up to 0.5.0 have no counters per rule, but report their peers as `unproven`.
+    let is_unproven = |node: &ReplicationPeerMetrics| node.state == Some(CopyState::Unproven);
+    if replication.misplaced.is_none() && replication.nodes.iter().all(is_unproven) {
+        return Some(replication.rules.clone());
+    }
+    (!replication.unused.is_empty()).then(|| replication.unused.join(","))
 }
 
 fn report_lag(node: &ReplicationPeerMetrics, out: &mut Diagnoses<'_>) {
     let name = &node.name;
     let time = duration_words(node.lag_s);
+    let pending = count(node.pending_changes);
     let meaning = "if either node fails, clients get misses or stale values for its keys";
-    match node.state {
-        Some(CopyState::Paused) => {
+    match (node.state, &node.error) {
+        (Some(CopyState::Paused), _) => {
             report! { out, Warning; "replication has been paused for {time} by rebalancing"; "if a node fails, its keys are misses";
             "if `larder cluster join`, `leave` or `replace` was interrupted, run it again, or run `larder cluster clean`" }
         }
-        Some(CopyState::OtherSettings) => {
+        (Some(CopyState::OtherSettings), _) => {
             report! { out, Warning; "the replication settings of {name} have differed from this node's for {time}"; "keys are not replicated between the two nodes";
-            "give all nodes the same --copies, the same node list, and a version of larderd that supports replication" }
+            "give all nodes the same --copies and the same node list. A new host that has no list yet gets it from `larder cluster join`" }
         }
-        _ => {
-            let pending = count(node.pending_changes);
-            let cause = node
-                .error
+        (Some(CopyState::Filling), None) => {
+            report! { out, Warning; "replication lag with {name} is {time}, and a resync is in progress"; meaning;
+            "restart no node until `larder cluster nodes` shows the peer as current" }
+        }
+        // The peer is running, and the error names the credential that it demands.
+        (_, Some(error)) if error.contains("copies-") => {
+            report! { out, Warning; "cannot replicate to {name} for {time}: {error}"; meaning;
+            "correct the replication credentials on all nodes; `larderd --check-config` names those that are missing" }
+        }
+        (_, error) => {
+            let cause = error
                 .as_ref()
                 .map_or(String::new(), |error| format!(": {error}"));
             report! { out, Warning; "replication lag with {name} is {time}, with {pending} changes pending{cause}"; meaning;
-            "check the peer with `larder cluster nodes`. If it is down, restart it or start a new host under its name; it resyncs automatically" }
+            "if the peer is down, restart it or start a new host with its name and the node list; it recovers its items from the replicas. If it is gone for good, `larder cluster leave NAME` keeps those items. Restart no other node before that, because a restart drops the replicas" }
         }
     }
 }

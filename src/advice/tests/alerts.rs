@@ -75,20 +75,26 @@ fn metrics(alert: &str, value: f64) -> ServerMetrics {
                 ..ClusterMetrics::default()
             });
         }
-        "LarderCopiesBehind" | "LarderCopiesMisplaced" => {
-            let is_behind = alert == "LarderCopiesBehind";
-            metrics.replication = Some(ReplicationMetrics {
-                misplaced: (!is_behind && value > 0.0).then(String::new),
-                nodes: vec![ReplicationPeerMetrics {
-                    lag_s: if is_behind { count(1.0) } else { 0 },
-                    ..ReplicationPeerMetrics::default()
-                }],
-                ..ReplicationMetrics::default()
-            });
+        "LarderCopiesBehind" => replication(&mut metrics).nodes[0].lag_s = count(1.0),
+        "LarderCopiesMisplaced" => {
+            replication(&mut metrics).misplaced = (value > 0.0).then(String::new)
         }
+        "LarderCopiesUnmatched" => {
+            replication(&mut metrics).unmatched = (value > 0.0).then(String::new)
+        }
+        "LarderCopiesUnlisted" => replication(&mut metrics).is_unlisted = value > 0.0,
+        "LarderCopiesLostTombstones" => replication(&mut metrics).lost_tombstones = count(1.0),
         other => panic!("no metrics for {other}"),
     }
     metrics
+}
+
+/// Enables replication with one peer.
+fn replication(metrics: &mut ServerMetrics) -> &mut ReplicationMetrics {
+    metrics.replication.insert(ReplicationMetrics {
+        nodes: vec![ReplicationPeerMetrics::default()],
+        ..ReplicationMetrics::default()
+    })
 }
 
 /// Why it matters and what to do, as two sentences.

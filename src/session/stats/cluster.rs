@@ -2,12 +2,11 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use crate::cluster::config_endpoint::{ConfigView, NodeHealth, NodeState};
-use crate::cluster::replication::CopyStatus;
 use crate::cluster::{Node, NodeLoad};
 use crate::session::Shared;
+use crate::session::stats::replication::{PeerReport, ReplicationReport};
 use crate::session::stats::writer::{StatValue, StatsWriter};
 use crate::stats::history::HistoryFigure::{Gets, Hits, Limit, Others, Sets, Used};
 use crate::stats::history::{Point, Span};
@@ -20,19 +19,7 @@ pub(crate) struct NodeReport {
     /// Result of the health checks of this node, or `None` if this daemon does not check it.
     pub(crate) state: Option<NodeState>,
     load: Option<NodeLoad>,
-    /// Replication status. `None` without `--copies`, and for the local node.
-    pub(crate) copies: Option<CopyStatus>,
-    copies_error: Option<String>,
-}
-
-/// Replication (`--copies`) state of this node.
-pub(crate) struct ReplicationReport {
-    rules: Vec<String>,
-    /// The `--copies` rules that appear to name the wrong client library: clients write their keys to other nodes than
-    /// that library's hashing scheme predicts.
-    pub(crate) misplaced: Vec<String>,
-    is_paused: bool,
-    skipped: u64,
+    pub(crate) replication: PeerReport,
 }
 
 /// The cluster with all or some of its nodes.
@@ -44,7 +31,7 @@ pub(crate) struct ClusterReport {
     /// Number of reads of the node list or any other `config` entry.
     pub(crate) gets: u64,
     sets: u64,
-    pub(crate) copies: Option<ReplicationReport>,
+    pub(crate) replication: Option<ReplicationReport>,
     pub(crate) nodes: Vec<NodeReport>,
 }
 
@@ -59,7 +46,6 @@ impl ClusterReport {
     pub(crate) fn part(shared: &Shared, view: Arc<ConfigView>, range: Range<usize>) -> Self {
         let endpoint = &shared.endpoint;
         let states = endpoint.states();
-        let copies = shared.copies.get();
         let report = |index: usize| {
             let node = &view.nodes()[index];
             let is_same =
@@ -80,11 +66,7 @@ impl ClusterReport {
                 reach,
                 state,
                 load,
-                copies: copies.and_then(|copies| copies.links.status(node, shared.clock.uptime())),
-                copies_error: copies.and_then(|copies| {
-                    let errors = copies.errors.lock();
-                    Some(errors.iter().find(|(other, _)| other == node)?.1.clone())
-                }),
+                replication: PeerReport::take(shared, node),
             }
         };
         let totals = shared.registry.totals();
@@ -94,22 +76,7 @@ impl ClusterReport {
             version: view.version(),
             gets: totals.cmd_config_get,
             sets: totals.cmd_config_set,
-            copies: copies.map(|copies| ReplicationReport {
-                rules: copies
-                    .links
-                    .rules()
-                    .iter()
-                    .map(ToString::to_string)
-                    .collect(),
-                misplaced: copies
-                    .links
-                    .misplaced_rules()
-                    .iter()
-                    .map(ToString::to_string)
-                    .collect(),
-                is_paused: copies.links.is_paused(),
-                skipped: copies.skipped.load(Ordering::Relaxed),
-            }),
+            replication: ReplicationReport::take(shared, totals.cmd_set),
             nodes: range.map(report).collect(),
             view,
         }
@@ -133,13 +100,8 @@ impl ClusterReport {
             out.add("source_error", error.as_str());
         }
         out.add("nodes", self.view.nodes().len());
-        if let Some(copies) = &self.copies {
-            out.add("copies", copies.rules.join(",").as_str());
-            if !copies.misplaced.is_empty() {
-                out.add("copies_misplaced", copies.misplaced.join(",").as_str());
-            }
-            out.add("copies_paused", copies.is_paused);
-            out.add("copies_skipped", copies.skipped);
+        if let Some(replication) = &self.replication {
+            replication.write(out);
         }
     }
 }
@@ -184,16 +146,6 @@ impl NodeReport {
             out.add("since", state.since_unix_s);
             out.add("admin", state.admin_url.as_str());
         }
-        if let Some(copies) = self.copies {
-            out.add("copies", copies.state.name());
-            out.add(
-                "copies_behind_us",
-                u64::try_from(copies.behind.as_micros()).unwrap_or(u64::MAX),
-            );
-            out.add("copies_waiting", copies.waiting_count);
-        }
-        if let Some(error) = &self.copies_error {
-            out.add("copies_error", error.as_str());
-        }
+        self.replication.write(&mut out);
     }
 }

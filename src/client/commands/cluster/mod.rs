@@ -10,7 +10,7 @@ mod node_argument;
 use std::fmt::Write;
 
 use clap::{Args, Subcommand};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::client::key::{Key, shown};
 use crate::client::output::report::{align, help, list_text, number_or_text};
@@ -22,6 +22,7 @@ use crate::client::{CliContext, ClientError, ClientResult};
 use crate::cluster::placement::{Client, Placement};
 use crate::cluster::{Node, NodeList};
 use crate::protocol::ProtocolError;
+use crate::report::figures::Report;
 use crate::report::lists;
 use node_argument::NodeArgument;
 
@@ -251,12 +252,36 @@ fn nodes(context: &CliContext) -> ClientResult<()> {
         }
         json
     });
-    let json = json!({
+    let mut json = json!({
         "version": report.number("config_version"), "source": report.word("source"),
         "source_error": report.get("source_error"), "copies_misplaced": report.get("copies_misplaced"),
         "nodes": nodes.collect::<Vec<_>>(),
     });
+    if report.get("copies").is_some() {
+        json["replication"] = replication_json(&report);
+    }
     context.show((list_text(&lists::CLUSTER, &report, &rows), json))
+}
+
+/// Converts the replication fields of `stats cluster` to the object that `/api/v1/cluster` has.
+fn replication_json(report: &Report) -> Value {
+    let field = |(name, value): (&str, &str)| {
+        // A prefix is text even if it consists of digits.
+        let value = if name.contains("prefix") {
+            json!(value)
+        } else {
+            number_or_text(value)
+        };
+        (name.to_owned(), value)
+    };
+    let lines = report.0.iter().map(|(name, value)| (&**name, &**value));
+    let totals = lines.filter(|(name, _)| name.starts_with("copies"));
+    let mut object: Value = totals.map(field).collect();
+    let rules = report.rows("rule").into_iter();
+    object["rules"] = rules
+        .map(|rule| rule.figures.into_iter().map(field).collect::<Value>())
+        .collect();
+    object
 }
 
 /// Index of the node with this name, or NAME:PORT.

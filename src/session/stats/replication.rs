@@ -1,0 +1,269 @@
+//! The replication (`--copies`) part of `stats cluster`: what each rule has replicated, and what has gone wrong.
+
+use std::sync::atomic::Ordering;
+
+use crate::cluster::Node;
+use crate::cluster::replication::{
+    CopyRule, CopyState, CopyStatus, Counters, Membership, RuleStatus,
+};
+use crate::session::Shared;
+use crate::session::stats::writer::{StatsWriter, yes_no};
+use crate::store::ReplicaStats;
+
+/// Minimum number of client writes to this node before a rule that none of them matched counts as wrong.
+const UNMATCHED_WRITES_MIN: u64 = 50;
+
+/// The replication state of this node.
+pub(crate) struct ReplicationReport {
+    rules: Vec<CopyRule>,
+    /// The rules that appear to name the wrong client library: clients write their keys to other nodes than that
+    /// library's hashing scheme predicts.
+    pub(crate) misplaced: Vec<CopyRule>,
+    is_paused: bool,
+    skipped: u64,
+    /// `None` for the deprecated engine, which does not track these.
+    pub(crate) details: Option<ReplicationDetails>,
+}
+
+pub(crate) struct ReplicationDetails {
+    unhashed_prefixes: String,
+    pub(crate) membership: Membership,
+    is_recovering: bool,
+    pub(crate) rules: Vec<RuleStatus>,
+    /// The rules whose prefix appears to be wrong. See [`unmatched_rules`].
+    pub(crate) unmatched: Vec<CopyRule>,
+    pub(crate) replicas: ReplicaStats,
+    pub(crate) counters: Counters,
+}
+
+/// The state of replication with one peer.
+#[derive(Default)]
+pub(crate) struct PeerReport {
+    /// `None` without `--copies`, and for the local node.
+    pub(crate) status: Option<CopyStatus>,
+    error: Option<String>,
+}
+
+impl ReplicationReport {
+    /// Returns `None` without `--copies`. `client_writes` is the number of all store commands.
+    pub(crate) fn take(shared: &Shared, client_writes: u64) -> Option<Self> {
+        let Some(replication) = shared.replication() else {
+            return Self::of_deprecated_engine(shared);
+        };
+        let engine = &replication.engine;
+        let now = shared.clock.uptime();
+        let peers = engine.peers();
+        let statuses = peers
+            .iter()
+            .filter_map(|peer| engine.peer_status(peer, now));
+        let states: Vec<CopyState> = statuses.map(|status| status.state).collect();
+        let rules = engine.rule_status();
+        let misplaced = rules.iter().filter(|rule| rule.misplaced_percent.is_some());
+        Some(Self {
+            rules: engine.rules().to_vec(),
+            misplaced: misplaced.map(|status| status.rule.clone()).collect(),
+            is_paused: engine.is_paused(),
+            skipped: replication.skipped_count(),
+            details: Some(ReplicationDetails {
+                unhashed_prefixes: shared.start_config.cluster.copies_unhashed.join(","),
+                membership: engine.membership(),
+                is_recovering: !engine.is_complete(),
+                unmatched: unmatched_rules(&rules, &states, client_writes),
+                rules,
+                replicas: shared.store.replica_stats(),
+                counters: engine.counters(),
+            }),
+        })
+    }
+
+    /// Only a program that embeds the library can still start that engine.
+    fn of_deprecated_engine(shared: &Shared) -> Option<Self> {
+        let copies = shared.copies.get()?;
+        Some(Self {
+            rules: copies.links.rules().to_vec(),
+            misplaced: copies
+                .links
+                .misplaced_rules()
+                .into_iter()
+                .cloned()
+                .collect(),
+            is_paused: copies.links.is_paused(),
+            skipped: copies.skipped.load(Ordering::Relaxed),
+            details: None,
+        })
+    }
+
+    pub(crate) fn write(&self, out: &mut StatsWriter<'_>) {
+        out.add("copies", joined(&self.rules).as_str());
+        if !self.misplaced.is_empty() {
+            out.add("copies_misplaced", joined(&self.misplaced).as_str());
+        }
+        out.add("copies_paused", self.is_paused);
+        out.add("copies_skipped", self.skipped);
+        if let Some(details) = &self.details {
+            details.write(out);
+        }
+    }
+}
+
+impl ReplicationDetails {
+    fn write(&self, out: &mut StatsWriter<'_>) {
+        if !self.unmatched.is_empty() {
+            out.add("copies_unmatched", joined(&self.unmatched).as_str());
+        }
+        out.add("copies_unhashed_prefixes", self.unhashed_prefixes.as_str());
+        let membership = match self.membership {
+            Membership::Member => "member",
+            Membership::Alone => "alone",
+            Membership::NotListed => "not-listed",
+        };
+        out.add("copies_membership", membership);
+        out.add("copies_recovering", yes_no(self.is_recovering));
+        out.add("copies_replicas", self.replicas.count);
+        out.add("copies_replicas_evicted", self.replicas.evicted);
+        out.add("copies_strays", self.counters.strays);
+        out.add("copies_lost_tombstones", self.counters.lost_tombstones);
+        out.add("copies_overflows", self.counters.overflows);
+        out.add("copies_conflicts", self.counters.conflicts);
+        out.add("copies_resyncs", self.counters.resyncs);
+        for (index, status) in self.rules.iter().enumerate() {
+            let mut out = out.row("rule", index);
+            out.add("prefix", status.rule.prefix.as_str());
+            out.add("client", status.rule.client.name());
+            out.add("writes", status.writes);
+            out.add("sent", status.sent);
+            out.add("received", status.received);
+            if let Some(percent) = status.misplaced_percent {
+                out.add("misplaced_percent", percent);
+            }
+        }
+    }
+}
+
+impl PeerReport {
+    pub(crate) fn take(shared: &Shared, peer: &Node) -> Self {
+        match shared.replication() {
+            Some(replication) => Self {
+                status: replication.engine.peer_status(peer, shared.clock.uptime()),
+                error: error_of(&replication.errors.lock(), peer),
+            },
+            None => Self::of_deprecated_engine(shared, peer).unwrap_or_default(),
+        }
+    }
+
+    fn of_deprecated_engine(shared: &Shared, peer: &Node) -> Option<Self> {
+        let copies = shared.copies.get()?;
+        Some(Self {
+            status: copies.links.status(peer, shared.clock.uptime()),
+            error: error_of(&copies.errors.lock(), peer),
+        })
+    }
+
+    pub(crate) fn write(&self, out: &mut StatsWriter<'_>) {
+        if let Some(status) = self.status {
+            out.add("copies", status.state.name());
+            let lag_us = u64::try_from(status.behind.as_micros()).unwrap_or(u64::MAX);
+            out.add("copies_behind_us", lag_us);
+            out.add("copies_waiting", status.waiting_count);
+        }
+        if let Some(error) = &self.error {
+            out.add("copies_error", error.as_str());
+        }
+    }
+}
+
+fn error_of(errors: &[(Node, String)], peer: &Node) -> Option<String> {
+    let found = errors.iter().find(|(node, _)| node == peer);
+    found.map(|(_, error)| error.clone())
+}
+
+/// Formats rules as the value of `--copies`.
+fn joined(rules: &[CopyRule]) -> String {
+    let rules: Vec<String> = rules.iter().map(ToString::to_string).collect();
+    rules.join(",")
+}
+
+/// Returns the rules that no key has matched, provided that this is evidence of a wrong prefix.
+///
+/// It is not on a node that clients have hardly written to. Nor is it before all peers are current: after a restart,
+/// the resync is what shows that a rarely written prefix has items.
+fn unmatched_rules(rules: &[RuleStatus], peers: &[CopyState], client_writes: u64) -> Vec<CopyRule> {
+    let is_synced = !peers.is_empty() && peers.iter().all(|state| *state == CopyState::Current);
+    if !is_synced || client_writes < UNMATCHED_WRITES_MIN {
+        return Vec::new();
+    }
+    let is_unused = |rule: &&RuleStatus| rule.writes == 0 && rule.sent == 0 && rule.received == 0;
+    let unused = rules.iter().filter(is_unused);
+    unused.map(|status| status.rule.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::cluster::replication::CopyState::{Apart, Current, Filling};
+    use crate::config::Config;
+    use crate::session::stats::cluster::ClusterReport;
+    use crate::session::stats::writer::report;
+    use crate::session::testing::TestServer;
+
+    fn rule(prefix: &str, [writes, sent, received]: [u64; 3]) -> RuleStatus {
+        RuleStatus {
+            rule: format!("{prefix}=dalli").parse().unwrap(),
+            writes,
+            sent,
+            received,
+            misplaced_percent: None,
+        }
+    }
+
+    #[test]
+    fn a_rule_is_unmatched_only_on_a_busy_node_that_is_in_sync() {
+        let rules = [
+            rule("written:", [1, 0, 0]),
+            rule("sent:", [0, 1, 0]),
+            rule("received:", [0, 0, 1]),
+            rule("typo:", [0, 0, 0]),
+        ];
+        let unmatched = |peers, writes| joined(&unmatched_rules(&rules, peers, writes));
+        let busy = UNMATCHED_WRITES_MIN;
+        assert_eq!(unmatched(&[Current, Current], busy), "typo:=dalli");
+        assert_eq!(unmatched(&[Current, Current], busy - 1), "");
+        assert_eq!(unmatched(&[Current, Filling], busy), "");
+        assert_eq!(unmatched(&[Apart], busy), "");
+        assert_eq!(unmatched(&[], busy), "");
+    }
+
+    #[test]
+    fn writes_are_counted_for_the_rule_that_covers_them() {
+        let mut config = Config::default();
+        config.cluster.copies = ["a:=dalli", "b:=dalli"]
+            .map(|rule| rule.parse().unwrap())
+            .into();
+        let server = TestServer::new(config);
+        server.shared.start_replication_in_process();
+        server
+            .client(1)
+            .send(b"set b:1 0 0 1\r\n1\r\nset c:1 0 0 1\r\n1\r\n");
+        // The engine collects its write counts a few times a second.
+        server
+            .shared
+            .clock
+            .advance_manually(Duration::from_millis(200));
+        server.shared.maintain_replication();
+        let stats = report(|out| ClusterReport::take(&server.shared).write(out));
+        for (name, value) in [
+            ("copies", "a:=dalli,b:=dalli"),
+            ("copies_membership", "alone"),
+            ("copies_unhashed_prefixes", ""),
+            ("copies_paused", "0"),
+            ("copies_replicas", "0"),
+            ("rule:0:writes", "0"),
+            ("rule:1:prefix", "b:"),
+            ("rule:1:writes", "1"),
+        ] {
+            assert_eq!(stats.get(name), Some(value), "{name}");
+        }
+    }
+}
