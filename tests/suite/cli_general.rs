@@ -429,6 +429,46 @@ fn cluster_dev_does_not_change_another_server_on_its_port() {
 }
 
 #[test]
+fn the_nodes_of_cluster_dev_replicate() {
+    let rule = "--copies=s:=gomemcache";
+    for words in [[rule, "--"], ["--", rule]] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let port = free_port();
+        let mut command = command();
+        command
+            .args([
+                "cluster",
+                "dev",
+                "--nodes",
+                "2",
+                "--port",
+                &port.to_string(),
+            ])
+            .arg("--larderd")
+            .arg(crate::support::server::larderd())
+            .args(words)
+            .args(["-m", "8", "-t", "1"])
+            .env("TMPDIR", directory.path())
+            .stdout(Stdio::piped());
+        let mut child = Running::start_parent(&mut command);
+        let mut lines = std::io::BufReader::new(child.stdout.take().expect("a pipe")).lines();
+        let nodes = [(); 2].map(|()| lines.next().expect("a node").expect("a line"));
+        let owner = ["cluster", "owner", "s:1", "--client", "gomemcache"];
+        let primary = usize::from(larder_ok(&nodes[0], &owner).contains("127.0.0.2"));
+        larder_ok(&nodes[primary], &["set", "s:1", "cart"]);
+        let replica = &nodes[1 - primary];
+        let has_item = || larder_json(replica, &["stats"])["curr_items"] == 1;
+        assert!(wait_until(has_item), "{words:?}");
+        assert_eq!(larder_ok(replica, &["get", "s:1"]).trim_end(), "cart");
+
+        child.signal(Signal::TERM);
+        assert!(child.wait().expect("a child").success());
+        let left = std::fs::read_dir(directory.path()).expect("a directory");
+        assert_eq!(left.count(), 0, "the state files are removed");
+    }
+}
+
+#[test]
 fn cluster_dev_runs_until_it_is_stopped() {
     let port = free_port();
     let mut command = command();
