@@ -11,6 +11,9 @@
 use std::net::TcpListener;
 use std::path::Path;
 
+use larder::cluster::Node;
+use larder::cluster::placement::{Client as HashingScheme, Placement};
+
 use super::unpacked;
 use crate::support::process::wait_until;
 use crate::support::{Client, Server, path_text};
@@ -77,11 +80,25 @@ fn replicating_nodes_continue_with_their_items_node_list_and_dirty_set() {
         "{}",
         first.log()
     );
-    assert_eq!(values(FIRST), expected);
+    // The replicas are gone, because `second` may have deleted their originals meanwhile. The dirty keys are not.
+    let nodes = [FIRST, SECOND].map(|(name, ip)| format!("{name}.example|{ip}|{PORT}"));
+    let nodes = nodes.map(|entry| entry.parse::<Node>().expect("a node"));
+    let placement = Placement::new(HashingScheme::Gomemcache, &nodes, &[]);
+    let mut without_replicas = expected.clone();
+    for (number, value) in without_replicas.iter_mut().enumerate().skip(15) {
+        if placement.owner(format!("session:{number}").as_bytes()) == Some(1) {
+            *value = None;
+        }
+    }
+    assert_ne!(without_replicas, expected);
+    assert_eq!(values(FIRST), without_replicas);
 
     let second = start(directory.path(), SECOND);
+    let mut second_client = connect(SECOND);
     let is_in_sync = wait_until(|| {
-        link("copies").as_deref() == Some("current")
+        let reverse = second_client.find_stat("stats cluster", "node:0:copies");
+        reverse.as_deref() == Some("current")
+            && link("copies").as_deref() == Some("current")
             && link("copies_waiting").as_deref() == Some("0")
     });
     assert!(is_in_sync, "{}\n{}", first.log(), second.log());

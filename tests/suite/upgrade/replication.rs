@@ -1,5 +1,6 @@
 //! A rolling upgrade and downgrade of two nodes that replicate to each other (`--copies`).
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use larder::cluster::Node;
@@ -12,103 +13,173 @@ use crate::support::{Server, path_text};
 
 const SESSION_COUNT: usize = 10_000;
 
-/// Sessions that change while one of the nodes is down.
-const CHANGED_COUNT: usize = 1000;
+/// Sessions that get a new value in each step, and as many end with a logout.
+const CHANGED_COUNT: usize = 500;
 
-/// `program` is `None` for this version.
-fn start(program: Option<PathBuf>, directory: &Path, port: u16) -> Server {
-    use_program(program);
-    let files = format!("{}/{port}", path_text(directory));
-    let server = Server::start_bare(&[
-        "-v",
-        &format!("-l127.0.0.1:{port}"),
-        "--copies=session:=gomemcache",
-        &format!("--cluster-state={files}.nodes"),
-        &format!("--snapshot={files}.snapshot"),
-    ]);
-    use_program(None);
-    server
+/// Two nodes, and what their clients expect to read.
+struct Cluster<'a> {
+    directory: &'a Path,
+    /// The option that makes a node keep its items.
+    persistence: &'a str,
+    ports: [u16; 2],
+    servers: [Option<Server>; 2],
+    placement: Placement,
+    /// The value of each session. `None` after its logout.
+    versions: Vec<Option<usize>>,
+    step: usize,
 }
 
-fn store(server: &Server, numbers: impl Iterator<Item = usize>, version: usize) {
-    let sets = numbers.map(|number| format!("set session:{number} 0 0 1 noreply\r\n{version}\r\n"));
-    let mut client = server.connect();
-    client.send(sets.collect::<String>());
-    client.sync();
-}
-
-/// Waits until the nodes are in sync, and checks that each has this version of each session.
-#[track_caller]
-fn expect_on_all_nodes(servers: &[Server], versions: &[usize]) {
-    for server in servers {
-        let mut client = server.connect();
-        let is_in_sync = wait_until(|| {
-            let stats = client.list("stats cluster");
-            let has = |end: &str| stats.iter().any(|line| line.ends_with(end));
-            has(":copies current") && has(":copies_waiting 0")
-        });
-        assert!(is_in_sync, "{}", server.log());
+impl<'a> Cluster<'a> {
+    /// Starts both nodes with the release.
+    fn new(directory: &'a Path, persistence: &'a str) -> Self {
+        let mut ports = [free_port(), free_port()];
+        // Clients get the list in this order.
+        ports.sort_unstable();
+        let entries = ports.map(|port| format!("127.0.0.1|127.0.0.1|{port}"));
+        let list = format!("7\n{}\n", entries.join(" "));
+        let nodes = entries.map(|entry| entry.parse::<Node>().expect("a node"));
+        let mut cluster = Self {
+            directory,
+            persistence,
+            ports,
+            servers: [None, None],
+            placement: Placement::new(HashingScheme::Gomemcache, &nodes, &[]),
+            versions: vec![None; SESSION_COUNT],
+            step: 0,
+        };
+        for index in [0, 1] {
+            cluster.start(index, Some(release()));
+            let request = format!("config set cluster 0 {}\r\n{list}\r\n", list.len());
+            let mut client = cluster.server(index).connect();
+            client.ask(request, "STORED\r\n");
+            let has_link = |line: &String| line.contains(":copies ");
+            assert!(wait_until(|| client
+                .list("stats cluster")
+                .iter()
+                .any(has_link)));
+        }
+        cluster
     }
-    for server in servers {
-        let mut client = server.connect();
-        for first in (0..SESSION_COUNT).step_by(BATCH) {
-            let numbers = first..first + BATCH;
-            let gets = numbers
-                .clone()
-                .map(|number| format!("mg session:{number} v\r\n"));
-            let replies = numbers.map(|number| format!("VA 1\r\n{}\r\n", versions[number]));
+
+    /// `program` is `None` for this version.
+    fn start(&mut self, index: usize, program: Option<PathBuf>) {
+        let port = self.ports[index];
+        let files = format!("{}/{port}", path_text(self.directory));
+        use_program(program);
+        self.servers[index] = Some(Server::start_bare(&[
+            "-v",
+            &format!("-l127.0.0.1:{port}"),
+            "--copies=session:=gomemcache",
+            &format!("--cluster-state={files}.nodes"),
+            &format!("{}={files}.items", self.persistence),
+        ]));
+        use_program(None);
+    }
+
+    fn stop(&mut self, index: usize) {
+        stop(self.servers[index].take().expect("a running node"));
+    }
+
+    fn server(&self, index: usize) -> &Server {
+        self.servers[index].as_ref().expect("a running node")
+    }
+
+    fn primary(&self, number: usize) -> usize {
+        let key = format!("session:{number}");
+        self.placement.owner(key.as_bytes()).expect("a node")
+    }
+
+    /// Stores or deletes sessions on their primary, or on the other node while that is down.
+    fn write(&mut self, numbers: Range<usize>, version: Option<usize>) {
+        let mut requests = [String::new(), String::new()];
+        for number in numbers.clone() {
+            let primary = self.primary(number);
+            let is_down = self.servers[primary].is_none();
+            requests[if is_down { 1 - primary } else { primary }] += &match version {
+                Some(version) => format!("set session:{number} 0 0 1 noreply\r\n{version}\r\n"),
+                None => format!("delete session:{number} noreply\r\n"),
+            };
+        }
+        for (server, requests) in self.servers.iter().zip(requests) {
+            if let Some(server) = server {
+                let mut client = server.connect();
+                client.send(requests);
+                client.sync();
+            }
+        }
+        self.versions[numbers].fill(version);
+    }
+
+    /// Changes some sessions that no earlier step has changed, and ends others.
+    fn use_sessions(&mut self) {
+        let first = 2 * self.step * CHANGED_COUNT;
+        self.step += 1;
+        self.write(first..first + CHANGED_COUNT, Some(self.step));
+        self.write(first + CHANGED_COUNT..first + 2 * CHANGED_COUNT, None);
+    }
+
+    #[track_caller]
+    fn expect(&self, index: usize, is_expected: impl Fn(usize) -> bool) {
+        let numbers: Vec<_> = (0..SESSION_COUNT).filter(|it| is_expected(*it)).collect();
+        let mut client = self.server(index).connect();
+        for batch in numbers.chunks(BATCH) {
+            let gets = batch.iter().map(|it| format!("mg session:{it} v\r\n"));
+            let replies = batch.iter().map(|it| match self.versions[*it] {
+                Some(version) => format!("VA 1\r\n{version}\r\n"),
+                None => "EN\r\n".to_owned(),
+            });
             client.ask(gets.collect::<String>(), replies.collect::<String>());
+        }
+    }
+
+    /// Waits until the nodes are in sync, and checks all sessions on both.
+    #[track_caller]
+    fn expect_on_all_nodes(&self) {
+        for server in self.servers.iter().flatten() {
+            let mut client = server.connect();
+            let is_in_sync = wait_until(|| {
+                let stats = client.list("stats cluster");
+                let has = |end: &str| stats.iter().any(|line| line.ends_with(end));
+                has(":copies current") && has(":copies_waiting 0")
+            });
+            assert!(is_in_sync, "{}", server.log());
+        }
+        for index in [0, 1] {
+            self.expect(index, |_| true);
         }
     }
 }
 
 #[test]
 #[ignore = "make test-upgrade"]
-fn replication_continues_between_versions_during_a_rolling_upgrade() {
+fn a_rolling_upgrade_loses_no_session_and_undoes_no_logout() {
     if !release_has("--copies") {
         return;
     }
-    let directory = tempfile::tempdir().expect("a directory");
-    let mut ports = [free_port(), free_port()];
-    // Clients get the list in this order.
-    ports.sort_unstable();
-    let mut servers = Vec::from(ports.map(|port| start(Some(release()), directory.path(), port)));
-    let entries = ports.map(|port| format!("127.0.0.1|127.0.0.1|{port}"));
-    let list = format!("7\n{}\n", entries.join(" "));
-    for server in &servers {
-        let request = format!("config set cluster 0 {}\r\n{list}\r\n", list.len());
-        let mut client = server.connect();
-        client.ask(request, "STORED\r\n");
-        let has_link = |line: &String| line.contains(":copies ");
-        assert!(wait_until(|| client
-            .list("stats cluster")
-            .iter()
-            .any(has_link)));
-    }
+    for persistence in ["--snapshot", "--memory-file"] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut cluster = Cluster::new(directory.path(), persistence);
+        cluster.write(0..SESSION_COUNT, Some(0));
+        cluster.expect_on_all_nodes();
 
-    let nodes = entries.map(|entry| entry.parse::<Node>().expect("a node"));
-    let placement = Placement::new(HashingScheme::Gomemcache, &nodes, &[]);
-    for (index, server) in servers.iter().enumerate() {
-        let is_primary =
-            |number: &usize| placement.owner(format!("session:{number}").as_bytes()) == Some(index);
-        store(server, (0..SESSION_COUNT).filter(is_primary), 0);
-    }
-    let mut versions = vec![0; SESSION_COUNT];
-    expect_on_all_nodes(&servers, &versions);
+        for index in [0, 1] {
+            cluster.stop(index);
+            cluster.use_sessions();
+            cluster.start(index, None);
+            cluster.use_sessions();
+        }
+        cluster.expect_on_all_nodes();
 
-    let steps = [
-        (0, None),
-        (1, None),
-        (0, Some(release())),
-        (1, Some(release())),
-    ];
-    for (step, (index, program)) in steps.into_iter().enumerate() {
-        stop(servers.remove(index));
-        // Clients fail over to the remaining node.
-        let changed = step * CHANGED_COUNT..(step + 1) * CHANGED_COUNT;
-        store(&servers[0], changed.clone(), step + 1);
-        versions[changed].fill(step + 1);
-        servers.insert(index, start(program, directory.path(), ports[index]));
-        expect_on_all_nodes(&servers, &versions);
+        // The release discards the state of this version, and keeps the items.
+        for index in [0, 1] {
+            cluster.stop(index);
+            cluster.start(index, Some(release()));
+        }
+        for index in [0, 1] {
+            cluster.expect(index, |number| cluster.primary(number) == index);
+        }
+        // The release needs writes before it trusts the rule.
+        cluster.use_sessions();
+        cluster.expect_on_all_nodes();
     }
 }

@@ -1,0 +1,179 @@
+//! The state that a node saves with its items.
+
+use super::{TwoNodes, config, keys_of, lose_peer, maintain, node, nodes, set, started, unstarted};
+use crate::cluster::own_keys::{SAVED_DIRTY_SET, SAVED_LINKS, is_own_key};
+use crate::cluster::replication::{FileKind, Items, LoadedFile, Mark};
+use crate::compat::replication::SavedLink;
+use crate::config::Config;
+use crate::session::replication::state::DueFlushes;
+use crate::session::testing::TestServer;
+use crate::store::{Compress, KeyCursor, PutMode};
+
+/// The keys of all items but replicas.
+fn own_items(server: &TestServer) -> Vec<Vec<u8>> {
+    let shared = &server.shared;
+    let mut keys = Vec::new();
+    let mut cursor = KeyCursor::default();
+    let now = shared.clock.now();
+    while !shared.store.scan_keys(&mut cursor, now, &mut |key, stamp| {
+        keys.extend((!stamp.is_replica).then(|| key.to_vec()));
+    }) {}
+    keys
+}
+
+fn reserved_count(server: &TestServer) -> usize {
+    let keys = own_items(server);
+    keys.iter().filter(|key| is_own_key(key)).count()
+}
+
+/// A new process for the second node, with the items of `old` and a file that was finished `delay_ms` from now.
+fn restarted(old: &TestServer, config: Config, kind: FileKind, delay_ms: u64) -> TestServer {
+    let new = unstarted(1, config);
+    for key in own_items(old) {
+        let value = old.shared.read_value(&key, None).unwrap();
+        let shared = &new.shared;
+        assert!(shared.store_value(&key, &value, PutMode::Set, Mark::None, Compress::Later));
+    }
+    let file = LoadedFile {
+        kind,
+        saved_at_ms: new.shared.unix_ms() + delay_ms,
+    };
+    new.shared.start_replication(Some(file), 77);
+    assert_eq!(reserved_count(&new), 0);
+    maintain(&new);
+    new
+}
+
+/// The second node, with this many tombstones that its unreachable peer has not received.
+fn with_tombstones(config: Config, count: usize) -> TestServer {
+    let server = started(unstarted(1, config));
+    lose_peer(&server);
+    for key in keys_of(0).take(count) {
+        let delete = format!("delete {key}\r\n");
+        server.client(1).expect_reply(&delete, "NOT_FOUND\r\n");
+    }
+    server
+}
+
+fn waiting_count(server: &TestServer) -> usize {
+    let shared = &server.shared;
+    let engine = &shared.replication().unwrap().engine;
+    let status = engine.peer_status(&nodes()[0], shared.clock.uptime());
+    status.unwrap().waiting_count
+}
+
+fn is_complete(server: &TestServer) -> bool {
+    server.shared.replication().unwrap().engine.is_complete()
+}
+
+fn small_config() -> Config {
+    let mut config = config();
+    config.store.memory_limit = 2 << 20;
+    config.store.item_size_max = 1 << 20;
+    config
+}
+
+fn fill(server: &TestServer) {
+    let value = "v".repeat(900);
+    let mut client = server.client(1);
+    for number in 0..3000 {
+        client.send(format!("set t:{number} 0 0 900\r\n{value}\r\n").as_bytes());
+    }
+}
+
+#[test]
+fn a_dirty_set_above_the_item_size_survives_a_restart() {
+    let mut tiny_items = config();
+    tiny_items.store.item_size_max = 1024;
+    tiny_items.store.slab_chunk_max = 512;
+    let old = with_tombstones(tiny_items.clone(), 2000);
+    old.shared.save_replication();
+    old.shared.save_replication();
+    assert!(reserved_count(&old) > 10);
+    let new = restarted(&old, tiny_items, FileKind::Memory, 0);
+    assert_eq!(waiting_count(&new), 2000);
+    assert!(!is_complete(&new));
+}
+
+#[test]
+fn the_state_is_saved_in_a_full_cache() {
+    for evict in [true, false] {
+        let mut full = small_config();
+        full.store.evict = evict;
+        let old = with_tombstones(full, 2000);
+        fill(&old);
+        old.shared.save_replication();
+        let new = restarted(&old, config(), FileKind::Memory, 0);
+        assert_eq!(waiting_count(&new), 2000, "{evict}");
+    }
+}
+
+#[test]
+fn an_unfinished_recovery_is_remembered_even_if_the_dirty_set_is_lost() {
+    let mut full = small_config();
+    full.store.evict = false;
+    let too_large = with_tombstones(full, 25_000);
+    fill(&too_large);
+    too_large.shared.save_replication();
+
+    let evicted = with_tombstones(config(), 2000);
+    evicted.shared.save_replication();
+    evicted.shared.delete(&[SAVED_DIRTY_SET, b":2"].concat());
+
+    for old in [too_large, evicted] {
+        let new = restarted(&old, config(), FileKind::Memory, 0);
+        assert_eq!((waiting_count(&new), is_complete(&new)), (0, false));
+    }
+}
+
+#[test]
+fn the_state_is_discarded_without_replication_or_if_a_later_process_wrote_the_file() {
+    let old = with_tombstones(config(), 2000);
+    old.shared.save_replication();
+    restarted(&old, Config::default(), FileKind::Memory, 0);
+    let new = restarted(&old, config(), FileKind::Memory, 2 * 3600 * 1000);
+    assert_eq!(waiting_count(&new), 0);
+}
+
+#[test]
+fn release_0_5_0_rejects_the_state() {
+    let old = with_tombstones(config(), 1);
+    old.shared.save_replication();
+    let record = old.shared.read_value(SAVED_LINKS, None).unwrap().data;
+    assert!(postcard::from_bytes::<(Vec<SavedLink>, DueFlushes)>(&record).is_err());
+}
+
+#[test]
+fn a_periodic_snapshot_records_an_unfinished_recovery() {
+    let mut with_snapshots = config();
+    with_snapshots.snapshot_file = Some("unused".into());
+    let server = started(unstarted(1, with_snapshots));
+    lose_peer(&server);
+    server.client(1).expect_reply("flush_all\r\n", "OK\r\n");
+    maintain(&server);
+    let loaded = restarted(&server, config(), FileKind::Snapshot, 0);
+    assert!(!is_complete(&loaded));
+
+    let both = TwoNodes::of([node(0), server]);
+    assert_eq!(reserved_count(&both.0[1]), 0);
+    let loaded = restarted(&both.0[1], config(), FileKind::Snapshot, 0);
+    assert!(is_complete(&loaded));
+}
+
+#[test]
+fn a_delayed_flush_reaches_the_peer_after_a_restart() {
+    let mut both = TwoNodes::new();
+    let key = keys_of(1).next().unwrap();
+    set(&both.0[1], &key, "v");
+    let mut client = both.0[1].client(1);
+    client.expect_reply("flush_prefix s: 30\r\n", "OK\r\n");
+    drop(client);
+    both.settle();
+    both.0[1].shared.save_replication();
+    both.0[1] = restarted(&both.0[1], config(), FileKind::Memory, 0);
+    both.settle();
+    assert!(both.has(&key)[0]);
+    both.0[1].shared.clock.shift(40);
+    both.settle();
+    assert!(!both.has(&key)[0]);
+}
