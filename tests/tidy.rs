@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 /// The folders of `src`, and the folders that each may import.
 const LAYERS: &[(&str, &[&str])] = &[
     ("report", &[]),
-    ("advice", &["cluster", "compat", "config", "report"]),
+    ("advice", &["cluster", "config", "report"]),
     ("auth", &[]),
     ("cluster", &[]),
     ("compat", &["cluster"]),
@@ -29,7 +29,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "server",
         &[
-            "cluster", "compat", "config", "net", "protocol", "session", "stats", "store",
+            "cluster", "config", "net", "protocol", "session", "stats", "store",
         ],
     ),
     (

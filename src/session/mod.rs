@@ -61,6 +61,7 @@ pub use command::admin::LimitError;
 pub use command::audit_log::CommandLog;
 pub use command::delayed_flushes::DelayedFlushes;
 pub use command::flush::FlushRequest;
+#[expect(deprecated, reason = "a released name")]
 pub use compat::copies::NodeCopies;
 pub use conn_state::{CloseReason, ConnState, Dialect, Peer, first_command};
 pub use flash::tier as flash_tier;

@@ -8,7 +8,6 @@ use parking_lot::Mutex;
 use super::auth::authenticator::{Authenticator, HashJob};
 use super::command::audit_log::CommandLog;
 use super::command::delayed_flushes::DelayedFlushes;
-use super::compat::copies::NodeCopies;
 use super::conn_state::{CloseReason, Peer};
 use super::flash::tier::{FlashRead, FlashTier};
 use super::replication::state::ReplicationSlot;
@@ -53,7 +52,12 @@ pub struct Shared {
     /// The state of replication (`--copies`).
     pub replication: ReplicationSlot,
     /// The state of the replication engine of release 0.5.0, set by [`Self::start_copies`].
-    pub copies: OnceLock<NodeCopies>,
+    #[deprecated(
+        since = "0.6.0",
+        note = "`server::Server` runs replication with a new engine"
+    )]
+    #[expect(deprecated, reason = "a released field")]
+    pub copies: OnceLock<super::NodeCopies>,
     pub server: Box<dyn ServerControl>,
     pub flash: Option<Arc<FlashTier>>,
 }
@@ -85,6 +89,7 @@ impl Shared {
             authenticator,
             endpoint: ConfigEndpoint::new(config.advertise.node(&[], None)),
             replication: ReplicationSlot::default(),
+            #[expect(deprecated, reason = "a released field")]
             copies: OnceLock::new(),
             server: Box::new(InProcess(Waker::noop().clone())),
             flash: None,

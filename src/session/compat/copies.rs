@@ -1,6 +1,8 @@
 //! Connects the replication engine of release 0.5.0 (`src/compat/replication`) to the store. The daemon does not use
 //! it, but a program that calls [`Shared::start_copies`] does.
 
+#![expect(deprecated, reason = "the engine of release 0.5.0")]
+
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -19,6 +21,10 @@ use crate::store::{Compress, DumpCursor, PutMode};
 /// Cursor of a key scan, and whether the scan has finished.
 type WalkPosition = (DumpCursor, bool);
 
+#[deprecated(
+    since = "0.6.0",
+    note = "`server::Server` runs replication with a new engine"
+)]
 #[derive(Debug)]
 pub struct NodeCopies {
     pub links: Copies<WalkPosition>,
@@ -40,6 +46,10 @@ const SAVED_TTL_S: u32 = 3600;
 impl Shared {
     /// Starts replication, if it is configured. Must be called after the items are loaded and the node list is known,
     /// but before clients are served. `random` must be different on every startup.
+    #[deprecated(
+        since = "0.6.0",
+        note = "`server::Server` runs replication with a new engine"
+    )]
     pub fn start_copies(&self, random: u64) -> Option<&NodeCopies> {
         // Delete the saved state even if replication is off, because it will be stale once this process has run.
         let saved = self
@@ -71,6 +81,10 @@ impl Shared {
 
     /// Stores the link state as an item, so that it is persisted along with all other items. Must be called after the
     /// last request.
+    #[deprecated(
+        since = "0.6.0",
+        note = "`server::Server` runs replication with a new engine"
+    )]
     pub fn save_copies(&self) {
         let Some(copies) = self.copies.get() else {
             return;
@@ -95,6 +109,10 @@ impl Shared {
 
     /// Does a step of background replication work and returns true if more is pending. Must be called every few
     /// milliseconds, from a single thread.
+    #[deprecated(
+        since = "0.6.0",
+        note = "`server::Server` runs replication with a new engine"
+    )]
     pub fn maintain_copies(&self, copies: &NodeCopies) -> bool {
         let now_s = self.clock.now().unix_s;
         let due: Vec<_> = copies

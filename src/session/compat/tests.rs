@@ -3,6 +3,8 @@
 //! Time is simulated. A link discards a batch that arrives long after the previous message, so with the real clock a
 //! large batch would never be accepted on a busy machine.
 
+#![expect(deprecated, reason = "the engine of release 0.5.0")]
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 

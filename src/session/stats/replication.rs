@@ -77,6 +77,7 @@ impl ReplicationReport {
     }
 
     /// Only a program that embeds the library can still start that engine.
+    #[expect(deprecated, reason = "the engine of release 0.5.0")]
     fn of_deprecated_engine(shared: &Shared) -> Option<Self> {
         let copies = shared.copies.get()?;
         Some(Self {
@@ -151,6 +152,7 @@ impl PeerReport {
         }
     }
 
+    #[expect(deprecated, reason = "the engine of release 0.5.0")]
     fn of_deprecated_engine(shared: &Shared, peer: &Node) -> Option<Self> {
         let copies = shared.copies.get()?;
         Some(Self {
