@@ -293,7 +293,9 @@ impl SimulatedCluster {
 
     fn rebalance(&mut self, target: &[usize]) -> Result<(), String> {
         let certainty = match self.choices.below(8) {
-            0 => Certainty::Unknown,
+            // Without the hashing scheme, an item that a client wrote during a failover cannot be told from the
+            // original, with or without replication.
+            0 if !self.has_misplaced_writes() => Certainty::Unknown,
             1 => Certainty::Named,
             _ => Certainty::Seen,
         };
@@ -607,7 +609,7 @@ impl SimulatedCluster {
     }
 
     /// The node on which a client looks for a key.
-    fn node_for(&self, client: usize, key: usize) -> usize {
+    pub(super) fn node_for(&self, client: usize, key: usize) -> usize {
         let list = self.clients[client].list.iter();
         let bits = list.fold(0, |bits, node| bits | 1 << node);
         let owner = OWNERS[bits - 1][key];
