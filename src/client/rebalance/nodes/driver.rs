@@ -13,6 +13,7 @@ use super::cache_node::{CacheNode, now};
 use super::change_feed::ChangeFeed;
 use super::node_lists;
 use super::node_lists::Published;
+use super::replication;
 use crate::client::connection::text;
 use crate::client::rebalance::record::RebalanceRecord;
 use crate::client::rebalance::rules::channel::{
@@ -195,7 +196,7 @@ impl<'c> CacheNodes<'c> {
             ClusterRequest::HasReplicas(index, reply) => {
                 let node = self.node(index)?;
                 let report = node.connection.stats_if_any(&[b"cluster"])?;
-                let has_replicas = report.word("copies_paused") == "no";
+                let has_replicas = replication::is_running(&report);
                 if has_replicas {
                     context
                         .progress

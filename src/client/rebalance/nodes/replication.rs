@@ -32,6 +32,11 @@ pub(in crate::client) fn rules(context: &CliContext, nodes: &[&Node]) -> Replica
     rules.find(ReplicationRules::is_enabled).unwrap_or_default()
 }
 
+/// Whether a reply to `stats cluster` shows replication that is enabled and not paused.
+pub(super) fn is_running(report: &Report) -> bool {
+    report.get("copies_paused") == Some("0")
+}
+
 /// What keeps replication from being paused safely, from the least to the most serious.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Obstacle {
@@ -99,7 +104,7 @@ pub(in crate::client::rebalance) fn wait_until_settled(
 fn obstacle(report: &Report, running: &[&Node]) -> Option<Obstacle> {
     let needs_silence = ReplicationRules::parse(report).lists_all_replicas();
     let of_peer = |peer: &ReportRow<'_>| {
-        let is_running = running.iter().any(|node| {
+        let is_up = running.iter().any(|node| {
             peer.get("name") == Some(node.name())
                 && peer.get("port") == Some(&node.port().to_string())
         });
@@ -107,11 +112,11 @@ fn obstacle(report: &Report, running: &[&Node]) -> Option<Obstacle> {
         let state = states.find(|state| peer.get("copies") == Some(state.name()))?;
         let is_silent = peer.number("copies_behind_us") / 1e6 >= OLD_RELEASE_SILENCE.as_secs_f64();
         match state {
-            CopyState::Filling if is_running && report.word("copies_recovering") == "yes" => {
+            CopyState::Filling if is_up && report.word("copies_recovering") == "yes" => {
                 Some(Obstacle::Recovery)
             }
-            CopyState::Filling if is_running => Some(Obstacle::Resync),
-            _ if is_running => None,
+            CopyState::Filling if is_up => Some(Obstacle::Resync),
+            _ if is_up => None,
             CopyState::Current | CopyState::Filling => Some(Obstacle::UnnoticedFailure),
             CopyState::Apart if needs_silence && !is_silent => Some(Obstacle::UnnoticedFailure),
             _ => None,
@@ -136,6 +141,13 @@ mod tests {
             report.add(name, value);
         }
         obstacle(&report, &[&"running||1".parse().unwrap()])
+    }
+
+    #[test]
+    fn replication_runs_until_the_node_reports_a_pause() {
+        let paused = |value: &str| Report(vec![("copies_paused".to_owned(), value.to_owned())]);
+        assert!(is_running(&paused("0")));
+        assert!(!is_running(&paused("1")) && !is_running(&Report::default()));
     }
 
     #[test]
