@@ -9,6 +9,7 @@ mod large;
 mod nodes;
 mod peer_errors;
 mod proxy;
+mod rebalancing;
 mod restarts;
 mod slow_links;
 mod status;

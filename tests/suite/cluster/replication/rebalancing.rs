@@ -1,0 +1,240 @@
+//! The commands of `larder` that move items, while a node is down or has just been replaced.
+
+use larder::cluster::NodeList;
+use larder::cluster::placement::Client as HashingScheme;
+use rustix::process::Signal;
+
+use super::keys::Keys;
+use super::nodes::Cluster;
+use crate::cluster::rebalance::{name, node};
+use crate::support::Server;
+use crate::support::cli::{larder, larder_fails, larder_ok};
+use crate::support::process::wait_until;
+use crate::support::server::free_port;
+
+const DALLI_RULE: &str = "--copies=s:=dalli";
+
+const KEPT: Keys = dalli_keys(0, 400);
+const LOGGED_OUT: Keys = dalli_keys(400, 500);
+const REWRITTEN: Keys = dalli_keys(500, 600);
+
+const fn dalli_keys(start: usize, end: usize) -> Keys {
+    Keys {
+        prefix: "s:",
+        scheme: HashingScheme::Dalli,
+        numbers: start..end,
+    }
+}
+
+fn start_filled(count: usize, flags: &[&str]) -> Cluster {
+    let cluster = Cluster::start(count, &[&[DALLI_RULE], flags].concat());
+    dalli_keys(0, 600).write(&cluster, "1");
+    cluster.await_current();
+    cluster
+}
+
+/// Kills a node, and lets clients delete and rewrite sessions without it.
+fn fail(cluster: &mut Cluster, index: usize) {
+    cluster.stop(index, Signal::KILL);
+    LOGGED_OUT.delete(cluster);
+    REWRITTEN.write(cluster, "2");
+}
+
+#[track_caller]
+fn expect_sessions(cluster: &Cluster) {
+    KEPT.expect(cluster, Some("1"));
+    LOGGED_OUT.expect(cluster, None);
+    REWRITTEN.expect(cluster, Some("2"));
+}
+
+fn rebalance<'w>(words: &[&'w str]) -> Vec<&'w str> {
+    [&["cluster"], words, &["--placement=dalli", "--refresh=0.1"]].concat()
+}
+
+/// Makes the test's client follow a rebalance.
+fn adopt_new_list(cluster: &mut Cluster, removed: usize, added: Option<Server>) {
+    cluster.servers.remove(removed);
+    cluster.servers.extend(added);
+    cluster
+        .servers
+        .sort_by_key(|server| server.address().port());
+    cluster.stopped.clear();
+    let nodes = cluster.servers.iter().map(|server| node(server).parse());
+    let nodes = nodes.collect::<Result<_, _>>().expect("nodes");
+    cluster.list = NodeList::new(1, nodes).expect("a list");
+}
+
+/// The number of sessions in the archive of a dump.
+fn archived_count(archive: &[u8]) -> usize {
+    String::from_utf8_lossy(archive).matches("ms s:").count()
+}
+
+#[test]
+fn leave_keeps_the_sessions_of_a_failed_node() {
+    let mut cluster = start_filled(3, &["-m8", "-eFILES.memory"]);
+    fail(&mut cluster, 2);
+    let failed = name(&cluster.servers[2]);
+    larder_ok(&name(&cluster.servers[0]), &rebalance(&["leave", &failed]));
+    adopt_new_list(&mut cluster, 2, None);
+    expect_sessions(&cluster);
+
+    // A restart drops replicas, so only ordinary items survive this.
+    (0..2).for_each(|index| cluster.stop(index, Signal::TERM));
+    (0..2).for_each(|index| cluster.resume(index));
+    cluster.await_current();
+    expect_sessions(&cluster);
+}
+
+#[test]
+fn the_last_node_keeps_the_sessions_of_a_failed_one() {
+    let mut cluster = start_filled(2, &[]);
+    fail(&mut cluster, 1);
+    let failed = name(&cluster.servers[1]);
+    larder_ok(&name(&cluster.servers[0]), &rebalance(&["leave", &failed]));
+    adopt_new_list(&mut cluster, 1, None);
+    expect_sessions(&cluster);
+    let replica_count = || {
+        cluster.servers[0]
+            .connect()
+            .find_stat("stats cluster", "copies_replicas")
+    };
+    assert!(wait_until(|| replica_count().as_deref() == Some("0")));
+    expect_sessions(&cluster);
+}
+
+#[test]
+fn replace_migrates_the_sessions_of_a_failed_node() {
+    let mut cluster = start_filled(3, &[]);
+    fail(&mut cluster, 2);
+    let first = name(&cluster.servers[0]);
+    let failed = name(&cluster.servers[2]);
+    let new = cluster.launch_unlisted();
+    let entry = node(&new);
+    // The command waits for this field to change.
+    let paused = new.connect().find_stat("stats cluster", "copies_paused");
+    assert_eq!(paused.as_deref(), Some("0"));
+    larder_fails(&first, &rebalance(&["join", &entry]), 1, "a node is down");
+    larder_ok(&first, &rebalance(&["replace", &failed, &entry]));
+    adopt_new_list(&mut cluster, 2, Some(new));
+    expect_sessions(&cluster);
+}
+
+#[test]
+fn join_of_a_replacement_host_loses_no_session_and_undoes_no_logout() {
+    let mut cluster = start_filled(3, &[]);
+    cluster.replace_host(2);
+    let first = name(&cluster.servers[0]);
+    let clean = ["cluster", "clean", "--placement=dalli"];
+    larder_fails(&first, &clean, 1, "lacks the node list");
+
+    // Clients reach the new host before it has its list.
+    cluster.stopped.clear();
+    use_before_join(&cluster);
+    larder_ok(&first, &rebalance(&["join", &node(&cluster.servers[2])]));
+    cluster.await_current();
+    expect_sessions(&cluster);
+}
+
+#[test]
+fn join_of_a_replacement_host_with_another_address_keeps_what_clients_did_there() {
+    let mut cluster = start_filled(3, &[]);
+    cluster.stop(2, Signal::KILL);
+    let port = cluster.list.nodes()[2].port();
+    let ip = crate::cluster::fresh_address();
+    let entry = format!("127.0.0.1|{ip}|{port}");
+    // The test's client connects to 127.0.0.1, where the old port must stay closed.
+    cluster.servers[2] = Server::start_bare(&[
+        &format!("-l127.0.0.1:{},{ip}:{port}", free_port()),
+        &format!("--advertise={entry}"),
+        "--cluster-state=FOLDER/state",
+        "-t1",
+        DALLI_RULE,
+    ]);
+    cluster.stopped.clear();
+    use_before_join(&cluster);
+    larder_ok(&name(&cluster.servers[0]), &rebalance(&["join", &entry]));
+    cluster.await_current();
+    expect_sessions(&cluster);
+}
+
+/// Deletes and rewrites sessions, of which an empty node has none.
+fn use_before_join(cluster: &Cluster) {
+    for (server, keys) in cluster.servers.iter().zip(LOGGED_OUT.by_node(cluster)) {
+        let mut client = server.connect();
+        for key in keys {
+            client.command(&format!("delete {key}"));
+        }
+    }
+    REWRITTEN.write(cluster, "2");
+}
+
+#[test]
+fn keys_and_dump_show_each_session_once_with_and_without_a_failed_node() {
+    let mut cluster = start_filled(3, &[]);
+    let first = name(&cluster.servers[0]);
+    // On a busy machine, a node can take a peer for unreachable, and then lists its replicas.
+    let key_count = || {
+        larder_ok(&first, &["--cluster", "keys", "--prefix=s:"])
+            .lines()
+            .count()
+    };
+    assert!(wait_until(|| key_count() == 600), "{}", key_count());
+
+    fail(&mut cluster, 2);
+    let dump = larder(&first, &["--cluster", "--placement=dalli", "dump"], b"");
+    assert_eq!(dump.status.code(), Some(3));
+    assert_eq!(archived_count(&dump.stdout), 500);
+}
+
+#[test]
+fn a_load_into_one_node_brings_back_no_session_of_another() {
+    let cluster = start_filled(3, &[]);
+    let first = name(&cluster.servers[0]);
+    // The archive of a node also has other keys if it was made during a failover, or by release 0.5.0.
+    let archive = larder(&first, &["--cluster", "--placement=dalli", "dump"], b"").stdout;
+    assert_eq!(archived_count(&archive), 600);
+    let all = dalli_keys(0, 600);
+    all.delete(&cluster);
+    cluster.await_current();
+
+    let load = larder(&first, &["load", "--add"], &archive);
+    let errors = String::from_utf8_lossy(&load.stderr);
+    assert!(
+        load.status.success() && errors.contains("were skipped"),
+        "{errors}"
+    );
+    cluster.await_current();
+    assert_eq!(
+        all.read(&cluster, "1").expected,
+        all.by_node(&cluster)[0].len()
+    );
+}
+
+#[test]
+fn owner_prints_no_failover_node_for_clients_without_failover() {
+    let owner = |client: &str, without: &[&str]| {
+        let words = [
+            "cluster",
+            "owner",
+            "k",
+            "--nodes=a||1,b||1,c||1",
+            "--client",
+            client,
+        ];
+        larder_ok("", &[&words, without].concat())
+            .trim_end()
+            .to_owned()
+    };
+    for client in ["gomemcache", "libmemcached", "jump-hash", "memcached-proxy"] {
+        let primary = owner(client, &[]);
+        assert_eq!(owner(client, &["--without", &primary]), "none");
+        let other = if primary == "a:1" { "b" } else { "a" };
+        assert_eq!(owner(client, &["--without", other]), primary);
+    }
+    let primary = owner("dalli", &[]);
+    let failover = owner("dalli", &["--without", &primary]);
+    assert!(
+        failover.ends_with(":1") && failover != primary,
+        "{failover}"
+    );
+}
