@@ -98,6 +98,14 @@ impl DirtySet {
         }
     }
 
+    /// Adds the changes of another set, regardless of the capacity.
+    pub(super) fn absorb(&mut self, other: &Self) {
+        for (key, change) in other.iter() {
+            self.insert(key, change);
+        }
+        self.overflow = earlier(self.overflow, other.inferred_above());
+    }
+
     pub(super) fn remove(&mut self, key: &[u8]) {
         if self.keys.remove(key).is_some() {
             self.size -= key.len() + ENTRY_OVERHEAD;

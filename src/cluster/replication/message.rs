@@ -14,7 +14,7 @@ use super::items::Value;
 /// The maximum length of each list in a batch.
 pub(super) const ENTRY_COUNT_MAX: usize = 1024;
 
-/// The maximum number of flushes in a batch. Each one locks all shards of the receiver's store.
+/// The maximum number of flushes in a batch. The receiver compares keys with each of their prefixes.
 pub(super) const FLUSH_COUNT_MAX: usize = 64;
 
 /// Identifies a link on both of its nodes.
@@ -123,10 +123,18 @@ pub(crate) struct Batch {
     /// From the primary: keys that clients have read. From the replica node: those of them that it lacks.
     #[serde(deserialize_with = "limited")]
     pub(super) hints: Vec<Vec<u8>>,
+    /// No change or flush is left to send after this batch, although items may be.
+    pub(super) has_all_changes: bool,
     /// No scan has keys left to send after this batch.
     pub(super) ends_scan: bool,
     /// Nothing at all is left to send.
     pub(super) is_drained: bool,
+}
+
+impl Batch {
+    pub(super) const fn has_payload(&self) -> bool {
+        !self.entries.is_empty() || !self.flushes.is_empty()
+    }
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -155,8 +163,9 @@ pub(super) enum Content {
     Touch(Option<u32>),
     /// The item exists.
     Fill(Value),
-    /// A client deleted the key some time ago.
-    PastTombstone,
+    /// A client deleted the key some time ago. If the primary may have written the key again since, the number is the
+    /// last time at which it certainly had not, by its own clock.
+    PastTombstone(Option<u64>),
 }
 
 /// How the sender has learned of a change.
@@ -174,7 +183,7 @@ impl Entry {
         let value = match &self.content {
             Content::Change(_, value) => value.as_ref(),
             Content::Fill(value) => Some(value),
-            Content::Touch(_) | Content::PastTombstone => None,
+            Content::Touch(_) | Content::PastTombstone(_) => None,
         };
         self.key.len() + value.map_or(0, |value| value.data.len())
     }

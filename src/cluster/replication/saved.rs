@@ -102,11 +102,14 @@ pub(super) struct Prior {
     pub(super) is_complete: bool,
     /// Prefixes that clients flushed without links, each with its Unix time.
     pub(super) flushes: Vec<(Vec<u8>, u64)>,
-    /// A rebalance has run while there were no links.
+    /// The changes without a link may date from a rebalance or from another node list, so only primaries inherit them.
     pub(super) has_rebalanced: bool,
     /// The items come from a file that may be older than their replicas.
     #[serde(skip)]
     pub(super) has_file: bool,
+    /// Earlier links may have left replicas in the store.
+    #[serde(skip)]
+    pub(super) has_replicas: bool,
 }
 
 impl Prior {
@@ -117,11 +120,15 @@ impl Prior {
             flushes: Vec::new(),
             has_rebalanced: false,
             has_file: false,
+            has_replicas: false,
         }
     }
 
-    pub(super) const fn after_list_change() -> Self {
-        Self::new(true)
+    pub(super) fn after_list_change() -> Self {
+        Self {
+            has_replicas: true,
+            ..Self::new(true)
+        }
     }
 
     pub(super) fn link(&self, name: LinkName) -> Option<&SavedLink> {
@@ -211,10 +218,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let topology = self.topology.read();
         let prior = &topology.prior;
         match &topology.links {
-            Some(links) => links
-                .pairs
-                .iter()
-                .all(|pair| pair.primary.lock().is_complete()),
+            Some(links) => links.is_complete(),
             None => prior.is_complete && prior.links.iter().all(|link| link.is_complete),
         }
     }
@@ -228,6 +232,8 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let mut prior = topology.prior.clone();
         prior.has_rebalanced |= topology.links.is_none() && self.notices_rebalance(items);
         if let Some(links) = &topology.links {
+            // The node may return with another list.
+            prior.is_complete = links.is_complete();
             for (number, pair) in links.pairs.iter().enumerate() {
                 let mut save = |role, is_complete, flushes: &Flushes| {
                     let link = LinkId { pair: number, role };

@@ -34,9 +34,14 @@ pub(super) struct LinkPair<C> {
 impl<C: Clone + Default + Eq> LinkPair<C> {
     /// Whether the peer is running, and has the originals of the replicas that this node holds.
     pub(super) fn has_live_primary(&self, limits: &Limits, now: Duration) -> bool {
-        let is_failing = self.primary.lock().is_failing();
-        let replica = self.replica.lock();
-        !is_failing && replica.is_peer_complete() && replica.was_heard_within(limits.silence, now)
+        let (is_complete, is_asking, heard_at) = {
+            let replica = self.replica.lock();
+            let is_asking = replica.was_heard_within(limits.silence, now);
+            (replica.is_peer_complete(), is_asking, replica.heard_at)
+        };
+        let primary = self.primary.lock();
+        let is_declining = heard_at.is_some_and(|time| primary.has_declined_since(time));
+        is_complete && !primary.is_failing() && (is_asking || is_declining)
     }
 }
 
@@ -49,6 +54,12 @@ pub(super) struct Links<C> {
 }
 
 impl<C: Clone + Default + Eq> Links<C> {
+    /// Whether no link has a recovery to finish.
+    pub(super) fn is_complete(&self) -> bool {
+        let is_complete = |pair: &LinkPair<C>| pair.primary.lock().is_complete();
+        self.pairs.iter().all(is_complete)
+    }
+
     pub(super) fn context<'a>(
         &'a self,
         node: &'a Replication<C>,
@@ -247,13 +258,8 @@ impl<C: Clone + Default + Eq> Replication<C> {
                 return;
             }
             self.drop_replicas_of_live_primaries(links, items);
-            // Keys now map to other nodes, for which the recorded changes mean nothing.
-            for mut stripe in self.stripes.each() {
-                stripe.routing = None;
-                stripe.sets.clear();
-            }
+            topology.prior = self.dissolve(links);
             topology.links = None;
-            topology.prior = Prior::after_list_change();
             topology.prior_serial = items.serial();
             *topology.orphan_scan.get_mut() = Some(C::default());
         }
@@ -264,6 +270,31 @@ impl<C: Clone + Default + Eq> Replication<C> {
         }
         self.readiness
             .follow(topology.links.as_ref().map(|links| &links.routing));
+    }
+
+    /// Detaches the links of an old node list, and returns what those of the next one inherit.
+    ///
+    /// Keys now map to other nodes, for which the recorded changes mean nothing. A recovery that is still due is the
+    /// exception: it must take place with the new links, and must not undo what clients have done here.
+    fn dissolve(&self, links: &Links<C>) -> Prior {
+        let mut prior = Prior::after_list_change();
+        prior.is_complete = links.is_complete();
+        prior.has_file = links.pairs.iter().any(|it| it.primary.lock().doubts_file());
+        let may_recover = !prior.is_complete || prior.has_file;
+        prior.has_rebalanced = may_recover;
+        for pair in links.pairs.iter().filter(|_| may_recover) {
+            for flush in pair.primary.lock().outbox.flushes.undelivered() {
+                prior.add_flush(&flush.prefix, flush.unix_ms, self.limits.flush_count);
+            }
+        }
+        for mut stripe in self.stripes.each() {
+            stripe.routing = None;
+            let sets = std::mem::take(&mut stripe.sets);
+            for set in sets.iter().filter(|_| may_recover) {
+                stripe.unrouted.absorb(set);
+            }
+        }
+        prior
     }
 
     fn create_links(
@@ -322,9 +353,13 @@ impl<C: Clone + Default + Eq> Replication<C> {
             let is_complete = saved(Role::Primary).map_or(prior.is_complete, |it| it.is_complete);
             let epoch = self.new_id();
             let primary = Primary::new(epoch, flushes(Role::Primary), is_complete, prior.has_file);
+            let mut replica = Replica::new(flushes(Role::Replica), stray_serial);
+            if prior.has_replicas {
+                replica.inherit_replicas(items.now());
+            }
             LinkPair {
                 primary: Mutex::new(primary),
-                replica: Mutex::new(Replica::new(flushes(Role::Replica), stray_serial)),
+                replica: Mutex::new(replica),
                 was_read: AtomicBool::new(false),
             }
         };

@@ -48,7 +48,7 @@ impl Flushes {
         if self.undelivered.len() >= count_max {
             return false;
         }
-        self.last_number += 1;
+        self.last_number = self.last_number.saturating_add(1);
         self.undelivered.push(Flush {
             number: self.last_number,
             prefix: prefix.to_vec(),
@@ -58,22 +58,36 @@ impl Flushes {
         true
     }
 
-    /// Removes the flushes that do not apply to the peer.
-    pub(super) fn take_local(&mut self) -> Vec<Flush> {
-        let is_local = |flush: &mut Flush| !flush.applies_to_peer;
-        self.undelivered.extract_if(.., is_local).collect()
+    /// Makes all flushes apply to the peer, and returns the prefixes of those that did not. They keep their numbers, so
+    /// a peer that has received one already, and whose acknowledgement is all that is missing, ignores it.
+    pub(super) fn extend_to_peer(&mut self) -> Vec<Vec<u8>> {
+        let mut prefixes = Vec::new();
+        for flush in self.undelivered.iter_mut().filter(|it| !it.applies_to_peer) {
+            flush.applies_to_peer = true;
+            prefixes.push(flush.prefix.clone());
+        }
+        prefixes
     }
 
     /// Whether the peer will delete this key once it has received the flushes.
     pub(super) fn covers(&self, key: &[u8]) -> bool {
-        let covers = |flush: &Flush| flush.applies_to_peer && key.starts_with(&flush.prefix);
-        self.undelivered.iter().any(covers)
+        self.covers_after(0, key)
     }
 
-    /// Puts the oldest flushes into a batch.
-    pub(super) fn offer(&self, batch: &mut Batch) {
+    /// Like [`Self::covers`], without the `skipped` oldest flushes.
+    pub(super) fn covers_after(&self, skipped: usize, key: &[u8]) -> bool {
+        let covers = |flush: &Flush| flush.applies_to_peer && key.starts_with(&flush.prefix);
+        self.undelivered.iter().skip(skipped).any(covers)
+    }
+
+    pub(crate) fn undelivered(&self) -> &[Flush] {
+        &self.undelivered
+    }
+
+    /// Puts up to `count` of the oldest flushes into a batch.
+    pub(super) fn offer(&self, batch: &mut Batch, count: usize) {
         batch.flush_sequence = self.sequence;
-        let oldest = self.undelivered.iter().take(FLUSH_COUNT_MAX);
+        let oldest = self.undelivered.iter().take(count.min(FLUSH_COUNT_MAX));
         batch.flushes = oldest.cloned().collect();
     }
 

@@ -6,20 +6,29 @@
 use std::collections::BTreeMap;
 
 use crate::cluster::replication::dirty::ENTRY_OVERHEAD;
-use crate::cluster::replication::message::{FLUSH_COUNT_MAX, Flush};
+use crate::cluster::replication::message::{Content, FLUSH_COUNT_MAX, Flush};
+
+#[derive(Clone, Copy, Debug)]
+struct Tombstone {
+    number: u64,
+    /// When the deletion was delivered, by the primary's clock.
+    unix_ms: u64,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct History {
-    /// Deleted keys with their numbers, in two generations. The older one is dropped when the newer one is full.
-    tombstones: [BTreeMap<Vec<u8>, u64>; 2],
+    /// Deleted keys, in two generations. The older one is dropped when the newer one is full.
+    tombstones: [BTreeMap<Vec<u8>, Tombstone>; 2],
     newer_size: usize,
     last_number: u64,
+    /// The keys of the tombstones up to this number may have been written again on the primary.
+    doubted_number: u64,
     flushes: Vec<Flush>,
 }
 
 impl History {
     /// `size_max` bounds the bytes of all tombstones.
-    pub(super) fn add_tombstone(&mut self, key: &[u8], size_max: usize) {
+    pub(super) fn add_tombstone(&mut self, key: &[u8], unix_ms: u64, size_max: usize) {
         self.forget(key);
         let [older, newer] = &mut self.tombstones;
         if self.newer_size >= size_max / 2 {
@@ -28,7 +37,8 @@ impl History {
         }
         self.last_number += 1;
         self.newer_size += key.len() + ENTRY_OVERHEAD;
-        newer.insert(key.to_vec(), self.last_number);
+        let number = self.last_number;
+        newer.insert(key.to_vec(), Tombstone { number, unix_ms });
     }
 
     /// Must be called when a key is written again.
@@ -45,18 +55,18 @@ impl History {
         self.last_number
     }
 
-    pub(super) fn forget_up_to(&mut self, last: u64) {
-        for generation in &mut self.tombstones {
-            generation.retain(|_, number| *number > last);
-        }
-        let sizes = self.tombstones[1]
-            .keys()
-            .map(|key| key.len() + ENTRY_OVERHEAD);
-        self.newer_size = sizes.sum();
+    /// Limits the tombstones up to this number to files that are older than they are.
+    pub(super) fn doubt_up_to(&mut self, number: u64) {
+        self.doubted_number = number;
     }
 
-    pub(super) fn has_tombstone(&self, key: &[u8]) -> bool {
-        self.tombstones.iter().any(|keys| keys.contains_key(key))
+    /// The entry that repeats the deletion of a key.
+    pub(super) fn past_tombstone(&self, key: &[u8]) -> Option<Content> {
+        let tombstone = self.tombstones.iter().find_map(|keys| keys.get(key))?;
+        let is_doubted = tombstone.number <= self.doubted_number;
+        Some(Content::PastTombstone(
+            is_doubted.then_some(tombstone.unix_ms),
+        ))
     }
 
     pub(super) fn deleted_keys(&self) -> impl Iterator<Item = Vec<u8>> {

@@ -27,9 +27,10 @@ use super::Replication;
 use super::dirty::{Change, DirtySet, is_inferred, stripe_of};
 use super::items::{Items, Stamp, Value};
 use super::limits::Safeguard;
-use super::message::{LinkName, Source};
-use super::routing::{LinkId, Role, Routing};
+use super::message::{Batch, Flush, LinkName, Source};
+use super::routing::{LinkId, Role, Routing, overlap};
 use super::status::count;
+use crate::limits::KEY_SIZE_MAX;
 
 /// What the operations of a link need from their node.
 pub(super) struct Context<'a, C> {
@@ -62,7 +63,7 @@ impl<C: Clone + Default + Eq> Context<'_, C> {
 
     /// Whether a key belongs to this link. A peer with other rules may send keys that do not.
     fn carries(&self, key: &[u8]) -> bool {
-        key.len() <= crate::limits::KEY_SIZE_MAX && self.routing.link_of(key) == Some(self.link)
+        key.len() <= KEY_SIZE_MAX && self.routing.link_of(key) == Some(self.link)
     }
 
     /// Runs `work` under the lock of a key's stripe.
@@ -107,25 +108,65 @@ impl<C: Clone + Default + Eq> Context<'_, C> {
         self.items.flush_where(prefix, group, Arc::new(filter));
     }
 
-    /// Like [`Self::flush`] for the items up to a serial number, but spares those that the peer has not received yet.
-    fn flush_delivered(&self, prefix: &[u8], serial_max: u64) {
+    /// Like [`Self::flush`] for any number of prefixes. The store can hold only so many filters, so they share one.
+    fn flush_each(
+        &self,
+        prefixes: Vec<Vec<u8>>,
+        group: Option<FlushGroup>,
+        filter: impl Fn(&[u8], Stamp) -> bool + Send + Sync + 'static,
+    ) {
+        match &prefixes[..] {
+            [] => {}
+            [prefix] => self.flush(prefix, group, filter),
+            [first, rest @ ..] => {
+                let common = rest.iter().fold(&first[..], |common, prefix| {
+                    let equal = common.iter().zip(prefix).take_while(|(a, b)| a == b);
+                    &common[..equal.count()]
+                });
+                let common = common.to_vec();
+                self.flush(&common, None, move |key, stamp| {
+                    prefixes.iter().any(|prefix| key.starts_with(prefix)) && filter(key, stamp)
+                });
+            }
+        }
+    }
+
+    /// Like [`Self::flush_each`] for the items up to a serial number, but spares those that the peer has not received.
+    fn flush_delivered(&self, prefixes: Vec<Vec<u8>>, serial_max: u64) {
+        if prefixes.is_empty() {
+            return;
+        }
         // No client may write between the look at the dirty set and the flush.
         let mut stripes: Vec<_> = self.node.stripes.each().collect();
         let mut changed = BTreeSet::new();
         let mut overflows = Vec::new();
         for stripe in &mut stripes {
             let set = stripe.set(self.link);
-            let keys = set.range((Bound::Included(prefix), Bound::Unbounded));
-            let keys = keys.take_while(|(key, _)| key.starts_with(prefix));
-            let keys = keys.filter(|(_, change)| *change == Change::Stored);
-            changed.extend(keys.map(|(key, _)| key.clone()));
+            for prefix in &prefixes {
+                let keys = set.range((Bound::Included(prefix), Bound::Unbounded));
+                let keys = keys.take_while(|(key, _)| key.starts_with(prefix));
+                let keys = keys.filter(|(_, change)| *change == Change::Stored);
+                changed.extend(keys.map(|(key, _)| key.clone()));
+            }
             overflows.push(set.inferred_above());
         }
-        self.flush(prefix, None, move |key, stamp| {
+        self.flush_each(prefixes, None, move |key, stamp| {
             stamp.serial <= serial_max
                 && !changed.contains(key)
                 && !is_inferred(overflows[stripe_of(key, overflows.len())], stamp)
         });
+    }
+
+    /// Whether a flush from the peer can cover keys of this link.
+    fn is_affected_by(&self, flush: &Flush) -> bool {
+        let rule_prefix = &self.routing.rules.list()[self.rule()].prefix;
+        flush.prefix.len() <= KEY_SIZE_MAX && overlap(&flush.prefix, rule_prefix.as_bytes())
+    }
+
+    /// Whether the store can take the flushes of a batch.
+    fn has_room_for(&self, batch: &Batch) -> bool {
+        !batch.flushes.iter().any(|flush| flush.applies_to_peer)
+            || self.items.has_room_for_flushes()
     }
 
     /// Decides about a change from the peer. If clients have changed the key on both nodes, the order of the changes is

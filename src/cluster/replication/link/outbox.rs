@@ -169,38 +169,42 @@ impl<C: Clone + Default + Eq> Outbox<C> {
             size: 0,
             count_max: cx.node.limits.batch_count,
         };
-        self.flushes.offer(&mut builder.batch);
+        self.flushes.offer(&mut builder.batch, builder.count_max);
         let has_all_flushes = builder.batch.flushes.len() == self.flushes.len();
-        if !has_all_flushes {
-            // A later flush would delete the entries again.
-            builder.count_max = 0;
-        }
         let mut offered = Offered {
             last_flush: builder.batch.flushes.last().map_or(0, |flush| flush.number),
             ..Offered::default()
         };
-        // A scan keeps a share of each batch, or a stream of writes could keep it from ever ending.
-        let found_count = self.scan.as_ref().map_or(0, |scan| scan.found.len());
-        let scan_share = found_count.min(builder.count_max / 4);
-        self.offer_scanned(scan_share, &mut builder, &mut offered, cx, &fill);
+        // A scan gets a quarter of each batch and what the changes leave, so that neither starves the other. It waits
+        // while flushes are left over, which could delete its items again.
+        if has_all_flushes {
+            let share = (builder.count_max / 4, BATCH_SIZE / 4);
+            self.offer_scanned(share, &mut builder, &mut offered, cx, &fill);
+        }
         let has_all_changes = self.offer_changes(&mut builder, &mut offered, cx);
-        self.offer_scanned(builder.room(), &mut builder, &mut offered, cx, &fill);
+        if has_all_flushes {
+            let rest = (builder.room(), BATCH_SIZE);
+            self.offer_scanned(rest, &mut builder, &mut offered, cx, &fill);
+        }
 
         let is_exhausted = |scan: &Scan<C>| {
             scan.cursor.is_none() && scan.found.len() == offered.scanned_count && has_all_flushes
         };
         offered.ends_scan = self.scan.as_ref().is_some_and(is_exhausted);
         builder.batch.ends_scan = self.scan.is_none() || offered.ends_scan;
-        offered.is_drained = has_all_flushes
+        let is_refill = self.scan.as_ref().is_some_and(|it| !it.prefixes.is_empty());
+        builder.batch.has_all_changes = has_all_flushes
             && has_all_changes
-            && builder.batch.ends_scan
+            && (builder.batch.ends_scan || is_refill)
             && !cx.any_set(DirtySet::needs_scan);
+        offered.is_drained = builder.batch.has_all_changes && builder.batch.ends_scan;
         builder.batch.is_drained = offered.is_drained;
         self.offered = Some(offered);
         builder
     }
 
-    /// Adds dirty keys to a batch. Returns true if all of them fitted.
+    /// Adds dirty keys to a batch, except those that a later flush would delete again. Returns true if all of them had
+    /// their turn.
     fn offer_changes(
         &mut self,
         builder: &mut Builder,
@@ -227,20 +231,23 @@ impl<C: Clone + Default + Eq> Outbox<C> {
                 if number == fitting_count || builder.room() == 0 {
                     return false;
                 }
-                let content = cx.with_key(&key, |set| content_of(&key, set.offer(&key)?, cx));
-                builder.push(&key, content);
                 self.position.0 = index;
                 self.position.1.clone_from(&key);
+                if self.flushes.covers_after(builder.batch.flushes.len(), &key) {
+                    continue;
+                }
+                let content = cx.with_key(&key, |set| content_of(&key, set.offer(&key)?, cx));
+                builder.push(&key, content);
                 offered.dirty_keys.push(key);
             }
         }
         true
     }
 
-    /// Adds up to `count` keys that the scan has found to a batch.
+    /// Adds up to `count` keys that the scan has found to a batch, until the batch has `size` bytes.
     fn offer_scanned(
         &self,
-        count: usize,
+        (count, size): (usize, usize),
         builder: &mut Builder,
         offered: &mut Offered,
         cx: &Context<'_, C>,
@@ -250,7 +257,7 @@ impl<C: Clone + Default + Eq> Outbox<C> {
             return;
         };
         for key in scan.found.iter().skip(offered.scanned_count).take(count) {
-            if builder.room() == 0 {
+            if builder.size >= size {
                 break;
             }
             let content = cx.with_key(key, |set| {

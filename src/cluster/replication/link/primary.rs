@@ -11,9 +11,9 @@ use crate::cluster::replication::dirty::{DirtySet, Stripes};
 use crate::cluster::replication::items::{Cause, Mark, Value};
 use crate::cluster::replication::limits::Safeguard;
 use crate::cluster::replication::message::{
-    Batch, Content, Entry, Flush, Obstacle, Phase, Reply, Request, Source, Turn,
+    Batch, Content, Entry, FLUSH_COUNT_MAX, Flush, Obstacle, Phase, Reply, Request, Source, Turn,
 };
-use crate::cluster::replication::routing::{LinkId, overlap};
+use crate::cluster::replication::routing::LinkId;
 use crate::cluster::replication::status::count;
 
 /// Reads and missing replicas are queued for at most this many batches. Further ones are dropped.
@@ -66,6 +66,8 @@ pub(crate) struct Primary<C> {
     number: u64,
     pub(crate) contact: Contact,
     failure_count: u32,
+    /// When a request last failed.
+    failed_at: Option<Duration>,
     /// Only handshakes are sent until this time.
     resume_at: Duration,
     sent_at: Duration,
@@ -99,6 +101,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
             number: 0,
             contact: Contact::Unknown,
             failure_count: 0,
+            failed_at: None,
             resume_at: Duration::ZERO,
             sent_at: Duration::ZERO,
             synced_at: None,
@@ -114,6 +117,18 @@ impl<C: Clone + Default + Eq> Primary<C> {
 
     pub(crate) fn is_complete(&self) -> bool {
         self.holdings == Holdings::Complete
+    }
+
+    /// Whether the node's items may still turn out to be older than their replicas.
+    pub(crate) fn doubts_file(&self) -> bool {
+        self.checks_file || self.holdings == Holdings::Outdated
+    }
+
+    /// Whether the peer has another list or is paused, and has answered every request since `time`. Such a peer is
+    /// running, although it takes no part in replication.
+    pub(crate) fn has_declined_since(&self, time: Duration) -> bool {
+        matches!(self.contact, Contact::OtherSettings | Contact::Rebalancing)
+            && self.failed_at.is_none_or(|failed_at| failed_at < time)
     }
 
     /// Whether the last request has failed.
@@ -243,6 +258,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
             return Pace::Streaming;
         }
         let Some(reply) = reply else {
+            self.failed_at = Some(cx.now);
             self.failure_count = self.failure_count.saturating_add(1);
             if self.failure_count >= FAILURES_MAX {
                 self.contact = Contact::Unreachable;
@@ -265,7 +281,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
                     .turn
                     .as_ref()
                     .filter(|turn| turn.number == self.number);
-                let has_room = batch.flushes.is_empty() || cx.items.has_room_for_flushes();
+                let has_room = cx.has_room_for(&batch);
                 let pace = match turn {
                     Some(turn) if has_room && !cx.node.is_settling(cx.now) => {
                         self.take_batch(turn, batch, &past_flushes, cx)
@@ -320,20 +336,16 @@ impl<C: Clone + Default + Eq> Primary<C> {
         past_flushes: &[Flush],
         cx: &Context<'_, C>,
     ) -> Pace {
+        let has_payload = batch.has_payload() || turn.batch.has_payload();
         // The flushes spare the writes in flight, so they apply before those are confirmed.
-        for flush in self.outbox.flushes.receive(&mut batch) {
-            self.take_flush(flush, cx);
-        }
+        self.take_flushes(&mut batch, cx);
         let delivered = self.outbox.confirm(cx);
         if let Some(file) = cx.node.file.filter(|_| self.holdings == Holdings::Outdated) {
-            for flush in past_flushes
-                .iter()
-                .filter(|it| it.unix_ms >= file.saved_at_ms)
-            {
-                cx.flush_delivered(&flush.prefix, file.serial);
-            }
+            let missed = past_flushes.iter().take(FLUSH_COUNT_MAX);
+            let missed =
+                missed.filter(|it| it.unix_ms >= file.saved_at_ms && cx.is_affected_by(it));
+            cx.flush_delivered(missed.map(|it| it.prefix.clone()).collect(), file.serial);
         }
-        let has_entries = !batch.entries.is_empty() || !turn.batch.entries.is_empty();
         count(
             &cx.node.counters.rules[cx.rule()].received,
             batch.entries.len(),
@@ -370,26 +382,31 @@ impl<C: Clone + Default + Eq> Primary<C> {
             self.synced_at = Some(self.sent_at);
         }
         let has_hints = self.reads.len() >= cx.node.limits.batch_count;
-        if has_entries && !is_drained || has_hints {
+        if has_payload && !is_drained || has_hints {
             Pace::AtOnce
         } else {
             Pace::Streaming
         }
     }
 
-    fn take_flush(&mut self, flush: Flush, cx: &Context<'_, C>) {
-        let rule_prefix = &cx.routing.rules.list()[cx.rule()].prefix;
-        if !overlap(&flush.prefix, rule_prefix.as_bytes()) {
-            return;
+    fn take_flushes(&mut self, batch: &mut Batch, cx: &Context<'_, C>) {
+        let mut prefixes = Vec::new();
+        let flushes = self.outbox.flushes.receive(batch);
+        for flush in flushes.into_iter().filter(|it| cx.is_affected_by(it)) {
+            if flush.applies_to_peer {
+                prefixes.push(flush.prefix);
+            } else if self.refills.iter().any(|it| flush.prefix.starts_with(it)) {
+                // The refill is already due.
+            } else if self.refills.len() < REFILL_PREFIXES_MAX {
+                self.refills.push(flush.prefix);
+            } else {
+                self.refills = vec![Vec::new()];
+            }
         }
-        if flush.applies_to_peer && cx.has(Safeguard::FlushSpares) {
-            cx.flush_delivered(&flush.prefix, u64::MAX);
-        } else if flush.applies_to_peer {
-            cx.flush(&flush.prefix, None, |_, _| true);
-        } else if self.refills.len() >= REFILL_PREFIXES_MAX {
-            self.refills = vec![Vec::new()];
-        } else if !self.refills.iter().any(|it| flush.prefix.starts_with(it)) {
-            self.refills.push(flush.prefix);
+        if cx.has(Safeguard::FlushSpares) {
+            cx.flush_delivered(prefixes, u64::MAX);
+        } else {
+            cx.flush_each(prefixes, None, |_, _| true);
         }
     }
 
@@ -402,7 +419,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
             Content::Change(source, value) => {
                 self.take_change(set, key, (*source, value.as_ref()), is_uncertain, cx);
             }
-            Content::Touch(_) | Content::Fill(_) | Content::PastTombstone if is_blocked => {}
+            Content::Touch(_) | Content::Fill(_) | Content::PastTombstone(_) if is_blocked => {}
             Content::Touch(ttl_s) => drop(cx.items.touch(key, *ttl_s)),
             Content::Fill(value) => {
                 if cx.items.stamp(key).is_none() || self.is_outdated(key, cx) {
@@ -410,8 +427,10 @@ impl<C: Clone + Default + Eq> Primary<C> {
                     self.recovered_count += 1;
                 }
             }
-            Content::PastTombstone => {
-                if self.is_outdated(key, cx) {
+            Content::PastTombstone(valid_ms) => {
+                let file = cx.node.file.zip(*valid_ms);
+                let is_valid = file.is_none_or(|(file, valid_ms)| valid_ms >= file.saved_at_ms);
+                if is_valid && self.is_outdated(key, cx) {
                     cx.items.delete(key);
                 }
             }
@@ -431,7 +450,12 @@ impl<C: Clone + Default + Eq> Primary<C> {
         }
         let is_blocked = is_uncertain || self.outbox.flushes.covers(key);
         match value {
-            Some(value) if !is_blocked => cx.items.write(key, value, Mark::None, Cause::Change),
+            Some(value) if !is_blocked => {
+                // A node that has started empty recovers the items of a failover as changes.
+                let is_recovering = !self.has_failed_back && cx.node.file.is_none();
+                self.recovered_count += u64::from(is_recovering && cx.items.stamp(key).is_none());
+                cx.items.write(key, value, Mark::None, Cause::Change);
+            }
             Some(value) if cx.has_same_value(key, value) => {}
             Some(_) => {
                 cx.items.delete(key);

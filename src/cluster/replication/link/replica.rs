@@ -14,9 +14,9 @@ use crate::cluster::replication::dirty::{Change, DirtySet, Stripes};
 use crate::cluster::replication::items::{Cause, Mark, Stamp, Value};
 use crate::cluster::replication::limits::Safeguard;
 use crate::cluster::replication::message::{
-    Batch, Content, Entry, Flush, Obstacle, Phase, Reply, Request, Source, Turn,
+    Batch, Content, Entry, FLUSH_COUNT_MAX, Flush, Obstacle, Phase, Reply, Request, Source, Turn,
 };
-use crate::cluster::replication::routing::{LinkId, overlap};
+use crate::cluster::replication::routing::LinkId;
 use crate::cluster::replication::status::count;
 
 /// A moment in the order of this node's writes and tombstones.
@@ -109,6 +109,11 @@ impl<C: Clone + Default + Eq> Replica<C> {
         self.is_peer_complete() && self.outbox.has_caught_up(stripes, link)
     }
 
+    /// Lets replicas age that the node may hold from an earlier link.
+    pub(crate) const fn inherit_replicas(&mut self, now: Duration) {
+        self.used_at = Some(now);
+    }
+
     /// Records that clients are using the link's keys on this node.
     pub(crate) fn note_use(&mut self, now: Duration) {
         if let Some(used_at) = &mut self.used_at {
@@ -149,12 +154,12 @@ impl<C: Clone + Default + Eq> Replica<C> {
     /// The primary may have failed before clients could repeat their last flushes there, so these now apply to it.
     pub(crate) fn lose_contact(&mut self, cx: &Context<'_, C>) {
         self.is_peer_ready = false;
-        for flush in self.outbox.flushes.take_local() {
-            // Replicas may have arrived since the flush.
-            cx.flush(&flush.prefix, Some(FlushGroup::Replicas), |_, stamp| {
+        let prefixes = self.outbox.flushes.extend_to_peer();
+        // Replicas may have arrived since the flushes.
+        for prefixes in prefixes.chunks(FLUSH_COUNT_MAX) {
+            cx.flush_each(prefixes.to_vec(), Some(FlushGroup::Replicas), |_, stamp| {
                 stamp.is_replica
             });
-            self.note_flush(&flush.prefix, cx);
         }
     }
 
@@ -205,12 +210,14 @@ impl<C: Clone + Default + Eq> Replica<C> {
                 self.hello(epoch)
             }
             (Some(turn), Some(session)) if turn.peer_epoch == session.epoch => {
-                let is_late = turn.number <= session.last_number && cx.has(Safeguard::Order);
-                let has_room = turn.batch.flushes.is_empty() || cx.items.has_room_for_flushes();
-                if is_late || !has_room || cx.node.is_settling(cx.now) {
+                if turn.number <= session.last_number && cx.has(Safeguard::Order) {
                     return Reply::Waiting(Obstacle::Busy);
                 }
-                self.take_turn(turn, cx)
+                if cx.has_room_for(&turn.batch) && !cx.node.is_settling(cx.now) {
+                    self.take_turn(turn, cx)
+                } else {
+                    Reply::Waiting(Obstacle::Busy)
+                }
             }
             (Some(_), _) => return Reply::UnknownSession,
         };
@@ -248,7 +255,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
         if matches!(turn.phase, Phase::Resync(_)) && turn.batch.ends_scan {
             self.sweep(cx);
         }
-        if matches!(turn.phase, Phase::Resync(_) | Phase::Streaming) && turn.batch.is_drained {
+        if matches!(turn.phase, Phase::Resync(_) | Phase::Streaming) && turn.batch.has_all_changes {
             self.synced_ms = Some(turn.unix_ms);
         }
 
@@ -284,10 +291,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
             _ if phase != Phase::Recovery => None,
             Some(stamp) if is_stray(stamp) && cx.has(Safeguard::Strays) => None,
             Some(_) => cx.items.read(key).map(Content::Fill),
-            None => self
-                .history
-                .has_tombstone(key)
-                .then_some(Content::PastTombstone),
+            None => self.history.past_tombstone(key),
         };
         let batch = self.outbox.offer(cx, fill).batch;
         if let Some(checkpoint) = checkpoint.filter(|_| batch.is_drained) {
@@ -331,8 +335,8 @@ impl<C: Clone + Default + Eq> Replica<C> {
     fn remember_tombstone(&mut self, key: &[u8], cx: &Context<'_, C>) {
         if cx.has(Safeguard::History) {
             let size_max = cx.node.limits.link_dirty_size(2 * cx.routing.pair_count());
-            self.history
-                .add_tombstone(key, size_max * cx.node.limits.tombstone_factor);
+            let size_max = size_max.saturating_mul(cx.node.limits.tombstone_factor);
+            self.history.add_tombstone(key, self.heard_ms, size_max);
         }
     }
 
@@ -344,18 +348,16 @@ impl<C: Clone + Default + Eq> Replica<C> {
 
     /// Applies the primary's batch. Returns the keys that clients are using there, and that have no replica here.
     fn take_batch(&mut self, turn: &mut Turn, cx: &Context<'_, C>) -> Vec<Vec<u8>> {
-        let rule_prefix = cx.routing.rules.list()[cx.rule()].prefix.as_bytes();
+        let mut prefixes = Vec::new();
         let flushes = self.outbox.flushes.receive(&mut turn.batch);
-        for flush in flushes
-            .into_iter()
-            .filter(|it| overlap(&it.prefix, rule_prefix))
-        {
-            if cx.has(Safeguard::FlushWins) {
-                cx.flush(&flush.prefix, Some(FlushGroup::AllItems), |_, _| true);
-            } else {
-                cx.flush_delivered(&flush.prefix, u64::MAX);
-            }
+        for flush in flushes.into_iter().filter(|it| cx.is_affected_by(it)) {
+            prefixes.push(flush.prefix.clone());
             self.remember_flush(flush, cx);
+        }
+        if cx.has(Safeguard::FlushWins) {
+            cx.flush_each(prefixes, Some(FlushGroup::AllItems), |_, _| true);
+        } else {
+            cx.flush_delivered(prefixes, u64::MAX);
         }
         let window = cx.node.limits.simultaneous;
         let is_fresh = turn.is_fresh && self.synced_at.is_some_and(|it| cx.now < it + window);
@@ -406,7 +408,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
             }
             Content::Fill(value) => self.take_fill(set, key, value, cx),
             // Only a replica node sends these.
-            Content::PastTombstone => {}
+            Content::PastTombstone(_) => {}
         }
     }
 
@@ -436,7 +438,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
             });
         }
         // The primary may have written these keys again without this node learning of it.
-        self.history.forget_up_to(tombstone);
+        self.history.doubt_up_to(tombstone);
         self.stray_serial = serial;
         self.is_full = true;
     }
