@@ -41,6 +41,8 @@ mod saved;
 mod scanner;
 mod status;
 mod survey;
+#[cfg(test)]
+mod tests;
 mod topology;
 mod tracking;
 

@@ -1,0 +1,93 @@
+//! A deterministic simulation of two or three nodes, each with the real engine.
+//!
+//! * `cluster.rs`, `network.rs`, `node.rs`, `store.rs` and `layout.rs` are the simulator.
+//! * `oracle.rs` compares the nodes with the same history without replication. Start reading there.
+//! * `chaos.rs` and `routine.rs` generate histories from a seed.
+//! * `safeguards.rs` shows that the simulation detects the omission of each safeguard.
+//! * `timing.rs`, `load.rs`, `list_changes.rs`, `hostile.rs` and `mixed_versions.rs` have hand-written histories.
+//!
+//! `LARDER_COPY_HISTORIES` sets the number of generated histories of each kind, and `LARDER_SEED` the first seed. A
+//! failure prints its seed and a trace.
+
+mod chaos;
+mod cluster;
+mod hostile;
+mod layout;
+mod list_changes;
+mod load;
+mod mixed_versions;
+mod network;
+mod node;
+mod oracle;
+mod routine;
+mod safeguards;
+mod store;
+mod timing;
+
+use std::ops::Range;
+use std::rc::Rc;
+
+use crate::client::loadgen::random::Random;
+use chaos::Chaos;
+use layout::Layout;
+use routine::Routine;
+
+struct Dice(Random);
+
+impl Dice {
+    fn new(seed: u64) -> Self {
+        Self(Random::new(seed))
+    }
+
+    fn below(&mut self, bound: usize) -> usize {
+        usize::try_from(self.0.below(bound as u64)).unwrap()
+    }
+
+    fn chance(&mut self, percent: u64) -> bool {
+        self.0.below(100) < percent
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.below(choices.len())]
+    }
+}
+
+fn random_layout(dice: &mut Dice) -> Rc<Layout> {
+    thread_local! {
+        static LAYOUTS: [Rc<Layout>; 3] =
+            [(2, 1), (2, 2), (3, 1)].map(|(nodes, rules)| Rc::new(Layout::new(nodes, rules, 5)));
+    }
+    LAYOUTS.with(|layouts| Rc::clone(&layouts[dice.below(layouts.len())]))
+}
+
+fn seeds(default_count: u64) -> Range<u64> {
+    let variable = |name| std::env::var(name).ok().map(|text| text.parse().unwrap());
+    let first = variable("LARDER_SEED").unwrap_or(0);
+    first..first + variable("LARDER_COPY_HISTORIES").unwrap_or(default_count)
+}
+
+#[test]
+fn histories_with_overlapping_faults_are_no_worse_than_without_replication() {
+    for seed in seeds(100) {
+        if let Err(violation) = Chaos::new(seed, None).run() {
+            let mut history = Chaos::new(seed, None);
+            history.cluster.trace = Some(String::new());
+            history.run().unwrap_err();
+            let trace = history.cluster.trace.unwrap();
+            panic!("{trace}\nLARDER_SEED={seed}: {violation}");
+        }
+    }
+}
+
+#[test]
+fn histories_with_one_fault_at_a_time_lose_no_write() {
+    for seed in seeds(50) {
+        if let Err(violation) = Routine::new(seed, None).run() {
+            let mut history = Routine::new(seed, None);
+            history.cluster.trace = Some(String::new());
+            history.run().unwrap_err();
+            let trace = history.cluster.trace.unwrap();
+            panic!("{trace}\nLARDER_SEED={seed}: {violation}");
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! A simulated node: the real engine over a map, with the files that outlive its process.
+
+use std::collections::BTreeMap;
+
+use super::super::link::primary::Primary;
+use super::super::link::replica::Replica;
+use super::super::routing::{LinkId, Role};
+use super::super::{
+    Change, FileKind, Items, Limits, LoadedFile, Mark, OutgoingLink, Replication, Safeguard,
+    SaveKind, Settings, Startup,
+};
+use super::layout::Layout;
+use super::store::{ItemMap, MapStore};
+use crate::cluster::Node;
+
+pub(super) type Engine = Replication<Vec<u8>>;
+
+/// A safeguard that is left out, to show that the simulation notices.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Omission {
+    Engine(Safeguard),
+    /// The memory file keeps the replicas.
+    DropAtStop,
+    /// Snapshots contain the replicas.
+    SnapshotWithoutReplicas,
+    /// Deleting an absent key is not reported as a change.
+    TombstoneOnMiss,
+}
+
+/// Where a starting node gets its items.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Origin {
+    Empty,
+    MemoryFile,
+    Snapshot,
+}
+
+/// For each key, the time of the write that a node would serve without replication.
+pub(super) type Baseline = BTreeMap<usize, u64>;
+
+#[derive(Clone, Debug)]
+pub(super) struct File {
+    items: ItemMap,
+    baseline: Baseline,
+    serial: u64,
+    loaded: LoadedFile,
+    /// The encoded state of the engine.
+    state: Option<Vec<u8>>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct SimulatedNode {
+    /// `None` while the node is down.
+    pub(super) engine: Option<Engine>,
+    pub(super) store: MapStore,
+    pub(super) baseline: Baseline,
+    /// The rules of the current process, or of the last one.
+    pub(super) rules: Vec<usize>,
+    pub(super) has_list: bool,
+    /// The node's list, if it is not that of the layout.
+    pub(super) other_list: Option<Vec<Node>>,
+    pub(super) is_stalled: bool,
+    pub(super) started_at: u64,
+    pub(super) memory_file: Option<File>,
+    pub(super) snapshot: Option<File>,
+}
+
+impl SimulatedNode {
+    pub(super) const fn engine(&self) -> &Engine {
+        self.engine.as_ref().expect("the node is up")
+    }
+
+    pub(super) const fn is_up(&self) -> bool {
+        self.engine.is_some()
+    }
+
+    pub(super) const fn is_running(&self) -> bool {
+        self.is_up() && !self.is_stalled
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.is_running() && self.has_list && self.engine().is_ready(self.store.now())
+    }
+
+    pub(super) fn start(&mut self, origin: Origin, index: usize, layout: &Layout, limits: Limits) {
+        let memory_file = self.memory_file.take();
+        let file = match origin {
+            Origin::Empty => None,
+            Origin::MemoryFile => Some(memory_file.expect("the node has a memory file")),
+            Origin::Snapshot => Some(self.snapshot.clone().expect("the node has a snapshot")),
+        };
+        self.started_at = self.store.now_ms.get();
+        self.store = MapStore::default();
+        self.store.now_ms.set(self.started_at);
+        self.baseline.clear();
+        let startup = file.map_or_else(Startup::default, |file| self.load(file));
+        let rules = self.rules.iter().map(|rule| layout.rules[*rule].clone());
+        let settings = Settings {
+            rules: rules.collect(),
+            unhashed: Vec::new(),
+            node: layout.nodes[index].clone(),
+            limits,
+            seed: self.started_at << 32,
+        };
+        self.engine = Some(Replication::new(settings, startup, &self.store));
+    }
+
+    fn load(&mut self, file: File) -> Startup {
+        self.baseline = file.baseline;
+        match file.loaded.kind {
+            FileKind::Memory => {
+                self.store.items.replace(file.items);
+                self.store.serial.set(file.serial);
+            }
+            FileKind::Snapshot => {
+                for (key, item) in file.items {
+                    self.store.put(&key, item.version, None, Mark::None);
+                    self.store
+                        .update(&key, |new| new.is_replicable = item.is_replicable);
+                }
+            }
+        }
+        let decode = |state: Vec<u8>| postcard::from_bytes(&state).unwrap();
+        Startup {
+            file: Some(file.loaded),
+            saved: file.state.map(decode),
+        }
+    }
+
+    pub(super) fn save(&mut self, kind: FileKind, moment: SaveKind, omitted: Option<Omission>) {
+        let engine = self.engine();
+        let has_state = moment == SaveKind::Final || !engine.is_complete();
+        let encode = || postcard::to_allocvec(&engine.save(moment, &self.store)).unwrap();
+        let state = has_state.then(encode);
+        let keeps_replicas = match kind {
+            FileKind::Memory => omitted == Some(Omission::DropAtStop),
+            FileKind::Snapshot => omitted == Some(Omission::SnapshotWithoutReplicas),
+        };
+        let mut items = self.store.items.borrow().clone();
+        items.retain(|_, item| keeps_replicas || !item.stamp.is_replica);
+        let file = Some(File {
+            items,
+            baseline: self.baseline.clone(),
+            serial: self.store.serial(),
+            loaded: LoadedFile {
+                kind,
+                saved_at_ms: self.store.unix_ms(),
+            },
+            state,
+        });
+        match kind {
+            FileKind::Memory => self.memory_file = file,
+            FileKind::Snapshot => self.snapshot = file,
+        }
+    }
+
+    /// Runs a client request through the engine.
+    pub(super) fn change(
+        &self,
+        key: &[u8],
+        intent: Change,
+        run: impl FnOnce(&MapStore) -> Option<Change>,
+    ) {
+        let store = &self.store;
+        self.engine()
+            .change(key, intent, store, || ((), run(store)));
+    }
+
+    /// This node's name for the link to `peer`. It is `None` if the node lacks the rule or the node list.
+    pub(super) fn outgoing(
+        &self,
+        rule: usize,
+        peer: usize,
+        layout: &Layout,
+    ) -> Option<OutgoingLink> {
+        // The prefixes have the same length, so the engine keeps the rules in their order.
+        let rule = self.rules.iter().position(|own| *own == rule)?;
+        self.has_list.then(|| OutgoingLink {
+            rule,
+            peer: layout.nodes[peer].clone(),
+        })
+    }
+
+    /// Whether the primary's end of a link is streaming and has nothing to send.
+    pub(super) fn is_idle_primary(&self, link: &OutgoingLink) -> bool {
+        let engine = self.engine();
+        let topology = engine.topology.read();
+        topology.find(link).is_some_and(|(links, pair)| {
+            let role = Role::Primary;
+            let id = LinkId { pair, role };
+            let primary: &Primary<_> = &links.pairs[pair].primary.lock();
+            primary.may_stop(&engine.stripes, id) && primary.outbox.is_empty(&engine.stripes, id)
+        })
+    }
+
+    /// Whether the replica node's end of a link is in a session and has nothing to send.
+    pub(super) fn is_idle_replica(&self, link: &OutgoingLink) -> bool {
+        let engine = self.engine();
+        let topology = engine.topology.read();
+        topology.find(link).is_some_and(|(links, pair)| {
+            let role = Role::Replica;
+            let id = LinkId { pair, role };
+            let replica: &Replica<_> = &links.pairs[pair].replica.lock();
+            replica.is_peer_complete() && replica.outbox.is_empty(&engine.stripes, id)
+        })
+    }
+
+    /// Whether the key's dirty set has overflowed, and has no entry for the key.
+    pub(super) fn has_overflowed(&self, key: &[u8]) -> bool {
+        let stripe = &mut *self.engine().stripes.lock_key(key);
+        let link = stripe.routing.as_ref().and_then(|it| it.link_of(key));
+        let set = match link {
+            Some(link) => stripe.set(link),
+            None => &mut stripe.unrouted,
+        };
+        set.inferred_above().is_some() && !set.has_changed(key)
+    }
+}

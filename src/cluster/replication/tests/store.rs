@@ -1,0 +1,192 @@
+//! The store and the clocks of a simulated node.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::super::{Cause, ItemFilter, Items, Mark, ScanStep, Stamp, Value};
+
+/// The Unix time at which every simulation starts, in milliseconds.
+pub(super) const START_UNIX_MS: u64 = 1_800_000_000_000;
+
+/// Identifies the client write that created a value. It is also the data of the value.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct Version {
+    pub(super) key: usize,
+    pub(super) time: u64,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct StoredItem {
+    pub(super) version: Version,
+    pub(super) stamp: Stamp,
+    pub(super) expires_ms: Option<u64>,
+    /// False for an item that is too large to replicate, or is on flash.
+    pub(super) is_replicable: bool,
+}
+
+pub(super) type ItemMap = BTreeMap<Vec<u8>, StoredItem>;
+
+#[derive(Debug, Default)]
+pub(super) struct MapStore {
+    pub(super) items: RefCell<ItemMap>,
+    pub(super) serial: Cell<u64>,
+    pub(super) now_ms: Cell<u64>,
+    pub(super) is_rebalancing: Cell<bool>,
+    pub(super) is_flush_table_full: Cell<bool>,
+    /// The number of scans that have started.
+    pub(super) scan_count: Cell<usize>,
+    pub(super) filter_count: Cell<usize>,
+    /// Bytes that are appended to each value that is read.
+    pub(super) padding: Cell<usize>,
+    pub(super) ended_rebalance_count: Cell<usize>,
+}
+
+impl MapStore {
+    pub(super) fn get(&self, key: &[u8]) -> Option<StoredItem> {
+        let items = self.items.borrow();
+        items.get(key).filter(|item| self.is_live(item)).cloned()
+    }
+
+    pub(super) fn put(&self, key: &[u8], version: Version, ttl_s: Option<u32>, mark: Mark) {
+        self.serial.set(self.serial.get() + 1);
+        let item = StoredItem {
+            version,
+            stamp: Stamp {
+                serial: self.serial.get(),
+                is_replica: matches!(mark, Mark::Replica),
+            },
+            expires_ms: self.expiry(ttl_s),
+            is_replicable: true,
+        };
+        self.items.borrow_mut().insert(key.to_vec(), item);
+    }
+
+    /// Changes a live item in place. Returns false if there is none.
+    pub(super) fn update(&self, key: &[u8], change: impl FnOnce(&mut StoredItem)) -> bool {
+        let mut items = self.items.borrow_mut();
+        let item = items.get_mut(key).filter(|item| self.is_live(item));
+        item.map(change).is_some()
+    }
+
+    pub(super) fn flush(&self, prefix: &[u8]) {
+        let mut items = self.items.borrow_mut();
+        items.retain(|key, _| !key.starts_with(prefix));
+    }
+
+    fn is_live(&self, item: &StoredItem) -> bool {
+        item.expires_ms.is_none_or(|at| at > self.now_ms.get())
+    }
+
+    fn expiry(&self, ttl_s: Option<u32>) -> Option<u64> {
+        ttl_s.map(|ttl_s| self.now_ms.get() + 1000 * u64::from(ttl_s))
+    }
+
+    fn remaining_s(&self, item: &StoredItem) -> Option<u32> {
+        let remaining_ms = item.expires_ms? - self.now_ms.get();
+        Some(remaining_ms.div_ceil(1000).try_into().unwrap())
+    }
+}
+
+pub(super) fn value_of(version: Version) -> Value {
+    Value {
+        data: postcard::to_allocvec(&version).unwrap(),
+        client_flags: 0,
+        ttl_s: None,
+        binary_key: false,
+    }
+}
+
+impl Items for MapStore {
+    /// The last key that the scan has visited.
+    type Cursor = Vec<u8>;
+
+    fn stamp(&self, key: &[u8]) -> Option<Stamp> {
+        Some(self.get(key)?.stamp)
+    }
+
+    fn ttl_s(&self, key: &[u8]) -> Option<Option<u32>> {
+        Some(self.remaining_s(&self.get(key)?))
+    }
+
+    fn read(&self, key: &[u8]) -> Option<Value> {
+        let item = self.get(key).filter(|item| item.is_replicable)?;
+        let mut value = value_of(item.version);
+        value.ttl_s = self.remaining_s(&item);
+        value.data.extend_from_slice(&vec![0; self.padding.get()]);
+        Some(value)
+    }
+
+    fn write(&self, key: &[u8], value: &Value, mark: Mark, _: Cause) {
+        let version = postcard::from_bytes(&value.data).unwrap_or_default();
+        self.put(key, version, value.ttl_s, mark);
+    }
+
+    fn delete(&self, key: &[u8]) {
+        self.items.borrow_mut().remove(key);
+    }
+
+    fn touch(&self, key: &[u8], ttl_s: Option<u32>) -> bool {
+        self.update(key, |item| item.expires_ms = self.expiry(ttl_s))
+    }
+
+    fn refresh(&self, key: &[u8]) -> bool {
+        self.get(key).is_some()
+    }
+
+    fn promote(&self, key: &[u8]) {
+        self.update(key, |item| item.stamp.is_replica = false);
+    }
+
+    fn serial(&self) -> u64 {
+        self.serial.get()
+    }
+
+    fn flush_where(&self, prefix: &[u8], _: Option<u64>, filter: ItemFilter) {
+        self.filter_count.set(self.filter_count.get() + 1);
+        let mut items = self.items.borrow_mut();
+        items.retain(|key, item| !(key.starts_with(prefix) && filter(key, item.stamp)));
+    }
+
+    fn has_room_for_flushes(&self) -> bool {
+        !self.is_flush_table_full.get()
+    }
+
+    fn scan(&self, cursor: &mut Vec<u8>, visit: &mut dyn FnMut(&[u8])) -> ScanStep {
+        if cursor.is_empty() {
+            self.scan_count.set(self.scan_count.get() + 1);
+        }
+        let items = self.items.borrow();
+        let mut rest = items.range::<[u8], _>((Bound::Excluded(&cursor[..]), Bound::Unbounded));
+        if let Some((key, item)) = rest.next() {
+            if self.is_live(item) {
+                visit(key);
+            }
+            cursor.clone_from(key);
+        }
+        match rest.next() {
+            Some(_) => ScanStep::More,
+            None => ScanStep::Done,
+        }
+    }
+
+    fn is_rebalancing(&self) -> bool {
+        self.is_rebalancing.get()
+    }
+
+    fn end_rebalance(&self) {
+        let count = &self.ended_rebalance_count;
+        count.set(count.get() + 1);
+    }
+
+    fn now(&self) -> Duration {
+        Duration::from_millis(self.now_ms.get())
+    }
+
+    fn unix_ms(&self) -> u64 {
+        START_UNIX_MS + self.now_ms.get()
+    }
+}
