@@ -20,6 +20,8 @@ pub(super) fn replication(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let lagging = peers.filter(|node| node.lag_s > REPLICATION_LAG_MAX_S);
     if let Some(node) = lagging.max_by_key(|node| node.state) {
         report_lag(node, out);
+    } else {
+        report_interruption(replication, out);
     }
     if replication.lost_tombstones > 0 {
         let lost = count(replication.lost_tombstones);
@@ -78,6 +80,23 @@ fn unused_rules(replication: &ReplicationMetrics) -> Option<String> {
         return Some(replication.rules.clone());
     }
     (!replication.unused.is_empty()).then(|| replication.unused.join(","))
+}
+
+/// Reports a peer that is not in sync, but whose lag is still too short for a warning.
+fn report_interruption(replication: &ReplicationMetrics, out: &mut Diagnoses<'_>) {
+    let Some(node) = replication.nodes.iter().max_by_key(|node| node.state) else {
+        return;
+    };
+    let cause = match node.state {
+        None | Some(CopyState::Current | CopyState::Unproven) => return,
+        Some(CopyState::Filling) => "a resync is in progress",
+        Some(CopyState::Paused) => "rebalancing has paused replication",
+        Some(CopyState::OtherSettings) => "it has other rules or another node list",
+        Some(CopyState::Apart) => "it is unreachable",
+    };
+    let name = &node.name;
+    report! { out, Note; "{name} is not in sync: {cause}"; "this is normal for a few seconds during a restart or a change of the node list";
+    "wait until `larder cluster nodes` shows the peer as current before you restart another node" }
 }
 
 fn report_lag(node: &ReplicationPeerMetrics, out: &mut Diagnoses<'_>) {

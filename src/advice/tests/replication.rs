@@ -114,6 +114,13 @@ fn the_fix_for_lag_depends_on_its_cause() {
 }
 
 #[test]
+fn a_peer_that_has_just_failed_is_not_called_healthy() {
+    let seen = diagnose(&["node:1:copies apart"], Note).seen;
+    assert_eq!(seen, "b:11211 is not in sync: it is unreachable");
+    diagnose(&["node:1:copies filling"], Note);
+}
+
+#[test]
 fn an_older_server_that_has_not_started_to_replicate_is_not_called_healthy() {
     diagnose(&["node:1:copies unproven"], Note);
 }
