@@ -101,7 +101,7 @@ fn is_recent(idle_s: u32, earlier_idle_s: u32) -> bool {
     earlier_idle_s >= STEAL_AGE_MIN_S && idle_s * RECENT_RATIO < earlier_idle_s
 }
 
-/// Whether `idle_s` is shorter than `earlier_idle_s` by more than the spread that is common among neighbours in a queue.
+/// Whether `idle_s` is shorter than `earlier_idle_s` by more than the usual spread among neighbours in a queue.
 fn is_younger(idle_s: u32, earlier_idle_s: u32) -> bool {
     earlier_idle_s >= STEAL_AGE_MIN_S && idle_s < earlier_idle_s - earlier_idle_s / RECENT_RATIO
 }
