@@ -13,6 +13,7 @@ use super::execute::{self, hashed_key};
 use super::flash::FlashQuery;
 use super::flash::tier::FlashContext;
 use super::prefetch::FirstRequest;
+use super::replication::held::needs_item;
 use super::request_context::RequestContext;
 use super::watch::{MISS_LOCKS, RECOVERY};
 use super::{Context, Dialect, DriveResult, Next, Session, SessionState, SessionStep, WaitLimit};
@@ -72,7 +73,7 @@ fn first_held<'i>(
     incomplete: Option<KeyRequest<'i>>,
 ) -> Option<usize> {
     let requests = batch.iter().map(|(_, request)| request).chain(&incomplete);
-    ctx.first_held(requests.map(KeyRequest::decoded_key))
+    ctx.first_held(requests.map(|it| needs_item(&it.operation).then(|| it.decoded_key())))
 }
 
 /// True for operator commands: those that report stats, change settings or manage clients. Commands that access keys or

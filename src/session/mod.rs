@@ -23,6 +23,7 @@
 //! * `wait.rs`: how a request is suspended and resumed.
 //! * `datagram.rs`: the entry point for UDP.
 //! * `watch.rs`: the log streams of `watch`.
+//! * `compat/`: deprecated names and entry points.
 //! * `auth/`, `flash/`, `replication/` and `stampede/`: the session's part of each of these features.
 //!
 //! **Invariant:** when `drive` returns, `output` holds the replies to exactly the consumed part of `input`.

@@ -51,7 +51,7 @@ impl Session {
         let mut group = ArrayVec::new();
         let mut tail = find(ctx, input, keys_max, &mut group);
         if ctx.watched & RECOVERY != 0 {
-            match ctx.first_held(group.iter().map(|found| found.key.bytes)) {
+            match ctx.first_held(group.iter().map(|found| Some(found.key.bytes))) {
                 None => {}
                 Some(0) => {
                     self.state = SessionState::Keys(keys);

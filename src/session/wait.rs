@@ -1,6 +1,6 @@
 //! How a request is suspended and resumed. A request may have to wait for a password hash, a read from flash, free
-//! memory, a service such as etcd to accept a new node list, a value that another client is computing, or the recovery of
-//! a replicated key.
+//! memory, a service such as etcd to accept a new node list, a value that another client is computing, or the recovery
+//! of a replicated key.
 //!
 //! The request is left in the input buffer, or its command is kept in the session state, and
 //! [`Session::drive`](super::Session::drive) returns [`Next::Wait`](super::Next::Wait). The component being waited for

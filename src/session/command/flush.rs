@@ -64,7 +64,8 @@ impl Shared {
             }
         };
         let at_uptime = match (flush.at_uptime, at_s) {
-            // The store runs a flush at a full second by itself, but replication must learn of it before the next write.
+            // The store runs a flush at a full second by itself, but replication must learn of it before the next
+            // write.
             (None, Some(at_s)) if self.replication().is_some() => {
                 Some(Duration::from_secs(at_s.into()))
             }

@@ -7,23 +7,33 @@
 //! [`WaitLimit::FOR_RECOVERY`]: crate::session::WaitLimit::FOR_RECOVERY
 
 use super::state::{HeldRequest, NodeReplication};
+use crate::protocol::request::Operation;
 use crate::session::request_context::RequestContext;
+
+/// Whether an operation waits for the recovery of its key. An unconditional delete does not: its tombstone keeps the
+/// recovery from restoring the item, whereas a held delete would be lost if its client closed the connection.
+pub(in crate::session) const fn needs_item(operation: &Operation) -> bool {
+    match operation {
+        Operation::Delete(how) => how.compare.is_some() || how.invalidate || how.drop_value,
+        _ => true,
+    }
+}
 
 impl RequestContext<'_> {
     /// Returns the position of the first key that must wait, if there is one. If that is the very first key, the
-    /// session is woken once the key can be served.
+    /// session is woken once the key can be served. `None` stands for a request that never waits.
     #[cold]
     pub(in crate::session) fn first_held<K: AsRef<[u8]>>(
         &self,
-        mut keys: impl Iterator<Item = K>,
+        mut keys: impl Iterator<Item = Option<K>>,
     ) -> Option<usize> {
         let replication = self.shared().replication()?;
         let engine = &replication.engine;
-        let first = keys.next()?;
-        if !engine.must_wait(first.as_ref()) {
-            let position = keys.position(|key| engine.must_wait(key.as_ref()))?;
+        let is_held = |key: &K| engine.must_wait(key.as_ref());
+        let Some(first) = keys.next()?.filter(is_held) else {
+            let position = keys.position(|key| key.as_ref().is_some_and(is_held))?;
             return Some(1 + position);
-        }
+        };
         // A datagram (client 0) cannot wait, and is dropped.
         if self.client != 0 {
             let request = HeldRequest {

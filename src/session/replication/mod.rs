@@ -11,7 +11,7 @@
 
 pub(super) mod command;
 mod flush;
-mod held;
+pub(super) mod held;
 pub(super) mod items;
 mod saved_state;
 pub(super) mod state;
@@ -60,10 +60,9 @@ impl Shared {
             seed,
         };
         let engine = Replication::new(settings, restored.startup, self);
-        let replication = self
-            .replication
-            .node
-            .get_or_init(|| NodeReplication::new(engine, restored.due_flushes));
+        let replication = self.replication.node.get_or_init(|| {
+            NodeReplication::new(engine, restored.due_flushes, restored.needs_snapshot)
+        });
         let prefixes = cluster.copies.iter().map(|rule| rule.prefix.as_bytes());
         self.replication.filter.set(prefixes.clone());
         self.store
@@ -107,6 +106,7 @@ impl Shared {
             self.store.take_reads(&mut |key| engine.report_read(key));
             replication.wake_held_requests();
             self.update_periodic_state(replication);
+            self.replace_old_snapshot(replication);
         }
         step
     }

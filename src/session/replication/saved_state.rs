@@ -20,7 +20,7 @@ use crate::cluster::replication::{
 };
 use crate::compat::replication::SavedLink;
 use crate::compat::upgrade::upgrade_links;
-use crate::session::Shared;
+use crate::session::{Shared, SnapshotReply};
 use crate::store::{Compress, PutMode};
 
 /// Release 0.5.0 expects a varint here. This one overflows, so that release discards the record. The last byte is the
@@ -42,6 +42,8 @@ const SAVING_TIME_MAX_MS: u64 = 3600 * 1000;
 pub(super) struct Restored {
     pub(super) startup: Startup,
     pub(super) due_flushes: DueFlushes,
+    /// The snapshot that was loaded must be replaced soon, because loading it again would resend old changes.
+    pub(super) needs_snapshot: bool,
 }
 
 impl Restored {
@@ -49,8 +51,16 @@ impl Restored {
         Self {
             startup: Startup { file, saved: None },
             due_flushes: DueFlushes::new(),
+            needs_snapshot: false,
         }
     }
+}
+
+/// Only a delayed `flush_all` stays pending across a restart. Reporting a delayed `flush_prefix` at its deadline would
+/// remove the replicas of items that this node keeps.
+fn still_pending(mut due_flushes: DueFlushes) -> DueFlushes {
+    due_flushes.retain(|prefix, _| prefix.is_empty());
+    due_flushes
 }
 
 fn encode(state: &SavedState, due_flushes: &DueFlushes) -> Vec<u8> {
@@ -116,6 +126,14 @@ impl Shared {
         }
     }
 
+    /// Requests the snapshot that replaces one of release 0.5.0, until the server has accepted the request.
+    pub(super) fn replace_old_snapshot(&self, replication: &NodeReplication) {
+        let needs_snapshot = &replication.needs_snapshot;
+        if needs_snapshot.load(Ordering::Relaxed) && self.server.snapshot() != SnapshotReply::Busy {
+            needs_snapshot.store(false, Ordering::Relaxed);
+        }
+    }
+
     /// Reads and deletes the state that was loaded with the items of `file`.
     pub(super) fn take_saved_state(&self, mut file: Option<LoadedFile>) -> Restored {
         let [summary, full] = [SAVED_LINKS, SAVED_DIRTY_SET].map(|name| {
@@ -139,7 +157,8 @@ impl Shared {
         let saved = Some(state);
         Restored {
             startup: Startup { file, saved },
-            due_flushes,
+            due_flushes: still_pending(due_flushes),
+            needs_snapshot: false,
         }
     }
 
@@ -162,6 +181,8 @@ impl Shared {
         }
         // The engine ignores the dirty keys of a snapshot. Here they must count, because they include all logouts since
         // the first node was upgraded.
+        let is_snapshot = file.is_some_and(|file| file.kind == FileKind::Snapshot);
+        let needs_snapshot = is_snapshot && !upgrade.dirty_keys.is_empty();
         let file = file.map(|file| LoadedFile {
             kind: FileKind::Memory,
             ..file
@@ -169,7 +190,8 @@ impl Shared {
         let saved = Some(SavedState::with_dirty_keys(upgrade.dirty_keys));
         Restored {
             startup: Startup { file, saved },
-            due_flushes,
+            due_flushes: still_pending(due_flushes),
+            needs_snapshot,
         }
     }
 

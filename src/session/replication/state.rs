@@ -41,8 +41,8 @@ pub(crate) struct NodeReplication {
     pub(crate) errors: Mutex<Vec<(Node, String)>>,
     pub(super) skipped: AtomicU64,
     pub(super) due_flushes: Mutex<DueFlushes>,
-    /// Indexed by worker and by position in that worker's connection table, which bounds the size. The entry of a closed
-    /// connection causes at most a spurious wake-up.
+    /// Indexed by worker and by position in that worker's connection table, which bounds the size. The entry of a
+    /// closed connection causes at most a spurious wake-up.
     pub(super) held: Mutex<HashMap<(usize, usize), HeldRequest>>,
     /// Fills arrive faster than the maintenance thread compresses, so they are stored as a bulk load.
     pub(super) fills: BulkLoad,
@@ -50,12 +50,18 @@ pub(crate) struct NodeReplication {
     pub(super) fill_size: AtomicU64,
     /// The store holds the state for periodic snapshots.
     pub(super) has_periodic_state: AtomicBool,
+    /// The items come from a snapshot of release 0.5.0, whose dirty keys must not be sent again after a crash.
+    pub(super) needs_snapshot: AtomicBool,
     /// When maintenance last did the work that does not belong to a scan.
     pub(super) last_chores: Mutex<Duration>,
 }
 
 impl NodeReplication {
-    pub(super) fn new(engine: Replication<KeyCursor>, due_flushes: DueFlushes) -> Self {
+    pub(super) fn new(
+        engine: Replication<KeyCursor>,
+        due_flushes: DueFlushes,
+        needs_snapshot: bool,
+    ) -> Self {
         Self {
             engine,
             errors: Mutex::default(),
@@ -65,6 +71,7 @@ impl NodeReplication {
             fills: BulkLoad::new(ActiveItems::Skip),
             fill_size: AtomicU64::new(0),
             has_periodic_state: AtomicBool::new(false),
+            needs_snapshot: AtomicBool::new(needs_snapshot),
             last_chores: Mutex::default(),
         }
     }

@@ -92,6 +92,11 @@ fn replicating_nodes_continue_with_their_items_node_list_and_dirty_set() {
     }
     assert_ne!(without_replicas, expected);
     assert_eq!(values(FIRST), without_replicas);
+    // The old snapshot is replaced, so that a crash does not send its changes a second time.
+    let mut stats = connect(FIRST);
+    let is_replaced =
+        wait_until(|| stats.find_stat("stats larder", "snapshots").as_deref() == Some("1"));
+    assert!(is_replaced, "{}", first.log());
 
     let second = start(directory.path(), SECOND);
     let mut second_client = connect(SECOND);

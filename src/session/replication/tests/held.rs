@@ -47,7 +47,7 @@ fn each_kind_of_request_waits_for_the_recovery_of_its_key() {
         ("add KEY 0 0 1\r\nv\r\n", "", "NOT_STORED\r\n"),
         ("touch KEY 10\r\n", "", "TOUCHED\r\n"),
         (&large, "", "STORED\r\n"),
-        ("mg t\r\nmd KEY\r\nmn\r\n", "HD\r\n", "HD\r\nMN\r\n"),
+        ("mg t\r\nmd KEY I\r\nmn\r\n", "HD\r\n", "HD\r\nMN\r\n"),
         (
             "get t KEY u\r\n",
             "VALUE t 0 1\r\nv\r\n",
@@ -100,8 +100,8 @@ fn other_keys_are_served_during_a_recovery() {
 fn a_datagram_for_a_recovering_key_is_dropped() {
     let (both, wakes) = recovering();
     let key = first_key();
-    let delete = format!("delete {key}\r\n");
-    assert!(both.0[0].client(0).datagram(delete.as_bytes()).is_empty());
+    let touch = format!("touch {key} -1\r\n");
+    assert!(both.0[0].client(0).datagram(touch.as_bytes()).is_empty());
     both.settle();
     assert_eq!(both.has(&key), [true; 2]);
     assert_eq!(wakes.0.load(Ordering::Relaxed), 0);
@@ -117,4 +117,24 @@ fn requests_stop_waiting_if_the_peer_is_unreachable() {
     assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
     client.expect_reply("", "END\r\n");
     assert_eq!(server.shared.hub.watched() & RECOVERY, 0);
+}
+
+#[test]
+fn a_benchmark_records_its_writes_without_waiting_for_a_peer() {
+    let server = unstarted(0, config());
+    server.shared.start_replication_in_process();
+    set(&server, &first_key(), "v");
+    let engine = &server.shared.replication().unwrap().engine;
+    let status = engine.peer_status(&super::nodes()[1], server.shared.clock.uptime());
+    assert_eq!(status.unwrap().waiting_count, 1);
+}
+
+#[test]
+fn a_delete_runs_at_once_and_the_recovery_does_not_undo_it() {
+    let (both, _) = recovering();
+    let key = first_key();
+    let request = format!("delete {key} noreply\r\nmn\r\n");
+    both.0[0].client(3).expect_reply(&request, "MN\r\n");
+    both.settle();
+    assert_eq!(both.has(&key), [false; 2]);
 }

@@ -161,19 +161,22 @@ fn a_periodic_snapshot_records_an_unfinished_recovery() {
 }
 
 #[test]
-fn a_delayed_flush_reaches_the_peer_after_a_restart() {
-    let mut both = TwoNodes::new();
-    let key = keys_of(1).next().unwrap();
-    set(&both.0[1], &key, "v");
-    let mut client = both.0[1].client(1);
-    client.expect_reply("flush_prefix s: 30\r\n", "OK\r\n");
-    drop(client);
-    both.settle();
-    both.0[1].shared.save_replication();
-    both.0[1] = restarted(&both.0[1], config(), FileKind::Memory, 0);
-    both.settle();
-    assert!(both.has(&key)[0]);
-    both.0[1].shared.clock.shift(40);
-    both.settle();
-    assert!(!both.has(&key)[0]);
+fn only_a_delayed_flush_that_the_store_still_runs_after_a_restart_reaches_the_peer() {
+    for (flush, is_pending) in [
+        ("flush_all 30\r\n", true),
+        ("flush_prefix s: 30\r\n", false),
+    ] {
+        let mut both = TwoNodes::new();
+        both.0[1].client(1).expect_reply(flush, "OK\r\n");
+        both.0[1].shared.save_replication();
+        both.0[1] = restarted(&both.0[1], config(), FileKind::Memory, 0);
+        both.settle();
+        let key = keys_of(1).next().unwrap();
+        set(&both.0[1], &key, "v");
+        both.settle();
+        assert!(both.has(&key)[0]);
+        both.0[1].shared.clock.shift(40);
+        both.settle();
+        assert_eq!(both.has(&key)[0], !is_pending, "{flush}");
+    }
 }
