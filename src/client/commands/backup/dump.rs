@@ -41,7 +41,7 @@ use crate::client::key::{is_nameable, key_prefix, shown};
 use crate::client::output::progress::TransferProgress;
 use crate::client::rebalance::detect_placement::{Certainty, KnownClients};
 use crate::client::rebalance::nodes::key_file::{Fingerprint, FingerprintFile, KeyFile};
-use crate::client::rebalance::nodes::node_lists;
+use crate::client::rebalance::nodes::{node_lists, replication};
 use crate::client::rebalance::replicas::{ReplicaMap, ReplicationRules};
 use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientResult, KeyRouter};
 use crate::cluster::own_keys::{NODE_CHANGE, is_own_key};
@@ -445,6 +445,12 @@ impl ArchiveWriter<'_> {
                     reachable.push(node);
                 }
                 Err(error) => context.record_server_failure(&nodes, node, error, &mut failed)?,
+            }
+        }
+        if !routers.is_empty() && nodes.len() > 1 {
+            // Keys are taken from their owner, which may have just restarted.
+            for node in &reachable {
+                replication::wait_for_recovery(context, node);
             }
         }
         let down = nodes.iter().filter(|node| !reachable.contains(node));

@@ -1,4 +1,4 @@
-//! The checks before a rebalance of a cluster with replication (`--copies`).
+//! The checks before a rebalance or a dump of a cluster with replication (`--copies`).
 //!
 //! A rebalance pauses replication and deletes replicas. That is safe only if each running node has received its own
 //! items, and if the replica nodes of a failed node have noticed its failure, so that they keep its replicas.
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::node_lists;
 use crate::client::rebalance::replicas::ReplicationRules;
-use crate::client::{CliContext, ClientError, ClientResult};
+use crate::client::{Address, CliContext, ClientError, ClientResult};
 use crate::cluster::Node;
 use crate::cluster::replication::CopyState;
 use crate::report::figures::{Report, ReportRow};
@@ -100,6 +100,30 @@ pub(in crate::client::rebalance) fn wait_until_settled(
     }
 }
 
+/// Waits while a node is receiving its items from their replicas, and warns if it may still lack some.
+pub(in crate::client) fn wait_for_recovery(context: &CliContext, server: &Address) {
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    while let Ok(report) = context.ask(server, |it| it.stats_if_any(&[b"cluster"]))
+        && is_recovering(&report)
+    {
+        let is_filling =
+            |peer: &ReportRow<'_>| peer.get("copies") == Some(CopyState::Filling.name());
+        if Instant::now() >= deadline || !report.rows("node").iter().any(is_filling) {
+            return context.warn(&format!(
+                "{server} has not recovered its items from all replica nodes, so some may be missing"
+            ));
+        }
+        context
+            .progress
+            .show(format!("{server}: waiting for its recovery"));
+        sleep(POLL_INTERVAL);
+    }
+}
+
+fn is_recovering(report: &Report) -> bool {
+    report.word("copies_recovering") == "yes"
+}
+
 /// Evaluates one node's reply to `stats cluster`.
 fn obstacle(report: &Report, running: &[&Node]) -> Option<Obstacle> {
     let needs_silence = ReplicationRules::parse(report).lists_all_replicas();
@@ -112,9 +136,7 @@ fn obstacle(report: &Report, running: &[&Node]) -> Option<Obstacle> {
         let state = states.find(|state| peer.get("copies") == Some(state.name()))?;
         let is_silent = peer.number("copies_behind_us") / 1e6 >= OLD_RELEASE_SILENCE.as_secs_f64();
         match state {
-            CopyState::Filling if is_up && report.word("copies_recovering") == "yes" => {
-                Some(Obstacle::Recovery)
-            }
+            CopyState::Filling if is_up && is_recovering(report) => Some(Obstacle::Recovery),
             CopyState::Filling if is_up => Some(Obstacle::Resync),
             _ if is_up => None,
             CopyState::Current | CopyState::Filling => Some(Obstacle::UnnoticedFailure),

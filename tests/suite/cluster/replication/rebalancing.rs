@@ -126,6 +126,9 @@ fn join_of_a_replacement_host_loses_no_session_and_undoes_no_logout() {
     let first = name(&cluster.servers[0]);
     let clean = ["cluster", "clean", "--placement=dalli"];
     larder_fails(&first, &clean, 1, "lacks the node list");
+    let dump = larder(&first, &["--cluster", "--placement=dalli", "dump"], b"");
+    let errors = String::from_utf8_lossy(&dump.stderr);
+    assert!(errors.contains("has not recovered its items"), "{errors}");
 
     // Clients reach the new host before it has its list.
     cluster.stopped.clear();
