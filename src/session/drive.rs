@@ -334,7 +334,7 @@ impl Session {
 
     /// Decides whether the first request must wait, for the recovery of its key or for a value that another client is
     /// computing. Otherwise the batch is cut short before the first key that is still being recovered. `last` is the
-    /// request that follows the batch.
+    /// request that follows the batch. Must be called only if one of the two features is active.
     #[inline(always)]
     fn await_keys<'i>(
         &mut self,
@@ -357,9 +357,12 @@ impl Session {
                     *last = None;
                 }
             }
+            if ctx.watched & MISS_LOCKS == 0 {
+                return None;
+            }
         }
         let first = batch.first().map(|(_, request)| request);
-        if ctx.watched & MISS_LOCKS != 0 && self.may_await_values(ctx.shared(), first) {
+        if self.may_await_values(ctx.shared(), first) {
             return self.await_values(ctx, input, binary);
         }
         None

@@ -10,7 +10,6 @@ use crate::store::item;
 use crate::store::item::{CONTINUATION_HEADER_SIZE, ChunkKind, Flag, ItemHeader, Queue, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
-use crate::store::replicas::ItemStamp;
 use crate::store::shard::{AllocError, FoundItem, Shard};
 use crate::store::sizing::simulation::AccessKind;
 use crate::store::slot::Exempt;
@@ -177,10 +176,6 @@ impl Hit<'_> {
     pub fn cas(&self) -> u64 {
         let header = self.header;
         self.shard.cas_of(&header, self.chunk)
-    }
-
-    pub(crate) fn stamp(&self) -> ItemStamp {
-        self.shard.stamp_of(&self.header)
     }
 
     /// The cas before any touch by this fetch.

@@ -5,14 +5,14 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use crate::limits::FLUSHED_PREFIX_COUNT_MAX;
+use crate::store::flush::filtered::KeyFilter;
 use crate::store::memory::geometry::Geometry;
 use crate::store::testing::model::{restore, save};
 use crate::store::testing::{self, NOW, fetch};
 use crate::store::tests::{SET, later, run_maintenance, set, store, value};
 use crate::store::{
     Arithmetic, Build, ClassWalk, Compress, Contents, Delete, DumpCursor, Fetch, ItemStamp,
-    KeyCursor, KeyFilter, LruPolicy, Put, PutMode, PutStatus, ReplicaStats, Store, StoreConfig,
-    StoreMemory,
+    KeyCursor, LruPolicy, Put, PutMode, PutStatus, ReplicaStats, Store, StoreConfig, StoreMemory,
 };
 use crate::time::{Expiry, Now};
 
@@ -117,7 +117,6 @@ fn a_touch_keeps_the_stamp_and_a_promotion_keeps_the_serial() {
         };
         store.fetch(&key, NOW, &touch, |_| ());
         assert_eq!(store.stamp(&key, NOW), Some((before, Some(50))));
-        assert_eq!(fetch(&store, key.bytes, NOW, |hit| hit.stamp()), Ok(before));
         assert!(before.is_replica && store.promote(&key, NOW));
         let after = stamp(&store, key.bytes, NOW).unwrap();
         assert_eq!((after.serial, after.is_replica), (before.serial, false));

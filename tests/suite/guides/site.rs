@@ -1,6 +1,7 @@
 //! A web site as `docs/replication.md` builds it: three nodes, an application behind its web server, and users.
 //!
-//! All files and commands come from the code blocks of the manual. Only addresses, ports and `/etc/larder` are replaced.
+//! All files and commands come from the code blocks of the manual. Only addresses, ports and `/etc/larder` are
+//! replaced.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};

@@ -77,7 +77,8 @@ requests! {
     /// Whether the node still has the named connection. If not, the process that opened it has exited.
     IsConnected, is_connected(node: NodeIndex, connection: Vec<u8>) -> bool;
     /// Whether the node is still replicating (`--copies`). When it sees the rebalance lock, it pauses, and drops the
-    /// replicas of running primaries. The driver sleeps briefly before it replies true, so the caller can poll in a loop.
+    /// replicas of running primaries. The driver sleeps briefly before it replies true, so the caller can poll in a
+    /// loop.
     HasReplicas, has_replicas(node: NodeIndex) -> bool;
     /// Flushes the keys with this prefix.
     FlushPrefix, flush_prefix(node: NodeIndex, prefix: Vec<u8>) -> FlushResult;

@@ -48,7 +48,8 @@ impl Drop for Proxy {
     }
 }
 
-/// Starts the two threads of one direction: one reads and timestamps the data, and the other delivers it when it is due.
+/// Starts the two threads of one direction: one reads and timestamps the data, and the other delivers it when it is
+/// due.
 fn forward(from: &TcpStream, to: &TcpStream, network: Network) {
     let mut from = from.try_clone().expect("a descriptor");
     let mut to = to.try_clone().expect("a descriptor");
