@@ -53,6 +53,8 @@ struct Session {
     acknowledged: u64,
     /// The peer's last batch left nothing to send.
     is_peer_drained: bool,
+    /// That has been the case at some point of the current resync.
+    was_peer_drained: bool,
 }
 
 #[derive(Debug)]
@@ -237,6 +239,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
             }
             Phase::Failback if session.is_peer_drained => {
                 session.phase = Phase::Resync(cx.node.new_id());
+                session.was_peer_drained = false;
                 self.holdings = Holdings::Complete;
                 self.needs_resync = false;
                 self.refills.clear();
@@ -326,6 +329,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
             },
             acknowledged: 0,
             is_peer_drained: false,
+            was_peer_drained: false,
         });
     }
 
@@ -353,11 +357,6 @@ impl<C: Clone + Default + Eq> Primary<C> {
         for entry in batch.entries.iter().filter(|entry| cx.carries(&entry.key)) {
             cx.with_key(&entry.key, |set| self.take_entry(set, entry, cx));
         }
-        // The peer has built its reply without knowing whether the last inferred changes were newer than its own, so
-        // the overflow ends only now.
-        if delivered.ends_scan {
-            self.outbox.finish_scan(cx);
-        }
         let room =
             (HINT_BATCHES_MAX * cx.node.limits.batch_count).saturating_sub(self.wanted.len());
         let wanted = batch.hints.into_iter().filter(|key| cx.carries(key));
@@ -368,6 +367,15 @@ impl<C: Clone + Default + Eq> Primary<C> {
         };
         session.acknowledged = turn.number;
         session.is_peer_drained = batch.is_drained;
+        session.was_peer_drained |= batch.is_drained;
+        // Whatever the peer has written before the resync may be older than a change that this node did not record. An
+        // overflow therefore ends only after all of that has arrived, and otherwise takes another resync.
+        if delivered.ends_scan {
+            if !session.was_peer_drained {
+                cx.for_each_set(DirtySet::abort_scan);
+            }
+            self.outbox.finish_scan(cx);
+        }
         match session.phase {
             Phase::Recovery if batch.ends_scan => {
                 session.phase = Phase::Failback;

@@ -6,6 +6,7 @@ use super::super::dirty::ENTRY_OVERHEAD;
 use super::super::{FileKind, Limits};
 use super::cluster::{Cluster, Exit, small_limits};
 use super::layout::Layout;
+use super::network::Fate;
 use super::node::Origin;
 
 #[test]
@@ -33,6 +34,28 @@ fn a_burst_that_overflows_loses_no_item() {
         (0..100).for_each(|key| cluster.expect_on_both(key, Some(values[key])));
         cluster.verdict().unwrap();
     }
+}
+
+#[test]
+fn an_overflow_on_both_nodes_does_not_bring_back_a_deleted_value() {
+    let limits = Limits {
+        tombstone_factor: 1,
+        ..small_limits()
+    };
+    let mut cluster = Cluster::linked(2, 20, limits, None);
+    cluster.set(0, 0);
+    cluster.set(0, 1);
+    cluster.set(0, 2);
+    // The replica node's writes come too late for the failback, and take longer to send than the resync.
+    cluster.step(0, Fate::Delivered);
+    cluster.step(0, Fate::Delivered);
+    for key in 3..20 {
+        cluster.set(1, key);
+    }
+    cluster.delete(0, 19);
+    cluster.converge();
+    cluster.expect(0, 19, None);
+    cluster.verdict().unwrap();
 }
 
 #[test]

@@ -222,13 +222,17 @@ impl Oracle {
             return true;
         }
         let is_from_primary = write.node != replica;
+        let delivered_at = write.delivered_at;
         self.superseding(key, time).all(|later| {
             let is_on_replica = later.node == replica;
             // A replica node that has started since a change cannot have replicas from before it.
             let is_under_way =
                 later.delivered_at.is_none() && (is_on_replica || started_at < later.time);
             let is_simultaneous = later.time <= time + self.simultaneous_ms;
-            is_under_way || is_from_primary && is_on_replica && is_simultaneous
+            // A flush on the replica node spares the writes that have yet to arrive there.
+            let is_spared =
+                later.scope != Scope::Key && delivered_at.is_none_or(|at| at > later.time);
+            is_under_way || is_from_primary && is_on_replica && (is_simultaneous || is_spared)
         })
     }
 }
