@@ -20,7 +20,7 @@ impl FromStr for CopyRule {
     fn from_str(text: &str) -> Result<Self, String> {
         let (prefix, name) = text
             .rsplit_once('=')
-            .ok_or("PREFIX=CLIENT, such as session:=dalli")?;
+            .ok_or("PREFIX=CLIENT, such as shop:_session_id:=dalli")?;
         let client = Client::by_name(name).ok_or_else(|| {
             let names: Vec<_> = Client::ALL.iter().map(|client| client.name()).collect();
             format!("one of these clients after \"=\": {}", names.join(", "))
@@ -30,7 +30,7 @@ impl FromStr for CopyRule {
             || prefix.len() > KEY_SIZE_MAX
             || prefix.contains(|c: char| c <= ' ' || c == '*')
         {
-            true => Err("a key prefix before \"=\", such as session:=dalli".to_owned()),
+            true => Err("a key prefix before \"=\", such as shop:_session_id:=dalli".to_owned()),
             false => Ok(Self { prefix, client }),
         }
     }
