@@ -153,7 +153,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
 
     /// Whether listings show the replica of this key, because no primary would list the original. Takes no lock, so it
     /// may be called under a lock of the store.
-    pub(crate) fn is_listed(&self, key: &[u8], _now: Duration) -> bool {
+    pub(crate) fn is_listed(&self, key: &[u8]) -> bool {
         let Some(gates) = &*self.readiness.gates.load() else {
             return true;
         };
@@ -244,7 +244,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// Whether the reachable peers have all changes of the keys whose primary is this node.
-    pub(crate) fn is_delivered(&self, _now: Duration) -> bool {
+    pub(crate) fn is_delivered(&self) -> bool {
         self.all_pairs(|number, pair| {
             let link = LinkId {
                 pair: number,

@@ -99,8 +99,7 @@ impl ReplicationThreads {
     pub(super) fn finish(self) {
         let engine = &self.replication().engine;
         let begun = Instant::now();
-        while !engine.is_delivered(self.shared.clock.uptime()) && begun.elapsed() < DELIVERY_TIMEOUT
-        {
+        while !engine.is_delivered() && begun.elapsed() < DELIVERY_TIMEOUT {
             thread::sleep(POLL_INTERVAL);
         }
     }

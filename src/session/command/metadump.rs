@@ -134,7 +134,7 @@ fn is_hidden(shared: &Shared, item: &ItemInfo<'_>, stamp: ItemStamp) -> bool {
     stamp.is_replica
         && shared
             .replication()
-            .is_some_and(|it| !it.engine.is_listed(item.key, shared.clock.uptime()))
+            .is_some_and(|it| !it.engine.is_listed(item.key))
 }
 
 fn listed<'i>(item: &ItemInfo<'i>, now: Now) -> DumpedItem<'i> {

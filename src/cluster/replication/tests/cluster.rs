@@ -322,7 +322,7 @@ impl Cluster {
         for _ in 0..100 {
             let stopping = &self.nodes[node];
             let now = stopping.store.now();
-            if stopping.engine().may_stop(now) && stopping.engine().is_delivered(now) {
+            if stopping.engine().may_stop(now) && stopping.engine().is_delivered() {
                 break;
             }
             self.round();

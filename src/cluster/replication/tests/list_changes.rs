@@ -20,8 +20,7 @@ fn set_rebalancing(cluster: &Cluster, is_rebalancing: bool) {
 
 fn is_listed(cluster: &Cluster, node: usize, key: usize) -> bool {
     let node = &cluster.nodes[node];
-    node.engine()
-        .is_listed(&cluster.layout.keys[key], node.store.now())
+    node.engine().is_listed(&cluster.layout.keys[key])
 }
 
 #[test]
