@@ -92,7 +92,7 @@ impl fmt::Display for PeerError {
                 "authentication failure; check `copies-user` and the password in `copies-password-file`"
             }
             Self::PermissionDenied => {
-                "permission denied; in its users file, give this node's user `+@all` without a key prefix"
+                "permission denied; `copies-user` needs `+@all` without a key prefix in the peer's users file"
             }
             Self::InvalidReply => "its reply is invalid",
         })

@@ -86,7 +86,7 @@ fn authentication_errors_name_their_fix() {
     let password = file_flag("copies-password-file", "s3cret\n");
     let peer = ["--copies-user=reader", &password, &users];
     expect_error(&[], &peer, "it requires authentication; set `copies-user`");
-    expect_error(&peer[..2], &peer, "give this node's user `+@all`");
+    expect_error(&peer[..2], &peer, "`copies-user` needs `+@all`");
 }
 
 #[test]
