@@ -64,9 +64,9 @@ impl StartingServer {
             .is_continue()
     }
 
-    /// Waits for the node list if it is not known yet and comes from etcd, or from DNS with `--copies`. Calls
-    /// `progress` about once a second or more often. Returns false if shutdown was requested, in which case the caller
-    /// should drop the server.
+    /// Waits for the node list if it is not known yet and comes from etcd, or for at most 30 seconds from DNS with
+    /// `--copies`. Calls `progress` about once a second or more often. Returns false if shutdown was requested, in
+    /// which case the caller should drop the server.
     pub fn await_nodes(&mut self, progress: &dyn Fn()) -> bool {
         let server = &self.server;
         let may_continue = || {

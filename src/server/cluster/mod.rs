@@ -28,7 +28,7 @@ mod watched_file;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 
@@ -49,6 +49,10 @@ use stored_list::StoredList;
 const MESSAGE_COUNT_MAX: usize = 256;
 
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long a replicating node waits for its first list from DNS. The wait must end, because some name servers list
+/// only nodes that are ready.
+const DNS_LIST_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(super) enum ClusterMessage {
@@ -71,8 +75,8 @@ impl ClusterEditor for Sender<ClusterMessage> {
 /// Keeps the node list up to date: first during startup, then as the body of the cluster thread.
 pub(super) struct ListUpdater {
     kind: ClusterSource,
-    /// Whether startup must wait for the first list.
-    needs_list: bool,
+    /// How long startup waits for the first list.
+    list_timeout: Duration,
     source: Box<dyn NodeSource>,
     list: ServedList,
     sender: Sender<ClusterMessage>,
@@ -104,15 +108,15 @@ impl ListUpdater {
             ClusterSource::Dns => Box::new(DnsSource::open(config, list.last.as_ref())?),
         };
         let (sender, messages) = crossbeam_channel::bounded(MESSAGE_COUNT_MAX);
-        let needs_list = match kind {
-            ClusterSource::Etcd => true,
+        let list_timeout = match kind {
+            ClusterSource::Etcd => Duration::MAX,
             // Without its list, a node cannot recover its items from its peers, and would serve misses for them.
-            ClusterSource::Dns => !cluster.copies.is_empty(),
-            ClusterSource::None | ClusterSource::File => false,
+            ClusterSource::Dns if !cluster.copies.is_empty() => DNS_LIST_TIMEOUT,
+            ClusterSource::None | ClusterSource::File | ClusterSource::Dns => Duration::ZERO,
         };
         Ok(Some(Self {
             kind,
-            needs_list,
+            list_timeout,
             source,
             list,
             sender,
@@ -140,7 +144,7 @@ impl ListUpdater {
             ClusterSource::File | ClusterSource::Dns => {
                 endpoint.set_source(ListSource::Declared(name));
                 self.source.poll(list, endpoint);
-                if list.last.is_none() && self.needs_list {
+                if list.last.is_none() && !self.list_timeout.is_zero() {
                     log::warn!("cluster: waiting for the node list, which replication needs");
                 } else if list.last.is_none() {
                     log::warn!(
@@ -155,13 +159,20 @@ impl ListUpdater {
         }
     }
 
-    /// Waits for the first list, if clients must not be served without it. `may_continue` can abort the wait.
+    /// Waits for the first list, if clients should not be served without it. `may_continue` can abort the wait.
     pub(super) fn await_list(
         &mut self,
         endpoint: &ConfigEndpoint,
         may_continue: &dyn Fn() -> bool,
     ) -> ControlFlow<()> {
-        while self.needs_list && self.list.last.is_none() {
+        let begun = Instant::now();
+        while !self.list_timeout.is_zero() && self.list.last.is_none() {
+            if begun.elapsed() >= self.list_timeout {
+                log::warn!(
+                    "cluster: serving clients without a node list; replication starts when the list arrives"
+                );
+                break;
+            }
             let pause = self.source.poll(&mut self.list, endpoint);
             if !may_continue() {
                 return ControlFlow::Break(());
@@ -277,6 +288,28 @@ mod tests {
             self.reload_count.fetch_add(1, Ordering::SeqCst);
             self.is_due = true;
         }
+    }
+
+    /// Never finds a list.
+    struct EmptySource;
+
+    impl NodeSource for EmptySource {
+        fn poll(&mut self, _: &mut ServedList, _: &ConfigEndpoint) -> Duration {
+            Duration::from_millis(1)
+        }
+    }
+
+    #[test]
+    fn the_wait_for_a_list_from_dns_ends() {
+        let mut config = Config::default();
+        config.cluster.dns = Some("cache.lan".parse().unwrap());
+        let shared = Shared::in_process(config.clone()).unwrap();
+        config.cluster.copies = vec!["s:=dalli".parse().unwrap()];
+        let mut updater = ListUpdater::open(&config).unwrap().unwrap();
+        assert_eq!(updater.list_timeout, DNS_LIST_TIMEOUT);
+        updater.list_timeout = Duration::from_millis(5);
+        updater.source = Box::new(EmptySource);
+        assert!(updater.await_list(&shared.endpoint, &|| true).is_continue());
     }
 
     #[test]
