@@ -252,7 +252,7 @@ soak: fuzz ## Long tests: fuzzing, random traffic for an hour, 100 million comma
 	seed=$$(date +%s); echo "LARDER_SEED=$$seed"; LARDER_SEED=$$seed LARDER_NODE_CHANGES=$(NODE_CHANGES) \
 		$(CARGO) test --locked --release --lib clients_lose_nothing
 	seed=$$(date +%s); echo "LARDER_SEED=$$seed"; LARDER_SEED=$$seed LARDER_COPY_HISTORIES=100000 LARDER_COPY_NODE_CHANGES=10000 \
-		$(CARGO) test --locked --release --lib -- clients_read_no_old_values replication_adds_no_stale_values
+		$(CARGO) test --locked --release --lib -- cluster::replication::tests::histories_ replication_adds_no_stale_values
 	LARDER_TEST_TIMEOUT_S=600 \
 		$(CARGO) test --locked --release --test suite cluster::replication::large -- --ignored --nocapture --test-threads 1
 	LARDER_TRAFFIC_SECONDS=$(TRAFFIC_SECONDS) $(CARGO) test --locked --test suite traffic::random_traffic -- --nocapture
