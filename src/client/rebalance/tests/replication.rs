@@ -312,8 +312,7 @@ impl SimulatedCluster {
     }
 
     pub(super) fn lists_replica(&self, at: usize, key: &[u8]) -> bool {
-        self.replication(at)
-            .is_none_or(|it| it.is_listed(key, self.now))
+        self.replication(at).is_none_or(|it| it.is_listed(key))
     }
 
     pub(super) fn has_replicas(&mut self, at: usize) -> bool {
