@@ -218,7 +218,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         self.readiness.is_stopping.store(true, Ordering::Relaxed);
         let topology = self.topology.read();
         for pair in topology.links.iter().flat_map(|links| &links.pairs) {
-            pair.primary.lock().outbox.begin_shutdown();
+            pair.primary.lock().begin_shutdown();
             pair.replica.lock().outbox.begin_shutdown();
         }
     }
@@ -229,6 +229,9 @@ impl<C: Clone + Default + Eq> Replication<C> {
         self.all_pairs(|number, pair| {
             let link = |role| LinkId { pair: number, role };
             let primary = pair.primary.lock();
+            if !primary.has_checked_contact() {
+                return false;
+            }
             let is_answering = primary.contact == Contact::Connected;
             let is_primary_done = if waits_for_resyncs {
                 primary.may_stop(&self.stripes, link(Role::Primary))

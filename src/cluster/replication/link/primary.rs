@@ -46,6 +46,14 @@ enum Holdings {
     Outdated,
 }
 
+/// Before a node stops, it checks that what it knows about its peer is still true. The peer may just have restarted.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum ContactCheck {
+    Due,
+    Sent,
+    Done,
+}
+
 #[derive(Debug)]
 struct Session {
     peer_epoch: u64,
@@ -67,6 +75,7 @@ pub(crate) struct Primary<C> {
     checks_file: bool,
     number: u64,
     pub(crate) contact: Contact,
+    contact_check: ContactCheck,
     failure_count: u32,
     /// When a request last failed.
     failed_at: Option<Duration>,
@@ -102,6 +111,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
             checks_file,
             number: 0,
             contact: Contact::Unknown,
+            contact_check: ContactCheck::Done,
             failure_count: 0,
             failed_at: None,
             resume_at: Duration::ZERO,
@@ -143,6 +153,17 @@ impl<C: Clone + Default + Eq> Primary<C> {
         phase == Some(Phase::Streaming) && !self.needs_resync
     }
 
+    pub(crate) fn begin_shutdown(&mut self) {
+        self.contact_check = ContactCheck::Due;
+        self.outbox.begin_shutdown();
+    }
+
+    /// Whether a request since the beginning of shutdown has confirmed [`Self::contact`].
+    pub(crate) fn has_checked_contact(&self) -> bool {
+        let is_in_doubt = self.is_failing() && self.contact != Contact::Unreachable;
+        self.contact_check == ContactCheck::Done && !is_in_doubt
+    }
+
     /// Whether the peer has a replica of every item that existed when shutdown began.
     pub(crate) fn may_stop(&self, stripes: &Stripes, link: LinkId) -> bool {
         self.is_streaming()
@@ -172,6 +193,9 @@ impl<C: Clone + Default + Eq> Primary<C> {
     }
 
     pub(crate) fn request(&mut self, is_ready: bool, cx: &Context<'_, C>) -> Request {
+        if self.contact_check == ContactCheck::Due {
+            self.contact_check = ContactCheck::Sent;
+        }
         let is_settled = cx.now >= self.resume_at && !cx.node.is_settling(cx.now);
         let may_send = is_settled && self.contact == Contact::Connected && !self.is_failing();
         Request {
@@ -259,6 +283,10 @@ impl<C: Clone + Default + Eq> Primary<C> {
     ) -> Pace {
         if request.epoch != self.epoch {
             return Pace::Streaming;
+        }
+        let is_busy = matches!(reply, Some(Reply::Waiting(Obstacle::Busy)));
+        if self.contact_check == ContactCheck::Sent && !is_busy {
+            self.contact_check = ContactCheck::Done;
         }
         let Some(reply) = reply else {
             self.failed_at = Some(cx.now);

@@ -232,3 +232,18 @@ fn a_warm_restart_keeps_the_changes_of_a_failover() {
     cluster.expect_on_both(1, Some(written));
     cluster.verdict().unwrap();
 }
+
+#[test]
+fn a_node_waits_for_a_peer_whose_restart_it_has_not_noticed_yet() {
+    for downtime_ms in [0, 5000] {
+        let mut cluster = daemons(5);
+        let value = cluster.set(0, 0);
+        cluster.converge();
+        cluster.stop(0, Exit::Cold);
+        cluster.run(downtime_ms);
+        cluster.start(0, Origin::Empty);
+        cluster.stop(1, Exit::Cold);
+        cluster.expect(0, 0, Some(value));
+        cluster.verdict().unwrap();
+    }
+}
