@@ -229,7 +229,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         self.all_pairs(|number, pair| {
             let link = |role| LinkId { pair: number, role };
             let primary = pair.primary.lock();
-            if !primary.has_checked_contact() {
+            if waits_for_resyncs && !primary.has_checked_contact() {
                 return false;
             }
             let is_answering = primary.contact == Contact::Connected;
