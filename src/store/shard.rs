@@ -107,6 +107,8 @@ pub(super) struct Shard {
     pub(super) replicas: ReplicaCounts,
     /// `None` without replication.
     pub(super) reads: Option<Box<ReadTracker>>,
+    /// The LRU is segmented and reads are not tracked. The fast read path tests both conditions at once.
+    pub(super) has_plain_hits: bool,
     #[cfg(any(test, fuzzing))]
     pub(super) hostile: Option<super::testing::hostile::HostileAllocator>,
 }
@@ -194,6 +196,7 @@ impl Shard {
             flash: ShardFlash::default(),
             replicas: ReplicaCounts::default(),
             reads: None,
+            has_plain_hits: lru.segmented,
             #[cfg(any(test, fuzzing))]
             hostile: None,
         })
@@ -205,6 +208,7 @@ impl Shard {
 
     pub(super) fn set_lru(&mut self, lru: LruConfig) {
         self.lru = lru;
+        self.has_plain_hits = lru.segmented && self.reads.is_none();
         self.entry_queue = EntryQueue::new(&lru);
     }
 

@@ -491,10 +491,10 @@ impl Shard {
     #[inline(always)]
     fn settled_hit(&self, key: &HashedKey<'_>, now: Now) -> Option<Hit<'_>> {
         let handle = self.index.at(key.seen_at);
-        if handle.is_none() || !self.flushes.is_idle() || !self.lru.segmented {
+        if handle.is_none() || !self.flushes.is_idle() {
             return None;
         }
-        if self.must_report_hit(key.bytes, handle, now) {
+        if !self.has_plain_hits && self.hit_needs_bookkeeping(key.bytes, handle, now) {
             return None;
         }
         let chunk = self.memory.at(handle);
@@ -504,6 +504,13 @@ impl Shard {
             && header.key(chunk) == key.bytes
             && !header.expiry(chunk).is_past(now);
         is_it.then(|| Hit::read(self, handle, chunk, header, now))
+    }
+
+    /// Whether a hit must move its item or be reported, even if the item has both hit flags.
+    #[cold]
+    #[inline(never)]
+    fn hit_needs_bookkeeping(&self, key: &[u8], handle: ItemHandle, now: Now) -> bool {
+        !self.lru.segmented || self.must_report_hit(key, handle, now)
     }
 
     /// Finds an item, creates it on a miss if requested, and records the access. On an error, nothing that a

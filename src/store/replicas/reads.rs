@@ -127,7 +127,9 @@ impl Store {
                 keys: KeyBuffer::default(),
                 keys_max: (BUFFERED_KEYS_MAX / self.slots.len()).max(SHARD_KEYS_MIN),
             });
-            slot.lock_without_flush(Exempt::Bookkeeping).reads = Some(tracker);
+            let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
+            shard.reads = Some(tracker);
+            shard.has_plain_hits = false;
         }
     }
 
