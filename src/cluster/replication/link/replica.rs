@@ -391,8 +391,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
                 self.history.forget(key);
                 match value {
                     Some(value) => {
-                        cx.items
-                            .write(key, value, mark_for(key, value, cx), Cause::Change)
+                        store(set, key, value, mark_for(key, value, cx), Cause::Change, cx)
                     }
                     None => cx.items.delete(key),
                 }
@@ -425,7 +424,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
             Some(_) | None => Mark::Replica,
         };
         self.history.forget(key);
-        cx.items.write(key, value, mark, Cause::Fill);
+        store(set, key, value, mark, Cause::Fill, cx);
     }
 
     /// Ends a resync. It has given each item that the primary has a new serial number, so older replicas are obsolete.
@@ -441,6 +440,24 @@ impl<C: Clone + Default + Eq> Replica<C> {
         self.history.doubt_up_to(tombstone);
         self.stray_serial = serial;
         self.is_full = true;
+    }
+}
+
+/// Stores a value from the primary. Without a mark, it only confirms the item that this node already has.
+fn store<C: Clone + Default + Eq>(
+    set: &DirtySet,
+    key: &[u8],
+    value: &Value,
+    mark: Mark,
+    cause: Cause,
+    cx: &Context<'_, C>,
+) {
+    if mark == Mark::None && set.inferred_above().is_some() {
+        // After an overflow, a new serial number would make the item look like a client's change, and the scan would
+        // send this value back to a primary that may have a newer one by then.
+        cx.items.touch(key, value.ttl_s);
+    } else {
+        cx.items.write(key, value, mark, cause);
     }
 }
 

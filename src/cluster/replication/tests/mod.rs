@@ -79,6 +79,13 @@ fn histories_with_overlapping_faults_are_no_worse_than_without_replication() {
     }
 }
 
+/// In this history, a resync confirms an item on a replica node whose dirty set has overflowed, and a client then
+/// overwrites the key on the primary.
+#[test]
+fn a_confirmed_item_is_not_sent_back_as_a_change() {
+    Chaos::new(252_561, None).run().unwrap();
+}
+
 #[test]
 fn histories_with_one_fault_at_a_time_lose_no_write() {
     for seed in seeds(50) {
