@@ -76,6 +76,7 @@ impl RequestSample {
     }
 
     /// Records that a node was down while the sample was taken.
+    #[cfg(feature = "client")]
     pub(crate) fn add_down_node(&mut self, node: usize) {
         self.down.insert(node);
     }

@@ -16,6 +16,7 @@ const PYTHON_TRY_COUNT: u32 = 10;
 
 impl Client {
     /// Whether the client can be configured to try another node while the owner of a key is down.
+    #[cfg(feature = "client")]
     pub(crate) const fn can_fail_over(self) -> bool {
         !matches!(
             self,
