@@ -95,7 +95,7 @@ impl ReplicationThreads {
         }
     }
 
-    /// Gives the peers time to receive the last changes. Call it after the last client request has been executed.
+    /// Gives the peers time to receive the last changes. Must be called after the last client request.
     pub(super) fn finish(self) {
         let engine = &self.replication().engine;
         let begun = Instant::now();

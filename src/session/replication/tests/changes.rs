@@ -40,7 +40,7 @@ fn each_command_that_changes_an_item_changes_its_replica_in_both_directions() {
             text(&format!("set KEY 0 0 300000\r\n{large}\r\n")),
             &large_item,
         ),
-        // Refused as too large, which deletes the old value.
+        // Rejected as too large, which deletes the old value.
         (text("set KEY 0 0 3000000\r\n"), "EN\r\n"),
         (text("set KEY 0 0 1\r\nv\r\n"), "VA 1 f0 t-1\r\nv\r\n"),
         (text("touch KEY -1\r\n"), "EN\r\n"),
