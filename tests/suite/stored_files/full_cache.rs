@@ -1,14 +1,16 @@
 //! The memory file and the snapshot of a full cache whose values only fit because they are compressed.
 //!
-//! 0.5.0 wrote both with `-m 2 -t 1`, after 140 large values and then as many small ones as caused the first eviction.
-//! The large values compress well in the archive, which keeps it small.
+//! Each release wrote both with `-m 2 -t 1`, after 140 large values and then as many small ones as caused the first
+//! eviction. The large values compress well in the archive, which keeps it small.
 
 use super::{compressible_value, stop, unpacked};
 use crate::support::{Server, path_text};
 
-const ARCHIVE: &str = "full-compressed-0.5.0.tar.gz";
-
-const SMALL_COUNT: usize = 3500;
+/// Each archive with its number of small values.
+const ARCHIVES: [(&str, usize); 2] = [
+    ("full-compressed-0.5.0.tar.gz", 3500),
+    ("full-compressed-0.6.0.tar.gz", 3450),
+];
 
 /// Two of these were evicted.
 const LARGE_NUMBERS: std::ops::Range<usize> = 0..140;
@@ -20,11 +22,11 @@ fn start(option: &str, file: &std::path::Path) -> Server {
 }
 
 #[track_caller]
-fn expect_all_items(server: &Server) {
+fn expect_all_items(server: &Server, small_count: usize) {
     let mut client = server.connect();
-    let count = (SMALL_COUNT + LARGE_KEPT_COUNT) as u64;
+    let count = (small_count + LARGE_KEPT_COUNT) as u64;
     assert_eq!(client.stat("curr_items"), count, "{}", server.log());
-    let numbers: Vec<usize> = (0..SMALL_COUNT).collect();
+    let numbers: Vec<usize> = (0..small_count).collect();
     for batch in numbers.chunks(100) {
         let (mut requests, mut replies) = (String::new(), String::new());
         for &number in batch {
@@ -49,17 +51,22 @@ fn expect_all_items(server: &Server) {
 
 #[test]
 fn the_memory_file_of_a_full_compressed_cache_opens_whole_and_stays_whole() {
-    let directory = unpacked(ARCHIVE);
-    // The second start opens what this version has saved.
-    for _ in 0..2 {
-        let server = start("-e", &directory.path().join("memory"));
-        expect_all_items(&server);
-        stop(server);
+    for (archive, small_count) in ARCHIVES {
+        let directory = unpacked(archive);
+        // The second start opens what this version has saved.
+        for _ in 0..2 {
+            let server = start("-e", &directory.path().join("memory"));
+            expect_all_items(&server, small_count);
+            stop(server);
+        }
     }
 }
 
 #[test]
 fn the_snapshot_of_a_full_compressed_cache_opens_whole() {
-    let directory = unpacked(ARCHIVE);
-    expect_all_items(&start("--snapshot", &directory.path().join("snapshot")));
+    for (archive, small_count) in ARCHIVES {
+        let directory = unpacked(archive);
+        let server = start("--snapshot", &directory.path().join("snapshot"));
+        expect_all_items(&server, small_count);
+    }
 }

@@ -6,13 +6,14 @@
 //! raised.
 //!
 //! Some files are named after the number of their format: `memory-002` and `flash-01` are the formats of 0.3.0, and
-//! `memory-003` is that of 0.4.0 and 0.5.0.
+//! `memory-003` is that of 0.4.0 to 0.6.0.
 
 mod dump;
 mod flash;
 mod full_cache;
 mod memory;
 mod node_list;
+mod pair;
 mod replication;
 mod snapshot;
 mod users;

@@ -1,12 +1,11 @@
-//! The snapshots and node lists of two nodes with `--copies`. Each snapshot has the saved replication links of its
-//! node.
+//! The saved items and node lists of two nodes with `--copies`. The items of a node include its replication links.
 //!
-//! 0.5.0 wrote them with the options of [`start`]. Both nodes had `session:0` to `session:99` with the value `old` when
-//! `second` stopped. Then `first` set ten of the keys to `new`, deleted five, and stopped with these 15 in its dirty
-//! set.
+//! 0.5.0 wrote snapshots, and 0.6.0 memory files, with the options of [`start`]. Both nodes had `session:0` to
+//! `session:99` with the value `old` when `second` stopped. Then `first` set ten of the keys to `new`, deleted five,
+//! and stopped with these 15 in its dirty set.
 //!
-//! Saved links expire after an hour. The nodes therefore ran with a clock in the year 2090, so that no time has passed
-//! when a test loads the files.
+//! Saved links expire. The nodes therefore ran with a clock in the year 2090, so that no time has passed when a test
+//! loads the files.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -18,17 +17,23 @@ use super::unpacked;
 use crate::support::process::wait_until;
 use crate::support::{Client, Server, path_text};
 
-/// The identity of a link includes the addresses of its nodes, so they are fixed. No other test uses them.
-const FIRST: (&str, &str) = ("first", "127.5.0.1");
-const SECOND: (&str, &str) = ("second", "127.5.0.2");
-const PORT: u16 = 19211;
+/// The identity of a link includes the addresses of its nodes, so they are fixed. Only `pair.rs` uses them too.
+pub(super) const FIRST: (&str, &str) = ("first", "127.5.0.1");
+pub(super) const SECOND: (&str, &str) = ("second", "127.5.0.2");
+pub(super) const PORT: u16 = 19211;
 
-/// Listening here reserves the fixed addresses against another test run on the same host.
+/// Listening here reserves the fixed addresses against other tests on the same host.
 const RESERVATION: (&str, u16) = ("127.5.0.3", PORT);
 
 const KEY_COUNT: usize = 100;
 
-fn start(directory: &Path, (name, ip): (&str, &str)) -> Server {
+/// An option that keeps the items, and the extension of its file.
+type Persistence = (&'static str, &'static str);
+
+const SNAPSHOT: Persistence = ("--snapshot", "snapshot");
+const MEMORY_FILE: Persistence = ("--memory-file", "memory");
+
+fn start(directory: &Path, (name, ip): (&str, &str), (option, extension): Persistence) -> Server {
     let files = format!("{}/{name}", path_text(directory));
     Server::start_bare(&[
         "-v",
@@ -39,36 +44,51 @@ fn start(directory: &Path, (name, ip): (&str, &str)) -> Server {
         "--copies=session:=gomemcache",
         &format!("--advertise={name}.example|{ip}|{PORT}"),
         &format!("--cluster-state={files}.nodes"),
-        &format!("--snapshot={files}.snapshot"),
+        &format!("{option}={files}.{extension}"),
     ])
 }
 
-fn connect((_, ip): (&str, &str)) -> Client {
+pub(super) fn connect((_, ip): (&str, &str)) -> Client {
     Client::tcp(format!("{ip}:{PORT}").parse().expect("an address"))
 }
 
-fn values(node: (&str, &str)) -> Vec<Option<String>> {
+pub(super) fn values(node: (&str, &str)) -> Vec<Option<String>> {
     let mut client = connect(node);
     let value = |number| client.list(&format!("get session:{number}")).pop();
     (0..KEY_COUNT).map(value).collect()
 }
 
-#[test]
-fn replicating_nodes_continue_with_their_items_node_list_and_dirty_set() {
+pub(super) fn reserve_addresses() -> TcpListener {
     let mut reservation = None;
     assert!(wait_until(|| {
         reservation = TcpListener::bind(RESERVATION).ok();
         reservation.is_some()
     }));
-    let directory = unpacked("replication-0.5.0.tar.gz");
-    let expected = (0..KEY_COUNT).map(|number| match number {
+    reservation.expect("a listener")
+}
+
+/// The values after the 15 changes.
+pub(super) fn changed_values() -> Vec<Option<String>> {
+    let values = (0..KEY_COUNT).map(|number| match number {
         0..10 => Some("new".to_owned()),
         10..15 => None,
         _ => Some("old".to_owned()),
     });
-    let expected: Vec<_> = expected.collect();
+    values.collect()
+}
 
-    let first = start(directory.path(), FIRST);
+#[test]
+fn replicating_nodes_continue_with_their_items_node_list_and_dirty_set() {
+    let _reservation = reserve_addresses();
+    continue_from("replication-0.5.0.tar.gz", SNAPSHOT);
+    continue_from("replication-0.6.0.tar.gz", MEMORY_FILE);
+}
+
+fn continue_from(archive: &str, persistence: Persistence) {
+    let directory = unpacked(archive);
+    let expected = changed_values();
+
+    let first = start(directory.path(), FIRST, persistence);
     let mut client = connect(FIRST);
     let list = format!("7\nfirst.example|127.5.0.1|{PORT} second.example|127.5.0.2|{PORT}\n");
     let reply = format!("CONFIG cluster 0 {}\r\n{list}\r\nEND\r\n", list.len());
@@ -94,13 +114,15 @@ fn replicating_nodes_continue_with_their_items_node_list_and_dirty_set() {
     }
     assert_ne!(without_replicas, expected);
     assert_eq!(values(FIRST), without_replicas);
-    // The old snapshot is replaced, so that a crash does not send its changes a second time.
-    let mut stats = connect(FIRST);
-    let is_replaced =
-        wait_until(|| stats.find_stat("stats larder", "snapshots").as_deref() == Some("1"));
-    assert!(is_replaced, "{}", first.log());
+    if persistence == SNAPSHOT {
+        // The old snapshot is replaced, so that a crash does not send its changes a second time.
+        let mut stats = connect(FIRST);
+        let is_replaced =
+            wait_until(|| stats.find_stat("stats larder", "snapshots").as_deref() == Some("1"));
+        assert!(is_replaced, "{}", first.log());
+    }
 
-    let second = start(directory.path(), SECOND);
+    let second = start(directory.path(), SECOND, persistence);
     let mut second_client = connect(SECOND);
     let is_in_sync = wait_until(|| {
         let reverse = second_client.find_stat("stats cluster", "node:0:copies");

@@ -1,0 +1,60 @@
+//! The memory files of both nodes of a pair, one of which has changes that the other has not received.
+//!
+//! 0.6.0 wrote them with the options of [`start`], and with the addresses, the clock and the 15 changes of
+//! `replication.rs`. Each archive is named after the node that ran longer and took the changes.
+
+use std::path::Path;
+
+use super::replication::{FIRST, PORT, SECOND, changed_values, connect, reserve_addresses, values};
+use super::unpacked;
+use crate::support::process::wait_until;
+use crate::support::{Server, path_text};
+
+/// The name and the address of a node.
+type Node = (&'static str, &'static str);
+
+const PRIMARY: Node = ("primary", FIRST.1);
+const STANDBY: Node = ("standby", SECOND.1);
+
+fn start(directory: &Path, (name, ip): Node) -> Server {
+    Server::start_bare(&[
+        "-v",
+        "-m4",
+        "-t1",
+        &format!("-l{ip}"),
+        &format!("-p{PORT}"),
+        &format!("--pair={}:{PORT},{}:{PORT}", PRIMARY.1, STANDBY.1),
+        &format!("--memory-file={}/{name}.memory", path_text(directory)),
+    ])
+}
+
+fn has_stat(node: Node, name: &str, value: &str) -> bool {
+    connect(node).find_stat("stats cluster", name).as_deref() == Some(value)
+}
+
+/// Starts the node with the changes, and then its peer. Both must end up with every item and without the deleted ones.
+fn continue_from(changed: Node, peer: Node) {
+    let _reservation = reserve_addresses();
+    let directory = unpacked(&format!("pair-{}-0.6.0.tar.gz", changed.0));
+    let first = start(directory.path(), changed);
+    let has_changes = wait_until(|| has_stat(changed, "pair_waiting", "15"));
+    assert!(has_changes, "{}", first.log());
+
+    let second = start(directory.path(), peer);
+    let is_in_sync =
+        |node| has_stat(node, "pair_state", "current") && has_stat(node, "pair_waiting", "0");
+    let are_in_sync = wait_until(|| is_in_sync(PRIMARY) && is_in_sync(STANDBY));
+    assert!(are_in_sync, "{}\n{}", first.log(), second.log());
+    assert_eq!(values(PRIMARY), changed_values());
+    assert_eq!(values(STANDBY), changed_values());
+}
+
+#[test]
+fn a_primary_delivers_the_changes_that_its_standby_has_missed() {
+    continue_from(PRIMARY, STANDBY);
+}
+
+#[test]
+fn a_standby_delivers_the_changes_that_it_took_while_the_primary_was_down() {
+    continue_from(STANDBY, PRIMARY);
+}
