@@ -6,6 +6,7 @@
 //! feature.
 
 mod full_cache;
+mod pair;
 mod replication;
 
 use std::collections::HashMap;
