@@ -216,7 +216,7 @@ compare: deps $(VALUES)/.ready ## Compare speed and memory with memcached and Va
 	PEER="$(PEER)" VALKEY="$(VALKEY)" $(CARGO) bench --locked --bench compare -- $(ARGS)
 
 hit-ratio: $(if $(TRACE),$(if $(filter --simulate,$(ARGS)),,$(SEGCACHE)) $(filter $(TWITTER_TRACE),$(TRACE_FILE)))
-hit-ratio: ## Compare hit ratio and lost sessions in equal memory; TRACE=twitter sends real requests, otherwise PEER=FILE must be a debug build of memcached
+hit-ratio: ## Compare hit ratio and lost sessions in equal memory; ARGS=--recorded only checks the recorded ratios, TRACE=twitter sends real requests, otherwise PEER=FILE must be a debug build of memcached
 	PEER="$(PEER)" TRACE="$(TRACE_FILE)" SEGCACHE="$(SEGCACHE)" $(CARGO) bench --locked --bench hit_ratio -- $(ARGS)
 
 probe: deps ## Compare the longest delay that one client can cause others

@@ -286,15 +286,23 @@ pub(crate) struct InProcess {
 }
 
 impl InProcess {
-    /// Creates the store that `larderd` would have with these flags.
+    /// Creates the store that `larderd` would have with these flags, but without compression. See `UNCOMPRESSED`.
     pub(crate) fn new(flags: &[&str]) -> io::Result<Self> {
+        Self::with_compression(flags, false)
+    }
+
+    /// Like [`Self::new`], but the store compresses as it does by default. For workloads with realistic values.
+    pub(crate) fn compressing(flags: &[&str]) -> io::Result<Self> {
+        Self::with_compression(flags, true)
+    }
+
+    fn with_compression(flags: &[&str], compress: bool) -> io::Result<Self> {
         let arguments = ["larderd"].iter().chain(flags).map(|flag| (*flag).into());
         let StartAction::Run(loaded) = parse(arguments, &[]).map_err(io::Error::other)? else {
             return Err(io::Error::other("these flags do not start a server"));
         };
         let mut config = loaded.config.store;
-        // See `UNCOMPRESSED`.
-        (config.workers, config.compress) = (1, false);
+        (config.workers, config.compress) = (1, compress);
         config.hash_seed = Some(1);
         Ok(Self {
             store: Store::new(&config)?,
@@ -315,6 +323,23 @@ impl InProcess {
         let report = self.store.sizing();
         let sizes = report.iter().flat_map(|report| report.sizes);
         sizes.map(|size| (size.percent, size.hit_ratio)).collect()
+    }
+
+    pub(crate) fn store(&self, key: &[u8], value: &[u8], ttl_s: u32) {
+        let put = Put {
+            expiry: Expiry::from_wire(i64::from(ttl_s), self.now),
+            drop_on_failure: true,
+            ..Put::SET
+        };
+        self.store.put(&self.store.key(key), &put, value, self.now);
+    }
+
+    /// Runs maintenance about as often as its thread wakes up under load. Must be called after each batch.
+    pub(crate) fn end_batch(&mut self) {
+        self.steps += 1;
+        if self.steps.is_multiple_of(8) {
+            self.maintenance(1);
+        }
     }
 
     /// Runs a limited number of maintenance steps.
@@ -352,19 +377,9 @@ impl Cache for InProcess {
             self.value.clear();
             item.write_key(&mut self.key);
             item.write_value(&mut self.value);
-            let put = Put {
-                expiry: Expiry::from_wire(i64::from(item.ttl_s), self.now),
-                drop_on_failure: true,
-                ..Put::SET
-            };
-            self.store
-                .put(&self.store.key(&self.key), &put, &self.value, self.now);
+            self.store(&self.key, &self.value, item.ttl_s);
         }
-        // About as often as the maintenance thread wakes up under load.
-        self.steps += 1;
-        if self.steps.is_multiple_of(8) {
-            self.maintenance(1);
-        }
+        self.end_batch();
         Ok(())
     }
 

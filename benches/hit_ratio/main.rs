@@ -7,7 +7,10 @@
 //!
 //! `--simulate` uses larderd's store in process, once for each set of flags.
 //!
-//! A second table shows whether sessions survive beside items of other sizes, see `size_mixes.rs`. The benchmark fails
+//! The first table compares the store in process with its recorded hit ratios, see `recorded.rs`. The benchmark fails
+//! if one has fallen.
+//!
+//! The last table shows whether sessions survive beside items of other sizes, see `size_mixes.rs`. The benchmark fails
 //! if larderd loses clearly more of them than memcached.
 //!
 //! With `TRACE`, the requests are those of a real cache, see `trace_table.rs`.
@@ -17,7 +20,6 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use larder::client::loadgen::keys::KeySizes;
 use larder::process_facts::resident_size;
 
 mod caches;
@@ -28,10 +30,12 @@ mod load_tools;
 mod mix_client;
 mod mix_table;
 mod mix_values;
+mod recorded;
 mod replay;
 mod size_mixes;
 mod trace;
 mod trace_table;
+mod web_workload;
 mod workload;
 
 use caches::{Daemon, InProcess};
@@ -42,10 +46,11 @@ use mix_table::MixTable;
 use replay::Outcome;
 use trace::Trace;
 use trace_table::{Clock, TraceTable};
-use workload::Load;
+use workload::{Load, RATE_DEFAULT, REQUESTS_DEFAULT};
 
 const HELP: &str = "\
 usage: make hit-ratio PEER=FILE [ARGS='OPTION...']
+       make hit-ratio ARGS='--recorded [--only WORDS]'
        make hit-ratio TRACE=twitter [PEER=FILE] [ARGS='OPTION...']
 
 Without TRACE, memcached and larderd get synthetic requests:
@@ -57,6 +62,8 @@ Without TRACE, memcached and larderd get synthetic requests:
   --simulate      use larderd's store in process, with --memory
   --flags WORDS   flags for larderd; with --simulate one column for each --flags
   --sizing        compare larderd's estimates for other sizes with servers of these sizes
+  --recorded      only the first table: the store in process, with fixed settings and without a peer.
+                  Exits with 1 if a hit ratio is over one point below benches/hit_ratio/recorded.txt
   --size-mixes    only the last table: sessions beside items of other sizes, at fixed memory
                   limits. Exits with 1 if larderd loses over 1 % of the page views more than memcached
   --seed N        seed of the requests in that table (default 1)
@@ -76,13 +83,11 @@ environment:
   LARDERD         the larderd to compare (default: this build)
   TRACE           `twitter`: a cache of Twitter, downloaded to target/traces (80 MB, CC BY 4.0).
                   Or a file with lines of time in seconds, key and value size, such as `0, 17, 737`
-  SEGCACHE        the program of benches/segcache; empty: without Segcache";
+  SEGCACHE        the program of benches/segcache; empty: without Segcache
+  UPDATE_GENERATED  record the hit ratios of the first table";
 
 /// Runs of larderd per row: one with the memory of the peer, the others near its hit ratio.
 const RUN_COUNT: usize = 4;
-
-/// Requests until all popular keys were replaced, in rows with changing keys.
-const RENEWAL: u64 = 1_000_000;
 
 struct Options {
     requests: u64,
@@ -91,6 +96,7 @@ struct Options {
     only: String,
     simulate: bool,
     sizing: bool,
+    recorded: bool,
     size_mixes: bool,
     seed: u64,
     clock: Clock,
@@ -110,17 +116,23 @@ fn run(arguments: &[String]) -> io::Result<()> {
     if let Some(trace) = &options.trace {
         return options.replay_trace(trace, arguments);
     }
-    let peer = Some(options.peer.as_path()).filter(|_| !options.simulate && !options.sizing);
+    let has_peer = !(options.simulate || options.sizing || options.recorded);
+    let peer = has_peer.then_some(options.peer.as_path());
     report::introduce("hit-ratio", arguments, peer, options.quick)?;
-    if options.sizing {
+    if options.recorded {
+        recorded::verdict(&recorded::compare(&options.only)?)
+    } else if options.sizing {
         options.check_sizing()
     } else if options.simulate {
         options.simulate()
     } else if options.size_mixes {
         options.compare_size_mixes()
     } else {
+        // A fallen hit ratio must not hide the other tables.
+        let failed = recorded::compare(&options.only)?;
         options.compare()?;
-        options.compare_size_mixes()
+        options.compare_size_mixes()?;
+        recorded::verdict(&failed)
     }
 }
 
@@ -136,15 +148,16 @@ impl Options {
         let mut options = Self {
             requests: match trace {
                 _ if quick => 50_000,
-                None => 4_000_000,
+                None => REQUESTS_DEFAULT,
                 Some(_) => 10_000_000,
             },
-            rate: 5000,
+            rate: RATE_DEFAULT,
             memory_mib: if quick && trace.is_none() { 4 } else { 64 },
             only: String::new(),
             // Few machines have a debug build of memcached.
             simulate: quick && trace.is_none(),
             sizing: false,
+            recorded: false,
             size_mixes: false,
             seed: 1,
             clock: Clock::Real,
@@ -158,7 +171,7 @@ impl Options {
         while let Some(word) = words.next() {
             match word.as_str() {
                 "--bench" | "--quick" => {}
-                "--sizing" | "--size-mixes" | "--seed" | "--rate" | "--only"
+                "--sizing" | "--recorded" | "--size-mixes" | "--seed" | "--rate" | "--only"
                     if options.trace.is_some() =>
                 {
                     return Err(io::Error::other(format!(
@@ -168,6 +181,7 @@ impl Options {
                 "--trace-clock" => options.clock = Clock::Trace,
                 "--simulate" => options.simulate = true,
                 "--sizing" => options.sizing = true,
+                "--recorded" => options.recorded = true,
                 "--size-mixes" => options.size_mixes = true,
                 "--seed" => options.seed = value(&mut words)?,
                 "--requests" => options.requests = value(&mut words)?,
@@ -183,10 +197,28 @@ impl Options {
                 "--size-mixes cannot be used with --quick, --simulate or --sizing",
             ));
         }
+        if options.recorded {
+            options.check_recorded(arguments)?;
+        }
         if options.flags.is_empty() {
             options.flags.push(String::new());
         }
         Ok(options)
+    }
+
+    /// Rejects options that `--recorded` would ignore, and a selection that would pass because it is empty.
+    fn check_recorded(&self, arguments: &[String]) -> io::Result<()> {
+        let allowed = ["--bench", "--recorded", "--only", &self.only];
+        let mut words = arguments.iter();
+        if let Some(word) = words.find(|word| !allowed.contains(&word.as_str())) {
+            return Err(io::Error::other(format!(
+                "{word} cannot be used with --recorded"
+            )));
+        }
+        if !recorded::has_row(&self.only) {
+            return Err(io::Error::other("no recorded row matches --only"));
+        }
+        Ok(())
     }
 
     fn replay_trace(&self, trace: &Path, arguments: &[String]) -> io::Result<()> {
@@ -223,28 +255,9 @@ impl Options {
         table.print()
     }
 
-    /// All combinations of popularity and one-time keys, with TTLs, equal sizes, or changing keys.
+    /// The synthetic workloads that the options select.
     fn loads(&self) -> Vec<Load> {
-        let mut loads = Vec::new();
-        for (sizes, expires, renewal) in [
-            (KeySizes::Twitter, false, None),
-            (KeySizes::Twitter, true, None),
-            (KeySizes::Fixed(100), false, None),
-            (KeySizes::Twitter, false, Some(RENEWAL)),
-        ] {
-            for exponent in [0.9, 1.1] {
-                for once_share in [0.0, 0.2] {
-                    loads.push(Load {
-                        exponent,
-                        once_share,
-                        sizes,
-                        expires,
-                        renewal,
-                        rate: self.rate,
-                    });
-                }
-            }
-        }
+        let mut loads = Load::all(self.rate);
         loads.retain(|load| load.name().contains(&self.only));
         if self.quick {
             loads.truncate(1);

@@ -1,4 +1,5 @@
-//! Values of the size mixes. Only rows can be compressed: the others stand for what clients compress or encrypt.
+//! Values of the size mixes and the web workloads. Only rows and HTML can be compressed: the others stand for what
+//! clients compress or encrypt.
 
 use std::f64::consts::TAU;
 use std::fmt::Write;
@@ -14,6 +15,14 @@ static ROWS: LazyLock<Vec<String>> = LazyLock::new(|| {
     let words: Vec<String> = (0..ROW_COUNT).map(|_| word(&mut random)).collect();
     let rows = (0..ROW_COUNT).map(|id| serialized_row(id, &words, &mut random));
     rows.collect()
+});
+
+/// About 1 MB of a shop's product list.
+static HTML: LazyLock<String> = LazyLock::new(|| {
+    let mut random = Random::new(6);
+    let words: Vec<String> = (0..ROW_COUNT).map(|_| word(&mut random)).collect();
+    let products = (0..ROW_COUNT).map(|id| product_html(id, &words, &mut random));
+    products.collect()
 });
 
 static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| {
@@ -35,6 +44,23 @@ pub(crate) fn opaque_row(number: usize) -> &'static [u8] {
 /// A web page. The median size is 11 KB.
 pub(crate) fn page(number: usize) -> &'static [u8] {
     noise(number, lognormal_size(number, 9.3, 1.0).min(120_000))
+}
+
+/// From 200 to 800 bytes of HTML.
+pub(crate) fn fragment(number: usize) -> &'static [u8] {
+    html(number, 200 + number % 601)
+}
+
+/// From 4 to 300 KB of HTML. The median size is 12 KB.
+pub(crate) fn html_page(number: usize) -> &'static [u8] {
+    html(
+        number,
+        lognormal_size(number, 9.4, 1.1).clamp(4000, 300_000),
+    )
+}
+
+fn html(number: usize, size: usize) -> &'static [u8] {
+    &HTML.as_bytes()[number * 7919 % 400_000..][..size]
 }
 
 /// From 10 bytes to 100 KB. The median size is 500 bytes.
@@ -75,6 +101,17 @@ fn word(random: &mut Random) -> String {
 fn choose<'a, T>(choices: &'a [T], random: &mut Random) -> &'a T {
     let index = random.below(choices.len() as u64);
     &choices[usize::try_from(index).expect("the index is below a length")]
+}
+
+fn product_html(id: usize, words: &[String], random: &mut Random) -> String {
+    let [name, brand, summary] = [(); 3].map(|()| choose(words, random));
+    let price = random.between(2, 400);
+    format!(
+        "<li class=\"product-card\" data-id=\"{id}\"><a class=\"product-link\" href=\"/p/{id}/{name}\">\
+         <img loading=\"lazy\" src=\"https://static.shop.example/{id}.webp\" alt=\"{name}\"></a>\
+         <h3 class=\"product-title\">{brand} {name}</h3><p class=\"product-summary\">{summary}</p>\
+         <span class=\"price\">{price}.99</span><button type=\"submit\">Add to cart</button></li>\n"
+    )
 }
 
 fn serialized_row(id: usize, words: &[String], random: &mut Random) -> String {

@@ -10,6 +10,13 @@ use crate::replay::{BATCH_COUNT, Cache, Item, Outcome, replay};
 /// Keys that are requested repeatedly.
 const KEY_COUNT: u64 = 4_000_000;
 
+/// Requests per run, and per second of the cache's clock.
+pub(crate) const REQUESTS_DEFAULT: u64 = 4_000_000;
+pub(crate) const RATE_DEFAULT: u64 = 5000;
+
+/// Requests until all popular keys were replaced, in rows with changing keys.
+const RENEWAL: u64 = 1_000_000;
+
 /// Share of the keys in percent, and their TTL in seconds. The others never expire.
 const TTLS: [(u64, u32); 3] = [(40, 60), (30, 300), (20, 1800)];
 
@@ -29,6 +36,31 @@ pub(crate) struct Load {
 }
 
 impl Load {
+    /// All combinations of popularity and one-time keys, with TTLs, equal sizes, or changing keys.
+    pub(crate) fn all(rate: u64) -> Vec<Self> {
+        let mut loads = Vec::new();
+        for (sizes, expires, renewal) in [
+            (KeySizes::Twitter, false, None),
+            (KeySizes::Twitter, true, None),
+            (KeySizes::Fixed(100), false, None),
+            (KeySizes::Twitter, false, Some(RENEWAL)),
+        ] {
+            for exponent in [0.9, 1.1] {
+                for once_share in [0.0, 0.2] {
+                    loads.push(Self {
+                        exponent,
+                        once_share,
+                        sizes,
+                        expires,
+                        renewal,
+                        rate,
+                    });
+                }
+            }
+        }
+        loads
+    }
+
     pub(crate) fn name(&self) -> String {
         let sizes = match self.sizes {
             KeySizes::Fixed(size) => format!("{size} B"),

@@ -1,0 +1,119 @@
+//! Compares the hit ratio of each workload with `recorded.txt`, so that no change lowers it unnoticed.
+//!
+//! The workloads run against the store in process, with fixed sizes and seeds. The clock and the background work
+//! advance with the requests, so the results do not depend on the speed or the load of the machine.
+
+use std::fmt::Write as _;
+use std::io::{self, Write};
+use std::{env, fs};
+
+use crate::caches::InProcess;
+use crate::web_workload::WEB_LOADS;
+use crate::workload::{Load, RATE_DEFAULT, REQUESTS_DEFAULT};
+
+const FILE: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/benches/hit_ratio/recorded.txt"
+);
+
+/// How far a hit ratio may fall below its recorded value, in percentage points.
+const TOLERANCE: f64 = 1.0;
+
+const UPDATE: &str = "`UPDATE_GENERATED=1 make hit-ratio ARGS=--recorded`";
+
+/// The name of a workload, and a function that measures its hit ratio.
+type Row = (String, Box<dyn Fn() -> io::Result<f64>>);
+
+fn rows() -> Vec<Row> {
+    let mut rows: Vec<Row> = Vec::new();
+    for load in WEB_LOADS {
+        rows.push((load.name.to_owned(), Box::new(|| load.run())));
+    }
+    for load in Load::all(RATE_DEFAULT) {
+        let run = move || {
+            let outcome = load.run(&mut InProcess::new(&["-m", "64"])?, REQUESTS_DEFAULT)?;
+            Ok(outcome.hit_ratio)
+        };
+        rows.push((load.name(), Box::new(run)));
+    }
+    rows
+}
+
+/// Prints the rows whose name contains `only`, and returns the names of those that fail. With `UPDATE_GENERATED`, it
+/// records them instead, and none fails.
+pub(crate) fn compare(only: &str) -> io::Result<Vec<String>> {
+    let recorded = fs::read_to_string(FILE)?;
+    let mut updated = format!(
+        "# Hit ratios in %. `make hit-ratio` fails if one falls by more than {TOLERANCE} percentage point.\n\
+         # {UPDATE} rewrites this file.\n"
+    );
+    let mut failed = Vec::new();
+    let mut out = io::stdout();
+    writeln!(
+        out,
+        "\n| hits of the store in process | recorded | now | points |\n|---|---|---|---|"
+    )?;
+    for (name, run) in rows() {
+        let mut percent = recorded_for(&recorded, &name);
+        if name.contains(only) {
+            let now = run()? * 100.0;
+            let (cells, has_failed) = judge(percent, now);
+            writeln!(out, "| {name} | {cells} |")?;
+            if has_failed {
+                failed.push(name.clone());
+            }
+            percent = Some(now);
+        }
+        if let Some(percent) = percent {
+            // Writing to a string does not fail.
+            let _ = writeln!(updated, "{percent:6.2}  {name}");
+        }
+    }
+    if env::var_os("UPDATE_GENERATED").is_some() {
+        fs::write(FILE, updated)?;
+        failed.clear();
+    }
+    Ok(failed)
+}
+
+/// Whether the name of any row contains `only`.
+pub(crate) fn has_row(only: &str) -> bool {
+    rows().iter().any(|(name, _)| name.contains(only))
+}
+
+/// Fails unless the result of [`compare`] is empty.
+pub(crate) fn verdict(failed: &[String]) -> io::Result<()> {
+    if failed.is_empty() {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "these hit ratios fell by more than {TOLERANCE} percentage point, or are not recorded: {}. If that is \
+         intended, run {UPDATE}",
+        failed.join("; ")
+    )))
+}
+
+/// Returns the cells of a row after its name, and whether the row fails.
+fn judge(recorded: Option<f64>, now: f64) -> (String, bool) {
+    let Some(recorded) = recorded else {
+        return (format!("- | {now:.2} % | **not recorded**"), true);
+    };
+    let change = now - recorded;
+    let is_worse = change < -TOLERANCE;
+    let remark = if is_worse {
+        " **worse**"
+    } else if change > TOLERANCE {
+        " better: record it"
+    } else {
+        ""
+    };
+    let cells = format!("{recorded:.2} % | {now:.2} % | {change:+.2}{remark}");
+    (cells, is_worse)
+}
+
+fn recorded_for(recorded: &str, name: &str) -> Option<f64> {
+    recorded.lines().find_map(|line| {
+        let (percent, row) = line.trim_start().split_once("  ")?;
+        (row == name).then(|| percent.parse().ok())?
+    })
+}
