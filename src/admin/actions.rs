@@ -36,7 +36,10 @@ pub(super) fn cache_memlimit(state: &AdminState, request: &HttpRequest<'_>) -> A
     let megabytes = request.number("megabytes", None);
     let megabytes = megabytes.ok_or((HttpStatus::BadRequest, "?megabytes= must be a number"))?;
     match state.shared.change_memory_limit(megabytes) {
-        Ok(()) => Ok(format!("the memory limit is {megabytes} MiB")),
+        Ok(()) => {
+            let megabytes = state.shared.store.memory_limit() >> 20;
+            Ok(format!("the memory limit is {megabytes} MiB"))
+        }
         Err(LimitError::TooSmall) => Err((HttpStatus::BadRequest, "the limit is 8 MiB at least")),
         Err(LimitError::TooLarge) => Err((HttpStatus::BadRequest, "the limit is too large")),
         Err(LimitError::Fixed) => Err((

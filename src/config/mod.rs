@@ -6,6 +6,7 @@
 //!
 //! * `admin`, `cluster`, `flash`, `tls`: the settings structs of those features.
 //! * `value`, `validate`: parsers for single values, and checks that involve several settings.
+//! * `container`: the number of workers and the memory limit that fit a container.
 //! * `loaded`: the result of parsing, with the source of each value.
 //! * `abbreviation`, `sysconfig`: memcached's abbreviated options, and its `/etc/sysconfig/memcached` format.
 //! * `foreign_options`: options of other servers, for "did you mean" suggestions.
@@ -15,6 +16,7 @@ mod abbreviation;
 pub mod admin;
 pub mod cluster;
 mod compat;
+pub(crate) mod container;
 mod defaults;
 pub mod flags;
 pub mod flash;
@@ -94,7 +96,7 @@ with_defaults! {
 
         // Memory.
         pub store: StoreConfig = StoreConfig {
-            workers: usable_cores(),
+            workers: container::default_workers(StoreConfig::default().memory_limit, usable_cores()),
             compress: true,
             ..StoreConfig::default()
         },

@@ -17,7 +17,8 @@ pub use super::loaded::{LoadedConfig, SettingSource};
 use super::sysconfig::{self, FileEntry, is_redirection};
 use super::value::{self, ValueError, closest};
 use super::{
-    BindingProtocol, Config, abbreviation, foreign_options, peer_access, render, validate,
+    BindingProtocol, Config, abbreviation, container, foreign_options, peer_access, render,
+    usable_cores, validate,
 };
 use crate::VERSION;
 use crate::retired::{self, RetiredName};
@@ -690,7 +691,16 @@ impl LoadedConfig {
         let keeps_udp = !is_alone || own("udp-port");
         let chunk_max_given = given("slab-chunk-max");
         let protocol_given = given("protocol");
+        let threads_given = given("threads");
+        let usable = host_memory::usable_memory("self");
         let config = &mut self.config;
+        if !threads_given {
+            let memory = match usable {
+                0 => config.store.memory_limit,
+                _ => config.store.memory_limit.min(usable),
+            };
+            config.store.workers = container::default_workers(memory, usable_cores());
+        }
         if config.unix_socket.is_some() && !keeps_tcp {
             config.tcp_port = 0;
         } else if udp && config.udp_port != 0 && !tcp {
@@ -724,8 +734,7 @@ impl LoadedConfig {
             self.ignored.extend(option.map(str::to_owned));
         }
         self.warnings.extend(peer_warnings);
-        let usable = host_memory::usable_memory("self");
-        let warning = validate::memory_warning(self.config.store.memory_limit, usable);
+        let warning = validate::memory_warning(&self.config, usable);
         self.warnings.extend(warning);
         Ok(())
     }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use super::cluster::ClusterSource;
+use super::container::useful_limit;
 use super::tls::{ListenTls, verify};
 use super::value::show_bytes;
 use super::{BindingProtocol, Config, Listen};
@@ -286,10 +287,12 @@ fn replication_warning(config: &Config) -> Option<String> {
     })
 }
 
-/// Warns if the memory limit leaves less than 10 % of the usable memory for connections and the system. The wording
-/// matches `larder doctor`. `usable` is 0 if it is unknown.
-pub(super) fn memory_warning(memory_limit: u64, usable: u64) -> Option<String> {
-    let most = usable / 10 * 9;
+/// Warns if the memory limit leaves too little of the usable memory for connections and the system. The wording matches
+/// `larder doctor`. `usable` is 0 if it is unknown.
+pub(super) fn memory_warning(config: &Config, usable: u64) -> Option<String> {
+    let memory_limit = config.store.memory_limit;
+    let replicates = config.cluster.replication_option().is_some();
+    let most = useful_limit(usable, config.store.workers as u64, replicates);
     (most > 0 && memory_limit > most).then(|| {
         format!(
             "-m is {} MiB, and this host or container has {} MiB: connections and the system need memory too; \

@@ -149,11 +149,13 @@ impl StartFailure {
 }
 
 fn serve(
-    loaded: LoadedConfig,
+    mut loaded: LoadedConfig,
     arguments: Vec<OsString>,
     environment: &systemd::Environment,
 ) -> Result<ExitCode, StartFailure> {
     start_logging(&loaded);
+    let wanted = loaded.config.store.memory_limit;
+    loaded.config.store.memory_limit = loaded.config.fit_memory_limit(wanted);
     let config = loaded.config.clone();
     if config.daemonize {
         daemonize::detach();
@@ -178,6 +180,7 @@ fn serve(
     let reload = Reload {
         arguments,
         is_compress_given: loaded.is_given("compress"),
+        is_threads_given: loaded.is_given("threads"),
         config: loaded.config,
         shared: Arc::clone(&shared),
         admin: admin.as_ref().map(AdminServer::handle),

@@ -22,6 +22,8 @@ pub(super) struct Reload {
     pub(super) admin: Option<AdminHandle>,
     /// Compression was configured explicitly, rather than left at its default.
     pub(super) is_compress_given: bool,
+    /// The server was started with `-t`.
+    pub(super) is_threads_given: bool,
 }
 
 impl Reload {
@@ -47,6 +49,13 @@ impl Reload {
         for warning in &loaded.warnings {
             log::warn!("{warning}");
         }
+        let running = &self.shared.start_config;
+        // The default of `-t` depends on `-m`, but a new `-m` alone must not ask for a restart.
+        if !self.is_threads_given && !loaded.is_given("threads") {
+            loaded.config.store.workers = running.store.workers;
+        }
+        let store = &mut loaded.config.store;
+        store.memory_limit = running.fit_memory_limit(store.memory_limit);
         self.apply_size_limits(&mut loaded.config);
         let changed = changes(&self.config, &loaded.config);
         for (name, is_applied) in &changed {
@@ -231,6 +240,7 @@ mod tests {
             config,
             admin: None,
             is_compress_given: false,
+            is_threads_given: false,
         }
     }
 

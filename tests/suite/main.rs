@@ -22,6 +22,7 @@ mod cluster;
 mod command_log;
 mod compression;
 mod connections;
+mod container;
 mod daemonize;
 mod denial_of_service;
 mod deprecated_names;

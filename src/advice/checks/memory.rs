@@ -6,8 +6,8 @@ use crate::advice::Severity::{Critical, Note, Warning};
 use crate::advice::metrics::SizingMetrics;
 use crate::advice::metrics::traffic::KeyGroup;
 use crate::advice::{Diagnoses, ServerMetrics, SlabClassMetrics};
+use crate::config::container::useful_limit;
 use crate::miss_cause::MissCause;
-use crate::process_facts::ProcessInfo;
 use crate::report::units::{self, count, rounded};
 use crate::stats::failures::FailureKind;
 
@@ -26,9 +26,10 @@ const GROWTH_HORIZON_S: f64 = 86_400.0;
 /// An item evicted within this many seconds of its last use is assumed to have still been needed.
 const FRESH_S: u64 = 60;
 
-/// Largest useful `-m`: a tenth of the host's memory is left to connections and the system.
-fn memory_limit_max(host: &ProcessInfo) -> Option<u64> {
-    (host.host_memory > 0).then_some(host.host_memory / 10 * 9)
+/// Largest useful `-m`. Returns `None` if the memory of the host is unknown.
+fn memory_limit_max(metrics: &ServerMetrics) -> Option<u64> {
+    let memory = metrics.process.as_ref()?.host_memory;
+    (memory > 0).then(|| useful_limit(memory, metrics.threads, metrics.pair.is_some()))
 }
 
 /// A reload can apply any memory limit below this size, or below twice the limit at startup.
@@ -52,7 +53,7 @@ pub(super) fn more_memory(metrics: &ServerMetrics) -> String {
             "raise -m, or add nodes",
         ),
     };
-    match memory_limit_max(&process).map(|most| most.min(with_free)) {
+    match memory_limit_max(metrics).map(|most| most.min(with_free)) {
         _ if process.swapped > 0 => hardware.to_owned(),
         None => either.to_owned(),
         Some(most) if metrics.memory_limit / 10 * 11 < most => {
@@ -108,7 +109,7 @@ pub(super) fn memory(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         report! { out, Warning; "{swapped} of the server's memory is swapped out"; "requests for swapped-out items have to wait for the disk";
         format!("lower -m, or add memory to this host{lock}") }
     }
-    if let Some(most) = memory_limit_max(&process).filter(|most| metrics.memory_limit > *most) {
+    if let Some(most) = memory_limit_max(metrics).filter(|most| metrics.memory_limit > *most) {
         let limit = metrics.memory_limit >> 20;
         let host = process.host_memory >> 20;
         report! { out, Warning; "-m is {limit} MiB, and this host or container has {host} MiB";

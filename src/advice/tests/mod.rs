@@ -160,6 +160,12 @@ fn no_two_diagnoses_ask_for_more_and_for_less_memory() {
         assert!(advice(&metrics, "memory").starts_with("lower -m"));
         all_advise(&metrics, "add nodes, or add memory to this host");
     }
+    // larderd has lowered the limit to what fits, so raising -m would have no effect.
+    metrics.threads = 4;
+    metrics.memory_limit = 21 << 20;
+    metrics.process = process(32 << 20, 0);
+    assert_eq!(worst(&metrics, "memory"), None);
+    all_advise(&metrics, "add nodes, or add memory to this host");
 }
 
 /// Builds sizing estimates from the hit ratios at 50 %, 100 % and 200 % of the current memory limit.

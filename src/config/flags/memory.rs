@@ -16,7 +16,8 @@ pub(super) const MEMORY: &[Setting] = &[
         name: "memory-limit",
         short: Some('m'),
         help: "Memory limit for items and index, in megabytes or with a unit (512m, 1.5g). Connection \
-               buffers are not included.",
+               buffers are not included. If the limit does not fit into a container or systemd unit that cannot swap, \
+               larderd lowers it with a warning.",
         reload: true,
         stat: stat_raw!("maxbytes", store.memory_limit),
         ..field! { "MEGABYTES", store.memory_limit,

@@ -141,6 +141,9 @@ fn check_limits(config: &Config, report: &mut CheckReport) {
     if let Err(error) = server::raise_descriptor_limit(config) {
         report.caveat("-c", error);
     }
+    if let Some(lowered) = config.lowered_limit(config.store.memory_limit) {
+        report.caveat("-m", lowered);
+    }
 }
 
 /// Switches to the user of `-u` as startup does, if the caller is root.

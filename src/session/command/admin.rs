@@ -314,7 +314,7 @@ pub enum LimitError {
 }
 
 impl Shared {
-    /// Executes `cache_memlimit`.
+    /// Executes `cache_memlimit`. Like `-m`, a limit that does not fit the container is lowered.
     pub fn change_memory_limit(&self, megabytes: u64) -> Result<(), LimitError> {
         if megabytes < MEMLIMIT_MB_MIN {
             return Err(LimitError::TooSmall);
@@ -322,7 +322,12 @@ impl Shared {
         if megabytes > MEMLIMIT_MB_MAX {
             return Err(LimitError::TooLarge);
         }
-        if self.start_config.store.preallocate || !self.store.set_memory_limit(megabytes << 20) {
+        let config = &self.start_config;
+        if config.store.preallocate
+            || !self
+                .store
+                .set_memory_limit(config.fit_memory_limit(megabytes << 20))
+        {
             return Err(LimitError::Fixed);
         }
         Ok(())

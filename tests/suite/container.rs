@@ -1,0 +1,271 @@
+//! Containers on large hosts: the default number of workers, and a `-m` that does not fit.
+//!
+//! larderd runs in a mount namespace in which a directory stands in for `/sys/fs/cgroup`. The tests therefore change
+//! no real cgroup, and nothing enforces the limit. `memory_of_the_unit` in `tests/package/units.sh` has a real one.
+
+use std::fs;
+use std::process::Command;
+
+use rustix::process::Signal;
+use tempfile::TempDir;
+
+use crate::support::process::{skip, wait_until};
+use crate::support::server::{larderd, remove_test_variables};
+use crate::support::{Server, path_text};
+
+const LOWERED: &str = "lowering the memory limit";
+
+/// A container that cannot swap, on a host with 64 cores.
+struct Container {
+    directory: TempDir,
+}
+
+impl Container {
+    /// Returns `None`, and reports the test as skipped, if mounts are not permitted.
+    fn with_mib(limit_mib: u64) -> Option<Self> {
+        let directory = tempfile::tempdir().expect("a directory");
+        let container = Self { directory };
+        fs::create_dir_all(container.path("cgroup/memory")).expect("a directory");
+        container.resize(limit_mib);
+        let source = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/tests/suite/support/many_cores.c"
+        );
+        let mut compiler = Command::new("cc");
+        compiler.args(["-shared", "-fPIC", source, "-o"]);
+        let compiled = compiler.arg(container.path("cores.so")).status();
+        assert!(compiled.expect("a C compiler").success(), "{compiler:?}");
+        let probe = container.command().arg("true").output();
+        if !probe.expect("a shell").status.success() {
+            skip("mounts are not permitted");
+            return None;
+        }
+        Some(container)
+    }
+
+    fn path(&self, name: &str) -> String {
+        format!("{}/{name}", path_text(self.directory.path()))
+    }
+
+    /// Sets the limit in both versions of cgroups, because the host decides which one larderd reads.
+    fn resize(&self, limit_mib: u64) {
+        let limit = limit_mib << 20;
+        for (file, bytes) in [
+            ("cgroup/memory.max", limit),
+            ("cgroup/memory.swap.max", 0),
+            ("cgroup/memory/memory.limit_in_bytes", limit),
+            ("cgroup/memory/memory.memsw.limit_in_bytes", limit),
+        ] {
+            fs::write(self.path(file), format!("{bytes}\n")).expect("a file");
+        }
+    }
+
+    /// A script that changes its arguments to a command that runs them in the container.
+    fn script(&self) -> String {
+        let mount = format!("mount --bind {} /sys/fs/cgroup", self.path("cgroup"));
+        let run = format!("exec env LD_PRELOAD={} \"$@\"", self.path("cores.so"));
+        format!("set -- unshare -m sh -c '{mount} && {run}' sh \"$@\"")
+    }
+
+    /// A command that runs its arguments in the container.
+    fn command(&self) -> Command {
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", &format!("{}; exec \"$@\"", self.script()), "sh"]);
+        command
+    }
+
+    #[track_caller]
+    fn start(&self, flags: &[&str]) -> Server {
+        let server = Server::start_after(&self.script(), flags);
+        server.connect().sync();
+        server
+    }
+
+    #[track_caller]
+    fn start_with_file(&self, settings: &str) -> Server {
+        fs::write(self.path("larderd.conf"), settings).expect("a file");
+        self.start(&["-v", "--config", &self.path("larderd.conf")])
+    }
+
+    #[track_caller]
+    fn reload(&self, server: &Server, settings: &str) {
+        fs::write(self.path("larderd.conf"), settings).expect("a file");
+        let reloads = || server.log().matches("settings reloaded").count();
+        let before = reloads();
+        server.signal(Signal::HUP);
+        assert!(wait_until(|| reloads() > before), "{}", server.log());
+    }
+}
+
+fn limit_mib(server: &Server) -> u64 {
+    server.connect().stat("limit_maxbytes") >> 20
+}
+
+fn stop(mut server: Server) {
+    server.signal(Signal::TERM);
+    assert!(server.await_exit().success(), "{}", server.log());
+}
+
+#[test]
+fn the_default_number_of_workers_follows_the_memory() {
+    let Some(container) = Container::with_mib(4096) else {
+        return;
+    };
+    let workers = |flags: &[&str]| container.start(flags).connect().stat("threads");
+    assert_eq!(workers(&[]), 4);
+    assert_eq!(workers(&["-m", "159"]), 4);
+    assert_eq!(workers(&["-m", "160"]), 5);
+    assert_eq!(workers(&["-m", "3000"]), 64);
+    assert_eq!(workers(&["-m", "64", "-t", "9"]), 9);
+    container.resize(256);
+    assert_eq!(workers(&["-m", "3000"]), 8);
+}
+
+#[test]
+fn a_reload_asks_for_a_restart_only_if_the_threads_option_changed() {
+    let Some(container) = Container::with_mib(4096) else {
+        return;
+    };
+    let complaint = "needs a restart  name=threads";
+    let server = container.start_with_file("-m 64\n");
+    container.reload(&server, "-m 1024\n");
+    assert_eq!(limit_mib(&server), 1024);
+    assert!(!server.log().contains(complaint), "{}", server.log());
+    container.reload(&server, "-m 1024\n-t 32\n");
+    assert!(server.log().contains(complaint), "{}", server.log());
+
+    let server = container.start_with_file("-t 9\n");
+    container.reload(&server, "");
+    assert!(server.log().contains(complaint), "{}", server.log());
+}
+
+#[test]
+fn a_memory_file_keeps_its_items_and_shards_with_fewer_workers() {
+    let Some(container) = Container::with_mib(4096) else {
+        return;
+    };
+    let flags = ["-m", "128", "-e", &container.path("memory")];
+    let shards = |server: &Server| server.connect().find_stat("stats larder", "shards");
+    // Up to release 0.6.0, this was the default.
+    let server = container.start(&[&flags[..], &["-t", "64"]].concat());
+    server.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
+    let shards_before = shards(&server);
+    stop(server);
+    let server = container.start(&flags);
+    assert_eq!(server.connect().stat("threads"), 4);
+    assert_eq!(shards(&server), shards_before);
+    server.connect().ask("mg k v\r\n", "VA 1\r\nv\r\n");
+    assert_eq!(shards(&container.start(&["-m", "128"])), shards_before);
+}
+
+#[test]
+fn a_limit_that_fits_is_kept() {
+    // The first two are from Loki's chart.
+    for (wanted_mib, container_mib) in [(128, 154), (8192, 9830), (117, 128)] {
+        let Some(container) = Container::with_mib(container_mib) else {
+            return;
+        };
+        let server = container.start(&["-m", &wanted_mib.to_string()]);
+        assert_eq!(limit_mib(&server), wanted_mib);
+        assert!(!server.log().contains(LOWERED), "{}", server.log());
+    }
+}
+
+#[test]
+fn a_limit_that_does_not_fit_is_lowered_and_reported_as_such() {
+    let Some(container) = Container::with_mib(128) else {
+        return;
+    };
+    // A `-I` above half of the lowered limit does not prevent startup.
+    for flags in [&["-m", "118"][..], &["-m", "1024", "-I", "128m"]] {
+        let server = container.start(&[flags, &["-v"]].concat());
+        assert_eq!(limit_mib(&server), 117);
+        let mut client = server.connect();
+        let setting = client.find_stat("stats settings", "maxbytes");
+        assert_eq!(setting, Some((117 << 20).to_string()));
+        client.ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
+        assert!(wait_until(|| server.log().contains("serving  ")));
+        let log = server.log();
+        assert!(log.contains(&format!("{LOWERED} to 117 MiB")), "{log}");
+        assert!(log.contains("memory_mb=117 "), "{log}");
+    }
+}
+
+#[test]
+fn the_check_reports_a_limit_that_would_be_lowered() {
+    let Some(container) = Container::with_mib(128) else {
+        return;
+    };
+    for (limit, verdict) in [("117", "is valid.\n"), ("118", "(see the warnings): -m\n")] {
+        let mut command = container.command();
+        remove_test_variables(&mut command);
+        command.arg(larderd()).args(["--check-config", "-m", limit]);
+        let output = command.output().expect("larderd to run");
+        assert!(output.status.success(), "{output:?}");
+        assert!(output.stdout.ends_with(verdict.as_bytes()), "{output:?}");
+    }
+}
+
+#[test]
+fn a_reload_follows_the_option_and_the_size_of_the_container() {
+    let Some(container) = Container::with_mib(128) else {
+        return;
+    };
+    let server = container.start_with_file("-m 64\n");
+    for (container_mib, expected_mib) in [(128, 117), (128, 117), (1024, 512), (64, 53)] {
+        container.resize(container_mib);
+        container.reload(&server, "-m 512\n");
+        assert_eq!(limit_mib(&server), expected_mib, "{}", server.log());
+    }
+    assert!(!server.log().contains("restart"), "{}", server.log());
+}
+
+#[test]
+fn cache_memlimit_stops_at_what_fits() {
+    let Some(container) = Container::with_mib(128) else {
+        return;
+    };
+    let server = container.start(&[]);
+    server.connect().ask("cache_memlimit 100\r\n", "OK\r\n");
+    assert_eq!(limit_mib(&server), 100);
+    assert!(!server.log().contains(LOWERED), "{}", server.log());
+    server.connect().ask("cache_memlimit 1000\r\n", "OK\r\n");
+    assert_eq!(limit_mib(&server), 117);
+    assert!(server.log().contains(LOWERED), "{}", server.log());
+}
+
+#[test]
+fn a_warm_restart_keeps_the_items_while_the_limit_is_lowered_and_restored() {
+    let Some(container) = Container::with_mib(1024) else {
+        return;
+    };
+    let directory = tempfile::tempdir_in("/dev/shm").expect("a directory");
+    let file = directory.path().join("memory");
+    let flags = ["-m", "512", "-e", path_text(&file)];
+    let server = container.start(&flags);
+    server.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
+    stop(server);
+    for (container_mib, expected_mib) in [(128, 117), (128, 117), (1024, 512)] {
+        container.resize(container_mib);
+        let server = container.start(&flags);
+        assert_eq!(limit_mib(&server), expected_mib);
+        server.connect().ask("mg k v\r\n", "VA 1\r\nv\r\n");
+        stop(server);
+    }
+}
+
+#[test]
+fn a_memory_file_on_disk_may_be_larger_than_the_container() {
+    let Some(container) = Container::with_mib(128) else {
+        return;
+    };
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let mut stat = Command::new("stat");
+    let kind = stat.args(["-f", "-c%T"]).arg(directory.path()).output();
+    if kind.expect("stat").stdout == b"tmpfs\n" {
+        return skip("the build directory is not on a disk");
+    }
+    let file = directory.path().join("memory");
+    let server = container.start(&["-m", "512", "-e", path_text(&file)]);
+    assert_eq!(limit_mib(&server), 512);
+}
