@@ -58,7 +58,7 @@ pub(super) fn more_memory(metrics: &ServerMetrics) -> String {
         None => either.to_owned(),
         Some(most) if metrics.memory_limit / 10 * 11 < most => {
             let caveat = if most >= RELOADABLE_LIMIT.max(metrics.memory_limit.saturating_mul(2)) {
-                " (more than doubling the limit can take a restart)"
+                " (a limit of 4 GiB or more can take a restart)"
             } else {
                 ""
             };
