@@ -1,5 +1,6 @@
 # Run a primary and a standby behind HAProxy instead of a cluster. Clients use one address, and all items survive the loss
 # of a pod. It replaces replicaCount, listedCount and replication.rules, and cannot be changed after the installation.
+# The chart rejects those values, and node list options in extraArgs, together with it.
 pair: false
 
 # The two HAProxy pods of a pair. `cpu` is the requested CPU time of each.
@@ -60,7 +61,8 @@ extraVolumeMounts: []
 networkPolicy:
   enabled: true
 
-# For the Prometheus Operator. It selects monitors by their labels, often `release`.
+# For the Prometheus Operator. It selects monitors by their labels, often `release`. Plain Prometheus can select the pods by
+# their prometheus.io/scrape and prometheus.io/port annotations.
 podMonitor:
   enabled: false
   labels: {}
