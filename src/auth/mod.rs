@@ -13,6 +13,14 @@
 //! **Invariant:** every failed authentication does the same work, so that its timing reveals nothing. Names are looked
 //! up by keyed digest, passwords are compared as keyed digests of equal length, and the password of an unknown user is
 //! compared with a digest that no input can produce.
+//!
+//! To that end, each failed attempt computes one hash for every combination of hash method and cost in the users file.
+//! For an unknown user, SCRAM returns a fake salt that is constant until the next restart. If the file contains any
+//! plaintext password, every failed SCRAM attempt also costs a key derivation.
+//!
+//! After a user's first successful authentication, `larderd` no longer computes the password hash, and instead checks
+//! the password against a digest in memory. Plaintext passwords are kept in memory only if the file contains them and
+//! `-S` is set.
 
 mod certificate_subject;
 #[cfg(any(test, fuzzing))]

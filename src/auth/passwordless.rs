@@ -1,4 +1,10 @@
 //! Users without a password: clients with a certificate, and anonymous clients of a listener.
+//!
+//! An anonymous client can authenticate later on the same connection with SASL (`-S`). If that attempt fails, the
+//! client loses its anonymous access.
+//!
+//! If no `cert` line matches, or the user has reached its `conns=` limit, the client is treated as unauthenticated. A
+//! client can switch to another user with SASL at any time.
 
 use std::net::SocketAddr;
 

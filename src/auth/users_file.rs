@@ -7,6 +7,10 @@
 //! cert NAME SUBJECT           client certificate that authenticates the user
 //! # comment
 //! ```
+//!
+//! A mistyped ACL such as `user:shop +@read` could be read as a password line, which would create a user with full
+//! access. To prevent that, `larderd` examines a password line if the user name is `user` or `cert`, or if the name
+//! contains a space. Such a line is rejected if it contains words such as `+@read`, `~PREFIX*` or `CN=NAME`.
 
 use std::collections::HashMap;
 use std::io;

@@ -8,6 +8,18 @@
 //! the affected watchers are told how many. Workers never wait for a watcher.
 //!
 //! **Invariant:** watchers receive the lines from workers in the order of their sequence numbers (`gid`).
+//!
+//! # `watch changes`
+//!
+//! Each line is written after its change, so a read that follows the line returns that change or a later one. If you
+//! reread an item whenever a line names its key, your mirror ends up correct regardless of the order of the lines.
+//!
+//! Two changes appear in order if the second request was sent after the reply to the first. Concurrent changes can
+//! appear in either order. For example, an item that is stored during a `flush_all` can be reported before the flush.
+//!
+//! A delete is reported even if the item did not exist, because the mirror may still have it. A write that fails
+//! because the value is too large or memory is full is also reported as `deleted`, because it removes the previous
+//! value. Other commands that change nothing are not reported, and neither are expiry and eviction.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};

@@ -16,6 +16,28 @@
 //! ```
 //!
 //! This file has the entry points of the commands. Start reading at [`change_node_list`], then at `rules/phases.rs`.
+//!
+//! # Interruptions
+//!
+//! Before the new list is published, a repeated command starts over. Afterward, it finishes the rebalance, and may
+//! first wait up to 10 seconds for the lock of the first command to expire. If a node restarts, the coordinator keeps
+//! the other nodes in sync and reconnects. If a node does not return, the command fails at the end, and has to be
+//! repeated.
+//!
+//! After the repeated command finishes, no stale values remain from the interruption. If the command cannot tell which
+//! change to a key came last, it deletes the key and counts it in the summary. The following keys become misses:
+//!
+//! * Keys that were changed on both their old and their new node.
+//! * Keys that were changed on one of those nodes and are missing on the other, where a client may have deleted them.
+//! * The remapped keys of a node that has lost its items.
+//!
+//! Counters are an exception. If a key was changed on both nodes and both values are numbers, the larger value is kept.
+//!
+//! # Failed primaries
+//!
+//! If a primary has failed, its replica node stands in for it (`rules/routes.rs`), and the replicas migrate like any
+//! other item. The set of failed nodes is determined once, when a rebalance begins. A new node list changes where
+//! replicas belong, so a rebalance drops the replicas of all running primaries, and a resync rebuilds them afterward.
 
 pub(super) mod detect_placement;
 pub(super) mod nodes;

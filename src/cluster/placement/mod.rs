@@ -4,6 +4,31 @@
 //! Rebalancing and replication must predict that choice, so this module reimplements the algorithms, including their
 //! failover behaviour. The tests compare the results with those of the real clients or of other implementations. Start
 //! reading at [`Placement::new`]. `failover.rs` computes the failover node of a key.
+//!
+//! # Algorithms
+//!
+//! A modulo scheme uses the remainder of the key's hash as an index into the node list. The hash is:
+//!
+//! * `libmemcached`: Jenkins one-at-a-time. For keys with non-ASCII characters, it differs between ARM and x86, and
+//!   this module computes the x86 result.
+//! * `aws-java-default`: `String.hashCode`.
+//! * `python-memcached`: 15 bits of CRC-32. `python-memcached-1.59` replaces a result of 0 with 1.
+//! * `gomemcache`: CRC-32.
+//!
+//! A ring scheme gives each node many points, numbered `i` below. A key belongs to the node with the first point at or
+//! after the key's hash. If a node's port is not 11211, `name-i` becomes `name:port-i`.
+//!
+//! * `ketama`: 100 points at the one-at-a-time hash of `name-i`.
+//! * `ketama-weighted` and `node-memcached`: 160 points from the MD5 of `name-i`.
+//! * `memcached-proxy`: 160 points from the MD5 of `name:port-i`.
+//! * `spymemcached`: 160 points from the MD5 of `name/ip:port-i`.
+//! * `aws-java`: 160 points from the SHA-384 of `ip:port-i`. `aws-java-1.1` uses MD5.
+//! * `dalli`: 160 points from the SHA-1 of `name:port:i`. Unlike the others, it has a different hash for keys (CRC-32),
+//!   and takes the last point at or before that hash.
+//!
+//! `pymemcache` takes the node with the highest murmur3 hash of `ip:port-key`, and `pymemcache-names` that of
+//! `name:port-key`. `jump-hash` applies jump hash to the key's xxHash64, over the nodes in natural order of
+//! `name:port`.
 
 mod failover;
 

@@ -7,6 +7,18 @@
 //! changed until a scan has sent it. Deletions leave no item to find, so tombstones have a reserve.
 //!
 //! **Invariant:** a replicated key changes only under the lock of its stripe, whether a client or the peer changes it.
+//!
+//! # Limits
+//!
+//! During an outage, undelivered changes pile up in the dirty sets. A node has two dirty sets for each combination of
+//! rule and peer, one for each direction. A pair counts as one rule. All dirty sets of a node share 1% of `-m`. On a
+//! small server they can use more, because each set is allowed at least 4 MiB.
+//!
+//! If a set overflows, the node later finds the changed items by scanning its keys. After an overflow on the primary,
+//! the nodes cannot tell which of them has the newer value. The keys that clients wrote on the failover node during the
+//! outage then become misses.
+//!
+//! A set can grow to three times its limit to record deletions. Further deletions are lost.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,4 +1,11 @@
 //! When a node may serve a key, count as ready, take its peers' changes after a stall, and stop.
+//!
+//! During a recovery, requests for the keys being recovered wait up to 30 seconds. All other keys are served
+//! immediately. After 30 seconds, keys that have not arrived are misses. A waiting request also delays the later
+//! requests on its connection. UDP requests for the affected keys are dropped.
+//!
+//! A `delete` runs at once, unless an earlier request on its connection is blocked. If the client then disconnects, all
+//! its queued requests are discarded, and the key is not deleted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

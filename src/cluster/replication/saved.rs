@@ -3,6 +3,21 @@
 //!
 //! A memory file is loaded once, so it carries the undelivered changes and flushes. A snapshot can be loaded again long
 //! after those were delivered, so all that counts in it is which links had not finished their recovery.
+//!
+//! # Limitations
+//!
+//! With a memory file (`-e`), a node keeps both its items and its undelivered changes through a restart. These changes
+//! are lost if the node list is edited while the node is down. They can also be lost if the cache is full and `-M`
+//! forbids eviction, in which case `larderd` logs a message.
+//!
+//! A snapshot can be older than the replicas. A node that loads such a snapshot gets newer values and recent deletions
+//! from its peers, but a few stale items can come back:
+//!
+//! * Items that were deleted so long ago that the peer no longer remembers the deletion.
+//! * Items that a peer flushed while the snapshot was being written.
+//!
+//! The outdated snapshot of a failover node has one more risk. It can contain items that clients wrote there during a
+//! past failover. In the next failover, clients read those stale items, unless the keys have been rewritten since.
 
 use std::ops::DerefMut;
 

@@ -4,6 +4,11 @@
 //! The names can come from a file (`--cluster-dns-names`), such as the pod names of a StatefulSet. A node then stays on
 //! the list until its name is removed from the file, even while the name does not resolve. Otherwise clients would
 //! remap the node's keys twice: when it disappears, and when it returns. A new name is listed only once it resolves.
+//!
+//! After each lookup, a node reads the lists of its peers to agree on the version. That does not work if they require
+//! TLS or authentication, and the version then comes from the clock. SRV records and lookups with
+//! `--cluster-dns-server` need fully qualified names. Other lookups apply the search list of `/etc/resolv.conf`, unless
+//! the name ends with a dot.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};

@@ -2,6 +2,10 @@
 //!
 //! The list is polled periodically. While etcd is unreachable, the last list is served. The logic for edits and
 //! versions is in `crate::cluster::etcd`.
+//!
+//! A node is identified by its name and port, so one that starts with a new address replaces its old entry. It refuses
+//! to start if its state file belongs to another prefix. With `--leave`, a node that cannot reach etcd at shutdown
+//! exits and remains listed.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

@@ -14,6 +14,11 @@
 //! `served_list.rs` publishes the list and writes the state file. `node_lists.rs` fetches the lists that other nodes
 //! serve, and `watched_file.rs` detects changes to a file. `monitor/` probes the other nodes and watches how clients
 //! route keys. Start reading at `ListUpdater::run`.
+//!
+//! To add a source, implement [`NodeSource`], and create it in `ListUpdater::open` from a new variant of
+//! `ClusterSource`. If the source opens connections, also add it to `check_cluster` in `config/validate.rs`. Its `poll`
+//! may block for a long time, because shutdown waits only for etcd and the stored list. `stored_list.rs` is the
+//! shortest example.
 
 mod dns_client;
 mod dns_source;

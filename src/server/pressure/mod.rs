@@ -2,6 +2,9 @@
 //!
 //! A pause of the process is detected as a late tick of that loop, so it needs no thread or timer of its own. The
 //! kernel's accounting, which `kernel.rs` reads once a second unless the server is idle, explains the delay.
+//!
+//! Other processes can share the cgroup, so throttling does not prove that larderd was delayed. Throttling is reported
+//! only to explain a measured stall.
 
 mod kernel;
 

@@ -12,6 +12,9 @@
 //!
 //! `store_lease.rs` lets shutdown proceed when a disk hangs, `encryption.rs` encrypts flash values and snapshots, and
 //! `memcached_files.rs` recognizes files left by memcached. Start reading at `Storage::open`.
+//!
+//! A new kind of file only has to load and save its contents, and needs one line in `Storage::open`. `item_file.rs` has
+//! the additional methods for a file with its own thread.
 
 pub(super) mod encryption;
 pub(super) mod flash;

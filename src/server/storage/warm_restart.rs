@@ -15,6 +15,12 @@
 //! owned by our user and has mode 0600. The arena depends on that. An anonymous file is known only to the service
 //! manager, which passes it to one process at a time. Files of other programs are never overwritten, except
 //! memcached's.
+//!
+//! # A kernel with larger pages
+//!
+//! After a switch to a kernel with a larger page size, such as `kernel-64k` on arm64, a warm restart keeps the items,
+//! but part of their memory can no longer be released. `cache_memlimit` then cannot go below the memory in use, and a
+//! restart with an `-m` below that amount empties the cache. The restriction lasts until the cache next starts empty.
 
 use std::fmt;
 use std::fs::File;

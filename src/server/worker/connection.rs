@@ -3,6 +3,9 @@
 //! A connection owns buffer memory only while it has a partial request or unsent output, and at most one read's worth
 //! of input and one batch of replies. An idle connection costs only this struct, its [`ConnectionInfo`] and its
 //! session.
+//!
+//! If a client does not read its replies, the unsent output moves to the connection's buffer, and the worker stops
+//! reading from that connection. After `WRITE_TIMEOUT_S` without progress, the worker closes it.
 
 use std::collections::VecDeque;
 use std::io::IoSliceMut;

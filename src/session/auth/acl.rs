@@ -3,6 +3,15 @@
 //! Requests of all protocols are checked by [`RequestContext::permits`] before they run, with their keys in decoded
 //! form. The `match` expressions below are exhaustive, so a new command does not compile until it has been assigned a
 //! permission. For unrestricted clients the check costs one comparison.
+//!
+//! All keys of a request are checked before it runs, after any base64 decoding, and one denied key denies the whole
+//! request. The exception is a `get` line that is too long to buffer: `larderd` answers the keys before the denied one,
+//! and then sends the error in place of `END`. The data block of a denied `set` is discarded.
+//!
+//! The meta flag `W` asks one client to recompute a stale or missing item, so only users with `+@write` receive it.
+//!
+//! `noreply` suppresses the errors for a denied or rate-limited request. The meta flag `q` and the quiet binary opcodes
+//! do not.
 
 use std::sync::Arc;
 

@@ -2,6 +2,11 @@
 //!
 //! An unauthenticated client can list the mechanisms, ask for the version, and authenticate. Any other request gets an
 //! error and the connection is closed, as in memcached.
+//!
+//! After a failed attempt, the connection remains open but is unauthenticated, even if an earlier attempt had
+//! succeeded. With PLAIN, the client sends `[AUTHZID] NUL NAME NUL PASSWORD`, and the authorization identity must be
+//! empty or equal to the name. With SCRAM, the server's final message has status `0x21` as in Cyrus SASL, and the
+//! client acknowledges it with an empty step.
 
 use base64ct::{Base64, Encoding};
 

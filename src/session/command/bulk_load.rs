@@ -3,6 +3,10 @@
 //!
 //! The store makes room in steps, and the worker serves its other clients in between. The mechanism is described in
 //! `src/store/bulk_load/mod.rs`.
+//!
+//! If more than a quarter of the memory would still be free after the batch, the command has no effect. Otherwise, the
+//! server first compresses some stored items, skipping those that clients read repeatedly. It serves other connections
+//! in the meantime. From then on, the server compresses the values from this connection as it stores them.
 
 use crate::protocol::text::reply;
 use crate::session::request_context::RequestContext;

@@ -5,6 +5,20 @@
 //! buffer and is evaluated again when all of its values have been stored, when a lock expires, or when the client sends
 //! more input. The last case matters because application threads can share a connection, so the awaited `set` may be
 //! queued after the get.
+//!
+//! With `--wait`, every command that reads a value can wait, except `mg` with `N` or `p` and requests over UDP. A
+//! multiget waits once for all of its keys.
+//!
+//! In these cases, a client gets a miss instead of waiting:
+//!
+//! * The client sends another request while it is waiting. Threads may be sharing the connection, and one of them must
+//!   not block the others.
+//! * The recomputed value could not be stored, because it was too large or memory ran out.
+//! * Two waits in a row have timed out for this key, as happens for a page that does not exist. Waiting resumes after a
+//!   value has been stored under the key.
+//! * Most waits for this prefix have been timing out. `larderd` suspends waiting for the whole prefix until values are
+//!   stored in time again, and `larder doctor` reports the prefix.
+//! * Too many clients are already waiting. The limit is half of `-c`, and at most 16,384.
 
 pub(super) mod table;
 

@@ -1,4 +1,7 @@
 //! `stats items` and `stats slabs`: counters by slab class.
+//!
+//! Storing the same amount of data under different keys can change `total_malloced` by one page per shard. memcached's
+//! test `t/issue_14.t` expects no change, so it fails against larder in some runs.
 
 use crate::session::Shared;
 use crate::session::stats::writer::{StatsWriter, add_fields};

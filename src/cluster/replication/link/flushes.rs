@@ -1,4 +1,19 @@
 //! The flushes of a link. Unlike an entry, a flush must not be applied twice, so flushes are numbered.
+//!
+//! # Effect of a flush with `--copies`
+//!
+//! * On the primary, it removes the item and its replica.
+//! * On the replica node while the primary is down or starting, it removes the replica, and the primary's item when the
+//!   primary returns. A write that the primary had not yet replicated survives.
+//! * On the replica node while the primary is serving, it removes only the replica, and the primary resends the item.
+//!
+//! A flush can reach the replica node late, and remove the replicas of newer items there. The primary therefore scans
+//! its keys after a flush, at most once every ten seconds, and resends those that match. If more than 64 different
+//! prefixes were flushed in that time, it resends all keys. A pair needs no such scan.
+//!
+//! A node queues up to 4,096 undelivered flushes for a peer. If the queue of a primary overflows, a full resync
+//! follows. If that of a replica node overflows, further flushes are lost and counted as lost tombstones. A node that
+//! falls behind in freeing the flushed items makes replication wait.
 
 use serde::{Deserialize, Serialize};
 

@@ -2,6 +2,9 @@
 //!
 //! The results are visible in `stats cluster`, so whoever controls the list could use the daemon as a port scanner.
 //! [`ProbePolicy`] therefore limits the probes of a list that clients can store.
+//!
+//! If clients can store the list, only peers with a listed IP address and this node's own port are probed, unless the
+//! node replicates. With `-o drop_privileges`, no peer is probed. A peer that is not probed has the state `unknown`.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};

@@ -8,6 +8,24 @@
 //! The file format is in `files.rs`. `store/flash/mod.rs` tracks where on flash the value of an item is, and
 //! `session/flash/mod.rs` suspends requests until their values have been read. Start reading at `FlashReader::open`,
 //! then `FlashWriter::step`.
+//!
+//! Values in the kernel's page cache are read immediately, without a reader thread. When both the file and memory are
+//! full, the writer does not wait for compaction, but drops the oldest page with all its values. With `ext_item_age`,
+//! that can also happen while memory is free. With `-M`, no page is ever dropped.
+//!
+//! # Errors
+//!
+//! * The file cannot be created, or another server is using it: refuses to start, and names the file.
+//! * The file is an extstore file that memcached left behind: empties the file, and logs a warning.
+//! * The file belongs to any other program: refuses to start, and leaves the file untouched.
+//! * The values are encrypted, and `ext_key_file` is missing or has another key: refuses to start, and names the file.
+//! * The file system is smaller than the configured size: warns at startup.
+//! * The disk is full: treats the file as full. Notices freed disk space within a minute, and uses it.
+//! * A write fails for another reason: keeps the values in memory and evicts others. Retries after a second.
+//! * A read fails, or a checksum is wrong: returns a miss, and removes the item.
+//! * A read takes 10 seconds: returns a miss.
+//! * A read or write hangs at shutdown: saves the items without waiting for that read or write. If a write hangs, the
+//!   values in the file are lost.
 
 mod compaction;
 mod files;

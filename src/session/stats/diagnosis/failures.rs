@@ -1,4 +1,30 @@
 //! `stats failures`: failed requests and closed connections of the last few minutes, and who caused them.
+//!
+//! # Fields
+//!
+//! This group counts failed or dropped requests, and connections that the server closed. It reports two windows: the
+//! last five minutes and the last minute. `stats reset` does not affect it.
+//!
+//! An error counts even if `noreply` suppresses it. Misses, `NOT_STORED` and `EXISTS` are not failures. Neither is a
+//! refused `stats`, `config get` or SASL negotiation, because clients use those to detect features. In the list below,
+//! `<kind>` is a value of the `kind` label of `larder_failed_requests_total` and `larder_dropped_connections_total` in
+//! the Prometheus metrics.
+//!
+//! * `period_s`: length of the five-minute window.
+//! * `requests`, `failed`: all requests in that window, and the failed ones. A text multiget is one request.
+//! * `short_period_s`, `short_requests`, `short_failed`: the same three fields for the last minute.
+//! * `kind:<kind>:count`, `short_count`: failures of this kind in five minutes, and in the last minute.
+//! * `kind:<kind>:last_s`: seconds since the last failure of this kind.
+//! * `kind:<kind>:user`, `client`: user and host with the most failures in the last minute, or in five minutes if the
+//!   last minute had none. Shown to users with `+@admin`.
+//! * `kind:<kind>:key`, `value_size`: key with the most failures, and the size of its value. The key is shown to users
+//!   who may list keys.
+//! * `kind:<kind>:user_count`, `client_count`, `key_count`: failure counts of that user, host and key. If many other
+//!   users, hosts or keys also fail, the counts are lower bounds.
+//! * `kind:<kind>:user_active_s`, `client_active_s`, `key_active_s`: how long that user, host and key have been
+//!   failing, in steps of ten seconds.
+//! * `kind:<kind>:user_requests`, `client_requests`: estimated total requests of that user and host. Only connections
+//!   that had a failure are counted.
 
 use crate::auth::Permission;
 use crate::config::Config;

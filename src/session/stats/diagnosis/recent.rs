@@ -1,5 +1,83 @@
 //! `stats recent`: the counters of the last few minutes, and any drop in the hit ratio or rise in load. Also records
 //! the history that these are computed from.
+//!
+//! # Fields
+//!
+//! This group describes the last few minutes, and is the main input of `larder doctor`. It requires `+@admin`, and
+//! `stats reset` does not affect it. Fields that describe an incident are present only during that incident. The keys
+//! and prefixes involved are in `stats traffic`, as `cas:key`, `stampede:key`, `lock:key`, `replies:prefix` and
+//! `replies:key`.
+//!
+//! * `period_s`: length of the window: five minutes, or less shortly after startup.
+//! * `get_hits` and others: the counters of `stats`, over this window. `rejected_connections` includes
+//!   `listen_disabled_num`.
+//! * `<counter>:last_s`, such as `rejected_connections:last_s`: seconds since that counter last increased.
+//! * `get_p99_us`: p99 latency of gets. Absent if there were too few gets.
+//! * `hit_percent_before`, `hit_percent`: hit ratio before a drop, and now. Present only after a drop.
+//! * `hit_fall_s`: seconds since the drop.
+//! * `gets_per_s_before`, `gets_per_s`: get rate before and after the drop.
+//! * `misses_per_s_before`: miss rate before the drop.
+//! * `hit_percent_1m`, `gets_per_s_1m`: hit ratio and get rate of the last minute. Absent if there were too few gets.
+//! * `misses_per_s_1m`: median miss rate of the last minute.
+//! * `startup:first_gets_s`: uptime at which the server had answered its first 100 gets. The `startup:` fields are
+//!   absent before that moment.
+//! * `startup:kept_items`: items that a warm restart kept.
+//! * `startup:preloaded_items`: items from any source that were in the cache before the first 100 gets.
+//! * `cas:stored`: `cas` commands that succeeded in the last minute.
+//! * `cas:conflicts`: `cas` commands that returned `EXISTS` in the last minute.
+//! * `cas:conflict_s`: number of seconds with a conflict in the last minute.
+//! * `stampede:bursts`: bursts of misses for one key in the last three minutes. Reported only if the key had repeated
+//!   bursts.
+//! * `stampede:duplicate_misses`: misses in those bursts, beyond the one per burst that is needed to recompute the
+//!   value.
+//! * `lock:held_s`: seconds since the first failed `add` on a stuck lock (see below).
+//! * `lock:failed_adds`: `add` commands that failed on the stuck lock.
+//! * `lock:ttl_s`: remaining TTL of the stuck lock, or 0 if it has none.
+//! * `lock:was_released`: 1 if clients have deleted this key before, as they do to release a lock.
+//! * `replies:*`: a comparison of the reply traffic, get rate and value size before and after a rise, with the shares
+//!   of the top prefix and key. Present once the bytes sent per hit have quadrupled.
+//! * `traffic:all:*`, `flush:all:*`: the fields of `stats traffic`, summed over all keys.
+//! * `requests_per_s_before`, `requests_per_s`: earlier and current request rate. Present once the rate has risen
+//!   fourfold.
+//! * `request_rise_s`: seconds since the rise.
+//! * `flush_all:client`: address and user that sent the last `flush_all`; empty for the dashboard.
+//! * `auth_errors:client`: address and user of the last authentication failure.
+//! * `requests:client`, `requests:client_percent`: client with the most requests in the last ten seconds, and its
+//!   share. An address without a port stands for a whole host.
+//! * `rejected_connections:client`, `rejected_connections:client_connections`: host with the most connections at the
+//!   last refusal, and how many it held.
+//! * `stalls:elapsed_us`: wall-clock time that the `stalls:` fields cover, within the last minute.
+//! * `stalls:paused_us`: part of that time in which the process was paused.
+//! * `stalls:throttled_us`: part of `stalls:elapsed_us` in which the process's cgroup was throttled.
+//! * `stalls:longest_pause_us`, `stalls:longest_pause_age_s`: longest pause of the last three minutes, and seconds
+//!   since it ended.
+//! * `stalls:run_queue_us`: time that the most delayed worker waited for a CPU. 0 without `/proc`.
+//! * `stalls:timeslices`: number of times that the most delayed worker was given a CPU. 0 without `/proc`.
+//! * `stalls:major_faults`: major page faults in the last minute.
+//! * `stalls:swapped_bytes`: memory in swap at the latest major page fault.
+//! * `stalls:saturated_us`: time in which a worker was saturated, which means at least 90% busy.
+//! * `stalls:saturated_workers`: highest number of workers that were saturated at once.
+//! * `latency:command`, `latency:p99_us`: the slowest command and its p99 latency, among commands whose p99 was above
+//!   10 ms for half of the last minute.
+//! * `slow:batches`, `slow:duration_us`: number and total duration of the last minute's slow log entries that took at
+//!   least 10 ms.
+//! * `slow:client`, `slow:client_command` and others: the host and command that took most of `slow:duration_us`, with
+//!   their batches, duration, requests and bytes.
+//! * `connections:open`: connections at the last count.
+//! * `connections:growth`: increase in open connections over the last ten minutes. Counts only a gradual rise, as in a
+//!   connection leak.
+//! * `connections:idle`: connections that have been idle for at least ten seconds, over all hosts.
+//! * `connections:client`: host with the most connections.
+//! * `connections:client_open`, `connections:client_idle`: that host's connections, and how many of them were idle for
+//!   ten seconds.
+//! * `connections:opener`, `connections:opener_percent`: host that opens the most connections, and its share in a
+//!   sample.
+//! * `connections:descriptor_shortages`: accepts that failed for lack of file descriptors. Reset after three minutes
+//!   without a failure.
+//! * `connections:queue_overflows`: overflows of the accept queue. Reset after three minutes without an overflow.
+//!
+//! A **stuck lock** is an item on which `add` has kept failing for at least 45 seconds, during which no client has read
+//! or changed the item. Stuck locks are not detected with `-C`.
 
 use crate::VERSION;
 use crate::report::units;

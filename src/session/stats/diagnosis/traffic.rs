@@ -1,5 +1,32 @@
 //! `stats traffic`: gets, stores and causes of misses by key prefix, now and before, and recent prefix flushes. The
 //! totals reveal no keys, so they are part of `stats recent`.
+//!
+//! # Fields
+//!
+//! `larder doctor` uses this group to name the prefix behind misses and evictions. Rates are estimated from the
+//! requests that `-o hot_key_sample` selects, and cover the last 40 to 50 seconds. The causes of misses come from a
+//! sample of the keys, so a prefix with few keys may show no causes. A prefix includes the longer prefixes that begin
+//! with it. The group requires the same permissions as `stats hotkeys`.
+//!
+//! These fields follow `prefix:<n>:`.
+//!
+//! * `prefix`: the key prefix.
+//! * `hits_per_s`, `misses_per_s`, `sets_per_s`, `deletes_per_s`: request rates.
+//! * `get_samples`: number of samples on which the hit and miss rates are based.
+//! * `value_size`, `ttl_s`, `no_ttl_percent`: mean size and mean TTL of the stored values, and the share without a TTL.
+//! * `before_*`, such as `before_hits_per_s`: the value of the corresponding field 30 to 60 minutes ago, for
+//!   comparison.
+//! * `missed_expired`, `missed_evicted`, `missed_deleted`, `missed_flush_all`, `missed_flush_prefix`: sampled misses,
+//!   by how the item left the cache.
+//! * `missed_new`: sampled misses of keys that were not seen before.
+//! * `missed_unwritten`: sampled misses of keys that had already missed at least 30 seconds earlier, and that no client
+//!   has stored since.
+//! * `miss_client`, `set_client`, `delete_client`, `before_set_client`: the host that causes most of the misses, sets,
+//!   deletes or earlier sets. Absent if no single host does.
+//!
+//! The rows `flush:<n>:` summarize up to 128 of the latest `flush_prefix` commands from the last five minutes. Each row
+//! has a `prefix` and the `count` of its flushes. `first_s` and `last_s` are the seconds since the first and the latest
+//! flush, and `client` is the sender of the latest.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
