@@ -121,6 +121,7 @@ check: rust check-scripts ## Check format, lints, project rules and documentatio
 # A linter is installed only if there is a script in its language.
 check-scripts: $(if $(PYTHON_SCRIPTS),$(PYTHON_LINTERS)/.ready) ## Lint shell, Python and JavaScript files, except those in tests/unlinted-scripts.txt
 	@command -v shellcheck > /dev/null || { $(call install,shellcheck); }
+	@command -v npx > /dev/null || { $(call install,npm); }
 	$(if $(SHELL_SCRIPTS),shellcheck $(SHELL_SCRIPTS))
 	$(if $(PYTHON_SCRIPTS),$(PYTHON_LINTERS)/bin/ruff check --no-cache $(PYTHON_SCRIPTS))
 	$(if $(PYTHON_SOURCES),$(PYTHON_LINTERS)/bin/mypy --strict --ignore-missing-imports --cache-dir $(PYTHON_LINTERS)/cache $(PYTHON_SOURCES))
@@ -169,7 +170,7 @@ deps: $(VENV)/.ready $(FOREIGN_SUITES) $(NODE_CLIENTS) $(PROMETHEUS)/.ready $(ET
 	case " $$missing " in *" haproxy "*) $(call disable,haproxy) ;; esac; \
 	case " $$missing " in *" memcached "*) $(call disable,memcached) ;; esac
 
-test-frameworks: deps ## Install Django, Flask, Rails, PHP and Express, run the examples in docs
+test-frameworks: deps ## Install Django, Flask, Rails, PHP and Express, run the applications in docs/examples
 	$(call install,curl php-cli php-memcached puma ruby-byebug ruby-connection-pool ruby-dalli ruby-listen ruby-rails)
 	$(CARGO) test --locked --test suite guides -- --ignored --skip guides::pair
 	@# These tests measure how long a failover takes, so they run one at a time.

@@ -1,7 +1,7 @@
 //! Options and commands that larderd and larder no longer accept, or never supported, each with migration advice.
 //!
 //! **Rule:** a name may be removed from `tests/public-names.txt` only if a row is added here. Error messages and
-//! `docs/5-reference/configuration.md` are generated from the rows.
+//! `docs/reference/configuration.md` are generated from the rows.
 
 pub struct RetiredName {
     /// The name in the notation of `tests/public-names.txt`. A trailing `*` matches any suffix.

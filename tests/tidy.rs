@@ -398,10 +398,7 @@ fn all_files_have_the_version_of_the_program() {
     let newest = newest.and_then(|line| line.split(' ').nth(1));
     assert_eq!(newest, Some(VERSION), "the newest release in CHANGELOG.md");
     for (file, line) in [
-        (
-            "docs/5-reference/cli.md",
-            format!("larder {VERSION}. `help`"),
-        ),
+        ("docs/reference/cli.md", format!("larder {VERSION}. `help`")),
         (
             "packaging/kubernetes/larder/Chart.yaml",
             format!("\nversion: {VERSION}\n"),
@@ -418,7 +415,15 @@ fn all_files_have_the_version_of_the_program() {
 #[test]
 fn documents_point_to_files_and_headings_that_exist() {
     let mut pages = files("docs", &[".md"]);
-    pages.extend(["README.md", "CHANGELOG.md", "SECURITY.md"].map(|name| root().join(name)));
+    pages.extend(
+        [
+            "README.md",
+            "CHANGELOG.md",
+            "SECURITY.md",
+            "benches/README.md",
+        ]
+        .map(|name| root().join(name)),
+    );
     let mut broken = Vec::new();
     for page in pages {
         let folder = page.parent().expect("a page lies in a folder");
@@ -440,6 +445,29 @@ fn documents_point_to_files_and_headings_that_exist() {
         for path in named_paths(&text(&page)) {
             if !root().join(&path).exists() {
                 broken.push(format!("{}: no such file: {path}", name(&page)));
+            }
+        }
+    }
+    refuse(&broken);
+}
+
+/// Comments, help texts, man pages and packaged files refer to the manual by path.
+#[test]
+fn sources_point_to_pages_that_exist() {
+    let folders = ["src", "tests", "benches", "packaging"];
+    let mut broken = Vec::new();
+    for path in folders.iter().flat_map(|folder| files(folder, &[""])) {
+        let Ok(text) = fs::read_to_string(&path) else {
+            continue;
+        };
+        // A man page gives the path relative to the manual, in italics and with escaped hyphens.
+        let text = text.replace("\\-", "-").replace(".IR ", "docs/");
+        for rest in text.split("docs/").skip(1) {
+            let is_in_path = |letter: char| letter.is_alphanumeric() || "-_./".contains(letter);
+            let page = rest.split(|letter| !is_in_path(letter)).next();
+            let page = page.unwrap_or_default().trim_end_matches('.');
+            if page.ends_with(".md") && !root().join("docs").join(page).exists() {
+                broken.push(format!("{}: no such page: {page}", name(&path)));
             }
         }
     }

@@ -5,7 +5,7 @@
 # namespace, app and app_kubernetes_io_instance must distinguish them. The Helm chart sets the last of these.
 groups:
   # For autoscalers: 1 adds a node, -1 removes one, 0 changes nothing. Add a node if doubling the memory would raise the hit
-  # ratio by more than 2 points, and remove one if halving it would cost less than 0.5. See docs/3-one-server/sizing.md.
+  # ratio by more than 2 points, and remove one if halving it would cost less than 0.5. See docs/memory.md.
   - name: larder-size
     rules:
       - record: larder:node_change

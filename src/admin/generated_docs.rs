@@ -1,4 +1,4 @@
-//! Generates the table of paths in `docs/5-reference/http-api.md`, and of series in `docs/5-reference/metrics.md`.
+//! Generates the table of paths in `docs/reference/http-api.md`, and of series in `docs/reference/metrics.md`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -21,8 +21,8 @@ use crate::session::testing::TestServer;
 #[test]
 fn the_generated_paths_and_series_are_current() {
     let part = |name: &str, table| BTreeMap::from([(name.to_owned(), table)]);
-    check("docs/5-reference/http-api.md", &part("paths", paths()));
-    check("docs/5-reference/metrics.md", &part("series", series()));
+    check("docs/reference/http-api.md", &part("paths", paths()));
+    check("docs/reference/metrics.md", &part("series", series()));
 }
 
 /// Converts the list of paths that `/api` serves to a Markdown table.

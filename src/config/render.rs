@@ -1,5 +1,5 @@
 //! Text generated from the table of settings: help, `--print-config`, `stats settings`. `tests/reference.rs` generates
-//! `docs/5-reference/configuration.md`.
+//! `docs/reference/configuration.md`.
 
 use std::fmt::Write;
 

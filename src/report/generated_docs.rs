@@ -1,4 +1,4 @@
-//! Generates the tables of fields in `docs/5-reference/statistics.md` from the lists.
+//! Generates the tables of fields in `docs/reference/statistics.md` from the lists.
 //!
 //! A document has its generated parts between `<!-- generated: NAME -->` and `<!-- end -->`.
 
@@ -480,5 +480,5 @@ fn the_generated_fields_of_stats_are_current() {
             );
         }
     }
-    check("docs/5-reference/statistics.md", &tables);
+    check("docs/reference/statistics.md", &tables);
 }

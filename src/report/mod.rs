@@ -6,7 +6,7 @@
 //! ```
 //!
 //! `units.rs` formats sizes and durations, and `generated_docs.rs` generates the field tables in
-//! `docs/5-reference/statistics.md`. Start reading at `List`.
+//! `docs/reference/statistics.md`. Start reading at `List`.
 //!
 //! To add a column, report its value in `src/session/stats`, and add a line to the list. The unit is derived from the
 //! field's name.

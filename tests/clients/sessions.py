@@ -1,4 +1,4 @@
-"""Sessions with pymemcache or pylibmc, and the settings of docs/5-reference/failover.md.
+"""Sessions with pymemcache or pylibmc, and the settings of docs/reference/failover.md.
 
 tests/suite/cluster/replication.rs describes arguments, input and output. The first argument names the library.
 """

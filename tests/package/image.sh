@@ -98,7 +98,7 @@ memory_file() {
     start "${options[@]}" "$image" "${arguments[@]}"
     assert_serves
     stop USR1
-    # Rollback, as docs/1-getting-started/replacing-the-memcached-image.md describes it.
+    # Rollback, as docs/migrating.md describes it.
     on_volume 'rm -f /data/memory_file.meta'
     start "${options[@]}" "$memcached_image" "${arguments[@]}"
     assert_serves

@@ -1,7 +1,7 @@
-//! Runs the examples of the guides: the readme and the pages in `docs/2-applications`.
+//! Runs the examples of the readme and the guides, and the applications in `docs/examples`.
 //!
-//! The pages of frameworks install packages, so only `make test-frameworks` runs them.
-//! `docs/6-contributing/testing.md` describes how such a page is written.
+//! The applications install packages, so only `make test-frameworks` runs them. `docs/development/testing.md` describes
+//! how the examples are written.
 
 mod backups;
 mod failover;
@@ -10,7 +10,7 @@ mod security;
 mod site;
 
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::admin::admin_address;
@@ -19,6 +19,10 @@ use crate::support::code_block::{CodeBlock, code_blocks};
 use crate::support::server::free_port;
 use crate::support::third_party::{needs, python, root, run};
 use crate::support::{Server, path_text, text_file};
+use site::section;
+
+/// The page with the commands that run each example application.
+const EXAMPLES: &str = "docs/examples/README.md";
 
 /// Stops the applications at the end, and waits in `curl` until they listen.
 const HARNESS: &str = r#"
@@ -45,26 +49,60 @@ fn shell_for(server: &Server, script: &str) -> Command {
     shell
 }
 
-/// Runs the `sh` blocks of a page in one shell and compares their output with the `text` blocks after them. Other
-/// blocks are added to the file that the page names. The ports of cache (11211), its admin listener (9150) and
-/// application (8000) are replaced. At the end, larderd hangs: the page must still be there soon.
+/// The text of a file in `docs/examples`.
 #[track_caller]
-fn run_guide(page: &str, preparation: &str) {
+fn example(path: &str) -> String {
+    std::fs::read_to_string(root().join("docs/examples").join(path)).expect(path)
+}
+
+/// The paths of all files below a directory.
+fn files_below(directory: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(directory).expect("a directory") {
+        let path = entry.expect("a file").path();
+        if path.is_dir() {
+            files.extend(files_below(&path));
+        } else {
+            files.push(path);
+        }
+    }
+    files
+}
+
+/// Copies an application of `docs/examples` into `directory`, and passes the text of each file through `localize`.
+fn copy_application(name: &str, directory: &Path, localize: impl Fn(&str) -> String) {
+    let source = root().join("docs/examples").join(name);
+    for file in files_below(&source) {
+        let target = directory.join(file.strip_prefix(&source).expect("a file of the example"));
+        let text = std::fs::read_to_string(&file).expect("text");
+        std::fs::create_dir_all(target.parent().expect("a parent")).expect("a directory");
+        std::fs::write(target, localize(&text)).expect("a file");
+    }
+}
+
+/// Runs the `sh` blocks in one shell, in a copy of the application, and compares their output with the `text` blocks
+/// after them. The ports of cache (11211), its admin listener (9150) and application (8000) are replaced. At the end,
+/// larderd hangs: the page must still be there soon.
+#[track_caller]
+fn run_application(name: &str, blocks: &[CodeBlock], preparation: &str) {
     let token = text_file("0123456789abcdef\n");
     let token = path_text(token.path());
     let server = Server::start(&["-v", "--admin=127.0.0.1:0", "--admin-token-file", token]);
     let admin_port = admin_address(&server).port().to_string();
     let folder = tempfile::tempdir().expect("a folder");
     let (cache_port, port) = (server.address().port().to_string(), free_port().to_string());
-    let blocks = code_blocks(page);
+    let localize = |text: &str| {
+        text.replace("11211", &cache_port)
+            .replace("8000", &port)
+            .replace("9150", &admin_port)
+            .replace("/etc/larder/token", token)
+    };
+    copy_application(name, folder.path(), localize);
     let mut script = format!("{HARNESS}{preparation}\n");
     for (index, block) in blocks.iter().enumerate() {
-        let CodeBlock { file, text, .. } = block;
-        script += &match (file, block.language.as_str()) {
-            (Some(file), _) => format!("cat >> {file} << 'END OF FILE'\n{text}END OF FILE\n"),
-            (None, "sh") => format!("{{\n{text}}} > output.{index}\n"),
-            (None, _) => continue,
-        };
+        if block.language == "sh" {
+            script += &format!("{{\n{}}} > output.{index}\n", block.text);
+        }
     }
     let mut lines = blocks.iter().flat_map(|block| block.text.lines());
     let request = lines.rfind(|line| line.starts_with("curl "));
@@ -73,61 +111,85 @@ fn run_guide(page: &str, preparation: &str) {
         server.pid(),
         request.expect("a request")
     );
-    let script = script.replace("11211", &cache_port).replace("8000", &port);
-    let script = script
-        .replace("9150", &admin_port)
-        .replace("/etc/larder/token", token);
-    let mut shell = shell_for(&server, &script);
+    let mut shell = shell_for(&server, &localize(&script));
     shell.current_dir(folder.path());
     // `kill 0` ends this group.
     let (code, text) = run(shell.process_group(0), "");
-    assert_eq!(code, Some(0), "{page}: {text}");
+    assert_eq!(code, Some(0), "{name}: {text}");
     let mut compared = 0;
     for (index, block) in blocks.iter().enumerate().skip(1) {
         if block.language == "text" {
             let output = folder.path().join(format!("output.{}", index - 1));
             let output = std::fs::read_to_string(output).expect("the output of the block before");
-            assert_eq!(output.trim_end(), block.text.trim_end(), "{page}: {text}");
+            assert_eq!(output.trim_end(), block.text.trim_end(), "{name}: {text}");
             compared += 1;
         }
     }
-    assert!(compared > 0, "{page} shows no output");
+    assert!(compared > 0, "{name} shows no output");
 }
 
 #[test]
 #[ignore = "installs packages: make test-frameworks"]
-fn the_django_guide_works() {
-    run_guide("docs/2-applications/django.md", "");
+fn the_django_example_works() {
+    run_application("django", &section(EXAMPLES, "Django"), "");
 }
 
 #[test]
 #[ignore = "installs packages: make test-frameworks"]
-fn the_flask_guide_works() {
-    run_guide("docs/2-applications/flask.md", "");
+fn the_flask_example_of_getting_started_works() {
+    let blocks = section("docs/getting-started.md", "3. Run an application");
+    run_application("flask", &blocks, "");
 }
 
 #[test]
 #[ignore = "installs packages: make test-frameworks"]
-fn the_node_guide_works() {
-    run_guide("docs/2-applications/nodejs.md", "");
+fn the_express_example_works() {
+    run_application("express", &section(EXAMPLES, "Express"), "");
 }
 
 #[test]
 #[ignore = "installs packages: make test-frameworks"]
-fn the_php_guide_works() {
-    run_guide("docs/2-applications/php.md", "");
+fn the_php_example_works() {
+    run_application("php", &section(EXAMPLES, "PHP"), "");
 }
 
-/// A new application with the packages of Debian.
-const RAILS: &str = "
-rails new . --minimal --skip-active-record --skip-sprockets --skip-test --skip-git --skip-bundle > rails.log
+/// Makes bundler use the gems of Debian.
+const LOCAL_GEMS: &str = "
 bundle() { if [ \"$1\" = install ]; then set -- install --local; fi; command bundle \"$@\"; }
 ";
 
 #[test]
 #[ignore = "installs packages: make test-frameworks"]
-fn the_rails_guide_works() {
-    run_guide("docs/2-applications/rails.md", RAILS);
+fn the_rails_example_works() {
+    run_application("rails", &section(EXAMPLES, "Rails"), LOCAL_GEMS);
+}
+
+/// A guide shows only some lines of an application, which are tested as part of it.
+#[test]
+fn excerpts_in_the_guides_match_their_examples() {
+    let mut seen = 0;
+    for page in pages() {
+        for block in code_blocks(path_text(&page)) {
+            let Some(path) = &block.example else {
+                continue;
+            };
+            let source = example(path);
+            let mut lines = source.lines().map(str::trim);
+            for line in block.text.lines().map(str::trim) {
+                let is_found = lines.any(|other| other == line);
+                assert!(is_found, "{}: {path} lacks {line}", page.display());
+            }
+            seen += 1;
+        }
+    }
+    assert!(seen >= 5, "{seen} excerpts");
+}
+
+/// All pages of the manual.
+fn pages() -> Vec<PathBuf> {
+    let mut pages = files_below(&root().join("docs"));
+    pages.retain(|page| page.extension().is_some_and(|kind| kind == "md"));
+    pages
 }
 
 /// Runs the Python examples of a page and compares their results with the comments after them.
@@ -151,18 +213,22 @@ fn run_python_examples(page: &str) {
 #[test]
 fn the_patterns_work() {
     needs!("Python clients");
-    run_python_examples("docs/2-applications/patterns.md");
+    let server = Server::start(&[]);
+    let source =
+        example("python/patterns.py").replace("11211", &server.address().port().to_string());
+    let (code, output) = run(&mut python(), &source);
+    assert_eq!((code, output.trim_end()), (Some(0), "All patterns work."));
 }
 
 #[test]
 fn the_invalidation_guide_works() {
     needs!("Python clients");
-    run_python_examples("docs/2-applications/invalidation.md");
+    run_python_examples("docs/stampedes-and-invalidation.md");
 }
 
 #[test]
 fn the_cache_stampede_guide_works() {
-    let blocks = code_blocks("docs/2-applications/cache-stampedes.md");
+    let blocks = code_blocks("docs/stampedes-and-invalidation.md");
     let block = |language: &str| {
         let block = blocks.iter().find(|block| block.language == language);
         &block.expect("a block in this language").text
@@ -197,21 +263,19 @@ fn the_first_steps_of_the_readme_work() {
 /// larderd does not start as root without an account.
 #[test]
 fn commands_with_a_root_prompt_select_an_account() {
+    const AS_LARDER: &str = "runuser -u larder -- ";
     let mut seen = 0;
-    let entries = |directory: &Path| -> Vec<_> {
-        let entries = std::fs::read_dir(directory).into_iter().flatten();
-        entries.map(|entry| entry.expect("a file").path()).collect()
-    };
-    let parts = entries(&root().join("docs"));
-    for page in parts.iter().flat_map(|part| entries(part)) {
-        if page.extension().is_none_or(|kind| kind != "md") {
-            continue;
-        }
+    for page in pages() {
         for line in std::fs::read_to_string(&page).expect("text").lines() {
-            let Some(options) = line.trim_start().strip_prefix("# larderd ") else {
+            let command = line.trim_start().strip_prefix("# ");
+            let Some((launcher @ ("" | AS_LARDER), options)) =
+                command.and_then(|command| command.split_once("larderd "))
+            else {
                 continue;
             };
-            let has_account = options.starts_with("-u ") || options.starts_with("--config ");
+            let has_account = launcher == AS_LARDER
+                || options.starts_with("-u ")
+                || options.starts_with("--config ");
             let starts_no_server = options.starts_with("--hash-password ");
             assert!(
                 has_account || starts_no_server,

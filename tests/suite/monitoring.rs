@@ -1,4 +1,4 @@
-//! Grafana dashboard, Prometheus alerts and `docs/5-reference/metrics.md`: every metric that they use exists.
+//! Grafana dashboard, Prometheus alerts and `docs/reference/metrics.md`: every metric that they use exists.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -154,7 +154,7 @@ fn metrics_of_dashboard_and_alerts_exist() {
 
 #[test]
 fn the_documented_metrics_are_those_that_are_served() {
-    let page = text("docs/5-reference/metrics.md");
+    let page = text("docs/reference/metrics.md");
     let named = names(&page);
     for name in served_names()
         .iter()

@@ -133,7 +133,7 @@ fn an_acl_that_disables_compression_is_a_warning_only_if_it_costs_hits() {
 
 #[test]
 fn the_reference_page_lists_exactly_the_checks() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/5-reference/doctor.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/doctor.md");
     let page = std::fs::read_to_string(path).unwrap();
     let (_, section) = page.split_once("\n## Checks\n").unwrap();
     let section = section.split("\n## ").next().unwrap();

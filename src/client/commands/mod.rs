@@ -266,7 +266,16 @@ Examples:
     Size(size::SizeArgs),
     /// Back up all items to a file or to standard output
     #[command(after_help = "\
-An archive is a list of meta commands. Its expiry times are absolute.
+An archive is a list of meta commands. Its expiry times are absolute, so the clocks of the source and the target \
+server must agree. Keys above 186 bytes that contain spaces or control characters are skipped and reported.
+
+The list of keys is kept in a temporary file, in the first writable directory among $TMPDIR, /var/tmp, /tmp and \
+/dev/shm. It needs the key plus 33 bytes for each item of one server, and twice that while it is sorted. --cluster \
+needs another 16 bytes for each item of the cluster, and --resume 16 bytes of memory for each item in FILE.
+
+With --placement, each key is taken only from the node where that client reads it. Otherwise a key that two servers \
+have is saved twice, and the later entry wins. --cluster detects the hashing scheme from client requests, and adds \
+the items that a rebalance migrates during the dump.
 
 FILE is replaced when the dump is complete. An interrupted dump leaves a partial archive in FILE.new, which --resume \
 completes. In a directory, each dump is a new file, such as backup-2026-12-31T235959Z.larder.
@@ -286,7 +295,10 @@ Archives from `memcached-tool dump` are loaded too, but the command then reports
 marker.
 
 With several servers or --cluster, name your client library with --placement. Each item goes to the server that this \
-library hashes it to.
+library hashes it to. All servers must be reachable when the load starts.
+
+An archive can be compressed with gzip. If it is truncated, the readable items are stored and the command fails. \
+--add skips the items that the archive marks as stale.
 
 Examples:
   larder load items.larder
@@ -387,6 +399,9 @@ Without --rate, each connection sends its next request when a reply arrives (clo
 due at fixed times, and latency is measured from the time that a request was due (open loop).
 
 The test's items remain on the server and can evict real ones. Use --ttl, or a test server.
+
+To compare with memtier_benchmark, give that program --distinct-client-seed and --randomize. Otherwise all its \
+connections request the same keys at the same time, which makes the server look faster than it is.
 
 Examples:
   larder bench --preload --keys 10000 --duration 0.5

@@ -84,7 +84,8 @@ pub(super) const ROWS: &[Setting] = &[
         name: "cluster-file",
         help: "File with the node list, one NAME|IP|PORT or HOST:PORT per line. An optional line `version NUMBER` sets \
                the version of the list, which must increase with each change. Without that line, the version is the \
-               file's modification time. The file is read again when it changes and on SIGHUP.",
+               file's modification time. The file is read again when it changes and on SIGHUP. Names are not \
+               resolved, so HOST:PORT lists no IP address, which some clients need.",
         ..text!("FILE", cluster.file)
     },
     Setting {
@@ -100,7 +101,8 @@ pub(super) const ROWS: &[Setting] = &[
         name: "cluster-dns-names",
         help: "File with the DNS names of the nodes, one NAME[:PORT] per line. Use it instead of --cluster-dns. A node \
                remains listed until you remove its name. If the name stops resolving, the node keeps its last address. \
-               The file is read again when it changes and on SIGHUP.",
+               The file is read again when it changes and on SIGHUP. Mount a ConfigMap as a directory, because \
+               Kubernetes never updates a subPath mount.",
         ..text!("FILE", cluster.dns_names)
     },
     Setting {
@@ -125,7 +127,8 @@ pub(super) const ROWS: &[Setting] = &[
     Setting {
         name: "cluster-state",
         help: "File that stores the node list and its version. After a restart the list is \
-               available immediately, even if its source does not respond.",
+               available immediately, even if its source does not respond. Without this file, a list from \
+               `larder cluster join` is lost in a restart.",
         ..text!("FILE", cluster.state_file)
     },
     Setting {

@@ -17,7 +17,10 @@ pub(super) const MEMORY: &[Setting] = &[
         short: Some('m'),
         help: "Memory limit for items and index, in megabytes or with a unit (512m, 1.5g). Connection \
                buffers are not included. If the limit does not fit into a container or systemd unit that cannot swap, \
-               larderd lowers it with a warning.",
+               larderd lowers it with a warning. \
+               A reload can raise the limit to below 4 GiB, or to below four times the limit at startup if that is \
+               more. A server that started with 4 GiB to less than 8 GiB must remain below 16 GiB, one with less than \
+               16 GiB below 32 GiB, and so on. A larger increase needs a restart.",
         reload: true,
         stat: stat_raw!("maxbytes", store.memory_limit),
         ..field! { "MEGABYTES", store.memory_limit,
@@ -128,7 +131,8 @@ pub(super) const MEMORY: &[Setting] = &[
         help: "Enable warm restart by keeping the items in this file. Put the file on tmpfs or a DAX file system, \
                because a regular file system would write every change to disk. A clean shutdown also writes FILE.meta. \
                If FILE.meta is missing or does not match the settings, larderd starts with an empty cache and logs the \
-               reason.",
+               reason. \
+               If the file system is smaller than -m, items are evicted when it is full.",
         stat: stat_or("memory_file", "(null)"),
         ..text!("FILE", memory_file)
     },
@@ -136,7 +140,11 @@ pub(super) const MEMORY: &[Setting] = &[
         name: "keep-memory",
         help: "Enable warm restart by keeping the items and the listening sockets across `systemctl restart`. systemd \
                holds them in its file descriptor store, so the unit needs FileDescriptorStoreMax=. The packaged units \
-               have it. After a crash or an incompatible change of settings, the cache starts empty.",
+               have it. After a crash or an incompatible change of settings, the cache starts empty. \
+               Changes to -f, -n, -C and the slab sizes are incompatible, as is -I below 512k. So is raising -m to 16 \
+               GiB if the cache last started empty with less than 8 GiB, to 32 GiB if it started with less than 16 \
+               GiB, and so on. The same applies to -e. The kept memory uses huge pages only if \
+               /sys/kernel/mm/transparent_hugepage/shmem_enabled allows them.",
         ..switch!(keep_memory)
     },
     Setting {
@@ -144,7 +152,8 @@ pub(super) const MEMORY: &[Setting] = &[
         help: "Enable persistence by saving all items in this file. larderd writes the snapshot at a clean shutdown. \
                It also writes one in the background at each --snapshot-interval, on SIGUSR2 and on `larder snapshot`. \
                At startup, larderd loads the snapshot before it serves clients, even if the memory settings have \
-               changed. After a crash, the cache has the items of the last snapshot.",
+               changed. After a crash, the cache has the items of the last snapshot. \
+               If a background snapshot fails, the previous one is kept.",
         ..text!("FILE", snapshot_file)
     },
     Setting {

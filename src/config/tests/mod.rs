@@ -2,7 +2,7 @@
 //! text.
 //!
 //! `messages.rs` tests the hints for users of other servers, `upgrade.rs` tests settings written for earlier releases
-//! and for memcached, and `reference.rs` generates `docs/5-reference/configuration.md`.
+//! and for memcached, and `reference.rs` generates `docs/reference/configuration.md`.
 
 mod messages;
 mod reference;

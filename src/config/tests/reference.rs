@@ -1,4 +1,4 @@
-//! Generates `docs/5-reference/configuration.md` from the table of settings, and tests that it is current.
+//! Generates `docs/reference/configuration.md` from the table of settings, and tests that it is current.
 
 use std::fmt::Write;
 
@@ -11,7 +11,7 @@ use crate::retired::RETIRED;
 fn the_generated_reference_is_current() {
     let path = concat!(
         env!("CARGO_MANIFEST_DIR"),
-        "/docs/5-reference/configuration.md"
+        "/docs/reference/configuration.md"
     );
     let text = markdown();
     if std::env::var_os("UPDATE_GENERATED").is_some() {
@@ -19,7 +19,7 @@ fn the_generated_reference_is_current() {
     }
     assert!(
         std::fs::read_to_string(path).is_ok_and(|now| now == text),
-        "docs/5-reference/configuration.md is stale: run UPDATE_GENERATED=1 cargo test generated"
+        "docs/reference/configuration.md is stale: run UPDATE_GENERATED=1 cargo test generated"
     );
 }
 
@@ -153,7 +153,7 @@ auth-file /etc/larder/users
 ```
 
 The file can also be Debian's `memcached.conf`, or `/etc/sysconfig/memcached` from an RPM-based system.
-[Migrating from memcached](../1-getting-started/migrating-from-memcached.md) lists the settings that may need a change.
+[Migrating from memcached](../migrating.md) lists the settings that may need a change.
 
 `larderd` ignores a line with an unknown name and logs a warning. However, if the name looks like a misspelled option or
 an access restriction (such as `requirepass`), `larderd` refuses to start.
@@ -165,11 +165,6 @@ example, `LARDER_MEMORY_LIMIT=128` is the same as `--memory-limit 128`. Set a sw
 
 `LARDER_CONFIG` names the configuration file, and `LARDER_EXTENDED` takes the same values as `-o`. `LARDER_USER` does
 not set `--user`, because the `larder` client reads its user name from that variable.
-
-### Command line
-
-`larderd` accepts memcached's options, including the names under `-o`, and every option also has a long name. For
-example, `-o idle_timeout=60` and `--idle-timeout 60` are the same.
 
 ### Units
 
@@ -191,14 +186,8 @@ service:
 The check changes nothing, and does not treat ports and files that are in use as errors, so you can run it next to a
 running daemon. The exit code is 0 if there are no errors.
 
-The following problems are only warnings. They leave the exit code at 0, but the check then lists the affected
-settings instead of printing `The configuration is valid.`
-
-* A line of the configuration file is ignored.
-* The PID file cannot be written.
-* A resource limit is too low, or a port is below 1024. A systemd unit may raise the limit or allow the port.
-* The account given with `-u` lacks a permission. A systemd unit may grant it.
-* A directory that the packaged units create, such as `/var/lib/larder`, does not exist yet.
+Some problems are only warnings: an ignored line, a PID file that cannot be written, and anything that a systemd unit
+may provide, such as a resource limit, a port below 1024, a permission or a directory.
 
 `--print-config` prints the value of every setting and where it was set.
 

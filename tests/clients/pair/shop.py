@@ -11,7 +11,7 @@ from django.core.cache import cache
 from django.http import HttpRequest, HttpResponse
 from django.urls import path
 
-# The test passes shop/cache.py and the cache settings as docs/4-clusters/high-availability.md shows them.
+# The test passes docs/examples/django/shop/cache.py, and the cache settings of docs/high-availability.md.
 backend = sys.modules["shop.cache"] = ModuleType("shop.cache")
 exec(os.environ["CACHE_BACKEND"], vars(backend))  # noqa: S102
 guide_settings = {}

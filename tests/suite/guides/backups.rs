@@ -1,15 +1,17 @@
-//! Runs the commands of the guides to backups and their encryption. Only directories, hosts and ports are replaced.
+//! Runs the commands of the guide to backups, and its script for encryption.
+//!
+//! Only directories, hosts and ports are replaced.
 
 use std::path::Path;
 use std::process::Command;
 
+use super::example;
 use crate::support::Server;
 use crate::support::cli::{larder, larder_ok, shell_command};
 use crate::support::code_block::code_blocks;
 use crate::support::third_party::{needs, run};
 
-const PAGE: &str = "docs/3-one-server/backups.md";
-const ENCRYPTION_PAGE: &str = "docs/3-one-server/encrypting-backups.md";
+const PAGE: &str = "docs/backups.md";
 
 /// Starts servers that all list each other.
 fn start_cluster(count: usize) -> Vec<Server> {
@@ -69,9 +71,9 @@ fn a_backup_of_five_nodes_is_copied_and_restored_to_three() {
     assert_eq!(larder_ok(&to, &get), "v");
 }
 
-/// The code blocks of one section of the page on encryption.
+/// The code blocks of one section of the page.
 fn blocks_of(section: &str) -> Vec<String> {
-    let blocks = code_blocks(ENCRYPTION_PAGE).into_iter();
+    let blocks = code_blocks(PAGE).into_iter();
     blocks
         .filter(|block| block.section == section)
         .map(|block| block.text)
@@ -98,10 +100,10 @@ fn run_in(directory: &Path, server: &Server, commands: &str) -> (Option<i32>, St
 #[test]
 fn encrypted_backups_are_rotated_and_restored() {
     needs!("openssl");
-    let [create_key, back_up, restore] = &blocks_of("Encrypt and restore a backup")[..] else {
+    let [create_key, back_up, restore] = &blocks_of("Encrypt backups")[..] else {
         panic!("expected blocks for the key, the backup and the restore");
     };
-    let daily = &blocks_of("Encrypt the daily backups")[0];
+    let daily = &example("backup-encrypted.sh");
     let directory = tempfile::tempdir().expect("a directory");
     let directory = directory.path();
     let succeed = |server: &Server, commands: &str| {

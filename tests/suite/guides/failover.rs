@@ -1,5 +1,5 @@
-//! The tutorial `docs/4-clusters/replicated-sessions.md`, the steps of `docs/4-clusters/replication-tls.md`, and the
-//! table of web frameworks in `docs/5-reference/failover.md`.
+//! The guide `docs/replicated-clusters.md`, the steps for replication in `docs/tls-and-authentication.md`, and the
+//! table of web frameworks in `docs/reference/failover.md`.
 //!
 //! A client library learns that a node is down by failing, so the outcome depends on how long the web server keeps a
 //! client object. Run the tests with `--nocapture` to see the figures for the table.
@@ -8,13 +8,11 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use super::RAILS;
+use super::EXAMPLES;
+use super::security::{CLIENTS, REPLICATION_STEP, TUTORIAL};
 use super::site::{NODE_COUNT, Site, USER_COUNT, command, recipe, section};
-use crate::support::code_block::{CodeBlock, code_blocks};
+use crate::support::code_block::CodeBlock;
 use crate::support::process::wait_until;
-
-const REPLICATION_TLS: &str = "docs/4-clusters/replication-tls.md";
-const CREATE_SESSIONS: &str = "4. Create sessions";
 
 /// A node has about a third of the sessions. The share varies with the hashing scheme and the port.
 const SESSIONS_OF_A_NODE_MIN: usize = USER_COUNT / 10;
@@ -25,27 +23,21 @@ const GUNICORN_CLIENT_COUNT: usize = 4;
 /// The pause that the manual asks for in a rolling restart: twice the retry delay of the recipes.
 const RESTART_PAUSE: Duration = Duration::from_secs(10);
 
-/// The files of a framework's guide, without those that the recipe replaces.
-fn guide_files(page: &str, replaced: &[&str]) -> Vec<CodeBlock> {
-    let mut blocks = code_blocks(page);
-    blocks.retain(|block| !replaced.contains(&block.file.as_deref().unwrap_or_default()));
-    blocks
+/// The blocks that start the web servers and count the visits.
+fn rehearsal() -> Vec<CodeBlock> {
+    section(EXAMPLES, "Rehearse a node failure")
 }
 
 fn rails() -> Site {
-    let site = Site::new("/visits");
-    site.run(RAILS);
-    site.add_files(&code_blocks("docs/2-applications/rails.md"));
+    let site = Site::new("rails", "/visits");
+    site.run(command(&section(EXAMPLES, "Rails"), "rails new"));
     site.add_files(&recipe("Rails"));
     site.run("bundle install --local");
     site
 }
 
 fn django() -> Site {
-    let site = Site::new("/visits");
-    let guide = code_blocks("docs/2-applications/django.md");
-    site.run(command(&guide, "django-admin"));
-    site.add_files(&guide);
+    let site = Site::new("django", "/visits");
     site.add_files(&recipe("Django"));
     site
 }
@@ -76,8 +68,8 @@ CACHES['sessions']['OPTIONS'] = {'behaviors': {'ketama': True, 'remove_failed': 
 }
 
 fn php() -> Site {
-    let site = Site::new("/");
-    site.add_files(&guide_files("docs/2-applications/php.md", &["cache.php"]));
+    let site = Site::new("php", "/");
+    site.remove("cache.php");
     site.add_files(&recipe("PHP"));
     // If the greeting were on the killed node, its requests would take the failures instead of the session.
     site.edit("index.php", "$cache->get(\"greeting\")", "\"Visit\"");
@@ -102,34 +94,37 @@ fn php_ini(settings: &[&str]) -> (Site, String) {
 }
 
 fn puma() -> String {
-    command(&recipe("Rails"), "bundle exec puma").to_owned()
+    command(&rehearsal(), "bundle exec puma").to_owned()
 }
 
 fn gunicorn() -> String {
-    command(&recipe("Django"), "gunicorn").to_owned()
+    command(&rehearsal(), "gunicorn").to_owned()
 }
 
 fn uvicorn() -> String {
-    command(&recipe("Django"), "uvicorn").to_owned()
+    command(&rehearsal(), "uvicorn").to_owned()
 }
 
 fn php_server() -> String {
-    command(&recipe("PHP"), "php -S").to_owned()
+    command(&rehearsal(), "php -S").to_owned()
 }
 
-/// Adds TLS and users to the nodes, and these sections of the page on secure connections to the application.
-fn secure(site: &Site, client_sections: &[&str]) {
-    let page = "docs/3-one-server/tls-and-authentication.md";
-    let mut blocks = section(page, "Certificates");
-    blocks.extend(section(REPLICATION_TLS, "1. Issue the certificates"));
-    blocks.retain(|block| block.language == "sh");
-    let script: String = blocks.into_iter().map(|block| block.text).collect();
-    site.run(&script);
-    site.add_files(&section(REPLICATION_TLS, "2. Configure the nodes"));
-    for heading in client_sections {
-        let page = "docs/2-applications/secure-connections.md";
-        site.add_files(&section(page, heading));
+/// Adds TLS and users to the nodes, and these settings to the application.
+fn secure(site: &Site, client_settings: &[CodeBlock]) {
+    let mut blocks = section(TUTORIAL, "1. Issue the certificates");
+    for heading in [
+        "2. Create the users",
+        "3. Configure larderd",
+        REPLICATION_STEP,
+    ] {
+        blocks.extend(section(TUTORIAL, heading));
     }
+    let scripts = blocks.iter().filter(|block| block.language == "sh");
+    let script: String = scripts.map(|block| block.text.as_str()).collect();
+    // The guide's certificate is for two nodes.
+    site.run(&script.replace("IP:10.0.0.2", "IP:10.0.0.2,IP:10.0.0.3"));
+    site.add_files(&blocks);
+    site.add_files(client_settings);
 }
 
 /// Opens the site and kills a node. Returns the number of pages without their session, in two rounds of all users.
@@ -147,12 +142,14 @@ fn count_failures(site: &mut Site) -> [usize; 2] {
     failures
 }
 
-/// Runs the tutorial's `visit` function, and compares its output with the last line of code under this heading.
+/// Runs the `visit` function of the rehearsal, and compares its output with the one shown for this round.
 #[track_caller]
-fn assert_tutorial_check(site: &Site, heading: &str) {
-    let output = site.run(command(&recipe(CREATE_SESSIONS), "visit()"));
-    let block = recipe(heading).pop().expect("a block");
-    let expected = block.text.lines().last().expect("a line of output");
+fn assert_rehearsal_round(site: &Site, round: usize) {
+    let blocks = rehearsal();
+    let output = site.run(&format!("{}visit", command(&blocks, "visit()")));
+    let lines = blocks.last().expect("a block").text.lines();
+    let mut outputs = lines.filter(|line| !line.starts_with('$'));
+    let expected = outputs.nth(round).expect("a line of output");
     assert_eq!(output.trim(), expected.trim(), "{}", site.web_log());
 }
 
@@ -167,13 +164,13 @@ fn assert_failback(site: &mut Site, web_server: &str) {
 #[track_caller]
 fn assert_no_session_is_lost(site: &mut Site, web_server: &str) {
     site.open(web_server);
-    assert_tutorial_check(site, CREATE_SESSIONS);
+    assert_rehearsal_round(site, 0);
     site.await_current();
     site.stop_node(1, Signal::KILL);
     assert_eq!(count_failures(site), [0, 0], "{}", site.web_log());
-    assert_tutorial_check(site, "5. Kill a node");
+    assert_rehearsal_round(site, 1);
     assert_failback(site, web_server);
-    assert_tutorial_check(site, "6. Bring the node back");
+    assert_rehearsal_round(site, 2);
 }
 
 /// Restarts each node without its items. Users are active while it is down, so the clients give it up.
@@ -201,7 +198,9 @@ fn rails_keeps_all_sessions_through_a_crash_and_a_rolling_restart() {
 #[ignore = "installs packages: make test-frameworks"]
 fn rails_fails_over_with_tls_and_authentication() {
     let mut site = rails();
-    secure(&site, &["Rails", "Rails with a client certificate"]);
+    // The blocks for TLS and the client certificate, which the nodes of this test demand from every client.
+    secure(&site, &section(CLIENTS, "TLS in Rails")[..2]);
+    site.edit_config("ssl-verify-mode 1", "ssl-verify-mode 2");
     assert_no_session_is_lost(&mut site, &puma());
 }
 
@@ -223,11 +222,17 @@ fn django_under_asgi_keeps_all_sessions_through_a_crash() {
 #[ignore = "installs packages: make test-frameworks"]
 fn django_fails_over_with_tls_and_authentication() {
     let mut site = django();
-    secure(&site, &["Django"]);
+    secure(&site, &section(CLIENTS, "TLS in Django and Flask"));
     assert_no_session_is_lost(&mut site, &gunicorn());
     site.await_current();
-    let check = section(REPLICATION_TLS, "4. Check the connections");
-    let nodes = site.run(command(&check, "larder"));
+    let check = section(TUTORIAL, "6. Test the connection");
+    let variables = [
+        command(&check, "export LARDER_SERVER").lines().next(),
+        command(&check, "export LARDER_USER").lines().next(),
+    ];
+    let variables = variables.map(|line| line.expect("a line")).join("\n");
+    let variables = variables.replace("cache-1.example", "10.0.0.1");
+    let nodes = site.run(&format!("{variables}\nlarder cluster nodes"));
     assert!(nodes.contains("current"), "{nodes}");
 }
 

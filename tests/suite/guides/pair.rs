@@ -1,7 +1,7 @@
 //! Shops with 10,000 logged-in users in front of a pair whose primary fails and returns.
 //!
-//! The shops are in `tests/clients/pair`. They run the client settings of `docs/4-clusters/high-availability.md`, and
-//! the TLS settings of `docs/2-applications/secure-connections.md`. Each shop has three pages:
+//! The shops are in `tests/clients/pair`. They run the client settings of `docs/high-availability.md`, and
+//! the TLS settings of `docs/clients.md`. Each shop has three pages:
 //!
 //! * `/` updates the session of the cookie `session`, and replies `user NUMBER` or `anonymous`.
 //! * `/login?first=A&end=B` creates the sessions of the users from A to B - 1, and replies with their number.

@@ -1,4 +1,4 @@
-//! Runs the guides to TLS and authentication, credential rotation and secure connections.
+//! Runs the guides to TLS and authentication, credential rotation, and the secure settings of clients.
 //!
 //! The pages show what root types on a host with the Debian package. Here, a temporary directory stands in for
 //! `/etc/larder`, shell functions for systemd and the account `larder`, and loopback for the server's address.
@@ -9,6 +9,8 @@ use std::process::Command;
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::example;
+use super::site::section;
 use crate::support::cli::LARDER;
 use crate::support::code_block::{CodeBlock, code_blocks};
 use crate::support::path_text;
@@ -16,9 +18,10 @@ use crate::support::process::{is_root, wait_until};
 use crate::support::server::free_port;
 use crate::support::third_party::{Tunnel, needs, python, root, run};
 
-const TUTORIAL: &str = "docs/3-one-server/tls-and-authentication.md";
-const ROTATION: &str = "docs/3-one-server/rotating-credentials.md";
-const CLIENTS: &str = "docs/2-applications/secure-connections.md";
+pub(super) const TUTORIAL: &str = "docs/tls-and-authentication.md";
+pub(super) const REPLICATION_STEP: &str = "4. Add credentials for replication";
+const ROTATION: &str = "docs/rotating-credentials.md";
+pub(super) const CLIENTS: &str = "docs/clients.md";
 
 /// Unlike the real command, `systemctl reload` waits until the reload is complete, because a script is faster than an
 /// operator. `larder` may fail, since the pages show its errors; the test compares them.
@@ -124,11 +127,19 @@ impl Drop for Host {
     }
 }
 
+/// The blocks of the guide, without the step for replication. `failover.rs` runs that one.
+fn single_server_steps() -> Vec<CodeBlock> {
+    let mut blocks = code_blocks(TUTORIAL);
+    blocks.retain(|block| block.section != REPLICATION_STEP);
+    blocks
+}
+
 fn shell_block(text: &str) -> CodeBlock {
     CodeBlock {
         section: String::new(),
         language: "sh".to_owned(),
         file: None,
+        example: None,
         text: format!("{text}\n"),
     }
 }
@@ -136,7 +147,7 @@ fn shell_block(text: &str) -> CodeBlock {
 #[test]
 fn the_guides_to_tls_and_credential_rotation_work() {
     needs!("openssl");
-    let mut blocks = code_blocks(TUTORIAL);
+    let mut blocks = single_server_steps();
     blocks.push(shell_block(
         "larder stats larder
         cp /etc/larder/shop.pem /etc/larder/first.pem
@@ -175,15 +186,10 @@ fn the_guides_to_tls_and_credential_rotation_work() {
     assert_eq!(output_of("refresh_certs"), "STORED\r\nOK\r\n");
 }
 
-/// The code in these sections of the page about clients.
+/// The first block under this heading of the page about clients.
 #[track_caller]
-fn snippet(sections: &[&str]) -> String {
-    let blocks = code_blocks(CLIENTS);
-    let first_block = |section: &&str| {
-        let block = blocks.iter().find(|block| block.section == *section);
-        block.expect(section).text.as_str()
-    };
-    sections.iter().map(first_block).collect()
+fn snippet(heading: &str) -> String {
+    section(CLIENTS, heading).remove(0).text
 }
 
 /// Stands in for Rails, which hands the options of its cache store to dalli.
@@ -207,7 +213,7 @@ fn the_client_settings_for_tls_and_authentication_work() {
         "SASL modules"
     );
     let host = Host::new();
-    host.follow(&code_blocks(TUTORIAL));
+    host.follow(&single_server_steps());
     let assert_prints_hello = |command: &mut Command, program: &str| {
         let (code, output) = run(command, &host.localize(program));
         assert_eq!((code, output.trim_end()), (Some(0), "hello"), "{program}");
@@ -216,15 +222,18 @@ fn the_client_settings_for_tls_and_authentication_work() {
     let django = format!(
         "import pymemcache\nCACHES = {{'default': {{'OPTIONS': {{}}}}}}\n{}\
          print(pymemcache.Client('10.0.0.1:11211', **CACHES['default']['OPTIONS']).get('greeting').decode())",
-        snippet(&["Django"])
+        snippet("TLS in Django and Flask")
     );
     assert_prints_hello(&mut python(), &django);
 
-    for credentials in ["Rails with a password", "Rails with a client certificate"] {
+    let [tls, certificate, password] = &section(CLIENTS, "TLS in Rails")[..] else {
+        panic!("expected blocks for TLS, a client certificate and a password");
+    };
+    for credentials in [certificate, password] {
         let rails = format!(
-            "{RAILS_STUB}{}Dalli.logger.level = Logger::WARN
+            "{RAILS_STUB}{}{}Dalli.logger.level = Logger::WARN
             puts Dalli::Client.new('10.0.0.1:11211', Rails.cache_store.last).get('greeting')",
-            snippet(&["Rails", credentials])
+            tls.text, credentials.text
         );
         assert_prints_hello(&mut Command::new("ruby"), &rails);
     }
@@ -235,7 +244,9 @@ fn the_client_settings_for_tls_and_authentication_work() {
     let port = tunnel.port().to_string();
 
     // The timeouts of the page are too short for a debug build on a busy machine.
-    let php = snippet(&["PHP"])
+    let add_server = "$cache->addServer(";
+    let php = example("php/cache.php")
+        .replace(add_server, &(snippet("Passwords in PHP") + add_server))
         .replace("11211", "(int) getenv('TUNNEL')")
         .replace("=> 300", "=> 60000")
         + "$cache->set('php', 'hello'); echo $cache->get('php');";
@@ -244,7 +255,7 @@ fn the_client_settings_for_tls_and_authentication_work() {
     let node = format!(
         "const memjs = require('memjs');\n{}\
          client.get('greeting').then(({{ value }}) => {{ console.log(String(value)); client.close(); }});",
-        snippet(&["Node.js"])
+        snippet("Passwords in Node.js")
             .replace("11211\"", "\" + process.env.TUNNEL")
             .replace("timeout: 0.3", "timeout: 60, conntimeout: 60")
     );

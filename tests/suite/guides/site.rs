@@ -1,8 +1,6 @@
-//! A web site as `docs/4-clusters/replicated-sessions.md` builds it: three nodes, an application behind its web server,
-//! and users.
+//! A web site as `docs/replicated-clusters.md` builds it: three nodes, an application behind its web server, and users.
 //!
-//! All files and commands come from the code blocks of the manual. Only addresses, ports and `/etc/larder` are
-//! replaced.
+//! All files and commands come from the manual and its examples. Only addresses, ports and `/etc/larder` are replaced.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};
@@ -12,6 +10,7 @@ use std::process::Command;
 
 use rustix::process::Signal;
 
+use super::copy_application;
 use crate::admin::{admin_address, get};
 use crate::support::cli::LARDER;
 use crate::support::code_block::{CodeBlock, code_blocks};
@@ -34,10 +33,10 @@ pub(super) fn section(page: &str, heading: &str) -> Vec<CodeBlock> {
     blocks
 }
 
-/// The code blocks under a heading of the tutorial.
+/// The code blocks under a heading of the guide to replicated clusters.
 #[track_caller]
 pub(super) fn recipe(heading: &str) -> Vec<CodeBlock> {
-    section("docs/4-clusters/replicated-sessions.md", heading)
+    section("docs/replicated-clusters.md", heading)
 }
 
 /// The `sh` block that begins with these words.
@@ -66,8 +65,8 @@ struct User {
 }
 
 impl Site {
-    /// Creates the configuration of the nodes, without a rule. Nothing runs yet.
-    pub(super) fn new(page: &'static str) -> Self {
+    /// Creates the configuration of the nodes, without a rule, and copies an example application. Nothing runs yet.
+    pub(super) fn new(application: &str, page: &'static str) -> Self {
         let site = Self {
             web_server: None,
             nodes: Vec::new(),
@@ -77,7 +76,10 @@ impl Site {
             page,
             users: Vec::new(),
         };
-        site.add_files(&recipe("1. Configure the nodes"));
+        site.add_files(&recipe("Configure the nodes"));
+        copy_application(application, site.directory.path(), |text| {
+            site.localize(text)
+        });
         site
     }
 
@@ -110,6 +112,10 @@ impl Site {
         let opened = options.create(true).append(true).open(self.path(file));
         let text = self.localize(text);
         opened.expect(file).write_all(text.as_bytes()).expect(file);
+    }
+
+    pub(super) fn remove(&self, file: &str) {
+        std::fs::remove_file(self.path(file)).expect(file);
     }
 
     /// Changes a recipe into one of the setups that the manual warns of.

@@ -23,7 +23,7 @@ const VARYING: &[&str] = &[
     "* | *advice*",
 ];
 
-/// Answers that were changed on purpose. Each is in the upgrade notes of `docs/3-one-server/upgrading.md`.
+/// Answers that were changed on purpose. Each is in the upgrade notes of `CHANGELOG.md`.
 pub(super) const CHANGES: &[Change] = &[
     // The exit code is 69, so that systemd does not restart larderd until it takes over the port of a memcached.
     changed_after("0.4.0", "startup: address in use | exit"),

@@ -28,7 +28,7 @@ use crate::support::{Client, Server};
 
 /// The number in the mark of a format must change with everything else before the first item.
 pub(super) const CHANGED: &str =
-    "the format has changed: see \"Stored formats\" in docs/6-contributing/compatibility.md";
+    "the format has changed: see \"Stored formats\" in docs/development/releasing.md";
 
 /// An item of the stored files.
 pub(crate) struct StoredItem {

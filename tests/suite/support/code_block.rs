@@ -9,10 +9,12 @@ pub(crate) struct CodeBlock {
     pub(crate) language: String,
     /// File that the line before the block names at its end, as in "Add to `app.py`:".
     pub(crate) file: Option<String>,
+    /// Example that the line before the block links to at its end, as a path below `docs/examples`.
+    pub(crate) example: Option<String>,
     pub(crate) text: String,
 }
 
-/// All blocks of a page, such as `docs/2-applications/django.md`.
+/// All blocks of a page, such as `docs/clients.md`.
 pub(crate) fn code_blocks(page: &str) -> Vec<CodeBlock> {
     let page = std::fs::read_to_string(root().join(page)).expect("a page of the documentation");
     let mut blocks = Vec::new();
@@ -26,6 +28,7 @@ pub(crate) fn code_blocks(page: &str) -> Vec<CodeBlock> {
                 section: section.to_owned(),
                 language: language.to_owned(),
                 file: named_file(paragraph),
+                example: linked_example(paragraph),
                 text: text.flat_map(|line| [line, "\n"]).collect(),
             });
             paragraph = "";
@@ -42,4 +45,9 @@ pub(crate) fn code_blocks(page: &str) -> Vec<CodeBlock> {
 fn named_file(paragraph: &str) -> Option<String> {
     let (_, file) = paragraph.strip_suffix("`:")?.rsplit_once('`')?;
     Some(file.to_owned())
+}
+
+fn linked_example(paragraph: &str) -> Option<String> {
+    let (_, path) = paragraph.strip_suffix("):")?.rsplit_once("](examples/")?;
+    Some(path.to_owned())
 }

@@ -42,6 +42,10 @@ The hashing scheme is detected from client requests; name it with --placement if
 interrupted and repeated at any time. With --copies, `leave` and `replace` keep the replicated items of a node that \
 is down.
 
+The command stops if the requests contradict --placement or, without traffic, if more than 40% of the stored keys are \
+on the wrong node for it. It skips and reports the items that the new node rejects, and binary keys above 186 bytes. \
+Only one rebalance runs at a time, and a command that is suspended for more than 10 seconds loses its lock.
+
 "
     };
 }
@@ -60,7 +64,8 @@ pub(in crate::client) enum ClusterCommand {
     /// Add a node or change its address, and migrate its keys to it
     #[command(after_help = concat!(rebalance_help!(), "Example:\n  larder cluster join '127.0.0.1|127.0.0.1|11299'"))]
     Join {
-        /// The node, as clients will see it. HOST:PORT is accepted too, and is resolved on this host
+        /// The node, as clients will see it. HOST:PORT is accepted too, and is resolved on this host, but never
+        /// changes an existing entry
         #[arg(value_name = "NAME|IP|PORT")]
         node: NodeArgument,
         #[command(flatten)]

@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
+use crate::guides::example;
 use crate::guides::site::section;
 use crate::support::Authority;
 use crate::support::process::{Running, test_timeout, wait_until};
@@ -26,7 +27,7 @@ pub(super) enum Framework {
     DalliWithTlsAndPassword,
 }
 
-const GUIDE: &str = "docs/4-clusters/high-availability.md";
+const GUIDE: &str = "docs/high-availability.md";
 
 /// The code under a heading of the guide that is meant for this file, with the address of this test's cache.
 #[track_caller]
@@ -51,7 +52,7 @@ impl Framework {
             }
             Self::Django | Self::DjangoWithRetries => {
                 command = python();
-                let backend = guide_code("Django", "shop/cache.py", cache);
+                let backend = example("django/shop/cache.py");
                 let mut settings = guide_code("Django", "shop/settings.py", cache);
                 if self == Self::Django {
                     settings += "CACHES['default']['BACKEND'] = 'django.core.cache.backends.memcached.PyMemcacheCache'";
@@ -89,7 +90,7 @@ impl Shop {
         command.current_dir(root().join("tests/clients/pair"));
         command.env("CACHE_ADDRESS", cache.to_string());
         if framework == Framework::DalliWithTlsAndPassword {
-            let blocks = section("docs/2-applications/secure-connections.md", "Rails");
+            let blocks = section("docs/clients.md", "TLS in Rails");
             command.env("CACHE_TLS_SETTINGS", &blocks[0].text);
             command.env("CACHE_CA", authority.path("ca", "pem"));
         }

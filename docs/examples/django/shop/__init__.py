@@ -1,0 +1,1 @@
+"""A Django project that keeps its cache and its sessions in larder."""

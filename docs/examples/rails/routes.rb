@@ -1,0 +1,3 @@
+Rails.application.routes.draw do
+  get "visits", to: "visits#index"
+end
