@@ -270,6 +270,8 @@ soak: deps fuzz ## Long tests: fuzzing, random traffic for an hour, 100 million 
 	LARDER_TRAFFIC_COMMANDS=$(TRAFFIC_COMMANDS) $(CARGO) test --locked --release --test suite traffic::commands_on_cold -- --nocapture
 	LARDER_REFILL_MB=16,1024 LARDER_TEST_TIMEOUT_S=2400 \
 		$(CARGO) test --locked --release --test suite refill::a_full -- --include-ignored --nocapture --test-threads 1
+	seed=$$(date +%s); echo "LARDER_SEED=$$seed"; LARDER_SEED=$$seed \
+		$(CARGO) test --locked --release --test suite retention -- --ignored --nocapture
 	LARDER_CHURN_MIB=4096 $(CARGO) test --locked --release --test suite churn -- --nocapture
 	LARDER_KILLS=300 $(CARGO) test --locked --release --test suite warm_restart::restarts_under_load -- --nocapture
 	LARDER_DEFAULT_TIMES=1 $(CARGO) test --locked --release --test suite cluster::etcd

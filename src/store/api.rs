@@ -94,7 +94,7 @@ impl Fetch {
     /// then gives the same result as the full fetch.
     #[inline]
     pub const fn is_read_only(&self) -> bool {
-        self.touch.is_none() && self.recache_below_s.is_none()
+        self.touch.is_none() && self.recache_below_s.is_none() && !self.no_bump
     }
 }
 

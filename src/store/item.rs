@@ -125,6 +125,10 @@ pub(super) enum ValueForm {
 
 const TIME_MASK: u32 = (1 << 24) - 1;
 
+/// Each thread reads the clock once for a batch of work, so it can meet an access time that is later than its own
+/// `now`. Up to this many seconds, that counts as no idle time, rather than as a timestamp that has wrapped.
+const CLOCK_LEAD_MAX_S: u32 = 64;
+
 /// Set in the shape of every item that is not a replica.
 const UNMARKED: u8 = 1;
 
@@ -493,7 +497,14 @@ impl ItemHeader {
     /// Seconds since the last access. The 24-bit timestamp wraps after 194 days.
     #[inline]
     pub(super) fn idle_s(&self, now: Uptime) -> u32 {
-        now.seconds().wrapping_sub(self.access) & TIME_MASK
+        let latest = now.seconds().wrapping_add(CLOCK_LEAD_MAX_S);
+        (latest.wrapping_sub(self.access) & TIME_MASK).saturating_sub(CLOCK_LEAD_MAX_S)
+    }
+
+    /// Whether the last access was in this very second.
+    #[inline(always)]
+    pub(super) fn is_accessed_at(&self, now: Uptime) -> bool {
+        (now.seconds() ^ self.access) & TIME_MASK == 0
     }
 
     #[inline]
@@ -657,8 +668,8 @@ impl ItemHeader {
         self.access & (State::CHUNKED.0 | State::PINNED.0 | State::ON_FLASH.0) == 0
     }
 
-    /// Whether the fast read path can serve the item. Both hit flags must already be set, so that a hit writes nothing,
-    /// and the item must have no state flag that needs special handling.
+    /// Whether the fast read path can serve the item. Both hit flags must already be set, and the item must have no
+    /// state flag that needs special handling.
     #[inline]
     pub(super) fn is_settled(&self) -> bool {
         // The fast path handles none of these cases. One mask rules them all out in a single test.

@@ -7,7 +7,7 @@
 //! ```text
 //!   Store         hashes a key to a shard and locks it       this file, slot.rs
 //!    Shard        one partition of the keyspace              shard.rs
-//!     Index       tags and handles in 64-byte lines          index.rs
+//!     Index       tags and handles in 64-byte lines          index/mod.rs
 //!     Queues      the LRU queues: HOT, WARM, COLD, TEMP      evict/lru.rs
 //!     Slabs       pages split into chunks                    memory/slab.rs, memory/classes.rs
 //!     item        layout of an item in a chunk               item.rs
@@ -93,16 +93,17 @@ pub use warm_restart::{Contents, Corruption, OpenError, SavedShard, StoreMeta};
 use crate::time::Now;
 use crate::util::host_memory::huge_page_size;
 use compress::state::CompressionState;
+use evict::horizon::HorizonSchedule;
 use flush::prefixes::PrefixFlushes;
 use maintenance::MaintenanceState;
 use memory::arena::Arena;
 use memory::classes::{ChunkSizes, Classes};
 use memory::geometry::{Geometry, shard_count};
 use memory::ids::PageId;
-use memory::page_mover::EvacuationStep;
 use memory::page_pool::Pool;
+use ops::upload_state::UploadBudget;
 use replicas::reads::ReportingShards;
-use shard::{AllocError, Common, Shard};
+use shard::{Common, Shard};
 use sizing::simulation::Sizing;
 use slot::{Exempt, ShardSlot};
 use stampede::grace::StoreGrace;
@@ -110,16 +111,6 @@ use stampede::grace::StoreGrace;
 /// Huge pages are used only if the memory limit is at least this many times the huge page size. In a smaller cache, the
 /// first item would allocate too much of the memory at once.
 const HUGE_PAGE_SHARE: u64 = 32;
-
-/// Maximum number of times that a request frees a page and retries before it fails. A request may need several pages,
-/// because an upload stores up to a worker's whole read buffer at once, and the index may need a page too.
-const OUT_OF_MEMORY_ATTEMPTS_MAX: usize = 32;
-
-/// Maximum number of steps, each under one lock, to empty one page. The limit applies to each shard that is searched.
-const SEEK_STEPS_MAX: usize = 10_000;
-
-/// The search for a free page gives up after this many failed attempts to empty a page.
-const SEEK_FAILURES_MAX: usize = 8;
 
 /// Free memory to keep prefaulted, in units of 64 KiB. [`Geometry::scaled`] converts it to a number of pages.
 const WARM_PAGES: u32 = 32;
@@ -212,21 +203,6 @@ fn value_size(value: &[u8]) -> u32 {
     u32::try_from(value.len()).unwrap_or(u32::MAX)
 }
 
-/// Repeats `step` until it frees a page. Returns false if no page can be freed.
-fn try_free_page(mut step: impl FnMut() -> EvacuationStep) -> bool {
-    let mut failures = 0;
-    for _ in 0..SEEK_STEPS_MAX {
-        match step() {
-            EvacuationStep::Emptied(_) => return true,
-            EvacuationStep::Unfinished | EvacuationStep::Moved => {}
-            // The page could not be emptied, perhaps because one of its items is being sent. Try another page.
-            EvacuationStep::Idle if failures < SEEK_FAILURES_MAX => failures += 1,
-            EvacuationStep::Idle => break,
-        }
-    }
-    false
-}
-
 impl Store {
     pub fn new(config: &StoreConfig) -> io::Result<Self> {
         Self::build(config, &StoreMemory::Anonymous, &Build::default())
@@ -266,7 +242,7 @@ impl Store {
                 1 << geometry.grain_shift,
                 chunk_sizes,
             ),
-            pool: Pool::new(Arc::clone(&arena), first_limit),
+            pool: Pool::new(Arc::clone(&arena), first_limit, shards),
             hasher: memory.hasher(config.hash_seed),
             shard_count: u16::try_from(shards).unwrap_or(u16::MAX),
             evict: config.evict,
@@ -274,6 +250,8 @@ impl Store {
             flash: OnceLock::new(),
             prefixes: PrefixFlushes::default(),
             reporting_shards: ReportingShards::new(shards),
+            horizon_schedule: HorizonSchedule::default(),
+            upload_budget: UploadBudget::default(),
         });
         let mut shard_memories = memory::arena::shard_memories(&arena, common.shard_count);
         if let Some(owners) = &build.owners
@@ -384,44 +362,6 @@ impl Store {
         self.common.evict && self.lru().policy != LruPolicy::NoEviction
     }
 
-    /// Runs `step` on a shard. If the shard is out of memory, frees a page in it or in another shard, and retries.
-    /// Pages move through the pool, so only one shard is locked at a time.
-    fn with_memory<R>(
-        &self,
-        number: usize,
-        now: Now,
-        mut step: impl FnMut(&mut Shard) -> Result<R, AllocError>,
-    ) -> Result<R, AllocError> {
-        for _ in 0..OUT_OF_MEMORY_ATTEMPTS_MAX {
-            let result = step(&mut self.lock(number, now));
-            match result {
-                Err(AllocError::OutOfMemory | AllocError::PagePending) => {}
-                Ok(_) | Err(AllocError::WouldEvict | AllocError::TooLarge) => return result,
-            }
-            if !self.try_find_page(number, now) {
-                break;
-            }
-        }
-        step(&mut self.lock(number, now))
-    }
-
-    /// Finds a page for a shard that is out of memory, releasing the lock between steps. Drops idle uploads as a last
-    /// resort. Returns false if no memory was freed.
-    fn try_find_page(&self, number: usize, now: Now) -> bool {
-        let own = &self.slots[number];
-        own.free_flushed(now, &mut (0..flush::STEPS_MAX));
-        try_free_page(|| own.lock(now).seek_page(now))
-            || self.evicts() && self.try_take_page_elsewhere(number, now)
-            || own.lock(now).drop_idle_uploads(now)
-    }
-
-    fn try_take_page_elsewhere(&self, number: usize, now: Now) -> bool {
-        (1..self.slots.len()).any(|step| {
-            let other = &self.slots[(number + step) & (self.slots.len() - 1)];
-            try_free_page(|| other.lock(now).yield_page(now))
-        })
-    }
-
     /// Sets the memory limit, in bytes. Returns false if the limit cannot be applied, for example because it exceeds
     /// the reserved address space. After the limit is lowered, maintenance returns the excess memory to the system.
     pub fn set_memory_limit(&self, bytes: u64) -> bool {
@@ -429,6 +369,8 @@ impl Store {
             return false;
         }
         self.memory_limit.store(bytes, Ordering::Relaxed);
+        // An index that was no burden under the old limit may have to shrink now.
+        self.slots.iter().for_each(ShardSlot::mark_all);
         true
     }
 

@@ -4,7 +4,7 @@
 //! such as linking and freeing items. The features add their own `impl Shard` blocks. Each feature keeps its state in
 //! one field of the struct, whose contents are private to that feature.
 
-use std::hash::{BuildHasher, Hasher};
+use std::hash::{BuildHasher, Hash, Hasher};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
@@ -16,6 +16,7 @@ use super::config::{BalanceConfig, LruConfig, LruPolicy};
 use super::departures::Departures;
 use super::events::EventBuffer;
 use super::evict::EvictionState;
+use super::evict::horizon::HorizonSchedule;
 use super::evict::lru::{EntryQueue, Queues};
 use super::flash::{FlashPages, ShardFlash};
 use super::flush::prefixes::PrefixFlushes;
@@ -30,7 +31,7 @@ use super::memory::ids::{ByChunkClass, ChunkClassId, ChunkClassIds, PageId};
 use super::memory::page_mover::PageMover;
 use super::memory::page_pool::{PageBatch, Pool};
 use super::memory::slab::Slabs;
-use super::ops::upload_state::Transfers;
+use super::ops::upload_state::{Transfers, UploadBudget};
 use super::replicas::ReplicaCounts;
 use super::replicas::reads::{ReadTracker, ReportingShards};
 use super::sizing::simulation::AccessSample;
@@ -51,18 +52,30 @@ pub(super) struct Common {
     pub(super) flash: OnceLock<Arc<FlashPages>>,
     pub(super) prefixes: PrefixFlushes,
     pub(super) reporting_shards: ReportingShards,
+    pub(super) horizon_schedule: HorizonSchedule,
+    pub(super) upload_budget: UploadBudget,
 }
 
 impl Common {
+    /// The memory that the pool may lend, in bytes.
+    pub(super) fn memory_limit(&self) -> u64 {
+        u64::from(self.pool.state().limit) * self.pool.page_size()
+    }
+
     /// Each shard's share of the memory limit, in bytes.
     pub(super) fn memory_per_shard(&self) -> u64 {
-        let pages = u64::from(self.pool.state().limit);
-        pages * self.pool.page_size() / u64::from(self.shard_count)
+        self.memory_limit() / u64::from(self.shard_count)
     }
 
     #[inline]
     pub(super) fn hash(&self, key: &[u8]) -> u64 {
         hash_of(&self.hasher, key)
+    }
+
+    /// A random number below `bound`. The same seed gives the same number.
+    pub(super) fn draw(&self, seed: impl Hash, bound: u32) -> u32 {
+        let number = self.hasher.hash_one(seed) % u64::from(bound);
+        u32::try_from(number).expect("a remainder of a division by a u32")
     }
 }
 
@@ -145,11 +158,14 @@ pub(super) enum LinkChange {
     Unlinked,
 }
 
-/// Whether live items may be evicted to make room.
+/// Which live items may be evicted to make room.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Evict {
-    Yes,
     No,
+    /// Items that the retention rule does not protect, see `evict/horizon.rs`.
+    Old,
+    /// Recent items too. This is the last resort of a request, and what `slabs reassign` asks for.
+    Any,
 }
 
 impl Shard {
@@ -406,11 +422,6 @@ impl Shard {
 
     pub(super) fn evicts(&self) -> bool {
         self.common.evict && self.lru.policy != LruPolicy::NoEviction
-    }
-
-    /// [`Self::evicts`] as an argument for functions that free memory.
-    pub(super) fn evict_setting(&self) -> Evict {
-        if self.evicts() { Evict::Yes } else { Evict::No }
     }
 
     pub(super) fn is_s3_fifo(&self) -> bool {

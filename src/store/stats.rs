@@ -169,7 +169,7 @@ impl Shard {
         now: Now,
         visit: &mut dyn FnMut(&ItemInfo<'_>, ItemStamp),
     ) {
-        self.index.for_each_in(low, bits, |handle| {
+        self.for_each_in(low, bits, |handle| {
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);
             let class = self

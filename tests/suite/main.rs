@@ -22,6 +22,7 @@
 //! * `LARDER_TRAFFIC_COMMANDS=N`: commands of cold random traffic, default 300,000. Set it with `make soak
 //!   TRAFFIC_COMMANDS=N`.
 //! * `LARDER_TEST_TIMEOUT_S=N`: timeout of every wait in seconds, default 120.
+//! * `LARDER_RETENTION_SEEDS=N`: workloads in each search for violations of the retention rule.
 //! * `LARDER_KILLS=N`: restarts under load.
 //! * `LARDER_CHURN_MIB=N`: data written in the eviction test.
 //! * `LARDER_DEFAULT_TIMES=1`: test clusters on etcd with default intervals.
@@ -77,6 +78,7 @@ mod public_names;
 mod refill;
 mod released_answers;
 mod replaces_memcached;
+mod retention;
 mod sasl;
 mod snapshot;
 mod stampede;

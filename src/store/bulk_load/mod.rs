@@ -324,29 +324,28 @@ impl Shard {
         now: Now,
     ) -> u64 {
         let mut work = VISIT_SIZE;
-        self.index
-            .for_each_in(cursor.bucket, cursor.bits, |handle| {
-                let chunk = self.memory.at(handle);
-                let header = ItemHeader::read(chunk);
-                let size = header.plain_size(chunk);
-                let is_skipped = active_items == ActiveItems::Skip && header.is(Flag::ACTIVE);
-                if is_skipped
-                    || !header.is_replaceable_by_compressed()
-                    || !SIZES.contains(&(size as usize))
-                    || self.is_dead(&header, chunk, now)
-                {
-                    work += VISIT_SIZE;
-                    return;
-                }
-                work += u64::from(size);
-                let mut value = Vec::with_capacity(size as usize);
-                self.read_value(handle, &header, &mut value);
-                items.push(VisitedItem {
-                    key: header.key(chunk).to_vec(),
-                    client_flags: header.client_flags(chunk),
-                    value,
-                });
+        self.for_each_in(cursor.bucket, cursor.bits, |handle| {
+            let chunk = self.memory.at(handle);
+            let header = ItemHeader::read(chunk);
+            let size = header.plain_size(chunk);
+            let is_skipped = active_items == ActiveItems::Skip && header.is(Flag::ACTIVE);
+            if is_skipped
+                || !header.is_replaceable_by_compressed()
+                || !SIZES.contains(&(size as usize))
+                || self.is_dead(&header, chunk, now)
+            {
+                work += VISIT_SIZE;
+                return;
+            }
+            work += u64::from(size);
+            let mut value = Vec::with_capacity(size as usize);
+            self.read_value(handle, &header, &mut value);
+            items.push(VisitedItem {
+                key: header.key(chunk).to_vec(),
+                client_flags: header.client_flags(chunk),
+                value,
             });
+        });
         work
     }
 

@@ -103,7 +103,7 @@ impl Shard {
         compressed: Option<&Compressed<'_>>,
         now: Now,
     ) -> Result<PutReply, AllocError> {
-        self.put_as(key, put, value, compressed, Evict::Yes, now)
+        self.put_as(key, put, value, compressed, Evict::Old, now)
     }
 
     /// Whether this shard can store the compressed value: its dictionary must still be installed, and the item must fit
@@ -156,7 +156,7 @@ impl Shard {
                 stats.mem_requested + self.compression.dictionaries.saves - saves_before;
             return Ok(old.handle);
         }
-        let handle = self.build(&spec, key.bytes, compressed.bytes, Evict::Yes, now)?;
+        let handle = self.build(&spec, key.bytes, compressed.bytes, Evict::Old, now)?;
         item::set_state(self.memory.item_header_mut(handle), State::COMPRESSED, true);
         self.link_over(handle, key.bytes, key.hash.0, now)?;
         Ok(handle)

@@ -193,7 +193,7 @@ impl Shard {
             // Use the low bits, because the high ones selected the shard.
             let bucket = ((hash & u64::from(u32::MAX)) + offset) % u64::from(self.index.buckets());
             let bucket = u32::try_from(bucket).expect("a remainder of a division by a u32");
-            self.index.for_each_in(bucket, 31, |handle| {
+            self.index.for_each_in_bucket(bucket, |handle| {
                 let chunk = self.memory.at(handle);
                 let header = ItemHeader::read(chunk);
                 if !self.is_dead(&header, chunk, now) {

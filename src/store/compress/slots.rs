@@ -157,15 +157,13 @@ impl Shard {
     /// Decompresses the items of one index bucket that use dictionary `number`.
     fn decompress_items(&mut self, number: usize, cursor: &DumpCursor, now: Now) {
         let mut keys = Vec::new();
-        self.index
-            .for_each_in(cursor.bucket, cursor.bits, |handle| {
-                let chunk = self.memory.at(handle);
-                let header = ItemHeader::read(chunk);
-                if header.has(State::COMPRESSED) && number_of(header.inline_value(chunk)) == number
-                {
-                    keys.push(header.key(chunk).to_vec());
-                }
-            });
+        self.for_each_in(cursor.bucket, cursor.bits, |handle| {
+            let chunk = self.memory.at(handle);
+            let header = ItemHeader::read(chunk);
+            if header.has(State::COMPRESSED) && number_of(header.inline_value(chunk)) == number {
+                keys.push(header.key(chunk).to_vec());
+            }
+        });
         for key in keys {
             self.decompress_item(&key, now);
         }

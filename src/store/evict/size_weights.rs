@@ -7,7 +7,7 @@
 //!
 //! * Each slab class has a *read score*, which measures whether clients read its items. The first hit of an item adds
 //!   one, and evicting an unread item subtracts [`UNREAD_COST`], so the score stays positive while three in four items
-//!   are read. The score never falls far below zero, so if fewer items are read, it keeps turning positive briefly.
+//!   are read.
 //! * In a class with a positive score, large items weigh as much as the mean item of the shard, and stay as long.
 //! * In a class with a positive score and little memory, small items weigh less than their size. Otherwise small
 //!   sessions would be evicted sooner, to make up for the time that large items gain.
@@ -28,11 +28,10 @@ const UNREAD_COST: i16 = 3;
 /// first items have time to be read.
 const READ_SCORE_MAX: i16 = 256;
 
-/// Lower limit of a slab class's read score (see the module documentation). Two first hits, or one miss on a key that
-/// was evicted too early, make the score positive again. Login sessions that arrive among unread items are therefore
-/// protected almost at once. A limit of -32 moves fewer pages and gains up to two percentage points of hit ratio with
-/// mixed sizes, but 4 to 5% of the reads of such sessions then miss.
-const READ_SCORE_MIN: i16 = -1;
+/// Lower limit of a slab class's read score (see the module documentation). Near zero, the score of an ordinary class
+/// keeps turning positive by chance, which costs three points of hit ratio with mixed sizes. The price of this value is
+/// that sessions in a class of unread items are protected only after a few dozen of them have been missed.
+const READ_SCORE_MIN: i16 = -128;
 
 /// An item counts as large if it exceeds both this many bytes and the mean item size. A lower threshold exempts more
 /// items from the size penalty, which lowers the hit ratio of the Twitter trace: by 0.06 percentage points with 1 KiB,
@@ -333,13 +332,13 @@ mod tests {
         // The item is evicted after 2 seconds. It is forty times the mean size, so a mean item would have stayed for 80
         // seconds, which is 78 more.
         weights.record_unread_eviction(LARGE, HASH, 2, at(100));
+        let score = |weights: &SizeWeights| weights.read_scores[3] - READ_SCORE_MIN;
         weights.record_miss(HASH, at(178));
         weights.record_miss(HASH ^ 1 << 32, at(101));
-        assert!(!weights.is_mostly_read(3));
-        weights.record_miss(HASH, at(177));
-        assert!(weights.is_mostly_read(3));
-        weights.record_unread_eviction(LARGE, 0, 2, at(177));
-        weights.record_miss(HASH, at(177));
-        assert!(!weights.is_mostly_read(3));
+        assert_eq!(score(&weights), 0);
+        for _ in 0..2 {
+            weights.record_miss(HASH, at(177));
+            assert_eq!(score(&weights), UNREAD_COST + 1);
+        }
     }
 }

@@ -502,8 +502,8 @@ const LARGE_BESIDE_ROWS: SessionMix = SessionMix {
 };
 
 impl SessionMix {
-    /// Runs three rounds in which every user reads their session. Returns the number of misses in each round.
-    fn lost_views(self, lru: LruConfig) -> [u32; 3] {
+    /// Runs `ROUNDS` rounds in which every user reads their session. Returns the number of misses in each round.
+    fn lost_views<const ROUNDS: usize>(self, lru: LruConfig) -> [u32; ROUNDS] {
         let store = store(&StoreConfig {
             compress: false,
             lru,
@@ -545,7 +545,7 @@ impl SessionMix {
         };
         // The first round creates the sessions.
         round();
-        let lost = [round(), round(), round()];
+        let lost = std::array::from_fn(|_| round());
         store.check();
         lost
     }
@@ -591,9 +591,9 @@ fn large_sessions_recover_in_a_class_whose_items_went_unread() {
         unread_before: 400,
         ..LARGE_BESIDE_ROWS
     };
-    let lost = mix.lost_views(testing::config(8).lru);
-    // Until the first sessions are requested, nothing distinguishes them from the unread items.
-    assert!(lost[0] > 0 && lost[1..] == [0, 0], "{lost:?}");
+    let lost = mix.lost_views::<6>(testing::config(8).lru);
+    // Nothing distinguishes the sessions from the unread items until their reads have raised the read score.
+    assert!(lost[0] > 0 && lost[3..] == [0, 0, 0], "{lost:?}");
 }
 
 #[test]

@@ -274,7 +274,7 @@ impl Shard {
             return;
         }
         let mut handles = Vec::new();
-        self.index.for_each_in(0, 0, |handle| handles.push(handle));
+        self.for_each_in(0, 0, |handle| handles.push(handle));
         for handle in handles {
             if ItemHeader::read(self.memory.at(handle)).has(State::ON_FLASH) {
                 self.adopt_on_flash(handle);
@@ -534,7 +534,7 @@ impl Shard {
                 .max_by_key(|chunk_class| self.tail_idle_s(*chunk_class, now));
             let purpose = EvacuationPurpose {
                 to: PageTarget::Pool,
-                evict: Evict::Yes,
+                evict: Evict::Old,
             };
             if !oldest.is_some_and(|chunk_class| self.try_evacuate_from(chunk_class, purpose)) {
                 return EvacuationStep::Idle;

@@ -81,6 +81,7 @@ impl Store {
     /// Like [`Self::maintenance`], for a server that has threads for compression.
     pub(crate) fn maintain(&self, now: Now) -> Progress {
         self.flush_due_prefixes(now.uptime());
+        self.try_update_horizon(now);
         let mut progress = self.shed_excess(now);
         let pool = &self.common.pool;
         let geometry = pool.geometry();

@@ -1,20 +1,21 @@
 //! Page balancing in the background: returns spare pages to the pool, takes pages back when the memory limit is
 //! lowered, and runs `slabs reassign`. `store/memory/page_mover.rs` does the moving.
 
-use std::cmp::Reverse;
-
 use crate::store::Store;
 use crate::store::api::Reassign;
 use crate::store::evict::lru::Queues;
 use crate::store::memory::ids::ChunkClassId;
 use crate::store::memory::page_mover::{EvacuationPurpose, EvacuationStep, PageTarget};
 use crate::store::progress::Progress;
-use crate::store::shard::Shard;
+use crate::store::shard::{Evict, Shard};
 use crate::store::slot::{Job, ShardSlot};
 use crate::time::Now;
 
 /// Maximum steps that one maintenance call spends on emptying a memory page. Each step takes the shard lock once.
 const PAGE_STEPS: usize = 8;
+
+/// Memory above the limit that one maintenance call takes back, in bytes.
+const SHED_SIZE: u64 = 256 << 10;
 
 /// Maximum steps of a page move that `slabs reassign` runs before it returns. Only a large page of small items needs
 /// more, and maintenance then finishes the move.
@@ -125,28 +126,26 @@ impl Store {
 
     /// If the store is above its memory limit, takes pages back from the shards that have the most.
     pub(super) fn shed_excess(&self, now: Now) -> Progress {
-        if self.common.pool.excess() == 0 {
-            return Progress::Done;
-        }
-        let mut by_pages: Vec<&ShardSlot> = self.slots.iter().collect();
-        // Each key is read only once, because requests change the page counts during the sort.
-        by_pages.sort_by_cached_key(|slot| Reverse(slot.inspect().data_pages()));
-        let mut by_pages = by_pages.into_iter();
-        let mut slot = by_pages.next();
-        let mut has_moved = false;
-        // Sorting many shards takes long, so it must pay for more steps.
-        for _ in 0..PAGE_STEPS.max(self.slots.len() / 4) {
-            let Some(richest) = slot else { break };
-            let step = richest.lock(now).yield_page(now);
-            has_moved |= step != EvacuationStep::Idle;
-            match step {
-                EvacuationStep::Unfinished => {}
-                EvacuationStep::Idle | EvacuationStep::Moved => slot = by_pages.next(),
-                EvacuationStep::Emptied(_) if self.common.pool.excess() == 0 => break,
-                EvacuationStep::Emptied(_) => slot = by_pages.next(),
+        let pool = &self.common.pool;
+        for _ in 0..SHED_SIZE.div_ceil(pool.page_size()) {
+            if pool.excess() == 0 {
+                return Progress::Done;
+            }
+            // Before evicting anything, let the index follow the items that are gone.
+            let largest = self.largest_shards().next().expect("a store has a shard");
+            if self.lock(largest, now).shrink_index().has_more() {
+                continue;
+            }
+            let take = |evict| self.take_page(self.largest_shards(), evict, now);
+            let page = take(Evict::Old)
+                .or_else(|| self.try_update_horizon(now).then(|| take(Evict::Old))?)
+                .or_else(|| take(Evict::Any));
+            match page {
+                Some(page) => pool.retire(page),
+                None => return Progress::Done,
             }
         }
-        Progress::more_if(has_moved)
+        Progress::More
     }
 }
 
@@ -211,7 +210,7 @@ impl Shard {
                 0 => PageTarget::Pool,
                 class => PageTarget::SlabClass(class),
             },
-            evict: self.evict_setting(),
+            evict: if self.evicts() { Evict::Any } else { Evict::No },
         };
         match from {
             Some(class) => {
@@ -220,7 +219,7 @@ impl Shard {
             }
             None => {
                 let spared = self.common.classes.chunk_classes_of(to).next();
-                self.try_evacuate_oldest(spared, purpose, now)
+                self.try_evacuate_stalest(spared, purpose, now)
             }
         }
     }

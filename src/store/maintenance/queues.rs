@@ -58,8 +58,8 @@ impl From<Progress> for JuggleStep {
 }
 
 impl Store {
-    /// Balances the LRU queues, finishes page moves that requests have started, and decompresses popular values. Visits
-    /// each shard that has work at most once.
+    /// Balances the LRU queues, finishes page moves that requests have started, decompresses popular values, and
+    /// shrinks indexes. Visits each shard that has work at most once.
     pub(super) fn juggle_step(&self, now: Now) -> Progress {
         let shard_count = self.slots.len();
         // A shard with a backlog gets several steps in a row, because each call has a fixed cost. That cost grows with
@@ -101,6 +101,9 @@ impl ShardSlot {
         }
         if shard.has_popular_compressed_items() {
             step = step.max(shard.decompress_popular_items(now).into());
+        }
+        if shard.shrink_index().has_more() {
+            step = JuggleStep::More;
         }
         step = step.max(shard.juggle(now));
         if step != JuggleStep::NothingToDo {
@@ -166,11 +169,6 @@ impl Shard {
         step
     }
 
-    /// Whether maintenance moves items between HOT, WARM and COLD.
-    pub(in crate::store) fn balances_queues(&self) -> bool {
-        self.lru.segmented && self.lru.maintainer && !self.is_s3_fifo() && !self.is_volatile_ttl()
-    }
-
     fn juggle_chunk_class(&mut self, chunk_class: ChunkClassId, budget: usize, now: Now) -> usize {
         if self.is_s3_fifo() || self.is_volatile_ttl() {
             // Under these eviction policies, items move between queues only when memory is needed.
@@ -187,6 +185,12 @@ impl Shard {
         };
         let cold_idle_s = self.idle_at(queues.tail(Queue::Cold), now);
         let share = |percent: u32| total * u64::from(percent) / 100;
+        // An item that is read all the time never ages, so at the tail of WARM it would keep the items behind it from
+        // aging out. Moving it does not count as work, because there is no end to it.
+        let warm_tail = queues.tail(Queue::Warm);
+        if cold_idle_s > 0 && self.is_active(warm_tail) {
+            self.move_to_queue(warm_tail, Queue::Warm);
+        }
         let mut moves = 0;
         for (queue, percent, factor) in [
             (Queue::Hot, self.lru.hot_percent, self.lru.hot_age_factor),
@@ -206,14 +210,14 @@ impl Shard {
                     break;
                 }
                 moves += 1;
-                let active = ItemHeader::read(self.memory.at(tail)).is(Flag::ACTIVE);
+                let active = self.is_active(tail);
                 self.move_to_queue(tail, if active { Queue::Warm } else { Queue::Cold });
             }
         }
         // Move active items out of COLD, so that a request does not have to.
         while moves < budget {
             let tail = self.queues[chunk_class].tail(Queue::Cold);
-            if tail.is_none() || !ItemHeader::read(self.memory.at(tail)).is(Flag::ACTIVE) {
+            if !self.is_active(tail) {
                 break;
             }
             moves += 1;
@@ -238,6 +242,10 @@ impl Shard {
             freed += 1;
         }
         freed
+    }
+
+    fn is_active(&self, handle: ItemHandle) -> bool {
+        !handle.is_none() && ItemHeader::read(self.memory.at(handle)).is(Flag::ACTIVE)
     }
 
     pub(in crate::store) fn idle_at(&self, handle: ItemHandle, now: Now) -> u32 {

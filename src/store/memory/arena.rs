@@ -12,7 +12,8 @@
 //!
 //! **Invariant:** the bytes of a data page are accessed only through the [`ShardMemory`] that owns it. That type cannot
 //! be cloned, so Rust's borrowing rules for `&ShardMemory` and `&mut ShardMemory` extend to the bytes. The words of an
-//! index page are accessed only as atomics, by any thread. An index page is never reused for anything else.
+//! index page are accessed only as atomics, by any thread. An index page is never reused for anything else, but
+//! its memory can be returned to the system.
 //!
 //! There is one exception: the kernel reads large values that are being sent, and writes those that are being received,
 //! while other threads use the shard. These bytes are *lent*, see [`ShardMemory::lend`]. No other access overlaps them,
@@ -340,12 +341,25 @@ impl Arena {
 
     /// Returns the memory of a page to the system, if the geometry allows it. Panics if the page is not in the pool.
     pub(in crate::store) fn discard(&self, page: PageId) {
+        self.change_owner(page, OWNER_POOL, OWNER_DISCARD);
+        self.release_memory(page);
+        self.change_owner(page, OWNER_DISCARD, OWNER_POOL);
+    }
+
+    /// Returns the memory of an index page to the system, if the geometry allows it. It remains an index page.
+    pub(in crate::store) fn discard_index_page(&self, page: PageId) {
+        let owner = self.entry(page, Ordering::Relaxed).owner;
+        assert!(owner & OWNER_INDEX != 0, "page {page} is no index page");
+        self.release_memory(page);
+    }
+
+    /// The page must be an index page, or be owned by [`OWNER_DISCARD`].
+    fn release_memory(&self, page: PageId) {
         // Keep the memory if our pages are smaller than kernel pages. The kernel would round the range up, and so also
         // discard neighbouring pages that are in use.
         if !self.geometry.can_discard() {
             return;
         }
-        self.change_owner(page, OWNER_POOL, OWNER_DISCARD);
         if !self.discarded.swap(true, Ordering::Relaxed) {
             // Disable huge pages from the first discard on. Otherwise the kernel would merge partly used ranges into
             // huge pages, which allocates the discarded memory again.
@@ -356,14 +370,14 @@ impl Arena {
             None => UncheckedAdvice::DontNeed,
             Some(_) => UncheckedAdvice::Remove,
         };
-        // SAFETY: no shard owns the page and none can take it now, so no reference to its bytes exists. The call either
-        // zeroes the page, in memory and in the memory file, or fails and leaves it unchanged. Both leave valid bytes.
-        // The range consists of whole kernel pages, so no other page is affected.
+        // SAFETY: either no shard owns the page and none can take it now, so that no reference to its bytes exists, or
+        // it is an index page, whose words are atomics that may change at any time. The call either zeroes the page, in
+        // memory and in the memory file, or fails and leaves it unchanged. Both leave valid bytes. The range consists
+        // of whole kernel pages, so no other page is affected.
         let _ = unsafe {
             self.memory
                 .unchecked_advise_range(advice, start, self.page_size())
         };
-        self.change_owner(page, OWNER_DISCARD, OWNER_POOL);
     }
 
     /// Makes the first `page_count` pages accessible. Fails if the host's commit limit is reached.
@@ -407,6 +421,14 @@ impl Arena {
             .advise_range(Advice::PopulateWrite, start, self.page_size());
     }
 
+    /// The number of the shard that has split this page into chunks, if any. Without the lock of that shard, the answer
+    /// may be outdated.
+    #[inline]
+    pub(in crate::store) fn shard_of_data_page(&self, page: PageId) -> Option<usize> {
+        let entry = self.entry(page, Ordering::Relaxed);
+        (entry.chunk_size != 0).then(|| usize::from(entry.owner) - 1)
+    }
+
     #[inline]
     fn entry(&self, page: PageId, order: Ordering) -> PageEntry {
         PageEntry::unpack(self.pages[page.index()].load(order))
@@ -448,6 +470,10 @@ pub(in crate::store) fn shard_memories(arena: &Arc<Arena>, count: u16) -> Vec<Sh
 impl ShardMemory {
     pub(in crate::store) fn arena(&self) -> &Arc<Arena> {
         &self.arena
+    }
+
+    pub(in crate::store) fn shard_number(&self) -> usize {
+        usize::from(self.id) - 1
     }
 
     /// The bytes of a chunk. Panics if another shard owns the page.
@@ -597,6 +623,12 @@ impl ShardMemory {
         self.arena.entry(page, Ordering::Relaxed).chunk_class
     }
 
+    /// The chunk class of a page, if this shard owns it and has split it into chunks.
+    pub(in crate::store) fn class_of_data_page(&self, page: PageId) -> Option<ChunkClassId> {
+        let entry = self.arena.entry(page, Ordering::Relaxed);
+        (entry.owner == self.id && entry.chunk_size != 0).then_some(entry.chunk_class)
+    }
+
     /// Sets the size of the chunks that [`Self::at`] returns.
     pub(in crate::store) fn split_page(
         &mut self,
@@ -630,10 +662,12 @@ impl ShardMemory {
         self.arena.change_owner(page, self.id, OWNER_POOL);
     }
 
-    /// Turns a page into an index page, permanently. Its lines keep their old content.
+    /// Turns a page into an index page, permanently, unless it is one already. Its lines keep their old content.
     pub(in crate::store) fn make_index(&mut self, page: PageId) {
-        self.arena
-            .change_owner(page, self.id, self.id | OWNER_INDEX);
+        let owner = self.id | OWNER_INDEX;
+        if self.arena.entry(page, Ordering::Relaxed).owner != owner {
+            self.arena.change_owner(page, self.id, owner);
+        }
     }
 }
 

@@ -26,8 +26,9 @@ impl Store {
             return None;
         }
         for _ in 0..ATTEMPTS {
-            if shard.mover.held_page.is_none() {
-                shard.mover.held_page = Some(self.common.pool.take_above_limit(&mut shard.memory)?);
+            if !shard.mover.has_held_page() {
+                let page = self.common.pool.take_above_limit(&mut shard.memory)?;
+                shard.mover.hold(page);
             }
             if let Ok(reply) = shard.put(key, put, value, now) {
                 return Some(reply);

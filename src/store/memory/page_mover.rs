@@ -56,9 +56,6 @@ const AWAITED_CHUNKS_MAX: u32 = 4096;
 /// Maximum pages tried per chunk class. This exceeds the number of pages that can be busy with writes to flash.
 const PAGES_TRIED_MAX: usize = 40;
 
-/// Maximum chunk classes tried when looking for a page to empty.
-const CHUNK_CLASSES_TRIED_MAX: usize = 8;
-
 /// Pages compared to find the one with the fewest items.
 const PAGES_COMPARED_MAX: usize = 256;
 
@@ -94,7 +91,7 @@ pub(in crate::store) enum PageTarget {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(in crate::store) struct EvacuationPurpose {
     pub(in crate::store) to: PageTarget,
-    /// With [`Evict::No`], emptying the page is cancelled if there is no free chunk to move an item to.
+    /// Emptying the page is cancelled at an item that can neither move to a free chunk nor be evicted.
     pub(in crate::store) evict: Evict,
 }
 
@@ -102,7 +99,7 @@ impl EvacuationPurpose {
     /// A request needs memory.
     pub(in crate::store) const NEED: Self = Self {
         to: PageTarget::Request,
-        evict: Evict::Yes,
+        evict: Evict::Old,
     };
 }
 
@@ -118,19 +115,6 @@ pub(in crate::store) enum EvacuationStep {
     Idle,
 }
 
-/// A chunk class that could give up a page. Donors are compared field by field, and the greatest is tried first.
-#[derive(Debug, Eq, Ord, PartialEq, PartialOrd)]
-struct Donor {
-    /// Under `volatile-ttl`, the class has a page's worth of items with a TTL.
-    is_volatile: bool,
-    /// The class stores values, and not flash stubs.
-    has_values: bool,
-    /// Seconds since the last access of the item that the class would evict next.
-    idle_s: u32,
-    pages: u32,
-    chunk_class: ChunkClassId,
-}
-
 /// The state of the page mover of one shard.
 #[derive(Debug, Default)]
 pub(in crate::store) struct PageMover {
@@ -141,8 +125,8 @@ pub(in crate::store) struct PageMover {
     evacuation: Option<Evacuation>,
     /// The last page that could not be emptied, because one of its items could not be moved.
     stuck_page: PageId,
-    /// A page that was freed for a request that ran out of memory. It is held until that request is retried.
-    pub(super) held_page: Option<PageId>,
+    /// Pages that were freed for a request that ran out of memory. They are held until that request is retried.
+    held_pages: Vec<PageId>,
 }
 
 impl PageMover {
@@ -160,13 +144,22 @@ impl PageMover {
     /// Whether a page is reserved for the retry of a request that ran out of memory.
     #[inline]
     pub(in crate::store) fn has_held_page(&self) -> bool {
-        self.held_page.is_some()
+        !self.held_pages.is_empty()
     }
 
-    /// Takes the page that is reserved for the retry of a request that ran out of memory.
+    pub(in crate::store) fn held_page_count(&self) -> usize {
+        self.held_pages.len()
+    }
+
+    /// Reserves a free page of this shard for the next request that needs one.
+    pub(in crate::store) fn hold(&mut self, page: PageId) {
+        self.held_pages.push(page);
+    }
+
+    /// Takes a page that is reserved for the retry of a request that ran out of memory.
     #[inline]
     pub(in crate::store) fn take_held_page(&mut self) -> Option<PageId> {
-        self.held_page.take()
+        self.held_pages.pop()
     }
 
     /// Allows another attempt at the last page that could not be emptied. Must be called once a second.
@@ -235,43 +228,6 @@ impl Shard {
             self.mover.spare_chunk_class = None;
         }
         has_begun
-    }
-
-    /// Starts to empty a page of any chunk class except `spared`, preferring the class with the oldest items. Under
-    /// `volatile-ttl`, prefers a class that has a page's worth of items with a TTL.
-    pub(in crate::store) fn try_evacuate_oldest(
-        &mut self,
-        spared: Option<ChunkClassId>,
-        purpose: EvacuationPurpose,
-        now: Now,
-    ) -> bool {
-        let mut best: Vec<Donor> = self
-            .chunk_class_ids()
-            .filter(|chunk_class| {
-                Some(*chunk_class) != spared && self.slabs.chunk_class(*chunk_class).pages > 0
-            })
-            .map(|chunk_class| Donor {
-                is_volatile: self.has_volatile_page(chunk_class),
-                has_values: !self.has_stubs(chunk_class),
-                idle_s: self.victim_idle_s(chunk_class, now).unwrap_or(u32::MAX),
-                pages: self.slabs.chunk_class(chunk_class).pages,
-                chunk_class,
-            })
-            .collect();
-        best.sort_unstable_by(|a, b| b.cmp(a));
-        best.truncate(CHUNK_CLASSES_TRIED_MAX);
-        // Among the top candidates, which are ranked only by age, prefer one that can give up a page without evicting a
-        // recently stored item.
-        let kind = |donor: &Donor| (donor.is_volatile, donor.has_values);
-        let alike = best
-            .iter()
-            .take_while(|other| kind(other) == kind(&best[0]));
-        let alike: Vec<ChunkClassId> = alike.map(|donor| donor.chunk_class).collect();
-        let preferred = self.first_with_old_page(&alike, now);
-        let mut victims = preferred
-            .into_iter()
-            .chain(best.into_iter().map(|donor| donor.chunk_class));
-        victims.any(|victim| self.try_evacuate_from(victim, purpose))
     }
 
     /// Starts to empty a page of a chunk class: the page that holds its oldest item, or else any page that is not busy.
@@ -475,11 +431,7 @@ impl Shard {
             self.rescue(handle, evacuation, now, Self::try_relocate_item)
         };
         if rescue == Rescue::Impossible {
-            if evacuation.purpose.evict == Evict::No {
-                return None;
-            }
-            self.totals.reassign_evictions += 1;
-            self.evict(evacuation.chunk_class, handle, now);
+            self.evict_in_place(handle, evacuation, now)?;
         }
         Some(work + evicted * MOVE_WORK)
     }
@@ -502,15 +454,28 @@ impl Shard {
         let used = self.slabs.chunk_class(evacuation.chunk_class).used;
         let (rescue, _) = self.rescue(handle, evacuation, now, Self::try_relocate_continuation);
         if rescue == Rescue::Impossible {
-            if evacuation.purpose.evict == Evict::No {
-                return None;
-            }
-            self.totals.reassign_evictions += 1;
-            self.evict(evacuation.chunk_class, head, now);
+            self.evict_in_place(head, evacuation, now)?;
         }
         // Count every freed chunk as work, because one evicted item may have had many chunks.
         let freed = used.saturating_sub(self.slabs.chunk_class(evacuation.chunk_class).used);
         Some(work + usize::try_from(freed).unwrap_or(STEP_WORK))
+    }
+
+    /// Evicts an item that cannot be moved out of the page. Returns `None` if that is not allowed.
+    fn evict_in_place(
+        &mut self,
+        head: ItemHandle,
+        evacuation: &Evacuation,
+        now: Now,
+    ) -> Option<()> {
+        let evict = evacuation.purpose.evict;
+        let header = ItemHeader::read(self.memory.at(head));
+        if evict == Evict::No || self.must_keep(&header, evict, now) {
+            return None;
+        }
+        self.totals.reassign_evictions += 1;
+        self.evict(evacuation.chunk_class, head, now);
+        Some(())
     }
 
     /// Moves the content of a chunk to another page. If no chunk is free, evicts items from the LRU tail to make room,
@@ -528,7 +493,8 @@ impl Shard {
             if relocate(self, handle, chunk_class) {
                 return (Rescue::Done, evicted);
             }
-            if evacuation.purpose.evict == Evict::No || !self.try_evict_one(chunk_class, now) {
+            let evict = evacuation.purpose.evict;
+            if evict == Evict::No || !self.try_evict_one(chunk_class, evict, now) {
                 return (Rescue::Impossible, evicted);
             }
             self.totals.reassign_evictions += 1;
@@ -608,28 +574,6 @@ impl Shard {
         true
     }
 
-    /// Runs one step of freeing a page for a request that ran out of memory and will be retried. After `Emptied`, the
-    /// page is in `held_page`.
-    pub(in crate::store) fn seek_page(&mut self, now: Now) -> EvacuationStep {
-        if let Some(page) = self.mover.held_page {
-            return EvacuationStep::Emptied(page);
-        }
-        let step = self.evacuate_any_page(self.evict_setting(), now);
-        if let EvacuationStep::Emptied(page) = step {
-            self.mover.held_page = Some(page);
-        }
-        step
-    }
-
-    /// Frees a page for another shard or for the system, one step per call. After `Emptied`, the page is in the pool.
-    pub(in crate::store) fn yield_page(&mut self, now: Now) -> EvacuationStep {
-        let step = match self.mover.held_page.take() {
-            Some(page) => EvacuationStep::Emptied(page),
-            None => self.evacuate_any_page(Evict::Yes, now),
-        };
-        self.give_emptied(step)
-    }
-
     /// Gives the page to the pool if this step has emptied it.
     pub(in crate::store) fn give_emptied(&mut self, step: EvacuationStep) -> EvacuationStep {
         if let EvacuationStep::Emptied(page) = step {
@@ -638,23 +582,35 @@ impl Shard {
         step
     }
 
-    fn evacuate_any_page(&mut self, evict: Evict, now: Now) -> EvacuationStep {
-        let is_evacuating = self.is_evacuating()
-            || self.try_evacuate_spare(None)
-            || evict == Evict::Yes && self.try_evacuate_oldest(None, EvacuationPurpose::NEED, now);
-        if is_evacuating {
-            self.evacuation_step(now)
-        } else {
-            EvacuationStep::Idle
+    /// Runs one step of freeing a page of any chunk class. After `Emptied`, the page still belongs to the shard.
+    pub(in crate::store) fn evacuate_any_page(&mut self, evict: Evict, now: Now) -> EvacuationStep {
+        let sweeps = evict == Evict::Old && self.spares_recent_items(evict);
+        let has_victims = evict != Evict::No && !(sweeps && self.has_only_recent_items());
+        let purpose = EvacuationPurpose {
+            evict,
+            ..EvacuationPurpose::NEED
+        };
+        if !self.is_evacuating() && !self.try_evacuate_spare(None) && has_victims {
+            self.try_evacuate_stalest(None, purpose, now);
         }
+        let step = self.evacuation_step(now);
+        if step != EvacuationStep::Idle || !sweeps {
+            return step;
+        }
+        // No class has shown a page's worth of old items at its tails.
+        self.report_lack_of_old_items(now);
+        if !has_victims {
+            return EvacuationStep::Idle;
+        }
+        self.sweep(now);
+        EvacuationStep::Unfinished
     }
 
-    /// Cleans up after requests: releases a page that is still reserved for a retry, and continues to empty a page that
-    /// a request has left unfinished.
+    /// Cleans up after requests: releases the pages that are still reserved for a retry, and continues to empty a page
+    /// that a request has left unfinished.
     pub(in crate::store) fn tidy(&mut self, now: Now) -> Progress {
-        if let Some(page) = self.mover.held_page.take() {
-            self.common.pool.give(&mut self.memory, page);
-        }
+        let held = std::mem::take(&mut self.mover.held_pages);
+        self.common.pool.give_batch(&mut self.memory, &held);
         let step = self.evacuation_step(now);
         Progress::more_if(self.give_emptied(step) == EvacuationStep::Unfinished)
     }

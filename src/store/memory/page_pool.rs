@@ -14,7 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::arena::{Arena, ShardMemory};
 use super::geometry::Geometry;
-use super::ids::PageId;
+use super::ids::{ChunkClassId, PageId};
 use crate::store::progress::Progress;
 
 /// While the store grows, at most `1 / AHEAD_SHARE` of the memory limit is prefaulted in advance.
@@ -41,7 +41,15 @@ pub(in crate::store) struct Pool {
     counts: CacheAligned<AtomicU64>,
     /// Mirrors [`PageLists::limit`].
     limit: AtomicU32,
+    /// The number of pages that each shard has. Each count is written under the lock of its shard.
+    lent_to: Box<[AtomicU32]>,
 }
+
+/// A page that one shard has given up. It still counts as lent, so it can go to another shard even while the pool is
+/// above its limit.
+#[derive(Debug)]
+#[must_use = "the page is lost unless a shard or the pool takes it"]
+pub(in crate::store) struct PageInTransit(PageId);
 
 /// Gives a frequently written value cache lines of its own, away from the fields that every request reads.
 #[derive(Debug)]
@@ -111,7 +119,7 @@ pub(in crate::store) struct PoolState {
 
 impl Pool {
     /// `limit` is in pages and includes page 0.
-    pub(in crate::store) fn new(arena: Arc<Arena>, limit: u32) -> Self {
+    pub(in crate::store) fn new(arena: Arc<Arena>, limit: u32, shard_count: usize) -> Self {
         Self {
             arena,
             lists: CacheAligned(Mutex::new(PageLists {
@@ -128,6 +136,7 @@ impl Pool {
             })),
             counts: CacheAligned(AtomicU64::new(0)),
             limit: AtomicU32::new(lendable(limit)),
+            lent_to: (0..shard_count).map(|_| AtomicU32::new(0)).collect(),
         }
     }
 
@@ -164,7 +173,7 @@ impl Pool {
                 self.arena.discard(unused);
                 state.cold.push(unused);
             }
-            shards[*owner].take(*page);
+            self.assign(&mut shards[*owner], *page);
             state.fresh = page.next();
             state.lent += 1;
         }
@@ -228,8 +237,35 @@ impl Pool {
             }
         };
         state.lent += 1;
-        memory.take(page);
+        self.assign(memory, page);
         Some(page)
+    }
+
+    fn assign(&self, memory: &mut ShardMemory, page: PageId) {
+        memory.take(page);
+        self.lent_to[memory.shard_number()].fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Takes a free page from a shard, for [`Self::receive`] or [`Self::retire`].
+    pub(in crate::store) fn send(&self, memory: &mut ShardMemory, page: PageId) -> PageInTransit {
+        memory.give(page);
+        self.lent_to[memory.shard_number()].fetch_sub(1, Ordering::Relaxed);
+        PageInTransit(page)
+    }
+
+    /// Lends a page to a shard, regardless of the limit.
+    pub(in crate::store) fn receive(
+        &self,
+        memory: &mut ShardMemory,
+        page: PageInTransit,
+    ) -> PageId {
+        self.assign(memory, page.0);
+        page.0
+    }
+
+    /// Like [`Self::give`], for a page that has already left its shard.
+    pub(in crate::store) fn retire(&self, page: PageInTransit) {
+        self.lock().take_back(page);
     }
 
     /// Takes a page that is not resident yet. Prefers addresses that have been used before, because the kernel may back
@@ -264,15 +300,59 @@ impl Pool {
         }
         let mut state = self.lock();
         for &page in pages {
-            memory.give(page);
-            state.lent -= 1;
-            state.overdraft = state.overdraft.saturating_sub(1);
-            if state.resident() >= state.limit {
-                state.condemned.push(page);
-            } else {
-                state.warm.push(page);
-            }
+            state.take_back(self.send(memory, page));
         }
+    }
+
+    /// Returns the memory of an index page to the system, and stops counting the page as lent.
+    pub(in crate::store) fn suspend_index_page(&self, memory: &mut ShardMemory, page: PageId) {
+        self.arena.discard_index_page(page);
+        self.lent_to[memory.shard_number()].fetch_sub(1, Ordering::Relaxed);
+        self.lock().count_return();
+    }
+
+    /// Lends a suspended index page to its shard again, in exchange for a free page of that shard. Returns false if the
+    /// memory file has no space for it.
+    pub(in crate::store) fn try_resume_index_page(
+        &self,
+        memory: &mut ShardMemory,
+        suspended: PageId,
+        free: PageId,
+    ) -> bool {
+        let has_space = self.arena.try_claim(suspended);
+        if has_space {
+            memory.give(free);
+            self.lock().condemned.push(free);
+        }
+        has_space
+    }
+
+    /// The number of pages that a shard has, for items and for its index.
+    pub(in crate::store) fn lent_to(&self, shard: usize) -> u32 {
+        self.lent_to[shard].load(Ordering::Relaxed)
+    }
+
+    /// The number of pages that each shard would have in a full store if all had the same.
+    pub(in crate::store) fn fair_share(&self) -> u32 {
+        self.state().limit >> self.lent_to.len().ilog2()
+    }
+
+    /// The pages that hold items, each with the number of its shard. They can change their owner at any time.
+    pub(in crate::store) fn data_pages(&self) -> impl Iterator<Item = (PageId, usize)> {
+        let pages = (1..self.lock().fresh.number()).map(PageId::new);
+        pages.filter_map(|page| Some((page, self.arena.shard_of_data_page(page)?)))
+    }
+
+    /// A page in which this shard has items, with its chunk class. `draw` returns a random number below its argument.
+    pub(in crate::store) fn random_data_page(
+        &self,
+        memory: &ShardMemory,
+        draw: impl FnOnce(u32) -> u32,
+    ) -> Option<(PageId, ChunkClassId)> {
+        let end = self.lock().fresh.number();
+        let start = draw(end);
+        let mut pages = (start..end).chain(0..start).map(PageId::new);
+        pages.find_map(|page| Some((page, memory.class_of_data_page(page)?)))
     }
 
     /// Sets the limit in pages. Maintenance takes any excess pages back from the shards and calls
@@ -401,6 +481,20 @@ fn lendable(limit: u32) -> u32 {
 }
 
 impl PageLists {
+    fn count_return(&mut self) {
+        self.lent -= 1;
+        self.overdraft = self.overdraft.saturating_sub(1);
+    }
+
+    fn take_back(&mut self, PageInTransit(page): PageInTransit) {
+        self.count_return();
+        if self.resident() >= self.limit {
+            self.condemned.push(page);
+        } else {
+            self.warm.push(page);
+        }
+    }
+
     /// Pages backed by memory.
     fn resident(&self) -> u32 {
         let ready =
@@ -426,7 +520,7 @@ mod tests {
     #[test]
     fn an_exhausted_pool_answers_without_its_lock() {
         let arena = arena();
-        let pool = Pool::new(Arc::clone(&arena), 11);
+        let pool = Pool::new(Arc::clone(&arena), 11, 1);
         let memory = &mut shard_memories(&arena, 1)[0];
         assert_eq!(pool.take_batch(memory, 4).len(), 4);
         let pages = pool.take_batch(memory, usize::MAX);
@@ -451,7 +545,7 @@ mod tests {
     #[test]
     fn a_page_that_is_being_prefaulted_does_not_extend_the_used_range() {
         let arena = arena();
-        let pool = Pool::new(Arc::clone(&arena), 32);
+        let pool = Pool::new(Arc::clone(&arena), 32, 1);
         let memory = &mut shard_memories(&arena, 1)[0];
         assert!(pool.reserve_ahead(1).is_some());
         let pages = pool.take_batch(memory, usize::MAX);
@@ -460,7 +554,7 @@ mod tests {
 
     #[test]
     fn repeated_changes_of_the_limit_reuse_addresses() {
-        let pool = Pool::new(arena(), 100);
+        let pool = Pool::new(arena(), 100, 1);
         for _ in 0..50 {
             pool.set_limit(100);
             while pool.warm_up(100, 8).has_more() {}

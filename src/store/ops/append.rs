@@ -51,7 +51,17 @@ impl Shard {
             return Ok(reject(PutStatus::NotStored));
         };
         let class = self.common.classes.chunk_class(chunk_class).class;
-        if self.can_grow(put, old, chunk_class) {
+        let can_grow = self.can_grow(put, old, chunk_class);
+        // The result and its source exist at the same time. If they cannot, the request would evict everything in vain.
+        let source_size = if can_grow {
+            added_size
+        } else {
+            spec.value_size
+        };
+        if u64::from(spec.value_size) + u64::from(source_size) > self.common.memory_limit() {
+            return Ok(reject(PutStatus::NoMemory));
+        }
+        if can_grow {
             self.while_pinned(old, |shard| shard.grow(old.handle, added, now))?;
             self.record_growth(old, &spec, now);
             return Ok(self.stored(old.handle, class));
@@ -71,7 +81,7 @@ impl Shard {
             self.overwrite(old, &spec, chunk_class, key.bytes, &joined, now);
             return Ok(self.stored(old.handle, class));
         }
-        let build = |shard: &mut Self| shard.build(&spec, key.bytes, &joined, Evict::Yes, now);
+        let build = |shard: &mut Self| shard.build(&spec, key.bytes, &joined, Evict::Old, now);
         let handle = self.while_pinned(old, build)?;
         self.link_over(handle, key.bytes, key.hash.0, now)?;
         Ok(self.stored(handle, class))

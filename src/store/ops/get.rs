@@ -5,7 +5,9 @@ use std::io::IoSlice;
 use std::ops::Range;
 
 use super::upload_state::PinState;
+use crate::store::Store;
 use crate::store::api::{Fetch, FlashValue, GraceRole, HashedKey, ItemInfo, Miss, Pin};
+use crate::store::evict::shards::OUT_OF_MEMORY_ATTEMPTS_MAX;
 use crate::store::item;
 use crate::store::item::{CONTINUATION_HEADER_SIZE, ChunkKind, Flag, ItemHeader, Queue, State};
 use crate::store::memory::arena::ItemHandle;
@@ -14,11 +16,7 @@ use crate::store::shard::{AllocError, FoundItem, Shard};
 use crate::store::sizing::simulation::AccessKind;
 use crate::store::slot::Exempt;
 use crate::store::uptime::Uptime;
-use crate::store::{OUT_OF_MEMORY_ATTEMPTS_MAX, Store};
 use crate::time::{Expiry, Now};
-
-/// With a single LRU queue (`lru mode flat`), a hit moves an item to the head at most once in this many seconds.
-pub(in crate::store) const FLAT_BUMP_INTERVAL_S: u32 = 60;
 
 impl PinState {
     pub(in crate::store) fn at_start(head: ItemHandle, header: &ItemHeader) -> Self {
@@ -261,8 +259,8 @@ impl Hit<'_> {
 
 impl Store {
     /// The fast path, which serves most reads. It requires an item that was prefetched, has no special state, and
-    /// already has both hit flags set, so that the read writes nothing. For any other item it returns `None`, and the
-    /// caller must use [`Self::fetch`].
+    /// already has both hit flags set, so that the read writes at most the access time, once a second. For any other
+    /// item it returns `None`, and the caller must use [`Self::fetch`].
     #[inline(always)]
     pub fn read<R>(
         &self,
@@ -273,8 +271,12 @@ impl Store {
         let mut shard = self.slot(key.hash).lock_without_flush(Exempt::FastRead);
         let hit = shard.settled_hit(key, now)?;
         let result = visit(&hit);
-        if hit.pinned.get() {
-            let handle = hit.handle;
+        let handle = hit.handle;
+        let is_pinned = hit.pinned.get();
+        if !hit.header.is_accessed_at(now.uptime()) {
+            item::set_access(shard.memory.item_header_mut(handle), now.uptime());
+        }
+        if is_pinned {
             shard.pin_value(handle);
         }
         if shard.is_sampled(key.hash) {
@@ -322,7 +324,8 @@ impl Store {
     #[cold]
     fn make_room_for_fetch(&self, key: &HashedKey<'_>, now: Now, attempts: usize) -> bool {
         let number = self.shard_number(key.hash);
-        if attempts < OUT_OF_MEMORY_ATTEMPTS_MAX && self.try_find_page(number, now) {
+        if attempts < OUT_OF_MEMORY_ATTEMPTS_MAX && self.try_free_memory(number, attempts - 1, now)
+        {
             return true;
         }
         let mut shard = self.lock(number, now);
@@ -596,8 +599,8 @@ impl Shard {
         if won {
             item::set_state(self.memory.item_header_mut(handle), State::TOKEN_SENT, true);
         }
-        let counted = before.has_both_hit_flags() && self.lru.segmented;
-        if !fetch.no_bump && !counted {
+        let is_recorded = before.has_both_hit_flags() && before.is_accessed_at(now.uptime());
+        if !fetch.no_bump && !is_recorded {
             self.bump(handle, &before, now);
         }
         if self.reads.is_some() && !fetch.no_bump {
@@ -611,8 +614,8 @@ impl Shard {
         }))
     }
 
-    /// Records a hit. The first hit sets `FETCHED` and the second sets `ACTIVE`. Later hits write nothing until the
-    /// item has moved in the queues.
+    /// Records a hit. The first hit sets `FETCHED` and the second sets `ACTIVE`. With a single LRU queue, the
+    /// first hit in each second moves the item to the head instead.
     pub(in crate::store) fn bump(&mut self, handle: ItemHandle, header: &ItemHeader, now: Now) {
         if !header.is(Flag::FETCHED) {
             let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
@@ -630,7 +633,7 @@ impl Shard {
             return;
         }
         item::set_flag(chunk, Flag::FETCHED, true);
-        if header.idle_s(now.uptime()) >= FLAT_BUMP_INTERVAL_S {
+        if header.idle_s(now.uptime()) > 0 {
             item::set_access(chunk, now.uptime());
             // A touch may have rewritten the item since `header` was read.
             let header = ItemHeader::read(self.memory.at(handle));

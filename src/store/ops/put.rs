@@ -64,14 +64,17 @@ impl Store {
         let number = self.shard_number(key.hash);
         let mut shard = self.slots[number].lock(now);
         let is_sampled = shard.is_sampled(key.hash);
-        if !is_sampled && let Ok(reply) = step(&mut shard) {
+        if !is_sampled
+            && !shard.wants_rebalancing()
+            && let Ok(reply) = step(&mut shard)
+        {
             return reply;
         }
         drop(shard);
         self.put_slow_path(key, put, value, now, step)
     }
 
-    /// Slow path of [`Self::put`], taken if the shard is out of memory or the key is sampled for the sizing simulation.
+    /// Slow path of [`Self::put`], taken if the shard needs memory or the key is sampled for the sizing simulation.
     #[cold]
     fn put_slow_path(
         &self,
@@ -127,7 +130,7 @@ impl Shard {
         value: &[u8],
         now: Now,
     ) -> Result<PutReply, AllocError> {
-        self.put_as(key, put, value, None, Evict::Yes, now)
+        self.put_as(key, put, value, None, Evict::Old, now)
     }
 
     /// Like [`Self::put`], but stores the compressed form in `compressed` if one is given and the shard accepts it.
@@ -375,7 +378,7 @@ impl Shard {
             ..Put::SET
         };
         let spec = self.put_spec(key, &put, value_size(value));
-        self.store_new(&spec, key.bytes, key.hash.0, value, Evict::Yes, now)
+        self.store_new(&spec, key.bytes, key.hash.0, value, Evict::Old, now)
     }
 
     /// Stores an item whose key has no live item.
@@ -469,7 +472,7 @@ impl Shard {
     ) -> Result<ItemHandle, AllocError> {
         let (handle, mut tail) = self.build_head(spec, key, evict, now)?;
         debug_assert!(
-            evict == Evict::Yes || value.len() <= tail.left,
+            evict != Evict::No || value.len() <= tail.left,
             "further chunks may evict"
         );
         if let (_, Err(error)) = self.fill(handle, &mut tail, value, now) {
@@ -565,7 +568,7 @@ impl Shard {
         let chunk_class = Slabs::chunk_class_of(&self.memory, head);
         let room = self.common.classes.continuation_room(chunk_class);
         self.take_pages_for(chunk_class, wanted.div_ceil(room));
-        let continuation = self.allocate(chunk_class, Evict::Yes, now)?;
+        let continuation = self.allocate(chunk_class, Evict::Old, now)?;
         item::write_continuation(self.memory.at_mut(continuation), last, head);
         if last == head {
             let header = ItemHeader::read(self.memory.at(head));
@@ -640,7 +643,7 @@ impl Shard {
             return Ok(handle);
         }
         // With the added fields, the item may no longer fit in a single chunk.
-        let to = self.build(spec, &key, &value, Evict::Yes, now)?;
+        let to = self.build(spec, &key, &value, Evict::Old, now)?;
         item::copy_state(self.memory.at_mut(to), &header);
         self.link_over(to, &key, hash, now)?;
         self.totals.total_items -= 1;
@@ -700,7 +703,7 @@ impl Shard {
             assigned_cas: Some(delete.assign_cas.filter(|cas| *cas != 0).unwrap_or(cas)),
             binary_key: old.header.has(State::BINARY_KEY),
         };
-        self.store_over(&spec, key.bytes, key.hash.0, &[], Evict::Yes, now)
+        self.store_over(&spec, key.bytes, key.hash.0, &[], Evict::Old, now)
     }
 
     /// Marks an item stale and gives it a new cas. An item written by [`Self::drop_value`] already has the fields that
@@ -816,7 +819,7 @@ impl Shard {
                     self.overwrite(old, &spec, chunk_class, key.bytes, &padded, now);
                     old.handle
                 }
-                _ => self.store_over(&spec, key.bytes, key.hash.0, &padded, Evict::Yes, now)?,
+                _ => self.store_over(&spec, key.bytes, key.hash.0, &padded, Evict::Old, now)?,
             };
             let header = self.memory.item_header_mut(handle);
             item::set_flag(header, Flag::FETCHED, old.header.is(Flag::FETCHED));

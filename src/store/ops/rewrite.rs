@@ -52,7 +52,7 @@ impl Shard {
         {
             self.reserve_chunk(chunk_class, Slabs::chunk_class_of(&self.memory, old))?;
         }
-        let handle = self.build(&spec, key, value, Evict::Yes, now)?;
+        let handle = self.build(&spec, key, value, Evict::Old, now)?;
         // The shard has been locked throughout, so an item with this key is the same one, wherever it is now.
         let Some(current) = self.find(key, hash) else {
             self.free_chunks(handle);

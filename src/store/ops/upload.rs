@@ -30,7 +30,7 @@ use crate::store::item::{CONTINUATION_HEADER_SIZE, ItemHeader, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
 use crate::store::shard::Evict;
-use crate::store::shard::{AllocError, Shard};
+use crate::store::shard::{AllocError, Common, Shard};
 use crate::store::slot::Exempt;
 use crate::store::uptime::Uptime;
 use crate::time::Now;
@@ -60,6 +60,10 @@ impl Store {
         if logical > u64::from(classes.item_size_max()) {
             return Err(refuse(PutStatus::TooLarge));
         }
+        // The memory limit can be lowered below the item size limit. Such a value would evict everything, and then fail.
+        if u64::from(size) > self.common.upload_size_max() {
+            return Err(refuse(PutStatus::NoMemory));
+        }
         let begun = self.with_memory(number, now, |shard| shard.begin_upload(key, put, size, now));
         let id = begun.map_err(|_| refuse(PutStatus::NoMemory))?;
         Ok(Upload {
@@ -79,13 +83,27 @@ impl Store {
         let number = upload.shard as usize;
         let id = upload.id as usize;
         let mut rest = bytes;
-        match self.with_memory(number, now, |shard| shard.fill_upload(id, &mut rest, now)) {
-            Ok(Admission::Granted) => Ok(()),
-            Ok(Admission::Denied) | Err(_) => {
-                self.lock(number, now).fail_upload(id);
-                Err(PutStatus::NoMemory)
-            }
+        if self.try_grow_upload(number, now, |shard| shard.fill_upload(id, &mut rest, now)) {
+            return Ok(());
         }
+        self.lock(number, now).fail_upload(id);
+        Err(PutStatus::NoMemory)
+    }
+
+    /// Runs `step`, which adds memory to an upload. Drops idle uploads if it exceeds the budget.
+    fn try_grow_upload(
+        &self,
+        number: usize,
+        now: Now,
+        mut step: impl FnMut(&mut Shard) -> Result<Admission, AllocError>,
+    ) -> bool {
+        let mut admission = self.with_memory(number, now, &mut step);
+        if admission == Ok(Admission::OverBudget) {
+            // Retry in any case, because another worker may just have dropped them.
+            self.drop_idle_uploads(now);
+            admission = self.with_memory(number, now, step);
+        }
+        admission == Ok(Admission::Granted)
     }
 
     /// Stores the uploaded value under the key and conditions given to [`Self::begin_upload`].
@@ -123,6 +141,16 @@ impl Store {
                 .record_sampled_store(&key, &reply, now);
         }
         reply
+    }
+
+    /// Drops the idle uploads of all shards. Returns false if there are none.
+    #[cold]
+    pub(in crate::store) fn drop_idle_uploads(&self, now: Now) -> bool {
+        let mut has_dropped = false;
+        for slot in &self.slots {
+            has_dropped |= slot.lock(now).drop_idle_uploads(now);
+        }
+        has_dropped
     }
 
     pub fn abort_upload(&self, upload: Upload) {
@@ -205,10 +233,7 @@ impl Store {
         let number = upload.shard as usize;
         let id = upload.id as usize;
         let reserve = |shard: &mut Shard| shard.reserve_upload(id, waiting, PART_COUNT_MAX, now);
-        if !matches!(
-            self.with_memory(number, now, reserve),
-            Ok(Admission::Granted)
-        ) {
+        if !self.try_grow_upload(number, now, reserve) {
             return None;
         }
         let mut parts = Vec::with_capacity(PART_COUNT_MAX + 1);
@@ -232,7 +257,7 @@ impl Store {
     }
 }
 
-/// Maximum share of a shard's memory that uploads may hold, in percent. An upload that is the only one may exceed it.
+/// Maximum share of the memory limit that uploads may hold together, in percent.
 const SHARE_PERCENT: u64 = 75;
 
 /// Idle time after which an upload may be dropped, in seconds.
@@ -242,8 +267,17 @@ const UPLOAD_IDLE_TIMEOUT_S: u32 = 2;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Admission {
     Granted,
-    /// The upload was dropped as idle, or uploads hold too much memory.
-    Denied,
+    /// The upload was dropped as idle.
+    Dropped,
+    /// Uploads hold too much memory.
+    OverBudget,
+}
+
+impl Common {
+    /// The memory that uploads may hold together, in bytes.
+    fn upload_size_max(&self) -> u64 {
+        self.memory_limit() * SHARE_PERCENT / 100
+    }
 }
 
 impl UploadState {
@@ -268,7 +302,7 @@ impl Shard {
         now: Now,
     ) -> Result<usize, AllocError> {
         let spec = self.put_spec(key, put, size);
-        let (head, tail) = self.build_head(&spec, key.bytes, Evict::Yes, now)?;
+        let (head, tail) = self.build_head(&spec, key.bytes, Evict::Old, now)?;
         let chunk_class = Slabs::chunk_class_of(&self.memory, head);
         self.slabs.prefetch_next(&self.memory, chunk_class);
         Ok(self.transfers.uploads.add(UploadState {
@@ -293,16 +327,16 @@ impl Shard {
         !state.head.is_none()
     }
 
-    /// Charges the next `size` bytes of an upload to the upload budget, and drops idle uploads if the budget is
-    /// exceeded. Returns false if that does not free enough.
-    fn try_charge_upload(&mut self, id: usize, size: usize, now: Now) -> bool {
+    /// Charges the next `size` bytes of an upload to the upload budget. Returns false if they exceed it.
+    fn try_charge_upload(&mut self, id: usize, size: usize) -> bool {
         let state = self.transfers.uploads.get(id);
         let chunk = self.memory.at(state.head);
         let received = ItemHeader::read(chunk).stored_size(chunk) - state.missing;
         let size = received.saturating_add(u32::try_from(size).unwrap_or(u32::MAX));
-        let limit = self.common.memory_per_shard() * SHARE_PERCENT / 100;
-        self.transfers.uploads.try_reserve(id, size, limit)
-            || self.drop_idle_uploads(now) && self.transfers.uploads.try_reserve(id, size, limit)
+        let limit = self.common.upload_size_max();
+        self.transfers
+            .uploads
+            .try_reserve(id, size, &self.common.upload_budget, limit)
     }
 
     /// Drops idle uploads. Returns false if there are none.
@@ -319,7 +353,10 @@ impl Shard {
             .collect();
         for id in &paused {
             self.fail_upload(*id);
-            let head = self.transfers.uploads.take_item(*id);
+            let head = self
+                .transfers
+                .uploads
+                .take_item(*id, &self.common.upload_budget);
             self.free_chunks(head);
         }
         !paused.is_empty()
@@ -340,8 +377,11 @@ impl Shard {
         let state = self.transfers.uploads.get_mut(id);
         state.progress_at = state.progress_at.max(now.uptime());
         let bytes = &rest[..rest.len().min(state.missing as usize)];
-        if state.head.is_none() || !self.try_charge_upload(id, bytes.len(), now) {
-            return Ok(Admission::Denied);
+        if state.head.is_none() {
+            return Ok(Admission::Dropped);
+        }
+        if !self.try_charge_upload(id, bytes.len()) {
+            return Ok(Admission::OverBudget);
         }
         let mut state = self.transfers.uploads.get(id);
         let (taken, filled) = self.fill(state.head, &mut state.tail, bytes, now);
@@ -364,11 +404,11 @@ impl Shard {
         state.progress_at = now.uptime();
         let state = *state;
         if state.head.is_none() {
-            return Ok(Admission::Denied);
+            return Ok(Admission::Dropped);
         }
         let expected = state.expected(waiting);
-        if !self.try_charge_upload(id, expected, now) {
-            return Ok(Admission::Denied);
+        if !self.try_charge_upload(id, expected) {
+            return Ok(Admission::OverBudget);
         }
         let mut last = state.tail.last;
         let mut ready = state.tail.left;
@@ -442,7 +482,11 @@ impl Shard {
     }
 
     pub(in crate::store) fn abort_upload(&mut self, id: usize) {
-        let head = self.transfers.uploads.remove(id).head;
+        let head = self
+            .transfers
+            .uploads
+            .remove(id, &self.common.upload_budget)
+            .head;
         if !head.is_none() {
             self.free_chunks(head);
         }
@@ -524,7 +568,9 @@ impl Shard {
                     let token_sent = old.header.has(State::TOKEN_SENT);
                     item::set_state(chunk, State::TOKEN_SENT, token_sent);
                 }
-                self.transfers.uploads.remove(id);
+                self.transfers
+                    .uploads
+                    .remove(id, &self.common.upload_budget);
                 match self.link_over(state.head, key.bytes, key.hash.0, now) {
                     Ok(()) => Ok(self.stored(state.head, class)),
                     Err(_) => {

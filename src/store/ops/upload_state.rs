@@ -1,8 +1,10 @@
 //! The large values that a shard is sending or receiving, and the accounting of the memory of uploads. `upload.rs` does
 //! the transfers.
 //!
-//! **Invariant:** `bytes` is the sum of what [`Uploads::try_reserve`] has charged to the uploads that still have their
-//! item.
+//! **Invariant:** the [`UploadBudget`] holds the sum of what [`Uploads::try_reserve`] has charged to the uploads of all
+//! shards that still have their item.
+
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use slab::Slab;
 
@@ -40,10 +42,29 @@ struct CountedUpload {
     counted: u32,
 }
 
+/// The bytes that the uploads of all shards hold. It has a cache line of its own, because workers write to it.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+pub(in crate::store) struct UploadBudget(AtomicU64);
+
+impl UploadBudget {
+    fn try_charge(&self, size: u32, limit: u64) -> bool {
+        let add = |held: u64| Some(held + u64::from(size)).filter(|held| *held <= limit);
+        size == 0
+            || self
+                .0
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+                .is_ok()
+    }
+
+    fn refund(&self, size: u32) {
+        self.0.fetch_sub(size.into(), Ordering::Relaxed);
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Uploads {
     all: Slab<CountedUpload>,
-    bytes: u64,
 }
 
 impl Uploads {
@@ -59,29 +80,33 @@ impl Uploads {
         &mut self.all[id].state
     }
 
-    pub(super) fn remove(&mut self, id: usize) -> UploadState {
+    pub(super) fn remove(&mut self, id: usize, budget: &UploadBudget) -> UploadState {
         let upload = self.all.remove(id);
-        self.bytes -= u64::from(upload.counted);
+        budget.refund(upload.counted);
         upload.state
     }
 
     /// Drops an upload, and returns its partly filled item for the caller to free. The client gets an error when it
     /// next sends data.
-    pub(super) fn take_item(&mut self, id: usize) -> ItemHandle {
+    pub(super) fn take_item(&mut self, id: usize, budget: &UploadBudget) -> ItemHandle {
         let upload = &mut self.all[id];
-        self.bytes -= u64::from(std::mem::take(&mut upload.counted));
+        budget.refund(std::mem::take(&mut upload.counted));
         std::mem::replace(&mut upload.state.head, ItemHandle::NONE)
     }
 
     /// Raises the memory accounted to an upload to a total of `size` bytes. Returns false if all uploads together would
-    /// exceed `limit`. The limit does not apply if this is the only upload.
-    pub(super) fn try_reserve(&mut self, id: usize, size: u32, limit: u64) -> bool {
-        let is_alone = self.all.len() == 1;
+    /// exceed `limit`.
+    pub(super) fn try_reserve(
+        &mut self,
+        id: usize,
+        size: u32,
+        budget: &UploadBudget,
+        limit: u64,
+    ) -> bool {
         let counted = &mut self.all[id].counted;
         let more = size.saturating_sub(*counted);
-        let has_room = self.bytes + u64::from(more) <= limit || is_alone;
+        let has_room = budget.try_charge(more, limit);
         if has_room {
-            self.bytes += u64::from(more);
             *counted += more;
         }
         has_room

@@ -95,11 +95,10 @@ impl Shard {
         let mut handles = Vec::with_capacity(STEP_COUNT);
         let mut bucket_count = 0;
         while cursor.bucket < end && bucket_count + handles.len() < STEP_COUNT {
-            self.index
-                .for_each_in(cursor.bucket, cursor.bits, |handle| {
-                    self.memory.arena().prefetch_key(handle);
-                    handles.push(handle);
-                });
+            self.for_each_in(cursor.bucket, cursor.bits, |handle| {
+                self.memory.arena().prefetch_key(handle);
+                handles.push(handle);
+            });
             cursor.bucket += 1;
             bucket_count += 1;
         }

@@ -8,8 +8,8 @@
 //! queues many times, and in a crowded WARM queue nearly every hit is a bump.
 //!
 //! The interval is a fraction of the eviction age of the item's chunk class, or of the shard if that is lower, on the
-//! assumption that the peer evicts at a similar age. A report updates the item's access time, which therefore shows
-//! whether the current interval has had one. With a flat LRU queue, the hits that move the item are reported instead.
+//! assumption that the peer evicts at a similar age. The item's access time shows whether the current interval has
+//! had a hit.
 //!
 //! Each shard has a small buffer of reports. While it is full, hits are not reported, and the item stays due.
 
@@ -19,12 +19,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::keys::KeyBuffer;
 use crate::store::Store;
 use crate::store::api::HashedKey;
-use crate::store::config::LruPolicy;
-use crate::store::item::{self, Flag, ItemHeader, Queue};
+use crate::store::item::{self, Flag, ItemHeader};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::{ByChunkClass, ChunkClassId};
 use crate::store::memory::slab::Slabs;
-use crate::store::ops::get::FLAT_BUMP_INTERVAL_S;
 use crate::store::shard::Shard;
 use crate::store::slot::Exempt;
 use crate::store::uptime::Uptime;
@@ -99,11 +97,14 @@ impl ReadTracker {
         self.keys.len() < self.keys_max
     }
 
-    fn interval_s(&self, chunk_class: ChunkClassId, now: Now) -> u32 {
+    /// Seconds since the current report interval of an item began.
+    fn elapsed_s(&self, chunk_class: ChunkClassId, header: &ItemHeader, now: Now) -> u32 {
         let eviction_age_s = now
             .uptime()
             .since_s(self.evicted_up_to[chunk_class].max(self.shard_evicted_up_to));
-        (eviction_age_s / REPORTS_PER_EVICTION_AGE).clamp(1, INTERVAL_MAX_S)
+        let interval_s = (eviction_age_s / REPORTS_PER_EVICTION_AGE).clamp(1, INTERVAL_MAX_S);
+        // The write sequence number shifts the intervals, so that not all items are due in the same second.
+        now.uptime_s.wrapping_add(header.sequence) % interval_s
     }
 }
 
@@ -177,17 +178,14 @@ impl Shard {
         self.reads
             .as_ref()
             .is_some_and(|tracker| tracker.may_track(key))
-            && self.can_report_now(handle, now)
+            && self.is_report_due_at(handle, now)
     }
 
     /// Reads the header itself, so that the fast read path can keep its own in registers.
     #[cold]
     #[inline(never)]
-    fn can_report_now(&self, handle: ItemHandle, now: Now) -> bool {
-        self.reads
-            .as_ref()
-            .is_some_and(|tracker| tracker.has_room())
-            && self.is_report_due(handle, &ItemHeader::read(self.memory.at(handle)), now)
+    fn is_report_due_at(&self, handle: ItemHandle, now: Now) -> bool {
+        self.is_report_due(handle, &ItemHeader::read(self.memory.at(handle)), now)
     }
 
     /// `before` is the item's header before the hit.
@@ -195,17 +193,9 @@ impl Shard {
         let Some(tracker) = &self.reads else {
             return false;
         };
-        let idle_s = before.idle_s(now.uptime());
-        let is_due = if !before.is(Flag::FETCHED) {
-            true
-        } else if self.lru.segmented {
-            let interval_s = tracker.interval_s(Slabs::chunk_class_of(&self.memory, handle), now);
-            // The write sequence number shifts the intervals, so that not all items are due in the same second.
-            let elapsed_s = now.uptime_s.wrapping_add(before.sequence) % interval_s;
-            idle_s > elapsed_s
-        } else {
-            idle_s >= FLAT_BUMP_INTERVAL_S
-        };
+        let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
+        let is_due = !before.is(Flag::FETCHED)
+            || before.idle_s(now.uptime()) > tracker.elapsed_s(chunk_class, before, now);
         let chunk = self.memory.at(handle);
         is_due && tracker.tracks(ItemHeader::read(chunk).key(chunk))
     }
@@ -218,19 +208,18 @@ impl Shard {
         before: ItemHeader,
         now: Now,
     ) {
-        if !self.is_report_due(handle, &before, now) {
+        if !self.is_report_due(handle, &before, now) || self.try_buffer_key(handle) {
             return;
         }
-        let is_reported = self.try_buffer_key(handle);
-        if !self.lru.segmented {
-            return;
-        }
-        if !is_reported {
-            // A bump may have set the access time. Undo that, so that the next hit is due as well.
-            let accessed_at = accessed_at(before.idle_s(now.uptime()), now);
-            item::set_access(self.memory.item_header_mut(handle), accessed_at);
-        } else if before.has_both_hit_flags() {
-            self.reset_idle_time(handle, now);
+        // Date the hit to the end of the previous interval, so that the next hit is due as well.
+        if let Some(tracker) = &self.reads {
+            let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
+            let elapsed_s = tracker.elapsed_s(chunk_class, &before, now);
+            let idle_s = before.idle_s(now.uptime()).min(elapsed_s + 1);
+            item::set_access(
+                self.memory.item_header_mut(handle),
+                accessed_at(idle_s, now),
+            );
         }
     }
 
@@ -266,22 +255,6 @@ impl Shard {
         if self.lru.segmented {
             // One refresh may stand for many hits, so it has the effect of a second hit.
             item::set_flag(self.memory.item_header_mut(handle), Flag::ACTIVE, true);
-        }
-        if !self.lru.segmented || header.has_both_hit_flags() {
-            self.reset_idle_time(handle, now);
-        }
-    }
-
-    /// Sets the access time of an item, and moves it to the head of a queue if the policy orders that queue by age.
-    /// Otherwise the item would stay at the tail of HOT or WARM and keep the older items there from aging out.
-    fn reset_idle_time(&mut self, handle: ItemHandle, now: Now) {
-        let chunk = self.memory.item_header_mut(handle);
-        item::set_access(chunk, now.uptime());
-        let queue = ItemHeader::read(chunk).queue();
-        if !self.lru.segmented {
-            self.change_queue(handle, queue);
-        } else if self.lru.policy == LruPolicy::Segmented && queue != Queue::Temp {
-            self.change_queue(handle, Queue::Warm);
         }
     }
 }

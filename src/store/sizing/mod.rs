@@ -280,11 +280,11 @@ mod tests {
             config.compress = true;
             Store::new(&config).unwrap()
         };
-        let today = store(3);
+        let today = store(6);
         today.sizing.lock().shift_min = 2;
         let hit_ratio = run(&today);
         let estimate = today.sizing().unwrap().sizes[3].hit_ratio;
-        let real = run(&store(6));
+        let real = run(&store(12));
         assert!((estimate - real).abs() < 0.04, "{estimate}, {real}");
         assert!(real - hit_ratio > 0.08, "this size makes no difference");
     }

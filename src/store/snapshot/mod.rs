@@ -265,8 +265,7 @@ impl Shard {
     /// others are pinned to be copied later.
     pub(super) fn gather(&mut self, low: u32, bits: u32, now: Now, gathered: &mut Gathered) {
         let mut handles = std::mem::take(&mut gathered.handles);
-        self.index
-            .for_each_in(low, bits, |handle| handles.push(handle));
+        self.for_each_in(low, bits, |handle| handles.push(handle));
         for handle in handles.drain(..) {
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);

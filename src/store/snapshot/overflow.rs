@@ -119,7 +119,7 @@ impl Overflow {
             }
             let bits = shard.dump_bits();
             for bucket in (0..1 << bits).take(SAMPLED_BUCKETS.div_ceil(store.slots.len())) {
-                shard.index.for_each_in(bucket, bits, |handle| {
+                shard.for_each_in(bucket, bits, |handle| {
                     let header = ItemHeader::read(shard.memory.at(handle));
                     let size = u64::from(shard.memory_size(handle, &header));
                     sample.push((shard.recency_at(handle, self.started_at), size));
@@ -191,7 +191,7 @@ impl Shard {
         now: Now,
     ) -> u64 {
         let mut handles = Vec::new();
-        self.index.for_each_in(bucket, bits, |handle| {
+        self.for_each_in(bucket, bits, |handle| {
             if self.recency_at(handle, started_at) < cutoff {
                 handles.push(handle);
             }

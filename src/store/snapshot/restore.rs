@@ -467,8 +467,7 @@ impl Store {
 impl Shard {
     fn expire_earlier(&mut self, bucket: u32, bits: u32, by_s: u32, now: Now) {
         let mut handles = Vec::new();
-        self.index
-            .for_each_in(bucket, bits, |handle| handles.push(handle));
+        self.for_each_in(bucket, bits, |handle| handles.push(handle));
         for handle in handles {
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);

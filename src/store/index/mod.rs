@@ -14,10 +14,15 @@
 //!
 //! The index grows by linear hashing: one bucket is split in two whenever the load exceeds the limit, so there is no
 //! pause and no second table. A split rehashes the keys of one bucket, which happens about once in the life of an item.
-//! Buckets that have not been split yet hold up to twice as many items, hence the overflow lines.
+//! Buckets that have not been split yet hold up to twice as many items, hence the overflow lines. The index
+//! shrinks by merging buckets in the reverse order, see `resize.rs`.
 //!
 //! All words are atomics, and are written under the shard lock. Workers read them without the lock to prefetch several
 //! keys at once. The result of such a read is only a hint, and may be outdated.
+
+mod resize;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -32,6 +37,9 @@ const SLOTS: u32 = 12;
 
 /// The word of a line that links to its overflow line.
 const OVERFLOW_WORD: usize = 3;
+
+/// The word of a free overflow line that links to the previous one in the free list.
+const FREE_PREV_WORD: usize = 0;
 
 /// First word with handles.
 const HANDLE_WORD: usize = 4;
@@ -174,12 +182,18 @@ pub(super) struct Index {
     root: Arc<Root>,
     buckets: u32,
     items: usize,
-    /// Unused overflow lines, linked through their overflow word.
+    /// The first of the overflow lines that were used and are free again, and their number. They form a doubly linked
+    /// list, and have no handles.
     free_lines: u32,
-    /// The newest overflow page: its first line, and the number of unused lines.
-    fresh_line: u32,
+    free_count: u32,
+    /// The number of lines at the start of the last overflow page that are neither in use nor in the free list.
     fresh_lines: u32,
-    pages: u32,
+    overflow_pages: Vec<PageId>,
+    /// The number of entries of [`Root::pages`] that are in use.
+    bucket_pages: u32,
+    /// Pages that the index has given up.
+    suspended: Vec<PageId>,
+    is_shrinking: bool,
     /// Buffer for the items of the bucket that is being split. It is reused, so that a split need not allocate.
     scratch: Vec<(u64, ItemHandle)>,
 }
@@ -200,9 +214,12 @@ impl Index {
             buckets: lines / 2,
             items: 0,
             free_lines: 0,
-            fresh_line: 0,
+            free_count: 0,
             fresh_lines: 0,
-            pages: 1,
+            overflow_pages: Vec::new(),
+            bucket_pages: 1,
+            suspended: Vec::new(),
+            is_shrinking: false,
             scratch: Vec::with_capacity(2 * SLOTS as usize),
             root: Arc::new(Root {
                 arena,
@@ -232,7 +249,7 @@ impl Index {
     }
 
     pub(super) fn pages(&self) -> u32 {
-        self.pages
+        self.bucket_pages + u32::try_from(self.overflow_pages.len()).expect("page ids have 32 bits")
     }
 
     #[inline]
@@ -287,19 +304,22 @@ impl Index {
     /// Adds a page for overflow lines. `memory` must own it.
     pub(super) fn add_overflow_page(&mut self, memory: &mut ShardMemory, page: PageId) {
         memory.make_index(page);
-        self.pages += 1;
-        let lines = self.root.arena.lines_per_page();
-        self.fresh_line = page.number() * lines;
-        self.fresh_lines = lines;
+        self.overflow_pages.push(page);
+        self.fresh_lines = self.root.arena.lines_per_page();
     }
 
     /// Inserts an item. Returns false if the bucket is full and no overflow line is left.
     pub(super) fn insert(&mut self, hash: u64, handle: ItemHandle) -> bool {
-        let mut at = self.first_line(hash);
+        self.insert_from(self.first_line(hash), tag_of(hash), handle)
+    }
+
+    /// Inserts an item into the bucket that starts at the line `at`.
+    #[inline(always)]
+    fn insert_from(&mut self, mut at: u32, tag: u8, handle: ItemHandle) -> bool {
         loop {
             let line = self.line(at);
             if let Some(position) = empty_position(line) {
-                self.set(Slot { line: at, position }, tag_of(hash), handle);
+                self.set(Slot { line: at, position }, tag, handle);
                 self.items += 1;
                 return true;
             }
@@ -356,8 +376,7 @@ impl Index {
         }
         if filled_position(self.line(last)).is_none() {
             self.line(before)[OVERFLOW_WORD].store(0, Ordering::Relaxed);
-            self.line(last)[OVERFLOW_WORD].store(self.free_lines, Ordering::Relaxed);
-            self.free_lines = last;
+            self.free_line(last);
         }
     }
 
@@ -373,16 +392,67 @@ impl Index {
     pub(super) fn take_line(&mut self) -> Option<u32> {
         let line = if self.free_lines != 0 {
             let line = self.free_lines;
-            self.free_lines = self.line(line)[OVERFLOW_WORD].load(Ordering::Relaxed);
+            self.unlist_line(line);
             line
         } else if self.fresh_lines != 0 {
+            let line = self.next_fresh_line();
             self.fresh_lines -= 1;
-            self.fresh_line + self.fresh_lines
+            line
         } else {
             return None;
         };
         self.clear(line);
         Some(line)
+    }
+
+    /// Fresh lines are issued from the end of their page. Without any, this is the line before the page.
+    fn next_fresh_line(&self) -> u32 {
+        let page = self
+            .overflow_pages
+            .last()
+            .expect("a page of overflow lines");
+        page.number() * self.root.arena.lines_per_page() + self.fresh_lines - 1
+    }
+
+    fn overflow_of(&self, line: u32) -> u32 {
+        self.line(line)[OVERFLOW_WORD].load(Ordering::Relaxed)
+    }
+
+    /// Adds an overflow line to the free list.
+    fn free_line(&mut self, line: u32) {
+        self.clear(line);
+        self.line(line)[OVERFLOW_WORD].store(self.free_lines, Ordering::Relaxed);
+        if self.free_lines != 0 {
+            self.line(self.free_lines)[FREE_PREV_WORD].store(line, Ordering::Relaxed);
+        }
+        self.free_lines = line;
+        self.free_count += 1;
+    }
+
+    /// Removes a line from the free list. The first line of the list has no valid link to a previous one.
+    fn unlist_line(&mut self, line: u32) {
+        let next = self.overflow_of(line);
+        self.free_count -= 1;
+        if line == self.free_lines {
+            self.free_lines = next;
+            return;
+        }
+        let prev = self.line(line)[FREE_PREV_WORD].load(Ordering::Relaxed);
+        self.line(prev)[OVERFLOW_WORD].store(next, Ordering::Relaxed);
+        if next != 0 {
+            self.line(next)[FREE_PREV_WORD].store(prev, Ordering::Relaxed);
+        }
+    }
+
+    /// Empties the bucket that starts at this line, and frees its overflow lines.
+    fn clear_bucket(&mut self, first: u32) {
+        let mut at = self.overflow_of(first);
+        while at != 0 {
+            let next = self.overflow_of(at);
+            self.free_line(at);
+            at = next;
+        }
+        self.clear(first);
     }
 
     /// Clears one line. Clearing a whole page at once would hold the lock for too long.
@@ -397,8 +467,7 @@ impl Index {
     }
 
     pub(super) fn split_needs_page(&self) -> bool {
-        let next = self.root.pages.get(self.next_run());
-        next.is_some_and(|page| page.load(Ordering::Relaxed) == 0)
+        self.next_run() == self.bucket_pages as usize
     }
 
     /// The position in `Root::pages` of the page that holds the next bucket to be created.
@@ -409,7 +478,7 @@ impl Index {
     /// Adds a page for the next buckets. `memory` must own it.
     pub(super) fn add_bucket_page(&mut self, memory: &mut ShardMemory, page: PageId) {
         memory.make_index(page);
-        self.pages += 1;
+        self.bucket_pages += 1;
         self.root.pages[self.next_run()].store(page.number(), Ordering::Release);
     }
 
@@ -448,25 +517,8 @@ impl Index {
         let first = self.root.line_of(old);
         // Collect the items, free the overflow lines, and insert everything again.
         let mut scratch = std::mem::take(&mut self.scratch);
-        let mut at = first;
-        while at != 0 {
-            let line = self.line(at);
-            for word in &line[HANDLE_WORD..] {
-                let handle = ItemHandle(word.load(Ordering::Relaxed));
-                if !handle.is_none() {
-                    scratch.push((hash_of(handle), handle));
-                }
-            }
-            at = line[OVERFLOW_WORD].load(Ordering::Relaxed);
-        }
-        let mut at = self.line(first)[OVERFLOW_WORD].load(Ordering::Relaxed);
-        while at != 0 {
-            let next = self.line(at)[OVERFLOW_WORD].load(Ordering::Relaxed);
-            self.line(at)[OVERFLOW_WORD].store(self.free_lines, Ordering::Relaxed);
-            self.free_lines = at;
-            at = next;
-        }
-        self.clear(first);
+        self.for_each_in_bucket(old, |handle| scratch.push((hash_of(handle), handle)));
+        self.clear_bucket(first);
         self.clear(self.root.line_of(self.buckets));
         self.buckets += 1;
         self.root.buckets.store(self.buckets, Ordering::Release);
@@ -478,22 +530,17 @@ impl Index {
         self.scratch = scratch;
     }
 
-    /// Visits the items whose lowest `bits` hash bits equal `low`.
-    pub(super) fn for_each_in(&self, low: u32, bits: u32, mut visit: impl FnMut(ItemHandle)) {
-        let mut bucket = low;
-        while bucket < self.buckets {
-            let mut at = self.root.line_of(bucket);
-            while at != 0 {
-                let line = self.line(at);
-                for word in &line[HANDLE_WORD..] {
-                    let handle = ItemHandle(word.load(Ordering::Relaxed));
-                    if !handle.is_none() {
-                        visit(handle);
-                    }
+    pub(super) fn for_each_in_bucket(&self, bucket: u32, mut visit: impl FnMut(ItemHandle)) {
+        let mut at = self.root.line_of(bucket);
+        while at != 0 {
+            let line = self.line(at);
+            for word in &line[HANDLE_WORD..] {
+                let handle = ItemHandle(word.load(Ordering::Relaxed));
+                if !handle.is_none() {
+                    visit(handle);
                 }
-                at = line[OVERFLOW_WORD].load(Ordering::Relaxed);
             }
-            bucket += 1 << bits;
+            at = line[OVERFLOW_WORD].load(Ordering::Relaxed);
         }
     }
 }

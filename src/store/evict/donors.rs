@@ -1,0 +1,250 @@
+//! Page balancing within a shard: chooses the chunk class that gives up a page.
+//!
+//! Classes are compared by their *staleness*: the idle time of their next victims, multiplied by the weight of their
+//! item size (see `size_weights.rs`). Only old items count (see `horizon.rs`), so a class whose next victims are recent
+//! gives up nothing, and takes a page from any class that has old items.
+//!
+//! The tails of the queues do not show every old item, because an item can be older than those ahead of it. Before a
+//! shard gives up on its old items, it therefore *sweeps* random pages for them.
+
+use super::EVICTION_ORDER;
+use crate::store::item::{self, ChunkKind, ItemHeader, Queue, State};
+use crate::store::memory::arena::ItemHandle;
+use crate::store::memory::ids::ChunkClassId;
+use crate::store::memory::page_mover::EvacuationPurpose;
+use crate::store::shard::{Evict, Shard};
+use crate::time::Now;
+
+/// After a failed search for a staler class, the next search waits for this many writes to the shard per class that was
+/// compared. This backoff spares most evictions the cost of a search.
+const SEARCH_INTERVAL: u64 = 16;
+
+/// A slab class with fewer bytes than this loses a page to a class with more memory only as a last resort. This lets a
+/// few small items, such as login sessions, survive a flood of large ones. The value is half of what memcached
+/// protects: doubling it costs another percentage point of hit ratio in a cache with many item sizes.
+const PROTECTED_SIZE: u64 = 1 << 20;
+
+/// In a small cache, `PROTECTED_SIZE` is capped at the memory limit divided by this.
+const PROTECTED_SHARE: u64 = 64;
+
+/// Items examined at an LRU tail to estimate its age. One is not enough, because it may just have been hit.
+const AGE_ITEMS_MAX: usize = 4;
+
+/// The mean idle time of items that were used in the current second. Zero would cancel the weight of their size.
+const SAME_SECOND_IDLE_S: f64 = 1.0 / 3.0;
+
+/// The idle time of an item in WARM is multiplied by this, because the item has been useful before.
+const WARM_DISCOUNT: f64 = 0.5;
+
+/// Maximum chunk classes tried when looking for a page to empty.
+const DONORS_TRIED_MAX: usize = 8;
+
+/// Maximum chunks that one step of a sweep examines.
+const SWEPT_CHUNKS_MAX: u32 = 64;
+
+/// After sweeping this many pages in a row without finding an old item, a shard assumes that it has none.
+const FRUITLESS_SWEEPS_MAX: u32 = 32;
+
+/// A chunk class that could give up a page. Donors are compared field by field, and the greatest is tried first.
+#[derive(Debug, PartialEq, PartialOrd)]
+struct Donor {
+    /// Under `volatile-ttl`, the class has a page's worth of items with a TTL.
+    is_volatile: bool,
+    /// The class stores values, and not flash stubs. A page of stubs represents far more data.
+    has_values: bool,
+    /// The class has more than its last page, and is not protected by [`PROTECTED_SIZE`].
+    is_large: bool,
+    staleness: f64,
+    pages: u32,
+    chunk_class: ChunkClassId,
+}
+
+impl Shard {
+    /// Starts to empty a page of a class whose next victims are much staler than those of `chunk_class`.
+    pub(super) fn try_evacuate_staler(&mut self, chunk_class: ChunkClassId, now: Now) -> bool {
+        if self.is_evacuating() || !self.balance.is_automatic() {
+            return false;
+        }
+        // Ordinary values can be moved to flash to make room, so they take no page from flash stubs.
+        let wants_values = !self.has_stubs(chunk_class);
+        let keeps_permanent = self.is_volatile_ttl()
+            && (self.queues[chunk_class].count(Queue::Cold) > 0
+                || self.can_wait_for_volatile(chunk_class));
+        let own = self.staleness(chunk_class, now).unwrap_or(0.0);
+        let mut donors = self.donors(Some(chunk_class), Evict::Old, now);
+        let compared = donors.len() as u64;
+        donors.retain(|donor| {
+            donor.is_large
+                && (donor.has_values || !wants_values)
+                && (donor.is_volatile || !keeps_permanent)
+                && own < donor.staleness * self.balance.ratio
+        });
+        let by_staleness = |a: &Donor, b: &Donor| b.staleness.total_cmp(&a.staleness);
+        donors.sort_unstable_by(by_staleness);
+        let has_begun = self.try_evacuate_first(&donors, EvacuationPurpose::NEED);
+        if !has_begun {
+            let next_search = self.sequence + SEARCH_INTERVAL * compared;
+            self.eviction.next_searches[chunk_class] = next_search;
+        }
+        has_begun
+    }
+
+    /// Starts to empty a page of the best donor. `spared` is the class that needs the page.
+    pub(in crate::store) fn try_evacuate_stalest(
+        &mut self,
+        spared: Option<ChunkClassId>,
+        purpose: EvacuationPurpose,
+        now: Now,
+    ) -> bool {
+        let mut donors = self.donors(spared, purpose.evict, now);
+        donors.sort_unstable_by(|a, b| b.partial_cmp(a).expect("a staleness is a number"));
+        let has_begun = self.try_evacuate_first(&donors, purpose);
+        if !has_begun {
+            self.report_lack_of_old_items(now);
+        }
+        has_begun
+    }
+
+    fn try_evacuate_first(&mut self, donors: &[Donor], purpose: EvacuationPurpose) -> bool {
+        let mut tried = donors.iter().take(DONORS_TRIED_MAX);
+        tried.any(|donor| self.try_evacuate_from(donor.chunk_class, purpose))
+    }
+
+    /// The chunk classes, other than `wanting`, that have a page and something to evict for it.
+    fn donors(&self, wanting: Option<ChunkClassId>, evict: Evict, now: Now) -> Vec<Donor> {
+        let protected_pages = match wanting {
+            Some(wanting) => self.protected_pages().min(self.slab_class_pages(wanting)),
+            None => self.protected_pages(),
+        };
+        let donor = |chunk_class| {
+            let pages = self.slabs.chunk_class(chunk_class);
+            if pages.pages == 0 || Some(chunk_class) == wanting {
+                return None;
+            }
+            let is_free = self.slabs.free_chunks(chunk_class) >= u64::from(pages.capacity);
+            let staleness = match self.staleness(chunk_class, now) {
+                _ if is_free => f64::INFINITY,
+                Some(staleness) => staleness,
+                None if !self.spares_recent_items(evict) => 0.0,
+                None => return None,
+            };
+            Some(Donor {
+                is_volatile: self.has_volatile_page(chunk_class),
+                has_values: !self.has_stubs(chunk_class),
+                is_large: pages.pages >= 2 && self.slab_class_pages(chunk_class) >= protected_pages,
+                staleness,
+                pages: pages.pages,
+                chunk_class,
+            })
+        };
+        self.chunk_class_ids().filter_map(donor).collect()
+    }
+
+    /// The weighted idle time of the next victims of a chunk class. `None` if no old item is near a tail.
+    fn staleness(&self, chunk_class: ChunkClassId, now: Now) -> Option<f64> {
+        let order = match self.is_s3_fifo() {
+            true => [Queue::Cold, Queue::Warm, Queue::Hot],
+            false => EVICTION_ORDER,
+        };
+        let idle_s = order.into_iter().find_map(|queue| {
+            let idle_s = self
+                .headers_from_tail(chunk_class, queue)
+                .take(AGE_ITEMS_MAX)
+                .filter(|header| !self.is_recent(header, now))
+                .map(|header| header.idle_s(now.uptime()))
+                .max()?;
+            let is_warm = queue == Queue::Warm && self.evicts_warm_last();
+            let discount = if is_warm { WARM_DISCOUNT } else { 1.0 };
+            Some(f64::from(idle_s).max(SAME_SECOND_IDLE_S) * discount)
+        })?;
+        let pages = || self.slab_class_pages(chunk_class);
+        Some(idle_s * self.eviction.size_weights.weight(chunk_class, pages))
+    }
+
+    fn headers_from_tail(
+        &self,
+        chunk_class: ChunkClassId,
+        queue: Queue,
+    ) -> impl Iterator<Item = ItemHeader> {
+        let read = |handle: ItemHandle| {
+            (!handle.is_none()).then(|| ItemHeader::read(self.memory.at(handle)))
+        };
+        let tail = read(self.queues[chunk_class].tail(queue));
+        std::iter::successors(tail, move |header| read(header.prev))
+    }
+
+    /// This shard's part of [`PROTECTED_SIZE`].
+    pub(super) fn protected_pages(&self) -> u64 {
+        let size = PROTECTED_SIZE / u64::from(self.common.shard_count);
+        let size = size.min(self.common.memory_per_shard() / PROTECTED_SHARE);
+        size / self.common.pool.page_size()
+    }
+
+    /// The number of pages in the whole slab class that this chunk class belongs to.
+    fn slab_class_pages(&self, chunk_class: ChunkClassId) -> u64 {
+        let classes = &self.common.classes;
+        classes
+            .chunk_classes_of(classes.chunk_class(chunk_class).class)
+            .map(|id| u64::from(self.slabs.chunk_class(id).pages))
+            .sum()
+    }
+
+    /// Whether sweeps have shown that the shard has next to no old items. This holds until the horizon moves.
+    pub(in crate::store) fn has_only_recent_items(&self) -> bool {
+        self.eviction.fruitless_sweeps >= FRUITLESS_SWEEPS_MAX
+    }
+
+    /// Evicts the old items in a part of a random page.
+    #[cold]
+    pub(in crate::store) fn sweep(&mut self, now: Now) {
+        self.eviction.fruitless_sweeps += 1;
+        self.eviction.sweeps += 1;
+        let seed = (self.number, self.eviction.sweeps);
+        let Some((page, chunk_class)) = self
+            .common
+            .pool
+            .random_data_page(&self.memory, |bound| self.common.draw(seed, bound))
+        else {
+            return;
+        };
+        let capacity = self.slabs.chunk_class(chunk_class).capacity;
+        let first = self
+            .common
+            .draw((seed, page), capacity.div_ceil(SWEPT_CHUNKS_MAX));
+        let mut chunks = self.slabs.chunks_of(&self.memory, page);
+        chunks.skip((first * SWEPT_CHUNKS_MAX) as usize);
+        for _ in 0..SWEPT_CHUNKS_MAX {
+            // An eviction may have returned the page to the pool.
+            let Some(chunk) = chunks.next(&self.memory).filter(|_| self.memory.owns(page)) else {
+                break;
+            };
+            let handle = self.head_of_chunk(chunk);
+            if item::kind_of(self.memory.chunk_header(handle)) != ChunkKind::Linked {
+                continue;
+            }
+            let header = ItemHeader::read(self.memory.at(handle));
+            let must_stay = header.has(State::PINNED) || header.queue() == Queue::Temp;
+            if !must_stay && self.try_remove_old(chunk_class, handle, header, now) {
+                self.eviction.fruitless_sweeps = 0;
+            }
+        }
+    }
+
+    /// Frees an item if it is dead, or evicts it if it is old.
+    fn try_remove_old(
+        &mut self,
+        chunk_class: ChunkClassId,
+        handle: ItemHandle,
+        header: ItemHeader,
+        now: Now,
+    ) -> bool {
+        if self.is_dead(&header, self.memory.at(handle), now) {
+            self.free_expired_at(handle, header);
+        } else if self.is_recent(&header, now) {
+            return false;
+        } else {
+            self.evict(chunk_class, handle, now);
+        }
+        true
+    }
+}

@@ -1,0 +1,268 @@
+//! The horizon: the point in time that divides recent items, which are not evicted, from old ones.
+//!
+//! **The retention rule:** an item is present if an exact LRU cache with a quarter of the memory would hold it. Queues,
+//! size weights and shards only decide which of the other items goes first.
+//!
+//! One horizon serves all shards. It is measured in a random sample of the chunks, by adding up the sizes of the items
+//! from the most recently used one until they fill that quarter. Requests therefore keep no records besides the access
+//! time of an item. An outdated horizon is safe, because it only protects more items.
+//!
+//! Access times have a resolution of one second, so the horizon normally lies between two seconds. In a cache that
+//! turns over within a few seconds, that would protect nearly everything. The horizon then lies within a second, in
+//! which only the order of the writes is known, and an item that was read in that second can be evicted early.
+
+use std::cmp::Reverse;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+
+use crate::store::Store;
+use crate::store::item::{self, ChunkKind, ItemHeader};
+use crate::store::memory::ids::PageId;
+use crate::store::shard::Shard;
+use crate::store::slot::Exempt;
+use crate::store::uptime::Uptime;
+use crate::time::Now;
+
+/// The exact LRU cache of the rule has the memory limit divided by this.
+const MEMORY_SHARE: u64 = 4;
+
+/// What the rule counts for an item besides its key and its uncompressed value, in bytes.
+const ITEM_OVERHEAD: u32 = 60;
+
+/// The horizon lies this many standard deviations of the sampling error beyond the estimate.
+const SAFETY_MARGIN: f64 = 3.0;
+
+/// At most this percentage of the memory that items occupy is recent, so that there is always something to evict.
+const RECENT_PERCENT_MAX: usize = 50;
+
+/// One page in four is sampled, within these bounds.
+const PAGES_PER_SAMPLE: u32 = 4;
+const SAMPLE_COUNT_MIN: u32 = 1024;
+const SAMPLE_COUNT_MAX: u32 = 4096;
+
+/// The horizon is measured again when the memory in use, divided by this, has been evicted.
+const REFRESH_SHARE: u64 = 32;
+
+/// When an item was last used. Greater is more recent.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+struct LastUse {
+    /// The uptime of the last access. It is negative for an item that was restored with a longer idle time.
+    second: i64,
+    /// The number of writes to the item's shard between its own last write and the measurement. Shards receive writes
+    /// at similar rates, so these numbers can be compared across shards.
+    writes_since: Reverse<i64>,
+}
+
+impl LastUse {
+    const NEVER: Self = Self::before(i64::MIN + 1);
+
+    /// The latest use in the second before this one.
+    const fn before(second: i64) -> Self {
+        Self {
+            second: second - 1,
+            writes_since: Reverse(i64::MIN),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    last_use: LastUse,
+    /// The size, as the rule counts it, of all the items that this sample stands for.
+    size: f64,
+}
+
+/// What all shards share to decide when the horizon is measured.
+#[derive(Debug, Default)]
+pub(in crate::store) struct HorizonSchedule {
+    /// Each shard adds one whenever it has evicted its part of [`REFRESH_SHARE`]. The horizon is due when there are as
+    /// many reports as shards.
+    reports: AtomicU64,
+    /// The number of measurements so far. Locked during a measurement, and never under the lock of a shard.
+    count: Mutex<u64>,
+}
+
+/// The horizon, as one shard applies it.
+#[derive(Debug)]
+pub(super) struct Horizon {
+    /// Items that were used after this are recent.
+    last_old: LastUse,
+    /// The write counter of the shard when it was sampled.
+    sequence: u64,
+    measured_at: Uptime,
+    /// Bytes to evict between two reports, and bytes evicted since the last one.
+    report_size: u64,
+    evicted_size: u64,
+}
+
+impl Default for Horizon {
+    /// All items are recent until the first request that needs to evict one causes a measurement.
+    fn default() -> Self {
+        Self {
+            last_old: LastUse::NEVER,
+            sequence: 0,
+            measured_at: Uptime::MIN,
+            report_size: 0,
+            evicted_size: 0,
+        }
+    }
+}
+
+/// Finds the last use of the newest item that is not protected, given the size of the exact LRU cache.
+fn find_last_old(mut samples: Vec<Sample>, lru_size: f64) -> LastUse {
+    samples.sort_unstable_by_key(|sample| Reverse(sample.last_use));
+    let Some(oldest_allowed) = samples.get(samples.len() * RECENT_PERCENT_MAX / 100) else {
+        return LastUse::before(i64::MAX);
+    };
+    let mut size = 0.0;
+    let mut variance = 0.0;
+    let last_needed = samples.iter().find(|sample| {
+        size += sample.size;
+        variance += sample.size * sample.size;
+        size - SAFETY_MARGIN * variance.sqrt() >= lru_size
+    });
+    let needed = last_needed.map_or(LastUse::NEVER, |sample| {
+        LastUse::before(sample.last_use.second)
+    });
+    needed.max(oldest_allowed.last_use)
+}
+
+impl Store {
+    /// Measures the horizon if that is due. Returns whether it was.
+    pub(in crate::store) fn try_update_horizon(&self, now: Now) -> bool {
+        let schedule = &self.common.horizon_schedule;
+        let is_due = || schedule.reports.load(Ordering::Relaxed) >= self.common.shard_count.into();
+        if !is_due() {
+            return false;
+        }
+        let mut count = schedule.count.lock();
+        // Another thread may have measured it in the meantime.
+        if is_due() {
+            *count += 1;
+            self.measure_horizon(*count, now);
+            schedule.reports.store(0, Ordering::Relaxed);
+        }
+        true
+    }
+
+    fn measure_horizon(&self, round: u64, now: Now) {
+        let pool = &self.common.pool;
+        let page_count = pool.state().lent;
+        let sample_count =
+            (page_count / PAGES_PER_SAMPLE).clamp(SAMPLE_COUNT_MIN, SAMPLE_COUNT_MAX);
+        let stride = (page_count / sample_count).max(1);
+        let mut samples = Vec::new();
+        let mut sequences = Vec::with_capacity(self.slots.len());
+        for (slot, pages) in self.slots.iter().zip(self.choose_pages(stride, round)) {
+            // A long list is split, so that the lock is held only briefly.
+            let sequence = slot.inspect().sequence;
+            for part in pages.chunks(128) {
+                let shard = slot.inspect();
+                let sample = |page: &PageId| shard.sample(*page, stride, sequence, round, now);
+                samples.extend(part.iter().filter_map(sample));
+            }
+            sequences.push(sequence);
+        }
+        let last_old = find_last_old(samples, (self.memory_limit() / MEMORY_SHARE) as f64);
+        let memory_per_shard = u64::from(page_count) * pool.page_size() / self.slots.len() as u64;
+        for (slot, sequence) in self.slots.iter().zip(sequences) {
+            let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
+            shard.begin_horizon(Horizon {
+                last_old,
+                sequence,
+                measured_at: now.uptime(),
+                report_size: memory_per_shard / REFRESH_SHARE,
+                evicted_size: 0,
+            });
+        }
+    }
+
+    /// Chooses one in `stride` of the pages that hold items, and lists them by shard. The gaps vary, so that the choice
+    /// does not follow a pattern in the order of the pages.
+    fn choose_pages(&self, stride: u32, round: u64) -> Vec<Vec<PageId>> {
+        let mut by_shard = vec![Vec::new(); self.slots.len()];
+        let mut pages = self.common.pool.data_pages();
+        let mut gap = 0;
+        while let Some((page, shard)) = pages.nth(gap) {
+            by_shard[shard].push(page);
+            gap = self.common.draw((page, round, stride), 2 * stride - 1) as usize;
+        }
+        by_shard
+    }
+}
+
+impl Shard {
+    fn last_use(&self, header: &ItemHeader, sequence: u64, now: Now) -> LastUse {
+        let written = self.sequence_of(header.sequence);
+        LastUse {
+            second: i64::from(now.uptime_s) - i64::from(header.idle_s(now.uptime())),
+            writes_since: Reverse(sequence.wrapping_sub(written).cast_signed()),
+        }
+    }
+
+    /// Whether the item was used after the horizon.
+    #[inline]
+    pub(super) fn is_recent(&self, header: &ItemHeader, now: Now) -> bool {
+        let horizon = &self.eviction.horizon;
+        self.last_use(header, horizon.sequence, now) > horizon.last_old
+    }
+
+    /// Samples a random chunk of a page that stands for `stride` pages. Returns `None` unless it holds a live item.
+    fn sample(
+        &self,
+        page: PageId,
+        stride: u32,
+        sequence: u64,
+        round: u64,
+        now: Now,
+    ) -> Option<Sample> {
+        let capacity = self
+            .slabs
+            .chunk_class(self.memory.class_of_data_page(page)?)
+            .capacity;
+        let mut chunks = self.slabs.chunks_of(&self.memory, page);
+        chunks.skip(self.common.draw((page, round), capacity) as usize);
+        let handle = self.head_of_chunk(chunks.next(&self.memory)?);
+        if item::kind_of(self.memory.chunk_header(handle)) != ChunkKind::Linked {
+            return None;
+        }
+        let chunk = self.memory.at(handle);
+        let header = ItemHeader::read(chunk);
+        if self.is_dead(&header, chunk, now) {
+            return None;
+        }
+        let counted =
+            header.key_size() as f64 + f64::from(header.value_size(chunk) + ITEM_OVERHEAD);
+        let chunk_count = f64::from(self.memory_size(handle, &header)) / chunk.len() as f64;
+        Some(Sample {
+            last_use: self.last_use(&header, sequence, now),
+            size: counted / chunk_count * f64::from(capacity) * f64::from(stride),
+        })
+    }
+
+    /// Counts an eviction toward the next measurement.
+    #[inline]
+    pub(super) fn count_evicted_size(&mut self, size: u32) {
+        let horizon = &mut self.eviction.horizon;
+        horizon.evicted_size += u64::from(size);
+        if horizon.evicted_size >= horizon.report_size {
+            let report_size = horizon.report_size.max(1);
+            let count = horizon.evicted_size / report_size;
+            horizon.evicted_size %= report_size;
+            let reports = &self.common.horizon_schedule.reports;
+            let total = reports.fetch_add(count, Ordering::Relaxed) + count;
+            // Maintenance normally measures the horizon. If it lags, a request does.
+            self.eviction.wants_rebalancing |= total >= 2 * u64::from(self.common.shard_count);
+        }
+    }
+
+    /// Must be called when the shard has found no old item to evict. Clients may have used all old items since the
+    /// horizon was measured, so this requests a measurement, at most once a second.
+    pub(in crate::store) fn report_lack_of_old_items(&self, now: Now) {
+        if self.eviction.horizon.measured_at < now.uptime() {
+            let reports = &self.common.horizon_schedule.reports;
+            reports.fetch_max(self.common.shard_count.into(), Ordering::Relaxed);
+        }
+    }
+}

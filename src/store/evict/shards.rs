@@ -1,0 +1,204 @@
+//! Finds pages for a shard that cannot free memory under one lock, and keeps the shards about equally large.
+//!
+//! A page comes from the shard's own old items, then from the old items of the largest other shard. Recent items are
+//! evicted only if both fail. Start reading at [`Store::with_memory`].
+//!
+//! Shards drift apart because a large value takes its pages from its own shard, but leaves them to all when it is
+//! replaced. A shard that has to evict although it has less than its *fair share* therefore takes pages from a shard
+//! that has more.
+
+use std::cmp::Reverse;
+
+use crate::store::memory::ids::PageId;
+use crate::store::memory::page_mover::EvacuationStep;
+use crate::store::memory::page_pool::PageInTransit;
+use crate::store::shard::{AllocError, Evict, Shard};
+use crate::store::{Store, flush};
+use crate::time::Now;
+
+/// Maximum number of times that a request frees pages and retries before it fails.
+pub(in crate::store) const OUT_OF_MEMORY_ATTEMPTS_MAX: usize = 32;
+
+/// The first attempts of a request free one page each. Every further one frees twice as many as the last, because a
+/// large value may need all its pages at once.
+const SINGLE_PAGE_ATTEMPTS: usize = 3;
+
+/// Maximum number of steps, each under one lock, to empty one page. The limit applies to each shard that is searched.
+const SEEK_STEPS_MAX: usize = 10_000;
+
+/// The search in a shard ends after this many failed attempts to empty a page.
+const SEEK_FAILURES_MAX: usize = 8;
+
+/// A shard may lack this fraction of its fair share.
+const SHARE_TOLERANCE: u32 = 16;
+
+impl Shard {
+    /// The pages that the shard lacks of its fair share.
+    pub(super) fn missing_pages(&self) -> u32 {
+        let pool = &self.common.pool;
+        let share = pool.fair_share();
+        (share - share / SHARE_TOLERANCE).saturating_sub(pool.lent_to(self.number as usize))
+    }
+
+    /// Whether the next write must go through [`Store::with_memory`], for work that involves other shards.
+    #[inline(always)]
+    pub(in crate::store) fn wants_rebalancing(&self) -> bool {
+        self.eviction.wants_rebalancing
+    }
+
+    /// Reserves a page of another shard for the next request that needs one.
+    fn receive(&mut self, page: PageInTransit) {
+        let page = self.common.pool.receive(&mut self.memory, page);
+        self.mover.hold(page);
+    }
+}
+
+impl Store {
+    /// Runs `step` on a shard. If the shard is out of memory, frees pages in it or in other shards, and retries. Only
+    /// one shard is locked at a time.
+    pub(in crate::store) fn with_memory<R>(
+        &self,
+        number: usize,
+        now: Now,
+        mut step: impl FnMut(&mut Shard) -> Result<R, AllocError>,
+    ) -> Result<R, AllocError> {
+        for attempt in 0..OUT_OF_MEMORY_ATTEMPTS_MAX {
+            let mut shard = self.lock(number, now);
+            if std::mem::take(&mut shard.eviction.wants_rebalancing) {
+                let lacks_share = shard.eviction.missing_pages > 0;
+                drop(shard);
+                self.try_update_horizon(now);
+                if lacks_share {
+                    self.take_fair_page(number, now);
+                }
+                shard = self.lock(number, now);
+            }
+            match step(&mut shard) {
+                Err(AllocError::OutOfMemory | AllocError::PagePending) => drop(shard),
+                result @ (Ok(_) | Err(AllocError::WouldEvict | AllocError::TooLarge)) => {
+                    return result;
+                }
+            }
+            if !self.try_free_memory(number, attempt, now) {
+                break;
+            }
+        }
+        let mut shard = self.lock(number, now);
+        let result = step(&mut shard);
+        shard.totals.malloc_fails += u64::from(matches!(result, Err(AllocError::OutOfMemory)));
+        result
+    }
+
+    /// Prepares the retry of a request that ran out of memory. Drops idle uploads as a last resort. Returns false if a
+    /// retry is pointless.
+    pub(in crate::store) fn try_free_memory(
+        &self,
+        number: usize,
+        attempt: usize,
+        now: Now,
+    ) -> bool {
+        let own = &self.slots[number];
+        own.free_flushed(now, &mut (0..flush::STEPS_MAX));
+        if self.try_update_horizon(now) {
+            return true;
+        }
+        // An append can need pages for two values.
+        let pages_max = 2 * u64::from(self.item_size_max()) / self.common.pool.page_size();
+        let doublings = (attempt + 1).saturating_sub(SINGLE_PAGE_ATTEMPTS);
+        let wanted = pages_max.clamp(1, 1 << doublings);
+        let held = own.inspect().mover.held_page_count() as u64;
+        let found = (held..wanted).take_while(|_| self.try_hold_page(number, now));
+        held + found.count() as u64 > 0 || self.drop_idle_uploads(now)
+    }
+
+    /// Reserves one more page for the requests of a shard.
+    fn try_hold_page(&self, number: usize, now: Now) -> bool {
+        let from_own = |evict| {
+            let hold = |shard: &mut Shard, page| shard.mover.hold(page);
+            let step = |shard: &mut Shard| match shard.common.pool.take(&mut shard.memory) {
+                Some(page) => EvacuationStep::Emptied(page),
+                None => shard.evacuate_any_page(evict, now),
+            };
+            self.free_page(number, now, step, hold).is_some()
+        };
+        let from_other = |evict| {
+            let others = self.largest_shards().filter(|other| *other != number);
+            let page = self.take_page(others, evict, now);
+            page.map(|page| self.lock(number, now).receive(page))
+                .is_some()
+        };
+        if !self.evicts() {
+            return from_own(Evict::No);
+        }
+        from_own(Evict::Old)
+            || self.try_update_horizon(now) && from_own(Evict::Old)
+            || from_other(Evict::Old)
+            || from_own(Evict::Any)
+            || from_other(Evict::Any)
+    }
+
+    /// Moves a page of old items to this shard, from one that has more than its fair share.
+    #[cold]
+    fn take_fair_page(&self, number: usize, now: Now) {
+        let pool = &self.common.pool;
+        let has_surplus = |other: &usize| pool.lent_to(*other) > pool.fair_share();
+        let page = self.take_page(
+            self.largest_shards().take_while(has_surplus),
+            Evict::Old,
+            now,
+        );
+        let mut shard = self.lock(number, now);
+        shard.eviction.missing_pages = match page {
+            Some(page) => {
+                shard.receive(page);
+                shard.eviction.missing_pages.saturating_sub(1)
+            }
+            None => 0,
+        };
+    }
+
+    /// The numbers of all shards, from the one with the most pages. Takes no lock.
+    pub(in crate::store) fn largest_shards(&self) -> impl Iterator<Item = usize> + use<> {
+        let mut numbers: Vec<usize> = (0..self.slots.len()).collect();
+        // Each count is read only once, because requests change the counts during the sort.
+        numbers.sort_by_cached_key(|number| Reverse(self.common.pool.lent_to(*number)));
+        numbers.into_iter()
+    }
+
+    /// Takes a page from the first of these shards that can free one.
+    pub(in crate::store) fn take_page(
+        &self,
+        mut shards: impl Iterator<Item = usize>,
+        evict: Evict,
+        now: Now,
+    ) -> Option<PageInTransit> {
+        let step = |shard: &mut Shard| match shard.mover.take_held_page() {
+            Some(page) => EvacuationStep::Emptied(page),
+            None => shard.evacuate_any_page(evict, now),
+        };
+        let send = |shard: &mut Shard, page| shard.common.pool.send(&mut shard.memory, page);
+        shards.find_map(|number| self.free_page(number, now, step, send))
+    }
+
+    /// Repeats `step` on a shard, releasing the lock in between, until it frees a page. Passes that page to `take`.
+    fn free_page<R>(
+        &self,
+        number: usize,
+        now: Now,
+        step: impl Fn(&mut Shard) -> EvacuationStep,
+        take: impl FnOnce(&mut Shard, PageId) -> R,
+    ) -> Option<R> {
+        let mut failures = 0;
+        for _ in 0..SEEK_STEPS_MAX {
+            let mut shard = self.lock(number, now);
+            match step(&mut shard) {
+                EvacuationStep::Emptied(page) => return Some(take(&mut shard, page)),
+                EvacuationStep::Unfinished | EvacuationStep::Moved => {}
+                // The page could not be emptied, perhaps because one of its items is being sent. Try another page.
+                EvacuationStep::Idle if failures < SEEK_FAILURES_MAX => failures += 1,
+                EvacuationStep::Idle => break,
+            }
+        }
+        None
+    }
+}

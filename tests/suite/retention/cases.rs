@@ -1,0 +1,102 @@
+//! Workloads that aim at one weak spot each. Unlike the random ones, they include bursts in which the clock stands
+//! still.
+
+use super::search::violations;
+use super::store::SimulatedStore;
+use super::workload::Usage::{Lookup, ReadLater, Rewrite, Stream};
+use super::workload::{Group, Layout, Phase, Workload};
+
+const ONE_SHARD: Layout = Layout::new(8, 1);
+
+fn check(layout: Layout, groups: &[Group], phases: &[Phase]) {
+    let workload = Workload::new(layout, groups, phases);
+    let violations = violations(&workload, &mut SimulatedStore::new(&workload));
+    assert!(violations.is_empty(), "{violations:#?}");
+}
+
+#[test]
+fn a_rewritten_large_value_does_not_drain_its_shard() {
+    check(
+        Layout::new(16, 2),
+        &[
+            Group::new(Stream, 3500, 0.0),
+            Group::new(Rewrite, 500_000, 0.0),
+        ],
+        &[
+            Phase::new(&[1.0, 0.0], 1.3, 30),
+            Phase::new(&[2.0, 1.0], 6.0, 30),
+            Phase::new(&[1.0, 0.0], 1.0, 30),
+        ],
+    );
+}
+
+#[test]
+fn large_values_may_need_more_than_the_share_of_their_shard() {
+    check(
+        Layout::new(16, 32),
+        &[
+            Group::new(Stream, 3500, 0.0),
+            Group::new(Stream, 900_000, 0.0),
+        ],
+        &[
+            Phase::new(&[1.0, 0.0], 1.3, 30),
+            Phase::new(&[1.0, 1.0], 3.0, 30),
+        ],
+    );
+}
+
+#[test]
+fn a_burst_of_small_values_displaces_large_ones() {
+    check(
+        Layout::new(64, 2),
+        &[
+            Group::new(Stream, 300_000, 0.0),
+            Group::new(Stream, 1000, 0.0),
+        ],
+        &[
+            Phase::new(&[1.0, 0.0], 0.92, 0),
+            Phase::new(&[0.0, 1.0], 0.25, 0),
+        ],
+    );
+}
+
+#[test]
+fn a_burst_displaces_items_that_were_read() {
+    check(
+        ONE_SHARD,
+        &[
+            Group::new(ReadLater(1), 3000, 0.002),
+            Group::new(Stream, 1000, 0.0),
+        ],
+        &[
+            Phase::new(&[1.0, 0.0], 1.3, 0),
+            Phase::new(&[0.0, 1.0], 0.3, 0),
+        ],
+    );
+}
+
+#[test]
+fn a_long_pause_does_not_make_all_items_equally_old() {
+    let after_pause = Phase {
+        pause_s: 600,
+        ..Phase::new(&[0.0, 0.0, 1.0], 0.12, 4)
+    };
+    check(
+        ONE_SHARD,
+        &[
+            Group::new(Stream, 500, 0.0),
+            Group::new(ReadLater(1), 1900, 0.002),
+            Group::new(Stream, 900, 0.0),
+        ],
+        &[Phase::new(&[9.0, 1.0, 0.0], 1.3, 30), after_pause],
+    );
+}
+
+#[test]
+fn one_read_saves_an_item_at_the_tail() {
+    check(
+        ONE_SHARD,
+        &[Group::new(Stream, 1000, 0.0), Group::new(Lookup, 1000, 0.5)],
+        &[Phase::new(&[9.0, 1.0], 5.0, 30)],
+    );
+}

@@ -1,0 +1,69 @@
+//! The retention rule: a full cache has at least 99% of the items that an exact LRU cache with a quarter of its memory
+//! would hold, for items of every size and kind.
+//!
+//! A seed determines a workload, which runs against the cache and against that LRU. `LARDER_SEED` sets the first seed,
+//! and `LARDER_RETENTION_SEEDS` the number of seeds.
+
+mod cases;
+mod daemon;
+mod oracle;
+mod search;
+mod store;
+mod workload;
+
+use daemon::Daemon;
+use search::{Cache, violations};
+use store::SimulatedStore;
+use workload::{Layout, Workload};
+
+/// Small enough for a build without optimization.
+const SMALL: [Layout; 3] = [Layout::new(8, 1), Layout::new(8, 1), Layout::new(16, 4)];
+
+const USUAL: [Layout; 6] = [
+    Layout::new(16, 1),
+    Layout::new(16, 1),
+    Layout::new(32, 2),
+    Layout::new(64, 2),
+    Layout::new(64, 8),
+    Layout::new(64, 32),
+];
+
+const LARGE: [Layout; 1] = [Layout::new(1024, 32)];
+
+fn search<C: Cache>(seed_count: u64, layouts: &[Layout], start: impl Fn(&Workload) -> C) {
+    let variable = |name| std::env::var(name).ok().map(|text| text.parse().unwrap());
+    let first: u64 = variable("LARDER_SEED").unwrap_or(1);
+    let seed_count = variable("LARDER_RETENTION_SEEDS").unwrap_or(seed_count);
+    let mut failed = Vec::new();
+    for seed in first..first + seed_count {
+        let workload = Workload::random(seed, layouts);
+        let violations = violations(&workload, &mut start(&workload));
+        if !violations.is_empty() {
+            println!("{workload:?}\n{}\n", violations.join("\n"));
+            failed.push(seed);
+        }
+    }
+    assert!(failed.is_empty(), "seeds that break the rule: {failed:?}");
+}
+
+#[test]
+fn the_store_keeps_recent_items() {
+    search(12, &SMALL, SimulatedStore::new);
+}
+
+#[test]
+fn the_daemon_keeps_recent_items() {
+    search(2, &SMALL, Daemon::start);
+}
+
+#[test]
+#[ignore = "takes minutes; part of `make soak`"]
+fn the_daemon_keeps_recent_items_in_many_workloads() {
+    search(300, &USUAL, Daemon::start);
+}
+
+#[test]
+#[ignore = "takes minutes; part of `make soak`"]
+fn a_large_daemon_keeps_recent_items() {
+    search(10, &LARGE, Daemon::start);
+}

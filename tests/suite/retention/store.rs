@@ -1,0 +1,118 @@
+//! The store as the cache under test, with a simulated clock and without threads.
+
+use larder::store::{Delete, Fetch, Fetched, LruPolicy, Put, PutStatus, Store, StoreConfig};
+use larder::time::{Expiry, Now};
+
+use super::search::Cache;
+use super::workload::{Policy, Workload};
+
+/// Larger values arrive in parts of this size, as they do from a socket.
+const PART_SIZE: usize = 64 << 10;
+
+pub(super) struct SimulatedStore {
+    store: Store,
+    now: Now,
+    /// Maintenance steps per turn. A small number leaves background work behind, as on an overloaded host.
+    maintenance_steps: usize,
+}
+
+impl SimulatedStore {
+    pub(super) fn new(workload: &Workload) -> Self {
+        let mut config = StoreConfig {
+            memory_limit: (workload.layout.first_megabytes() as u64) << 20,
+            workers: 2,
+            compress: true,
+            hash_seed: Some(workload.seed),
+            ..StoreConfig::default()
+        };
+        match workload.policy {
+            Policy::Segmented => {}
+            Policy::Flat => config.lru.segmented = false,
+            Policy::S3Fifo => config.lru.policy = LruPolicy::S3Fifo,
+        }
+        let store = Store::new(&config).unwrap();
+        assert_eq!(store.shard_count(), workload.layout.shards);
+        assert!(store.set_memory_limit((workload.layout.megabytes as u64) << 20));
+        Self {
+            store,
+            now: Now {
+                uptime_s: 100,
+                unix_s: 1_700_000_000,
+            },
+            maintenance_steps: match workload.seed % 4 {
+                3 => 1,
+                _ => 1000,
+            },
+        }
+    }
+
+    fn expiry(&self, ttl_s: u32) -> Expiry {
+        Expiry::from_wire(ttl_s.into(), self.now)
+    }
+}
+
+impl Cache for SimulatedStore {
+    fn set(&mut self, items: &[(String, &[u8])], ttl_s: u32) {
+        let Self { store, now, .. } = &*self;
+        let put = Put {
+            expiry: self.expiry(ttl_s),
+            ..Put::SET
+        };
+        for (name, value) in items {
+            let key = store.key(name.as_bytes());
+            let reply = if value.len() <= PART_SIZE {
+                store.put(&key, &put, value, *now)
+            } else {
+                let size = u32::try_from(value.len()).unwrap();
+                let mut upload = store.begin_upload(&key, &put, size, *now).unwrap();
+                for part in value.chunks(PART_SIZE) {
+                    store.fill_upload(&mut upload, part, *now).unwrap();
+                }
+                store.finish_upload(upload, *now)
+            };
+            assert_eq!(reply.status, PutStatus::Stored, "{name}");
+        }
+    }
+
+    fn get(&mut self, keys: &[String], ttl_s: u32) -> Vec<bool> {
+        let Self { store, now, .. } = &*self;
+        let fetch = Fetch {
+            touch: (ttl_s > 0).then(|| self.expiry(ttl_s)),
+            ..Fetch::default()
+        };
+        let get = |name: &String| {
+            let mut key = store.key(name.as_bytes());
+            store.prefetch_index(&mut key);
+            store.prefetch_item(&mut key);
+            // As a session does, try the fast path first.
+            ttl_s == 0 && store.read(&key, *now, |_| ()).is_some()
+                || store.fetch(&key, *now, &fetch, |found| matches!(found, Fetched::Hit(_)))
+        };
+        keys.iter().map(get).collect()
+    }
+
+    fn peek(&mut self, keys: &[String]) -> Vec<bool> {
+        let peek = |name: &String| {
+            let key = self.store.key(name.as_bytes());
+            self.store.peek(&key, self.now, |item| item.is_some())
+        };
+        keys.iter().map(peek).collect()
+    }
+
+    fn delete(&mut self, keys: &[String]) {
+        for name in keys {
+            let key = self.store.key(name.as_bytes());
+            self.store.delete(&key, &Delete::default(), self.now);
+        }
+    }
+
+    fn advance(&mut self, seconds: u32) {
+        self.now.uptime_s += seconds;
+        self.now.unix_s += i64::from(seconds);
+        for _ in 0..self.maintenance_steps {
+            if !self.store.maintenance(self.now) {
+                break;
+            }
+        }
+    }
+}

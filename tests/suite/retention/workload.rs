@@ -1,0 +1,236 @@
+//! Workloads: groups of keys that behave alike, and phases that mix the groups.
+
+use crate::support::random::SeededRandom;
+
+/// The largest value, which is within the default item size limit.
+pub(super) const VALUE_SIZE_MAX: usize = 1_000_000;
+
+/// What clients do with the keys of a group.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Usage {
+    /// Each key is written once.
+    Stream,
+    /// Each key is written once, and read this many times when the group has advanced by its span.
+    ReadLater(usize),
+    /// Each key is written once, and deleted when the group has advanced by its span.
+    Churn,
+    /// A fixed set of keys that are only written.
+    Rewrite,
+    /// A fixed set of keys that are read, and stored after a miss.
+    Lookup,
+    /// A fixed set of keys that are written after every read.
+    Session,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Content {
+    Noise,
+    Json,
+    /// One repeated byte, which compresses to almost nothing.
+    Blank,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Group {
+    pub(super) usage: Usage,
+    pub(super) size: usize,
+    /// Value sizes range from `size / spread` to `size * spread`.
+    pub(super) spread: f64,
+    pub(super) content: Content,
+    /// A share of the memory limit, see [`Usage`].
+    pub(super) span: f64,
+    /// The higher this exponent, the more requests go to the first keys of a fixed set.
+    pub(super) skew: i32,
+    /// Zero means that the items do not expire. A read renews the TTL.
+    pub(super) ttl_s: u32,
+}
+
+impl Group {
+    pub(super) const fn new(usage: Usage, size: usize, span: f64) -> Self {
+        Self {
+            usage,
+            size,
+            spread: 1.0,
+            content: Content::Noise,
+            span,
+            skew: 1,
+            ttl_s: 0,
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Phase {
+    /// The share of each group in the traffic, by bytes.
+    pub(super) weights: Vec<f64>,
+    /// The traffic, as a multiple of the memory limit.
+    pub(super) volume: f64,
+    /// Seconds that traffic of the size of the memory limit takes. With zero, the clock stands still.
+    pub(super) pace_s: u32,
+    /// Seconds without requests before the phase.
+    pub(super) pause_s: u32,
+}
+
+impl Phase {
+    pub(super) fn new(weights: &[f64], volume: f64, pace_s: u32) -> Self {
+        Self {
+            weights: weights.to_vec(),
+            volume,
+            pace_s,
+            pause_s: 0,
+        }
+    }
+}
+
+/// The eviction policies for which the rule holds.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Policy {
+    Segmented,
+    Flat,
+    S3Fifo,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Layout {
+    pub(super) megabytes: usize,
+    pub(super) shards: usize,
+}
+
+impl Layout {
+    pub(super) const fn new(megabytes: usize, shards: usize) -> Self {
+        Self { megabytes, shards }
+    }
+
+    /// The memory limit to start with, in MiB. It determines the number of shards, and is then changed to the real one.
+    pub(super) fn first_megabytes(self) -> usize {
+        match self.shards {
+            1 => self.megabytes.min(32),
+            shards => self.megabytes.max(32 * shards),
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Workload {
+    pub(super) seed: u64,
+    pub(super) layout: Layout,
+    pub(super) policy: Policy,
+    pub(super) groups: Vec<Group>,
+    pub(super) phases: Vec<Phase>,
+}
+
+impl Workload {
+    pub(super) fn new(layout: Layout, groups: &[Group], phases: &[Phase]) -> Self {
+        Self {
+            seed: 0,
+            layout,
+            policy: Policy::Segmented,
+            groups: groups.to_vec(),
+            phases: phases.to_vec(),
+        }
+    }
+
+    /// A workload with one of these layouts. The first group fills the cache in the first phase.
+    pub(super) fn random(seed: u64, layouts: &[Layout]) -> Self {
+        let random = &mut SeededRandom::from_seed(seed);
+        let group_count = 2 + random.below(4);
+        let mut groups = vec![filling_group(random)];
+        groups.extend((1..group_count).map(|_| random_group(random)));
+        let phase_count = 3 + random.below(3);
+        let mut phases: Vec<_> = (0..phase_count)
+            .map(|_| random_phase(random, group_count))
+            .collect();
+        phases[0].weights[0] = 2.0;
+        phases[0].volume = 1.6;
+        let policy = match random.below(8) {
+            0 => Policy::Flat,
+            1 => Policy::S3Fifo,
+            _ => Policy::Segmented,
+        };
+        Self {
+            seed,
+            layout: one_of(random, layouts),
+            policy,
+            groups,
+            phases,
+        }
+    }
+}
+
+fn filling_group(random: &mut SeededRandom) -> Group {
+    Group {
+        usage: one_of(
+            random,
+            &[Usage::Stream, Usage::ReadLater(1), Usage::ReadLater(3)],
+        ),
+        size: whole(logarithmic(random, 400.0, 100_000.0)),
+        span: logarithmic(random, 0.002, 0.2),
+        ttl_s: one_of(random, &[0, 7200]),
+        ..random_group(random)
+    }
+}
+
+fn random_group(random: &mut SeededRandom) -> Group {
+    use Content::{Blank, Json, Noise};
+    use Usage::{Churn, Lookup, ReadLater, Rewrite, Session, Stream};
+    let reads = one_of(random, &[1, 1, 3]);
+    let usages = [
+        Stream,
+        ReadLater(reads),
+        Churn,
+        Rewrite,
+        Lookup,
+        Lookup,
+        Session,
+    ];
+    let usage = one_of(random, &usages);
+    let size_max = one_of(random, &[8000, VALUE_SIZE_MAX]);
+    let span_max = match usage {
+        Lookup | Session => 3.0,
+        _ => 0.2,
+    };
+    Group {
+        usage,
+        size: whole(logarithmic(random, 10.0, size_max as f64)),
+        spread: one_of(random, &[1.0, 1.3, 3.0]),
+        content: one_of(random, &[Noise, Noise, Json, Json, Blank]),
+        span: logarithmic(random, 0.002, span_max),
+        skew: one_of(random, &[1, 3]),
+        ttl_s: one_of(random, &[0, 0, 0, 7200, 7200, 20]),
+    }
+}
+
+/// Reads are ordered only to the second, so no phase is faster than ten seconds per memory limit.
+fn random_phase(random: &mut SeededRandom, group_count: usize) -> Phase {
+    let certain = random.below(group_count);
+    let weight = |group| match group == certain || random.below(2) == 0 {
+        true => logarithmic(random, 0.03, 1.0),
+        false => 0.0,
+    };
+    Phase {
+        weights: (0..group_count).map(weight).collect(),
+        volume: logarithmic(random, 0.2, 2.5),
+        pace_s: one_of(random, &[10, 10, 30, 30, 300]),
+        pause_s: one_of(random, &[0, 0, 0, 5, 600]),
+    }
+}
+
+fn one_of<T: Copy>(random: &mut SeededRandom, choices: &[T]) -> T {
+    choices[random.below(choices.len())]
+}
+
+/// A number from 0 up to 1.
+pub(super) fn fraction(random: &mut SeededRandom) -> f64 {
+    const STEPS: usize = 1 << 30;
+    random.below(STEPS) as f64 / STEPS as f64
+}
+
+/// A number between the bounds whose logarithm is uniformly distributed.
+pub(super) fn logarithmic(random: &mut SeededRandom, low: f64, high: f64) -> f64 {
+    low * (high / low).powf(fraction(random))
+}
+
+#[expect(clippy::cast_possible_truncation, reason = "rounds down")]
+pub(super) fn whole(number: f64) -> usize {
+    number as usize
+}
