@@ -141,7 +141,7 @@ impl Shard {
     }
 
     /// The weighted idle time of the next victims of a chunk class. `None` if no old item is near a tail.
-    fn staleness(&self, chunk_class: ChunkClassId, now: Now) -> Option<f64> {
+    pub(in crate::store) fn staleness(&self, chunk_class: ChunkClassId, now: Now) -> Option<f64> {
         let order = match self.is_s3_fifo() {
             true => [Queue::Cold, Queue::Warm, Queue::Hot],
             false => EVICTION_ORDER,
@@ -150,7 +150,8 @@ impl Shard {
             let idle_s = self
                 .headers_from_tail(chunk_class, queue)
                 .take(AGE_ITEMS_MAX)
-                .filter(|header| !self.is_recent(header, now))
+                .take_while(|header| !self.ends_search(header, Evict::Old, now))
+                .filter(|header| !self.is_recent(header, now) && !header.has(State::PINNED))
                 .map(|header| header.idle_s(now.uptime()))
                 .max()?;
             let is_warm = queue == Queue::Warm && self.evicts_warm_last();

@@ -13,8 +13,8 @@
 //!                   +-> evicted
 //! ```
 //!
-//! A hit only sets flags and the access time. An item moves only when it is at a tail, and either a request needs memory or maintenance
-//! runs. The links are handles in the item headers, so removing an item from the middle is O(1).
+//! A hit only sets flags and the access time. An item moves only when it is at a tail, and either a request needs
+//! memory or maintenance runs. The links are handles in the item headers, so removing an item from the middle is O(1).
 //!
 //! With `volatile-ttl`, COLD holds the items with a TTL and WARM the permanent ones, so that either kind is found
 //! without a search. An item changes queue only when its expiry changes.

@@ -158,8 +158,25 @@ impl Shard {
         }
     }
 
-    /// Evicts from the tail of one queue. Items that were hit move on instead. Gives up at a recent item that was not
-    /// hit in this queue, because those behind it have arrived even later.
+    /// Where an item goes that was hit before it reached the tail of `queue`.
+    fn queue_after_hit(&self, queue: Queue) -> Queue {
+        if self.lru.segmented {
+            Queue::Warm
+        } else {
+            queue
+        }
+    }
+
+    /// Whether the search for a victim ends at this item. It is recent without having been hit in its queue, so the
+    /// items behind it have arrived even later.
+    pub(super) fn ends_search(&self, header: &ItemHeader, evict: Evict, now: Now) -> bool {
+        let queue = header.queue();
+        let was_hit = header.is(Flag::ACTIVE)
+            || header.is(Flag::FETCHED) && queue != self.queue_after_hit(queue);
+        !was_hit && self.must_keep(header, evict, now)
+    }
+
+    /// Evicts from the tail of one queue. Items that were hit move on instead.
     pub(super) fn try_evict_from(
         &mut self,
         chunk_class: ChunkClassId,
@@ -167,11 +184,7 @@ impl Shard {
         evict: Evict,
         now: Now,
     ) -> bool {
-        let next_queue = if self.lru.segmented {
-            Queue::Warm
-        } else {
-            queue
-        };
+        let next_queue = self.queue_after_hit(queue);
         let mut handle = self.queues[chunk_class].tail(queue);
         for checked in 0..TAIL_ITEMS_MAX {
             if handle.is_none() {
@@ -181,25 +194,21 @@ impl Shard {
             let header = ItemHeader::read(chunk);
             let mut ahead = header.prev;
             let must_keep = self.must_keep(&header, evict, now);
-            let moves_on = match must_keep {
-                true => header.is(Flag::ACTIVE) || header.is(Flag::FETCHED) && queue != next_queue,
-                false => {
-                    header.is(Flag::ACTIVE) && self.lru.segmented && checked + 1 < TAIL_ITEMS_MAX
-                }
-            };
+            let is_promoted =
+                header.is(Flag::ACTIVE) && self.lru.segmented && checked + 1 < TAIL_ITEMS_MAX;
             if header.has(State::PINNED) {
                 self.stats[chunk_class].lru_tail_pinned += 1;
             } else if self.is_dead(&header, chunk, now) {
                 self.free_expired_at(handle, header);
                 return true;
-            } else if moves_on {
+            } else if must_keep && self.ends_search(&header, evict, now) {
+                return false;
+            } else if must_keep || is_promoted {
                 self.move_to_queue(handle, next_queue);
                 if ahead.is_none() && queue == next_queue {
                     // The item was the head of its queue and still is, but it is no longer active.
                     ahead = handle;
                 }
-            } else if must_keep {
-                return false;
             } else {
                 self.evict(chunk_class, handle, now);
                 if !ahead.is_none() {

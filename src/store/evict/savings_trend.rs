@@ -26,8 +26,8 @@ pub(super) enum SizeBasis {
 pub(super) struct SavingsSample {
     /// Bytes saved by compression.
     pub(super) saved: u64,
-    /// Bytes of the pages that hold small values. If large values counted, their growth would look like falling savings,
-    /// and would take still more pages from the compressed items.
+    /// Bytes of the pages that hold small values. If large values counted, their growth would look like falling
+    /// savings, and would take still more pages from the compressed items.
     pub(super) memory: u64,
     pub(super) items: u64,
     /// Evictions since startup or the last stats reset.

@@ -350,6 +350,46 @@ fn sessions_stay_beside_a_stream_of_web_pages() {
     assert!(left > 700, "{left} of {}", sessions.len());
 }
 
+/// The classes of the web pages keep running out of old items. That must not put the idle sessions at risk.
+#[test]
+fn idle_small_sessions_stay_while_web_pages_of_many_sizes_are_read() {
+    let store = store(&testing::config(16));
+    let sessions: Vec<String> = (0..750).map(|user| format!("session {user}")).collect();
+    for (session, user) in sessions.iter().zip(0..) {
+        set(
+            &store,
+            session.as_bytes(),
+            &vec![b's'; 300 + user * 37 % 1200],
+            NOW,
+        );
+    }
+    let text = vec![b'p'; 120_000];
+    for view in 0..15_000 {
+        let now = later(view / 100);
+        let page = store.common.draw(view, 10_000);
+        let page = page * page / 10_000 * page / 10_000;
+        let key = format!("page {page}");
+        if testing::fetch(&store, key.as_bytes(), now, |_| ()).is_err() {
+            let size = 2000 << store.common.draw((page, "size"), 6);
+            let size = size + store.common.draw((page, "more"), size);
+            testing::upload(
+                &store,
+                key.as_bytes(),
+                &SET,
+                &text[..text.len().min(size as usize)],
+                now,
+            )
+            .unwrap();
+        }
+        if view % 25 == 0 {
+            run_maintenance(&store, now);
+        }
+    }
+    let is_lost = |key: &&String| value(&store, key.as_bytes(), later(150)).is_err();
+    let lost = sessions.iter().filter(is_lost).count();
+    assert!(lost < 10, "{lost}");
+}
+
 /// Returns a store in which only the age of items decides which class loses a page.
 fn store_without_size_bias() -> Store {
     let mut config = testing::config(8);

@@ -14,8 +14,8 @@ use crate::store::progress::Progress;
 use crate::store::shard::{AllocError, Shard};
 use crate::time::Now;
 
-/// An index starts to shrink when its unneeded pages exceed the shard's share of the memory divided by this. Returning memory
-/// to the system breaks up huge pages, so it must be worth it.
+/// An index starts to shrink when its unneeded pages exceed the shard's share of the memory divided by this. Returning
+/// memory to the system breaks up huge pages, so it must be worth it.
 const SURPLUS_SHARE: u32 = 32;
 
 /// Even a small index needs a page of buckets and a page of overflow lines.

@@ -593,11 +593,19 @@ impl Shard {
         if !self.is_evacuating() && !self.try_evacuate_spare(None) && has_victims {
             self.try_evacuate_stalest(None, purpose, now);
         }
-        let step = self.evacuation_step(now);
-        if step != EvacuationStep::Idle || !sweeps {
-            return step;
+        if let Some(donor) = self.mover.evacuated_chunk_class() {
+            return match self.evacuation_step(now) {
+                // The class has run out of old items. That is no failure, because the next step chooses another.
+                EvacuationStep::Idle if sweeps && self.staleness(donor, now).is_none() => {
+                    EvacuationStep::Unfinished
+                }
+                step => step,
+            };
         }
-        // No class has shown a page's worth of old items at its tails.
+        if !sweeps {
+            return EvacuationStep::Idle;
+        }
+        // No class shows an old item at its tails.
         self.report_lack_of_old_items(now);
         if !has_victims {
             return EvacuationStep::Idle;

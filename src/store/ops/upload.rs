@@ -60,7 +60,8 @@ impl Store {
         if logical > u64::from(classes.item_size_max()) {
             return Err(refuse(PutStatus::TooLarge));
         }
-        // The memory limit can be lowered below the item size limit. Such a value would evict everything, and then fail.
+        // The memory limit can be lowered below the item size limit. Such a value would evict everything, and then
+        // fail.
         if u64::from(size) > self.common.upload_size_max() {
             return Err(refuse(PutStatus::NoMemory));
         }
