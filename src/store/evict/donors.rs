@@ -27,7 +27,8 @@ const PROTECTED_SIZE: u64 = 1 << 20;
 /// In a small cache, `PROTECTED_SIZE` is capped at the memory limit divided by this.
 const PROTECTED_SHARE: u64 = 64;
 
-/// Items examined at an LRU tail to estimate its age. One is not enough, because it may just have been hit.
+/// Items examined at an LRU tail to estimate its age. Their mean idle time counts, so that hits near the tail speak for
+/// the class. With the longest idle time, the Twitter trace needs 3% more memory for the same hits.
 const AGE_ITEMS_MAX: usize = 4;
 
 /// The mean idle time of items that were used in the current second. Zero would cancel the weight of their size.
@@ -147,16 +148,22 @@ impl Shard {
             false => EVICTION_ORDER,
         };
         let idle_s = order.into_iter().find_map(|queue| {
-            let idle_s = self
+            let (count, total_s) = self
                 .headers_from_tail(chunk_class, queue)
                 .take(AGE_ITEMS_MAX)
                 .take_while(|header| !self.ends_search(header, Evict::Old, now))
                 .filter(|header| !self.is_recent(header, now) && !header.has(State::PINNED))
                 .map(|header| header.idle_s(now.uptime()))
-                .max()?;
+                .fold((0, 0), |(count, total_s), idle_s| {
+                    (count + 1, total_s + idle_s)
+                });
+            if count == 0 {
+                return None;
+            }
+            let idle_s = f64::from(total_s) / f64::from(count);
             let is_warm = queue == Queue::Warm && self.evicts_warm_last();
             let discount = if is_warm { WARM_DISCOUNT } else { 1.0 };
-            Some(f64::from(idle_s).max(SAME_SECOND_IDLE_S) * discount)
+            Some(idle_s.max(SAME_SECOND_IDLE_S) * discount)
         })?;
         let pages = || self.slab_class_pages(chunk_class);
         Some(idle_s * self.eviction.size_weights.weight(chunk_class, pages))
