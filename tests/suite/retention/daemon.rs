@@ -60,7 +60,7 @@ impl Cache for Daemon {
     fn set(&mut self, items: &[(String, &[u8])], ttl_s: u32) {
         let mut requests = Vec::new();
         for (key, value) in items {
-            write!(requests, "ms {key} {} T{ttl_s} q\r\n", value.len()).unwrap();
+            write!(requests, "ms {key} {} T{ttl_s} q\r\n", value.len()).expect("a vector grows");
             requests.extend_from_slice(value);
             requests.extend_from_slice(b"\r\n");
         }

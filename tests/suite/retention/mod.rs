@@ -31,7 +31,11 @@ const USUAL: [Layout; 6] = [
 const LARGE: [Layout; 1] = [Layout::new(1024, 32)];
 
 fn search<C: Cache>(seed_count: u64, layouts: &[Layout], start: impl Fn(&Workload) -> C) {
-    let variable = |name| std::env::var(name).ok().map(|text| text.parse().unwrap());
+    let variable = |name| {
+        std::env::var(name)
+            .ok()
+            .map(|text| text.parse().expect("a number"))
+    };
     let first: u64 = variable("LARDER_SEED").unwrap_or(1);
     let seed_count = variable("LARDER_RETENTION_SEEDS").unwrap_or(seed_count);
     let mut failed = Vec::new();

@@ -30,7 +30,7 @@ impl SimulatedStore {
             Policy::Flat => config.lru.segmented = false,
             Policy::S3Fifo => config.lru.policy = LruPolicy::S3Fifo,
         }
-        let store = Store::new(&config).unwrap();
+        let store = Store::new(&config).expect("a store");
         assert_eq!(store.shard_count(), workload.layout.shards);
         assert!(store.set_memory_limit((workload.layout.megabytes as u64) << 20));
         Self {
@@ -63,10 +63,14 @@ impl Cache for SimulatedStore {
             let reply = if value.len() <= PART_SIZE {
                 store.put(&key, &put, value, *now)
             } else {
-                let size = u32::try_from(value.len()).unwrap();
-                let mut upload = store.begin_upload(&key, &put, size, *now).unwrap();
+                let size = u32::try_from(value.len()).expect("at most a megabyte");
+                let mut upload = store
+                    .begin_upload(&key, &put, size, *now)
+                    .expect("memory for the key");
                 for part in value.chunks(PART_SIZE) {
-                    store.fill_upload(&mut upload, part, *now).unwrap();
+                    store
+                        .fill_upload(&mut upload, part, *now)
+                        .expect("memory for the value");
                 }
                 store.finish_upload(upload, *now)
             };
