@@ -47,6 +47,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         load: |server, length, _| sets(server, length, KeySizes::Uniform(20, 1019)),
     },
     Scenario {
+        name: "new items of 20 to 1019 bytes, memory full, 4 GiB in 128 shards",
+        flags: &["-m", "4096", "-t", "8", "-o", "no_compress"],
+        prepare: |server, divisor| fill(server, 8_000_000 / divisor, KeySizes::Uniform(20, 1019)),
+        load: |server, length, _| sets(server, length, KeySizes::Uniform(20, 1019)),
+    },
+    Scenario {
         name: "items of 4000 bytes take the memory of small ones: pages move",
         flags: &["-m", "64", "-o", "slab_reassign,slab_automove=1"],
         prepare: |server, _| fill(server, 600_000, KeySizes::Fixed(50)),
