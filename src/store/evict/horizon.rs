@@ -129,20 +129,37 @@ fn find_last_old(mut samples: Vec<Sample>, lru_size: f64) -> LastUse {
 }
 
 impl Store {
-    /// Measures the horizon if that is due. Returns whether it was.
+    /// Measures the horizon if that is due, unless another thread is doing so. Returns whether this call has.
     pub(in crate::store) fn try_update_horizon(&self, now: Now) -> bool {
-        let schedule = &self.common.horizon_schedule;
-        let is_due = || schedule.reports.load(Ordering::Relaxed) >= self.common.shard_count.into();
-        if !is_due() {
+        let count = &self.common.horizon_schedule.count;
+        self.is_horizon_due()
+            && count
+                .try_lock()
+                .is_some_and(|mut count| self.measure_if_due(&mut count, now))
+    }
+
+    /// Like [`Self::try_update_horizon`], but waits for another thread's measurement. Only a caller that has found no
+    /// old item has a reason to.
+    pub(in crate::store) fn await_horizon(&self, now: Now) {
+        if self.is_horizon_due() {
+            self.measure_if_due(&mut self.common.horizon_schedule.count.lock(), now);
+        }
+    }
+
+    fn is_horizon_due(&self) -> bool {
+        let reports = &self.common.horizon_schedule.reports;
+        reports.load(Ordering::Relaxed) >= self.common.shard_count.into()
+    }
+
+    /// Checks again, because another thread may have measured the horizon before the caller got the lock of `count`.
+    fn measure_if_due(&self, count: &mut u64, now: Now) -> bool {
+        if !self.is_horizon_due() {
             return false;
         }
-        let mut count = schedule.count.lock();
-        // Another thread may have measured it in the meantime.
-        if is_due() {
-            *count += 1;
-            self.measure_horizon(*count, now);
-            schedule.reports.store(0, Ordering::Relaxed);
-        }
+        *count += 1;
+        self.measure_horizon(*count, now);
+        let reports = &self.common.horizon_schedule.reports;
+        reports.store(0, Ordering::Relaxed);
         true
     }
 

@@ -130,8 +130,11 @@ impl Store {
         if !self.evicts() {
             return from_own(Evict::No);
         }
+        if from_own(Evict::Old) {
+            return true;
+        }
+        self.await_horizon(now);
         from_own(Evict::Old)
-            || self.try_update_horizon(now) && from_own(Evict::Old)
             || from_other(Evict::Old)
             || from_own(Evict::Any)
             || from_other(Evict::Any)

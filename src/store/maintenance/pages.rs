@@ -137,9 +137,10 @@ impl Store {
                 continue;
             }
             let take = |evict| self.take_page(self.largest_shards(), evict, now);
-            let page = take(Evict::Old)
-                .or_else(|| self.try_update_horizon(now).then(|| take(Evict::Old))?)
-                .or_else(|| take(Evict::Any));
+            let page = take(Evict::Old).or_else(|| {
+                self.await_horizon(now);
+                take(Evict::Old).or_else(|| take(Evict::Any))
+            });
             match page {
                 Some(page) => pool.retire(page),
                 None => return Progress::Done,
