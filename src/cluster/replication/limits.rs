@@ -1,8 +1,10 @@
-//! The limits and timeouts of replication, and the safeguards that the simulation can disable.
+//! The limits and timeouts of replication.
 
 use std::time::Duration;
 
 use super::message::ENTRY_COUNT_MAX;
+#[cfg(test)]
+use super::policy::Safeguard;
 
 /// The limits of replication. They are not constants because the simulation uses smaller values.
 #[derive(Clone, Copy, Debug)]
@@ -39,6 +41,7 @@ pub(crate) struct Limits {
     /// How long replication stays paused after a rebalance was last seen. A flush can delete the lock item of a running
     /// rebalance, which takes up to 10 seconds to store it again.
     pub(crate) pause: Duration,
+    /// A safeguard that the simulation leaves out.
     #[cfg(test)]
     pub(crate) omitted: Option<Safeguard>,
 }
@@ -71,98 +74,4 @@ impl Limits {
     pub(super) fn link_dirty_size(&self, link_count: usize) -> usize {
         (self.dirty_size / link_count.max(1)).max(self.link_dirty_size_min)
     }
-
-    #[cfg(not(test))]
-    pub(super) const fn has(&self, _: Safeguard) -> bool {
-        true
-    }
-
-    #[cfg(test)]
-    pub(super) fn has(&self, safeguard: Safeguard) -> bool {
-        self.omitted != Some(safeguard)
-    }
-}
-
-/// The safeguards of the protocol. The simulation disables them one at a time, to show that it detects the failure that
-/// each one prevents.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Safeguard {
-    /// A resync ends with the removal of the replicas that it did not confirm.
-    Sweep,
-    /// A sweep spares the items that clients have written on the replica node.
-    SweepMarkedOnly,
-    /// Such items stay unmarked after the primary has received them.
-    NeverMarkWrites,
-    /// A resync does not overwrite them.
-    FillSpares,
-    /// A primary that may lack items fetches them before it resyncs.
-    RecoverFirst,
-    /// A peer without the same node list causes no replicas to be dropped.
-    NoListWaits,
-    /// Replicas are dropped if their primary serves without the rule.
-    NoRuleDrops,
-    /// Changes are recorded before the node has a list.
-    TrackWithoutList,
-    /// Replicas replace the items of a file only if they are newer.
-    FileAge,
-    /// The replica node remembers delivered tombstones and flushes.
-    History,
-    /// Recovery does not send unmarked items that the last resync did not confirm.
-    Strays,
-    /// A primary whose dirty set has overflowed stores nothing from its peer.
-    Vouch,
-    /// A change that a scan has inferred yields to a recorded one.
-    WeakInferred,
-    /// A scan follows an overflow.
-    Scan,
-    /// Flushes are sent to the peer.
-    FlushTravels,
-    /// A flush on the replica node spares the primary's undelivered writes.
-    FlushSpares,
-    /// A flush on the primary does not spare those of the replica node.
-    FlushWins,
-    /// A flush on the replica node does not apply to a primary that is serving clients.
-    FlushLocal,
-    /// Reads restore evicted replicas.
-    Refresh,
-    /// Readiness and shutdown wait for resyncs.
-    ReadyAndStop,
-    /// A key that clients have changed on both nodes is deleted.
-    Conflict,
-    /// A request that arrives after a newer one is ignored.
-    Order,
-    /// After a stall, queued client requests run before the peer's changes are applied.
-    Settling,
-    /// Replicas are dropped after their primary has been unreachable for a long time.
-    Aging,
-    /// Replication pauses during a rebalance.
-    Pause,
-    /// The replicas of running primaries are dropped before a rebalance, and when the node list changes.
-    Ending,
-    /// A resync replaces and removes the items that clients once wrote on a standby.
-    PairMirrors,
-    /// A flush on a standby applies to everything on the primary.
-    PairFlush,
-    /// The replicas of a standby do not age.
-    PairKeeps,
-    /// The primary of a pair is not ready while the changes of a failover arrive.
-    PairFailback,
-    /// A new standby holds requests until it has all items.
-    PairHolds,
-    /// A standby does not stop before the load balancer has failed back.
-    PairLingers,
-    /// Nor does it stop while a primary that answers again has yet to send a request.
-    PairReconnects,
-    /// A standby delivers the changes of its last clients before it exits.
-    PairDelivers,
-    /// The primary does not hand its clients to a standby that would hold their requests.
-    PairStaysReady,
-    /// The recovery of a pair removes the items of an outdated file that the standby lacks.
-    PairDropsFile,
-    /// A file is also outdated if the primary has received changes from the standby since it was saved.
-    PairOutdates,
-    /// A write that a standby's full dirty set did not record still conflicts with a change from the primary.
-    PairInfersConflicts,
-    /// The writes of a failover replace those that the primary took just before it.
-    PairOrders,
 }

@@ -16,7 +16,8 @@
 //!   them.
 //! * `scanner.rs` finds the keys for resyncs and recoveries.
 //! * `readiness.rs` decides when a node may serve and stop, and `saved.rs` what survives a restart.
-//! * `pair.rs` lists what differs in a pair, whose two nodes are fixed and whose single rule covers every key.
+//! * `policy.rs` lists the safeguards of the protocol, and says which of them apply in each mode.
+//! * `pair.rs` has the state of a pair, whose two nodes are fixed and whose single rule covers every key.
 //! * `status.rs` and `survey.rs` report on all of this.
 //!
 //! Nothing here does I/O: `items.rs` is the interface to the store and the clocks, and `tests` simulates nodes.
@@ -36,6 +37,7 @@ mod limits;
 mod link;
 mod message;
 mod pair;
+mod policy;
 mod readiness;
 mod routing;
 mod rule;
@@ -54,11 +56,12 @@ use parking_lot::{Mutex, RwLock};
 
 pub(crate) use dirty::Change;
 pub(crate) use items::{Cause, ItemFilter, Items, Mark, ScanStep, Stamp, Value};
-pub(crate) use limits::{Limits, Safeguard};
+pub(crate) use limits::Limits;
 pub(crate) use message::{Reply, Request};
 pub(crate) use pair::{
     AdminReach, MemberStatus, PairMember, PairRole, PairStatus, PromoteError, Promotion,
 };
+pub(crate) use policy::Safeguard;
 pub use rule::CopyRule;
 pub(crate) use saved::{FileKind, LoadedFile, SaveKind, SavedState, Startup};
 pub use status::{CopyState, CopyStatus};
@@ -68,6 +71,7 @@ use super::Node;
 use dirty::{DirtySet, Stripe, Stripes};
 use message::Obstacle;
 use pair::PairState;
+use policy::Policy;
 use readiness::Readiness;
 use routing::{Role, Rules};
 use status::SharedCounters;
@@ -129,6 +133,7 @@ pub(crate) struct Replication<C> {
     node: Node,
     pair: Option<PairState>,
     limits: Limits,
+    policy: Policy,
     file: Option<FileItems>,
     stripes: Stripes,
     topology: RwLock<Topology<C>>,
@@ -143,6 +148,7 @@ pub(crate) struct Replication<C> {
 impl<C: Clone + Default + Eq> Replication<C> {
     /// Changes are recorded from now on. The first call of [`Self::maintain`] creates the links.
     pub(crate) fn new(settings: Settings, startup: Startup, items: &dyn Items<Cursor = C>) -> Self {
+        let policy = Policy::new(&settings);
         let (rules, node, pair) = match settings.mode {
             Mode::Sharded {
                 rules,
@@ -179,6 +185,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
             pair,
             rules,
             limits,
+            policy,
             file,
             stripes,
         }
@@ -210,11 +217,11 @@ impl<C: Clone + Default + Eq> Replication<C> {
             Some(pair) => self.follow_cluster(&pair.nodes(), items),
         }
         let topology = self.topology.read();
-        if self.pair_role() == Some(PairRole::Primary)
+        if self.policy.has(Safeguard::PairOrders)
             && let Some(links) = &topology.links
         {
             let cx = links.context(self, 0, Role::Primary, items);
-            links.pairs[0].primary.lock().follow_outage(&cx);
+            links.peerings[0].primary.lock().follow_outage(&cx);
         }
         self.survey(&topology, items);
         self.update_gates(&topology, now);
@@ -223,15 +230,15 @@ impl<C: Clone + Default + Eq> Replication<C> {
 
     pub(crate) fn outgoing_links(&self) -> Vec<OutgoingLink> {
         let topology = self.topology.read();
-        let pairs = topology
+        let peerings = topology
             .links
             .iter()
-            .flat_map(|links| links.routing.pairs());
+            .flat_map(|links| links.routing.peerings());
         let link = |(rule, peer): (usize, usize)| OutgoingLink {
             rule,
             peer: topology.nodes[peer].clone(),
         };
-        pairs.map(link).collect()
+        peerings.map(link).collect()
     }
 
     /// Builds the next request of a link. Returns `None` during a rebalance, or if the link no longer exists.
@@ -244,9 +251,9 @@ impl<C: Clone + Default + Eq> Replication<C> {
         if self.is_rebalancing(&topology, items) {
             return None;
         }
-        let (links, pair) = topology.find(link)?;
-        let mut primary = links.pairs[pair].primary.lock();
-        let cx = links.context(self, pair, Role::Primary, items);
+        let (links, peering) = topology.find(link)?;
+        let mut primary = links.peerings[peering].primary.lock();
+        let cx = links.context(self, peering, Role::Primary, items);
         Some(primary.request(self.is_serving(), &cx))
     }
 
@@ -259,24 +266,24 @@ impl<C: Clone + Default + Eq> Replication<C> {
         items: &dyn Items<Cursor = C>,
     ) -> Pace {
         let topology = self.topology.read();
-        let Some((links, pair)) = topology.find(link) else {
+        let Some((links, peering)) = topology.find(link) else {
             return Pace::Idle;
         };
         if self.is_rebalancing(&topology, items) {
             return Pace::Idle;
         }
         let is_untracked = match reply {
-            Some(Reply::NoSuchRule) => self.limits.has(Safeguard::NoRuleDrops),
-            Some(Reply::Waiting(Obstacle::OtherList)) => !self.limits.has(Safeguard::NoListWaits),
+            Some(Reply::NoSuchRule) => self.policy.has(Safeguard::NoRuleDrops),
+            Some(Reply::Waiting(Obstacle::OtherList)) => !self.policy.has(Safeguard::NoListWaits),
             _ => false,
         };
         if is_untracked {
-            // The peer is also the primary of this pair's other link, but without the rule it sends no requests.
-            let mut replica = links.pairs[pair].replica.lock();
-            replica.forget_primary(&links.context(self, pair, Role::Replica, items));
+            // The peer is also the primary of the opposite link, but without the rule it sends no requests.
+            let mut replica = links.peerings[peering].replica.lock();
+            replica.forget_primary(&links.context(self, peering, Role::Replica, items));
         }
-        let mut primary = links.pairs[pair].primary.lock();
-        let cx = links.context(self, pair, Role::Primary, items);
+        let mut primary = links.peerings[peering].primary.lock();
+        let cx = links.context(self, peering, Role::Primary, items);
         primary.take_reply(request, reply, &cx)
     }
 
@@ -296,15 +303,18 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let found = topology.links.as_ref().and_then(|links| {
             let routing = &links.routing;
             let is_same = routing.list_hashes[rule] == name.list && routing.own == name.replica;
-            Some((links, routing.pair(rule, name.primary).filter(|_| is_same)?))
+            Some((
+                links,
+                routing.peering(rule, name.primary).filter(|_| is_same)?,
+            ))
         });
-        let Some((links, pair)) = found else {
+        let Some((links, peering)) = found else {
             return Reply::Waiting(Obstacle::OtherList);
         };
         if let Some(pair) = &self.pair {
             pair.note_request(&request, self.is_serving(), items.now());
         }
-        let mut replica = links.pairs[pair].replica.lock();
-        replica.answer(request, &links.context(self, pair, Role::Replica, items))
+        let mut replica = links.peerings[peering].replica.lock();
+        replica.answer(request, &links.context(self, peering, Role::Replica, items))
     }
 }

@@ -4,16 +4,7 @@
 //! from which the standby learns whether the primary is running and has the same settings.
 //!
 //! A load balancer decides which node serves, by polling the readiness of the primary. Clients therefore never choose a
-//! node, and some precautions of a sharded cluster turn into faults. The rules that differ are:
-//!
-//! * The standby mirrors the primary, so a resync also replaces and removes what clients once wrote on the standby.
-//! * A flush on the standby always applies to the primary, including the writes that the primary has not delivered.
-//! * A primary that loads an outdated snapshot keeps only what the standby has too.
-//! * A write on the standby replaces one that the primary took just before it failed, and is no conflict.
-//! * Replicas do not age.
-//! * The primary is not ready while the standby has a backlog from a failover.
-//! * The standby has no health check, so it holds requests until its initial sync has ended.
-//! * The standby does not stop until the load balancer has had time to fail back.
+//! node, and some precautions of a sharded cluster turn into faults. `policy.rs` lists the rules that differ.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -23,12 +14,11 @@ use serde::{Deserialize, Serialize};
 
 use super::Replication;
 use super::items::{Items, ScanStep};
-use super::limits::Safeguard;
 use super::link::primary::Contact;
 use super::message::Request;
 use super::routing::{LinkId, Role};
 use super::status::{CopyState, CopyStatus};
-use super::topology::{LinkPair, Links};
+use super::topology::{Links, Peering};
 use crate::cluster::Node;
 use crate::named_enum::named_enum;
 
@@ -224,19 +214,13 @@ impl PairState {
             let since = peer.primary_ready_since;
             since.is_none_or(|since| now < since + FAILBACK_DELAY)
         };
-        self.member.role == PairRole::Standby
-            && self.contact(CONTACT_GAP, now).is_some_and(is_early)
+        self.contact(CONTACT_GAP, now).is_some_and(is_early)
     }
 }
 
 impl<C: Clone + Default + Eq> Replication<C> {
     pub(super) fn pair_role(&self) -> Option<PairRole> {
         self.pair.as_ref().map(|pair| pair.member.role)
-    }
-
-    /// Whether this node is a standby that applies this rule.
-    pub(super) fn is_standby_with(&self, safeguard: Safeguard) -> bool {
-        self.pair_role() == Some(PairRole::Standby) && self.limits.has(safeguard)
     }
 
     /// Sets what the next requests tell the peer about this node.
@@ -276,19 +260,19 @@ impl<C: Clone + Default + Eq> Replication<C> {
             return Err(PromoteError::NotStandby);
         }
         let topology = self.topology.read();
-        let is_primary_up = |links: &Links<C>| links.pairs[0].is_primary_up(now);
+        let is_primary_up = |links: &Links<C>| links.peerings[0].is_primary_up(now);
         if topology.links.as_ref().is_none_or(is_primary_up) {
             return Err(PromoteError::PrimaryIsUp);
         }
         let link = LinkId {
-            pair: 0,
+            peering: 0,
             role: Role::Replica,
         };
         for mut stripe in self.stripes.each() {
             stripe.set(link).overflow_at(0);
         }
         if let Some(links) = &topology.links {
-            links.pairs[0].replica.lock().abandon_session();
+            links.peerings[0].replica.lock().abandon_session();
         }
         Ok(Promotion {
             cursor: C::default(),
@@ -314,7 +298,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 }
 
-impl<C: Clone + Default + Eq> LinkPair<C> {
+impl<C: Clone + Default + Eq> Peering<C> {
     /// Whether the primary is sending requests to this standby, or may be about to.
     fn is_primary_up(&self, now: Duration) -> bool {
         let contact = self.primary.lock().contact;

@@ -15,11 +15,10 @@ use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 
 use super::Replication;
-use super::limits::Safeguard;
 use super::link::primary::Contact;
-use super::pair::PairRole;
+use super::policy::Safeguard;
 use super::routing::{LinkId, Role, Routing};
-use super::topology::{LinkPair, Links, Topology};
+use super::topology::{Links, Peering, Topology};
 
 /// The longest time for which requests wait for the recovery of their keys.
 const HOLD_MAX: Duration = Duration::from_secs(30);
@@ -43,7 +42,7 @@ struct Settling {
     left: Duration,
 }
 
-/// What workers need to know about the links, without a lock. Each vector has an element for each pair.
+/// What workers need to know about the links, without a lock. Each vector has an element for each peering.
 #[derive(Debug)]
 struct Gates {
     routing: Arc<Routing>,
@@ -81,7 +80,7 @@ impl Readiness {
     pub(super) fn follow(&self, routing: Option<&Arc<Routing>>) {
         let is_new = !self.has_synced.load(Ordering::Relaxed);
         let gates = routing.map(|routing| {
-            let flags = |value| routing.pairs().map(|_| AtomicBool::new(value)).collect();
+            let flags = |value| routing.peerings().map(|_| AtomicBool::new(value)).collect();
             Arc::new(Gates {
                 routing: Arc::clone(routing),
                 holds_requests: flags(is_new),
@@ -112,7 +111,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
     pub(super) fn is_settling(&self, now: Duration) -> bool {
         let settling = self.readiness.settling.lock();
         let is_stalled = now > settling.ticked_at + self.limits.stall;
-        (is_stalled || !settling.left.is_zero()) && self.limits.has(Safeguard::Settling)
+        (is_stalled || !settling.left.is_zero()) && self.policy.has(Safeguard::Settling)
     }
 
     pub(super) fn update_gates(&self, topology: &Topology<C>, now: Duration) {
@@ -123,13 +122,14 @@ impl<C: Clone + Default + Eq> Replication<C> {
         };
         let is_running = topology.pause.is_none();
         let mut is_holding = false;
-        for (number, pair) in links.pairs.iter().enumerate() {
-            // A pair is listed through one of its nodes, so no key can appear twice.
-            let hides =
-                is_running && self.pair.is_none() && pair.has_live_primary(&self.limits, now);
+        for (number, peering) in links.peerings.iter().enumerate() {
+            let hides = is_running
+                && self.policy.hides_replicas()
+                && peering.has_live_primary(&self.limits, now);
             gates.hides_replicas[number].store(hides, Ordering::Relaxed);
-            let holds =
-                is_running && now < links.began + HOLD_MAX && self.awaits_items(links, pair, now);
+            let holds = is_running
+                && now < links.began + HOLD_MAX
+                && self.awaits_items(links, peering, now);
             // A gate that has opened stays open.
             is_holding |= gates.holds_requests[number].fetch_and(holds, Ordering::SeqCst) && holds;
         }
@@ -138,9 +138,8 @@ impl<C: Clone + Default + Eq> Replication<C> {
             readiness.is_holding_requests.store(false, Ordering::SeqCst);
         }
         if let Some(pair) = &self.pair {
-            let is_failing_back = pair.member.role == PairRole::Primary
-                && links.pairs[0].primary.lock().is_failing_back()
-                && self.limits.has(Safeguard::PairFailback);
+            let is_failing_back = self.policy.has(Safeguard::PairFailback)
+                && links.peerings[0].primary.lock().is_failing_back();
             pair.is_failing_back
                 .store(is_failing_back, Ordering::Relaxed);
         }
@@ -148,13 +147,13 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// Whether items that clients may ask for are still on their way from the peer.
-    fn awaits_items(&self, links: &Links<C>, pair: &LinkPair<C>, now: Duration) -> bool {
+    fn awaits_items(&self, links: &Links<C>, peering: &Peering<C>, now: Duration) -> bool {
         let (contact, has_failed_back) = {
-            let primary = pair.primary.lock();
+            let primary = peering.primary.lock();
             (primary.contact, primary.has_failed_back)
         };
-        let lacks_items = if self.pair_role() == Some(PairRole::Standby) {
-            !has_replicas(links, pair, now) && self.limits.has(Safeguard::PairHolds)
+        let lacks_items = if self.policy.has(Safeguard::PairHolds) {
+            !has_replicas(links, peering, now)
         } else {
             !has_failed_back
         };
@@ -175,8 +174,8 @@ impl<C: Clone + Default + Eq> Replication<C> {
             return true;
         };
         gates.routing.link_of(key).is_some_and(|link| {
-            (link.role == Role::Primary || self.pair.is_some())
-                && gates.holds_requests[link.pair].load(Ordering::SeqCst)
+            (link.role == Role::Primary || self.policy.has(Safeguard::PairHolds))
+                && gates.holds_requests[link.peering].load(Ordering::SeqCst)
         })
     }
 
@@ -187,7 +186,8 @@ impl<C: Clone + Default + Eq> Replication<C> {
             return true;
         };
         gates.routing.link_of(key).is_none_or(|link| {
-            link.role == Role::Primary || !gates.hides_replicas[link.pair].load(Ordering::Relaxed)
+            link.role == Role::Primary
+                || !gates.hides_replicas[link.peering].load(Ordering::Relaxed)
         })
     }
 
@@ -214,23 +214,23 @@ impl<C: Clone + Default + Eq> Replication<C> {
             return topology.has_read_list;
         };
         let is_ready = links
-            .pairs
+            .peerings
             .iter()
-            .all(|pair| self.is_pair_ready(links, pair, now));
+            .all(|peering| self.is_peering_ready(links, peering, now));
         self.readiness
             .has_synced
             .fetch_or(is_ready, Ordering::Relaxed);
         is_ready
     }
 
-    fn is_pair_ready(&self, links: &Links<C>, pair: &LinkPair<C>, now: Duration) -> bool {
+    fn is_peering_ready(&self, links: &Links<C>, peering: &Peering<C>, now: Duration) -> bool {
         let (contact, has_failed_back) = {
-            let primary = pair.primary.lock();
+            let primary = peering.primary.lock();
             (primary.contact, primary.has_failed_back)
         };
-        let has_replicas = has_replicas(links, pair, now)
-            || self.pair_role() == Some(PairRole::Primary)
-            || !self.limits.has(Safeguard::ReadyAndStop);
+        let has_replicas = has_replicas(links, peering, now)
+            || !self.policy.holds_replicas()
+            || !self.policy.has(Safeguard::ReadyAndStop);
         match contact {
             Contact::Unknown => false,
             Contact::Connected => has_failed_back && has_replicas,
@@ -253,30 +253,33 @@ impl<C: Clone + Default + Eq> Replication<C> {
     pub(crate) fn begin_shutdown(&self) {
         self.readiness.is_stopping.store(true, Ordering::Relaxed);
         let topology = self.topology.read();
-        for pair in topology.links.iter().flat_map(|links| &links.pairs) {
-            pair.primary.lock().begin_shutdown();
-            pair.replica.lock().outbox.begin_shutdown();
+        for peering in topology.links.iter().flat_map(|links| &links.peerings) {
+            peering.primary.lock().begin_shutdown();
+            peering.replica.lock().outbox.begin_shutdown();
         }
     }
 
     /// Whether the reachable peers have everything that this node had at [`Self::begin_shutdown`].
     pub(crate) fn may_stop(&self, now: Duration) -> bool {
-        let waits_for_resyncs = self.limits.has(Safeguard::ReadyAndStop);
+        let waits_for_resyncs = self.policy.has(Safeguard::ReadyAndStop);
         let has_clients = self
             .pair
             .as_ref()
             .is_some_and(|pair| pair.awaits_load_balancer(now));
-        if has_clients && self.limits.has(Safeguard::PairLingers) {
+        if has_clients && self.policy.has(Safeguard::PairLingers) {
             return false;
         }
-        self.all_pairs(|number, pair| {
-            let link = |role| LinkId { pair: number, role };
-            let primary = pair.primary.lock();
+        self.all_peerings(|number, peering| {
+            let link = |role| LinkId {
+                peering: number,
+                role,
+            };
+            let primary = peering.primary.lock();
             if waits_for_resyncs && !primary.has_checked_contact() {
                 return false;
             }
             // The primary of a pair reconnects on its own schedule, and only its requests fetch the standby's changes.
-            if self.is_standby_with(Safeguard::PairReconnects)
+            if self.policy.has(Safeguard::PairReconnects)
                 && primary.has_reconnected_within(self.limits.silence, now)
             {
                 return false;
@@ -288,7 +291,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
                 self.stripes.key_count(link(Role::Primary)) == 0
             };
             drop(primary);
-            let replica = pair.replica.lock();
+            let replica = peering.replica.lock();
             let is_asking = replica.was_heard_within(self.limits.silence, now);
             let is_replica_done = replica.may_stop(&self.stripes, link(Role::Replica));
             (is_primary_done || !is_answering) && (is_replica_done || !is_asking)
@@ -297,37 +300,40 @@ impl<C: Clone + Default + Eq> Replication<C> {
 
     /// Whether the reachable peers have all changes of the keys whose primary is this node, or all those of a standby.
     pub(crate) fn is_delivered(&self) -> bool {
-        self.all_pairs(|number, pair| {
-            let link = |role| LinkId { pair: number, role };
-            let primary = pair.primary.lock();
+        self.all_peerings(|number, peering| {
+            let link = |role| LinkId {
+                peering: number,
+                role,
+            };
+            let primary = peering.primary.lock();
             if primary.contact != Contact::Connected {
                 return true;
             }
-            if !self.is_standby_with(Safeguard::PairDelivers) {
+            if !self.policy.has(Safeguard::PairDelivers) {
                 return primary.outbox.is_empty(&self.stripes, link(Role::Primary));
             }
             drop(primary);
-            let replica = pair.replica.lock();
+            let replica = peering.replica.lock();
             replica.outbox.is_empty(&self.stripes, link(Role::Replica))
         })
     }
 
-    /// Whether a condition holds for all pairs of links that are running.
-    fn all_pairs(&self, test: impl Fn(usize, &LinkPair<C>) -> bool) -> bool {
+    /// Whether a condition holds for all peerings that are running.
+    fn all_peerings(&self, test: impl Fn(usize, &Peering<C>) -> bool) -> bool {
         let topology = self.topology.read();
         let links = topology.links.iter().filter(|_| topology.pause.is_none());
-        let mut pairs = links.flat_map(|links| links.pairs.iter().enumerate());
-        pairs.all(|(number, pair)| test(number, pair))
+        let mut peerings = links.flat_map(|links| links.peerings.iter().enumerate());
+        peerings.all(|(number, peering)| test(number, peering))
     }
 }
 
 /// Whether the peer's resync has ended, or will not take place.
 fn has_replicas<C: Clone + Default + Eq>(
     links: &Links<C>,
-    pair: &LinkPair<C>,
+    peering: &Peering<C>,
     now: Duration,
 ) -> bool {
-    let replica = pair.replica.lock();
+    let replica = peering.replica.lock();
     let is_mute =
         now >= links.began + RESYNC_WAIT_MAX && !replica.was_heard_within(RESYNC_WAIT_MAX, now);
     replica.is_full || is_mute

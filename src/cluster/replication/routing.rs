@@ -116,19 +116,19 @@ pub(super) enum Role {
 /// Identifies a link on this node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct LinkId {
-    /// The position of the link's rule and peer in the order of [`Routing::pairs`].
-    pub(super) pair: usize,
+    /// The position of the link's rule and peer in the order of [`Routing::peerings`].
+    pub(super) peering: usize,
     pub(super) role: Role,
 }
 
 impl LinkId {
-    /// A number below twice the number of pairs.
+    /// A number below twice the number of peerings.
     pub(super) const fn index(self) -> usize {
-        2 * self.pair + self.role as usize
+        2 * self.peering + self.role as usize
     }
 }
 
-/// The links of a node that has peers. Each rule has a *pair* of links with each peer, one in either role.
+/// The links of a node that has peers. A *peering* is a rule and a peer. It has two links, one in either role.
 #[derive(Debug)]
 pub(super) struct Routing {
     pub(super) rules: Rules,
@@ -152,29 +152,32 @@ impl Routing {
         }
     }
 
-    pub(super) fn pair_count(&self) -> usize {
+    pub(super) fn peering_count(&self) -> usize {
         self.rules.count() * self.peer_count
     }
 
-    /// The rule and the peer of each pair.
-    pub(super) fn pairs(&self) -> impl Iterator<Item = (usize, usize)> {
-        (0..self.pair_count()).map(|pair| self.parts(pair))
+    /// The rule and the peer of each peering.
+    pub(super) fn peerings(&self) -> impl Iterator<Item = (usize, usize)> {
+        (0..self.peering_count()).map(|peering| self.parts(peering))
     }
 
-    /// The rule and the peer of a pair.
-    pub(super) fn parts(&self, pair: usize) -> (usize, usize) {
-        let peer = pair % self.peer_count;
-        (pair / self.peer_count, peer + usize::from(peer >= self.own))
+    /// The rule and the peer of a peering.
+    pub(super) fn parts(&self, peering: usize) -> (usize, usize) {
+        let peer = peering % self.peer_count;
+        (
+            peering / self.peer_count,
+            peer + usize::from(peer >= self.own),
+        )
     }
 
     /// Returns `None` unless `peer` is the position of another node.
-    pub(super) fn pair(&self, rule: usize, peer: usize) -> Option<usize> {
+    pub(super) fn peering(&self, rule: usize, peer: usize) -> Option<usize> {
         let is_peer = peer != self.own && peer <= self.peer_count && rule < self.rules.count();
         is_peer.then(|| rule * self.peer_count + peer - usize::from(peer > self.own))
     }
 
     pub(super) fn name(&self, link: LinkId) -> LinkName {
-        let (rule, peer) = self.parts(link.pair);
+        let (rule, peer) = self.parts(link.peering);
         let (primary, replica) = match link.role {
             Role::Primary => (self.own, peer),
             Role::Replica => (peer, self.own),
@@ -219,7 +222,7 @@ impl Routing {
         } else {
             return None;
         };
-        let pair = self.pair(rule, peer)?;
-        Some(LinkId { pair, role })
+        let peering = self.peering(rule, peer)?;
+        Some(LinkId { peering, role })
     }
 }

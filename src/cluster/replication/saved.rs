@@ -249,9 +249,12 @@ impl<C: Clone + Default + Eq> Replication<C> {
         if let Some(links) = &topology.links {
             // The node may return with another list.
             prior.is_complete = links.is_complete();
-            for (number, pair) in links.pairs.iter().enumerate() {
+            for (number, peering) in links.peerings.iter().enumerate() {
                 let mut save = |role, is_complete, flushes: &Flushes| {
-                    let link = LinkId { pair: number, role };
+                    let link = LinkId {
+                        peering: number,
+                        role,
+                    };
                     prior.links.push(SavedLink {
                         name: links.routing.saved_name(link),
                         is_complete,
@@ -259,14 +262,14 @@ impl<C: Clone + Default + Eq> Replication<C> {
                         flushes: Some(flushes.clone()),
                     });
                 };
-                let primary = pair.primary.lock();
+                let primary = peering.primary.lock();
                 save(
                     Role::Primary,
                     primary.is_complete(),
                     &primary.outbox.flushes,
                 );
                 drop(primary);
-                let mut replica = pair.replica.lock();
+                let mut replica = peering.replica.lock();
                 // A flush that the primary has not confirmed by now applies to it.
                 if kind == SaveKind::Final {
                     replica.lose_contact(&links.context(self, number, Role::Replica, items));

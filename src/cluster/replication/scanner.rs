@@ -22,10 +22,10 @@ struct Group<C> {
 
 impl<C: Clone + Default + Eq> Links<C> {
     fn with_scan<R>(&self, link: LinkId, work: impl FnOnce(&mut Scan<C>) -> R) -> Option<R> {
-        let pair = &self.pairs[link.pair];
+        let peering = &self.peerings[link.peering];
         match link.role {
-            Role::Primary => pair.primary.lock().outbox.scan.as_mut().map(work),
-            Role::Replica => pair.replica.lock().outbox.scan.as_mut().map(work),
+            Role::Primary => peering.primary.lock().outbox.scan.as_mut().map(work),
+            Role::Replica => peering.replica.lock().outbox.scan.as_mut().map(work),
         }
     }
 }
@@ -61,9 +61,9 @@ impl<C: Clone + Default + Eq> Replication<C> {
     fn groups(&self, links: &Links<C>, items: &dyn Items<Cursor = C>) -> Vec<Group<C>> {
         let now = items.now();
         let mut groups: Vec<Group<C>> = Vec::new();
-        for pair in 0..links.pairs.len() {
+        for peering in 0..links.peerings.len() {
             for role in [Role::Primary, Role::Replica] {
-                let link = LinkId { pair, role };
+                let link = LinkId { peering, role };
                 let state = links.with_scan(link, |scan| {
                     let has_room = scan.has_room(self.limits.batch_count);
                     let cursor = scan.cursor.clone().filter(|_| has_room)?;

@@ -4,7 +4,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::link::primary::Contact;
-use super::pair::PairRole;
 use super::routing::{LinkId, Role};
 use super::rule::CopyRule;
 use super::topology::Links;
@@ -130,8 +129,8 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let topology = self.topology.read();
         let status = |rule| {
             let peer = peer.clone();
-            let (links, pair) = topology.find(&OutgoingLink { rule, peer })?;
-            let mut status = self.links_status(links, pair, now);
+            let (links, peering) = topology.find(&OutgoingLink { rule, peer })?;
+            let mut status = self.links_status(links, peering, now);
             if topology.pause.is_some() {
                 status.state = CopyState::Paused;
             }
@@ -145,17 +144,18 @@ impl<C: Clone + Default + Eq> Replication<C> {
         })
     }
 
-    fn links_status(&self, links: &Links<C>, pair: usize, now: Duration) -> CopyStatus {
+    fn links_status(&self, links: &Links<C>, peering: usize, now: Duration) -> CopyStatus {
         let (is_full, heard_at, replica_synced_at) = {
-            let replica = links.pairs[pair].replica.lock();
+            let replica = links.peerings[peering].replica.lock();
             (replica.is_full, replica.heard_at, replica.synced_at)
         };
-        let primary = links.pairs[pair].primary.lock();
-        // In a pair, only the link that carries the keys can lag.
-        let synced_at = match self.pair_role() {
-            Some(PairRole::Primary) => primary.synced_at,
-            Some(PairRole::Standby) => replica_synced_at.filter(|_| is_full),
-            None => primary.synced_at.min(heard_at).filter(|_| is_full),
+        let primary = links.peerings[peering].primary.lock();
+        // Only a link that carries keys can lag.
+        let has_keys = |role| links.routing.has_keys(LinkId { peering, role });
+        let synced_at = match (has_keys(Role::Primary), has_keys(Role::Replica)) {
+            (true, true) => primary.synced_at.min(heard_at).filter(|_| is_full),
+            (true, false) => primary.synced_at,
+            (false, _) => replica_synced_at.filter(|_| is_full),
         };
         let behind = now.saturating_sub(synced_at.unwrap_or(links.began));
         let is_current = synced_at.is_some() && primary.is_streaming() && behind < CURRENT_LAG_MAX;
@@ -166,7 +166,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
             Contact::OtherSettings => CopyState::OtherSettings,
             Contact::Unreachable => CopyState::Apart,
         };
-        let key_count = |role| self.stripes.key_count(LinkId { pair, role });
+        let key_count = |role| self.stripes.key_count(LinkId { peering, role });
         CopyStatus {
             state,
             behind,
@@ -177,8 +177,10 @@ impl<C: Clone + Default + Eq> Replication<C> {
     /// The number of items that recoveries have stored since the node list last changed.
     pub(crate) fn recovered_count(&self) -> u64 {
         let topology = self.topology.read();
-        let pairs = topology.links.iter().flat_map(|links| &links.pairs);
-        pairs.map(|pair| pair.primary.lock().recovered_count).sum()
+        let peerings = topology.links.iter().flat_map(|links| &links.peerings);
+        peerings
+            .map(|peering| peering.primary.lock().recovered_count)
+            .sum()
     }
 
     pub(crate) fn rule_status(&self) -> Vec<RuleStatus> {

@@ -73,9 +73,12 @@ impl<C: Clone + Default + Eq> Replication<C> {
             return;
         }
         survey.due_at = now + INTERVAL;
-        let pair_count = topology.links.as_ref().map_or(0, |links| links.pairs.len());
+        let peering_count = topology
+            .links
+            .as_ref()
+            .map_or(0, |links| links.peerings.len());
         let mut by_rule = vec![0; survey.rules.len()];
-        let mut by_link = vec![0; 2 * pair_count];
+        let mut by_link = vec![0; 2 * peering_count];
         for mut stripe in self.stripes.each() {
             for (sum, count) in by_rule.iter_mut().zip(&mut stripe.write_counts) {
                 *sum += std::mem::take(count);
@@ -91,10 +94,11 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let Some(links) = &topology.links else {
             return;
         };
-        for (pair, (rule, _)) in links.routing.pairs().enumerate() {
-            let count = |role| by_link[LinkId { pair, role }.index()];
+        for (peering, (rule, _)) in links.routing.peerings().enumerate() {
+            let count = |role| by_link[LinkId { peering, role }.index()];
             misplaced[rule] = misplaced[rule].saturating_sub(count(Role::Primary));
-            let is_failover = self.maintain_replica(links, pair, count(Role::Replica) > 0, items);
+            let is_failover =
+                self.maintain_replica(links, peering, count(Role::Replica) > 0, items);
             if is_failover || topology.pause.is_some() && by_rule[rule] > 0 {
                 survey.rules[rule].excused_until = now + FAILBACK_TIME;
             }
@@ -107,7 +111,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         }
     }
 
-    /// Returns true if clients may have a reason to use this node in place of the pair's peer.
+    /// Returns true if clients may have a reason to use this node in place of the peer.
     fn maintain_replica(
         &self,
         links: &Links<C>,
@@ -115,11 +119,11 @@ impl<C: Clone + Default + Eq> Replication<C> {
         was_written: bool,
         items: &dyn Items<Cursor = C>,
     ) -> bool {
-        let pair = &links.pairs[number];
+        let peering = &links.peerings[number];
         let cx = links.context(self, number, Role::Replica, items);
-        let is_live = pair.has_live_primary(&self.limits, cx.now);
-        let mut replica = pair.replica.lock();
-        if pair.was_read.swap(false, Ordering::Relaxed) || was_written {
+        let is_live = peering.has_live_primary(&self.limits, cx.now);
+        let mut replica = peering.replica.lock();
+        if peering.was_read.swap(false, Ordering::Relaxed) || was_written {
             replica.note_use(cx.now);
         }
         replica.maintain(&cx);

@@ -12,11 +12,12 @@ use parking_lot::Mutex;
 
 use super::dirty::{Capacity, DirtySet};
 use super::items::Items;
-use super::limits::{Limits, Safeguard};
+use super::limits::Limits;
 use super::link::Context;
 use super::link::flushes::Flushes;
 use super::link::primary::Primary;
 use super::link::replica::Replica;
+use super::policy::Safeguard;
 use super::routing::{LinkId, Role, Routing, overlap};
 use super::saved::Prior;
 use super::{OutgoingLink, Replication};
@@ -24,14 +25,14 @@ use crate::cluster::Node;
 
 /// The two links that one rule has with one peer.
 #[derive(Debug)]
-pub(super) struct LinkPair<C> {
+pub(super) struct Peering<C> {
     pub(super) primary: Mutex<Primary<C>>,
     pub(super) replica: Mutex<Replica<C>>,
     /// A client has read one of the peer's keys here since the last survey.
     pub(super) was_read: AtomicBool,
 }
 
-impl<C: Clone + Default + Eq> LinkPair<C> {
+impl<C: Clone + Default + Eq> Peering<C> {
     /// Whether the peer is running, and has the originals of the replicas that this node holds.
     pub(super) fn has_live_primary(&self, limits: &Limits, now: Duration) -> bool {
         let (is_complete, is_asking, heard_at) = {
@@ -48,7 +49,7 @@ impl<C: Clone + Default + Eq> LinkPair<C> {
 #[derive(Debug)]
 pub(super) struct Links<C> {
     pub(super) routing: Arc<Routing>,
-    pub(super) pairs: Vec<LinkPair<C>>,
+    pub(super) peerings: Vec<Peering<C>>,
     /// When the links were created or resumed.
     pub(super) began: Duration,
 }
@@ -56,14 +57,14 @@ pub(super) struct Links<C> {
 impl<C: Clone + Default + Eq> Links<C> {
     /// Whether no link has a recovery to finish.
     pub(super) fn is_complete(&self) -> bool {
-        let is_complete = |pair: &LinkPair<C>| pair.primary.lock().is_complete();
-        self.pairs.iter().all(is_complete)
+        let is_complete = |peering: &Peering<C>| peering.primary.lock().is_complete();
+        self.peerings.iter().all(is_complete)
     }
 
     pub(super) fn context<'a>(
         &'a self,
         node: &'a Replication<C>,
-        pair: usize,
+        peering: usize,
         role: Role,
         items: &'a dyn Items<Cursor = C>,
     ) -> Context<'a, C> {
@@ -71,7 +72,7 @@ impl<C: Clone + Default + Eq> Links<C> {
             node,
             items,
             routing: &self.routing,
-            link: LinkId { pair, role },
+            link: LinkId { peering, role },
             now: items.now(),
         }
     }
@@ -79,16 +80,16 @@ impl<C: Clone + Default + Eq> Links<C> {
     pub(super) fn note_flush(
         &self,
         node: &Replication<C>,
-        pair: usize,
+        peering: usize,
         role: Role,
         (prefix, unix_ms): (&[u8], u64),
         items: &dyn Items<Cursor = C>,
     ) {
-        let cx = self.context(node, pair, role, items);
+        let cx = self.context(node, peering, role, items);
         if !cx.has_keys() {
             return;
         }
-        let links = &self.pairs[pair];
+        let links = &self.peerings[peering];
         match role {
             Role::Primary => links.primary.lock().note_flush(prefix, unix_ms, &cx),
             Role::Replica => links.replica.lock().note_flush(prefix, &cx),
@@ -133,11 +134,11 @@ impl<C> Topology<C> {
         }
     }
 
-    /// The links, and the position of a link's pair among them.
+    /// The links, and the position of a link's peering among them.
     pub(super) fn find(&self, link: &OutgoingLink) -> Option<(&Links<C>, usize)> {
         let links = self.links.as_ref()?;
         let peer = self.nodes.iter().position(|node| *node == link.peer)?;
-        Some((links, links.routing.pair(link.rule, peer)?))
+        Some((links, links.routing.peering(link.rule, peer)?))
     }
 }
 
@@ -216,21 +217,24 @@ impl<C: Clone + Default + Eq> Replication<C> {
             return;
         };
         links.began = items.now();
-        for (number, pair) in links.pairs.iter().enumerate() {
-            pair.primary
+        for (number, peering) in links.peerings.iter().enumerate() {
+            peering
+                .primary
                 .lock()
                 .end_session(&links.context(self, number, Role::Primary, items));
-            pair.replica
+            peering
+                .replica
                 .lock()
                 .end_session(&links.context(self, number, Role::Replica, items));
         }
     }
 
     fn drop_replicas_of_live_primaries(&self, links: &Links<C>, items: &dyn Items<Cursor = C>) {
-        for (number, pair) in links.pairs.iter().enumerate() {
+        for (number, peering) in links.peerings.iter().enumerate() {
             let cx = links.context(self, number, Role::Replica, items);
-            if pair.has_live_primary(&self.limits, cx.now) && self.limits.has(Safeguard::Ending) {
-                pair.replica.lock().drop_replicas(&cx);
+            if peering.has_live_primary(&self.limits, cx.now) && self.policy.has(Safeguard::Ending)
+            {
+                peering.replica.lock().drop_replicas(&cx);
             }
         }
     }
@@ -282,11 +286,14 @@ impl<C: Clone + Default + Eq> Replication<C> {
     fn dissolve(&self, links: &Links<C>) -> Prior {
         let mut prior = Prior::after_list_change();
         prior.is_complete = links.is_complete();
-        prior.has_file = links.pairs.iter().any(|it| it.primary.lock().doubts_file());
+        prior.has_file = links
+            .peerings
+            .iter()
+            .any(|it| it.primary.lock().doubts_file());
         let may_recover = !prior.is_complete || prior.has_file;
         prior.has_rebalanced = may_recover;
-        for pair in links.pairs.iter().filter(|_| may_recover) {
-            for flush in pair.primary.lock().outbox.flushes.undelivered() {
+        for peering in links.peerings.iter().filter(|_| may_recover) {
+            for flush in peering.primary.lock().outbox.flushes.undelivered() {
                 prior.add_flush(&flush.prefix, flush.unix_ms, self.limits.flush_count);
             }
         }
@@ -310,8 +317,8 @@ impl<C: Clone + Default + Eq> Replication<C> {
         // Without links, this node could not tell the deletions of a rebalance from those of clients. They are harmless
         // for keys whose primary it is, because a rebalance leaves those keys here.
         let inherits = |link: &LinkId| link.role == Role::Primary || !prior.has_rebalanced;
-        let link_ids: Vec<LinkId> = (0..routing.pair_count())
-            .flat_map(|pair| [Role::Primary, Role::Replica].map(|role| LinkId { pair, role }))
+        let link_ids: Vec<LinkId> = (0..routing.peering_count())
+            .flat_map(|peering| [Role::Primary, Role::Replica].map(|role| LinkId { peering, role }))
             .collect();
         let capacity = stripe_capacity(&self.limits, link_ids.len());
         let mut stripes: Vec<_> = self.stripes.each().collect();
@@ -347,8 +354,8 @@ impl<C: Clone + Default + Eq> Replication<C> {
         } else {
             prior_serial
         };
-        let pair = |pair| {
-            let saved = |role| prior.link(routing.saved_name(LinkId { pair, role }));
+        let peering = |peering| {
+            let saved = |role| prior.link(routing.saved_name(LinkId { peering, role }));
             let flushes = |role| {
                 let flushes = saved(role).and_then(|saved| saved.flushes.clone());
                 flushes.unwrap_or_else(|| Flushes::new(self.new_id()))
@@ -360,22 +367,22 @@ impl<C: Clone + Default + Eq> Replication<C> {
             if prior.has_replicas {
                 replica.inherit_replicas(items.now());
             }
-            LinkPair {
+            Peering {
                 primary: Mutex::new(primary),
                 replica: Mutex::new(replica),
                 was_read: AtomicBool::new(false),
             }
         };
         let links = Links {
-            pairs: (0..routing.pair_count()).map(pair).collect(),
+            peerings: (0..routing.peering_count()).map(peering).collect(),
             routing,
             began: items.now(),
         };
         for (prefix, unix_ms) in &prior.flushes {
             for link in link_ids.iter().copied().filter(inherits) {
-                let (rule, _) = links.routing.parts(link.pair);
+                let (rule, _) = links.routing.parts(link.peering);
                 if overlap(prefix, self.rules.prefix(rule)) {
-                    links.note_flush(self, link.pair, link.role, (prefix, *unix_ms), items);
+                    links.note_flush(self, link.peering, link.role, (prefix, *unix_ms), items);
                 }
             }
         }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use super::Replication;
 use super::dirty::{Change, DirtySet, Stripe};
 use super::items::Items;
-use super::limits::Safeguard;
+use super::policy::Safeguard;
 use super::routing::{Role, overlap};
 use super::status::count;
 
@@ -64,7 +64,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
             if intent == Change::Deleted {
                 self.notices_rebalance(items);
             }
-            let is_tracked = self.limits.has(Safeguard::TrackWithoutList);
+            let is_tracked = self.policy.has(Safeguard::TrackWithoutList);
             return is_tracked.then_some((&mut stripe.unrouted, None));
         };
         let link = routing.link_of(key)?;
@@ -76,14 +76,14 @@ impl<C: Clone + Default + Eq> Replication<C> {
 
     /// Whether a rebalance is running, or has run since maintenance last looked.
     pub(super) fn notices_rebalance(&self, items: &dyn Items<Cursor = C>) -> bool {
-        if self.pair.is_none() && items.is_rebalancing() && self.limits.has(Safeguard::Pause) {
+        if self.policy.has(Safeguard::Pause) && items.is_rebalancing() {
             self.saw_rebalance.store(true, Ordering::SeqCst);
         }
         self.saw_rebalance.load(Ordering::SeqCst)
     }
 
     fn overflow(&self, set: &mut DirtySet, items: &dyn Items<Cursor = C>) {
-        if !set.needs_scan() && self.limits.has(Safeguard::Scan) {
+        if !set.needs_scan() && self.policy.has(Safeguard::Scan) {
             set.overflow_at(items.serial());
             count(&self.counters.overflows, 1);
         }
@@ -98,7 +98,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         run: impl FnOnce() -> (R, bool),
     ) -> R {
         let is_affected = |rule: usize| overlap(prefix, self.rules.prefix(rule));
-        if !(0..self.rules.count()).any(is_affected) || !self.limits.has(Safeguard::FlushTravels) {
+        if !(0..self.rules.count()).any(is_affected) || !self.policy.has(Safeguard::FlushTravels) {
             return run().0;
         }
         // No batch may be built or applied between the flush and its entry in the queues.
@@ -114,13 +114,13 @@ impl<C: Clone + Default + Eq> Replication<C> {
                 .add_flush(prefix, unix_ms, self.limits.flush_count);
             return result;
         };
-        for (pair, (rule, _)) in links.routing.pairs().enumerate() {
+        for (peering, (rule, _)) in links.routing.peerings().enumerate() {
             if is_affected(rule) {
-                links.note_flush(self, pair, Role::Primary, (prefix, unix_ms), items);
+                links.note_flush(self, peering, Role::Primary, (prefix, unix_ms), items);
             }
             // During a pause, clients can reach each primary that will still be one afterwards.
             if is_affected(rule) && topology.pause.is_none() {
-                links.note_flush(self, pair, Role::Replica, (prefix, unix_ms), items);
+                links.note_flush(self, peering, Role::Replica, (prefix, unix_ms), items);
             }
         }
         result
@@ -135,11 +135,14 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let Some(link) = links.routing.link_of(key) else {
             return;
         };
-        let pair = &links.pairs[link.pair];
+        let peering = &links.peerings[link.peering];
         match link.role {
-            Role::Primary if !self.limits.has(Safeguard::Refresh) => {}
-            Role::Primary => pair.primary.lock().note_read(key, self.limits.batch_count),
-            Role::Replica => pair.was_read.store(true, Ordering::Relaxed),
+            Role::Primary if !self.policy.has(Safeguard::Refresh) => {}
+            Role::Primary => peering
+                .primary
+                .lock()
+                .note_read(key, self.limits.batch_count),
+            Role::Replica => peering.was_read.store(true, Ordering::Relaxed),
         }
     }
 }

@@ -28,8 +28,8 @@ use twox_hash::XxHash64;
 use super::Replication;
 use super::dirty::{Change, DirtySet, is_inferred, stripe_of};
 use super::items::{Items, Stamp, Value};
-use super::limits::Safeguard;
 use super::message::{Batch, Flush, LinkName, Source};
+use super::policy::Safeguard;
 use super::routing::{LinkId, Role, Routing, overlap};
 use super::status::count;
 use crate::limits::KEY_SIZE_MAX;
@@ -60,12 +60,7 @@ enum Verdict {
 
 impl<C: Clone + Default + Eq> Context<'_, C> {
     fn has(&self, safeguard: Safeguard) -> bool {
-        self.node.limits.has(safeguard)
-    }
-
-    /// Whether the node belongs to a pair, and applies this rule for pairs.
-    fn has_in_pair(&self, safeguard: Safeguard) -> bool {
-        self.routing.rules.is_pair() && self.has(safeguard)
+        self.node.policy.has(safeguard)
     }
 
     pub(super) fn has_keys(&self) -> bool {
@@ -93,7 +88,7 @@ impl<C: Clone + Default + Eq> Context<'_, C> {
     }
 
     fn rule(&self) -> usize {
-        self.routing.parts(self.link.pair).0
+        self.routing.parts(self.link.peering).0
     }
 
     fn has_same_value(&self, key: &[u8], value: &Value) -> bool {

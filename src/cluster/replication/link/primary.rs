@@ -10,11 +10,11 @@ use super::{Context, Verdict};
 use crate::cluster::replication::Pace;
 use crate::cluster::replication::dirty::{DirtySet, Stripes};
 use crate::cluster::replication::items::{Cause, Mark, Value};
-use crate::cluster::replication::limits::Safeguard;
 use crate::cluster::replication::message::{
     Batch, Content, Entry, FLUSH_COUNT_MAX, Flush, Obstacle, Phase, Reply, Request, Source, Turn,
 };
 use crate::cluster::replication::pair::{CONTACT_GAP, PairState};
+use crate::cluster::replication::policy::Safeguard;
 use crate::cluster::replication::routing::LinkId;
 use crate::cluster::replication::status::count;
 
@@ -218,12 +218,10 @@ impl<C: Clone + Default + Eq> Primary<C> {
         self.needs_resync |= !self.outbox.flushes.push(prefix, true, unix_ms, count_max);
     }
 
-    /// Must be called every few milliseconds on the primary of a pair.
+    /// Must be called every few milliseconds for [`Safeguard::PairOrders`].
     pub(crate) fn follow_outage(&mut self, cx: &Context<'_, C>) {
-        if cx.has_in_pair(Safeguard::PairOrders) {
-            self.outage
-                .tick(cx.now, &cx.node.limits, || cx.items.serial());
-        }
+        self.outage
+            .tick(cx.now, &cx.node.limits, || cx.items.serial());
     }
 
     fn precedes_failover(&self, key: &[u8], cx: &Context<'_, C>) -> bool {
@@ -468,7 +466,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
                 if let Some(file) = cx.node.file
                     && self.holdings == Holdings::Outdated
                     && session.is_peer_full
-                    && cx.has_in_pair(Safeguard::PairDropsFile)
+                    && cx.has(Safeguard::PairDropsFile)
                 {
                     cx.flush(&[], None, move |_, stamp| stamp.serial <= file.serial);
                 }
@@ -520,7 +518,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
             }
         }
         // In a pair, undelivered writes predate the failover, and so the flush.
-        if cx.has(Safeguard::FlushSpares) && !cx.has_in_pair(Safeguard::PairFlush) {
+        if cx.has(Safeguard::FlushSpares) && !cx.has(Safeguard::PairFlush) {
             cx.flush_delivered(prefixes, u64::MAX);
         } else {
             cx.flush_each(prefixes, None, |_, _| true);

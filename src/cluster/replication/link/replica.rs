@@ -13,10 +13,10 @@ use super::outbox::Outbox;
 use super::{Context, FlushGroup, Verdict};
 use crate::cluster::replication::dirty::{Change, DirtySet, Stripes};
 use crate::cluster::replication::items::{Cause, Mark, Stamp, Value};
-use crate::cluster::replication::limits::Safeguard;
 use crate::cluster::replication::message::{
     Batch, Content, Entry, FLUSH_COUNT_MAX, Flush, Obstacle, Phase, Reply, Request, Source, Turn,
 };
+use crate::cluster::replication::policy::Safeguard;
 use crate::cluster::replication::routing::LinkId;
 use crate::cluster::replication::status::count;
 
@@ -124,9 +124,8 @@ impl<C: Clone + Default + Eq> Replica<C> {
 
     /// A flush applies to the primary if clients could not flush that node themselves. Those of a pair never can.
     pub(crate) fn note_flush(&mut self, prefix: &[u8], cx: &Context<'_, C>) {
-        let applies_to_peer = !self.is_peer_ready
-            || !cx.has(Safeguard::FlushLocal)
-            || cx.has_in_pair(Safeguard::PairFlush);
+        let applies_to_peer =
+            !self.is_peer_ready || !cx.has(Safeguard::FlushLocal) || cx.has(Safeguard::PairFlush);
         let count_max = cx.node.limits.flush_count;
         let flushes = &mut self.outbox.flushes;
         if flushes.push(prefix, applies_to_peer, 0, count_max) {
@@ -149,7 +148,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
         let is_aged = self
             .used_at
             .is_some_and(|it| cx.now > it + limits.replica_age);
-        if is_aged && cx.has(Safeguard::Aging) && !cx.has_in_pair(Safeguard::PairKeeps) {
+        if is_aged && cx.has(Safeguard::Aging) && !cx.has(Safeguard::PairKeeps) {
             self.drop_replicas(cx);
         }
     }
@@ -276,8 +275,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
         }
         let mut batch = self.offer(turn.phase, cx);
         batch.hints = wanted;
-        batch.is_holding =
-            cx.has_in_pair(Safeguard::PairStaysReady) && cx.node.is_holding_requests();
+        batch.is_holding = cx.has(Safeguard::PairStaysReady) && cx.node.is_holding_requests();
         if batch.is_drained && turn.batch.is_drained {
             self.synced_at = Some(cx.now);
         }
@@ -297,7 +295,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
             serial: cx.items.serial(),
             tombstone: self.history.last_number(),
         });
-        let has_strays = !cx.has_in_pair(Safeguard::PairMirrors);
+        let has_strays = !cx.has(Safeguard::PairMirrors);
         let is_stray =
             |stamp: Stamp| has_strays && !stamp.is_replica && stamp.serial <= self.stray_serial;
         let fill = |key: &[u8], stamp| match stamp {
@@ -327,7 +325,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
         // An earlier file of the primary lacks these changes. Unless that file counts as outdated, a primary that
         // crashes before its resync has ended would load it and undo them on this standby.
         let has_changes = !delivered.changes.is_empty() || !delivered.flushes.is_empty();
-        if has_changes && self.is_full && cx.has_in_pair(Safeguard::PairOutdates) {
+        if has_changes && self.is_full && cx.has(Safeguard::PairOutdates) {
             self.synced_ms = Some(unix_ms);
         }
         if delivered.ends_scan {
@@ -354,7 +352,10 @@ impl<C: Clone + Default + Eq> Replica<C> {
 
     fn remember_tombstone(&mut self, key: &[u8], cx: &Context<'_, C>) {
         if cx.has(Safeguard::History) {
-            let size_max = cx.node.limits.link_dirty_size(2 * cx.routing.pair_count());
+            let size_max = cx
+                .node
+                .limits
+                .link_dirty_size(2 * cx.routing.peering_count());
             let size_max = size_max.saturating_mul(cx.node.limits.tombstone_factor);
             self.history.add_tombstone(key, self.heard_ms, size_max);
         }
@@ -406,7 +407,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
         match content {
             Content::Change(source, value) => {
                 // A primary that has hung executes old requests, which must not replace the writes of the failover.
-                if cx.has_in_pair(Safeguard::PairInfersConflicts)
+                if cx.has(Safeguard::PairInfersConflicts)
                     && set.inferred_above().is_some()
                     && !set.has_changed(key)
                     && cx.items.stamp(key).is_some_and(|it| set.infers_change(it))
@@ -417,8 +418,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
                     return;
                 }
                 // The primary of a pair will flush this item too, although it has not delivered it by then.
-                let is_flushed =
-                    cx.has_in_pair(Safeguard::PairFlush) && self.outbox.flushes.covers(key);
+                let is_flushed = cx.has(Safeguard::PairFlush) && self.outbox.flushes.covers(key);
                 self.history.forget(key);
                 match value {
                     Some(_) if is_flushed => cx.items.delete(key),
@@ -449,7 +449,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
             return;
         }
         let mark = match stamp {
-            _ if cx.has_in_pair(Safeguard::PairMirrors) => Mark::Replica,
+            _ if cx.has(Safeguard::PairMirrors) => Mark::Replica,
             Some(stamp) if !stamp.is_replica && cx.has_same_value(key, value) => Mark::None,
             Some(stamp) if !stamp.is_replica && cx.has(Safeguard::FillSpares) => {
                 return count(&cx.node.counters.strays, 1);
@@ -463,8 +463,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
     /// Ends a resync. It has given each item that the primary has a new serial number, so older replicas are obsolete.
     fn sweep(&mut self, cx: &Context<'_, C>) {
         let Checkpoint { serial, tombstone } = self.drained;
-        let spares_unmarked =
-            cx.has(Safeguard::SweepMarkedOnly) && !cx.has_in_pair(Safeguard::PairMirrors);
+        let spares_unmarked = cx.has(Safeguard::SweepMarkedOnly) && !cx.has(Safeguard::PairMirrors);
         if cx.has(Safeguard::Sweep) {
             cx.flush(&[], Some(FlushGroup::Sweep), move |_, stamp| {
                 stamp.serial <= serial && (stamp.is_replica || !spares_unmarked)
@@ -498,7 +497,7 @@ fn store<C: Clone + Default + Eq>(
 /// An item that a client wrote on this node stays unmarked if the primary sends the same value.
 fn mark_for<C: Clone + Default + Eq>(key: &[u8], value: &Value, cx: &Context<'_, C>) -> Mark {
     let is_unmarked = cx.items.stamp(key).is_some_and(|stamp| !stamp.is_replica);
-    if is_unmarked && !cx.has_in_pair(Safeguard::PairMirrors) && cx.has_same_value(key, value) {
+    if is_unmarked && !cx.has(Safeguard::PairMirrors) && cx.has_same_value(key, value) {
         Mark::None
     } else {
         Mark::Replica

@@ -182,10 +182,10 @@ impl SimulatedNode {
     pub(super) fn is_idle_primary(&self, link: &OutgoingLink) -> bool {
         let engine = self.engine();
         let topology = engine.topology.read();
-        topology.find(link).is_some_and(|(links, pair)| {
+        topology.find(link).is_some_and(|(links, peering)| {
             let role = Role::Primary;
-            let id = LinkId { pair, role };
-            let primary: &Primary<_> = &links.pairs[pair].primary.lock();
+            let id = LinkId { peering, role };
+            let primary: &Primary<_> = &links.peerings[peering].primary.lock();
             primary.may_stop(&engine.stripes, id) && primary.outbox.is_empty(&engine.stripes, id)
         })
     }
@@ -193,18 +193,18 @@ impl SimulatedNode {
     /// Whether the last request of any link has failed.
     pub(super) fn is_failing(&self) -> bool {
         let topology = self.engine().topology.read();
-        let mut pairs = topology.links.iter().flat_map(|links| &links.pairs);
-        pairs.any(|pair| pair.primary.lock().is_failing())
+        let mut peerings = topology.links.iter().flat_map(|links| &links.peerings);
+        peerings.any(|peering| peering.primary.lock().is_failing())
     }
 
     /// Whether the replica node's end of a link is in a session and has nothing to send.
     pub(super) fn is_idle_replica(&self, link: &OutgoingLink) -> bool {
         let engine = self.engine();
         let topology = engine.topology.read();
-        topology.find(link).is_some_and(|(links, pair)| {
+        topology.find(link).is_some_and(|(links, peering)| {
             let role = Role::Replica;
-            let id = LinkId { pair, role };
-            let replica: &Replica<_> = &links.pairs[pair].replica.lock();
+            let id = LinkId { peering, role };
+            let replica: &Replica<_> = &links.peerings[peering].replica.lock();
             replica.is_peer_complete() && replica.outbox.is_empty(&engine.stripes, id)
         })
     }
