@@ -4,7 +4,8 @@
 //! a write takes no lock that all workers share.
 //!
 //! A full set *overflows*: it notes the store's serial number, and every unmarked item with a higher one then counts as
-//! changed until a scan has sent it. Deletions leave no item to find, so tombstones have a reserve.
+//! changed until a scan has sent it. Deletions leave no item to find, so tombstones have a reserve. So do the changes of
+//! a replica node that shorten the life of an item, which may have expired by the time of the scan.
 //!
 //! **Invariant:** a replicated key changes only under the lock of its stripe, whether a client or the peer changes it.
 //!
@@ -18,11 +19,13 @@
 //! the nodes cannot tell which of them has the newer value. The keys that clients wrote on the failover node during the
 //! outage then become misses.
 //!
-//! A set can grow to three times its limit to record deletions. Further deletions are lost.
+//! A set can grow to twice its limit to record shortened lives, and to four times to record deletions. Further ones
+//! are lost, as are the touches that extend a life.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
@@ -49,12 +52,16 @@ struct DirtyKey {
     change: Change,
     /// The key's current state is in a batch.
     is_offered: bool,
+    /// For a touch, the second of [`Items::now`](super::Items::now) from which a missing item has expired. Until then,
+    /// it has been evicted or dropped, which says nothing about the peer's item.
+    expires_at_s: u32,
 }
 
 /// Bytes that one stripe of a dirty set may use.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Capacity {
     pub(super) writes: usize,
+    pub(super) shortened: usize,
     pub(super) tombstones: usize,
 }
 
@@ -96,17 +103,31 @@ impl DirtySet {
         self.size < capacity || self.keys.contains_key(key)
     }
 
+    /// Whether a change that shortens the life of an item fits, although the set is full.
+    pub(super) const fn has_reserve(&self) -> bool {
+        self.size < self.capacity.shortened
+    }
+
     /// Marks a key dirty, regardless of the capacity.
     pub(super) fn insert(&mut self, key: &[u8], change: Change) {
-        let is_offered = false;
+        self.insert_expiring(key, change, u32::MAX);
+    }
+
+    /// Like [`Self::insert`], and notes when the item expires.
+    pub(super) fn insert_expiring(&mut self, key: &[u8], change: Change, expires_at_s: u32) {
+        let mut new = DirtyKey {
+            change,
+            is_offered: false,
+            expires_at_s,
+        };
         if let Some(dirty) = self.keys.get_mut(key) {
-            let is_touch = change == Change::Touched;
-            let change = if is_touch { dirty.change } else { change };
-            *dirty = DirtyKey { change, is_offered };
+            if change == Change::Touched {
+                new.change = dirty.change;
+            }
+            *dirty = new;
         } else {
             self.size += key.len() + ENTRY_OVERHEAD;
-            self.keys
-                .insert(key.to_vec(), DirtyKey { change, is_offered });
+            self.keys.insert(key.to_vec(), new);
         }
     }
 
@@ -128,6 +149,18 @@ impl DirtySet {
     pub(super) fn has_changed(&self, key: &[u8]) -> bool {
         let dirty = self.keys.get(key);
         dirty.is_some_and(|dirty| dirty.change != Change::Touched)
+    }
+
+    /// Whether a client has touched the key, and has not otherwise changed it.
+    pub(super) fn is_touched(&self, key: &[u8]) -> bool {
+        let dirty = self.keys.get(key);
+        dirty.is_some_and(|dirty| dirty.change == Change::Touched)
+    }
+
+    /// Whether the expiry that a touch has set is over. The store counts in whole seconds, so it may be a second ahead.
+    pub(super) fn has_expired(&self, key: &[u8], now: Duration) -> bool {
+        let dirty = self.keys.get(key);
+        dirty.is_some_and(|dirty| now.as_secs() + 1 >= dirty.expires_at_s.into())
     }
 
     /// The keys in a range, in ascending order.

@@ -17,7 +17,7 @@ pub(crate) struct Limits {
     pub(crate) link_dirty_size_min: usize,
     /// Tombstones may fill a dirty set to this multiple of its size, because no scan can find a deleted key.
     pub(crate) tombstone_factor: usize,
-    /// Entries per batch.
+    /// Entries per batch. There can be one more, because a touched key may take two.
     pub(crate) batch_count: usize,
     /// Undelivered flushes per link.
     pub(crate) flush_count: usize,
@@ -53,8 +53,8 @@ impl Limits {
             stripe_count: 64,
             dirty_size: usize::try_from(memory_limit / 100).unwrap_or(usize::MAX),
             link_dirty_size_min: 4 << 20,
-            tombstone_factor: 3,
-            batch_count: ENTRY_COUNT_MAX,
+            tombstone_factor: 4,
+            batch_count: ENTRY_COUNT_MAX - 1,
             flush_count: 4096,
             simultaneous: Duration::from_millis(50),
             failover_min: Duration::from_millis(200),

@@ -164,7 +164,8 @@ pub(super) struct Entry {
 pub(super) enum Content {
     /// A client has changed the key. `None` if the item is gone by now, or cannot be replicated.
     Change(Source, Option<Value>),
-    /// A client has set the expiry of the item.
+    /// A client has set the expiry of the item, which is zero if it has expired since. From a replica node, a `Fill`
+    /// precedes it.
     Touch(Option<u32>),
     /// The item exists.
     Fill(Value),

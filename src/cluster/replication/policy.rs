@@ -94,6 +94,14 @@ pub(crate) enum Safeguard {
     WeakInferred,
     /// A scan follows an overflow.
     Scan,
+    /// A replica node whose dirty set is full still records the changes that shorten the life of an item.
+    Shortened,
+    /// A touch on the replica node sends the value too, because the primary's item may have expired by then.
+    TouchRestores,
+    /// A touched item that has expired is sent as expired.
+    TouchExpires,
+    /// The expiry that the replica node has yet to deliver is not replaced with an older one of the primary.
+    TouchPrevails,
     /// Flushes are sent to the peer.
     FlushTravels,
     /// A flush on the replica node spares the primary's undelivered writes.

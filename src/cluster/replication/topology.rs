@@ -147,6 +147,7 @@ pub(super) fn stripe_capacity(limits: &Limits, link_count: usize) -> Capacity {
     let writes = limits.link_dirty_size(link_count) / limits.stripe_count;
     Capacity {
         writes,
+        shortened: writes.saturating_mul(limits.tombstone_factor.min(2)),
         tombstones: writes.saturating_mul(limits.tombstone_factor),
     }
 }

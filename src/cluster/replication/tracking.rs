@@ -9,6 +9,11 @@ use super::policy::Safeguard;
 use super::routing::{Role, overlap};
 use super::status::count;
 
+/// A time to live as a number, which is largest for an item that never expires.
+fn seconds(ttl_s: Option<u32>) -> u32 {
+    ttl_s.unwrap_or(u32::MAX)
+}
+
 impl<C: Clone + Default + Eq> Replication<C> {
     pub(crate) fn covers(&self, key: &[u8]) -> bool {
         self.rules.of(key).is_some()
@@ -32,13 +37,24 @@ impl<C: Clone + Default + Eq> Replication<C> {
             return run().0;
         };
         set.write_count += 1;
-        // The serial number of an overflow must be lower than that of the item that causes it.
+        let mut old_ttl_s = None;
         if !set.has_room(key, intent) {
+            // The serial number of an overflow must be lower than that of the item that causes it.
             self.overflow(set, items);
+            if role == Some(Role::Replica) && self.policy.has(Safeguard::Shortened) {
+                old_ttl_s = items.ttl_s(key);
+            }
         }
         let (result, change) = run();
+        let is_shortened = |old| items.ttl_s(key).map_or(0, seconds) < seconds(old);
+        let has_reserve = set.has_reserve() && old_ttl_s.is_some_and(is_shortened);
         match change {
-            Some(change) if set.has_room(key, change) => set.insert(key, change),
+            Some(Change::Touched) if has_reserve || set.has_room(key, Change::Touched) => {
+                let now_s = u32::try_from(items.now().as_secs()).unwrap_or(u32::MAX);
+                let expires_at_s = now_s.saturating_add(items.ttl_s(key).map_or(0, seconds));
+                set.insert_expiring(key, Change::Touched, expires_at_s);
+            }
+            Some(change) if has_reserve || set.has_room(key, change) => set.insert(key, change),
             Some(change) => {
                 self.overflow(set, items);
                 // On a primary, the resync that follows an overflow removes the replica.

@@ -20,7 +20,7 @@ mod tests;
 use super::Shared;
 use super::watch::MISS_LOCKS;
 use crate::cluster::own_keys::is_own_key;
-use crate::cluster::replication::Change;
+use crate::cluster::replication::{Change, Items};
 use crate::protocol::admin::streams;
 use crate::protocol::request::CommandName;
 use crate::protocol::watch_log::{self, ItemAction};
@@ -48,6 +48,9 @@ pub(super) enum Origin {
 enum Effect {
     Unchanged,
     Changed(ItemAction),
+    /// A conditional write has not taken place, perhaps because there is no item. Its client then believes that no old
+    /// value is left, so the peer must not keep one.
+    Declined,
     /// The value was too large, or memory ran out. Clients that are waiting for this value will not get it.
     Rejected {
         deletes_old_item: bool,
@@ -59,7 +62,8 @@ impl Effect {
     const fn of_put(put: &Put, status: PutStatus) -> Self {
         match status {
             PutStatus::Stored => Self::Changed(ItemAction::Stored),
-            PutStatus::NotStored | PutStatus::Exists | PutStatus::NotFound => Self::Unchanged,
+            PutStatus::NotStored | PutStatus::NotFound => Self::Declined,
+            PutStatus::Exists => Self::Unchanged,
             PutStatus::TooLarge | PutStatus::NoMemory => Self::Rejected {
                 deletes_old_item: put.drop_on_failure,
             },
@@ -81,7 +85,7 @@ impl Effect {
             Self::Rejected {
                 deletes_old_item: true,
             } => Some(ItemAction::Deleted),
-            Self::Rejected { .. } | Self::Unchanged => None,
+            Self::Rejected { .. } | Self::Declined | Self::Unchanged => None,
         }
     }
 
@@ -118,8 +122,8 @@ impl<'a> Writer<'a> {
             out_of_line(move || {
                 replicate(shared, key.bytes, intent(), || {
                     let result = operation(&shared.store);
-                    let action = effect_of(&result).action();
-                    (result, action)
+                    let effect = effect_of(&result);
+                    (result, effect)
                 })
             })
         } else {
@@ -261,6 +265,7 @@ impl<'a> Writer<'a> {
             |store| store.arithmetic(self.key, how, self.now),
             |result| match result {
                 Ok(_) => Effect::Changed(ItemAction::Stored),
+                Err(ArithmeticError::NotFound) => Effect::Declined,
                 Err(_) => Effect::Unchanged,
             },
         )
@@ -317,20 +322,23 @@ fn replicate<R>(
     shared: &Shared,
     key: &[u8],
     intent: Option<Change>,
-    operation: impl FnOnce() -> (R, Option<ItemAction>),
+    operation: impl FnOnce() -> (R, Effect),
 ) -> R {
     let Some(replication) = shared.replication() else {
         return shared.change_copy(key, || {
-            let (result, action) = operation();
-            (result, action.is_some())
+            let (result, effect) = operation();
+            (result, effect.action().is_some())
         });
     };
     let Some(intent) = intent else {
         return operation().0;
     };
     replication.engine.change(key, intent, shared, || {
-        let (result, action) = operation();
-        let change = action.map(|action| match (intent, action) {
+        let (result, effect) = operation();
+        if effect == Effect::Declined && shared.stamp(key).is_none() {
+            return (result, Some(Change::Deleted));
+        }
+        let change = effect.action().map(|action| match (intent, action) {
             (Change::Deleted, _) | (_, ItemAction::Deleted) => Change::Deleted,
             (_, ItemAction::Stored) => Change::Stored,
             (_, ItemAction::Touched) => Change::Touched,

@@ -9,6 +9,7 @@ use super::flushes::Flushes;
 use crate::cluster::replication::dirty::{Change, DirtySet, Stripes};
 use crate::cluster::replication::items::Stamp;
 use crate::cluster::replication::message::{Batch, Content, Entry, Flush, Source};
+use crate::cluster::replication::policy::Safeguard;
 use crate::cluster::replication::routing::LinkId;
 use crate::cluster::replication::status::count;
 
@@ -86,7 +87,7 @@ impl Builder {
         if self.size >= BATCH_SIZE {
             return 0;
         }
-        self.count_max - self.batch.entries.len()
+        self.count_max.saturating_sub(self.batch.entries.len())
     }
 
     pub(super) fn push(&mut self, key: &[u8], content: Option<Content>) {
@@ -158,11 +159,13 @@ impl<C: Clone + Default + Eq> Outbox<C> {
         cx.for_each_set(DirtySet::abort_scan);
     }
 
-    /// Builds the next batch. `fill` gives the entry for a scanned key that no client has changed.
+    /// Builds the next batch. `fill` gives the entry for a scanned key that no client has changed, and `restore` the one
+    /// that precedes a touch.
     pub(super) fn offer(
         &mut self,
         cx: &Context<'_, C>,
         fill: impl Fn(&[u8], Option<Stamp>) -> Option<Content>,
+        restore: impl Fn(&[u8]) -> Option<Content>,
     ) -> Builder {
         let mut builder = Builder {
             batch: Batch::default(),
@@ -181,7 +184,7 @@ impl<C: Clone + Default + Eq> Outbox<C> {
             let share = (builder.count_max / 4, BATCH_SIZE / 4);
             self.offer_scanned(share, &mut builder, &mut offered, cx, &fill);
         }
-        let has_all_changes = self.offer_changes(&mut builder, &mut offered, cx);
+        let has_all_changes = self.offer_changes(&mut builder, &mut offered, cx, &restore);
         if has_all_flushes {
             let rest = (builder.room(), BATCH_SIZE);
             self.offer_scanned(rest, &mut builder, &mut offered, cx, &fill);
@@ -210,6 +213,7 @@ impl<C: Clone + Default + Eq> Outbox<C> {
         builder: &mut Builder,
         offered: &mut Offered,
         cx: &Context<'_, C>,
+        restore: &impl Fn(&[u8]) -> Option<Content>,
     ) -> bool {
         let stripes = &cx.node.stripes;
         let (first, last_key) = self.position.clone();
@@ -236,8 +240,12 @@ impl<C: Clone + Default + Eq> Outbox<C> {
                 if self.flushes.covers_after(builder.batch.flushes.len(), &key) {
                     continue;
                 }
-                let content = cx.with_key(&key, |set| content_of(&key, set.offer(&key)?, cx));
-                builder.push(&key, content);
+                cx.with_key(&key, |set| {
+                    if set.is_touched(&key) {
+                        builder.push(&key, restore(&key));
+                    }
+                    builder.push(&key, content_of(&key, set, cx));
+                });
                 offered.dirty_keys.push(key);
             }
         }
@@ -298,14 +306,20 @@ impl<C: Clone + Default + Eq> Outbox<C> {
     }
 }
 
-/// The current state of a dirty key. There is nothing to say about a touched item that no longer exists.
+/// Offers the current state of a dirty key. There is nothing to say about a touched item that has been evicted.
 fn content_of<C: Clone + Default + Eq>(
     key: &[u8],
-    change: Change,
+    set: &mut DirtySet,
     cx: &Context<'_, C>,
 ) -> Option<Content> {
-    match change {
-        Change::Touched => cx.items.ttl_s(key).map(Content::Touch),
+    match set.offer(key)? {
+        Change::Touched => match cx.items.ttl_s(key) {
+            Some(ttl_s) => Some(Content::Touch(ttl_s)),
+            None if set.has_expired(key, cx.now) && cx.has(Safeguard::TouchExpires) => {
+                Some(Content::Touch(Some(0)))
+            }
+            None => None,
+        },
         Change::Stored => Some(Content::Change(Source::Write, cx.items.read(key))),
         Change::Deleted => Some(Content::Change(Source::Tombstone, None)),
     }

@@ -255,7 +255,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
         let session = self.session.as_ref()?;
         let unix_ms = cx.items.unix_ms();
         let fill = |key: &[u8], _| cx.items.read(key).map(Content::Fill);
-        let mut builder = self.outbox.offer(cx, fill);
+        let mut builder = self.outbox.offer(cx, fill, |_| None);
         while session.phase == Phase::Streaming
             && builder.room() > 0
             && let Some(key) = self.wanted.pop_front()
@@ -529,13 +529,14 @@ impl<C: Clone + Default + Eq> Primary<C> {
         let key = &entry.key;
         // After an overflow, this node cannot rule out that a client has changed the key here.
         let is_uncertain = set.inferred_above().is_some() && cx.has(Safeguard::Vouch);
-        let is_blocked = is_uncertain || set.has_changed(key) || self.outbox.flushes.covers(key);
+        let is_changed = set.has_changed(key) || self.outbox.flushes.covers(key);
         match &entry.content {
             Content::Change(source, value) => {
                 self.take_change(set, key, (*source, value.as_ref()), is_uncertain, cx);
             }
-            Content::Touch(_) | Content::Fill(_) | Content::PastTombstone(_) if is_blocked => {}
+            Content::Touch(_) | Content::Fill(_) | Content::PastTombstone(_) if is_changed => {}
             Content::Touch(ttl_s) => drop(cx.items.touch(key, *ttl_s)),
+            Content::Fill(_) | Content::PastTombstone(_) if is_uncertain => {}
             Content::Fill(value) => {
                 if cx.items.stamp(key).is_none() || self.is_outdated(key, cx) {
                     cx.items.write(key, value, Mark::None, Cause::Fill);

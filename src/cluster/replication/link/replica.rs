@@ -295,16 +295,22 @@ impl<C: Clone + Default + Eq> Replica<C> {
             serial: cx.items.serial(),
             tombstone: self.history.last_number(),
         });
-        let has_strays = !cx.has(Safeguard::PairMirrors);
+        let has_strays = cx.has(Safeguard::Strays) && !cx.has(Safeguard::PairMirrors);
         let is_stray =
             |stamp: Stamp| has_strays && !stamp.is_replica && stamp.serial <= self.stray_serial;
         let fill = |key: &[u8], stamp| match stamp {
             _ if phase != Phase::Recovery => None,
-            Some(stamp) if is_stray(stamp) && cx.has(Safeguard::Strays) => None,
+            Some(stamp) if is_stray(stamp) => None,
             Some(_) => cx.items.read(key).map(Content::Fill),
             None => self.history.past_tombstone(key),
         };
-        let batch = self.outbox.offer(cx, fill).batch;
+        let restore = |key: &[u8]| {
+            if is_stray(cx.items.stamp(key)?) || !cx.has(Safeguard::TouchRestores) {
+                return None;
+            }
+            cx.items.read(key).map(Content::Fill)
+        };
+        let batch = self.outbox.offer(cx, fill, restore).batch;
         if let Some(checkpoint) = checkpoint.filter(|_| batch.is_drained) {
             self.drained = checkpoint;
         }
@@ -420,6 +426,9 @@ impl<C: Clone + Default + Eq> Replica<C> {
                 // The primary of a pair will flush this item too, although it has not delivered it by then.
                 let is_flushed = cx.has(Safeguard::PairFlush) && self.outbox.flushes.covers(key);
                 self.history.forget(key);
+                if set.is_touched(key) {
+                    set.remove(key);
+                }
                 match value {
                     Some(_) if is_flushed => cx.items.delete(key),
                     Some(value) => {
@@ -432,6 +441,23 @@ impl<C: Clone + Default + Eq> Replica<C> {
                 }
             }
             Content::Touch(_) | Content::Fill(_) if set.has_changed(key) => {}
+            Content::Touch(_) if set.is_touched(key) && cx.has(Safeguard::TouchPrevails) => {}
+            Content::Fill(value) if set.is_touched(key) && cx.has(Safeguard::TouchPrevails) => {
+                let ttl_s = match cx.items.ttl_s(key) {
+                    Some(ttl_s) => ttl_s,
+                    None if set.has_expired(key, cx.now) => return,
+                    None => value.ttl_s,
+                };
+                self.take_fill(
+                    set,
+                    key,
+                    &Value {
+                        ttl_s,
+                        ..value.clone()
+                    },
+                    cx,
+                );
+            }
             Content::Touch(ttl_s) => {
                 if !cx.items.touch(key, *ttl_s) {
                     wanted.push(key.clone());

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::super::{CopyState, FileKind, Limits};
-use super::cluster::{Cluster, Exit, TICK_MS, small_limits};
+use super::cluster::{Cluster, Exit, LONG_TTL_S, TICK_MS, small_limits};
 use super::layout::Layout;
 use super::network::Fate;
 use super::node::{Omission, Origin};
@@ -107,7 +107,7 @@ impl Chaos {
             0..50 => drop(cluster.set(node, key)),
             50..52 => cluster.set_large(node, key),
             52..76 => cluster.delete(node, key),
-            76..80 => cluster.touch(node, key, 86_400),
+            76..80 => cluster.touch(node, key, LONG_TTL_S),
             80..88 => drop(cluster.get(node, key)),
             88..96 => cluster.evict(node, key),
             _ => {

@@ -19,6 +19,9 @@ use super::store::Version;
 /// The interval at which a node runs its maintenance.
 pub(super) const TICK_MS: u64 = 10;
 
+/// A time to live that outlasts every history.
+pub(super) const LONG_TTL_S: u32 = 86_400;
+
 /// Limits that a few keys and a few hundred milliseconds reach. A dirty set has room for two writes.
 pub(super) fn small_limits() -> Limits {
     Limits {
@@ -206,14 +209,22 @@ impl Cluster {
 
     /// Returns the value.
     pub(super) fn set(&mut self, node: usize, key: usize) -> u64 {
+        self.set_expiring(node, key, None)
+    }
+
+    /// The oracle knows nothing of expiry, so the history must check a value with a time to live itself.
+    pub(super) fn set_expiring(&mut self, node: usize, key: usize, ttl_s: Option<u32>) -> u64 {
         self.begin(format_args!("set {key} on node {node}"));
         let time = self.now;
         let name = &self.layout.keys[key];
         self.nodes[node].change(name, Change::Stored, |store| {
-            store.put(name, Version { key, time }, None, Mark::None);
+            store.put(name, Version { key, time }, ttl_s, Mark::None);
             Some(Change::Stored)
         });
-        self.nodes[node].baseline.insert(key, time);
+        match ttl_s {
+            None => self.nodes[node].baseline.insert(key, time),
+            Some(_) => self.nodes[node].baseline.remove(&key),
+        };
         self.record_change(node, key);
         time
     }
@@ -260,6 +271,11 @@ impl Cluster {
         self.nodes[node].change(name, Change::Touched, |store| {
             store.touch(name, Some(ttl_s)).then_some(Change::Touched)
         });
+        if ttl_s < LONG_TTL_S {
+            for node in &mut self.nodes {
+                node.baseline.remove(&key);
+            }
+        }
     }
 
     pub(super) fn flush(&mut self, node: usize, prefix: &[u8]) {

@@ -5,13 +5,14 @@
 //! * `chaos.rs` and `routine.rs` generate histories from a seed.
 //! * `pair/` puts a primary and a standby behind load balancers.
 //! * `safeguards.rs` shows that the simulation detects the omission of each safeguard.
-//! * `timing.rs`, `load.rs`, `list_changes.rs`, `hostile.rs` and `mixed_versions.rs` have hand-written histories.
+//! * The other files have hand-written histories.
 //!
 //! `LARDER_COPY_HISTORIES` sets the number of generated histories of each kind, and `LARDER_SEED` the first seed. A
 //! failure prints its seed and a trace.
 
 mod chaos;
 mod cluster;
+mod expiry;
 mod hostile;
 mod layout;
 mod list_changes;

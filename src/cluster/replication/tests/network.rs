@@ -68,6 +68,13 @@ impl Network {
         }
     }
 
+    /// Whether the request that is on its way carries an item of a resync.
+    pub(super) fn is_filling(&self, link: usize) -> bool {
+        let turn = self.request(link).and_then(|request| request.turn.as_ref());
+        let mut entries = turn.iter().flat_map(|turn| &turn.batch.entries);
+        entries.any(|entry| matches!(entry.content, Content::Fill(_)))
+    }
+
     /// The entries of the reply that is on its way.
     pub(super) fn replied_entries(&self, link: usize) -> &[Entry] {
         match &self.wires[link].stage {

@@ -18,7 +18,7 @@ const SEED_COUNT: u64 = 2000;
 
 /// The history must pass with all safeguards, and fail without the given one.
 #[track_caller]
-fn assert_needs(safeguard: Safeguard, history: impl Fn(&mut Cluster)) {
+pub(super) fn assert_needs(safeguard: Safeguard, history: impl Fn(&mut Cluster)) {
     assert_needs_with(small_limits(), safeguard, history);
 }
 

@@ -63,6 +63,36 @@ fn each_command_that_changes_an_item_changes_its_replica_in_both_directions() {
 }
 
 #[test]
+fn a_conditional_write_that_finds_no_item_deletes_the_old_value_on_the_other_node() {
+    let both = TwoNodes::new();
+    let key = first_key();
+    for (request, reply) in [
+        ("replace KEY 0 0 1\r\n2\r\n", "NOT_STORED\r\n"),
+        ("append KEY 0 0 1\r\n2\r\n", "NOT_STORED\r\n"),
+        ("cas KEY 0 0 1 5\r\n2\r\n", "NOT_FOUND\r\n"),
+        ("incr KEY 1\r\n", "NOT_FOUND\r\n"),
+        ("ms KEY 1 MR\r\n2\r\n", "NS\r\n"),
+    ] {
+        for server in &both.0 {
+            set(&both.0[0], &key, "1");
+            both.settle();
+            // Like an eviction, this is not reported to the peer.
+            server.shared.delete(key.as_bytes());
+            server
+                .client(1)
+                .expect_reply(&request.replace("KEY", &key), reply);
+            both.settle();
+            assert_eq!(both.has(&key), [false; 2], "{request}");
+        }
+    }
+    set(&both.0[0], &key, "1");
+    let add = format!("add {key} 0 0 1\r\n2\r\n");
+    both.0[0].client(1).expect_reply(&add, "NOT_STORED\r\n");
+    both.settle();
+    assert_eq!(both.has(&key), [true; 2]);
+}
+
+#[test]
 fn a_value_that_cannot_be_replicated_deletes_the_old_replica() {
     let both = TwoNodes::new();
     let key = first_key();
