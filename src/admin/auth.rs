@@ -247,6 +247,7 @@ mod tests {
         site: None,
         navigation: false,
         is_kubelet: false,
+        report: None,
         keep_alive: true,
     };
 

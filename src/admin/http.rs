@@ -5,6 +5,7 @@
 
 use std::str::FromStr;
 
+use crate::cluster::replication::Report;
 use crate::limits::{ADMIN_HEAD_SIZE_MAX, ADMIN_HEADER_COUNT_MAX};
 use crate::named_enum::named_enum;
 
@@ -34,6 +35,8 @@ pub(super) struct HttpRequest<'a> {
     pub(super) navigation: bool,
     /// `User-Agent: kube-probe/VERSION`: a probe of Kubernetes.
     pub(super) is_kubelet: bool,
+    /// `Larder-Up: 1,0`: whether HAProxy considers the primary and the standby of a pair up.
+    pub(super) report: Option<Report>,
     /// The connection stays open.
     pub(super) keep_alive: bool,
 }
@@ -208,12 +211,24 @@ fn read_head<'a>(head: &httparse::Request<'_, 'a>) -> Result<HttpRequest<'a>, Ht
         site: text("sec-fetch-site")?,
         navigation: text("sec-fetch-mode")? == Some("navigate"),
         is_kubelet: values("user-agent").any(|agent| agent.starts_with(b"kube-probe/")),
+        report: values("larder-up").next().and_then(parse_report),
         keep_alive: is_modern && !closes,
     };
     if is_modern && request.host.is_none() || !request.path.starts_with('/') {
         return Err(HttpStatus::BadRequest);
     }
     Ok(request)
+}
+
+/// A malformed report is ignored, because failing the health check would take the node out of service.
+fn parse_report(value: &[u8]) -> Option<Report> {
+    match *value.trim_ascii() {
+        [primary @ (b'0' | b'1'), b',', standby @ (b'0' | b'1')] => Some(Report {
+            is_primary_up: primary == b'1',
+            is_standby_up: standby == b'1',
+        }),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -238,6 +253,7 @@ mod tests {
             site: None,
             navigation: false,
             is_kubelet: false,
+            report: None,
             keep_alive: true,
         };
         assert_eq!(request, expected);

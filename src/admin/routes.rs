@@ -210,10 +210,9 @@ fn stuck_threads(stuck: &[String]) -> Response {
 
 fn readiness(state: &AdminState, request: &HttpRequest<'_>) -> Response {
     // The probes of Kubernetes would hide that no check of HAProxy arrives.
-    if !request.is_kubelet {
-        state.shared.note_health_check();
-    }
+    let may_pass = request.is_kubelet || state.shared.note_health_check(request.report);
     let (status, phase) = match state.readiness() {
+        Ok(()) if !may_pass => (HttpStatus::Unavailable, Phase::Loading),
         Ok(()) => (HttpStatus::Ok, Phase::Ready),
         Err(NotReady::Phase(phase)) => (HttpStatus::Unavailable, phase),
         Err(NotReady::Stuck(names)) => return stuck_threads(&names),

@@ -43,7 +43,7 @@ use crate::config::parse::{self, LoadedConfig, StartAction};
 use crate::limits::THREAD_STUCK_AFTER_S;
 use crate::net::fd_store::{FdStore, StoredSocket};
 use crate::net::tls::ServerTls;
-use crate::server::{self, RunningServer, Server, StartingServer, Stop};
+use crate::server::{self, Patience, RunningServer, Server, StartingServer, Stop};
 use crate::session::{Shared, SnapshotReply};
 use crate::start_error::StartError;
 use crate::util::terminal;
@@ -221,9 +221,7 @@ fn serve(
         admin.set_ready(startup_message::addresses(&config, &server));
         log::info!("metrics and API  admin={}", admin.address());
     }
-    if server.await_ready(&sd_notify.timeout_extender("Resyncing items from peers")) {
-        announce_ready(&config, &server, admin.as_ref(), &sd_notify)?;
-    }
+    report_readiness(&config, &server, admin.as_ref(), &sd_notify)?;
     let stop = server.wait();
     log::info!("stopping  graceful={}", stop.graceful);
     sd_notify.stopping();
@@ -263,24 +261,39 @@ fn hand_over(server: &Server, stop: Stop, admin: Option<&AdminServer>, sd_notify
         drain();
     }
     if stop.graceful {
-        server.hand_over(&sd_notify.timeout_extender("Serving until the peers are in sync"));
+        let status = || "Serving until the peers are in sync".to_owned();
+        server.hand_over(&sd_notify.timeout_extender(status));
     }
     drain();
 }
 
 /// Reports readiness to whoever has started the daemon: a service manager, the parent process of `-d`, or a terminal.
-fn announce_ready(
+/// A primary can wait for its standby indefinitely, whereas a boot or a package upgrade must go on. They are told early,
+/// and `/readyz` keeps failing.
+fn report_readiness(
     config: &Config,
     server: &Server,
     admin: Option<&AdminServer>,
     sd_notify: &SdNotify,
 ) -> io::Result<()> {
-    sd_notify.ready(&startup_message::status(config, server));
+    let extend_timeout = sd_notify.timeout_extender(|| startup_message::unready_status(server));
+    if !server.await_ready(Patience::Limited, &extend_timeout) {
+        return Ok(());
+    }
+    let is_early = server.is_awaiting_peer();
+    sd_notify.ready(&if is_early {
+        startup_message::unready_status(server)
+    } else {
+        startup_message::status(config, server)
+    });
     if config.daemonize {
         daemonize::ready(config.verbosity > 0)?;
     } else if io::stdout().is_terminal() {
         let admin = admin.map(AdminServer::address);
         print(&startup_message::terminal(config, server, admin));
+    }
+    if is_early && server.await_ready(Patience::Unlimited, &|| ()) {
+        sd_notify.ready(&startup_message::status(config, server));
     }
     Ok(())
 }

@@ -40,6 +40,21 @@ pub(super) fn status(config: &Config, server: &Server) -> String {
     status.replace(char::is_control, "?")
 }
 
+/// Why a node with replication is not ready yet, for `systemctl status`.
+pub(super) fn unready_status(server: &Server) -> String {
+    match server.peer_error().filter(|_| server.is_awaiting_peer()) {
+        Some((peer, error)) => {
+            let status = format!(
+                "Not ready: cannot replicate with {}: {error}",
+                peer.address()
+            );
+            status.replace(char::is_control, "?")
+        }
+        None if server.is_awaiting_peer() => "Not ready: cannot replicate with a peer".to_owned(),
+        None => "Resyncing items from peers".to_owned(),
+    }
+}
+
 /// Summary and next steps. `admin` is the URL of the dashboard, or the path of its Unix socket.
 pub(super) fn terminal(config: &Config, server: &Server, admin: Option<&str>) -> String {
     let mut rows = vec![

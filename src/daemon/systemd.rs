@@ -134,13 +134,13 @@ impl SdNotify {
     }
 
     /// Returns a progress callback that calls [`Self::extend_timeout`] at most once a second.
-    pub(super) fn timeout_extender(&self, status: &str) -> impl Fn() {
+    pub(super) fn timeout_extender(&self, status: impl Fn() -> String) -> impl Fn() {
         let due = Cell::new(Instant::now());
         move || {
             let now = Instant::now();
             if now >= due.get() {
                 due.set(now + EXTENSION_INTERVAL);
-                self.extend_timeout(status);
+                self.extend_timeout(&status());
             }
         }
     }

@@ -103,6 +103,7 @@ errors! {
     PipelinedMetadump = "ERROR cannot pipeline other commands before metadump",
     PipelinedMgdump = "ERROR cannot pipeline other commands before mgdump",
     PipelinedWatch = "ERROR cannot pipeline other commands before watch",
+    PromoteNoPersistence = "CLIENT_ERROR this node has no persistence, so a restart would still lose its items; use larder dump",
     PromoteNotStandby = "CLIENT_ERROR this node is not the standby of a pair",
     PromotePrimaryIsUp = "CLIENT_ERROR the primary is still reachable; stop it first",
     RateExceeded = "SERVER_ERROR rate limit exceeded",

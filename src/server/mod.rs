@@ -52,6 +52,7 @@ use accept::connection_limit::ConnectionLimit;
 use accept::listener::Sockets;
 use accept::shared_listeners::SharedListeners;
 use cluster::{ClusterThread, ListUpdater};
+pub(crate) use replication::Patience;
 use replication::{PairMembership, ReplicationCredentials, ReplicationThreads};
 use storage::Storage;
 use storage::encryption::StorageSecret;
@@ -237,13 +238,30 @@ impl Server {
 
     /// With replication, waits until this node has its own items and the replicas of its reachable peers. Calls
     /// `progress` many times a second. Returns false if shutdown was requested first.
-    pub(crate) fn await_ready(&self, progress: &dyn Fn()) -> bool {
+    pub(crate) fn await_ready(&self, patience: Patience, progress: &dyn Fn()) -> bool {
         let may_continue = || {
             progress();
             self.requests.is_empty()
         };
         let replication = self.replication.as_ref();
-        replication.is_none_or(|replication| replication.await_ready(&may_continue).is_continue())
+        replication.is_none_or(|replication| {
+            replication
+                .await_ready(patience, &may_continue)
+                .is_continue()
+        })
+    }
+
+    /// Whether this node has just started, and is unready because it cannot replicate with a peer.
+    pub(crate) fn is_awaiting_peer(&self) -> bool {
+        let now = self.shared.clock.uptime();
+        self.shared
+            .replication()
+            .is_some_and(|it| it.engine.peer_wait(now).is_some())
+    }
+
+    /// A peer whose last request has failed, and the reason.
+    pub(crate) fn peer_error(&self) -> Option<(Node, String)> {
+        self.shared.replication()?.errors.lock().first().cloned()
     }
 
     /// With replication, keeps serving clients until the reachable peers are in sync, for at most a minute. This is the

@@ -52,8 +52,7 @@ struct DirtyKey {
     change: Change,
     /// The key's current state is in a batch.
     is_offered: bool,
-    /// For a touch, the second of [`Items::now`](super::Items::now) from which a missing item has expired. Until then,
-    /// it has been evicted or dropped, which says nothing about the peer's item.
+    /// For a touch, when the item expires by [`Items::now`](super::Items::now). It may be gone before it is sent.
     expires_at_s: u32,
 }
 
@@ -157,10 +156,18 @@ impl DirtySet {
         dirty.is_some_and(|dirty| dirty.change == Change::Touched)
     }
 
-    /// Whether the expiry that a touch has set is over. The store counts in whole seconds, so it may be a second ahead.
-    pub(super) fn has_expired(&self, key: &[u8], now: Duration) -> bool {
-        let dirty = self.keys.get(key);
-        dirty.is_some_and(|dirty| now.as_secs() + 1 >= dirty.expires_at_s.into())
+    /// The time to live that is left of a touch, even if its item is gone. `None` if it is unlimited or unknown.
+    pub(super) fn touched_ttl_s(&self, key: &[u8], now: Duration) -> Option<u32> {
+        let expires_at_s = self.keys.get(key)?.expires_at_s;
+        let now_s = u32::try_from(now.as_secs()).ok()?;
+        (expires_at_s != u32::MAX).then(|| expires_at_s.saturating_sub(now_s))
+    }
+
+    /// Declares that every touched item has been loaded, so that a missing one has expired.
+    pub(super) fn trust_touches(&mut self) {
+        self.keys
+            .values_mut()
+            .for_each(|dirty| dirty.expires_at_s = 0);
     }
 
     /// The keys in a range, in ascending order.

@@ -33,6 +33,14 @@ pub(crate) struct Stamp {
     pub(crate) is_replica: bool,
 }
 
+/// A flush that a client has scheduled.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct DelayedFlush {
+    /// Empty for all keys.
+    pub(crate) prefix: Vec<u8>,
+    pub(crate) delay: Duration,
+}
+
 /// Whether a write marks its item as a replica.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Mark {
@@ -84,6 +92,10 @@ pub(crate) trait Items {
     /// Invalidates the existing items with this prefix that the filter selects. A flush covers all earlier ones with
     /// the same prefix and group, so the store may forget those.
     fn flush_where(&self, prefix: &[u8], group: Option<u64>, filter: ItemFilter);
+    /// Invalidates all items with this prefix, which is cheaper than a filter. Returns false if the store cannot.
+    fn flush_prefix(&self, prefix: &[u8]) -> bool;
+    /// Up to `count_max` of the flushes that are scheduled, always including one of all keys.
+    fn delayed_flushes(&self, count_max: usize) -> Vec<DelayedFlush>;
     /// Whether the store keeps up with freeing the items of [`Self::flush_where`].
     fn has_room_for_flushes(&self) -> bool;
     /// Visits the next few keys. A key that exists throughout a scan is visited at least once.

@@ -2,14 +2,18 @@
 //!
 //! A session begins with a handshake, in which the nodes exchange epochs. After that, each request and each reply
 //! carries a [`Batch`] and acknowledges the previous message.
+//!
+//! Release 0.6.0 rejects unknown variants, but ignores bytes after the end of a message. New fields therefore go into a
+//! *tail*, which is missing from the messages of that release.
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::time::Duration;
 
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::items::Value;
+use super::items::{DelayedFlush, Value};
 use super::pair::MemberStatus;
 
 /// The maximum length of each list in a batch.
@@ -55,12 +59,33 @@ pub(crate) struct Request {
     pub(super) member: Option<MemberStatus>,
     /// `None` in a handshake.
     pub(super) turn: Option<Turn>,
+    #[serde(deserialize_with = "tail")]
+    pub(super) tail: Option<RequestTail>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct RequestTail {
+    /// The rest of [`Request::member`].
+    pub(super) unreported_for: Option<Duration>,
+    pub(super) item_count: Option<u64>,
+    /// Those that clients have scheduled on the sender.
+    #[serde(deserialize_with = "limited")]
+    pub(super) delayed_flushes: Vec<DelayedFlush>,
 }
 
 impl Request {
     /// False for a handshake, which is always small.
     pub(crate) const fn has_batch(&self) -> bool {
         self.turn.is_some()
+    }
+
+    pub(super) fn member_status(&self) -> MemberStatus {
+        let tail = self.tail.as_ref();
+        MemberStatus {
+            unreported_for: tail.and_then(|tail| tail.unreported_for),
+            item_count: tail.and_then(|tail| tail.item_count),
+            ..self.member.unwrap_or_default()
+        }
     }
 }
 
@@ -88,6 +113,8 @@ pub(crate) enum Reply {
         epoch: u64,
         /// The primary's clock when this node last had all of its items.
         synced_ms: Option<u64>,
+        #[serde(deserialize_with = "tail")]
+        tail: Option<HelloTail>,
     },
     Batch {
         batch: Batch,
@@ -101,6 +128,24 @@ pub(crate) enum Reply {
     Waiting(Obstacle),
     /// The node serves the keys of the rule without recording their changes.
     NoSuchRule,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct HelloTail {
+    /// This node's epoch in the last session in which it has applied a batch.
+    pub(super) last_session: Option<u64>,
+    /// Those that the primary has announced in an earlier session.
+    #[serde(deserialize_with = "limited")]
+    pub(super) delayed_flushes: Vec<DelayedFlush>,
+}
+
+/// Why a request has no reply.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Failure {
+    /// The peer may or may not be running. A connection that is accepted or refused proves neither.
+    Silence,
+    /// The peer has answered with an error, so it is running.
+    Refusal,
 }
 
 /// Why a node cannot take part in an exchange.
@@ -195,6 +240,11 @@ impl Entry {
         };
         self.key.len() + value.map_or(0, |value| value.data.len())
     }
+}
+
+/// Deserializes the last field of a message, which may be missing.
+fn tail<'d, D: Deserializer<'d>, T: Deserialize<'d>>(from: D) -> Result<Option<T>, D::Error> {
+    Ok(Option::deserialize(from).unwrap_or(None))
 }
 
 /// Deserializes a list, and rejects one with more than [`ENTRY_COUNT_MAX`] elements.

@@ -17,7 +17,7 @@
 //! * `scanner.rs` finds the keys for resyncs and recoveries.
 //! * `readiness.rs` decides when a node may serve and stop, and `saved.rs` what survives a restart.
 //! * `policy.rs` lists the safeguards of the protocol, and says which of them apply in each mode.
-//! * `pair.rs` has the state of a pair, whose two nodes are fixed and whose single rule covers every key.
+//! * `pair/` has the state of a pair, whose two nodes are fixed and whose single rule covers every key.
 //! * `status.rs` and `survey.rs` report on all of this.
 //!
 //! Nothing here does I/O: `items.rs` is the interface to the store and the clocks, and `tests` simulates nodes.
@@ -55,13 +55,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::{Mutex, RwLock};
 
 pub(crate) use dirty::Change;
-pub(crate) use items::{Cause, ItemFilter, Items, Mark, ScanStep, Stamp, Value};
+pub(crate) use items::{Cause, DelayedFlush, ItemFilter, Items, Mark, ScanStep, Stamp, Value};
 pub(crate) use limits::Limits;
-pub(crate) use message::{Reply, Request};
+pub(crate) use message::{Failure, Reply, Request};
 pub(crate) use pair::{
-    AdminReach, MemberStatus, PairMember, PairRole, PairStatus, PromoteError, Promotion,
+    AdminReach, MemberStatus, PairMember, PairRole, PairStatus, PromoteError, Promotion, Report,
 };
 pub(crate) use policy::Safeguard;
+pub(crate) use readiness::PeerWait;
 pub use rule::CopyRule;
 pub(crate) use saved::{FileKind, LoadedFile, SaveKind, SavedState, Startup};
 pub use status::{CopyState, CopyStatus};
@@ -124,6 +125,8 @@ struct FileItems {
     saved_at_ms: u64,
     /// Their highest serial number.
     serial: u64,
+    /// False for the final file of release 0.6.0, which can be current although it names no session.
+    names_sessions: bool,
 }
 
 /// The replication state of one node. `C` is the cursor of a scan of its keys.
@@ -149,6 +152,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
     /// Changes are recorded from now on. The first call of [`Self::maintain`] creates the links.
     pub(crate) fn new(settings: Settings, startup: Startup, items: &dyn Items<Cursor = C>) -> Self {
         let policy = Policy::new(&settings);
+        let was_alone = startup.saved.as_ref().is_some_and(SavedState::was_alone);
         let (rules, node, pair) = match settings.mode {
             Mode::Sharded {
                 rules,
@@ -158,7 +162,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
             Mode::Pair(member) => (
                 Rules::of_pair(),
                 member.own().clone(),
-                Some(PairState::new(member)),
+                Some(PairState::new(member, was_alone)),
             ),
         };
         let limits = settings.limits;
@@ -173,9 +177,13 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let file = startup.file.map(|file| FileItems {
             saved_at_ms: file.saved_at_ms,
             serial,
+            names_sessions: startup
+                .saved
+                .as_ref()
+                .is_none_or(SavedState::names_sessions),
         });
         Self {
-            topology: RwLock::new(Topology::new(startup.restore(&stripes), serial)),
+            topology: RwLock::new(Topology::new(startup.restore(&stripes, policy), serial)),
             readiness: Readiness::new(items.now()),
             survey: Mutex::new(Survey::new(rule_count)),
             counters: SharedCounters::new(rule_count),
@@ -217,11 +225,12 @@ impl<C: Clone + Default + Eq> Replication<C> {
             Some(pair) => self.follow_cluster(&pair.nodes(), items),
         }
         let topology = self.topology.read();
-        if self.policy.has(Safeguard::PairOrders)
-            && let Some(links) = &topology.links
-        {
-            let cx = links.context(self, 0, Role::Primary, items);
-            links.peerings[0].primary.lock().follow_outage(&cx);
+        if let Some(links) = &topology.links {
+            if self.policy.has(Safeguard::PairOrders) {
+                let cx = links.context(self, 0, Role::Primary, items);
+                links.peerings[0].primary.lock().follow_outage(&cx);
+            }
+            self.watch_primary(links, items);
         }
         self.survey(&topology, items);
         self.update_gates(&topology, now);
@@ -257,12 +266,12 @@ impl<C: Clone + Default + Eq> Replication<C> {
         Some(primary.request(self.is_serving(), &cx))
     }
 
-    /// Handles the reply to a request. It is `None` if the peer did not answer.
+    /// Handles the outcome of a request.
     pub(crate) fn take_reply(
         &self,
         link: &OutgoingLink,
         request: &Request,
-        reply: Option<Reply>,
+        reply: Result<Reply, Failure>,
         items: &dyn Items<Cursor = C>,
     ) -> Pace {
         let topology = self.topology.read();
@@ -273,11 +282,14 @@ impl<C: Clone + Default + Eq> Replication<C> {
             return Pace::Idle;
         }
         let is_untracked = match reply {
-            Some(Reply::NoSuchRule) => self.policy.has(Safeguard::NoRuleDrops),
-            Some(Reply::Waiting(Obstacle::OtherList)) => !self.policy.has(Safeguard::NoListWaits),
+            Ok(Reply::NoSuchRule) => self.policy.has(Safeguard::NoRuleDrops),
+            Ok(Reply::Waiting(Obstacle::OtherList)) => !self.policy.has(Safeguard::NoListWaits),
             _ => false,
         };
-        if is_untracked {
+        if is_untracked && let Some(pair) = self.watching_pair() {
+            // In a pair, only the load balancers know whether that server has clients.
+            pair.note_stranger(items.now());
+        } else if is_untracked {
             // The peer is also the primary of the opposite link, but without the rule it sends no requests.
             let mut replica = links.peerings[peering].replica.lock();
             replica.forget_primary(&links.context(self, peering, Role::Replica, items));
@@ -285,6 +297,34 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let mut primary = links.peerings[peering].primary.lock();
         let cx = links.context(self, peering, Role::Primary, items);
         primary.take_reply(request, reply, &cx)
+    }
+
+    /// Returns the delayed flushes that an earlier process had scheduled, once the peer of a link has named them. They
+    /// must be scheduled again before the link's next request.
+    pub(crate) fn take_inherited_flushes(&self, link: &OutgoingLink) -> Vec<DelayedFlush> {
+        let topology = self.topology.read();
+        let found = topology.find(link);
+        found.map_or_else(Vec::new, |(links, peering)| {
+            links.peerings[peering]
+                .primary
+                .lock()
+                .take_inherited_flushes()
+        })
+    }
+
+    /// Makes the peers send all of their items again, for instance because more of them fit now.
+    pub(crate) fn request_resyncs(&self) {
+        let topology = self.topology.read();
+        for peering in topology.links.iter().flat_map(|links| &links.peerings) {
+            peering.replica.lock().abandon_session();
+        }
+    }
+
+    /// The state of the pair, if this node is a standby that leaves it to reports whether its replicas are stale.
+    fn watching_pair(&self) -> Option<&PairState> {
+        self.pair
+            .as_ref()
+            .filter(|_| self.policy.has(Safeguard::PairWatches))
     }
 
     /// Answers the request of a primary.
@@ -315,6 +355,11 @@ impl<C: Clone + Default + Eq> Replication<C> {
             pair.note_request(&request, self.is_serving(), items.now());
         }
         let mut replica = links.peerings[peering].replica.lock();
-        replica.answer(request, &links.context(self, peering, Role::Replica, items))
+        let cx = links.context(self, peering, Role::Replica, items);
+        let reply = replica.answer(request, &cx);
+        if let Some(pair) = self.watching_pair() {
+            pair.note_contact(replica.is_peer_complete(), cx.now);
+        }
+        reply
     }
 }

@@ -35,12 +35,19 @@ impl Policy {
             return false;
         }
         match safeguard {
-            S::Pause => self.role.is_none(),
-            S::PairMirrors | S::PairFlush | S::PairKeeps => self.role.is_some(),
-            S::PairFailback | S::PairDropsFile | S::PairOrders => {
-                self.role == Some(PairRole::Primary)
+            S::Pause | S::History => self.role.is_none(),
+            S::PairMirrors | S::PairFlush | S::PairKeeps | S::PairSavesChanges => {
+                self.role.is_some()
             }
-            S::PairHolds
+            S::PairFailback
+            | S::PairDropsFile
+            | S::PairOrders
+            | S::PairSessions
+            | S::PairAwaitsStandby => self.role == Some(PairRole::Primary),
+            S::PairWatches
+            | S::PairEmpties
+            | S::PairSavesNoCopy
+            | S::PairHolds
             | S::PairLingers
             | S::PairReconnects
             | S::PairDelivers
@@ -51,9 +58,9 @@ impl Policy {
         }
     }
 
-    /// Whether the node receives replicas. The primary of a pair has no use for any.
-    pub(super) fn holds_replicas(self) -> bool {
-        self.role != Some(PairRole::Primary)
+    /// Whether all keys belong to the same link.
+    pub(super) const fn has_one_link(self) -> bool {
+        self.role.is_some()
     }
 
     /// Whether listings skip the replicas of a running primary. A pair is listed through one of its nodes, so no key
@@ -98,7 +105,7 @@ pub(crate) enum Safeguard {
     Shortened,
     /// A touch on the replica node sends the value too, because the primary's item may have expired by then.
     TouchRestores,
-    /// A touched item that has expired is sent as expired.
+    /// The expiry of a touch is sent even if the item is gone.
     TouchExpires,
     /// The expiry that the replica node has yet to deliver is not replaced with an older one of the primary.
     TouchPrevails,
@@ -114,6 +121,8 @@ pub(crate) enum Safeguard {
     Refresh,
     /// Readiness and shutdown wait for resyncs.
     ReadyAndStop,
+    /// A starting node stays unready for a while if a peer is running, but cannot be reached.
+    AwaitsPeers,
     /// A key that clients have changed on both nodes is deleted.
     Conflict,
     /// A request that arrives after a newer one is ignored.
@@ -144,12 +153,24 @@ pub(crate) enum Safeguard {
     PairDelivers,
     /// The primary does not hand its clients to a standby that would hold their requests.
     PairStaysReady,
-    /// The recovery of a pair removes the items of an outdated file that the standby lacks.
+    /// The primary of a pair discards the items of an outdated file, except for undelivered writes.
     PairDropsFile,
-    /// A file is also outdated if the primary has received changes from the standby since it was saved.
+    /// A file of release 0.6.0 is also outdated if the primary has received changes from the standby since it was saved.
     PairOutdates,
     /// A write that a standby's full dirty set did not record still conflicts with a change from the primary.
     PairInfersConflicts,
     /// The writes of a failover replace those that the primary took just before it.
     PairOrders,
+    /// A file is outdated unless it names the standby's last session, whatever the clock says.
+    PairSessions,
+    /// The final file of a node has its undelivered changes, even if it is a snapshot.
+    PairSavesChanges,
+    /// The final file of a standby has no item that the primary has received.
+    PairSavesNoCopy,
+    /// A starting primary stays unready while the standby may be serving.
+    PairAwaitsStandby,
+    /// A standby does not drop its replicas just because another server answers at the primary's address.
+    PairWatches,
+    /// A standby drops its replicas if the primary evidently serves without it.
+    PairEmpties,
 }

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 
 use super::Replication;
 use super::link::primary::Contact;
+use super::link::replica::Replica;
 use super::policy::Safeguard;
 use super::routing::{LinkId, Role, Routing};
 use super::topology::{Links, Peering, Topology};
@@ -23,12 +24,21 @@ use super::topology::{Links, Peering, Topology};
 /// The longest time for which requests wait for the recovery of their keys.
 const HOLD_MAX: Duration = Duration::from_secs(30);
 
+/// After a quick restart, a load balancer can send clients to an unready primary for this long. Their requests wait.
+const FAILOVER_TIME: Duration = Duration::from_secs(1);
+
 /// The longest time for which a rebalance keeps a new node from being ready.
 const REBALANCE_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A peer that answers requests but sends none for this long cannot connect to this node. Readiness does not wait for
-/// its resync.
-const RESYNC_WAIT_MAX: Duration = Duration::from_secs(10);
+/// The longest time for which a standby holds requests for a primary that answers its requests, but sends none.
+const MUTE_HOLD_MAX: Duration = Duration::from_secs(10);
+
+/// The longest time for which a starting node waits for a peer that is running, but does not replicate with it. It
+/// outlasts the caching of DNS, which can keep the peer from finding this node.
+const PEER_WAIT_MAX: Duration = Duration::from_secs(90);
+
+/// Within this time after startup, a running peer or a load balancer has made itself known.
+const PEER_WAIT_MIN: Duration = Duration::from_millis(500);
 
 /// The most that the interval between two ticks counts towards the settling time. A longer interval may have been
 /// another stall, in which no client request ran.
@@ -40,6 +50,14 @@ const SETTLING_STEP_MAX: Duration = Duration::from_millis(20);
 struct Settling {
     ticked_at: Duration,
     left: Duration,
+}
+
+/// How long a starting node has been waiting for a peer that it cannot replicate with.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum PeerWait {
+    Begun,
+    /// Only a primary whose standby is serving waits this long. Whoever has started it should no longer wait too.
+    Overdue,
 }
 
 /// What workers need to know about the links, without a lock. Each vector has an element for each peering.
@@ -153,11 +171,15 @@ impl<C: Clone + Default + Eq> Replication<C> {
             (primary.contact, primary.has_failed_back)
         };
         let lacks_items = if self.policy.has(Safeguard::PairHolds) {
-            !has_replicas(links, peering, now)
+            let replica = peering.replica.lock();
+            !replica.is_full && !is_mute(links, &replica, MUTE_HOLD_MAX, now)
         } else {
             !has_failed_back
         };
-        lacks_items && matches!(contact, Contact::Unknown | Contact::Connected)
+        let is_failing_over = self.policy.has(Safeguard::PairAwaitsStandby)
+            && !self.has_synced()
+            && now < links.began + FAILOVER_TIME;
+        lacks_items && (is_failing_over || matches!(contact, Contact::Unknown | Contact::Connected))
     }
 
     /// Whether [`Self::must_wait`] is true for any key.
@@ -213,30 +235,88 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let Some(links) = &topology.links else {
             return topology.has_read_list;
         };
-        let is_ready = links
-            .peerings
-            .iter()
-            .all(|peering| self.is_peering_ready(links, peering, now));
+        let is_ready =
+            (0..links.peerings.len()).all(|number| self.is_peering_ready(links, number, now));
         self.readiness
             .has_synced
             .fetch_or(is_ready, Ordering::Relaxed);
         is_ready
     }
 
-    fn is_peering_ready(&self, links: &Links<C>, peering: &Peering<C>, now: Duration) -> bool {
-        let (contact, has_failed_back) = {
-            let primary = peering.primary.lock();
-            (primary.contact, primary.has_failed_back)
+    fn is_peering_ready(&self, links: &Links<C>, number: usize, now: Duration) -> bool {
+        let peering = &links.peerings[number];
+        let has_keys = |role| {
+            links.routing.has_keys(LinkId {
+                peering: number,
+                role,
+            })
         };
-        let has_replicas = has_replicas(links, peering, now)
-            || !self.policy.holds_replicas()
+        let (contact, has_failed_back, answered_at) = {
+            let primary = peering.primary.lock();
+            (
+                primary.contact,
+                primary.has_failed_back,
+                primary.answered_at,
+            )
+        };
+        let replica = peering.replica.lock();
+        let has_items = has_failed_back || !has_keys(Role::Primary);
+        let has_replicas = replica.is_full
+            || !has_keys(Role::Replica)
             || !self.policy.has(Safeguard::ReadyAndStop);
+        let seen_at = answered_at.max(replica.heard_at);
+        let is_running = seen_at.is_some_and(|time| now < time + self.limits.silence);
         match contact {
             Contact::Unknown => false,
-            Contact::Connected => has_failed_back && has_replicas,
+            _ if has_items && has_replicas => true,
+            Contact::Connected => has_items && is_mute(links, &replica, PEER_WAIT_MAX, now),
             Contact::Rebalancing => now >= links.began + REBALANCE_WAIT_MAX,
-            Contact::OtherSettings | Contact::Unreachable => true,
+            Contact::OtherSettings | Contact::Unreachable => {
+                self.gives_up(contact, is_running, links.began, now)
+            }
         }
+    }
+
+    /// Whether a starting node does without a peer that it cannot replicate with. `is_running` says that the peer has
+    /// just sent a request or an error.
+    fn gives_up(&self, contact: Contact, is_running: bool, began: Duration, now: Duration) -> bool {
+        let has_patience = now < began + PEER_WAIT_MAX;
+        let pair = self.pair.as_ref();
+        if let Some(pair) = pair.filter(|_| self.policy.has(Safeguard::PairAwaitsStandby)) {
+            // Waiting costs nothing while the standby is serving, whereas a ready primary takes its clients away.
+            return pair.may_serve_alone(is_running && has_patience, began, now);
+        }
+        // Settings are changed one node at a time, so a peer with others is no reason to wait.
+        if contact == Contact::OtherSettings || !self.policy.has(Safeguard::AwaitsPeers) {
+            return true;
+        }
+        let is_running = is_running || pair.is_some_and(|pair| pair.is_peer_reported_up(now));
+        now >= began + PEER_WAIT_MIN && !(is_running && has_patience)
+    }
+
+    /// Returns `None` unless a starting node is waiting for a peer that it cannot replicate with.
+    pub(crate) fn peer_wait(&self, now: Duration) -> Option<PeerWait> {
+        let topology = self.topology.read();
+        let links = topology.links.as_ref()?;
+        let is_awaited = |number: usize| {
+            let contact = links.peerings[number].primary.lock().contact;
+            contact != Contact::Connected && !self.is_peering_ready(links, number, now)
+        };
+        let is_waiting = !self.has_synced()
+            && topology.pause.is_none()
+            && (0..links.peerings.len()).any(is_awaited);
+        is_waiting.then(|| {
+            if now < links.began + PEER_WAIT_MAX {
+                PeerWait::Begun
+            } else {
+                PeerWait::Overdue
+            }
+        })
+    }
+
+    /// Whether the node has been ready.
+    pub(super) fn has_synced(&self) -> bool {
+        self.readiness.has_synced.load(Ordering::Relaxed)
     }
 
     /// Whether peers may assume that clients reach this node, and flush it themselves.
@@ -327,14 +407,12 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 }
 
-/// Whether the peer's resync has ended, or will not take place.
-fn has_replicas<C: Clone + Default + Eq>(
+/// Whether the peer has sent no request for this long, and so evidently cannot connect to this node.
+fn is_mute<C: Clone + Default + Eq>(
     links: &Links<C>,
-    peering: &Peering<C>,
+    replica: &Replica<C>,
+    time: Duration,
     now: Duration,
 ) -> bool {
-    let replica = peering.replica.lock();
-    let is_mute =
-        now >= links.began + RESYNC_WAIT_MAX && !replica.was_heard_within(RESYNC_WAIT_MAX, now);
-    replica.is_full || is_mute
+    now >= links.began + time && !replica.was_heard_within(time, now)
 }

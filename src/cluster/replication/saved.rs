@@ -2,7 +2,11 @@
 //! which of them were deleted meanwhile.
 //!
 //! A memory file is loaded once, so it carries the undelivered changes and flushes. A snapshot can be loaded again long
-//! after those were delivered, so all that counts in it is which links had not finished their recovery.
+//! after those were delivered, so all that counts in it is which links had not finished their recovery. A pair saves
+//! its changes in the final snapshot too, and replaces that snapshot as soon as it has loaded them.
+//!
+//! The final file of a pair's primary also names its last session. If the standby has had another one since, the
+//! primary discards the file's items.
 //!
 //! # Limitations
 //!
@@ -10,8 +14,8 @@
 //! are lost if the node list is edited while the node is down. They can also be lost if the cache is full and `-M`
 //! forbids eviction, in which case `larderd` logs a message.
 //!
-//! A snapshot can be older than the replicas. A node that loads such a snapshot gets newer values and recent deletions
-//! from its peers, but a few stale items can come back:
+//! A snapshot can be older than the replicas. A sharded node that loads such a snapshot gets newer values and recent
+//! deletions from its peers, but a few stale items can come back:
 //!
 //! * Items that were deleted so long ago that the peer no longer remembers the deletion.
 //! * Items that a peer flushed while the snapshot was being written.
@@ -21,14 +25,19 @@
 
 use std::ops::DerefMut;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::Replication;
 use super::dirty::{Change, DirtySet, Stripe, Stripes, stripe_of};
 use super::items::Items;
 use super::link::flushes::Flushes;
+use super::link::primary::{Contact, SessionIds};
+use super::link::replica::PromotedCopy;
 use super::message::LinkName;
+use super::policy::{Policy, Safeguard};
 use super::routing::{LinkId, Role};
+use super::topology::Links;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum FileKind {
@@ -68,6 +77,10 @@ pub(super) struct SavedChanges {
 }
 
 impl SavedChanges {
+    const fn is_empty(&self) -> bool {
+        self.keys.is_empty() && self.overflows.is_empty()
+    }
+
     fn of(stripes: &Stripes, set_of: impl Fn(&mut Stripe) -> &mut DirtySet) -> Self {
         let mut changes = Self::default();
         for (index, mut stripe) in stripes.each().enumerate() {
@@ -108,6 +121,15 @@ pub(super) struct SavedLink {
     pub(super) flushes: Option<Flushes>,
 }
 
+/// What a node of a pair saves in addition. It follows the state of release 0.6.0, which ignores it.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+pub(super) struct SavedMember {
+    pub(super) sessions: SessionIds,
+    /// The node was serving without its peer.
+    was_alone: bool,
+    pub(super) promoted: Option<PromotedCopy>,
+}
+
 /// What new links inherit from an earlier process, and from the time without links.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Prior {
@@ -125,6 +147,8 @@ pub(super) struct Prior {
     /// Earlier links may have left replicas in the store.
     #[serde(skip)]
     pub(super) has_replicas: bool,
+    #[serde(skip)]
+    pub(super) member: Option<SavedMember>,
 }
 
 impl Prior {
@@ -136,6 +160,7 @@ impl Prior {
             has_rebalanced: false,
             has_file: false,
             has_replicas: false,
+            member: None,
         }
     }
 
@@ -180,6 +205,42 @@ impl SavedState {
         }
     }
 
+    /// Serializes the state together with some of the caller's own.
+    pub(crate) fn encode(&self, other: &impl Serialize) -> Vec<u8> {
+        postcard::to_allocvec(&(self, other, self.prior.member)).expect("all lengths are known")
+    }
+
+    pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<(Self, T)> {
+        let ((mut state, other), tail) = postcard::take_from_bytes::<(Self, T)>(bytes).ok()?;
+        state.prior.member = postcard::from_bytes(tail).unwrap_or(None);
+        Some((state, other))
+    }
+
+    pub(super) fn was_alone(&self) -> bool {
+        self.prior.member.is_some_and(|member| member.was_alone)
+    }
+
+    /// False for a final state that has no place for sessions.
+    pub(super) const fn names_sessions(&self) -> bool {
+        self.prior.member.is_some() || self.final_at_ms.is_none()
+    }
+
+    /// Whether a snapshot with this state would be wrong after the node has run, and so must be replaced.
+    pub(crate) fn applies_once(&self) -> bool {
+        let has_changes = |link: &SavedLink| {
+            !link.changes.is_empty()
+                || link
+                    .flushes
+                    .as_ref()
+                    .is_some_and(|it| !it.undelivered().is_empty())
+        };
+        self.prior.member.is_some_and(|member| {
+            member.was_alone
+                || member.promoted.is_some()
+                || self.prior.links.iter().any(has_changes)
+        })
+    }
+
     /// When the node stopped, as Unix time.
     pub(crate) const fn final_at_ms(&self) -> Option<u64> {
         self.final_at_ms
@@ -207,12 +268,17 @@ impl SavedState {
 
 impl Startup {
     /// Puts the changes that belong to no link into the stripes, and returns the rest.
-    pub(super) fn restore(self, stripes: &Stripes) -> Prior {
+    pub(super) fn restore(self, stripes: &Stripes, policy: Policy) -> Prior {
         let Some(file) = self.file else {
             return Prior::new(false);
         };
         let saved = match (self.saved, file.kind) {
             (Some(saved), FileKind::Memory) => saved,
+            (Some(saved), FileKind::Snapshot)
+                if saved.prior.member.is_some() && policy.has(Safeguard::PairSavesChanges) =>
+            {
+                saved
+            }
             (Some(saved), FileKind::Snapshot) => saved.for_snapshot(),
             (None, _) => SavedState::with_dirty_keys(Vec::new()),
         };
@@ -238,6 +304,20 @@ impl<C: Clone + Default + Eq> Replication<C> {
         }
     }
 
+    fn saved_member(&self, links: &Links<C>) -> SavedMember {
+        let promoted = links.peerings[0].replica.lock().promoted_copy();
+        let primary = links.peerings[0].primary.lock();
+        let has_all_items = links.routing.has_keys(LinkId {
+            peering: 0,
+            role: Role::Primary,
+        }) || promoted.is_some();
+        SavedMember {
+            sessions: primary.sessions(),
+            was_alone: has_all_items && self.has_synced() && primary.contact != Contact::Connected,
+            promoted,
+        }
+    }
+
     pub(crate) fn save(&self, kind: SaveKind, items: &dyn Items<Cursor = C>) -> SavedState {
         let topology = self.topology.read();
         let changes = |set_of: &dyn Fn(&mut Stripe) -> &mut DirtySet| match kind {
@@ -249,6 +329,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         if let Some(links) = &topology.links {
             // The node may return with another list.
             prior.is_complete = links.is_complete();
+            prior.member = self.pair.as_ref().map(|_| self.saved_member(links));
             for (number, peering) in links.peerings.iter().enumerate() {
                 let mut save = |role, is_complete, flushes: &Flushes| {
                     let link = LinkId {
@@ -272,10 +353,17 @@ impl<C: Clone + Default + Eq> Replication<C> {
                 let mut replica = peering.replica.lock();
                 // A flush that the primary has not confirmed by now applies to it.
                 if kind == SaveKind::Final {
-                    replica.lose_contact(&links.context(self, number, Role::Replica, items));
+                    let cx = links.context(self, number, Role::Replica, items);
+                    replica.lose_contact(&cx);
+                    if self.policy.has(Safeguard::PairSavesNoCopy) {
+                        replica.keep_undelivered(&cx);
+                    }
                 }
                 save(Role::Replica, true, &replica.outbox.flushes);
             }
+        }
+        if kind == SaveKind::Periodic {
+            prior.member = None;
         }
         let state = SavedState {
             final_at_ms: (kind == SaveKind::Final).then(|| items.unix_ms()),

@@ -74,6 +74,10 @@ pub(crate) struct Counters {
     /// Items that were deleted because clients had changed their key on both nodes.
     pub(crate) conflicts: u64,
     pub(crate) resyncs: u64,
+    /// Times that the primary of a pair has discarded its file, because the standby had newer items.
+    pub(crate) discarded_files: u64,
+    /// Times that a standby has dropped its replicas, because the primary was serving without it.
+    pub(crate) dropped_copies: u64,
 }
 
 #[derive(Debug, Default)]
@@ -90,6 +94,8 @@ pub(super) struct SharedCounters {
     pub(super) overflows: AtomicU64,
     pub(super) conflicts: AtomicU64,
     pub(super) resyncs: AtomicU64,
+    pub(super) discarded_files: AtomicU64,
+    pub(super) dropped_copies: AtomicU64,
     pub(super) rules: Vec<RuleCounters>,
 }
 
@@ -204,6 +210,8 @@ impl<C: Clone + Default + Eq> Replication<C> {
             overflows: counters.overflows.load(Ordering::Relaxed),
             conflicts: counters.conflicts.load(Ordering::Relaxed),
             resyncs: counters.resyncs.load(Ordering::Relaxed),
+            discarded_files: counters.discarded_files.load(Ordering::Relaxed),
+            dropped_copies: counters.dropped_copies.load(Ordering::Relaxed),
         }
     }
 }

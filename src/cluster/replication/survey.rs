@@ -127,6 +127,20 @@ impl<C: Clone + Default + Eq> Replication<C> {
             replica.note_use(cx.now);
         }
         replica.maintain(&cx);
+        let overdue = replica.take_overdue_flushes(cx.now);
+        if !overdue.is_empty() {
+            // The flushes of a standby concern the keys of the opposite link.
+            let role = if cx.has_keys() {
+                Role::Replica
+            } else {
+                Role::Primary
+            };
+            links
+                .context(self, number, role, items)
+                .flush_for_peer(overdue);
+            // If the peer has replaced a flush meanwhile, a resync brings the items back.
+            replica.abandon_session();
+        }
         !is_live && (was_written || replica.is_full)
     }
 }

@@ -332,6 +332,14 @@ impl<C: Clone + Default + Eq> Replication<C> {
                 saved
                     .changes
                     .restore(&mut stripes, |stripe| stripe.set(*link));
+                if link.role == Role::Replica
+                    && prior.member.is_some()
+                    && self.policy.has(Safeguard::PairSavesNoCopy)
+                {
+                    stripes
+                        .iter_mut()
+                        .for_each(|stripe| stripe.set(*link).trust_touches());
+                }
             }
         }
         for stripe in &mut stripes {
@@ -363,8 +371,19 @@ impl<C: Clone + Default + Eq> Replication<C> {
             };
             let is_complete = saved(Role::Primary).map_or(prior.is_complete, |it| it.is_complete);
             let epoch = self.new_id();
-            let primary = Primary::new(epoch, flushes(Role::Primary), is_complete, prior.has_file);
+            let member = prior.member.unwrap_or_default();
+            let primary = Primary::new(
+                epoch,
+                flushes(Role::Primary),
+                is_complete,
+                prior.has_file,
+                member.sessions,
+            );
             let mut replica = Replica::new(flushes(Role::Replica), stray_serial);
+            // If the nodes have swapped their roles, the promoted items are simply those of the primary.
+            if let Some(copy) = member.promoted.filter(|_| saved(Role::Replica).is_some()) {
+                replica.restore_promoted_copy(copy);
+            }
             if prior.has_replicas {
                 replica.inherit_replicas(items.now());
             }

@@ -3,6 +3,7 @@
 
 use std::{fmt, io};
 
+use crate::cluster::replication::Failure;
 use crate::net::outgoing::{self, TlsProblem};
 use crate::protocol::ProtocolError;
 
@@ -47,6 +48,27 @@ impl PeerError {
             Self::PermissionDenied
         } else {
             Self::Refused(line.trim_ascii_end().to_vec())
+        }
+    }
+
+    /// What the error says about whether the peer is running.
+    pub(super) const fn failure(&self) -> Failure {
+        match self {
+            Self::TimedOut
+            | Self::Closed
+            | Self::Io(_)
+            | Self::OldVersion
+            | Self::TlsTimedOut
+            | Self::NoThread(_) => Failure::Silence,
+            Self::TlsRequired
+            | Self::Tls(_)
+            | Self::ClientCertificateRequired
+            | Self::ClientCertificateRejected
+            | Self::AuthenticationRequired
+            | Self::WrongPassword
+            | Self::PermissionDenied
+            | Self::Refused(_)
+            | Self::InvalidReply => Failure::Refusal,
         }
     }
 

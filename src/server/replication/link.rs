@@ -135,7 +135,11 @@ impl LinkSender {
             is_expected: is_in_grace && error.may_be_starting(),
         });
         self.access.with_engine(|_, shared| {
-            shared.take_replication_reply(&self.link, &request, reply.ok())
+            shared.take_replication_reply(
+                &self.link,
+                &request,
+                reply.map_err(|error| error.failure()),
+            )
         })
     }
 

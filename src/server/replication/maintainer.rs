@@ -18,6 +18,9 @@ use crate::session::{NodeReplication, Shared};
 /// Interval between two rounds of background work, unless a scan is in progress.
 const INTERVAL: Duration = Duration::from_millis(10);
 
+/// A starting node that waits for a peer says so after this time, in which one that is down has been reported.
+const WAIT_WARNING_DELAY: Duration = Duration::from_secs(3);
+
 pub(super) struct Maintainer {
     shared: Arc<Shared>,
     credentials: Arc<Mutex<ReplicationCredentials>>,
@@ -27,7 +30,9 @@ pub(super) struct Maintainer {
     /// A peer was not running yet when its link started.
     has_awaited_peer: bool,
     pair_log: PairLog,
-    was_holding_requests: bool,
+    /// The node has been holding requests or waiting for a peer ever since it got its links.
+    was_waiting: bool,
+    has_logged_wait: bool,
     /// When the node last became unready. `None` while it is ready.
     unready_since: Option<Instant>,
     /// The engine's count of recovered items when the node was last ready.
@@ -43,7 +48,8 @@ impl Maintainer {
             failing_peers: Vec::new(),
             has_awaited_peer: false,
             pair_log: PairLog::default(),
-            was_holding_requests: true,
+            was_waiting: true,
+            has_logged_wait: false,
             unready_since: Some(Instant::now()),
             recovered_count: 0,
         }
@@ -127,13 +133,22 @@ impl Maintainer {
         }
     }
 
-    /// Warns if requests are no longer held although items may be missing, and logs how many items were recovered once
+    /// Warns if the node waits for a peer, or serves although items may be missing, and logs how many items were recovered once
     /// the node is ready.
     fn log_readiness(&mut self, replication: &NodeReplication) {
         let engine = &replication.engine;
-        let is_holding = engine.is_holding_requests();
-        let was_holding = std::mem::replace(&mut self.was_holding_requests, is_holding);
-        if was_holding && !is_holding && !self.links.is_empty() && !engine.is_complete() {
+        let awaits_peer = engine.peer_wait(self.shared.clock.uptime()).is_some();
+        let is_slow = self
+            .unready_since
+            .is_some_and(|since| since.elapsed() > WAIT_WARNING_DELAY);
+        if awaits_peer && is_slow && !std::mem::replace(&mut self.has_logged_wait, true) {
+            log::warn!(
+                "replication: not ready until the peer is in sync, or has been found to be down"
+            );
+        }
+        let is_waiting = awaits_peer || engine.is_holding_requests();
+        let was_waiting = std::mem::replace(&mut self.was_waiting, is_waiting);
+        if was_waiting && !is_waiting && !self.links.is_empty() && !engine.is_complete() {
             let items = engine.recovered_count();
             // The first node of a new cluster has nothing to resync. A peer that stays away gets its own warning.
             if items > 0 || !self.has_awaited_peer {

@@ -32,7 +32,7 @@ pub(super) use error::is_timeout_message;
 pub(super) use membership::PairMembership;
 
 use super::threads::{POLL_INTERVAL, join, spawn};
-use crate::cluster::replication::{LoadedFile, PairStatus};
+use crate::cluster::replication::{LoadedFile, PairStatus, PeerWait};
 use crate::session::{NodeReplication, Shared};
 use crate::start_error::StartError;
 use maintainer::Maintainer;
@@ -48,6 +48,14 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Interval between the checks of a wait that can take long.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How long to wait for a primary that is unready because it cannot reach a standby that is serving.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Patience {
+    /// Until [`PeerWait::Overdue`].
+    Limited,
+    Unlimited,
+}
 
 /// Handle to the replication threads. Once it has been dropped, none of them uses the store.
 pub(super) struct ReplicationThreads {
@@ -84,10 +92,18 @@ impl ReplicationThreads {
     }
 
     /// Waits until this node also holds the replicas of its reachable peers. The workers must be running.
-    pub(super) fn await_ready(&self, may_continue: &dyn Fn() -> bool) -> ControlFlow<()> {
+    pub(super) fn await_ready(
+        &self,
+        patience: Patience,
+        may_continue: &dyn Fn() -> bool,
+    ) -> ControlFlow<()> {
         let engine = &self.replication().engine;
-        let is_ready = || engine.is_ready(self.shared.clock.uptime());
-        wait_until(&is_ready, may_continue)
+        let is_done = || {
+            let now = self.shared.clock.uptime();
+            engine.is_ready(now)
+                || patience == Patience::Limited && engine.peer_wait(now) == Some(PeerWait::Overdue)
+        };
+        wait_until(&is_done, may_continue)
     }
 
     /// Waits until no reachable peer depends on this node. The workers must still be running.

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::cluster::replication::{CopyState, MemberStatus, PairRole, PairStatus};
+use crate::cluster::replication::{CopyState, Counters, MemberStatus, PairRole, PairStatus};
 use crate::config::value::show_bytes;
 use crate::session::Shared;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A standby whose primary has been unreachable for this long suggests a promotion. A restart takes less time.
+/// A standby whose primary has been unreachable for this long warns against a restart. A restart takes less time.
 const PRIMARY_LOST_AFTER: Duration = Duration::from_secs(60);
 
 /// A node counts as serving for this long after a client request. It exceeds [`CHECK_INTERVAL`], so that no request is
@@ -42,8 +42,9 @@ pub(super) struct PairLog {
     sizes: Option<(Sizes, Sizes)>,
     was_refused: bool,
     primary_lost_at: Option<Duration>,
-    has_suggested_promotion: bool,
+    has_warned_of_restart: bool,
     serving: Option<PairRole>,
+    counters: Counters,
 }
 
 impl PairLog {
@@ -57,6 +58,11 @@ impl PairLog {
         let Some(status) = shared.pair_status() else {
             return;
         };
+        if let Some(replication) = shared.replication() {
+            for warning in self.check_drops(replication.engine.counters()) {
+                log::warn!("pair: {warning}");
+            }
+        }
         let replica_count = shared.store.replica_stats().count;
         for (level, message) in self.messages(&status, replica_count, now) {
             log::log!(level, "pair: {message}");
@@ -75,6 +81,25 @@ impl PairLog {
         let warnings = warnings.into_iter().map(|text| (Level::Warn, text));
         let moved = self.follow_clients(status).map(|text| (Level::Info, text));
         warnings.chain(moved).collect()
+    }
+
+    /// Reports the items that this node has dropped because they were stale.
+    fn check_drops(&mut self, counters: Counters) -> Vec<&'static str> {
+        let before = std::mem::replace(&mut self.counters, counters);
+        let mut warnings = Vec::new();
+        if counters.discarded_files > before.discarded_files {
+            warnings.push(
+                "discarding the loaded items, because the standby has newer ones; to restore a snapshot, stop the \
+                 standby before you start the primary",
+            );
+        }
+        if counters.dropped_copies > before.dropped_copies {
+            warnings.push(
+                "dropping the replicas, because the primary has been serving for ten seconds without replicating; \
+                 there is no failover until the link is repaired",
+            );
+        }
+        warnings
     }
 
     fn compare_sizes(&mut self, status: &PairStatus) -> Vec<String> {
@@ -125,18 +150,18 @@ impl PairLog {
     ) -> Option<String> {
         if !has_lost_primary(status) {
             self.primary_lost_at = None;
-            self.has_suggested_promotion = false;
+            self.has_warned_of_restart = false;
             return None;
         }
         let lost_at = *self.primary_lost_at.get_or_insert(now);
-        if self.has_suggested_promotion || replica_count == 0 || now < lost_at + PRIMARY_LOST_AFTER
-        {
+        if self.has_warned_of_restart || replica_count == 0 || now < lost_at + PRIMARY_LOST_AFTER {
             return None;
         }
-        self.has_suggested_promotion = true;
+        self.has_warned_of_restart = true;
         Some(format!(
             "the primary has been unreachable for a minute, and a restart of this node would drop its replicas; if the \
-             primary is gone for good, run `larder cluster promote` here first  replicas={replica_count}"
+             primary is gone for good, run `larder dump` here first, or with persistence `larder cluster promote`  \
+             replicas={replica_count}"
         ))
     }
 
@@ -164,8 +189,8 @@ pub(super) fn warn_of_dropped_replicas(shared: &Shared) {
     let replica_count = shared.store.replica_stats().count;
     if replica_count > 0 {
         log::warn!(
-            "pair: dropping the replicas of an unreachable primary; `larder cluster promote` before a restart keeps \
-             them, together with --keep-memory, -e or --snapshot  replicas={replica_count}"
+            "pair: dropping the replicas of an unreachable primary; to keep them, run `larder dump` before a restart, \
+             or with persistence `larder cluster promote`  replicas={replica_count}"
         );
     }
 }
@@ -189,6 +214,8 @@ mod tests {
         unchecked_for: Duration::ZERO,
         skipped: 0,
         lost_tombstones: 0,
+        unreported_for: None,
+        item_count: None,
     };
 
     fn healthy_standby() -> PairStatus {
@@ -237,6 +264,26 @@ mod tests {
             status.peer = peer;
             assert_eq!(logged(&mut log, &status, 2), "");
         }
+    }
+
+    #[test]
+    fn each_drop_of_stale_items_is_logged_once() {
+        let mut log = PairLog::default();
+        let mut counters = Counters::default();
+        assert_eq!(log.check_drops(counters), [""; 0]);
+        counters.discarded_files = 1;
+        assert!(
+            log.check_drops(counters)
+                .concat()
+                .starts_with("discarding the loaded items")
+        );
+        counters.dropped_copies = 1;
+        assert!(
+            log.check_drops(counters)
+                .concat()
+                .starts_with("dropping the replicas")
+        );
+        assert_eq!(log.check_drops(counters), [""; 0]);
     }
 
     #[test]

@@ -35,6 +35,7 @@ const fn refusal(error: PromoteError) -> ProtocolError {
     match error {
         PromoteError::NotStandby => ProtocolError::PromoteNotStandby,
         PromoteError::PrimaryIsUp => ProtocolError::PromotePrimaryIsUp,
+        PromoteError::NoPersistence => ProtocolError::PromoteNoPersistence,
     }
 }
 

@@ -79,6 +79,7 @@ pub(in crate::session) const fn of_error(error: ProtocolError) -> Option<Failure
         | E::PipelinedMetadump
         | E::PipelinedMgdump
         | E::PipelinedWatch
+        | E::PromoteNoPersistence
         | E::PromoteNotStandby
         | E::PromotePrimaryIsUp
         | E::ReassignSame

@@ -1,7 +1,12 @@
-//! Reports flushes to replication. A delayed flush is reported when it is due.
+//! Reports flushes to replication. A delayed flush is reported when it is due, and until then the peers only
+//! remember it.
+
+use std::time::Duration;
 
 use super::state::NodeReplication;
+use crate::cluster::replication::DelayedFlush;
 use crate::session::Shared;
+use crate::session::command::flush::FlushRequest;
 
 impl Shared {
     /// Runs `flush`, which flushes now or schedules a flush for `at_uptime_s`. An empty `prefix` means all keys.
@@ -40,6 +45,50 @@ impl Shared {
             let was_pending = replication.due_flushes.lock().remove(prefix).is_some();
             ((), was_pending)
         });
+    }
+
+    /// See [`Items::delayed_flushes`](crate::cluster::replication::Items::delayed_flushes).
+    pub(super) fn list_delayed_flushes(&self, count_max: usize) -> Vec<DelayedFlush> {
+        let Some(replication) = self.replication() else {
+            return Vec::new();
+        };
+        let now = self.clock.now();
+        let flush = |(prefix, at_s): (&Vec<u8>, &i64)| {
+            let left_s = u64::try_from(at_s.saturating_sub(now.unix_s)).unwrap_or(0);
+            let due_at = Duration::from_secs(left_s.saturating_add(now.uptime_s.into()));
+            DelayedFlush {
+                prefix: prefix.clone(),
+                delay: due_at.saturating_sub(self.clock.uptime()),
+            }
+        };
+        let due_flushes = replication.due_flushes.lock();
+        let of_all_keys = due_flushes.get_key_value(&b""[..]);
+        let others = due_flushes.iter().filter(|(prefix, _)| !prefix.is_empty());
+        of_all_keys
+            .into_iter()
+            .chain(others)
+            .take(count_max)
+            .map(flush)
+            .collect()
+    }
+
+    /// Schedules a flush that an earlier process had accepted, unless this process has one of the same prefix.
+    pub(super) fn inherit_flush(&self, replication: &NodeReplication, flush: &DelayedFlush) {
+        if replication.due_flushes.lock().contains_key(&flush.prefix) {
+            return;
+        }
+        let now = self.clock.now();
+        let delay_s = u32::try_from(flush.delay.as_secs()).unwrap_or(u32::MAX);
+        let request = FlushRequest {
+            prefix: Some(&flush.prefix[..]).filter(|prefix| !prefix.is_empty()),
+            at_uptime_s: Some(now.uptime_s.saturating_add(delay_s).saturating_add(1)),
+            at_uptime: None,
+            worker: 0,
+            connection: 0,
+        };
+        if self.flush(&request, now).is_err() {
+            log::warn!("replication: too many flushes to schedule one from before the restart");
+        }
     }
 
     /// Reports the delayed flushes that no request has triggered: the server is idle, the flush was scheduled before a

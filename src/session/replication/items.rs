@@ -10,7 +10,9 @@ use std::time::Duration;
 use crate::cluster::own_keys::{
     NODE_CHANGE, NODE_CHANGE_OWNER, NODE_CHANGE_RECORD, is_unfinished_record,
 };
-use crate::cluster::replication::{Cause, ItemFilter, Items, Mark, ScanStep, Stamp, Value};
+use crate::cluster::replication::{
+    Cause, DelayedFlush, ItemFilter, Items, Mark, ScanStep, Stamp, Value,
+};
 use crate::limits::{COPIED_VALUE_SIZE_MAX, COPY_SIZE_MAX};
 use crate::protocol::key::is_size;
 use crate::session::Shared;
@@ -222,6 +224,14 @@ impl Items for Shared {
     fn flush_where(&self, prefix: &[u8], group: Option<u64>, filter: ItemFilter) {
         let filter = move |key: &[u8], stamp| filter(key, stamp_of(stamp));
         self.store.flush_where(prefix, group, Arc::new(filter));
+    }
+
+    fn flush_prefix(&self, prefix: &[u8]) -> bool {
+        self.store.flush_prefix_for_peer(prefix).is_ok()
+    }
+
+    fn delayed_flushes(&self, count_max: usize) -> Vec<DelayedFlush> {
+        self.list_delayed_flushes(count_max)
     }
 
     fn has_room_for_flushes(&self) -> bool {

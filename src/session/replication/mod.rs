@@ -21,12 +21,14 @@ pub(super) mod state;
 mod tests;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Shared;
 use super::watch::RECOVERY;
 use crate::cluster::replication::{
-    Limits, LoadedFile, Mode, OutgoingLink, Pace, Replication, Reply, Request, ScanStep, Settings,
+    Failure, Limits, LoadedFile, Mode, OutgoingLink, Pace, Replication, Reply, Request, ScanStep,
+    Settings,
 };
 use crate::store::RoomStep;
 use state::NodeReplication;
@@ -90,7 +92,7 @@ impl Shared {
         while engine.is_holding_requests() {
             for link in engine.outgoing_links() {
                 if let Some(request) = engine.request(&link, self) {
-                    self.take_replication_reply(&link, &request, None);
+                    self.take_replication_reply(&link, &request, Err(Failure::Silence));
                 }
             }
             self.maintain_replication();
@@ -116,10 +118,19 @@ impl Shared {
             self.store.take_reads(&mut |key| engine.report_read(key));
             replication.wake_held_requests();
             self.publish_member_status(replication);
+            self.follow_memory_limit(replication);
             self.update_periodic_state(replication);
             self.replace_old_snapshot(replication);
         }
         step
+    }
+
+    /// Fetches the replicas again that a lower memory limit may have evicted. Idle items would otherwise never return.
+    fn follow_memory_limit(&self, replication: &NodeReplication) {
+        let limit = self.store.memory_limit();
+        if replication.memory_limit.swap(limit, Ordering::Relaxed) < limit {
+            replication.engine.request_resyncs();
+        }
     }
 
     /// Tells the workers whether they must check requests against the keys that are being recovered.
@@ -135,12 +146,15 @@ impl Shared {
         &self,
         link: &OutgoingLink,
         request: &Request,
-        reply: Option<Reply>,
+        reply: Result<Reply, Failure>,
     ) -> Pace {
         let Some(replication) = self.replication() else {
             return Pace::Idle;
         };
         let pace = replication.engine.take_reply(link, request, reply, self);
+        for flush in replication.engine.take_inherited_flushes(link) {
+            self.inherit_flush(replication, &flush);
+        }
         if replication.announce_fills() {
             while self.store.make_room(&replication.fills, self.clock.now()) == RoomStep::More {}
         }

@@ -8,19 +8,26 @@ use parking_lot::Mutex;
 
 use super::state::NodeReplication;
 use crate::cluster::replication::{
-    AdminReach, MemberStatus, PairMember, PairStatus, PromoteError, Promotion, ScanStep,
+    AdminReach, MemberStatus, PairMember, PairStatus, PromoteError, Promotion, Report, ScanStep,
 };
 use crate::config::admin::AdminListen;
 use crate::session::Shared;
 use crate::stats::Counters;
 use crate::store::KeyCursor;
 
+/// Counting the items locks every shard, so it is done only this often.
+const ITEM_COUNT_INTERVAL: Duration = Duration::from_secs(1);
+
 #[derive(Default)]
 pub(super) struct PairSlot {
     member: OnceLock<PairMember>,
     /// The uptime at the last health check, in milliseconds.
     checked_at_ms: AtomicU64,
+    /// The same for the last one with a report.
+    reported_at_ms: AtomicU64,
     traffic: Mutex<Traffic>,
+    /// The number of items, and when it was taken.
+    item_count: Mutex<Option<(u64, Duration)>>,
 }
 
 /// Detects client requests by sampling the counters of the workers, so that requests cost nothing extra.
@@ -46,6 +53,10 @@ fn key_request_count(counters: &Counters) -> u64 {
     counts.iter().map(|count| count.get()).sum()
 }
 
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
 impl Shared {
     /// Makes this node a member of a pair. Must be called before [`Self::start_replication`].
     pub(crate) fn join_pair(&self, member: PairMember) {
@@ -56,11 +67,18 @@ impl Shared {
         self.replication.pair.member.get()
     }
 
-    /// Records that a load balancer has asked whether this node is ready. Takes no lock.
-    pub(crate) fn note_health_check(&self) {
-        let now_ms = u64::try_from(self.clock.uptime().as_millis()).unwrap_or(u64::MAX);
-        let checked_at_ms = &self.replication.pair.checked_at_ms;
-        checked_at_ms.store(now_ms, Ordering::Relaxed);
+    /// Records that a load balancer has asked whether this node is ready. Returns false if a check with this report
+    /// must fail in any case.
+    pub(crate) fn note_health_check(&self, report: Option<Report>) -> bool {
+        let slot = &self.replication.pair;
+        let now = self.clock.uptime();
+        slot.checked_at_ms.store(millis(now), Ordering::Relaxed);
+        let Some(report) = report else {
+            return true;
+        };
+        slot.reported_at_ms.store(millis(now), Ordering::Relaxed);
+        self.replication()
+            .is_none_or(|it| it.engine.take_report(report, now))
     }
 
     /// Returns `None` unless this node belongs to a pair, and replication has started.
@@ -71,7 +89,12 @@ impl Shared {
     /// Begins to turn the replicas of a standby into ordinary items. Call [`Self::promote_step`] until it is done.
     pub(crate) fn begin_promotion(&self) -> Result<Promotion<KeyCursor>, PromoteError> {
         let replication = self.replication().ok_or(PromoteError::NotStandby)?;
-        replication.engine.begin_promotion(self.clock.uptime())
+        let config = &self.start_config;
+        let is_persistent =
+            config.keep_memory || config.memory_file.is_some() || config.snapshot_file.is_some();
+        replication
+            .engine
+            .begin_promotion(is_persistent, self.clock.uptime())
     }
 
     pub(crate) fn promote_step(&self, promotion: &mut Promotion<KeyCursor>) -> ScanStep {
@@ -85,11 +108,15 @@ impl Shared {
             return;
         }
         let slot = &self.replication.pair;
-        if slot.checked_at_ms.load(Ordering::Relaxed) == 0 {
-            self.note_health_check();
-        }
-        let checked_at = Duration::from_millis(slot.checked_at_ms.load(Ordering::Relaxed));
         let now = self.clock.uptime();
+        let age = |at_ms: &AtomicU64| {
+            let _ = at_ms.compare_exchange(0, millis(now), Ordering::Relaxed, Ordering::Relaxed);
+            now.saturating_sub(Duration::from_millis(at_ms.load(Ordering::Relaxed)))
+        };
+        let mut item_count = slot.item_count.lock();
+        item_count.take_if(|(_, counted_at)| now >= *counted_at + ITEM_COUNT_INTERVAL);
+        let (item_count, _) =
+            *item_count.get_or_insert_with(|| (self.store.totals().curr_items, now));
         let workers = self.registry.workers().iter();
         let request_count = workers.map(|counters| key_request_count(counters)).sum();
         let mut traffic = slot.traffic.lock();
@@ -107,7 +134,9 @@ impl Shared {
             item_size_max: self.store.item_size_max(),
             admin,
             idle_for: traffic.seen_at.map(|time| now.saturating_sub(time)),
-            unchecked_for: now.saturating_sub(checked_at),
+            unchecked_for: age(&slot.checked_at_ms),
+            unreported_for: Some(age(&slot.reported_at_ms)),
+            item_count: Some(item_count),
             skipped: replication.skipped_count(),
             lost_tombstones: replication.engine.counters().lost_tombstones,
         });

@@ -4,7 +4,7 @@
 //! that must not evict. The full record adds the dirty set, and is used if all of its parts have survived.
 //!
 //! ```text
-//!   record = MAGIC, checksum (8 bytes), postcard of (SavedState, DueFlushes)
+//!   record = MAGIC, checksum (8 bytes), `SavedState::encode` of the due flushes
 //!   items  = NAME, NAME:1, NAME:2, ...
 //! ```
 
@@ -64,7 +64,7 @@ fn still_pending(mut due_flushes: DueFlushes) -> DueFlushes {
 }
 
 fn encode(state: &SavedState, due_flushes: &DueFlushes) -> Vec<u8> {
-    let body = postcard::to_allocvec(&(state, due_flushes)).expect("all lengths are known");
+    let body = state.encode(due_flushes);
     [MAGIC, &XxHash64::oneshot(0, &body).to_le_bytes(), &body].concat()
 }
 
@@ -73,7 +73,7 @@ fn decode(record: &[u8]) -> Option<(SavedState, DueFlushes)> {
     if u64::from_le_bytes(*checksum) != XxHash64::oneshot(0, body) {
         return None;
     }
-    postcard::from_bytes(body).ok()
+    SavedState::decode(body)
 }
 
 fn part_keys(name: &[u8]) -> impl Iterator<Item = Vec<u8>> {
@@ -126,7 +126,7 @@ impl Shared {
         }
     }
 
-    /// Requests the snapshot that replaces one of release 0.5.0, until the server has accepted the request.
+    /// Requests the snapshot that replaces one with changes, until the server has accepted the request.
     pub(super) fn replace_old_snapshot(&self, replication: &NodeReplication) {
         let needs_snapshot = &replication.needs_snapshot;
         if needs_snapshot.load(Ordering::Relaxed) && self.server.snapshot() != SnapshotReply::Busy {
@@ -154,11 +154,13 @@ impl Shared {
         }
         let full = decode(&full).filter(|(state, _)| state.final_at_ms() == final_at_ms);
         let (state, due_flushes) = full.unwrap_or(summary);
+        // A shutdown writes the snapshot even if the next start loads a memory file instead.
+        let needs_snapshot = state.applies_once() && self.start_config.snapshot_file.is_some();
         let saved = Some(state);
         Restored {
             startup: Startup { file, saved },
             due_flushes: still_pending(due_flushes),
-            needs_snapshot: false,
+            needs_snapshot,
         }
     }
 

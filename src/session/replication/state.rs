@@ -52,8 +52,10 @@ pub(crate) struct NodeReplication {
     pub(super) fill_size: AtomicU64,
     /// The store holds the state for periodic snapshots.
     pub(super) has_periodic_state: AtomicBool,
-    /// The items come from a snapshot of release 0.5.0, whose dirty keys must not be sent again after a crash.
+    /// The snapshot on disk has changes that must not be sent again after a crash.
     pub(super) needs_snapshot: AtomicBool,
+    /// The memory limit when maintenance last looked.
+    pub(super) memory_limit: AtomicU64,
     /// When maintenance last did the work that does not belong to a scan.
     pub(super) last_chores: Mutex<Duration>,
 }
@@ -74,6 +76,7 @@ impl NodeReplication {
             fill_size: AtomicU64::new(0),
             has_periodic_state: AtomicBool::new(false),
             needs_snapshot: AtomicBool::new(needs_snapshot),
+            memory_limit: AtomicU64::new(u64::MAX),
             last_chores: Mutex::default(),
         }
     }

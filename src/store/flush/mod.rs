@@ -106,6 +106,16 @@ impl Store {
         Ok(())
     }
 
+    /// Like an immediate [`Self::flush_prefix`], but cancels no delayed flush.
+    pub(crate) fn flush_prefix_for_peer(&self, prefix: &[u8]) -> Result<(), PrefixLimit> {
+        let mut guard = self.common.prefixes.lock();
+        if !guard.has_room() {
+            return Err(PrefixLimit);
+        }
+        self.flush_prefix_now(prefix, &mut guard);
+        Ok(())
+    }
+
     fn flush_prefix_now(&self, prefix: &[u8], guard: &mut PrefixFlushGuard<'_>) {
         let sequence = self.newest_sequence() + 1;
         guard.add(prefix, sequence);

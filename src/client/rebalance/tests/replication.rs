@@ -14,8 +14,9 @@ use crate::cluster::own_keys::{
 };
 use crate::cluster::placement::Client;
 use crate::cluster::replication::{
-    Cause, Change, CopyRule, CopyState, FileKind, ItemFilter, Items, Limits, LoadedFile, Mark,
-    Mode, Pace, Replication, SaveKind, SavedState, ScanStep, Settings, Stamp, Startup, Value,
+    Cause, Change, CopyRule, CopyState, DelayedFlush, Failure, FileKind, ItemFilter, Items, Limits,
+    LoadedFile, Mark, Mode, Pace, Replication, SaveKind, SavedState, ScanStep, Settings, Stamp,
+    Startup, Value,
 };
 
 const PREFIXES: [&str; 2] = ["session:", "c"];
@@ -114,6 +115,14 @@ impl Items for NodeAt<'_> {
     fn flush_where(&self, prefix: &[u8], _: Option<u64>, filter: ItemFilter) {
         let items = &mut self.node.borrow_mut().items;
         items.retain(|key, item| !(key.starts_with(prefix) && filter(key, item.stamp)));
+    }
+
+    fn flush_prefix(&self, _: &[u8]) -> bool {
+        false
+    }
+
+    fn delayed_flushes(&self, _: usize) -> Vec<DelayedFlush> {
+        Vec::new()
     }
 
     fn has_room_for_flushes(&self) -> bool {
@@ -219,7 +228,9 @@ impl SimulatedCluster {
                 while let Some(request) = replication.request(&link, &own) {
                     let peer = self.links[other].running();
                     let reply = peer.map(|peer| peer.answer(request.clone(), &theirs));
-                    if replication.take_reply(&link, &request, reply, &own) != Pace::AtOnce {
+                    if replication.take_reply(&link, &request, reply.ok_or(Failure::Silence), &own)
+                        != Pace::AtOnce
+                    {
                         break;
                     }
                 }

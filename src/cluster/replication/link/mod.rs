@@ -6,11 +6,13 @@
 //! * `primary.rs` and `replica.rs`: the rules of the two ends. Start reading there.
 //! * `outbox.rs`: builds batches from the dirty set and from a scan, and handles their acknowledgement.
 //! * `flushes.rs`: the flushes that the peer has yet to receive.
+//! * `deadlines.rs`: the flushes that are not due yet.
 //! * `history.rs`: the deletions that a replica node remembers for a primary that loads an old snapshot.
 //! * `outage.rs`: which writes on the primary of a pair precede a failover, and so lose their conflicts.
 //!
 //! This file has what both ends do with the entries and flushes that they receive.
 
+mod deadlines;
 pub(super) mod flushes;
 mod history;
 mod outage;
@@ -140,8 +142,29 @@ impl<C: Clone + Default + Eq> Context<'_, C> {
         }
     }
 
-    /// Like [`Self::flush_each`] for the items up to a serial number, but spares those that the peer has not received.
+    /// Like [`Self::flush_each`] for all items. A filter stays until the store has scanned all items, so frequent
+    /// flushes would stall the link. A node whose link has every key does without.
+    fn flush_all_items(&self, mut prefixes: Vec<Vec<u8>>, group: Option<FlushGroup>) {
+        if self.node.policy.has_one_link() {
+            prefixes.retain(|prefix| prefix.is_empty() || !self.items.flush_prefix(prefix));
+        }
+        self.flush_each(prefixes, group, |_, _| true);
+    }
+
+    /// Runs the delayed flushes of a peer that is not there to run them.
+    pub(super) fn flush_for_peer(&self, mut prefixes: Vec<Vec<u8>>) {
+        prefixes.retain(|prefix| overlap(prefix, self.routing.rules.prefix(self.rule())));
+        self.flush_all_items(prefixes, Some(FlushGroup::AllItems));
+    }
+
+    /// Like [`Self::flush_each`] for the items up to a serial number, but spares the writes that the peer has not
+    /// received.
     fn flush_delivered(&self, prefixes: Vec<Vec<u8>>, serial_max: u64) {
+        self.flush_except(prefixes, serial_max, |change| change == Change::Stored);
+    }
+
+    /// Like [`Self::flush_delivered`], but spares the keys with any change that `is_spared` selects.
+    fn flush_except(&self, prefixes: Vec<Vec<u8>>, serial_max: u64, is_spared: fn(Change) -> bool) {
         if prefixes.is_empty() {
             return;
         }
@@ -154,7 +177,7 @@ impl<C: Clone + Default + Eq> Context<'_, C> {
             for prefix in &prefixes {
                 let keys = set.range((Bound::Included(prefix), Bound::Unbounded));
                 let keys = keys.take_while(|(key, _)| key.starts_with(prefix));
-                let keys = keys.filter(|(_, change)| *change == Change::Stored);
+                let keys = keys.filter(|(_, change)| is_spared(*change));
                 changed.extend(keys.map(|(key, _)| key.clone()));
             }
             overflows.push(set.inferred_above());

@@ -306,7 +306,7 @@ impl<C: Clone + Default + Eq> Outbox<C> {
     }
 }
 
-/// Offers the current state of a dirty key. There is nothing to say about a touched item that has been evicted.
+/// Offers the current state of a dirty key.
 fn content_of<C: Clone + Default + Eq>(
     key: &[u8],
     set: &mut DirtySet,
@@ -315,10 +315,8 @@ fn content_of<C: Clone + Default + Eq>(
     match set.offer(key)? {
         Change::Touched => match cx.items.ttl_s(key) {
             Some(ttl_s) => Some(Content::Touch(ttl_s)),
-            None if set.has_expired(key, cx.now) && cx.has(Safeguard::TouchExpires) => {
-                Some(Content::Touch(Some(0)))
-            }
-            None => None,
+            None if !cx.has(Safeguard::TouchExpires) => None,
+            None => Some(Content::Touch(Some(set.touched_ttl_s(key, cx.now)?))),
         },
         Change::Stored => Some(Content::Change(Source::Write, cx.items.read(key))),
         Change::Deleted => Some(Content::Change(Source::Tombstone, None)),

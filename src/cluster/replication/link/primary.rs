@@ -3,15 +3,17 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::deadlines;
 use super::flushes::Flushes;
 use super::outage::Outage;
 use super::outbox::Outbox;
 use super::{Context, Verdict};
 use crate::cluster::replication::Pace;
 use crate::cluster::replication::dirty::{DirtySet, Stripes};
-use crate::cluster::replication::items::{Cause, Mark, Value};
+use crate::cluster::replication::items::{Cause, DelayedFlush, Mark, Value};
 use crate::cluster::replication::message::{
-    Batch, Content, Entry, FLUSH_COUNT_MAX, Flush, Obstacle, Phase, Reply, Request, Source, Turn,
+    Batch, Content, Entry, FLUSH_COUNT_MAX, Failure, Flush, HelloTail, Obstacle, Phase, Reply,
+    Request, RequestTail, Source, Turn,
 };
 use crate::cluster::replication::pair::{CONTACT_GAP, PairState};
 use crate::cluster::replication::policy::Safeguard;
@@ -66,13 +68,15 @@ enum Backlog {
     Arriving,
 }
 
+/// The peer's epochs in its last session and in the current one. A node cannot know whether its first batch has arrived
+/// until the reply has, so both count.
+pub(crate) type SessionIds = [Option<u64>; 2];
+
 #[derive(Debug)]
 struct Session {
     peer_epoch: u64,
     phase: Phase,
     acknowledged: u64,
-    /// The peer had a full set of replicas when the session began.
-    is_peer_full: bool,
     /// The peer's last batch left nothing to send.
     is_peer_drained: bool,
     /// That has been the case at some point of the current resync.
@@ -87,12 +91,18 @@ pub(crate) struct Primary<C> {
     holdings: Holdings,
     /// The node has loaded a file whose age has yet to be compared with that of the replicas.
     checks_file: bool,
+    /// The sessions that the peer may name as its last one, if the items of this node are at least as new as its.
+    sessions: SessionIds,
+    /// What the peer remembers of an earlier process. It is `None` until the first handshake.
+    inherited_flushes: Option<Vec<DelayedFlush>>,
     number: u64,
     pub(crate) contact: Contact,
     contact_check: ContactCheck,
     failure_count: u32,
     /// When a request last failed.
     failed_at: Option<Duration>,
+    /// When the peer last answered, if only with an error.
+    pub(crate) answered_at: Option<Duration>,
     /// Only handshakes are sent until this time.
     resume_at: Duration,
     sent_at: Duration,
@@ -116,7 +126,13 @@ pub(crate) struct Primary<C> {
 }
 
 impl<C: Clone + Default + Eq> Primary<C> {
-    pub(crate) fn new(epoch: u64, flushes: Flushes, is_complete: bool, checks_file: bool) -> Self {
+    pub(crate) fn new(
+        epoch: u64,
+        flushes: Flushes,
+        is_complete: bool,
+        checks_file: bool,
+        sessions: SessionIds,
+    ) -> Self {
         Self {
             outbox: Outbox::new(flushes),
             epoch,
@@ -127,11 +143,14 @@ impl<C: Clone + Default + Eq> Primary<C> {
                 Holdings::Incomplete
             },
             checks_file,
+            sessions,
+            inherited_flushes: None,
             number: 0,
             contact: Contact::Unknown,
             contact_check: ContactCheck::Done,
             failure_count: 0,
             failed_at: None,
+            answered_at: None,
             resume_at: Duration::ZERO,
             sent_at: Duration::ZERO,
             synced_at: None,
@@ -150,6 +169,23 @@ impl<C: Clone + Default + Eq> Primary<C> {
 
     pub(crate) fn is_complete(&self) -> bool {
         self.holdings == Holdings::Complete
+    }
+
+    /// What a final file must name, so that the next process can tell that nothing has happened since.
+    pub(crate) fn sessions(&self) -> SessionIds {
+        if self.is_complete() {
+            self.sessions
+        } else {
+            SessionIds::default()
+        }
+    }
+
+    /// Returns the delayed flushes of an earlier process, once the first handshake has brought them.
+    pub(crate) fn take_inherited_flushes(&mut self) -> Vec<DelayedFlush> {
+        self.inherited_flushes
+            .as_mut()
+            .map(std::mem::take)
+            .unwrap_or_default()
     }
 
     /// Whether the node's items may still turn out to be older than their replicas.
@@ -241,12 +277,18 @@ impl<C: Clone + Default + Eq> Primary<C> {
         }
         let is_settled = cx.now >= self.resume_at && !cx.node.is_settling(cx.now);
         let may_send = is_settled && self.contact == Contact::Connected && !self.is_failing();
+        let member = cx.node.pair.as_ref().map(PairState::own_status);
         Request {
             link: cx.routing.name(cx.link),
             epoch: self.epoch,
             is_ready,
-            member: cx.node.pair.as_ref().map(PairState::own_status),
+            member,
             turn: if may_send { self.turn(cx) } else { None },
+            tail: Some(RequestTail {
+                unreported_for: member.and_then(|it| it.unreported_for),
+                item_count: member.and_then(|it| it.item_count),
+                delayed_flushes: cx.items.delayed_flushes(FLUSH_COUNT_MAX),
+            }),
         }
     }
 
@@ -325,21 +367,23 @@ impl<C: Clone + Default + Eq> Primary<C> {
         }
     }
 
-    /// Handles the reply to a request. It is `None` if the peer did not answer.
     pub(crate) fn take_reply(
         &mut self,
         request: &Request,
-        reply: Option<Reply>,
+        reply: Result<Reply, Failure>,
         cx: &Context<'_, C>,
     ) -> Pace {
         if request.epoch != self.epoch {
             return Pace::Streaming;
         }
-        let is_busy = matches!(reply, Some(Reply::Waiting(Obstacle::Busy)));
+        let is_busy = matches!(reply, Ok(Reply::Waiting(Obstacle::Busy)));
         if self.contact_check == ContactCheck::Sent && !is_busy {
             self.contact_check = ContactCheck::Done;
         }
-        let Some(reply) = reply else {
+        if !matches!(reply, Err(Failure::Silence)) {
+            self.answered_at = Some(cx.now);
+        }
+        let Ok(reply) = reply else {
             self.failed_at = Some(cx.now);
             self.failure_count = self.failure_count.saturating_add(1);
             if self.failure_count >= FAILURES_MAX {
@@ -351,8 +395,12 @@ impl<C: Clone + Default + Eq> Primary<C> {
             self.resume_at = cx.now + cx.node.limits.settling;
         }
         let (contact, pace) = match reply {
-            Reply::Hello { epoch, synced_ms } => {
-                self.take_hello(epoch, synced_ms, cx);
+            Reply::Hello {
+                epoch,
+                synced_ms,
+                tail,
+            } => {
+                self.take_hello(epoch, synced_ms, tail, cx);
                 (Contact::Connected, Pace::Streaming)
             }
             Reply::Batch {
@@ -389,18 +437,30 @@ impl<C: Clone + Default + Eq> Primary<C> {
         pace
     }
 
-    fn take_hello(&mut self, peer_epoch: u64, synced_ms: Option<u64>, cx: &Context<'_, C>) {
+    fn take_hello(
+        &mut self,
+        peer_epoch: u64,
+        synced_ms: Option<u64>,
+        tail: Option<HelloTail>,
+        cx: &Context<'_, C>,
+    ) {
         let known_epoch = self.session.as_ref().map(|session| session.peer_epoch);
         if known_epoch == Some(peer_epoch) {
             return;
         }
         self.outbox.reset(cx);
         if std::mem::take(&mut self.checks_file)
-            && let Some(file) = cx.node.file
-            && synced_ms.is_some_and(|ms| ms >= file.saved_at_ms || !cx.has(Safeguard::FileAge))
+            && let Some(synced_ms) = synced_ms
         {
-            self.holdings = Holdings::Outdated;
+            self.check_file(synced_ms, tail.as_ref(), cx);
         }
+        self.sessions = [
+            tail.as_ref().and_then(|tail| tail.last_session),
+            Some(peer_epoch),
+        ];
+        let delayed_flushes = tail.map(|tail| tail.delayed_flushes).unwrap_or_default();
+        self.inherited_flushes
+            .get_or_insert_with(|| deadlines::bounded(delayed_flushes).collect());
         let recovers = !self.is_complete() && cx.has(Safeguard::RecoverFirst);
         self.session = Some(Session {
             peer_epoch,
@@ -410,10 +470,35 @@ impl<C: Clone + Default + Eq> Primary<C> {
                 Phase::Failback
             },
             acknowledged: 0,
-            is_peer_full: synced_ms.is_some(),
             is_peer_drained: false,
             was_peer_drained: false,
         });
+    }
+
+    /// Compares the loaded file with the replicas of a peer that has all of them.
+    fn check_file(&mut self, synced_ms: u64, tail: Option<&HelloTail>, cx: &Context<'_, C>) {
+        let Some(file) = cx.node.file else {
+            return;
+        };
+        // Release 0.6.0 neither saves nor reports sessions, so the clock decides during an upgrade.
+        let is_outdated = match tail {
+            Some(HelloTail { last_session, .. })
+                if file.names_sessions && cx.has(Safeguard::PairSessions) =>
+            {
+                last_session.is_none() || !self.sessions.contains(last_session)
+            }
+            _ => synced_ms >= file.saved_at_ms || !cx.has(Safeguard::FileAge),
+        };
+        if !is_outdated {
+            return;
+        }
+        if cx.has(Safeguard::PairDropsFile) {
+            cx.flush_delivered(vec![Vec::new()], file.serial);
+            count(&cx.node.counters.discarded_files, 1);
+            self.holdings = Holdings::Incomplete;
+        } else {
+            self.holdings = Holdings::Outdated;
+        }
     }
 
     fn take_batch(
@@ -462,14 +547,6 @@ impl<C: Clone + Default + Eq> Primary<C> {
         }
         match session.phase {
             Phase::Recovery if batch.ends_scan => {
-                // A standby mirrors its primary, so whatever it has not sent was deleted after the file was saved.
-                if let Some(file) = cx.node.file
-                    && self.holdings == Holdings::Outdated
-                    && session.is_peer_full
-                    && cx.has(Safeguard::PairDropsFile)
-                {
-                    cx.flush(&[], None, move |_, stamp| stamp.serial <= file.serial);
-                }
                 session.phase = Phase::Failback;
                 self.holdings = Holdings::Complete;
             }
@@ -521,7 +598,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
         if cx.has(Safeguard::FlushSpares) && !cx.has(Safeguard::PairFlush) {
             cx.flush_delivered(prefixes, u64::MAX);
         } else {
-            cx.flush_each(prefixes, None, |_, _| true);
+            cx.flush_all_items(prefixes, None);
         }
     }
 

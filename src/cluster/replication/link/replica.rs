@@ -7,6 +7,9 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
+use super::deadlines::Deadlines;
 use super::flushes::Flushes;
 use super::history::History;
 use super::outbox::Outbox;
@@ -14,11 +17,22 @@ use super::{Context, FlushGroup, Verdict};
 use crate::cluster::replication::dirty::{Change, DirtySet, Stripes};
 use crate::cluster::replication::items::{Cause, Mark, Stamp, Value};
 use crate::cluster::replication::message::{
-    Batch, Content, Entry, FLUSH_COUNT_MAX, Flush, Obstacle, Phase, Reply, Request, Source, Turn,
+    Batch, Content, Entry, FLUSH_COUNT_MAX, Flush, HelloTail, Obstacle, Phase, Reply, Request,
+    Source, Turn,
 };
 use crate::cluster::replication::policy::Safeguard;
 use crate::cluster::replication::routing::LinkId;
 use crate::cluster::replication::status::count;
+
+/// A primary that has sent nothing for this long cannot be relied on to report its delayed flushes in time.
+const FLUSH_SILENCE: Duration = Duration::from_millis(500);
+
+/// What the items of a promoted standby correspond to.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(crate) struct PromotedCopy {
+    synced_ms: Option<u64>,
+    last_session: Option<u64>,
+}
 
 /// A moment in the order of this node's writes and tombstones.
 #[derive(Clone, Copy, Debug, Default)]
@@ -50,7 +64,10 @@ struct Session {
 pub(crate) struct Replica<C> {
     pub(crate) outbox: Outbox<C>,
     session: Option<Session>,
+    /// This node's epoch in the last session in which it has applied a batch.
+    last_session: Option<u64>,
     history: History,
+    deadlines: Deadlines,
     /// When the last request arrived.
     pub(crate) heard_at: Option<Duration>,
     /// The last contact, read or write. `None` while there are no replicas that could age.
@@ -68,6 +85,8 @@ pub(crate) struct Replica<C> {
     stray_serial: u64,
     /// A resync has finished since the replicas were last dropped.
     pub(crate) is_full: bool,
+    /// An operator has promoted the replicas, and no primary has recovered them yet.
+    is_promoted: bool,
 }
 
 impl<C: Clone + Default + Eq> Replica<C> {
@@ -76,7 +95,9 @@ impl<C: Clone + Default + Eq> Replica<C> {
         Self {
             outbox: Outbox::new(flushes),
             session: None,
+            last_session: None,
             history: History::default(),
+            deadlines: Deadlines::default(),
             heard_at: None,
             used_at: None,
             synced_at: None,
@@ -89,6 +110,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
             },
             stray_serial,
             is_full: false,
+            is_promoted: false,
         }
     }
 
@@ -103,6 +125,42 @@ impl<C: Clone + Default + Eq> Replica<C> {
     /// Whether the primary has said in this session that it needs none of the replicas.
     pub(crate) fn is_peer_complete(&self) -> bool {
         self.phase().is_some_and(|phase| phase != Phase::Recovery)
+    }
+
+    /// Whether this node has had all items of the primary, and has not dropped them since.
+    pub(crate) const fn has_complete_copy(&self) -> bool {
+        self.synced_ms.is_some()
+    }
+
+    /// Must be called when the last replica has been promoted.
+    pub(crate) fn finish_promotion(&mut self) {
+        self.is_promoted = !self.is_peer_complete();
+    }
+
+    pub(crate) fn promoted_copy(&self) -> Option<PromotedCopy> {
+        self.is_promoted.then_some(PromotedCopy {
+            synced_ms: self.synced_ms,
+            last_session: self.last_session,
+        })
+    }
+
+    pub(crate) const fn restore_promoted_copy(&mut self, copy: PromotedCopy) {
+        self.is_promoted = true;
+        self.synced_ms = copy.synced_ms;
+        self.last_session = copy.last_session;
+    }
+
+    /// Leaves a standby that is about to exit with the items that the primary has yet to receive. All others could be
+    /// stale by the time that they are loaded.
+    pub(crate) fn keep_undelivered(&self, cx: &Context<'_, C>) {
+        if self.is_full && !self.is_promoted {
+            cx.flush_except(vec![Vec::new()], u64::MAX, |_| true);
+        }
+        cx.for_each_set(|set| {
+            for (key, _) in set.iter().filter(|(_, change)| *change == Change::Touched) {
+                cx.items.promote(key);
+            }
+        });
     }
 
     /// Whether the primary has everything that would be lost with this process.
@@ -153,6 +211,14 @@ impl<C: Clone + Default + Eq> Replica<C> {
         }
     }
 
+    /// Returns the delayed flushes that are due, and that the primary is not there to run.
+    pub(crate) fn take_overdue_flushes(&mut self, now: Duration) -> Vec<Vec<u8>> {
+        if self.was_heard_within(FLUSH_SILENCE, now) {
+            return Vec::new();
+        }
+        self.deadlines.take_due(now)
+    }
+
     /// The primary may have failed before clients could repeat their last flushes there, so these now apply to it.
     pub(crate) fn lose_contact(&mut self, cx: &Context<'_, C>) {
         self.is_peer_ready = false;
@@ -170,14 +236,17 @@ impl<C: Clone + Default + Eq> Replica<C> {
         self.outbox.reset(cx);
     }
 
-    /// Makes the primary begin a new session, whose handshake resets the outbox. An interrupted resync must not
-    /// continue after a promotion, because it would skip the promoted items as changed, and then sweep them.
+    /// Makes the primary begin a new session, which includes a resync. Its handshake resets the outbox.
     pub(crate) const fn abandon_session(&mut self) {
         self.session = None;
     }
 
     pub(crate) fn drop_replicas(&mut self, cx: &Context<'_, C>) {
-        cx.flush(&[], Some(FlushGroup::Replicas), |_, stamp| stamp.is_replica);
+        if cx.has(Safeguard::PairMirrors) && !self.is_promoted {
+            cx.flush_delivered(vec![Vec::new()], u64::MAX);
+        } else {
+            cx.flush(&[], Some(FlushGroup::Replicas), |_, stamp| stamp.is_replica);
+        }
         self.end_session(cx);
         self.used_at = None;
         self.synced_ms = None;
@@ -186,14 +255,17 @@ impl<C: Clone + Default + Eq> Replica<C> {
 
     /// The primary serves without recording its changes, so nothing that this node knows about its keys is reliable.
     pub(crate) fn forget_primary(&mut self, cx: &Context<'_, C>) {
+        if self.outbox.is_empty(&cx.node.stripes, cx.link)
+            && self.heard_at.is_none()
+            && self.used_at.is_none()
+        {
+            return;
+        }
+        cx.for_each_set(DirtySet::clear);
         if self.used_at.is_some() {
             self.drop_replicas(cx);
         }
-        let has_changes = !self.outbox.is_empty(&cx.node.stripes, cx.link);
-        if has_changes || self.heard_at.is_some() {
-            cx.for_each_set(DirtySet::clear);
-            *self = Self::new(Flushes::new(cx.node.new_id()), cx.items.serial());
-        }
+        *self = Self::new(Flushes::new(cx.node.new_id()), cx.items.serial());
     }
 
     pub(crate) fn answer(&mut self, request: Request, cx: &Context<'_, C>) -> Reply {
@@ -202,7 +274,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
             .as_ref()
             .filter(|it| it.peer_epoch == request.epoch);
         let reply = match (request.turn, session) {
-            (None, Some(session)) => self.hello(session.epoch),
+            (None, Some(session)) => self.hello(session.epoch, cx),
             (None, None) => {
                 self.lose_contact(cx);
                 self.outbox.reset(cx);
@@ -215,13 +287,16 @@ impl<C: Clone + Default + Eq> Replica<C> {
                     phase: None,
                     recovery: Recovery::NotRequested,
                 });
-                self.hello(epoch)
+                self.hello(epoch, cx)
             }
             (Some(turn), Some(session)) if turn.peer_epoch == session.epoch => {
                 if turn.number <= session.last_number && cx.has(Safeguard::Order) {
                     return Reply::Waiting(Obstacle::Busy);
                 }
                 if cx.has_room_for(&turn.batch) && !cx.node.is_settling(cx.now) {
+                    // Only a batch shows that the primary has seen the list in the reply to its handshake.
+                    let delayed_flushes = request.tail.map(|tail| tail.delayed_flushes);
+                    self.deadlines = Deadlines::new(delayed_flushes.unwrap_or_default(), cx.now);
                     self.take_turn(turn, cx)
                 } else {
                     Reply::Waiting(Obstacle::Busy)
@@ -235,9 +310,15 @@ impl<C: Clone + Default + Eq> Replica<C> {
         reply
     }
 
-    const fn hello(&self, epoch: u64) -> Reply {
-        let synced_ms = self.synced_ms;
-        Reply::Hello { epoch, synced_ms }
+    fn hello(&self, epoch: u64, cx: &Context<'_, C>) -> Reply {
+        Reply::Hello {
+            epoch,
+            synced_ms: self.synced_ms,
+            tail: Some(HelloTail {
+                last_session: self.last_session,
+                delayed_flushes: self.deadlines.list(cx.now),
+            }),
+        }
     }
 
     fn take_turn(&mut self, mut turn: Turn, cx: &Context<'_, C>) -> Reply {
@@ -254,6 +335,8 @@ impl<C: Clone + Default + Eq> Replica<C> {
         session.recovery = recovery;
         session.last_number = turn.number;
         session.phase = Some(turn.phase);
+        self.last_session = Some(session.epoch);
+        self.is_promoted &= turn.phase == Phase::Recovery;
         if is_acknowledged {
             self.confirm(turn.unix_ms, cx);
         }
@@ -328,8 +411,8 @@ impl<C: Clone + Default + Eq> Replica<C> {
     /// `unix_ms` is the primary's clock when it acknowledged the batch.
     fn confirm(&mut self, unix_ms: u64, cx: &Context<'_, C>) {
         let delivered = self.outbox.confirm(cx);
-        // An earlier file of the primary lacks these changes. Unless that file counts as outdated, a primary that
-        // crashes before its resync has ended would load it and undo them on this standby.
+        // An earlier file of the primary lacks these changes. If it is from release 0.6.0, only this time shows that it
+        // is outdated, and a primary that crashes before its resync has ended would undo them on this standby.
         let has_changes = !delivered.changes.is_empty() || !delivered.flushes.is_empty();
         if has_changes && self.is_full && cx.has(Safeguard::PairOutdates) {
             self.synced_ms = Some(unix_ms);
@@ -382,7 +465,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
             self.remember_flush(flush, cx);
         }
         if cx.has(Safeguard::FlushWins) {
-            cx.flush_each(prefixes, Some(FlushGroup::AllItems), |_, _| true);
+            cx.flush_all_items(prefixes, Some(FlushGroup::AllItems));
         } else {
             cx.flush_delivered(prefixes, u64::MAX);
         }
@@ -443,11 +526,8 @@ impl<C: Clone + Default + Eq> Replica<C> {
             Content::Touch(_) | Content::Fill(_) if set.has_changed(key) => {}
             Content::Touch(_) if set.is_touched(key) && cx.has(Safeguard::TouchPrevails) => {}
             Content::Fill(value) if set.is_touched(key) && cx.has(Safeguard::TouchPrevails) => {
-                let ttl_s = match cx.items.ttl_s(key) {
-                    Some(ttl_s) => ttl_s,
-                    None if set.has_expired(key, cx.now) => return,
-                    None => value.ttl_s,
-                };
+                let touched = || set.touched_ttl_s(key, cx.now).or(value.ttl_s);
+                let ttl_s = cx.items.ttl_s(key).unwrap_or_else(touched);
                 self.take_fill(
                     set,
                     key,

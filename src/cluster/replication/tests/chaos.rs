@@ -3,11 +3,12 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::super::{CopyState, FileKind, Limits};
+use super::super::{CopyState, FileKind, Limits, Report};
 use super::cluster::{Cluster, Exit, LONG_TTL_S, TICK_MS, small_limits};
 use super::layout::Layout;
 use super::network::Fate;
 use super::node::{Omission, Origin};
+use super::pair::{PRIMARY, STANDBY};
 use super::{Dice, random_layout};
 
 const EVENT_COUNT: usize = 250;
@@ -134,8 +135,10 @@ impl Chaos {
             4 => cluster.stop(node, Exit::Saving(FileKind::Snapshot)),
             5 | 6 => cluster.save_snapshot(node),
             7 => cluster.stall(node),
+            8 if self.dice.chance(25) => cluster.refuse(),
             8 => cluster.partition(node, (node + 1) % cluster.nodes.len()),
             9 if cluster.layout.is_pair => drop(cluster.promote(node)),
+            10 if cluster.layout.is_pair => self.report_for_a_while(),
             9..=11 => cluster.heal(),
             12 => {
                 cluster.begin(format_args!("node {node} has no room for flushes"));
@@ -145,6 +148,33 @@ impl Chaos {
                 cluster.begin(format_args!("no message arrives for some time"));
                 cluster.wait(self.dice.pick(&[400, REPLICA_AGE_MS + 400]));
             }
+        }
+    }
+
+    /// No message arrives for as long as it takes a standby to decide, while a load balancer reports what it sees.
+    fn report_for_a_while(&mut self) {
+        let cluster = &mut self.cluster;
+        cluster.begin(format_args!("only reports arrive for some time"));
+        let drop_count = |cluster: &Cluster| {
+            cluster.nodes[STANDBY]
+                .engine
+                .as_ref()
+                .map(|it| it.counters().dropped_copies)
+        };
+        let before = drop_count(cluster);
+        let mut report = Report {
+            is_primary_up: true,
+            is_standby_up: true,
+        };
+        for _ in 0..self.dice.pick(&[6, 28]) {
+            report.is_primary_up = cluster.check_health(PRIMARY, Some(report));
+            report.is_standby_up = cluster.check_health(STANDBY, Some(report));
+            cluster.wait(400);
+        }
+        if drop_count(cluster) != before && !cluster.nodes[PRIMARY].is_ready() {
+            cluster.fail(
+                "the standby drops its replicas although the primary is not serving".to_owned(),
+            );
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::super::dirty::ENTRY_OVERHEAD;
 use super::super::{
-    Change, CopyState, FileKind, Items, Limits, Mark, PromoteError, SaveKind, ScanStep,
+    Change, CopyState, FileKind, Items, Limits, Mark, PromoteError, Report, SaveKind, ScanStep,
 };
 use super::layout::Layout;
 use super::network::Network;
@@ -177,6 +177,13 @@ impl Cluster {
         }
     }
 
+    /// Delivers the report of a health check. Returns whether the check succeeds.
+    pub(super) fn check_health(&self, node: usize, report: Option<Report>) -> bool {
+        let node = &self.nodes[node];
+        let take = |report| node.engine().take_report(report, node.store.now());
+        node.is_running() && report.is_none_or(take) && node.is_ready()
+    }
+
     fn maintain(&self, node: usize) {
         let node = &self.nodes[node];
         let list = &node.other_list.as_ref().unwrap_or(&self.layout.nodes)[..];
@@ -319,12 +326,9 @@ impl Cluster {
         self.begin(format_args!("promote on node {node}"));
         let engine = self.nodes[node].engine();
         let store = &self.nodes[node].store;
-        let mut promotion = engine.begin_promotion(store.now())?;
+        let mut promotion = engine.begin_promotion(true, store.now())?;
         while engine.promote_step(&mut promotion, store) == ScanStep::More {}
         self.excuse_items_of_standby(node);
-        for key in 0..self.layout.keys.len() {
-            self.oracle.record(key, node, self.now, Scope::Promotion);
-        }
         Ok(promotion.count())
     }
 
@@ -415,6 +419,9 @@ impl Cluster {
         starting.has_list = has_list;
         starting.start(origin, node, &layout, self.limits);
         self.maintain(node);
+        if origin == Origin::Snapshot && self.nodes[node].has_single_use_snapshot() {
+            self.save_snapshot(node);
+        }
         if layout.is_pair && node == layout.links[0].replica {
             self.excuse_items_of_standby(node);
         } else if origin == Origin::Snapshot {

@@ -5,8 +5,8 @@ use serde::de::DeserializeOwned;
 
 use super::super::message::{Batch, Content, ENTRY_COUNT_MAX, Entry, Flush, Phase, Source};
 use super::super::{
-    FileKind, Items, LoadedFile, Mark, Mode, Replication, Reply, Request, SaveKind, Settings,
-    Startup,
+    Failure, FileKind, Items, LoadedFile, Mark, Mode, Replication, Reply, Request, SaveKind,
+    Settings, Startup,
 };
 use super::Dice;
 use super::cluster::Cluster;
@@ -78,9 +78,12 @@ fn inject(
         batch: batch.clone(),
         past_flushes: batch.flushes.clone(),
     });
-    primary
-        .engine()
-        .take_reply(&link, &genuine, reply, &primary.store);
+    primary.engine().take_reply(
+        &link,
+        &genuine,
+        reply.ok_or(Failure::Silence),
+        &primary.store,
+    );
 }
 
 #[test]

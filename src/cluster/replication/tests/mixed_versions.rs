@@ -5,7 +5,8 @@
 use std::time::Duration;
 
 use super::super::{
-    Change, FileKind, Items, Limits, LoadedFile, Mark, Replication, SavedState, Settings, Startup,
+    Change, Failure, FileKind, Items, Limits, LoadedFile, Mark, Replication, SavedState, Settings,
+    Startup,
 };
 use super::Dice;
 use super::cluster::TICK_MS;
@@ -182,7 +183,7 @@ impl Upgrade {
                         (Process::New(peer), store) => Some(peer.answer(transmit(&request), store)),
                         _ => None,
                     };
-                    new.take_reply(&link, &request, reply, store);
+                    new.take_reply(&link, &request, reply.ok_or(Failure::Silence), store);
                 }
             }
             Process::Down => {}

@@ -4,7 +4,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::super::message::{Batch, Content, Entry};
-use super::super::{OutgoingLink, Pace, Reply, Request};
+use super::super::{Failure, OutgoingLink, Pace, Reply, Request};
 use super::cluster::{Cluster, TICK_MS};
 use super::layout::{Layout, Link};
 use super::oracle::{Limitation, Scope};
@@ -47,6 +47,10 @@ pub(super) struct Network {
     wires: Vec<Wire>,
     /// Pairs of nodes that cannot reach each other.
     pub(super) partitions: Vec<[usize; 2]>,
+    /// The nodes answer each other with errors, as after a wrong password or certificate.
+    pub(super) is_refusing: bool,
+    /// A server without replication answers in place of a node that is down.
+    pub(super) has_stranger: bool,
     /// The time that a message takes in [`Cluster::run`].
     pub(super) latency_ms: u64,
 }
@@ -56,6 +60,8 @@ impl Network {
         Self {
             wires: layout.links.iter().map(|_| Wire::default()).collect(),
             partitions: Vec::new(),
+            is_refusing: false,
+            has_stranger: false,
             latency_ms: 1,
         }
     }
@@ -99,9 +105,15 @@ impl Cluster {
         self.network.partitions.extend([[one, other], [other, one]]);
     }
 
+    pub(super) fn refuse(&mut self) {
+        self.begin(format_args!("the nodes refuse each other"));
+        self.network.is_refusing = true;
+    }
+
     pub(super) fn heal(&mut self) {
         self.begin(format_args!("all partitions heal"));
         self.network.partitions.clear();
+        self.network.is_refusing = false;
     }
 
     fn is_connected(&self, link: usize) -> bool {
@@ -109,6 +121,7 @@ impl Cluster {
         let ends = [link.primary, link.replica];
         ends.iter().all(|node| self.nodes[*node].is_running())
             && !self.network.partitions.contains(&ends)
+            && !self.network.is_refusing
     }
 
     fn outgoing(&self, link: usize) -> Option<OutgoingLink> {
@@ -143,6 +156,9 @@ impl Cluster {
                 };
                 self.log_request(link, &request);
                 Stage::Requested(request)
+            }
+            Stage::Requested(request) if self.network.has_stranger => {
+                return Some(self.finish(link, &outgoing, &request, Some(Reply::NoSuchRule)));
             }
             Stage::Requested(request) if arrives => {
                 let reply = self.answer(link, &request);
@@ -206,9 +222,16 @@ impl Cluster {
             }
             _ => false,
         };
+        let is_refused = self.network.is_refusing && self.nodes[ends.replica].is_running();
+        let failure = if is_refused {
+            Failure::Refusal
+        } else {
+            Failure::Silence
+        };
         let lacks_rule = matches!(reply, Some(Reply::NoSuchRule));
         let primary = &self.nodes[ends.primary];
-        let pace = (primary.engine()).take_reply(outgoing, request, reply, &primary.store);
+        let pace =
+            (primary.engine()).take_reply(outgoing, request, reply.ok_or(failure), &primary.store);
         if lacks_rule {
             // This node has learned that the primary of the opposite link does not replicate.
             let is_opposite = |other: &Link| {

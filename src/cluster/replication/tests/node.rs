@@ -6,8 +6,8 @@ use super::super::link::primary::Primary;
 use super::super::link::replica::Replica;
 use super::super::routing::{LinkId, Role};
 use super::super::{
-    Change, FileKind, Items, Limits, LoadedFile, Mark, OutgoingLink, Replication, Safeguard,
-    SaveKind, Settings, Startup,
+    Change, FileKind, Items, Limits, LoadedFile, OutgoingLink, Replication, Safeguard, SaveKind,
+    SavedState, Settings, Startup,
 };
 use super::layout::Layout;
 use super::store::{ItemMap, MapStore};
@@ -104,30 +104,36 @@ impl SimulatedNode {
 
     fn load(&mut self, file: File) -> Startup {
         self.baseline = file.baseline;
-        match file.loaded.kind {
-            FileKind::Memory => {
-                self.store.items.replace(file.items);
-                self.store.serial.set(file.serial);
-            }
-            FileKind::Snapshot => {
-                for (key, item) in file.items {
-                    self.store.put(&key, item.version, None, Mark::None);
-                    self.store
-                        .update(&key, |new| new.is_replicable = item.is_replicable);
-                }
-            }
-        }
-        let decode = |state: Vec<u8>| postcard::from_bytes(&state).unwrap();
+        self.store.items.replace(file.items);
+        self.store.serial.set(file.serial);
+        let decode = |state: Vec<u8>| SavedState::decode::<()>(&state).unwrap().0;
         Startup {
             file: Some(file.loaded),
             saved: file.state.map(decode),
         }
     }
 
+    /// Makes the snapshot look like one of release 0.6.0, whose state ends earlier.
+    pub(super) fn downgrade_snapshot(&mut self) {
+        let state = self
+            .snapshot
+            .as_mut()
+            .and_then(|file| file.state.as_mut())
+            .unwrap();
+        let (_, tail) = postcard::take_from_bytes::<SavedState>(state).unwrap();
+        state.truncate(state.len() - tail.len());
+    }
+
+    /// Whether the last final snapshot must be replaced after a start.
+    pub(super) fn has_single_use_snapshot(&self) -> bool {
+        let state = self.snapshot.as_ref().and_then(|file| file.state.as_ref());
+        state.is_some_and(|state| SavedState::decode::<()>(state).unwrap().0.applies_once())
+    }
+
     pub(super) fn save(&mut self, kind: FileKind, moment: SaveKind, omitted: Option<Omission>) {
         let engine = self.engine();
         let has_state = moment == SaveKind::Final || !engine.is_complete();
-        let encode = || postcard::to_allocvec(&engine.save(moment, &self.store)).unwrap();
+        let encode = || engine.save(moment, &self.store).encode(&());
         let state = has_state.then(encode);
         let keeps_replicas = match kind {
             FileKind::Memory => omitted == Some(Omission::DropAtStop),
@@ -207,6 +213,12 @@ impl SimulatedNode {
             let replica: &Replica<_> = &links.peerings[peering].replica.lock();
             replica.is_peer_complete() && replica.outbox.is_empty(&engine.stripes, id)
         })
+    }
+
+    pub(super) fn is_dirty(&self, key: &[u8]) -> bool {
+        let stripe = &mut *self.engine().stripes.lock_key(key);
+        let link = stripe.routing.as_ref().and_then(|it| it.link_of(key));
+        link.is_some_and(|link| stripe.set(link).iter().any(|(dirty, _)| dirty == key))
     }
 
     /// Whether the key's dirty set has overflowed, and has no entry for the key.

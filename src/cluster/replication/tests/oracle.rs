@@ -40,8 +40,6 @@ pub(super) enum Scope {
     /// The replica node could not be sure of that, so the flush may or may not reach the primary.
     InDoubt,
     BothNodes,
-    /// A promotion supersedes nothing, but conflicts like a write.
-    Promotion,
 }
 
 #[derive(Debug)]

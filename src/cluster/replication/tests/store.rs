@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::{Cause, ItemFilter, Items, Mark, ScanStep, Stamp, Value};
+use super::super::{Cause, DelayedFlush, ItemFilter, Items, Mark, ScanStep, Stamp, Value};
 
 /// The Unix time at which every simulation starts, in milliseconds.
 pub(super) const START_UNIX_MS: u64 = 1_800_000_000_000;
@@ -35,6 +35,8 @@ pub(super) struct MapStore {
     pub(super) items: RefCell<ItemMap>,
     pub(super) serial: Cell<u64>,
     pub(super) now_ms: Cell<u64>,
+    /// How far the wall clock has been set back.
+    pub(super) clock_step_ms: Cell<u64>,
     pub(super) is_rebalancing: Cell<bool>,
     pub(super) is_flush_table_full: Cell<bool>,
     /// The number of scans that have started.
@@ -81,8 +83,9 @@ impl MapStore {
         item.expires_ms.is_none_or(|at| at > self.now_ms.get())
     }
 
-    fn expiry(&self, ttl_s: Option<u32>) -> Option<u64> {
-        ttl_s.map(|ttl_s| self.now_ms.get() + 1000 * u64::from(ttl_s))
+    /// As in the real store, items expire at whole seconds.
+    pub(super) fn expiry(&self, ttl_s: Option<u32>) -> Option<u64> {
+        ttl_s.map(|ttl_s| 1000 * (self.now_ms.get() / 1000 + u64::from(ttl_s)))
     }
 
     fn remaining_s(&self, item: &StoredItem) -> Option<u32> {
@@ -151,6 +154,15 @@ impl Items for MapStore {
         items.retain(|key, item| !(key.starts_with(prefix) && filter(key, item.stamp)));
     }
 
+    fn flush_prefix(&self, prefix: &[u8]) -> bool {
+        self.flush(prefix);
+        true
+    }
+
+    fn delayed_flushes(&self, _: usize) -> Vec<DelayedFlush> {
+        Vec::new()
+    }
+
     fn has_room_for_flushes(&self) -> bool {
         !self.is_flush_table_full.get()
     }
@@ -187,6 +199,6 @@ impl Items for MapStore {
     }
 
     fn unix_ms(&self) -> u64 {
-        START_UNIX_MS + self.now_ms.get()
+        START_UNIX_MS + self.now_ms.get() - self.clock_step_ms.get()
     }
 }

@@ -247,3 +247,21 @@ fn a_node_waits_for_a_peer_whose_restart_it_has_not_noticed_yet() {
         cluster.verdict().unwrap();
     }
 }
+
+#[test]
+fn a_new_node_is_not_ready_while_a_running_peer_refuses_it() {
+    for (refuses, ready_after_ms) in [(false, 1000), (true, 90_000)] {
+        let mut cluster = Cluster::linked(2, 5, Limits::for_memory(0), None);
+        cluster.stop(0, Exit::Cold);
+        if refuses {
+            cluster.refuse();
+        } else {
+            cluster.stop(1, Exit::Crash);
+        }
+        cluster.start(0, Origin::Empty);
+        cluster.run(ready_after_ms - 600);
+        assert!(!cluster.nodes[0].is_ready());
+        cluster.run(700);
+        assert!(cluster.nodes[0].is_ready());
+    }
+}

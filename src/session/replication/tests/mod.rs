@@ -8,7 +8,7 @@ mod saved_state;
 use std::time::Duration;
 
 use crate::cluster::placement::{Client, Placement};
-use crate::cluster::replication::{CopyState, ScanStep};
+use crate::cluster::replication::{CopyState, Failure, ScanStep};
 use crate::cluster::{ConfigEndpoint, Node, NodeList};
 use crate::config::Config;
 use crate::protocol::text::replication;
@@ -95,7 +95,7 @@ fn send_requests(primary: &TestServer, peer: Option<&TestServer>) {
             let size = replication::replicate_reply_size(line).unwrap();
             postcard::from_bytes(&block[..size]).unwrap()
         });
-        shared.take_replication_reply(&link, &request, reply);
+        shared.take_replication_reply(&link, &request, reply.ok_or(Failure::Silence));
     }
 }
 

@@ -1,15 +1,16 @@
 //! A pair with its load balancers and clients. Time advances in ticks, and every read is checked against the ledger.
 
 use std::rc::Rc;
+use std::time::Duration;
 
-use super::super::super::{CopyState, Items, Limits, Pace};
+use super::super::super::{CopyState, Items, Limits, MemberStatus, Pace};
 use super::super::Dice;
-use super::super::cluster::{Cluster, Exit};
+use super::super::cluster::{Cluster, Exit, LONG_TTL_S};
 use super::super::layout::Layout;
 use super::super::network::Fate;
 use super::super::node::{Omission, Origin};
-use super::balancer::{Balancer, Health};
-use super::ledger::Ledger;
+use super::balancer::{Balancer, Health, Reporting};
+use super::ledger::{Ledger, Touch};
 use super::{PRIMARY, STANDBY};
 
 const TICK_MS: u64 = 20;
@@ -32,7 +33,9 @@ pub(super) enum Command {
     Get(usize),
     Set(usize),
     Delete(usize),
-    Touch(usize),
+    /// A write that takes place only if the node has the item, and otherwise counts as a deletion.
+    Replace(usize),
+    Touch(usize, u32),
     Flush(&'static [u8]),
 }
 
@@ -49,16 +52,21 @@ pub(super) struct Deployment {
     pub(super) dice: Dice,
     pub(super) ledger: Ledger,
     pub(super) balancers: Vec<Balancer>,
+    pub(super) reporting: Reporting,
     /// The chance that a client sends a random request in a tick.
     pub(super) traffic_percent: u64,
     /// The shortest pause between two exchanges, which limits the throughput of a link.
     pub(super) exchange_ms: u64,
     /// It is a violation if the primary is not ready.
     pub(super) needs_ready_primary: bool,
+    /// It is a violation if clients have no server for a while, or read what the ledger does not allow.
+    pub(super) needs_service: bool,
     /// Indexed by link, which is also the index of the node that sends its requests.
     timers: [LinkTimer; 2],
-    /// The load balancers cannot reach the primary.
-    is_primary_cut_off: bool,
+    /// The node that the load balancers cannot reach.
+    cut_off: Option<usize>,
+    /// When a client last sent a request to the standby.
+    standby_used_at: Option<u64>,
     /// The node that has closed its listeners, and is about to exit.
     draining: Option<usize>,
     /// The requests in the socket buffers of a hung primary, each with the time at which it was sent.
@@ -80,11 +88,14 @@ impl Deployment {
         Self {
             ledger: Ledger::new(key_count),
             balancers: vec![Balancer::new(cluster.now)],
+            reporting: Reporting::Both,
+            needs_service: true,
             traffic_percent: 0,
             exchange_ms: 0,
             needs_ready_primary: false,
             timers: Default::default(),
-            is_primary_cut_off: false,
+            cut_off: None,
+            standby_used_at: None,
             draining: None,
             queued: Vec::new(),
             served_at: cluster.now,
@@ -122,8 +133,10 @@ impl Deployment {
             this.balancers.iter().all(Balancer::is_settled) && this.is_current()
         });
         for key in self.keys() {
-            let value = self.cluster.value(PRIMARY, key);
-            self.cluster.expect(STANDBY, key, value);
+            let [value, replica] = [PRIMARY, STANDBY].map(|node| self.cluster.value(node, key));
+            if value.is_some() == replica.is_some() || !self.ledger.may_be_on_one_node(key) {
+                self.cluster.expect(STANDBY, key, value);
+            }
         }
     }
 
@@ -137,12 +150,13 @@ impl Deployment {
 
     pub(super) fn await_failover(&mut self) {
         self.run_until("the failover", |this| {
-            this.balancers.iter().all(|it| it.target == STANDBY)
+            this.balancers.iter().all(|it| it.target() == STANDBY)
         });
     }
 
     /// One exchange fits into a tick, and a client request can fall between any two of its steps.
     fn tick(&mut self) {
+        self.publish_traffic();
         self.cluster.wait(TICK_MS);
         self.poll_balancers();
         let has_request = self.dice.chance(self.traffic_percent);
@@ -154,26 +168,47 @@ impl Deployment {
             self.advance_link(PRIMARY);
             self.advance_link(STANDBY);
         }
-        self.check_service();
+        if self.needs_service {
+            self.check_service();
+        } else {
+            self.served_at = self.cluster.now;
+        }
+    }
+
+    fn publish_traffic(&self) {
+        if let Some(engine) = &self.cluster.nodes[STANDBY].engine {
+            let idle_ms = self.standby_used_at.map(|time| self.cluster.now - time);
+            engine.set_member_status(MemberStatus {
+                idle_for: idle_ms.map(Duration::from_millis),
+                ..MemberStatus::default()
+            });
+        }
     }
 
     fn poll_balancers(&mut self) {
-        let primary = &self.cluster.nodes[PRIMARY];
-        let health = if self.is_primary_cut_off || primary.is_stalled {
-            Health::TimedOut
-        } else if primary.is_ready() && self.draining != Some(PRIMARY) {
-            Health::Ready
-        } else {
-            Health::Refused
-        };
-        if self.needs_ready_primary && health != Health::Ready {
+        if self.needs_ready_primary && !self.cluster.nodes[PRIMARY].is_ready() {
             self.cluster.fail("the primary is not ready".to_owned());
         }
         for (number, balancer) in self.balancers.iter_mut().enumerate() {
-            if balancer.poll(health, self.cluster.now) {
-                let node = balancer.target;
+            let target = balancer.target();
+            for node in [PRIMARY, STANDBY] {
+                let cluster = &self.cluster;
+                balancer.poll(node, cluster.now, |report| {
+                    let is_blocked = node == STANDBY && self.reporting != Reporting::Both;
+                    if is_blocked || self.cut_off == Some(node) || cluster.nodes[node].is_stalled {
+                        return Health::TimedOut;
+                    }
+                    let report = (self.reporting != Reporting::None).then_some(report);
+                    if cluster.check_health(node, report) && self.draining != Some(node) {
+                        Health::Ready
+                    } else {
+                        Health::Refused
+                    }
+                });
+            }
+            if balancer.target() != target {
                 self.cluster
-                    .log(format_args!("balancer {number} switches to node {node}"));
+                    .log(format_args!("balancer {number} leaves node {target}"));
             }
         }
     }
@@ -208,7 +243,7 @@ impl Deployment {
         let state = &self.cluster.nodes[node];
         state.is_running()
             && self.draining != Some(node)
-            && !(node == PRIMARY && self.is_primary_cut_off)
+            && self.cut_off != Some(node)
             && !state.engine().must_wait(&self.cluster.layout.keys[0])
     }
 
@@ -217,7 +252,7 @@ impl Deployment {
         let now = self.cluster.now;
         let mut is_served = true;
         for node in [PRIMARY, STANDBY] {
-            if self.balancers.iter().all(|it| it.target != node) {
+            if self.balancers.iter().all(|it| it.target() != node) {
                 continue;
             }
             if !self.is_answering(node) {
@@ -242,28 +277,48 @@ impl Deployment {
     fn send_random_command(&mut self) {
         let key = self.dice.below(self.keys().len());
         let command = match self.dice.below(200) {
-            0..130 => Command::Set(key),
-            130..160 => Command::Delete(key),
-            160..175 => Command::Touch(key),
-            175..196 => Command::Get(key),
+            0..100 => Command::Set(key),
+            100..115 => Command::Replace(key),
+            115..140 => Command::Delete(key),
+            140..175 => Command::Touch(key, self.dice.pick(&[1, 4, LONG_TTL_S])),
+            175..190 => Command::Get(key),
+            190..196 => {
+                let node = self.dice.pick(&[PRIMARY, STANDBY]);
+                return self.evict(node, key);
+            }
             _ => Command::Flush(self.dice.pick(&[&b""[..], b"a1", b"a2", b"a3"])),
         };
         let balancer = self.dice.below(self.balancers.len());
-        self.send_through(balancer, command);
+        self.send_to(self.balancers[balancer].target(), command);
+    }
+
+    /// After an overflow, an item can be the only trace of its change. Evicting that is a documented limitation.
+    fn evict(&mut self, node: usize, key: usize) {
+        let state = &self.cluster.nodes[node];
+        if state.is_running() && !state.has_overflowed(&self.cluster.layout.keys[key]) {
+            self.cluster.evict(node, key);
+            self.ledger.evict(key);
+        }
     }
 
     pub(super) fn send(&mut self, command: Command) {
-        self.send_through(0, command);
+        self.send_to(self.balancers[0].target(), command);
     }
 
     /// A request that no node answers at once is given up, but a hung primary still executes it later.
-    fn send_through(&mut self, balancer: usize, command: Command) {
-        let node = self.balancers[balancer].target;
+    pub(super) fn send_to(&mut self, node: usize, command: Command) {
         if self.is_answering(node) {
+            if node == STANDBY {
+                self.standby_used_at = Some(self.cluster.now);
+            }
             for (key, value) in self.execute(node, command) {
                 self.ledger.record(key, node, value, self.cluster.now);
             }
-        } else if node == PRIMARY && self.cluster.nodes[node].is_stalled && self.queued.len() < 2 {
+        } else if node == PRIMARY
+            && self.cluster.nodes[node].is_stalled
+            && self.queued.len() < 2
+            && !matches!(command, Command::Touch(..))
+        {
             self.queued.push((command, self.cluster.now));
         }
     }
@@ -276,11 +331,27 @@ impl Deployment {
                 cluster.get(node, key);
                 Vec::new()
             }
-            Command::Touch(key) => {
-                cluster.touch(node, key, 86_400);
+            Command::Touch(key, ttl_s) => {
+                cluster.wait(1);
+                let expires_at = cluster.nodes[node].store.expiry(Some(ttl_s)).unwrap();
+                let value = cluster.value(node, key);
+                cluster.touch(node, key, ttl_s);
+                if let Some(value) = value {
+                    let is_recorded = cluster.nodes[node].is_dirty(&cluster.layout.keys[key]);
+                    let touch = Touch {
+                        time: cluster.now,
+                        node,
+                        expires_at,
+                        is_in_doubt: !is_recorded,
+                    };
+                    self.ledger.record_touch(key, value, touch);
+                }
                 Vec::new()
             }
-            Command::Set(key) => vec![(key, Some(cluster.set(node, key)))],
+            Command::Replace(key) if cluster.value(node, key).is_none() => {
+                self.execute(node, Command::Delete(key))
+            }
+            Command::Set(key) | Command::Replace(key) => vec![(key, Some(cluster.set(node, key)))],
             Command::Delete(key) => {
                 cluster.delete(node, key);
                 vec![(key, None)]
@@ -321,7 +392,7 @@ impl Deployment {
             let stopping = &this.cluster.nodes[node];
             stopping.engine().may_stop(stopping.store.now())
         });
-        let has_clients = self.balancers.iter().any(|it| it.target == STANDBY);
+        let has_clients = self.balancers.iter().any(|it| it.target() == STANDBY);
         if node == STANDBY && has_clients && self.cluster.nodes[PRIMARY].is_up() {
             self.cluster.fail("the standby stops too early".to_owned());
         }
@@ -337,6 +408,10 @@ impl Deployment {
     /// Returns when the node is ready, as a service manager does.
     pub(super) fn start(&mut self, node: usize, origin: Origin) {
         self.launch(node, origin);
+        self.await_ready(node);
+    }
+
+    pub(super) fn await_ready(&mut self, node: usize) {
         self.run_until("the node is ready", |this| {
             this.cluster.nodes[node].is_ready()
         });
@@ -369,12 +444,21 @@ impl Deployment {
     /// Separates a node from its peer and from the load balancers.
     pub(super) fn cut_off(&mut self, node: usize) {
         self.note_failure(node);
-        self.is_primary_cut_off = node == PRIMARY;
+        self.cut_off = Some(node);
         self.cluster.partition(PRIMARY, STANDBY);
     }
 
+    /// Separates the nodes from each other only.
+    pub(super) fn break_link(&mut self, refuses: bool) {
+        if refuses {
+            self.cluster.refuse();
+        } else {
+            self.cluster.partition(PRIMARY, STANDBY);
+        }
+    }
+
     pub(super) fn heal(&mut self) {
-        if std::mem::take(&mut self.is_primary_cut_off) {
+        if self.cut_off.take() == Some(PRIMARY) {
             self.ledger.resume(self.cluster.now);
         }
         self.cluster.heal();

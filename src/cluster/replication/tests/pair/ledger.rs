@@ -9,6 +9,8 @@
 //! * After a hang or a partition, load balancers can use the primary before the nodes have reconnected. The moment
 //!   then lasts until they have.
 //! * Changes of a key on both nodes within a moment are in doubt, and can leave a miss.
+//!
+//! The same holds for touches, which decide when a value expires. A value that either node has evicted may be missing.
 
 use super::PRIMARY;
 
@@ -18,6 +20,17 @@ const MOMENT_MS: u64 = 150;
 /// The time for a request to time out, for the pause before the next one, and for the first batches.
 const RECONNECTION_MS: u64 = 1800;
 
+/// A time to live is sent in whole seconds, so each transfer can extend it by one.
+const EXPIRY_DELAY_MAX_MS: u64 = 3000;
+
+#[derive(Debug)]
+pub(super) struct Touch {
+    pub(super) time: u64,
+    pub(super) node: usize,
+    pub(super) expires_at: u64,
+    pub(super) is_in_doubt: bool,
+}
+
 /// A write, a deletion or a flush.
 #[derive(Debug)]
 struct Operation {
@@ -26,6 +39,8 @@ struct Operation {
     value: Option<u64>,
     /// The operation may or may not have an effect.
     is_in_doubt: bool,
+    touches: Vec<Touch>,
+    is_evicted: bool,
 }
 
 #[derive(Debug, Default)]
@@ -68,7 +83,43 @@ impl Ledger {
             node,
             value,
             is_in_doubt,
+            touches: Vec::new(),
+            is_evicted: false,
         });
+    }
+
+    /// Records a touch that has found this value.
+    pub(super) fn record_touch(&mut self, key: usize, value: u64, mut touch: Touch) {
+        let is_apart = touch.time < self.reconnected_at;
+        let mut operations = self.logs[key].operations.iter_mut().rev();
+        let write = operations.find(|it| it.value == Some(value)).unwrap();
+        let is_concurrent = |other: &Touch| {
+            other.node != touch.node && (is_apart || touch.time < other.time + MOMENT_MS)
+        };
+        touch.is_in_doubt |= write.touches.iter().any(is_concurrent);
+        write.touches.push(touch);
+    }
+
+    pub(super) fn evict(&mut self, key: usize) {
+        for operation in &mut self.logs[key].operations {
+            operation.is_evicted = true;
+        }
+    }
+
+    /// Whether the nodes may differ in that only one of them has the key.
+    pub(super) fn may_be_on_one_node(&self, key: usize) -> bool {
+        let operations = self.logs[key].operations.iter().rev();
+        let mut candidates = operations.scan(true, |is_candidate, it| {
+            std::mem::replace(is_candidate, it.is_in_doubt).then_some(it)
+        });
+        candidates.any(|it| it.is_evicted || !it.touches.is_empty())
+    }
+
+    /// Records that any value may be missing until the nodes have reconnected.
+    pub(super) fn expect_misses(&mut self) {
+        for log in &mut self.logs {
+            log.conflicts_until = u64::MAX;
+        }
     }
 
     /// Records a request that has been waiting in the primary since `sent_at`, and that its client has given up.
@@ -80,6 +131,8 @@ impl Ledger {
             node: PRIMARY,
             value,
             is_in_doubt: true,
+            touches: Vec::new(),
+            is_evicted: false,
         };
         log.operations.insert(position, operation);
         log.conflicts_until = u64::MAX;
@@ -89,6 +142,9 @@ impl Ledger {
     pub(super) fn interrupt(&mut self, now: u64) {
         self.interrupted_at = now;
         for log in &mut self.logs {
+            for touch in log.operations.iter_mut().flat_map(|it| &mut it.touches) {
+                touch.is_in_doubt |= now < touch.time + MOMENT_MS;
+            }
             let recent = log.operations.iter_mut().rev();
             for operation in recent.take_while(|it| now < it.time + MOMENT_MS) {
                 operation.is_in_doubt = true;
@@ -110,16 +166,38 @@ impl Ledger {
         }
     }
 
+    /// Whether a change on node `origin` may not have reached `node` yet.
+    const fn is_under_way(&self, (origin, time): (usize, u64), node: usize, now: u64) -> bool {
+        let is_delayed = time >= self.interrupted_at && now < self.reconnected_at;
+        origin != node && (is_delayed || now < time + MOMENT_MS)
+    }
+
+    /// The earliest and the latest time at which the value of a write may expire on this node.
+    fn expiry(&self, write: &Operation, node: usize, now: u64) -> (u64, u64) {
+        let mut earliest = u64::MAX;
+        let mut latest = 0;
+        for touch in write.touches.iter().rev() {
+            earliest = earliest.min(touch.expires_at);
+            latest = latest.max(touch.expires_at + EXPIRY_DELAY_MAX_MS);
+            if !touch.is_in_doubt && !self.is_under_way((touch.node, touch.time), node, now) {
+                return (earliest, latest);
+            }
+        }
+        (earliest, u64::MAX)
+    }
+
     pub(super) fn allows(&self, key: usize, node: usize, value: Option<u64>, now: u64) -> bool {
         let log = &self.logs[key];
         for operation in log.operations.iter().rev() {
-            if operation.value == value || value.is_none() && operation.time < log.conflicts_until {
+            let (earliest, latest) = self.expiry(operation, node, now);
+            let may_be_missing =
+                operation.is_evicted || now >= earliest || operation.time < log.conflicts_until;
+            if operation.value == value && now < latest || value.is_none() && may_be_missing {
                 return true;
             }
-            let is_delayed = operation.time >= self.interrupted_at && now < self.reconnected_at;
-            let is_under_way =
-                operation.node != node && (is_delayed || now < operation.time + MOMENT_MS);
-            if !is_under_way && !operation.is_in_doubt {
+            if !self.is_under_way((operation.node, operation.time), node, now)
+                && !operation.is_in_doubt
+            {
                 return false;
             }
         }

@@ -4,12 +4,15 @@
 //! * `balancer.rs` models HAProxy with the packaged configuration.
 //! * `ledger.rs` decides which values a client may read.
 //! * `outages.rs` generates histories with one fault or restart at a time.
-//! * `safeguards.rs` shows that each rule for pairs is necessary, and `promotion.rs` covers `promote`.
+//! * `safeguards.rs`, `apart.rs` and `files.rs` show that each rule for pairs is necessary, and `promotion.rs` covers
+//!   `promote`.
 //!
 //! `chaos.rs` of the parent module also runs pairs, with overlapping faults and without a load balancer.
 
+mod apart;
 mod balancer;
 mod deployment;
+mod files;
 mod ledger;
 mod outages;
 mod promotion;

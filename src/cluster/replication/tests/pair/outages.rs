@@ -1,4 +1,4 @@
-//! Random histories of a pair under traffic, in which one node at a time fails or restarts.
+//! Random histories of a pair under traffic, in which one node or the link at a time fails, or a node restarts.
 
 use std::time::Duration;
 
@@ -7,11 +7,17 @@ use super::super::super::{FileKind, Limits};
 use super::super::Dice;
 use super::super::cluster::{Cluster, Exit};
 use super::super::node::Origin;
-use super::balancer::Balancer;
+use super::balancer::{Balancer, Reporting};
 use super::deployment::Deployment;
 use super::{PRIMARY, STANDBY};
 
 const OUTAGE_COUNT: usize = 3;
+
+const RESTARTS: [(Exit, Origin); 3] = [
+    (Exit::Cold, Origin::Empty),
+    (Exit::Saving(FileKind::Memory), Origin::MemoryFile),
+    (Exit::Saving(FileKind::Snapshot), Origin::Snapshot),
+];
 
 /// The timeouts of the daemon, with dirty sets that have room for about this many writes.
 pub(super) fn pair_limits(write_count: usize) -> Limits {
@@ -34,6 +40,12 @@ impl Outages {
         let limits = pair_limits(dice.pick(&[12, 100]));
         let mut pair = Deployment::new(dice.pick(&[6, 20]), limits, dice, None);
         pair.traffic_percent = pair.dice.pick(&[3, 20, 60]);
+        pair.reporting = pair.dice.pick(&[
+            Reporting::Both,
+            Reporting::Both,
+            Reporting::PrimaryOnly,
+            Reporting::None,
+        ]);
         if pair.dice.chance(50) {
             let first_check_at = pair.cluster.now + pair.dice.below(200) as u64;
             pair.balancers.push(Balancer::new(first_check_at));
@@ -63,6 +75,8 @@ impl Outages {
                     let node = self.0.dice.pick(&[PRIMARY, STANDBY]);
                     self.restart(node);
                 }
+            } else if self.0.dice.chance(30) {
+                self.fail_link();
             } else {
                 self.fail(node);
             }
@@ -75,21 +89,62 @@ impl Outages {
 
     /// The durations lie on both sides of the times after which the load balancers and the peer react.
     fn stay_away(&mut self) {
-        let duration_ms = self.0.dice.pick(&[0, 300, 700, 1500, 3200]);
+        let duration_ms = self
+            .0
+            .dice
+            .pick(&[0, 300, 300, 700, 700, 1500, 1500, 3200, 3200, 11_000]);
         let jitter_ms = self.0.dice.below(300) as u64;
         self.0.run(duration_ms + jitter_ms);
     }
 
     fn restart(&mut self, node: usize) {
-        let (exit, origin) = self.0.dice.pick(&[
-            (Exit::Cold, Origin::Empty),
-            (Exit::Saving(FileKind::Memory), Origin::MemoryFile),
-            (Exit::Saving(FileKind::Snapshot), Origin::Snapshot),
-        ]);
+        let (exit, origin) = self.0.dice.pick(&RESTARTS);
         self.0.needs_ready_primary = node == STANDBY;
         self.0.stop(node, exit);
         self.stay_away();
-        self.0.start(node, origin);
+        self.start(node, origin);
+    }
+
+    /// A primary can return to a broken link, or after another server has had its address.
+    fn start(&mut self, node: usize, origin: Origin) {
+        if node == PRIMARY && self.0.reporting == Reporting::Both && self.0.dice.chance(10) {
+            self.0.cluster.network.has_stranger = true;
+            self.stay_away();
+            self.0.cluster.network.has_stranger = false;
+        }
+        // If its port is blocked, the standby is reported down.
+        if node == STANDBY || self.0.reporting == Reporting::PrimaryOnly || self.0.dice.chance(75) {
+            return self.0.start(node, origin);
+        }
+        let refuses = self.0.dice.chance(50);
+        self.0.break_link(refuses);
+        self.0.launch(node, origin);
+        self.stay_away();
+        if self.0.dice.chance(30) {
+            // The operator tries another restart, which must not make an outdated file look new.
+            self.0.stop(node, Exit::Saving(FileKind::Snapshot));
+            self.0.launch(node, Origin::Snapshot);
+        }
+        self.0.heal();
+        self.0.await_ready(node);
+    }
+
+    /// If the standby has reports, it empties itself, so a restart of the primary may cause misses but nothing stale.
+    fn fail_link(&mut self) {
+        let refuses = self.0.dice.chance(50);
+        self.0.break_link(refuses);
+        if self.0.reporting != Reporting::Both || self.0.dice.chance(50) {
+            self.0.needs_ready_primary = true;
+            self.stay_away();
+            return self.0.heal();
+        }
+        self.0.run(10_200);
+        self.0.ledger.expect_misses();
+        let (exit, origin) = self.0.dice.pick(&RESTARTS);
+        self.0.stop(PRIMARY, exit);
+        self.0.heal();
+        self.stay_away();
+        self.0.start(PRIMARY, origin);
     }
 
     fn fail(&mut self, node: usize) {
@@ -99,7 +154,7 @@ impl Outages {
                 self.0.crash(node);
                 self.stay_away();
                 let origin = self.0.dice.pick(&[Origin::Empty, Origin::Snapshot]);
-                self.0.start(node, origin);
+                self.start(node, origin);
             }
             1 => {
                 self.0.hang(node);

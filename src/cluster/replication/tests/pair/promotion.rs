@@ -11,7 +11,7 @@ use super::{PRIMARY, STANDBY};
 fn promote_when_possible(pair: &mut Deployment) -> u64 {
     pair.run_until("the primary is unreachable", |pair| {
         let standby = &pair.cluster.nodes[STANDBY];
-        let promotion = standby.engine().begin_promotion(standby.store.now());
+        let promotion = standby.engine().begin_promotion(true, standby.store.now());
         promotion.is_ok()
     });
     pair.cluster.promote(STANDBY).unwrap()
@@ -67,6 +67,34 @@ fn a_promotion_in_the_middle_of_a_resync_costs_no_item() {
     pair.cut_off(PRIMARY);
     promote_when_possible(&mut pair);
     pair.heal();
+    pair.settle();
+    assert_eq!(pair.cluster.verdict(), Ok(()));
+}
+
+#[test]
+fn a_promotion_during_a_link_failure_deletes_nothing_on_the_primary() {
+    let mut pair = filled_pair(3, None);
+    pair.break_link(false);
+    promote_when_possible(&mut pair);
+    pair.stop(STANDBY, Exit::Saving(FileKind::Memory));
+    pair.launch(STANDBY, Origin::MemoryFile);
+    pair.fill();
+    pair.heal();
+    pair.settle();
+    assert_eq!(pair.cluster.verdict(), Ok(()));
+}
+
+#[test]
+fn a_promoted_copy_replaces_an_older_snapshot_of_the_primary() {
+    let mut pair = filled_pair(3, None);
+    pair.cluster.save_snapshot(PRIMARY);
+    pair.send(Command::Delete(0));
+    pair.run(200);
+    pair.crash(PRIMARY);
+    promote_when_possible(&mut pair);
+    pair.stop(STANDBY, Exit::Saving(FileKind::Snapshot));
+    pair.start(STANDBY, Origin::Snapshot);
+    pair.start(PRIMARY, Origin::Snapshot);
     pair.settle();
     assert_eq!(pair.cluster.verdict(), Ok(()));
 }

@@ -1,6 +1,6 @@
 //! For each rule that is specific to pairs, a history that ends in a violation without it.
 
-use super::super::super::{CopyState, FileKind, Safeguard};
+use super::super::super::{CopyState, Safeguard};
 use super::super::Dice;
 use super::super::cluster::Exit;
 use super::super::node::{Omission, Origin};
@@ -20,7 +20,11 @@ pub(super) fn filled_pair(key_count: usize, omitted: Option<Omission>) -> Deploy
 
 /// The history must pass with all safeguards, and fail without the given one.
 #[track_caller]
-fn assert_needs(safeguard: Safeguard, key_count: usize, history: impl Fn(&mut Deployment)) {
+pub(super) fn assert_needs(
+    safeguard: Safeguard,
+    key_count: usize,
+    history: impl Fn(&mut Deployment),
+) {
     let run = |omitted| {
         let mut pair = filled_pair(key_count, omitted);
         history(&mut pair);
@@ -38,11 +42,11 @@ fn a_resync_removes_what_the_standby_has_kept_from_an_earlier_failover() {
         pair.fill();
         pair.resume(PRIMARY);
         pair.settle();
-        pair.stop(STANDBY, Exit::Saving(FileKind::Memory));
+        pair.cluster.save_snapshot(STANDBY);
         pair.send(Command::Delete(0));
-        pair.stop(PRIMARY, Exit::Saving(FileKind::Snapshot));
-        pair.launch(PRIMARY, Origin::Snapshot);
-        pair.start(STANDBY, Origin::MemoryFile);
+        pair.run(200);
+        pair.crash(STANDBY);
+        pair.start(STANDBY, Origin::Snapshot);
         pair.settle();
     });
 }
@@ -168,8 +172,7 @@ fn a_new_standby_holds_requests_until_it_has_all_items() {
         pair.crash(STANDBY);
         pair.exchange_ms = 100;
         pair.launch(STANDBY, Origin::Empty);
-        // A health check that fails needlessly has this effect.
-        pair.balancers[0].target = STANDBY;
+        pair.balancers[0].fail_over();
         pair.run(1500);
     });
 }
@@ -218,42 +221,10 @@ fn a_primary_that_has_started_alone_stays_ready_when_the_standby_joins() {
         pair.send(Command::Flush(b""));
         pair.crash(STANDBY);
         pair.crash(PRIMARY);
+        pair.needs_service = false;
         pair.start(PRIMARY, Origin::Empty);
         pair.needs_ready_primary = true;
         pair.start(STANDBY, Origin::Empty);
         pair.settle();
-    });
-}
-
-#[test]
-fn an_old_snapshot_restores_nothing_that_the_standby_lacks() {
-    assert_needs(Safeguard::PairDropsFile, 3, |pair| {
-        pair.cluster.save_snapshot(PRIMARY);
-        pair.send(Command::Flush(b"a1"));
-        pair.send(Command::Delete(2));
-        // The restart erases the standby's history of flushes and tombstones.
-        pair.stop(STANDBY, Exit::Cold);
-        pair.start(STANDBY, Origin::Empty);
-        pair.run(200);
-        pair.crash(PRIMARY);
-        pair.start(PRIMARY, Origin::Snapshot);
-        pair.run(100);
-    });
-}
-
-#[test]
-fn a_snapshot_is_outdated_once_the_primary_has_received_later_changes() {
-    assert_needs(Safeguard::PairOutdates, 20, |pair| {
-        pair.stop(PRIMARY, Exit::Saving(FileKind::Snapshot));
-        pair.await_failover();
-        pair.send(Command::Set(0));
-        pair.run(200);
-        pair.start(PRIMARY, Origin::Snapshot);
-        // The primary has acknowledged the write, and is still in the middle of its resync.
-        pair.run(40);
-        pair.crash(PRIMARY);
-        pair.run(200);
-        pair.start(PRIMARY, Origin::Snapshot);
-        pair.run(400);
     });
 }

@@ -5,6 +5,12 @@
 //!
 //! A load balancer decides which node serves, by polling the readiness of the primary. Clients therefore never choose a
 //! node, and some precautions of a sharded cluster turn into faults. `policy.rs` lists the rules that differ.
+//!
+//! * `reports.rs`: what the health checks say about the other node, and when a standby drops its replicas.
+//! * `promotion.rs`: lets a standby keep its replicas through a restart.
+
+mod promotion;
+mod reports;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,15 +18,19 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use promotion::{PromoteError, Promotion};
+pub(crate) use reports::Report;
+
 use super::Replication;
-use super::items::{Items, ScanStep};
-use super::link::primary::Contact;
+use super::items::Items;
 use super::message::Request;
-use super::routing::{LinkId, Role};
-use super::status::{CopyState, CopyStatus};
-use super::topology::{Links, Peering};
+use super::policy::Safeguard;
+use super::routing::Role;
+use super::status::{CopyState, CopyStatus, count};
+use super::topology::Links;
 use crate::cluster::Node;
 use crate::named_enum::named_enum;
+use reports::{Reports, Stale};
 
 /// The position of the primary in the node list of a pair.
 pub(super) const PRIMARY_POSITION: usize = 0;
@@ -72,7 +82,7 @@ pub(crate) enum AdminReach {
     Network,
 }
 
-/// What a node of a pair tells its peer, so that either node can diagnose both. No rule of replication depends on it.
+/// What a node of a pair tells its peer, so that either node can diagnose both.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct MemberStatus {
     pub(crate) memory_limit: u64,
@@ -86,6 +96,12 @@ pub(crate) struct MemberStatus {
     pub(crate) skipped: u64,
     /// See [`super::Counters::lost_tombstones`].
     pub(crate) lost_tombstones: u64,
+    /// The time since the last health check with a report, or since startup. Release 0.6.0 sends neither this field
+    /// nor the next, so they travel in the tail of a request.
+    #[serde(skip)]
+    pub(crate) unreported_for: Option<Duration>,
+    #[serde(skip)]
+    pub(crate) item_count: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -121,27 +137,6 @@ impl PairStatus {
     }
 }
 
-/// Why replicas cannot be promoted.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum PromoteError {
-    NotStandby,
-    PrimaryIsUp,
-}
-
-/// The progress of a promotion.
-#[derive(Debug)]
-pub(crate) struct Promotion<C> {
-    cursor: C,
-    count: u64,
-}
-
-impl<C> Promotion<C> {
-    /// The number of replicas that have been promoted.
-    pub(crate) const fn count(&self) -> u64 {
-        self.count
-    }
-}
-
 /// What the requests of the peer have shown.
 #[derive(Clone, Copy, Debug)]
 struct PeerContact {
@@ -159,16 +154,24 @@ pub(super) struct PairState {
     pub(super) member: PairMember,
     own_status: Mutex<MemberStatus>,
     peer: Mutex<Option<PeerContact>>,
+    reports: Mutex<Reports>,
+    /// The previous process was serving without its peer when it stopped, so the peer was behind.
+    was_alone: bool,
+    /// This node is a standby that lacks items. Health checks read this without a lock.
+    lacks_copy: AtomicBool,
     /// The primary is waiting for the changes of a failover. Health checks read this without a lock.
     pub(super) is_failing_back: AtomicBool,
 }
 
 impl PairState {
-    pub(super) fn new(member: PairMember) -> Self {
+    pub(super) fn new(member: PairMember, was_alone: bool) -> Self {
         Self {
+            lacks_copy: AtomicBool::new(member.role == PairRole::Standby),
             member,
             own_status: Mutex::default(),
             peer: Mutex::default(),
+            reports: Mutex::default(),
+            was_alone,
             is_failing_back: AtomicBool::new(false),
         }
     }
@@ -193,12 +196,34 @@ impl PairState {
             peer.filter(|peer| peer.epoch == request.epoch && now < peer.heard_at + CONTACT_GAP);
         let ready_since = uninterrupted.and_then(|peer| peer.primary_ready_since);
         *peer = Some(PeerContact {
-            status: request.member.unwrap_or_default(),
+            status: request.member_status(),
             heard_at: now,
             epoch: request.epoch,
             since: uninterrupted.map_or(now, |peer| peer.since),
             primary_ready_since: is_primary_ready.then_some(ready_since.unwrap_or(now)),
         });
+    }
+
+    /// See [`Reports::note_contact`].
+    pub(super) fn note_contact(&self, is_primary_complete: bool, now: Duration) {
+        self.reports.lock().note_contact(is_primary_complete, now);
+    }
+
+    /// See [`Reports::note_stranger`].
+    pub(super) fn note_stranger(&self, now: Duration) {
+        self.reports.lock().note_stranger(now);
+    }
+
+    /// Whether a load balancer has just said that the peer is up.
+    pub(super) fn is_peer_reported_up(&self, now: Duration) -> bool {
+        self.reports.lock().is_up(now)
+    }
+
+    /// Whether a primary that has not reached its standby since `began` may serve without it. `is_running` says that
+    /// the standby itself has shown that it is.
+    pub(super) fn may_serve_alone(&self, is_running: bool, began: Duration, now: Duration) -> bool {
+        let reports = self.reports.lock();
+        self.was_alone || reports.is_down(now) || !is_running && reports.is_missing(began, now)
     }
 
     /// The last contact, unless it is older than `age_max`.
@@ -219,8 +244,45 @@ impl PairState {
 }
 
 impl<C: Clone + Default + Eq> Replication<C> {
-    pub(super) fn pair_role(&self) -> Option<PairRole> {
-        self.pair.as_ref().map(|pair| pair.member.role)
+    /// Takes the report of a health check. Returns false if the check must fail, because this node is a standby that a
+    /// starting primary should not wait for.
+    pub(crate) fn take_report(&self, report: Report, now: Duration) -> bool {
+        let Some(pair) = &self.pair else {
+            return true;
+        };
+        let is_peer_up = match pair.member.role {
+            PairRole::Primary => report.is_standby_up,
+            PairRole::Standby => report.is_primary_up,
+        };
+        pair.reports.lock().note(is_peer_up, now);
+        !pair.lacks_copy.load(Ordering::Relaxed)
+    }
+
+    /// Drops the replicas of a standby if they have become stale. Must be called every few milliseconds.
+    pub(super) fn watch_primary(&self, links: &Links<C>, items: &dyn Items<Cursor = C>) {
+        let Some(pair) = self
+            .pair
+            .as_ref()
+            .filter(|it| it.member.role == PairRole::Standby)
+        else {
+            return;
+        };
+        let mut replica = links.peerings[0].replica.lock();
+        let cx = links.context(self, 0, Role::Replica, items);
+        let idle_for = pair.own_status().idle_for;
+        let stale = pair.reports.lock().decide(idle_for, cx.now);
+        if let Some(stale) = stale.filter(|_| self.policy.has(Safeguard::PairEmpties)) {
+            count(
+                &self.counters.dropped_copies,
+                usize::from(replica.has_complete_copy()),
+            );
+            match stale {
+                Stale::LinkIsDown => replica.drop_replicas(&cx),
+                Stale::PrimaryHasLeft => replica.forget_primary(&cx),
+            }
+        }
+        pair.lacks_copy
+            .store(!replica.has_complete_copy(), Ordering::Relaxed);
     }
 
     /// Sets what the next requests tell the peer about this node.
@@ -252,59 +314,6 @@ impl<C: Clone + Default + Eq> Replication<C> {
             received: counters.received.load(Ordering::Relaxed),
         })
     }
-
-    /// Begins to turn the replicas of a standby into ordinary items, which are saved when the node stops. They then
-    /// count as changes, so that a primary receives them even after a restart of this node.
-    pub(crate) fn begin_promotion(&self, now: Duration) -> Result<Promotion<C>, PromoteError> {
-        if self.pair_role() != Some(PairRole::Standby) {
-            return Err(PromoteError::NotStandby);
-        }
-        let topology = self.topology.read();
-        let is_primary_up = |links: &Links<C>| links.peerings[0].is_primary_up(now);
-        if topology.links.as_ref().is_none_or(is_primary_up) {
-            return Err(PromoteError::PrimaryIsUp);
-        }
-        let link = LinkId {
-            peering: 0,
-            role: Role::Replica,
-        };
-        for mut stripe in self.stripes.each() {
-            stripe.set(link).overflow_at(0);
-        }
-        if let Some(links) = &topology.links {
-            links.peerings[0].replica.lock().abandon_session();
-        }
-        Ok(Promotion {
-            cursor: C::default(),
-            count: 0,
-        })
-    }
-
-    /// Promotes the next few replicas.
-    pub(crate) fn promote_step(
-        &self,
-        promotion: &mut Promotion<C>,
-        items: &dyn Items<Cursor = C>,
-    ) -> ScanStep {
-        let (keys, step) = self.covered_keys(&mut promotion.cursor, items);
-        for key in keys {
-            let _stripe = self.stripes.lock_key(&key);
-            if items.stamp(&key).is_some_and(|stamp| stamp.is_replica) {
-                items.promote(&key);
-                promotion.count += 1;
-            }
-        }
-        step
-    }
-}
-
-impl<C: Clone + Default + Eq> Peering<C> {
-    /// Whether the primary is sending requests to this standby, or may be about to.
-    fn is_primary_up(&self, now: Duration) -> bool {
-        let contact = self.primary.lock().contact;
-        matches!(contact, Contact::Unknown | Contact::Connected)
-            || self.replica.lock().was_heard_within(CONTACT_GAP, now)
-    }
 }
 
 /// A status as it is after `time` without news.
@@ -312,6 +321,7 @@ fn aged(status: MemberStatus, time: Duration) -> MemberStatus {
     MemberStatus {
         idle_for: status.idle_for.map(|idle| idle.saturating_add(time)),
         unchecked_for: status.unchecked_for.saturating_add(time),
+        unreported_for: status.unreported_for.map(|it| it.saturating_add(time)),
         ..status
     }
 }

@@ -1,0 +1,120 @@
+//! What the load balancers report about the other node, and what follows from that while the nodes are apart.
+//!
+//! A node cannot tell a dead peer from a broken link. Each health check of HAProxy therefore says which nodes it
+//! considers up. Without reports, nothing is ever dropped, and a starting primary waits for a fixed time.
+
+use std::time::Duration;
+
+/// A standby drops its replicas once the primary has been serving without it for this long. It outlasts the detection
+/// of a stuck thread, until which a failed primary still counts as up.
+const WATCH_TIME: Duration = Duration::from_secs(10);
+
+/// HAProxy reports five times a second, so a longer gap means that none of them is watching.
+const REPORT_GAP: Duration = Duration::from_secs(1);
+
+/// The standby counts as down after reports have said so for this long, in which every load balancer has its turn.
+const DOWN_TIME: Duration = Duration::from_secs(2);
+
+/// The standby also counts as down if no report has said otherwise for this long. It outlasts the caching of DNS, which
+/// can keep a load balancer from finding a new primary.
+const PATIENCE: Duration = Duration::from_secs(40);
+
+/// The content of one health check.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Report {
+    pub(crate) is_primary_up: bool,
+    pub(crate) is_standby_up: bool,
+}
+
+/// Why the replicas of a standby are stale.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Stale {
+    /// The primary is serving, and will deliver its changes later.
+    LinkIsDown,
+    /// The server at the primary's address does not record its changes.
+    PrimaryHasLeft,
+}
+
+/// A time in which everything has said that the primary is serving.
+#[derive(Clone, Copy, Debug)]
+struct Watch {
+    since: Duration,
+    outcome: Stale,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Reports {
+    /// When the peer was last said to be up.
+    up_at: Option<Duration>,
+    /// The first report since then that it is down.
+    down_since: Option<Duration>,
+    watch: Option<Watch>,
+}
+
+impl Reports {
+    pub(super) fn note(&mut self, is_peer_up: bool, now: Duration) {
+        if is_peer_up {
+            self.end_watch_after_gap(now);
+            self.up_at = Some(now);
+            self.down_since = None;
+        } else {
+            self.down_since.get_or_insert(now);
+            self.watch = None;
+        }
+    }
+
+    /// Must be called when a standby has answered its primary. The replicas can become stale only if the primary needs
+    /// none of them.
+    pub(super) fn note_contact(&mut self, is_primary_complete: bool, now: Duration) {
+        self.watch = is_primary_complete.then_some(Watch {
+            since: now,
+            outcome: Stale::LinkIsDown,
+        });
+    }
+
+    /// Must be called when a server without replication has answered at the primary's address.
+    pub(super) fn note_stranger(&mut self, now: Duration) {
+        self.note(true, now);
+        self.watch = Some(Watch {
+            since: self.watch.map_or(now, |watch| watch.since),
+            outcome: Stale::PrimaryHasLeft,
+        });
+    }
+
+    /// Makes a standby keep its replicas until the next contact.
+    pub(super) const fn keep_replicas(&mut self) {
+        self.watch = None;
+    }
+
+    fn end_watch_after_gap(&mut self, now: Duration) {
+        let up_at = self.up_at.unwrap_or_default();
+        self.watch
+            .take_if(|watch| now > up_at.max(watch.since) + REPORT_GAP);
+    }
+
+    /// Returns, once, why a standby must drop its replicas. `idle_for` is the time since its last client request.
+    pub(super) fn decide(&mut self, idle_for: Option<Duration>, now: Duration) -> Option<Stale> {
+        self.end_watch_after_gap(now);
+        self.watch
+            .take_if(|watch| idle_for.is_some_and(|idle| now > watch.since + idle));
+        let watch = self
+            .watch
+            .take_if(|watch| now >= watch.since + WATCH_TIME)?;
+        Some(watch.outcome)
+    }
+
+    /// Whether a load balancer has just said that the peer is up.
+    pub(super) fn is_up(&self, now: Duration) -> bool {
+        self.up_at.is_some_and(|time| now < time + DOWN_TIME)
+    }
+
+    /// Whether all load balancers that reach this node say that the peer is down.
+    pub(super) fn is_down(&self, now: Duration) -> bool {
+        self.down_since.is_some_and(|time| now >= time + DOWN_TIME)
+    }
+
+    /// Whether nobody has seen the peer for a long time. This node has been listening since `began`.
+    pub(super) fn is_missing(&self, began: Duration, now: Duration) -> bool {
+        now >= self.up_at.unwrap_or_default().max(began) + PATIENCE
+    }
+}

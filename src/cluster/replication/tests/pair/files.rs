@@ -1,0 +1,174 @@
+//! Histories in which a node of a pair returns with a file.
+
+use super::super::super::{FileKind, Safeguard};
+use super::super::cluster::Exit;
+use super::super::node::Origin;
+use super::deployment::{Command, Deployment};
+use super::safeguards::{assert_needs, filled_pair};
+use super::{PRIMARY, STANDBY};
+
+const FILES: [(Exit, Origin); 2] = [
+    (Exit::Saving(FileKind::Memory), Origin::MemoryFile),
+    (Exit::Saving(FileKind::Snapshot), Origin::Snapshot),
+];
+
+const SNAPSHOT: Exit = Exit::Saving(FileKind::Snapshot);
+
+fn discard_count(pair: &Deployment) -> u64 {
+    pair.cluster.nodes[PRIMARY]
+        .engine()
+        .counters()
+        .discarded_files
+}
+
+#[test]
+fn an_old_snapshot_restores_nothing_that_the_standby_lacks() {
+    assert_needs(Safeguard::PairDropsFile, 3, |pair| {
+        pair.cluster.save_snapshot(PRIMARY);
+        pair.send(Command::Flush(b"a1"));
+        pair.send(Command::Delete(2));
+        pair.run(200);
+        pair.crash(PRIMARY);
+        pair.await_failover();
+        pair.start(PRIMARY, Origin::Snapshot);
+        pair.settle();
+    });
+}
+
+#[test]
+fn an_old_snapshot_stays_old_if_it_is_saved_again() {
+    assert_needs(Safeguard::PairSessions, 3, |pair| {
+        pair.cluster.save_snapshot(PRIMARY);
+        pair.send(Command::Delete(0));
+        pair.run(200);
+        pair.crash(PRIMARY);
+        pair.break_link(false);
+        pair.launch(PRIMARY, Origin::Snapshot);
+        pair.run(3000);
+        pair.stop(PRIMARY, SNAPSHOT);
+        pair.heal();
+        pair.start(PRIMARY, Origin::Snapshot);
+        pair.settle();
+    });
+}
+
+#[test]
+fn an_old_snapshot_stays_old_if_the_clock_is_set_back() {
+    assert_needs(Safeguard::PairSessions, 3, |pair| {
+        pair.cluster.save_snapshot(PRIMARY);
+        pair.cluster.nodes[PRIMARY].store.clock_step_ms.set(600_000);
+        pair.send(Command::Delete(0));
+        pair.run(200);
+        pair.crash(PRIMARY);
+        pair.await_failover();
+        pair.start(PRIMARY, Origin::Snapshot);
+        pair.settle();
+    });
+}
+
+/// Only the file has a value that is too large to replicate.
+#[test]
+fn a_clean_restart_keeps_the_file_at_any_step_of_a_handshake() {
+    for (exit, origin) in FILES {
+        for duration_ms in [0, 20, 40, 60, 200] {
+            let mut pair = filled_pair(3, None);
+            pair.needs_service = false;
+            pair.cluster.set_large(PRIMARY, 0);
+            let large = pair.cluster.value(PRIMARY, 0);
+            pair.stop(PRIMARY, exit);
+            pair.launch(PRIMARY, origin);
+            pair.run(duration_ms);
+            pair.cluster.exit(PRIMARY, exit);
+            pair.cluster.deliver_late(PRIMARY);
+            pair.start(PRIMARY, origin);
+            assert_eq!(discard_count(&pair), 0, "{origin:?}, {duration_ms} ms");
+            assert_eq!(pair.cluster.value(PRIMARY, 0), large);
+        }
+    }
+}
+
+#[test]
+fn the_final_snapshot_of_the_last_release_is_kept() {
+    let mut pair = filled_pair(3, None);
+    pair.stop(PRIMARY, SNAPSHOT);
+    pair.cluster.nodes[PRIMARY].downgrade_snapshot();
+    pair.start(PRIMARY, Origin::Snapshot);
+    assert_eq!(discard_count(&pair), 0);
+    pair.settle();
+    pair.cluster.verdict().unwrap();
+}
+
+#[test]
+fn a_snapshot_of_the_last_release_is_outdated_once_the_primary_has_received_later_changes() {
+    assert_needs(Safeguard::PairOutdates, 20, |pair| {
+        pair.stop(PRIMARY, SNAPSHOT);
+        pair.cluster.nodes[PRIMARY].downgrade_snapshot();
+        pair.await_failover();
+        pair.send(Command::Set(0));
+        pair.run(200);
+        pair.start(PRIMARY, Origin::Snapshot);
+        // The primary has acknowledged the write, and is still in the middle of its resync.
+        pair.run(40);
+        pair.crash(PRIMARY);
+        pair.run(200);
+        pair.start(PRIMARY, Origin::Snapshot);
+        pair.run(400);
+    });
+}
+
+/// Stops the primary and then the standby, which takes these requests in between, and starts both again.
+fn shut_down_both(pair: &mut Deployment, (exit, origin): (Exit, Origin), commands: &[Command]) {
+    pair.stop(PRIMARY, exit);
+    pair.await_failover();
+    commands.iter().for_each(|command| pair.send(*command));
+    pair.needs_service = false;
+    pair.stop(STANDBY, exit);
+    pair.run(5000);
+    pair.launch(STANDBY, origin);
+    pair.start(PRIMARY, origin);
+    pair.settle();
+    pair.needs_service = true;
+    pair.run(200);
+}
+
+#[test]
+fn both_nodes_come_back_with_everything_after_a_clean_shutdown() {
+    assert_needs(Safeguard::PairSavesChanges, 3, |pair| {
+        shut_down_both(pair, FILES[1], &[Command::Delete(0), Command::Set(1)]);
+    });
+    for file in FILES {
+        assert_needs(Safeguard::PairSavesNoCopy, 3, |pair| {
+            pair.send(Command::Touch(0, 4));
+            shut_down_both(pair, file, &[Command::Touch(0, 60), Command::Touch(1, 1)]);
+        });
+    }
+}
+
+#[test]
+fn the_changes_in_a_snapshot_apply_only_once() {
+    let mut pair = filled_pair(3, None);
+    shut_down_both(&mut pair, FILES[1], &[Command::Set(0)]);
+    pair.send(Command::Set(0));
+    pair.run(200);
+    pair.crash(STANDBY);
+    pair.start(STANDBY, Origin::Snapshot);
+    pair.settle();
+    pair.cluster.verdict().unwrap();
+}
+
+#[test]
+fn a_standby_does_not_save_the_writes_that_it_has_delivered() {
+    assert_needs(Safeguard::PairSavesNoCopy, 3, |pair| {
+        pair.cut_off(PRIMARY);
+        pair.await_failover();
+        pair.send(Command::Set(0));
+        pair.heal();
+        pair.settle();
+        pair.stop(STANDBY, SNAPSHOT);
+        pair.send(Command::Delete(0));
+        pair.ledger.expect_misses();
+        pair.stop(PRIMARY, Exit::Cold);
+        pair.start(STANDBY, Origin::Snapshot);
+        pair.run(1000);
+    });
+}
