@@ -102,6 +102,8 @@ fn haproxy_and_larderd_accept_what_the_chart_renders() {
     ] {
         assert!(config.contains(line), "{line} in {config}");
     }
+    assert!(text("haproxy/larder.cfg").contains("hold nx"));
+    assert!(!config.contains("hold nx"), "{config}");
 
     let password = text_file("secret\n");
     let password = format!("replication.passwordFile={}", path_text(password.path()));
@@ -122,6 +124,7 @@ fn clients_of_the_chart_reach_a_pair_only_through_haproxy() {
     assert!(object(&all, "NetworkPolicy", "cache-larder-haproxy").contains(client_label));
     let policy = object(&all, "NetworkPolicy", "cache-larder");
     assert!(policy.contains("name: larder-haproxy\n") && !policy.contains(client_label));
+    assert!(policy.contains("- ports:\n        - port: 9150\n"));
 
     // HAProxy and the other node must find a pod that is still recovering its items.
     let headless = object(&all, "Service", "cache-larder-nodes");

@@ -78,6 +78,8 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- $name := include "larder.fullname" . }}
 {{- $domain := include "larder.domain" . }}
 {{- $config := regexReplaceAll "(?m)^ *#.*\n" (.Files.Get "files/haproxy.cfg") "" }}
+{{- /* Another pod may get the address of a deleted one, so HAProxy must not keep it. */}}
+{{- $config = regexReplaceAll "(?m)^ *hold nx .*\n" $config "" }}
 {{- $config = replace "127.0.0.1:11211" `"${POD_IP}:11211,127.0.0.1:11211"` $config }}
 {{- $config = replace "cache-1.example" (printf "%s-0.%s" $name $domain) $config }}
 {{- $config = replace "cache-2.example" (printf "%s-1.%s" $name $domain) $config -}}

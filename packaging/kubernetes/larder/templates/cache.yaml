@@ -89,7 +89,7 @@ spec:
       ports:
         - port: 11211
           protocol: TCP
-    # Prometheus.
+    # Prometheus{{ if $isPair }}, and HAProxy's health checks of both nodes{{ end }}.
     - ports:
         - port: 9150
           protocol: TCP

@@ -16,7 +16,7 @@ pub(super) struct Haproxy {
 }
 
 impl Haproxy {
-    /// Starts HAProxy on a free port. It checks the health of the primary on `check_port`.
+    /// Starts HAProxy on a free port. It checks the health of both nodes on `check_port`.
     #[track_caller]
     pub(super) fn start(primary: SocketAddr, standby: SocketAddr, check_port: u16) -> Self {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));

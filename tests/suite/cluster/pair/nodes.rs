@@ -51,13 +51,15 @@ struct Node {
 }
 
 impl Node {
-    fn at(host: Ipv4Addr) -> Self {
-        Self {
+    /// The nodes share the number of their admin port, because HAProxy checks the same port on both.
+    fn both_at(hosts: [Ipv4Addr; 2]) -> [Self; 2] {
+        let admin_port = free_port();
+        hosts.map(|host| Self {
             server: None,
             address: (host, free_port()).into(),
-            admin: (host, free_port()).into(),
+            admin: (host, admin_port).into(),
             without_tls: None,
-        }
+        })
     }
 }
 
@@ -84,7 +86,7 @@ impl Pair {
     pub(crate) fn prepare(flags: &[&str]) -> Self {
         Self {
             haproxy: None,
-            nodes: Role::BOTH.map(|_| Node::at(Ipv4Addr::LOCALHOST)),
+            nodes: Node::both_at([Ipv4Addr::LOCALHOST, Ipv4Addr::new(127, 0, 0, 2)]),
             network: None,
             flags: flags.iter().map(ToString::to_string).collect(),
             directory: tempfile::tempdir().expect("a directory"),
@@ -98,7 +100,7 @@ impl Pair {
         let mut pair = Self::prepare(flags);
         if outage == Outage::CutOff {
             pair.network = Some(Network::enter()?);
-            pair.nodes = Role::BOTH.map(|role| Node::at(Network::address(role)));
+            pair.nodes = Node::both_at(Role::BOTH.map(Network::address));
         }
         Some(pair)
     }
@@ -169,7 +171,8 @@ impl Pair {
         ];
         // On its own host, a node finds itself in `--pair` by its address.
         if self.network.is_none() {
-            flags.push(format!("--advertise=127.0.0.1||{}", node.address.port()));
+            let address = node.address;
+            flags.push(format!("--advertise={}||{}", address.ip(), address.port()));
         }
         if let Some(address) = node.without_tls {
             flags.push(format!("-lnotls:{address}"));
@@ -284,7 +287,7 @@ impl Pair {
         self.await_routing_to(Role::Primary);
     }
 
-    /// Starts HAProxy with another port for the health check of the primary.
+    /// Starts HAProxy with another port for its health checks.
     #[track_caller]
     pub(crate) fn start_haproxy_checking(&mut self, check_port: u16) {
         let [primary, standby] = Role::BOTH.map(|role| self.address(role));
