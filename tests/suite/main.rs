@@ -7,6 +7,7 @@
 //!
 //! * `LARDER_ORACLE=FILE`: compare with this memcached instead of the one in `PATH`.
 //! * `LARDER_DAEMON=FILE`: test this `larderd`, such as a release build.
+//! * `LARDER_HAPROXY=FILE`: put this HAProxy in front of pairs instead of the one in `PATH`.
 //! * `LARDER_TRANSCRIPT=WORD`: run only transcripts with this word in their name.
 //! * `LARDER_SEED=N`: seed of the random requests that are compared with memcached, and of the simulations.
 //! * `LARDER_NODE_CHANGES=N`: simulated rebalances, default 10,000. Set it with `make soak NODE_CHANGES=N`.

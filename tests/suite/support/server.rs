@@ -56,7 +56,17 @@ impl Server {
     pub(crate) fn start_inside(namespace: &str, flags: &[&str]) -> Self {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", namespace]).arg(larderd());
-        Self::spawn(prepare(command), flags, &[], false)
+        Self::start_through(command, flags, &[])
+    }
+
+    /// [`Self::start_bare_with`] with a command that ends by executing larderd.
+    #[track_caller]
+    pub(crate) fn start_through(
+        command: Command,
+        flags: &[&str],
+        environment: &[(&str, &str)],
+    ) -> Self {
+        Self::spawn(prepare(command), flags, environment, false)
     }
 
     /// [`Self::start_bare_with`] with inherited files and sockets, as from systemd.

@@ -76,6 +76,11 @@ pub(crate) fn in_path(name: &str) -> PathBuf {
 }
 
 fn find(name: &str) -> Option<PathBuf> {
+    if name == "haproxy"
+        && let Some(program) = std::env::var_os("LARDER_HAPROXY")
+    {
+        return Some(program.into());
+    }
     let path = std::env::var_os("PATH").unwrap_or_default();
     // Unpacked Debian packages. Installing them would start services.
     let unpacked = ["prometheus", "etcd"].map(|name| root().join(format!("target/{name}/usr/bin")));

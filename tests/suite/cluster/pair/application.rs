@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use super::{Pair, Role};
 use crate::support::Client;
 use crate::support::process::wait_until;
 
@@ -79,6 +80,15 @@ impl Application {
             connection: None,
             failure_count: 0,
             longest_wait: Duration::ZERO,
+        }
+    }
+
+    /// Connects to a node past HAProxy, also if the pair requires TLS and a password.
+    #[track_caller]
+    pub(super) fn on_node(pair: &Pair, role: Role) -> Self {
+        Self {
+            connection: Some(pair.connect(role)),
+            ..Self::new(pair.address(role))
         }
     }
 

@@ -7,7 +7,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::support::cli::{command, larder_fails, larder_json, larder_ok};
 use crate::support::process::{Running, wait_until};
 use crate::support::server::{free_port, larderd};
-use crate::support::third_party::needs;
+use crate::support::third_party::{in_path, needs};
 
 #[test]
 fn cluster_dev_shows_a_failover_and_a_failback() {
@@ -20,6 +20,8 @@ fn cluster_dev_shows_a_failover_and_a_failback() {
         .args(["cluster", "dev", "--pair", "--port", &port.to_string()])
         .args(["--admin-port", &free_port().to_string(), "--larderd"])
         .arg(larderd())
+        .arg("--haproxy")
+        .arg(in_path("haproxy"))
         .args(["--", "-m", "8", "-t", "1"])
         .env("TMPDIR", directory.path())
         .stdout(log.reopen().expect("a file"));

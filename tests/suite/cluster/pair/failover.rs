@@ -17,24 +17,33 @@ const OUTAGE_DURATION: Duration = Duration::from_secs(6);
 /// Starts a pair and HAProxy, with version 1 of the sessions on both nodes.
 #[track_caller]
 pub(super) fn start_with(sessions: Range<usize>, outage: Outage, flags: &[&str]) -> Option<Pair> {
-    let mut pair = Pair::prepare_for(outage, flags)?;
+    let mut pair = match outage {
+        Outage::CutOff => Pair::require_network(flags)?,
+        Outage::Killed | Outage::Frozen => Pair::prepare_on_network(flags),
+    };
+    start_all(&mut pair, sessions);
+    Some(pair)
+}
+
+/// Like [`start_with`], for a pair that has been prepared.
+#[track_caller]
+pub(crate) fn start_all(pair: &mut Pair, sessions: Range<usize>) {
     pair.start_nodes();
-    Application::new(pair.address(Role::Primary)).write(sessions, 1);
+    Application::on_node(pair, Role::Primary).write(sessions, 1);
     pair.await_current();
     pair.start_haproxy();
-    Some(pair)
 }
 
 #[track_caller]
 pub(super) fn assert_has_all(pair: &Pair, role: Role, sessions: Range<usize>, version: u32) {
-    let reads = Application::new(pair.address(role)).read(sessions, version);
+    let reads = Application::on_node(pair, role).read(sessions, version);
     assert!(reads.are_all_hits(), "{role:?}: {reads:?}\n{}", pair.logs());
 }
 
 #[test]
 fn sessions_survive_a_failover_and_a_failback() {
     needs!("haproxy");
-    let mut pair = start_with(0..300, Outage::Killed, &[]).expect("a pair on loopback");
+    let mut pair = start_with(0..300, Outage::Killed, &[]).expect("a pair");
     let mut application = Application::new(pair.endpoint());
     assert_eq!(application.read(0..300, 1).hits, 300);
 

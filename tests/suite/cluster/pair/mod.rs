@@ -1,6 +1,6 @@
 //! A primary and a standby (`--pair`) behind HAProxy, with the packaged configuration of HAProxy.
 //!
-//! `nodes.rs` runs the daemons, `haproxy.rs` runs HAProxy, and `network.rs` gives each daemon a host of its own.
+//! `nodes.rs` runs the daemons, `haproxy.rs` runs HAProxy, and `network` gives each daemon a host of its own.
 //! `application.rs` is the client of these tests. Those with web frameworks are in `guides/pair.rs`.
 
 mod application;

@@ -4,11 +4,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use rustix::process::Signal;
 
-use super::haproxy::Haproxy;
-use super::network::Network;
+use super::haproxy::{Addresses, CACHE_PORT, CHECK_PORT, Haproxy, packaged_config};
+use super::network::{Host, Network};
 use crate::admin::get;
-use crate::support::process::wait_until;
-use crate::support::server::free_port;
+use crate::support::process::{skip, wait_until};
+use crate::support::server::{free_port, larderd};
 use crate::support::{Authority, Client, Server, Supervisor};
 
 /// The users of [`Pair::secure`].
@@ -38,7 +38,7 @@ pub(crate) enum Outage {
     Killed,
     /// The process gets SIGSTOP, while its kernel still accepts connections.
     Frozen,
-    /// The host loses its network. Needs [`Pair::prepare_for`].
+    /// The host loses its network. Needs the test network.
     CutOff,
 }
 
@@ -51,15 +51,13 @@ struct Node {
 }
 
 impl Node {
-    /// The nodes share the number of their admin port, because HAProxy checks the same port on both.
-    fn both_at(hosts: [Ipv4Addr; 2]) -> [Self; 2] {
-        let admin_port = free_port();
-        hosts.map(|host| Self {
+    fn at(host: Ipv4Addr, port: u16, admin_port: u16) -> Self {
+        Self {
             server: None,
-            address: (host, free_port()).into(),
+            address: (host, port).into(),
             admin: (host, admin_port).into(),
             without_tls: None,
-        })
+        }
     }
 }
 
@@ -70,6 +68,8 @@ pub(crate) struct Pair {
     network: Option<Network>,
     /// Used for every start of either node. `FILES` in a flag is replaced by a path prefix for the files of that node.
     pub(crate) flags: Vec<String>,
+    /// Used for every start of HAProxy.
+    pub(crate) haproxy_config: String,
     directory: tempfile::TempDir,
 }
 
@@ -82,33 +82,83 @@ impl Pair {
         pair
     }
 
-    /// Chooses the ports, without starting a node.
+    /// Chooses the ports on loopback, without starting a node.
     pub(crate) fn prepare(flags: &[&str]) -> Self {
+        // HAProxy checks the same port on both nodes.
+        let admin_port = free_port();
+        let node_at = |host| Node::at(Ipv4Addr::new(127, 0, 0, host), free_port(), admin_port);
         Self {
             haproxy: None,
-            nodes: Node::both_at([Ipv4Addr::LOCALHOST, Ipv4Addr::new(127, 0, 0, 2)]),
+            nodes: [1, 2].map(node_at),
             network: None,
             flags: flags.iter().map(ToString::to_string).collect(),
+            haproxy_config: packaged_config(),
             directory: tempfile::tempdir().expect("a directory"),
         }
     }
 
-    /// Like [`Self::prepare`], but gives each node its own host if the outage needs that. Returns `None` if the test
-    /// has to be skipped.
+    /// Like [`Self::prepare`], but on the test network. Without the privileges for that, says so and uses loopback.
+    #[track_caller]
+    pub(crate) fn prepare_on_network(flags: &[&str]) -> Self {
+        Self::try_on_network(flags).unwrap_or_else(|error| {
+            skip(&format!("the test network; using loopback: {error}"));
+            Self::prepare(flags)
+        })
+    }
+
+    /// For tests that make no sense on loopback. Returns `None` if the test has to be skipped.
+    #[track_caller]
+    pub(crate) fn require_network(flags: &[&str]) -> Option<Self> {
+        let report = |error: &String| skip(&format!("the test network needs root: {error}"));
+        Self::try_on_network(flags).inspect_err(report).ok()
+    }
+
+    /// Uses the test network only if the outage needs it. Returns `None` if the test has to be skipped.
     #[track_caller]
     pub(crate) fn prepare_for(outage: Outage, flags: &[&str]) -> Option<Self> {
-        let mut pair = Self::prepare(flags);
-        if outage == Outage::CutOff {
-            pair.network = Some(Network::enter()?);
-            pair.nodes = Node::both_at(Role::BOTH.map(Network::address));
+        match outage {
+            Outage::CutOff => Self::require_network(flags),
+            Outage::Killed | Outage::Frozen => Some(Self::prepare(flags)),
         }
-        Some(pair)
+    }
+
+    #[track_caller]
+    fn try_on_network(flags: &[&str]) -> Result<Self, String> {
+        let node_for = |role| Node::at(Host::from(role).address(), CACHE_PORT, CHECK_PORT);
+        let mut pair = Self::prepare(flags);
+        pair.network = Some(Network::enter()?);
+        pair.nodes = Role::BOTH.map(node_for);
+        Ok(pair)
+    }
+
+    pub(crate) const fn has_network(&self) -> bool {
+        self.network.is_some()
+    }
+
+    #[track_caller]
+    pub(crate) const fn network(&self) -> &Network {
+        self.network.as_ref().expect("the test network")
+    }
+
+    /// The host under which the other node and HAProxy know a node.
+    pub(crate) fn host_name(&self, role: Role) -> String {
+        match self.network {
+            Some(_) => Host::from(role).name().to_owned(),
+            None => self.address(role).ip().to_string(),
+        }
+    }
+
+    fn entries(&self) -> [String; 2] {
+        Role::BOTH.map(|role| format!("{}:{}", self.host_name(role), self.address(role).port()))
     }
 
     /// Makes both nodes require TLS and a password from their next start on. Applications authenticate as `shop`.
     pub(crate) fn secure(&mut self, authority: &Authority) {
         let hosts = Role::BOTH.map(|role| self.address(role).ip().to_string());
-        authority.sign_for_hosts("server", &[&hosts[0], &hosts[1], "127.0.0.1"]);
+        let names = Role::BOTH.map(|role| self.host_name(role));
+        let mut hosts: Vec<_> = hosts.iter().chain(&names).map(String::as_str).collect();
+        hosts.push("127.0.0.1");
+        authority.sign_for_hosts("server", &hosts);
         let users = authority.path("users", "txt");
         std::fs::write(&users, USERS).expect("a file");
         let password = authority.path("password", "txt");
@@ -130,7 +180,7 @@ impl Pair {
     /// Starts both nodes, and waits until replication is current.
     #[track_caller]
     pub(crate) fn start_nodes(&mut self) {
-        for role in Role::BOTH {
+        for role in [Role::Standby, Role::Primary] {
             self.start_node(role, &[]);
         }
         self.await_current();
@@ -143,33 +193,54 @@ impl Pair {
         let mut flags: Vec<_> = flags.iter().map(String::as_str).collect();
         flags.push("-v");
         flags.extend(extra_flags);
-        let server = match &self.network {
-            Some(network) => Server::start_inside(&network.namespace(role), &flags),
-            None => Server::start_bare(&flags),
+        self.nodes[role as usize].server = Some(self.start_on_host(role, &flags, &[]));
+    }
+
+    /// Starts larderd with only these flags on the host of a node.
+    #[track_caller]
+    pub(crate) fn start_on_host(
+        &self,
+        role: Role,
+        flags: &[&str],
+        environment: &[(&str, &str)],
+    ) -> Server {
+        match &self.network {
+            Some(network) => {
+                let command = network.command(role.into(), larderd());
+                Server::start_through(command, flags, environment)
+            }
+            None => Server::start_bare_with(flags, environment),
+        }
+    }
+
+    /// Starts a node as `systemctl start` does, which returns when the node reports that it is ready.
+    #[track_caller]
+    pub(crate) fn start_service(&mut self, role: Role, supervisor: &Supervisor) {
+        let flags = self.flags_of(role);
+        let mut flags: Vec<_> = flags.iter().map(String::as_str).collect();
+        let server = if self.has_network() {
+            flags.push("-v");
+            let environment = [("NOTIFY_SOCKET", &*supervisor.path("notify"))];
+            let server = self.start_on_host(role, &flags, &environment);
+            while !supervisor.notification().starts_with("READY=1") {}
+            server
+        } else {
+            supervisor.start(&flags, Vec::new())
         };
         self.nodes[role as usize].server = Some(server);
     }
 
-    /// Starts a node on loopback as `systemctl start` does, which returns when the node reports that it is ready.
-    #[track_caller]
-    pub(crate) fn start_service(&mut self, role: Role, supervisor: &Supervisor) {
-        let flags = self.flags_of(role);
-        let flags: Vec<_> = flags.iter().map(String::as_str).collect();
-        self.nodes[role as usize].server = Some(supervisor.start(&flags, Vec::new()));
-    }
-
     fn flags_of(&self, role: Role) -> Vec<String> {
         let node = &self.nodes[role as usize];
-        let [primary, standby] = Role::BOTH.map(|role| self.address(role));
         let mut flags = vec![
-            format!("--pair={primary},{standby}"),
+            format!("--pair={}", self.entries().join(",")),
             format!("-l{}", node.address.ip()),
             format!("-p{}", node.address.port()),
             format!("--admin={}", node.admin),
             "--public-metrics".to_owned(),
             "-t1".to_owned(),
         ];
-        // On its own host, a node finds itself in `--pair` by its address.
+        // On its own host, a node finds itself in `--pair` by its name.
         if self.network.is_none() {
             let address = node.address;
             flags.push(format!("--advertise={}||{}", address.ip(), address.port()));
@@ -185,8 +256,7 @@ impl Pair {
     /// Sends a signal, and waits until the node has exited. Its log remains available.
     #[track_caller]
     pub(crate) fn stop(&mut self, role: Role, signal: Signal) {
-        let server = self.nodes[role as usize].server.as_mut();
-        let server = server.expect("a node that was started");
+        let server = self.server_mut(role);
         server.signal(signal);
         let status = server.await_exit();
         let is_expected = status.success() || signal == Signal::KILL;
@@ -198,7 +268,7 @@ impl Pair {
         match outage {
             Outage::Killed => self.stop(role, Signal::KILL),
             Outage::Frozen => self.server(role).pause(),
-            Outage::CutOff => self.network.as_ref().expect("a network").cut_off(role),
+            Outage::CutOff => self.network().cut_off(role.into()),
         }
     }
 
@@ -208,13 +278,19 @@ impl Pair {
         match outage {
             Outage::Killed => self.start_node(role, &[]),
             Outage::Frozen => self.server(role).signal(Signal::CONT),
-            Outage::CutOff => self.network.as_ref().expect("a network").reconnect(role),
+            Outage::CutOff => self.network().heal(),
         }
     }
 
     #[track_caller]
     pub(crate) fn server(&self, role: Role) -> &Server {
         let server = self.nodes[role as usize].server.as_ref();
+        server.expect("a node that was started")
+    }
+
+    #[track_caller]
+    pub(crate) fn server_mut(&mut self, role: Role) -> &mut Server {
+        let server = self.nodes[role as usize].server.as_mut();
         server.expect("a node that was started")
     }
 
@@ -279,7 +355,7 @@ impl Pair {
         }
     }
 
-    /// Starts HAProxy once the primary is ready. A test that calls this needs `haproxy`.
+    /// Starts or restarts HAProxy once the primary is ready. A test that calls this needs `haproxy`.
     #[track_caller]
     pub(crate) fn start_haproxy(&mut self) {
         self.await_ready(Role::Primary);
@@ -290,8 +366,19 @@ impl Pair {
     /// Starts HAProxy with another port for its health checks.
     #[track_caller]
     pub(crate) fn start_haproxy_checking(&mut self, check_port: u16) {
-        let [primary, standby] = Role::BOTH.map(|role| self.address(role));
-        self.haproxy = Some(Haproxy::start(primary, standby, check_port));
+        // A restart keeps the address that applications use.
+        let listen_port = match self.haproxy.take() {
+            Some(previous) => previous.address.port(),
+            None if self.has_network() => CACHE_PORT,
+            None => free_port(),
+        };
+        let addresses = Addresses {
+            listen_port,
+            nodes: self.entries(),
+            check_port,
+        };
+        let network = self.network.as_ref();
+        self.haproxy = Some(Haproxy::start(&self.haproxy_config, addresses, network));
     }
 
     /// The address of HAProxy, which applications use.
@@ -300,17 +387,22 @@ impl Pair {
         self.haproxy.as_ref().expect("HAProxy").address
     }
 
+    #[track_caller]
+    pub(crate) fn haproxy_log(&self) -> String {
+        self.haproxy.as_ref().expect("HAProxy").log()
+    }
+
     /// How often HAProxy has marked the primary as down.
     #[track_caller]
     pub(crate) fn failover_count(&self) -> usize {
-        let log = self.haproxy.as_ref().expect("HAProxy").log();
+        let log = self.haproxy_log();
         log.matches("larder-pair/primary is DOWN").count()
     }
 
     /// The node to which HAProxy sends new connections.
     #[track_caller]
     pub(crate) fn routed_to(&self) -> Role {
-        let log = self.haproxy.as_ref().expect("HAProxy").log();
+        let log = self.haproxy_log();
         if log.rfind("larder-pair/primary is DOWN") > log.rfind("larder-pair/primary is UP") {
             Role::Standby
         } else {

@@ -16,8 +16,8 @@ const SESSIONS: Range<usize> = 0..300_000;
 fn restart_in_turn(order: [Role; 2]) {
     needs!("haproxy");
     let supervisors = Role::BOTH.map(|_| Supervisor::new());
-    let mut pair = Pair::prepare(&["-m128"]);
-    for role in Role::BOTH {
+    let mut pair = Pair::prepare_on_network(&["-m128"]);
+    for role in [Role::Standby, Role::Primary] {
         pair.start_service(role, &supervisors[role as usize]);
     }
     pair.await_current();

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::{Outage, Pair, Role};
+use super::{Pair, Role};
 use crate::support::Server;
 use crate::support::cli::{larder, larder_fails, larder_json, larder_ok};
 use crate::support::process::wait_until;
@@ -67,7 +67,7 @@ fn doctor_notices_a_blocked_health_check_on_both_nodes_and_through_haproxy() {
 fn doctor_says_within_two_minutes_that_a_blocked_health_check_prevents_failover() {
     needs!("haproxy");
     // The nodes get hosts of their own, so that their admin listeners are not on loopback.
-    let Some(mut pair) = Pair::prepare_for(Outage::CutOff, &[]) else {
+    let Some(mut pair) = Pair::require_network(&[]) else {
         return;
     };
     pair.start_nodes();
