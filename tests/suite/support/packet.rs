@@ -5,10 +5,17 @@ use super::Client;
 pub(crate) mod opcode {
     pub(crate) const GET: u8 = 0x00;
     pub(crate) const SET: u8 = 0x01;
+    pub(crate) const ADD: u8 = 0x02;
+    pub(crate) const REPLACE: u8 = 0x03;
+    pub(crate) const DELETE: u8 = 0x04;
+    pub(crate) const INCREMENT: u8 = 0x05;
     pub(crate) const FLUSH: u8 = 0x08;
     pub(crate) const GETQ: u8 = 0x09;
     pub(crate) const NOOP: u8 = 0x0a;
     pub(crate) const STAT: u8 = 0x10;
+    pub(crate) const SETQ: u8 = 0x11;
+    pub(crate) const DELETEQ: u8 = 0x14;
+    pub(crate) const TOUCH: u8 = 0x1c;
     pub(crate) const GAT: u8 = 0x1d;
     pub(crate) const LIST: u8 = 0x20;
     pub(crate) const AUTH: u8 = 0x21;

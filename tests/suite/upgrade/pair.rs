@@ -2,15 +2,22 @@
 
 use std::path::{Path, PathBuf};
 
+use rustix::process::Signal;
+
 use super::{BATCH, release, release_has, stop};
+use crate::cluster::pair::{Application, Pair, Reader, Role, start_all};
 use crate::support::process::wait_until;
 use crate::support::server::{free_port, use_program};
+use crate::support::third_party::needs;
 use crate::support::{Server, path_text};
 
 const SESSION_COUNT: usize = 10_000;
 
 /// Sessions that get a new value while a node is down, and as many end with a logout.
 const CHANGED_COUNT: usize = 500;
+
+/// The packaged configuration of the first release with pairs, which users may keep when they upgrade their nodes.
+const OLD_HAPROXY_CONFIG: &str = include_str!("haproxy-0.6.0.cfg");
 
 /// `program` is `None` for this version.
 fn start(directory: &Path, ports: [u16; 2], index: usize, program: Option<PathBuf>) -> Server {
@@ -91,4 +98,89 @@ fn a_rolling_upgrade_of_a_pair_loses_no_session_and_undoes_no_logout() {
             expect(&servers, &versions);
         }
     }
+}
+
+/// Upgrades a released pair that serves clients through HAProxy. `config` is `None` for the packaged configuration.
+fn upgrade_behind_haproxy(config: Option<&str>, order: [Role; 2], flags: &[&str]) {
+    // For each node, there is a block of sessions that change while it is down, and one that ends.
+    let block = |index: usize| index * CHANGED_COUNT..(index + 1) * CHANGED_COUNT;
+    let changed = |role| block(2 * role as usize);
+    let deleted = |role| block(2 * role as usize + 1);
+    let idle = block(4).start..SESSION_COUNT;
+
+    let mut pair = Pair::prepare_on_network(flags);
+    if let Some(config) = config {
+        pair.haproxy_config = config.to_owned();
+    }
+    use_program(Some(release()));
+    start_all(&mut pair, 0..SESSION_COUNT);
+    use_program(None);
+    let reader = Reader::start(pair.endpoint(), idle.clone(), 1);
+    let mut application = Application::new(pair.endpoint());
+    let mut logs = format!("{flags:?}\n");
+    for role in order {
+        pair.stop(role, Signal::TERM);
+        logs += &format!("released {}:\n{}", role.name(), pair.server(role).log());
+        application.write(changed(role), 2);
+        application.delete(deleted(role));
+        pair.start_node(role, &[]);
+        pair.await_ready(role);
+        pair.await_current();
+    }
+    pair.await_routing_to(Role::Primary);
+    logs += &pair.logs();
+    let reads = reader.finish();
+    assert!(reads.are_all_hits(), "{reads:?}\n{logs}");
+
+    let mut assert_has_all = || {
+        let reads = application.read(idle.clone(), 1);
+        assert!(reads.are_all_hits(), "{reads:?}\n{logs}");
+        for role in Role::BOTH {
+            let reads = application.read(changed(role), 2);
+            assert!(reads.are_all_hits(), "{role:?}: {reads:?}\n{logs}");
+            let reads = application.read(deleted(role), 1);
+            assert_eq!(reads.misses, CHANGED_COUNT, "{role:?}: {logs}");
+        }
+    };
+    assert_has_all();
+    pair.stop(Role::Primary, Signal::KILL);
+    assert_has_all();
+}
+
+fn upgrade_with_each_persistence(config: Option<&str>, order: [Role; 2]) {
+    needs!("haproxy");
+    if !release_has("--pair") {
+        return;
+    }
+    for flags in [
+        &[][..],
+        &["--snapshot=FILES.snapshot"],
+        &["--memory-file=FILES.memory"],
+    ] {
+        upgrade_behind_haproxy(config, order, flags);
+    }
+}
+
+#[test]
+#[ignore = "make test-upgrade"]
+fn upgrading_the_primary_first_loses_no_session_with_the_old_haproxy_configuration() {
+    upgrade_with_each_persistence(Some(OLD_HAPROXY_CONFIG), [Role::Primary, Role::Standby]);
+}
+
+#[test]
+#[ignore = "make test-upgrade"]
+fn upgrading_the_standby_first_loses_no_session_with_the_old_haproxy_configuration() {
+    upgrade_with_each_persistence(Some(OLD_HAPROXY_CONFIG), [Role::Standby, Role::Primary]);
+}
+
+#[test]
+#[ignore = "make test-upgrade"]
+fn upgrading_the_primary_first_loses_no_session_with_the_new_haproxy_configuration() {
+    upgrade_with_each_persistence(None, [Role::Primary, Role::Standby]);
+}
+
+#[test]
+#[ignore = "make test-upgrade"]
+fn upgrading_the_standby_first_loses_no_session_with_the_new_haproxy_configuration() {
+    upgrade_with_each_persistence(None, [Role::Standby, Role::Primary]);
 }

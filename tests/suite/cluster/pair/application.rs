@@ -16,7 +16,7 @@ const BATCH_SIZE: usize = 250;
 /// A pair replicates every key, so the sessions have no common prefix.
 const PREFIXES: [&str; 4] = ["memc.sess.key.", "shop:_session_id:", ":1:django.", ""];
 
-fn key(number: usize) -> String {
+pub(super) fn key(number: usize) -> String {
     format!("{}{number:08}", PREFIXES[number % PREFIXES.len()])
 }
 
@@ -43,11 +43,11 @@ pub(super) fn batches(numbers: Range<usize>) -> impl Iterator<Item = Range<usize
 
 /// The outcome of reading sessions.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(super) struct Reads {
-    pub(super) hits: usize,
-    pub(super) misses: usize,
+pub(crate) struct Reads {
+    pub(crate) hits: usize,
+    pub(crate) misses: usize,
     /// Values of another version than the expected one.
-    pub(super) stale: usize,
+    pub(crate) stale: usize,
 }
 
 impl AddAssign for Reads {
@@ -59,12 +59,12 @@ impl AddAssign for Reads {
 }
 
 impl Reads {
-    pub(super) const fn are_all_hits(self) -> bool {
+    pub(crate) const fn are_all_hits(self) -> bool {
         self.hits > 0 && self.misses == 0 && self.stale == 0
     }
 }
 
-pub(super) struct Application {
+pub(crate) struct Application {
     address: SocketAddr,
     connection: Option<Client>,
     /// Attempts that ended with a broken connection.
@@ -74,7 +74,7 @@ pub(super) struct Application {
 }
 
 impl Application {
-    pub(super) const fn new(address: SocketAddr) -> Self {
+    pub(crate) const fn new(address: SocketAddr) -> Self {
         Self {
             address,
             connection: None,
@@ -85,7 +85,7 @@ impl Application {
 
     /// Connects to a node past HAProxy, also if the pair requires TLS and a password.
     #[track_caller]
-    pub(super) fn on_node(pair: &Pair, role: Role) -> Self {
+    pub(crate) fn on_node(pair: &Pair, role: Role) -> Self {
         Self {
             connection: Some(pair.connect(role)),
             ..Self::new(pair.address(role))
@@ -133,14 +133,14 @@ impl Application {
     }
 
     #[track_caller]
-    pub(super) fn write(&mut self, numbers: Range<usize>, version: u32) {
+    pub(crate) fn write(&mut self, numbers: Range<usize>, version: u32) {
         for batch in batches(numbers) {
             self.send_quiet(&set_requests(batch, version));
         }
     }
 
     #[track_caller]
-    pub(super) fn delete(&mut self, numbers: Range<usize>) {
+    pub(crate) fn delete(&mut self, numbers: Range<usize>) {
         for batch in batches(numbers) {
             let request = |number| format!("delete {} noreply\r\n", key(number));
             self.send_quiet(&batch.map(request).collect::<String>());
@@ -148,7 +148,7 @@ impl Application {
     }
 
     #[track_caller]
-    pub(super) fn read(&mut self, numbers: Range<usize>, version: u32) -> Reads {
+    pub(crate) fn read(&mut self, numbers: Range<usize>, version: u32) -> Reads {
         let mut reads = Reads::default();
         for batch in batches(numbers) {
             let request = |number| format!("mg {} v\r\n", key(number));
@@ -173,13 +173,13 @@ impl Application {
 }
 
 /// A thread that reads sessions in turn until it is finished or dropped.
-pub(super) struct Reader {
+pub(crate) struct Reader {
     must_stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<(Reads, Application)>>,
 }
 
 impl Reader {
-    pub(super) fn start(address: SocketAddr, numbers: Range<usize>, version: u32) -> Self {
+    pub(crate) fn start(address: SocketAddr, numbers: Range<usize>, version: u32) -> Self {
         const PAUSE: Duration = Duration::from_millis(20);
         let must_stop = Arc::new(AtomicBool::new(false));
         let is_stopped = Arc::clone(&must_stop);
@@ -202,7 +202,7 @@ impl Reader {
     }
 
     #[track_caller]
-    pub(super) fn finish(mut self) -> Reads {
+    pub(crate) fn finish(mut self) -> Reads {
         self.must_stop.store(true, Ordering::Relaxed);
         let thread = self.thread.take().expect("a thread");
         let (reads, application) = thread.join().expect("a reader");

@@ -12,6 +12,9 @@ mod network;
 mod nodes;
 mod option;
 mod restarts;
+mod routing;
 mod status;
 
+pub(crate) use application::{Application, Reader};
+pub(crate) use failover::start_all;
 pub(crate) use nodes::{Outage, Pair, Role};

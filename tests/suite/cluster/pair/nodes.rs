@@ -392,6 +392,12 @@ impl Pair {
         self.haproxy.as_ref().expect("HAProxy").log()
     }
 
+    #[track_caller]
+    pub(crate) fn await_haproxy_log(&self, text: &str) {
+        let is_logged = wait_until(|| self.haproxy_log().contains(text));
+        assert!(is_logged, "{text}\n{}", self.logs());
+    }
+
     /// How often HAProxy has marked the primary as down.
     #[track_caller]
     pub(crate) fn failover_count(&self) -> usize {
