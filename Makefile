@@ -58,6 +58,7 @@ IMAGE_ROOT = target/bookworm.tar
 # Debian packages that are unpacked here, because their installation starts a service.
 PROMETHEUS = target/prometheus
 ETCD = target/etcd
+NEWEST_HAPROXY = target/newest-haproxy
 RUST_CLIENT = target/clients/debug/memcache_tls
 SEGCACHE = target/segcache/release/segcache_trace
 # Requests to a cache of Twitter, for `make hit-ratio TRACE=twitter`.
@@ -79,7 +80,7 @@ PYTHON_SOURCES = $(filter-out tests/%,$(PYTHON_SCRIPTS))
 JAVASCRIPT_FILES = $(call scripts,'*.js' '*.mjs' '*.cjs')
 PYTHON_LINTERS = target/python-linters
 
-.PHONY: help rust run install-client test test-frameworks test-upgrade test-sanitizer check check-api check-instructions check-msrv check-scripts bench compare hit-ratio probe fuzz image-test package package-test soak clean deps
+.PHONY: help rust run install-client test test-frameworks test-newest-haproxy test-upgrade test-sanitizer check check-api check-instructions check-msrv check-scripts bench compare hit-ratio probe fuzz image-test package package-test soak clean deps
 
 help:
 	@awk -F ':.*## ' '/^##@ / { print "\n" substr($$0, 5) } \
@@ -176,6 +177,12 @@ test-frameworks: deps ## Install Django, Flask, Rails, PHP and Express, run the 
 	@# These tests measure how long a failover takes, so they run one at a time.
 	$(CARGO) test --locked --release --test suite guides::pair -- --ignored --nocapture --test-threads 1
 
+test-newest-haproxy: deps ## Run the failover tests with the newest HAProxy that Debian has, instead of the installed one
+	$(APT) update
+	tests/package/newest-haproxy.sh $(NEWEST_HAPROXY)
+	LARDER_REQUIRE_DEPS=1 LARDER_HAPROXY=$(CURDIR)/$(NEWEST_HAPROXY)/haproxy $(CARGO) test --locked --test suite -- \
+		cluster::pair package::pair --include-ignored --skip full_cache --skip many_fault_episodes
+
 bench: ## Benchmark store, protocols and sessions in process
 	$(CARGO) bench --locked --bench store --bench protocol --bench session
 
@@ -265,7 +272,8 @@ soak: deps fuzz ## Long tests: fuzzing, random traffic for an hour, 100 million 
 	LARDER_TEST_TIMEOUT_S=600 \
 		$(CARGO) test --locked --release --test suite cluster::replication::large -- --ignored --nocapture --test-threads 1
 	LARDER_CLIENT_SESSIONS=10000 $(CARGO) test --locked --release --test suite cluster::replication::clients
-	$(CARGO) test --locked --release --test suite cluster::pair -- --ignored --nocapture --test-threads 1
+	seed=$$(date +%s); echo "LARDER_SEED=$$seed"; LARDER_SEED=$$seed \
+		$(CARGO) test --locked --release --test suite cluster::pair -- --ignored --nocapture --test-threads 1
 	LARDER_TRAFFIC_SECONDS=$(TRAFFIC_SECONDS) $(CARGO) test --locked --test suite traffic::random_traffic -- --nocapture
 	LARDER_TRAFFIC_COMMANDS=$(TRAFFIC_COMMANDS) $(CARGO) test --locked --release --test suite traffic::commands_on_cold -- --nocapture
 	LARDER_REFILL_MB=16,1024 LARDER_TEST_TIMEOUT_S=2400 \

@@ -6,7 +6,7 @@ on:
   pull_request:
   workflow_dispatch:
   schedule:
-    # Mondays: new advisories on dependencies, and the sanitizer.
+    # Mondays: new advisories on dependencies, the sanitizer, and the newest HAProxy.
     - cron: "0 5 * * 1"
 
 permissions:
@@ -73,6 +73,17 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
       - run: rustup toolchain install --profile minimal nightly
       - run: make test-sanitizer
+
+  newest-haproxy:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-24.04
+    container:
+      image: rust:1.95-bookworm
+      # The test network needs namespaces.
+      options: --init --privileged
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+      - run: make test-newest-haproxy
 
   dependencies:
     runs-on: ubuntu-24.04

@@ -6,7 +6,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::cli::{command, larder_fails, larder_json, larder_ok};
 use crate::support::process::{Running, wait_until};
-use crate::support::server::{free_port, larderd};
+use crate::support::server::{free_port, larderd, remove_test_variables};
 use crate::support::third_party::{in_path, needs};
 
 #[test]
@@ -16,6 +16,7 @@ fn cluster_dev_shows_a_failover_and_a_failback() {
     let log = tempfile::NamedTempFile::new().expect("a file");
     let port = free_port();
     let mut command = command();
+    remove_test_variables(&mut command);
     command
         .args(["cluster", "dev", "--pair", "--port", &port.to_string()])
         .args(["--admin-port", &free_port().to_string(), "--larderd"])
