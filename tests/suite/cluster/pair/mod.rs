@@ -8,6 +8,7 @@ mod dev;
 mod failover;
 mod full_cache;
 mod haproxy;
+mod lost_contact;
 mod network;
 mod nodes;
 mod option;
@@ -15,6 +16,12 @@ mod restarts;
 mod routing;
 mod status;
 
+use std::time::Duration;
+
 pub(crate) use application::{Application, Reader};
 pub(crate) use failover::start_all;
 pub(crate) use nodes::{Outage, Pair, Role};
+
+/// The standby decides what to do with its replicas ten seconds after it has lost contact, which it notices within
+/// a few seconds.
+const DECISION_TIME: Duration = Duration::from_secs(14);
