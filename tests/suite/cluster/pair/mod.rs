@@ -8,6 +8,7 @@ mod dev;
 mod failover;
 mod full_cache;
 mod haproxy;
+mod history;
 mod lost_contact;
 mod network;
 mod nodes;
