@@ -68,6 +68,8 @@ TRACE_FILE = $(if $(filter twitter,$(TRACE)),$(TWITTER_TRACE),$(TRACE))
 VALUES = target/values
 # Test suites of the Python clients.
 FOREIGN_SUITES = target/foreign/.ready
+# Python clients that only `make test-frameworks` needs. oslo.cache has too many dependencies for `make deps`.
+PAIR_CLIENTS = target/pair-clients
 FUZZ_TARGETS ?= $(basename $(notdir $(wildcard tests/fuzz/targets/*.rs)))
 # Duration of each fuzz target, in seconds.
 FUZZ_SECONDS ?= 60
@@ -171,8 +173,8 @@ deps: $(VENV)/.ready $(FOREIGN_SUITES) $(NODE_CLIENTS) $(PROMETHEUS)/.ready $(ET
 	case " $$missing " in *" haproxy "*) $(call disable,haproxy) ;; esac; \
 	case " $$missing " in *" memcached "*) $(call disable,memcached) ;; esac
 
-test-frameworks: deps ## Install Django, Flask, Rails, PHP and Express, run the applications in docs/examples
-	$(call install,curl php-cli php-memcached puma ruby-byebug ruby-connection-pool ruby-dalli ruby-listen ruby-rails)
+test-frameworks: deps $(PAIR_CLIENTS)/.ready ## Install Django, Flask, Rails, PHP and Express, run the applications in docs/examples
+	$(call install,curl php-cli php-memcache php-memcached puma ruby-byebug ruby-connection-pool ruby-dalli ruby-listen ruby-rails)
 	$(CARGO) test --locked --test suite guides -- --ignored --skip guides::pair
 	@# These tests measure how long a failover takes, so they run one at a time.
 	$(CARGO) test --locked --release --test suite guides::pair -- --ignored --nocapture --test-threads 1
@@ -341,6 +343,11 @@ $(VENV)/.ready: tests/clients/requirements.txt
 		$$(grep -E "^(emcache|pylibmc)=" $<) 2> /dev/null || \
 		{ $(call install,g++ libmemcached-dev python3-dev zlib1g-dev); }
 	$(VENV)/bin/pip install --quiet --disable-pip-version-check -r $<
+	@touch $@
+
+$(PAIR_CLIENTS)/.ready: tests/clients/pair/requirements.txt $(VENV)/.ready
+	python3 -m venv $(@D)
+	$(@D)/bin/pip install --quiet --disable-pip-version-check -r $< -c tests/clients/requirements.txt
 	@touch $@
 
 # Test suites of the Python clients. Only their source distributions have them.

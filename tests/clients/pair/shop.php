@@ -1,5 +1,5 @@
 <?php
-// A shop with the session handler of php-memcached and its default settings.
+// A shop with the session handler of php-memcached and the settings that the test passes to PHP.
 // tests/suite/guides/pair.rs describes the pages.
 declare(strict_types=1);
 

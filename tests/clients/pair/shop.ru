@@ -3,11 +3,11 @@
 require "openssl"
 require "rack/session/dalli"
 
-# The test passes the manual's settings for Rails, which need only this much of the framework.
-config = Struct.new(:cache_store).new
+# The test passes the manual's settings for dalli. Those for TLS need only this much of Rails.
+address = ENV.fetch("CACHE_ADDRESS")
+options = eval("{ namespace: 'shop', #{ENV.fetch('CACHE_SETTINGS')} }")
+config = Struct.new(:cache_store).new([:mem_cache_store, address, options])
 Rails = Struct.new(:application).new(Struct.new(:config).new(config))
-eval(ENV.fetch("CACHE_SETTINGS"))
-_store, address, options = config.cache_store
 if ENV.key?("CACHE_CA")
   eval(ENV.fetch("CACHE_TLS_SETTINGS").sub("/etc/larder/ca.pem", ENV.fetch("CACHE_CA")))
   options.update(username: "shop", password: "sh0p-s3cret")

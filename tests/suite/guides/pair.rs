@@ -7,8 +7,12 @@
 //! * `/login?first=A&end=B` creates the sessions of the users from A to B - 1, and replies with their number.
 //! * `/count?first=A&end=B` replies how many of these users are still logged in.
 //!
+//! `deletes.rs` tests the guide's settings for the client libraries that have no shop.
+//!
 //! Unlike most tests, these assert durations, so they run one at a time. `--nocapture` shows their measurements.
 
+mod deletes;
+mod settings;
 mod shop;
 mod users;
 
@@ -30,17 +34,28 @@ const RECOVERY_TIME_MAX: Duration = Duration::from_secs(2);
 /// Active users who may be logged out, or kept out by a session lock that a switch has left behind.
 const AFFECTED_USERS_MAX: usize = 2;
 
-/// How long the active users are observed after each switch.
-const OBSERVATION_TIME: Duration = Duration::from_secs(5);
+/// How long the active users are observed after their pages must have recovered.
+const OBSERVATION_TIME: Duration = Duration::from_secs(3);
 
 static MACHINE: Mutex<()> = Mutex::new(());
 
+/// PHP's pages can fail while HAProxy still tries to connect to a host that is cut off. HAProxy then delivers their
+/// requests for the session lock to the standby, and these users have to wait until the lock expires.
+fn recovery_time_max(framework: Framework, outage: Outage) -> Duration {
+    match (framework, outage) {
+        (Framework::Php | Framework::PhpWithDefaults, Outage::CutOff) => {
+            RECOVERY_TIME_MAX + settings::php_lock_expiry()
+        }
+        _ => RECOVERY_TIME_MAX,
+    }
+}
+
 /// Waits until HAProxy switches to a node, and returns the period after it in which the users were observed.
 #[track_caller]
-fn observe_switch(pair: &Pair, role: Role) -> Range<Instant> {
+fn observe_switch(pair: &Pair, role: Role, recovery_max: Duration) -> Range<Instant> {
     pair.await_routing_to(role);
     let switched = Instant::now();
-    std::thread::sleep(OBSERVATION_TIME);
+    std::thread::sleep(recovery_max + OBSERVATION_TIME);
     switched..Instant::now()
 }
 
@@ -53,7 +68,11 @@ struct Affected {
 }
 
 /// Also prints what the active users have experienced.
-fn count_affected(histories: &[History], periods: &[Range<Instant>; 2]) -> Affected {
+fn count_affected(
+    histories: &[History],
+    periods: &[Range<Instant>; 2],
+    recovery_max: Duration,
+) -> Affected {
     let mut slowest = [Duration::ZERO; 2];
     let mut logged_out = 0;
     let mut late = 0;
@@ -61,7 +80,7 @@ fn count_affected(histories: &[History], periods: &[Range<Instant>; 2]) -> Affec
         let mut is_late = false;
         for (period, slowest) in periods.iter().zip(&mut slowest) {
             match history.recovery_time(period) {
-                Some(time) if time <= RECOVERY_TIME_MAX => *slowest = time.max(*slowest),
+                Some(time) if time <= recovery_max => *slowest = time.max(*slowest),
                 _ => is_late = true,
             }
         }
@@ -107,13 +126,14 @@ fn lose_the_primary(framework: Framework, outage: Outage, is_expected: fn(&Affec
     let active_users = ActiveUsers::start(shop.address, ACTIVE_USERS);
     std::thread::sleep(Duration::from_secs(1));
 
+    let recovery_max = recovery_time_max(framework, outage);
     let begun = Instant::now();
     pair.begin_outage(Role::Primary, outage);
-    let failover = observe_switch(&pair, Role::Standby);
+    let failover = observe_switch(&pair, Role::Standby, recovery_max);
     let idle_on_standby = shop.for_users("/count", IDLE_USERS);
     let ended = Instant::now();
     pair.end_outage(Role::Primary, outage);
-    let failback = observe_switch(&pair, Role::Primary);
+    let failback = observe_switch(&pair, Role::Primary, recovery_max);
     let histories = active_users.finish();
     let idle_on_primary = shop.for_users("/count", IDLE_USERS);
 
@@ -124,7 +144,7 @@ fn lose_the_primary(framework: Framework, outage: Outage, is_expected: fn(&Affec
         failback.start - ended,
         pair.failover_count()
     );
-    let affected = count_affected(&histories, &[failover, failback]);
+    let affected = count_affected(&histories, &[failover, failback], recovery_max);
     let idle = [idle_on_standby, idle_on_primary];
     assert_eq!(idle, [IDLE_USERS.len(); 2], "{}", logs(&pair));
     assert!(is_expected(&affected), "{affected:?}\n{}", logs(&pair));
@@ -164,5 +184,13 @@ outage_tests!(php: Php, django: DjangoWithRetries, dalli: Dalli, dalli_with_tls:
 fn djangos_own_backend_logs_out_the_users_who_wait_for_a_frozen_primary() {
     lose_the_primary(Framework::Django, Outage::Frozen, |affected| {
         affected.logged_out > AFFECTED_USERS_MAX && affected.late == 0
+    });
+}
+
+#[test]
+#[ignore = "installs packages: make test-frameworks"]
+fn phps_default_lock_expiry_locks_out_the_users_of_a_primary_that_is_cut_off() {
+    lose_the_primary(Framework::PhpWithDefaults, Outage::CutOff, |affected| {
+        affected.late > AFFECTED_USERS_MAX
     });
 }

@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
+use super::settings::{self, GUIDE};
 use crate::guides::example;
 use crate::guides::site::section;
 use crate::support::Authority;
@@ -19,6 +20,8 @@ use crate::support::third_party::{in_path, python, root};
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Framework {
     Php,
+    /// PHP without the guide's expiry for session locks.
+    PhpWithDefaults,
     /// Django with its own backend in place of the guide's.
     Django,
     /// Django with the backend of the guide.
@@ -26,8 +29,6 @@ pub(super) enum Framework {
     Dalli,
     DalliWithTlsAndPassword,
 }
-
-const GUIDE: &str = "docs/high-availability.md";
 
 /// The code under a heading of the guide that is meant for this file, with the address of this test's cache.
 #[track_caller]
@@ -44,8 +45,13 @@ impl Framework {
     fn command(self, address: SocketAddr, cache: SocketAddr) -> Command {
         let mut command;
         match self {
-            Self::Php => {
+            Self::Php | Self::PhpWithDefaults => {
                 command = Command::new(in_path("php"));
+                // This is PHP's default, and also the default lifetime of a session lock.
+                command.args(["-d", "max_execution_time=30"]);
+                if self == Self::Php {
+                    command.args(["-d", &settings::of(settings::PHP_SESSIONS)]);
+                }
                 command.args(["-q", "-S", &address.to_string(), "shop.php"]);
                 // As under PHP-FPM, a page that waits for the cache does not hold up those of other users.
                 command.env("PHP_CLI_SERVER_WORKERS", "24");
@@ -64,8 +70,7 @@ impl Framework {
             }
             Self::Dalli | Self::DalliWithTlsAndPassword => {
                 command = Command::new(in_path("puma"));
-                let file = "config/environments/production.rb";
-                command.env("CACHE_SETTINGS", guide_code("Rails", file, cache));
+                command.env("CACHE_SETTINGS", settings::of("dalli"));
                 command.args(["--environment=production", "shop.ru"]);
                 command.arg(format!("--bind=tcp://{address}"));
             }
