@@ -16,13 +16,13 @@
 //!
 //! Uploads cannot be evicted, so clients that never finish theirs could exhaust the memory. Together, uploads may hold
 //! [`SHARE_PERCENT`] of it. Above that, or if no other memory is left, uploads that have received nothing for
-//! [`UPLOAD_IDLE_TIMEOUT_S`] are dropped. Their clients get an error when they next send data. A dropped set fails
-//! at the moment of the drop: it deletes the value that the key has then, but not one that is stored afterwards.
+//! [`UPLOAD_IDLE_TIMEOUT_S`] are dropped. That only frees their memory. The put fails when its client next sends data,
+//! because a failed set deletes the key's value, and only a request's own write path can report that.
 
 use std::io::{IoSlice, IoSliceMut};
 
 use super::put::{AppendedPart, PutDecision};
-use super::upload_state::{PutTail, UploadState};
+use super::upload_state::{PutTail, UploadState, UploadTarget};
 use crate::store::Store;
 use crate::store::api::{HashedKey, Pin, Put, PutReply, PutStatus, Upload};
 use crate::store::item;
@@ -353,11 +353,9 @@ impl Shard {
             .map(|(id, _)| id)
             .collect();
         for id in &paused {
-            self.fail_upload(*id);
-            let head = self
-                .transfers
-                .uploads
-                .take_item(*id, &self.common.upload_budget);
+            let target = self.upload_target(*id);
+            let budget = &self.common.upload_budget;
+            let head = self.transfers.uploads.take_item(*id, target, budget);
             self.free_chunks(head);
         }
         !paused.is_empty()
@@ -366,6 +364,18 @@ impl Shard {
     pub(in crate::store) fn upload_key(&self, id: usize) -> Vec<u8> {
         let chunk = self.memory.at(self.upload_head(id));
         ItemHeader::read(chunk).key(chunk).to_vec()
+    }
+
+    fn upload_target(&self, id: usize) -> UploadTarget {
+        if let Some(target) = self.transfers.uploads.dropped_target(id) {
+            return target.clone();
+        }
+        let chunk = self.memory.at(self.upload_head(id));
+        let header = ItemHeader::read(chunk);
+        UploadTarget {
+            key: header.key(chunk).into(),
+            value_size: header.stored_size(chunk),
+        }
     }
 
     /// Moves bytes from the front of `rest` into an upload.
@@ -505,18 +515,12 @@ impl Shard {
         }
     }
 
-    /// Treats an upload that ran out of memory like a failed put.
+    /// Treats an upload that ran out of memory, or was dropped, like a failed put.
     pub(in crate::store) fn fail_upload(&mut self, id: usize) {
         let state = self.transfers.uploads.get(id);
-        if state.head.is_none() {
-            return;
-        }
-        let chunk = self.memory.at(state.head);
-        let header = ItemHeader::read(chunk);
-        let bytes = header.key(chunk).to_vec();
-        let size = header.stored_size(chunk);
-        let key = HashedKey::new(&bytes, state.hash);
-        self.put_failed(&key, &state.put, size, PutStatus::NoMemory);
+        let target = self.upload_target(id);
+        let key = HashedKey::new(&target.key, state.hash);
+        self.put_failed(&key, &state.put, target.value_size, PutStatus::NoMemory);
     }
 
     pub(in crate::store) fn finish_upload(

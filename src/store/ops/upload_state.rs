@@ -35,11 +35,20 @@ pub(in crate::store) struct PutTail {
     pub(super) left: usize,
 }
 
+/// The item that an upload is meant to become.
+#[derive(Clone, Debug)]
+pub(super) struct UploadTarget {
+    pub(super) key: Box<[u8]>,
+    pub(super) value_size: u32,
+}
+
 #[derive(Debug)]
 struct CountedUpload {
     state: UploadState,
     /// Bytes that have been received, or are reserved for the next read.
     counted: u32,
+    /// Set once the upload has been dropped, which frees the item that holds its key.
+    dropped_target: Option<UploadTarget>,
 }
 
 /// The bytes that the uploads of all shards hold. It has a cache line of its own, because workers write to it.
@@ -69,7 +78,7 @@ pub(super) struct Uploads {
 
 impl Uploads {
     pub(super) fn add(&mut self, state: UploadState) -> usize {
-        self.all.insert(CountedUpload { state, counted: 0 })
+        self.all.insert(CountedUpload { state, counted: 0, dropped_target: None })
     }
 
     pub(super) fn get(&self, id: usize) -> UploadState {
@@ -88,10 +97,16 @@ impl Uploads {
 
     /// Drops an upload, and returns its partly filled item for the caller to free. The client gets an error when it
     /// next sends data.
-    pub(super) fn take_item(&mut self, id: usize, budget: &UploadBudget) -> ItemHandle {
+    pub(super) fn take_item(&mut self, id: usize, target: UploadTarget, budget: &UploadBudget) -> ItemHandle {
         let upload = &mut self.all[id];
+        upload.dropped_target = Some(target);
         budget.refund(std::mem::take(&mut upload.counted));
         std::mem::replace(&mut upload.state.head, ItemHandle::NONE)
+    }
+
+    /// `None` unless the upload has been dropped.
+    pub(super) fn dropped_target(&self, id: usize) -> Option<&UploadTarget> {
+        self.all[id].dropped_target.as_ref()
     }
 
     /// Raises the memory accounted to an upload to a total of `size` bytes. Returns false if all uploads together would

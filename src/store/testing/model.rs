@@ -106,8 +106,6 @@ struct PendingUpload {
     storing: Storing,
     /// Bytes of the value that the store has received.
     sent: usize,
-    /// Set once the map reflects that the store has dropped the upload.
-    is_dropped: bool,
 }
 
 pub struct Model {
@@ -354,7 +352,6 @@ impl Model {
     /// Checks that the store and the map agree on whether the key exists, and returns its entry. Removes evicted items
     /// from the map.
     fn agree(&mut self, key: &[u8]) -> Option<Entry> {
-        self.apply_dropped_uploads(key);
         let expected = self.live(key);
         let there = self
             .store
@@ -419,28 +416,6 @@ impl Model {
         );
     }
 
-    /// Removes the key from the map if the store has dropped the upload of a set for it since the last call, and
-    /// returns whether it has.
-    ///
-    /// Any request that needs memory may drop uploads before it takes effect. This must therefore be called between a
-    /// request and the check of its result.
-    fn apply_dropped_uploads(&mut self, key: &[u8]) -> bool {
-        let mut is_deleted = false;
-        for pending in &mut self.uploads {
-            if pending.storing.key == key
-                && !pending.is_dropped
-                && self.store.has_dropped(&pending.upload)
-            {
-                pending.is_dropped = true;
-                is_deleted |= pending.storing.mode == PutMode::Set;
-            }
-        }
-        if is_deleted {
-            self.entries.remove(key);
-        }
-        is_deleted
-    }
-
     /// Whether a request may legitimately fail with out of memory.
     fn may_refuse(&self) -> bool {
         !self.evict || !self.pins.is_empty() || !self.uploads.is_empty()
@@ -454,7 +429,7 @@ impl Model {
             GraceRole::Recacher,
         ];
         let mut expected = self.agree(key);
-        let mut in_grace = self.in_grace(key);
+        let in_grace = self.in_grace(key);
         let evictions = self.evictions();
         let fetch = Fetch {
             in_grace: ROLES[usize::from(options >> 6)],
@@ -480,10 +455,6 @@ impl Model {
                 let fields = (hit.client_flags(), hit.expiry(), hit.cas(), hit.stale());
                 Some((hit.created(), hit.won(), fields))
             });
-        if self.apply_dropped_uploads(key) {
-            expected = None;
-            in_grace = None;
-        }
         if let Some(old) = in_grace
             && fetch.in_grace != GraceRole::None
         {
@@ -598,7 +569,6 @@ impl Model {
                         upload,
                         storing,
                         sent: 0,
-                        is_dropped: false,
                     });
                     self.continue_upload(options);
                     return;
@@ -620,10 +590,8 @@ impl Model {
             mut upload,
             storing,
             mut sent,
-            is_dropped,
         } = self.uploads.pop().expect("an upload has begun");
-        if is_dropped {
-            // The put has already failed, so a value that was stored since then must survive.
+        if self.store.has_dropped(&upload) {
             let rest = &storing.value[sent..];
             if rest.is_empty() {
                 let reply = self.store.finish_upload(upload, self.now);
@@ -633,6 +601,7 @@ impl Model {
                 assert_eq!(filled, Err(PutStatus::NoMemory));
                 self.store.abort_upload(upload);
             }
+            self.check_refusal(&storing, PutStatus::NoMemory, None);
             self.agree(&key);
             return;
         }
@@ -658,7 +627,6 @@ impl Model {
                 upload,
                 storing,
                 sent,
-                is_dropped,
             });
         } else {
             let old = self.agree_on_old(&storing);
@@ -683,12 +651,9 @@ impl Model {
         &mut self,
         storing: &Storing,
         reply: PutReply,
-        mut old: Option<Entry>,
+        old: Option<Entry>,
         evictions: u64,
     ) {
-        if self.apply_dropped_uploads(&storing.key) {
-            old = None;
-        }
         let mode = storing.mode;
         if reply.status != PutStatus::Stored {
             let needs_item = match reply.status {
@@ -775,7 +740,7 @@ impl Model {
     }
 
     fn delete(&mut self, key: &[u8], options: u8, expiry: Expiry) {
-        let mut old = self.agree(key);
+        let old = self.agree(key);
         let evictions = self.evictions();
         let delete = Delete {
             compare: None,
@@ -786,9 +751,6 @@ impl Model {
             client_flags: None,
         };
         let status = self.store.delete(&self.store.key(key), &delete, self.now);
-        if self.apply_dropped_uploads(key) {
-            old = None;
-        }
         match status {
             DeleteStatus::Deleted { value_size, .. } => {
                 let old = self.entries.remove(key).expect("an item was deleted");
@@ -837,9 +799,6 @@ impl Model {
         let result = self
             .store
             .arithmetic(&self.store.key(key), &request, self.now);
-        if self.apply_dropped_uploads(key) {
-            old = None;
-        }
         match result {
             Ok(counted) => {
                 if counted.created && self.evictions() > evictions {

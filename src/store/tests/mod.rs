@@ -787,7 +787,7 @@ fn unfinished_uploads_leave_memory_for_other_clients() {
 }
 
 #[test]
-fn a_dropped_upload_deletes_the_old_value_but_not_a_later_one() {
+fn a_dropped_upload_changes_its_key_only_when_its_client_gets_the_error() {
     for is_complete in [false, true] {
         let store = store(&testing::config(8));
         let key = store.key(b"key");
@@ -799,9 +799,8 @@ fn a_dropped_upload_deletes_the_old_value_but_not_a_later_one() {
         let now = later(10);
         let shard = store.shard_number(key.hash);
         assert!(store.lock(shard, now).drop_idle_uploads(now));
-        assert!(value(&store, b"key", now).is_err());
+        assert_eq!(value(&store, b"key", now), Ok(b"old".to_vec()));
 
-        set(&store, b"key", b"new", now);
         if is_complete {
             assert_eq!(store.finish_upload(upload, now).status, PutStatus::NoMemory);
         } else {
@@ -809,7 +808,7 @@ fn a_dropped_upload_deletes_the_old_value_but_not_a_later_one() {
             assert_eq!(filled, Err(PutStatus::NoMemory));
             store.abort_upload(upload);
         }
-        assert_eq!(value(&store, b"key", now), Ok(b"new".to_vec()));
+        assert!(value(&store, b"key", now).is_err());
         store.check();
     }
 }

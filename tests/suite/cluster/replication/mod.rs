@@ -13,6 +13,7 @@ mod rebalancing;
 mod restarts;
 mod slow_links;
 mod status;
+mod uploads;
 
 pub(super) use clients::Sessions;
 
