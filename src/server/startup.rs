@@ -6,6 +6,7 @@
 //! from the file.
 
 use std::cell::{LazyCell, RefCell};
+use std::hash::{BuildHasher, RandomState};
 use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::Instant;
@@ -86,6 +87,10 @@ impl StartingServer {
     /// still being recovered are held back, and all others are served.
     pub(crate) fn start_replication(&mut self) -> Result<(), StartError> {
         let server = &mut self.server;
+        if server.shared.start_config.cluster.replicates() {
+            let random = RandomState::new().hash_one(0);
+            server.shared.store.offset_cas_values(random);
+        }
         let file = server.storage.loaded_file();
         let credentials = self.replication_credentials.clone();
         server.replication = ReplicationThreads::start(&server.shared, file, credentials)?;

@@ -2,6 +2,7 @@
 //!
 //! `nodes.rs` runs the daemons, `keys.rs` is a client that fails over, and `proxy.rs` slows a link down.
 
+mod cas_values;
 mod clients;
 mod failures;
 mod keys;

@@ -1,0 +1,31 @@
+//! Moves the CAS values of a replicating node to a random position.
+//!
+//! A client that has failed over presents a CAS value of the other node, which must not match. Two nodes that count
+//! from the same number and apply the same writes would assign the same values all the time.
+
+use crate::store::Store;
+use crate::store::slot::Exempt;
+
+/// Upper bound on the first CAS value of a new store. Values stay exact in a `double`, and within the 2^44 that a
+/// rebalance attributes to the counter of a node that has started empty (`client/rebalance/rules/cas_range.rs`).
+const NEW_SKIP_MAX: u64 = 1 << 42;
+
+/// Upper bound on the skip after a restore, which separates two nodes that have loaded the same file. An item stores
+/// only 32 bits of its sequence number, so the skip must stay far below that for it to keep its CAS value and serial.
+const RESTORED_SKIP_MAX: u64 = 1 << 24;
+
+impl Store {
+    /// Skips a number of write sequence numbers that is derived from `random`. Must be called after the items are
+    /// loaded, and before anything else is stored.
+    pub(crate) fn offset_cas_values(&self, random: u64) {
+        let skip = match self.newest_sequence() {
+            0 => random % NEW_SKIP_MAX,
+            _ => random % RESTORED_SKIP_MAX,
+        };
+        for slot in &self.slots {
+            let mut shard = slot.lock_without_flush(Exempt::Restore);
+            shard.sequence += skip;
+            shard.restored_sequence = shard.sequence;
+        }
+    }
+}
