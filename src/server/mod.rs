@@ -50,6 +50,7 @@ pub use watchdog::Watchdog;
 
 use accept::connection_limit::ConnectionLimit;
 use accept::listener::Sockets;
+use accept::operator_access::OperatorAccess;
 use accept::shared_listeners::SharedListeners;
 use cluster::{ClusterThread, ListUpdater};
 pub(crate) use replication::Patience;
@@ -548,6 +549,7 @@ pub fn raise_descriptor_limit(config: &Config) -> Result<u32, StartError> {
         Some(_) => PAIR_DESCRIPTORS + ADMIN_PAIR_DESCRIPTORS,
         None => config.cluster.copies.len() as u64 * DESCRIPTORS_PER_RULE,
     };
+    let links = links + OperatorAccess::new(&config.cluster).replication_descriptors();
     let spare = workers.saturating_mul(2) + config.admin.descriptors() + SPARE_DESCRIPTORS + links;
     let wanted = u64::from(config.conn_limit);
     let needed = wanted + spare;

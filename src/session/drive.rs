@@ -79,9 +79,9 @@ fn first_held<'i>(
 }
 
 /// True for operator commands: those that report stats, change settings or manage clients. Commands that access keys or
-/// keep a connection busy are excluded.
-fn is_for_operators(request: &Result<Request<'_>, Undecoded>, input: &[u8]) -> bool {
-    match request {
+/// keep a connection busy are excluded, except for the messages of replication peers.
+fn is_for_operators(ctx: &RequestContext<'_>, input: &[u8], binary: bool) -> bool {
+    match &decode(ctx.context, input, binary) {
         Ok(Request::Other(request)) => match &request.command {
             OtherCommand::Admin(command) => !matches!(
                 command,
@@ -98,8 +98,8 @@ fn is_for_operators(request: &Result<Request<'_>, Undecoded>, input: &[u8]) -> b
             | OtherCommand::Copies { .. }
             | OtherCommand::Flush { .. }
             | OtherCommand::Keys(_)
-            | OtherCommand::Noop
-            | OtherCommand::Replicate { .. } => false,
+            | OtherCommand::Noop => false,
+            OtherCommand::Replicate { .. } => ctx.shared().replication().is_some(),
         },
         // The command is not known yet, so wait for the rest of the line. A line above the size limit can only be a
         // multiget, which is not an operator command.
@@ -208,7 +208,7 @@ impl Session {
                 return SessionStep::read(0, 1);
             };
             let binary = self.is_binary(*first);
-            if self.for_operators && !is_for_operators(&decode(ctx.context, input, binary), input) {
+            if self.for_operators && !is_for_operators(ctx, input, binary) {
                 return SessionStep::leave(0, Next::Close);
             }
             return self.batch(ctx, input, binary, allowance);

@@ -343,8 +343,8 @@ impl Session {
         }
     }
 
-    /// Restricts the session to operator commands: any other request closes the connection. Used for clients that were
-    /// sent [`REFUSAL`] because the connection limit is reached.
+    /// Restricts the session to operator commands and replication: any other request closes the connection. Used for
+    /// clients that were sent [`REFUSAL`] because the connection limit is reached.
     pub fn serve_operators_only(&mut self) {
         self.for_operators = true;
     }

@@ -10,8 +10,8 @@
 //!
 //! Start reading at `Acceptor::run`. `listener.rs` binds the sockets, unless `socket_activation.rs` gets them from
 //! systemd, and `shared_listeners.rs` lends them to the workers. `new_client.rs` accepts one connection.
-//! `connection_limit.rs` enforces `-c`, and `operator_access.rs` lets operators in above that limit. TLS connections
-//! pass through `tls_handshake.rs` on their way to a worker.
+//! `connection_limit.rs` enforces `-c`, and `operator_access.rs` lets operators and peers in above that limit. TLS
+//! connections pass through `tls_handshake.rs` on their way to a worker.
 
 pub(super) mod connection_limit;
 pub(super) mod listener;
@@ -97,6 +97,7 @@ impl Acceptor {
         }
         Self {
             rejects: shared.start_config.maxconns_fast,
+            operators: OperatorAccess::new(&shared.start_config.cluster),
             inbox,
             shared,
             server,
@@ -104,7 +105,6 @@ impl Acceptor {
             listeners: listeners.into(),
             spare: spare().ok(),
             warnings: LogLimit::default(),
-            operators: OperatorAccess::default(),
         }
     }
 

@@ -13,6 +13,7 @@ use crate::net::outgoing::OutgoingStream;
 use crate::protocol::ProtocolError;
 use crate::protocol::text::{replication, reply};
 use crate::protocol::tokens::CRLF;
+use crate::session::REFUSAL;
 
 /// Timeout for connecting and for small messages. It is short, because a starting node is not ready until it knows
 /// which of its peers are unreachable.
@@ -139,6 +140,19 @@ impl PeerConnection {
     fn ask(&mut self, request: &[u8], timeout: Duration) -> Result<Vec<u8>, PeerError> {
         self.stream.get_mut().set_deadline(Instant::now() + timeout);
         self.stream.get_mut().send(request)?;
+        let line = self.read_line()?;
+        if line != REFUSAL {
+            return Ok(line);
+        }
+        // A node at its connection limit sends this line first, and then serves its peers anyway. If it has no room
+        // even for them, or runs an older release, it closes the connection.
+        match self.read_line() {
+            Err(PeerError::Closed) => Err(PeerError::from_reply(&line)),
+            next => next,
+        }
+    }
+
+    fn read_line(&mut self) -> Result<Vec<u8>, PeerError> {
         let mut line = Vec::new();
         let read = (&mut self.stream)
             .take(LINE_SIZE_MAX)

@@ -125,7 +125,7 @@ pub(in crate::server) struct AcceptInfo {
     pub(in crate::server) local: Option<IpAddr>,
     pub(in crate::server) listener: Arc<ListenerInfo>,
     pub(in crate::server) assignment: Assignment,
-    /// Accepted above the connection limit: only operator commands are served, see `server/accept/operator_access.rs`.
+    /// Accepted above the connection limit, for operators and peers only, see `server/accept/operator_access.rs`.
     pub(in crate::server) above_limit: bool,
     /// Time of the accept, in seconds of uptime.
     pub(in crate::server) now_s: u32,
@@ -259,6 +259,11 @@ impl ConnectionInfo {
 
     pub(in crate::server) fn set_state(&self, state: PackedState) {
         self.state.store(state.0, Ordering::Relaxed);
+    }
+
+    pub(in crate::server) fn last_command(&self) -> CommandName {
+        let (_, command, _) = PackedState(self.state.load(Ordering::Relaxed)).parts();
+        command
     }
 
     pub(in crate::server) fn set_buffers(&self, size: usize) {

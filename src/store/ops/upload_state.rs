@@ -78,7 +78,11 @@ pub(super) struct Uploads {
 
 impl Uploads {
     pub(super) fn add(&mut self, state: UploadState) -> usize {
-        self.all.insert(CountedUpload { state, counted: 0, dropped_target: None })
+        self.all.insert(CountedUpload {
+            state,
+            counted: 0,
+            dropped_target: None,
+        })
     }
 
     pub(super) fn get(&self, id: usize) -> UploadState {
@@ -97,7 +101,12 @@ impl Uploads {
 
     /// Drops an upload, and returns its partly filled item for the caller to free. The client gets an error when it
     /// next sends data.
-    pub(super) fn take_item(&mut self, id: usize, target: UploadTarget, budget: &UploadBudget) -> ItemHandle {
+    pub(super) fn take_item(
+        &mut self,
+        id: usize,
+        target: UploadTarget,
+        budget: &UploadBudget,
+    ) -> ItemHandle {
         let upload = &mut self.all[id];
         upload.dropped_target = Some(target);
         budget.refund(std::mem::take(&mut upload.counted));

@@ -4,6 +4,7 @@
 
 mod cas_values;
 mod clients;
+mod connection_limit;
 mod failures;
 mod keys;
 mod large;
