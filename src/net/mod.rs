@@ -6,7 +6,7 @@
 //! * Listeners: `unix_socket.rs` manages socket files, `fd_store.rs` keeps sockets open across a restart with systemd,
 //!   and `keepalive.rs` configures TCP keepalive.
 //! * Connections to etcd and to other nodes: `outgoing.rs` is a blocking stream with a deadline, and `http_client.rs`
-//!   speaks HTTP over it.
+//!   speaks HTTP over it. `lookup.rs` resolves their names.
 //!
 //! Start reading at `Stream` in `stream.rs`.
 
@@ -14,6 +14,7 @@ pub(crate) mod datagram;
 pub mod fd_store;
 pub(crate) mod http_client;
 pub(crate) mod keepalive;
+pub(crate) mod lookup;
 pub(crate) mod outgoing;
 pub mod socket;
 pub mod stream;

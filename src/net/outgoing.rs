@@ -1,15 +1,15 @@
 //! Outgoing connection of the daemon, with or without TLS. Its operations block, and share one deadline.
 
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
-use std::sync::{Arc, mpsc};
-use std::thread;
+use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{CertificateError, ClientConfig, ClientConnection, Stream};
 
+use super::lookup::resolve;
 use crate::trusted_certificates::{Certificates, client_config, explain};
 
 /// See [`tls_config`].
@@ -29,7 +29,16 @@ impl OutgoingStream {
         tls: Option<(&OutgoingTls, &str)>,
         until: Instant,
     ) -> io::Result<Self> {
-        let socket = connect_any(&resolve(host, port, until)?, until)?;
+        Self::connect_to(&resolve(host, port, until)?, tls, until)
+    }
+
+    /// Like [`Self::connect`], for a host that has been resolved.
+    pub(crate) fn connect_to(
+        addresses: &[SocketAddr],
+        tls: Option<(&OutgoingTls, &str)>,
+        until: Instant,
+    ) -> io::Result<Self> {
+        let socket = connect_any(addresses, until)?;
         socket.set_nodelay(true)?;
         let session = tls.map(|(tls, name)| {
             let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
@@ -39,6 +48,10 @@ impl OutgoingStream {
             socket: TimedSocket { socket, until },
             session: session.transpose()?,
         })
+    }
+
+    pub(crate) fn peer_address(&self) -> io::Result<SocketAddr> {
+        self.socket.socket.peer_addr()
     }
 
     pub(crate) const fn set_deadline(&mut self, until: Instant) {
@@ -156,28 +169,6 @@ fn remaining(until: Instant) -> io::Result<Duration> {
         return Err(io::Error::new(ErrorKind::TimedOut, "no answer in time"));
     }
     Ok(left)
-}
-
-/// Resolves a host name. The system resolver takes no timeout, so it runs on its own thread.
-pub(crate) fn resolve(host: &str, port: u16, until: Instant) -> io::Result<Vec<SocketAddr>> {
-    if let Ok(ip) = host.parse() {
-        return Ok(vec![SocketAddr::new(ip, port)]);
-    }
-    let (sender, found) = mpsc::channel();
-    let host = host.to_owned();
-    thread::Builder::new()
-        .name("larder-resolve".to_owned())
-        .spawn(move || {
-            let found = (host.as_str(), port).to_socket_addrs();
-            // The caller may have timed out already.
-            let _ = sender.send(found.map(Iterator::collect));
-        })?;
-    found.recv_timeout(remaining(until)?).unwrap_or_else(|_| {
-        Err(io::Error::new(
-            ErrorKind::TimedOut,
-            "the name was not resolved in time",
-        ))
-    })
 }
 
 /// A blocking socket whose operations all share one deadline.

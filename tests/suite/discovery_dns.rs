@@ -657,6 +657,35 @@ fn without_its_file_a_daemon_keeps_the_saved_names() {
 }
 
 #[test]
+fn an_unreachable_replication_peer_is_looked_up_before_the_interval_ends() {
+    let port = free_port();
+    let mut pods: Hosts = hosts(2);
+    pods.iter_mut().for_each(|pod| pod.1 = fresh_address());
+    let dns = NameServer::start(DnsAnswer::Hosts(pods.clone()));
+    let volume = ConfigMap::new(&names(2, port));
+    let (name, ip) = pods[0];
+    let own = [
+        &*format!("-l{ip}"),
+        &format!("-p{port}"),
+        &format!("--advertise={name}|{ip}|{port}"),
+        "--cluster-dns-interval=86400",
+        "--copies=s:=gomemcache",
+    ];
+    let address = dns.address.to_string();
+    let flags = volume.flags(&address, &own);
+    let server = Server::start_bare(&flags.iter().map(String::as_str).collect::<Vec<_>>());
+    let mut client = Client::tcp((ip, port).into());
+    let mut await_address = |ip: Ipv4Addr| {
+        let is_listed = wait_until(|| listed(&mut client).0.contains(&format!("|{ip}|")));
+        assert!(is_listed, "{}", server.log());
+    };
+    await_address(pods[1].1);
+    pods[1].1 = fresh_address();
+    dns.set_answer(DnsAnswer::Hosts(pods.clone()));
+    await_address(pods[1].1);
+}
+
+#[test]
 fn new_pods_continue_with_the_version_of_the_only_state_file() {
     let port = free_port();
     let mut pods: Hosts = hosts(3);

@@ -115,7 +115,8 @@ pub(super) const ROWS: &[Setting] = &[
     },
     Setting {
         name: "cluster-dns-interval",
-        help: "Interval between DNS lookups.",
+        help: "Interval between DNS lookups. While replication cannot reach a peer, the names in \
+               --cluster-dns-names are looked up every two seconds.",
         ..integer!("SECONDS", cluster.dns_interval_s, 1..=86_400)
     },
     Setting {

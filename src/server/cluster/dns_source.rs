@@ -29,8 +29,8 @@ use crate::time::unix_us;
 /// Retry delay after a lookup that failed or lacked addresses, unless the configured interval is shorter.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Retry delay while there is no list yet, or a listed node has no address. It is short because clients with
-/// auto-discovery send all keys to this node in the meantime.
+/// Retry delay while there is no list yet, a listed node has no address, or replication cannot reach a peer. It is
+/// short because clients with auto-discovery send their keys to the wrong node in the meantime.
 const FIRST_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct DnsSource {
@@ -195,6 +195,13 @@ impl NodeSource for DnsSource {
         }
         let left = self.next_lookup.saturating_duration_since(Instant::now());
         left.min(CHECK_INTERVAL)
+    }
+
+    fn suspect_addresses(&mut self) {
+        // If the records decide which nodes exist, an early lookup would drop a node that is only restarting.
+        if matches!(self.subject, DnsSubject::Hosts(_)) {
+            self.next_lookup = self.next_lookup.min(Instant::now() + FIRST_RETRY_INTERVAL);
+        }
     }
 
     fn reload(&mut self) {

@@ -223,6 +223,12 @@ impl ListUpdater {
                 self.source.reload();
                 is_requested = false;
             }
+            if shared
+                .replication()
+                .is_some_and(|it| !it.errors.lock().is_empty())
+            {
+                self.source.suspect_addresses();
+            }
             self.source.set_load(shared.load());
             // Poll after every message, not only on timeout. A steady stream of messages must not let the etcd lease
             // expire, and a list that a client has set just before shutdown must be saved.

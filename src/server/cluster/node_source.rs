@@ -20,6 +20,9 @@ pub(super) trait NodeSource: Send {
     /// Receives this node's current load before each call of [`Self::poll`].
     fn set_load(&mut self, _: NodeLoad) {}
 
+    /// Called before [`Self::poll`] while replication cannot reach a peer, which may have a new address.
+    fn suspect_addresses(&mut self) {}
+
     /// Called on SIGHUP. The next poll, which follows immediately, must reload the source's files.
     fn reload(&mut self) {}
 

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::address::PeerAddresses;
 use super::credentials::ReplicationCredentials;
 use super::error::PeerError;
 use super::peer::{HANDSHAKE_TIMEOUT, PeerConnection, PeerProtocol};
@@ -71,6 +72,7 @@ impl LinkThread {
             link: link.clone(),
             access: Arc::clone(&access),
             credentials: Arc::clone(credentials),
+            addresses: PeerAddresses::new(&link.peer),
             connection: None,
             batch_timeout: BatchTimeout::new(Instant::now()),
             grace_until: Some(Instant::now() + STARTUP_GRACE),
@@ -98,6 +100,7 @@ struct LinkSender {
     access: Arc<LinkAccess>,
     /// The credentials that any link has last read successfully.
     credentials: Arc<Mutex<ReplicationCredentials>>,
+    addresses: PeerAddresses,
     connection: Option<PeerConnection>,
     batch_timeout: BatchTimeout,
     /// The end of [`STARTUP_GRACE`]. `None` once the peer has answered.
@@ -158,7 +161,11 @@ impl LinkSender {
             PeerProtocol::Old => Err(PeerError::OldVersion),
             PeerProtocol::None => Ok(Reply::NoSuchRule),
         };
-        self.connection = Some(connection);
+        // Another server may have taken over the peer's old address, and would never close this connection.
+        let may_be_stranger = matches!(reply, Err(_) | Ok(Reply::NoSuchRule | Reply::Waiting(_)));
+        if !(may_be_stranger && self.addresses.has_moved_from(connection.address()?)) {
+            self.connection = Some(connection);
+        }
         reply
     }
 
@@ -178,12 +185,13 @@ impl LinkSender {
         reply
     }
 
-    fn connect(&self) -> Result<PeerConnection, PeerError> {
+    fn connect(&mut self) -> Result<PeerConnection, PeerError> {
         let credentials = {
             let mut credentials = self.credentials.lock();
             credentials.reload();
             credentials.clone()
         };
-        PeerConnection::open(&self.link.peer, &credentials)
+        let addresses = self.addresses.get().map_err(PeerError::Io)?;
+        PeerConnection::open(&self.link.peer, addresses, &credentials)
     }
 }

@@ -7,15 +7,12 @@ use crate::cluster::pair::{HostAddress, Lookup};
 use crate::cluster::replication::PairMember;
 use crate::config::Config;
 use crate::config::admin::AdminListen;
-use crate::net::outgoing;
+use crate::net::lookup::{self, SLOW_LOOKUP_TIMEOUT};
 use crate::start_error::StartError;
 
 /// Timeout for resolving each name. It is short, because the peer's name is not needed, and its lookup may hang while
 /// the peer or the name server is down.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Timeout of the second attempt, which leaves the resolver time to try its other name servers.
-const SLOW_LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(in crate::server) struct PairMembership {
     pub(in crate::server) member: PairMember,
@@ -47,7 +44,7 @@ impl PairMembership {
 }
 
 fn look_up(host: &str, timeout: Duration) -> Lookup {
-    let found = outgoing::resolve(host, 0, Instant::now() + timeout).map_err(|error| {
+    let found = lookup::resolve(host, 0, Instant::now() + timeout).map_err(|error| {
         let cause = error.to_string();
         let detail = cause.strip_prefix("failed to lookup address information: ");
         detail.unwrap_or(&cause).to_owned()

@@ -10,6 +10,7 @@
 //! finds this node's role in a pair, and `pair_log.rs` logs what happens to the pair. Start reading at
 //! [`ReplicationThreads::start`].
 
+mod address;
 mod credentials;
 mod error;
 mod link;

@@ -1,6 +1,7 @@
 //! A connection to a peer: TLS, authentication, protocol detection, and the framing of messages.
 
 use std::io::{self, BufRead, BufReader, Read};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use zeroize::Zeroizing;
@@ -44,12 +45,12 @@ pub(super) struct PeerConnection {
 impl PeerConnection {
     pub(super) fn open(
         node: &Node,
+        addresses: &[SocketAddr],
         credentials: &ReplicationCredentials,
     ) -> Result<Self, PeerError> {
-        let host = node.host();
         let tls = credentials.tls.as_ref().map(|tls| (tls, node.name()));
         let until = Instant::now() + HANDSHAKE_TIMEOUT;
-        let stream = OutgoingStream::connect(&host, node.port(), tls, until);
+        let stream = OutgoingStream::connect_to(addresses, tls, until);
         let mut connection = Self {
             stream: BufReader::new(stream.map_err(PeerError::Io)?),
             protocol: PeerProtocol::None,
@@ -71,6 +72,10 @@ impl PeerConnection {
             },
             (Err(error), _) => Err(error),
         }
+    }
+
+    pub(super) fn address(&self) -> io::Result<SocketAddr> {
+        self.stream.get_ref().peer_address()
     }
 
     /// Returns the peer's protocol. A peer without the current one is probed on every call, because no other traffic

@@ -8,6 +8,7 @@ mod connection_limit;
 mod failures;
 mod keys;
 mod large;
+mod names;
 mod nodes;
 mod peer_errors;
 mod proxy;

@@ -1,0 +1,128 @@
+//! A standby that is known by its name, with a resolver that is slow, fails or changes its answer.
+
+use std::net::Ipv4Addr;
+use std::process::Command;
+
+use super::set;
+use crate::cluster::fresh_address;
+use crate::support::process::wait_until;
+use crate::support::server::free_port;
+use crate::support::{Client, Server, path_text};
+
+/// Longer than any test.
+const HANG_S: u32 = 100_000;
+
+struct NamedPair {
+    /// Holds the library that `resolver.c` is compiled to, and the file with its answer.
+    directory: tempfile::TempDir,
+    primary_port: u16,
+    standby_port: u16,
+}
+
+impl NamedPair {
+    fn new() -> Self {
+        let directory = tempfile::tempdir().expect("a directory");
+        let source = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/tests/suite/cluster/replication/resolver.c"
+        );
+        let mut compiler = Command::new("cc");
+        compiler.args(["-shared", "-fPIC", source, "-o"]);
+        let compiled = compiler.arg(directory.path().join("resolver.so")).status();
+        assert!(compiled.expect("a C compiler").success(), "{compiler:?}");
+        Self {
+            directory,
+            primary_port: free_port(),
+            standby_port: free_port(),
+        }
+    }
+
+    fn resolve(&self, delay_s: u32, address: Option<Ipv4Addr>) {
+        let [draft, answer] = ["draft", "answer"].map(|name| self.directory.path().join(name));
+        let address = address.map(|it| it.to_string()).unwrap_or_default();
+        std::fs::write(&draft, format!("{delay_s} {address}")).expect("a file");
+        std::fs::rename(draft, answer).expect("a file");
+    }
+
+    fn start(&self, name: &str, address: Ipv4Addr, port: u16) -> Server {
+        let [library, answer] = ["resolver.so", "answer"].map(|it| self.directory.path().join(it));
+        let flags = [
+            &*format!(
+                "--pair=127.0.0.1:{},standby.test:{}",
+                self.primary_port, self.standby_port
+            ),
+            &format!("--advertise={name}|{address}|{port}"),
+            &format!("-l{address}"),
+            &format!("-p{port}"),
+            "-t1",
+            "-v",
+        ];
+        let environment = [
+            ("LD_PRELOAD", path_text(&library)),
+            ("TEST_RESOLVER", path_text(&answer)),
+        ];
+        Server::start_bare_with(&flags, &environment)
+    }
+
+    fn start_primary(&self) -> Server {
+        self.start("127.0.0.1", Ipv4Addr::LOCALHOST, self.primary_port)
+    }
+
+    fn start_standby(&self, address: Ipv4Addr) -> Server {
+        self.start("standby.test", address, self.standby_port)
+    }
+
+    fn connect_to_standby(&self, address: Ipv4Addr) -> Client {
+        Client::tcp((address, self.standby_port).into())
+    }
+
+    #[track_caller]
+    fn await_replication(&self, primary: &Server, address: Ipv4Addr) {
+        let mut standby = self.connect_to_standby(address);
+        let is_replicated = wait_until(|| {
+            set(&mut primary.connect(), "k", "v");
+            standby.command("mg k") == "HD"
+        });
+        assert!(is_replicated, "{}", primary.log());
+    }
+}
+
+#[test]
+fn a_lookup_may_take_longer_than_the_handshake() {
+    let pair = NamedPair::new();
+    let address = fresh_address();
+    pair.resolve(2, Some(address));
+    let _standby = pair.start_standby(address);
+    pair.await_replication(&pair.start_primary(), address);
+}
+
+#[test]
+fn the_last_address_is_used_while_lookups_fail_or_hang() {
+    let pair = NamedPair::new();
+    let address = fresh_address();
+    pair.resolve(0, Some(address));
+    let mut standby = pair.start_standby(address);
+    let primary = pair.start_primary();
+    pair.await_replication(&primary, address);
+    for delay_s in [0, HANG_S] {
+        pair.resolve(delay_s, None);
+        drop(standby);
+        standby = pair.start_standby(address);
+        pair.await_replication(&primary, address);
+    }
+}
+
+#[test]
+fn a_new_address_is_found_although_another_server_answers_at_the_old_one() {
+    let pair = NamedPair::new();
+    let [old, new] = [(); 2].map(|()| fresh_address());
+    pair.resolve(0, Some(old));
+    let _stranger = Server::start_bare(&[&format!("-l{old}"), &format!("-p{}", pair.standby_port)]);
+    let mut witness = pair.connect_to_standby(old);
+    let primary = pair.start_primary();
+    witness.await_stat("curr_connections", |count| count > 1);
+
+    pair.resolve(0, Some(new));
+    let _standby = pair.start_standby(new);
+    pair.await_replication(&primary, new);
+}
