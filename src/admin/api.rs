@@ -160,9 +160,14 @@ pub(super) fn effective_settings(state: &AdminState) -> Vec<EffectiveSetting> {
 /// `/api/v1/settings`: all settings with their values and sources.
 pub(super) fn settings(state: &AdminState) -> Value {
     let all = effective_settings(state);
-    let settings = all.iter().map(|setting| {
+    // Scripts look settings up by name, so a renamed one is listed under both of its names.
+    let named = all.iter().zip(flags::all()).flat_map(|(setting, row)| {
+        let names = [Some(row.name), row.former_name()].into_iter().flatten();
+        names.map(move |name| (name, setting))
+    });
+    let settings = named.map(|(name, setting)| {
         json!({
-            "name": setting.name,
+            "name": name,
             "value": setting.value,
             "default": setting.default,
             "source": setting.source,

@@ -155,13 +155,13 @@ impl ClusterConfig {
         let credentials = &self.copies_credentials;
         let wrong = match credentials.first_given() {
             Some(given) if !self.replicates() => {
-                return Err(format!("--copies-{given}: needs --copies or --pair"));
+                return Err(format!("--replication-{given}: needs --copies or --pair"));
             }
             _ if !self.copies_unhashed.is_empty() && self.copies.is_empty() => {
                 "--copies-unhashed-prefix: needs --copies"
             }
             _ if credentials.cert_file.is_some() && credentials.ca_file.is_none() => {
-                "--copies-cert: needs --copies-ca"
+                "--replication-cert: needs --replication-ca"
             }
             _ if self.replication_option() == Some("--copies")
                 && self.source() == ClusterSource::None
@@ -169,7 +169,7 @@ impl ClusterConfig {
             {
                 "--copies: replication needs the node list at startup; add --cluster-state FILE"
             }
-            _ => return credentials.check("--copies"),
+            _ => return credentials.check("--replication"),
         };
         Err(wrong.to_owned())
     }
@@ -234,7 +234,7 @@ impl ClusterConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::tests::load_with;
+    use crate::config::tests::{load_file, load_with};
 
     #[test]
     fn an_option_that_conflicts_with_a_pair_is_named() {
@@ -271,6 +271,43 @@ mod tests {
             let loaded = load_with(&format!("--pair a,b {arguments}"), &[]).unwrap();
             let is_warned = loaded.warnings.iter().any(|it| it.starts_with(expected));
             assert!(is_warned, "{:?}", loaded.warnings);
+        }
+    }
+
+    #[test]
+    fn the_credentials_of_replication_have_two_names() {
+        let values = [
+            ("user", "node"),
+            ("password-file", "/p"),
+            ("ca", "/a"),
+            ("cert", "/c"),
+            ("key", "/k"),
+        ];
+        let expected = ClientCredentials {
+            user: Some("node".to_owned()),
+            password_file: Some("/p".into()),
+            ca_file: Some("/a".into()),
+            cert_file: Some("/c".into()),
+            key_file: Some("/k".into()),
+        };
+        for prefix in ["replication", "copies"] {
+            let lines = values.map(|(name, value)| format!("{prefix}-{name} {value}"));
+            let names = values.map(|(name, _)| format!("larder_{prefix}_{name}"));
+            let names = names.map(|name| name.to_uppercase().replace('-', "_"));
+            let environment: Vec<_> = names
+                .iter()
+                .zip(values)
+                .map(|(name, it)| (&**name, it.1))
+                .collect();
+            for loaded in [
+                load_with(&format!("--pair a,b --{}", lines.join(" --")), &[]),
+                load_file(&lines.join("\n"), "--pair a,b", &[]),
+                load_with("--pair a,b", &environment),
+            ] {
+                let loaded = loaded.unwrap();
+                assert_eq!(loaded.config.cluster.copies_credentials, expected);
+                assert!(!loaded.warnings.iter().any(|it| it.contains("unknown")));
+            }
         }
     }
 

@@ -202,7 +202,7 @@ fn variable<'a>(environment: &'a [(String, String)], name: &str) -> Option<&'a S
 
 /// Environment variables of both programs.
 pub fn variables() -> Vec<String> {
-    let settings = flags::all().map(Setting::environment);
+    let settings = flags::all().flat_map(Setting::variables);
     let others = OTHER_VARIABLES.iter().chain(&CLIENT_VARIABLES);
     settings
         .chain(others.map(|name| (*name).to_owned()))
@@ -295,6 +295,9 @@ fn argument(setting: &'static Setting) -> Option<Arg> {
     }
     if let Some(extended) = setting.extended.filter(|name| name.contains('_')) {
         argument = argument.alias(extended);
+    }
+    if let Some(former) = setting.former_name() {
+        argument = argument.alias(former);
     }
     Some(match setting.kind {
         SettingKind::Environment(_) => return None,
@@ -462,8 +465,9 @@ impl LoadedConfig {
     }
 
     fn environment(&mut self, environment: &[(String, String)]) -> Result<(), ConfigError> {
-        for (index, setting) in flags::all().enumerate() {
-            let name = setting.environment();
+        let rows = flags::all().enumerate();
+        let rows = rows.flat_map(|row| row.1.variables().map(move |name| (row, name)));
+        for ((index, setting), name) in rows {
             let Some(value) = variable(environment, &name) else {
                 continue;
             };
@@ -624,15 +628,19 @@ impl LoadedConfig {
                     } else {
                         None
                     };
-                    [extended, Some(setting.name)].into_iter().flatten()
+                    [extended, Some(setting.name), setting.former_name()]
+                        .into_iter()
+                        .flatten()
                 });
                 let near = closest(name, names);
                 let foreign = foreign_options::find(name);
                 let protects = foreign_options::restricts_access(name);
-                if dashes.is_empty() && near.is_none() && !protects {
-                    // The name resembles no larderd option, so it is probably not a typo but a line for another
-                    // program.
-                    self.ignore(name, source, foreign);
+                // Other programs have many names that begin like these, and released versions start with such lines.
+                let is_typo = near.is_some_and(|near| !near.starts_with("replication-"));
+                if dashes.is_empty() && !is_typo && !protects {
+                    // The name resembles no larderd option, so it is probably a line for another program.
+                    let near = near.filter(|_| !foreign_options::asks_for_replication(name));
+                    self.ignore(name, source, foreign.or(near));
                     return Ok(());
                 }
                 let near = foreign.or(near);

@@ -26,21 +26,21 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
     let warnings = [
         (
             weakest.is_some() && credentials.ca_file.is_none(),
-            "it requires TLS; set --copies-ca FILE",
+            "it requires TLS; set --replication-ca FILE",
         ),
         (
             strongest.is_none() && credentials.ca_file.is_some(),
-            "it has no TLS on its advertised port; enable TLS there (-Z), or remove --copies-ca",
+            "it has no TLS on its advertised port; enable TLS there (-Z), or remove --replication-ca",
         ),
         (
             weakest >= Some(verify::REQUIRE) && !has_certificate,
-            "it requires a client certificate; set --copies-cert FILE and --copies-key FILE",
+            "it requires a client certificate; set --replication-cert FILE and --replication-key FILE",
         ),
         (
             config.users_file().is_some()
                 && credentials.user.is_none()
                 && !may_authenticate_by_certificate,
-            "it requires authentication; set --copies-user NAME and --copies-password-file FILE",
+            "it requires authentication; set --replication-user NAME and --replication-password-file FILE",
         ),
     ];
     let causes = warnings.into_iter().filter(|(applies, _)| *applies);
@@ -80,8 +80,8 @@ mod tests {
     use crate::config::tests::load_with;
 
     const TLS: &str = "-Z -o ssl_chain_cert=/c,ssl_ca_cert=/a";
-    const CERTIFICATE: &str = "--copies-ca /a --copies-cert /c --copies-key /k";
-    const USER: &str = "--copies-user node --copies-password-file /p";
+    const CERTIFICATE: &str = "--replication-ca /a --replication-cert /c --replication-key /k";
+    const USER: &str = "--replication-user node --replication-password-file /p";
 
     /// Returns the first replication option that each warning tells the operator to set or remove.
     fn advised(arguments: &str) -> Vec<String> {
@@ -89,7 +89,7 @@ mod tests {
         let loaded = load_with(&arguments, &[]).unwrap();
         let options = loaded.warnings.iter().filter_map(|warning| {
             let mut words = warning.strip_prefix("--copies: ")?.split(' ');
-            words.find_map(|word| word.strip_prefix("--copies-"))
+            words.find_map(|word| word.strip_prefix("--replication-"))
         });
         let options: Vec<String> = options.map(str::to_owned).collect();
         // `--check-config` must not call such a configuration valid.
@@ -104,10 +104,10 @@ mod tests {
         assert_eq!(advised("-Y /y"), ["user"]);
         assert_eq!(advised(&format!("{TLS} -Y /y")), ["ca", "user"]);
         assert_eq!(
-            advised(&format!("{TLS} -Y /y --copies-ca /a {USER}")),
+            advised(&format!("{TLS} -Y /y --replication-ca /a {USER}")),
             [""; 0]
         );
-        assert_eq!(advised("--copies-ca /a"), ["ca"]);
+        assert_eq!(advised("--replication-ca /a"), ["ca"]);
         let without_replication = load_with(&format!("{TLS} -Y /y"), &[]).unwrap();
         assert_eq!(without_replication.warnings, [""; 0]);
     }
@@ -119,7 +119,7 @@ mod tests {
         let [warning] = &*loaded.warnings else {
             panic!("{:?}", loaded.warnings);
         };
-        assert!(warning.starts_with("--pair: ") && warning.contains("--copies-user"));
+        assert!(warning.starts_with("--pair: ") && warning.contains("--replication-user"));
         let loaded = load_with(&format!("--pair a,b -Y /y {USER}"), &[]).unwrap();
         assert_eq!(loaded.warnings, [""; 0]);
     }
@@ -127,10 +127,13 @@ mod tests {
     #[test]
     fn a_client_certificate_replaces_the_password_only_where_it_is_requested() {
         let required = format!("{TLS} -o ssl_verify_mode=2");
-        assert_eq!(advised(&format!("{required} --copies-ca /a")), ["cert"]);
+        assert_eq!(
+            advised(&format!("{required} --replication-ca /a")),
+            ["cert"]
+        );
         assert_eq!(advised(&format!("{required} -Y /y {CERTIFICATE}")), [""; 0]);
         let optional = format!("{TLS} -o ssl_verify_mode=1");
-        assert_eq!(advised(&format!("{optional} --copies-ca /a")), [""; 0]);
+        assert_eq!(advised(&format!("{optional} --replication-ca /a")), [""; 0]);
         assert_eq!(advised(&format!("{optional} -Y /y {CERTIFICATE}")), [""; 0]);
         assert_eq!(advised(&format!("{TLS} -Y /y {CERTIFICATE}")), ["user"]);
     }

@@ -98,6 +98,9 @@ pub fn help_text(setting: &Setting) -> String {
     if let Some(extended) = setting.extended {
         let _ = write!(text, " [-o {extended}]");
     }
+    if let Some(former) = setting.former_name() {
+        let _ = write!(text, " [alias: --{former}]");
+    }
     text
 }
 
@@ -175,6 +178,7 @@ pub(super) fn forms(setting: &Setting) -> Vec<String> {
         forms.push(format!("-{short}{value}"));
     }
     forms.push(format!("--{}{value}", setting.name));
+    forms.extend(setting.former_name().map(|name| format!("--{name}{value}")));
     if let Some(extended) = setting.extended {
         forms.push(match setting.kind {
             SettingKind::Toggle => format!("-o [no_]{extended}"),

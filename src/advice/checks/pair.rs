@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use super::replication::names_credential;
 use crate::advice::Severity::{Note, Warning};
 use crate::advice::metrics::pair::{MemberMetrics, PairMetrics};
 use crate::advice::{Diagnoses, ServerMetrics};
@@ -75,7 +76,7 @@ fn report_link(pair: &PairMetrics, out: &mut Diagnoses<'_>) {
             "give both nodes the same `pair` line, with the same names in the same order, and restart the node that you changed" }
         }
         // The peer is running, and the error names the credential that it demands.
-        (_, Some(error)) if error.contains("copies-") => {
+        (_, Some(error)) if names_credential(error) => {
             report! { out, severity; "{peer} has refused this node for {time}: {error}"; meaning;
             "correct the replication credentials on both nodes; `larderd --check-config` names those that are missing" }
         }

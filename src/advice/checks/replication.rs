@@ -118,7 +118,7 @@ fn report_lag(node: &ReplicationPeerMetrics, out: &mut Diagnoses<'_>) {
             "restart no node until `larder cluster nodes` shows the peer as current" }
         }
         // The peer is running, and the error names the credential that it demands.
-        (_, Some(error)) if error.contains("copies-") => {
+        (_, Some(error)) if names_credential(error) => {
             report! { out, Warning; "cannot replicate to {name} for {time}: {error}"; meaning;
             "correct the replication credentials on all nodes; `larderd --check-config` names those that are missing" }
         }
@@ -130,4 +130,9 @@ fn report_lag(node: &ReplicationPeerMetrics, out: &mut Diagnoses<'_>) {
             "if the peer is down, restart it or start a new host with its name and the node list; it recovers its items from the replicas. If it is gone for good, `larder cluster leave NAME` keeps those items. Restart no other node before that, because a restart drops the replicas" }
         }
     }
+}
+
+/// Whether a link's error names a credential option. Release 0.6.0 uses their former names.
+pub(super) fn names_credential(error: &str) -> bool {
+    error.contains("`replication-") || error.contains("`copies-")
 }

@@ -171,7 +171,7 @@ fn an_unreachable_peer_is_a_warning_once_a_restart_should_have_ended() {
 fn the_fix_for_lag_depends_on_its_cause() {
     let lag = "pair_lag_us 61000000";
     let filling = "pair_state filling";
-    let tls = "pair_error it requires TLS; set `copies-ca`";
+    let tls = "pair_error it requires TLS; set `replication-ca`";
     for (lines, fix) in [
         (&[lag, "pair_state other-settings"][..], "give both nodes"),
         (&[lag, "pair_state apart", tls], "correct the replication"),

@@ -162,7 +162,7 @@ pub(super) const ROWS: &[Setting] = &[
                an IP address, with an optional :PORT that defaults to this node's port. Use the same value on both \
                nodes. A node takes the role of the entry that --advertise names, or otherwise of the entry that \
                resolves to the node's own address and port. For authentication and TLS between the nodes, see \
-               --copies-user and --copies-ca. Cannot be combined with --copies, a node list, --ext-path, \
+               --replication-user and --replication-ca. Cannot be combined with --copies, a node list, --ext-path, \
                --protocol=binary or --drop-privileges.",
         ..field! { "PRIMARY,STANDBY", cluster.pair,
             |value| Some(value.parse().or_else(expected)?), |pair| show_option(pair.as_ref())
@@ -195,32 +195,32 @@ pub(super) const ROWS: &[Setting] = &[
         }
     },
     Setting {
-        name: "copies-user",
+        name: "replication-user",
         help: "User that this node authenticates as for replication, if its peers require authentication (-Y). The \
                user's ACL must grant +@all and must not be limited to key prefixes.",
         ..text!("NAME", cluster.copies_credentials.user)
     },
     Setting {
-        name: "copies-password-file",
+        name: "replication-password-file",
         help: "File with the password of the replication user on its first line. Read again for each new \
                connection.",
         ..text!("FILE", cluster.copies_credentials.password_file)
     },
     Setting {
-        name: "copies-ca",
+        name: "replication-ca",
         help: "Use TLS for replication, and verify the certificates of peers with the CA certificates in this \
                PEM file. Required if peers use TLS (-Z). Each certificate must be valid for the peer's name in the \
                node list or in --pair.",
         ..text!("FILE", cluster.copies_credentials.ca_file)
     },
     Setting {
-        name: "copies-cert",
+        name: "replication-cert",
         help: "PEM file with the client certificate for replication, if peers require one.",
         ..text!("FILE", cluster.copies_credentials.cert_file)
     },
     Setting {
-        name: "copies-key",
-        help: "PEM file with the private key for --copies-cert.",
+        name: "replication-key",
+        help: "PEM file with the private key for --replication-cert.",
         ..text!("FILE", cluster.copies_credentials.key_file)
     },
 ];

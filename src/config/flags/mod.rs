@@ -176,6 +176,15 @@ pub const GROUPS: [(&str, &[Setting]); 10] = [
     ("Ignored memcached options", compatibility::ROWS),
 ];
 
+/// Settings that have been renamed, each with its former name. That name works wherever the current one does.
+const FORMER_NAMES: [(&str, &str); 5] = [
+    ("replication-user", "copies-user"),
+    ("replication-password-file", "copies-password-file"),
+    ("replication-ca", "copies-ca"),
+    ("replication-cert", "copies-cert"),
+    ("replication-key", "copies-key"),
+];
+
 const ROW: Setting = Setting {
     name: "",
     short: None,
@@ -195,8 +204,19 @@ impl Setting {
     pub fn environment(&self) -> String {
         match self.kind {
             SettingKind::Environment(name) => name.to_owned(),
-            _ => format!("LARDER_{}", self.name.to_uppercase().replace('-', "_")),
+            _ => variable_of(self.name),
         }
+    }
+
+    pub(crate) fn former_name(&self) -> Option<&'static str> {
+        let row = FORMER_NAMES.iter().find(|(name, _)| *name == self.name);
+        row.map(|(_, former)| *former)
+    }
+
+    /// The environment variables of this setting. If several are set, the last one applies.
+    pub(super) fn variables(&self) -> impl Iterator<Item = String> {
+        let former = self.former_name().map(variable_of);
+        former.into_iter().chain([self.environment()])
     }
 
     /// The value that is implied when the option is given without a value.
@@ -240,6 +260,10 @@ impl Setting {
     }
 }
 
+fn variable_of(name: &str) -> String {
+    format!("LARDER_{}", name.to_uppercase().replace('-', "_"))
+}
+
 const fn stat(key: &'static str) -> Option<Stat> {
     stat_or(key, "")
 }
@@ -261,7 +285,8 @@ pub fn all() -> impl Iterator<Item = &'static Setting> {
 }
 
 pub fn by_name(name: &str) -> Option<(usize, &'static Setting)> {
-    all().enumerate().find(|(_, setting)| setting.name == name)
+    let is_named = |setting: &Setting| setting.name == name || setting.former_name() == Some(name);
+    all().enumerate().find(|(_, setting)| is_named(setting))
 }
 
 pub fn by_extended(name: &str) -> Option<(usize, &'static Setting)> {

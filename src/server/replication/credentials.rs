@@ -54,6 +54,6 @@ impl ReplicationCredentials {
 const fn credential_files(settings: &ClientCredentials) -> CredentialFiles<'_> {
     CredentialFiles {
         settings,
-        option: "--copies",
+        option: "--replication",
     }
 }

@@ -105,28 +105,29 @@ impl fmt::Display for PeerError {
             Self::OldVersion => {
                 "it runs larder 0.5, which has another replication protocol; upgrade that node"
             }
-            Self::TlsRequired => "it requires TLS; set `copies-ca`",
+            Self::TlsRequired => "it requires TLS; set `replication-ca`",
             Self::Tls(TlsProblem::Plaintext) => {
-                "it does not use TLS; enable TLS on that node, or remove `copies-ca`"
+                "it does not use TLS; enable TLS on that node, or remove `replication-ca`"
             }
             Self::Tls(TlsProblem::UntrustedCertificate) => {
-                "its certificate is not trusted; add the CA that has signed it to `copies-ca`"
+                "its certificate is not trusted; add the CA that has signed it to `replication-ca`"
             }
             Self::TlsTimedOut => "no answer to the TLS handshake in time",
             Self::ClientCertificateRequired => {
-                "it has closed the connection; if it requires a client certificate, set `copies-cert` and `copies-key`"
+                "it has closed the connection; if it requires a client certificate, set `replication-cert` and \
+                 `replication-key`"
             }
             Self::ClientCertificateRejected => {
-                "it has closed the connection; check that it trusts the certificate in `copies-cert`"
+                "it has closed the connection; check that it trusts the certificate in `replication-cert`"
             }
             Self::AuthenticationRequired => {
-                "it requires authentication; set `copies-user` and `copies-password-file`"
+                "it requires authentication; set `replication-user` and `replication-password-file`"
             }
             Self::WrongPassword => {
-                "authentication failure; check `copies-user` and the password in `copies-password-file`"
+                "authentication failure; check `replication-user` and the password in `replication-password-file`"
             }
             Self::PermissionDenied => {
-                "permission denied; `copies-user` needs `+@all` without a key prefix in the peer's users file"
+                "permission denied; `replication-user` needs `+@all` without a key prefix in the peer's users file"
             }
             Self::InvalidReply => "its reply is invalid",
         })

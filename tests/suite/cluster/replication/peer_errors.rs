@@ -39,18 +39,21 @@ fn nodes_use_authentication_and_tls() {
     std::fs::write(&password, "wrong\n").expect("a file");
     let flags = [
         RULE,
-        "--copies-user=node",
+        "--replication-user=node",
         "-Z",
         &format!("-o{},ssl_verify_mode=2", authority.words()),
         &file_flag("auth-file", &authority, "users", "txt"),
-        &file_flag("copies-password-file", &authority, "password", "txt"),
-        &file_flag("copies-ca", &authority, "ca", "pem"),
-        &file_flag("copies-cert", &authority, "server", "pem"),
-        &file_flag("copies-key", &authority, "server", "key"),
+        &file_flag("replication-password-file", &authority, "password", "txt"),
+        &file_flag("replication-ca", &authority, "ca", "pem"),
+        &file_flag("replication-cert", &authority, "server", "pem"),
+        &file_flag("replication-key", &authority, "server", "key"),
     ];
     let cluster = Cluster::prepare(2, &flags, None);
     let servers = [0, 1].map(|index| cluster.launch(index));
-    await_text(&servers[0], "authentication failure; check `copies-user`");
+    await_text(
+        &servers[0],
+        "authentication failure; check `replication-user`",
+    );
     std::fs::write(&password, "s3cret\n").expect("a file");
     await_text(&servers[0], "\"current\"");
     assert!(!servers[0].log().contains("s3cret") && !servers[1].log().contains("s3cret"));
@@ -60,18 +63,18 @@ fn nodes_use_authentication_and_tls() {
 fn tls_errors_name_their_fix() {
     let authority = Authority::new();
     let stranger = Authority::new();
-    let ca = &*file_flag("copies-ca", &authority, "ca", "pem");
-    let other_ca = &*file_flag("copies-ca", &stranger, "ca", "pem");
+    let ca = &*file_flag("replication-ca", &authority, "ca", "pem");
+    let other_ca = &*file_flag("replication-ca", &stranger, "ca", "pem");
     let tls = ["-Z", &format!("-o{}", authority.words()), ca];
-    expect_error(&[], &tls, "it requires TLS; set `copies-ca`");
+    expect_error(&[], &tls, "it requires TLS; set `replication-ca`");
     expect_error(&[ca], &[], "it does not use TLS");
     expect_error(&[other_ca], &tls, "its certificate is not trusted");
     let mutual = [
         "-ossl_verify_mode=2",
-        &file_flag("copies-cert", &authority, "server", "pem"),
-        &file_flag("copies-key", &authority, "server", "key"),
+        &file_flag("replication-cert", &authority, "server", "pem"),
+        &file_flag("replication-key", &authority, "server", "key"),
     ];
-    expect_error(&[ca], &[tls, mutual].concat(), "set `copies-cert`");
+    expect_error(&[ca], &[tls, mutual].concat(), "set `replication-cert`");
 }
 
 #[test]
@@ -83,10 +86,14 @@ fn authentication_errors_name_their_fix() {
         format!("--{option}={}", path.display())
     };
     let users = file_flag("auth-file", "reader:s3cret\nuser reader +@read\n");
-    let password = file_flag("copies-password-file", "s3cret\n");
-    let peer = ["--copies-user=reader", &password, &users];
-    expect_error(&[], &peer, "it requires authentication; set `copies-user`");
-    expect_error(&peer[..2], &peer, "`copies-user` needs `+@all`");
+    let password = file_flag("replication-password-file", "s3cret\n");
+    let peer = ["--replication-user=reader", &password, &users];
+    expect_error(
+        &[],
+        &peer,
+        "it requires authentication; set `replication-user`",
+    );
+    expect_error(&peer[..2], &peer, "`replication-user` needs `+@all`");
 }
 
 #[test]
