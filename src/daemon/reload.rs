@@ -11,7 +11,7 @@ use crate::config::Config;
 use crate::config::flags;
 use crate::config::parse::{self, StartAction};
 use crate::config::value::show_bytes;
-use crate::server::fit_connection_limit;
+use crate::server::{check_replication_credentials, fit_connection_limit};
 use crate::session::Shared;
 
 pub(super) struct Reload {
@@ -57,6 +57,7 @@ impl Reload {
         let store = &mut loaded.config.store;
         store.memory_limit = running.fit_memory_limit(store.memory_limit);
         self.apply_size_limits(&mut loaded.config);
+        self.apply_replication_credentials(&mut loaded.config);
         let changed = changes(&self.config, &loaded.config);
         for (name, is_applied) in &changed {
             if !is_applied {
@@ -139,6 +140,22 @@ impl Reload {
                     log::error!("cannot apply -I {wanted}, keeping {kept}: {cause}");
                     new.store.item_size_max = old.item_size_max;
                 }
+            }
+        }
+    }
+
+    /// Refused credentials are replaced in `new` by the previous ones, as in [`Self::apply_size_limits`].
+    fn apply_replication_credentials(&self, new: &mut Config) {
+        let checked = check_replication_credentials(new);
+        let settings = &mut new.cluster.copies_credentials;
+        match checked {
+            Ok(()) => self
+                .shared
+                .runtime_config
+                .set_replication_credentials(settings),
+            Err(error) => {
+                log::error!("replication credentials not reloaded, keeping the old ones: {error}");
+                settings.clone_from(&self.config.cluster.copies_credentials);
             }
         }
     }

@@ -527,6 +527,11 @@ fn outward_address() -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
+/// Checks that the files with the credentials for replication can be read.
+pub(crate) fn check_replication_credentials(config: &Config) -> Result<(), StartError> {
+    ReplicationCredentials::load(config).map(drop)
+}
+
 /// Lowers the connection limit if the open file limit is too low for it.
 pub fn fit_connection_limit(config: &mut Config) -> Result<(), StartError> {
     let connections = raise_descriptor_limit(config)?;

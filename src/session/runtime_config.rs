@@ -1,10 +1,12 @@
 //! Settings that can change at run time, such as `verbosity`. The store keeps its own run-time settings.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 
 use parking_lot::Mutex;
 
 use crate::config::Config;
+use crate::config::cluster::ClientCredentials;
 
 #[derive(Debug)]
 pub struct RuntimeConfig {
@@ -13,10 +15,11 @@ pub struct RuntimeConfig {
     crawler_sleep_us: AtomicU32,
     crawler_tocrawl: AtomicU32,
     silenced_checks: Mutex<Vec<String>>,
+    replication_credentials: Mutex<Arc<ClientCredentials>>,
 }
 
-// The released type has this trait. The list behind the mutex is only ever replaced as a whole, so a panic cannot leave
-// it half updated.
+// The released type has this trait. The values behind the mutexes are only ever replaced as a whole, so a panic cannot
+// leave them half updated.
 impl std::panic::RefUnwindSafe for RuntimeConfig {}
 
 impl RuntimeConfig {
@@ -27,6 +30,9 @@ impl RuntimeConfig {
             crawler_sleep_us: AtomicU32::new(config.lru_crawler_sleep_us),
             crawler_tocrawl: AtomicU32::new(config.lru_crawler_tocrawl),
             silenced_checks: Mutex::new(config.silenced_checks.clone()),
+            replication_credentials: Mutex::new(Arc::new(
+                config.cluster.copies_credentials.clone(),
+            )),
         }
     }
 
@@ -50,6 +56,15 @@ impl RuntimeConfig {
         *self.silenced_checks.lock() = checks.to_vec();
     }
 
+    /// Every reload yields a new `Arc`, even if the settings are the same.
+    pub(crate) fn replication_credentials(&self) -> Arc<ClientCredentials> {
+        Arc::clone(&self.replication_credentials.lock())
+    }
+
+    pub(crate) fn set_replication_credentials(&self, settings: &ClientCredentials) {
+        *self.replication_credentials.lock() = Arc::new(settings.clone());
+    }
+
     /// Writes the current values into `config`.
     pub(super) fn apply(&self, config: &mut Config) {
         config.verbosity = self.verbosity.load(Ordering::Relaxed);
@@ -57,5 +72,6 @@ impl RuntimeConfig {
         config.lru_crawler_sleep_us = self.crawler_sleep_us.load(Ordering::Relaxed);
         config.lru_crawler_tocrawl = self.crawler_tocrawl.load(Ordering::Relaxed);
         config.silenced_checks = self.silenced_checks.lock().clone();
+        config.cluster.copies_credentials = (*self.replication_credentials()).clone();
     }
 }

@@ -197,13 +197,16 @@ pub(super) const ROWS: &[Setting] = &[
     Setting {
         name: "replication-user",
         help: "User that this node authenticates as for replication, if its peers require authentication (-Y). The \
-               user's ACL must grant +@all and must not be limited to key prefixes.",
+               user's ACL must grant +@all and must not be limited to key prefixes. When a reload changes \
+               the credentials, replication keeps its old connection until it has opened a new one.",
+        reload: true,
         ..text!("NAME", cluster.copies_credentials.user)
     },
     Setting {
         name: "replication-password-file",
         help: "File with the password of the replication user on its first line. Read again for each new \
                connection.",
+        reload: true,
         ..text!("FILE", cluster.copies_credentials.password_file)
     },
     Setting {
@@ -211,16 +214,19 @@ pub(super) const ROWS: &[Setting] = &[
         help: "Use TLS for replication, and verify the certificates of peers with the CA certificates in this \
                PEM file. Required if peers use TLS (-Z). Each certificate must be valid for the peer's name in the \
                node list or in --pair.",
+        reload: true,
         ..text!("FILE", cluster.copies_credentials.ca_file)
     },
     Setting {
         name: "replication-cert",
         help: "PEM file with the client certificate for replication, if peers require one.",
+        reload: true,
         ..text!("FILE", cluster.copies_credentials.cert_file)
     },
     Setting {
         name: "replication-key",
         help: "PEM file with the private key for --replication-cert.",
+        reload: true,
         ..text!("FILE", cluster.copies_credentials.key_file)
     },
 ];

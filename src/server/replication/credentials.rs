@@ -10,24 +10,24 @@ use crate::start_error::StartError;
 
 #[derive(Clone)]
 pub(in crate::server) struct ReplicationCredentials {
-    settings: ClientCredentials,
+    pub(super) settings: ClientCredentials,
     /// `NAME PASSWORD`.
     pub(super) login: Option<Zeroizing<String>>,
     pub(super) tls: Option<OutgoingTls>,
 }
 
 impl ReplicationCredentials {
-    /// Must be called before privileges are dropped.
+    /// Must first be called before privileges are dropped.
     pub(in crate::server) fn load(config: &Config) -> Result<Self, StartError> {
         let settings = &config.cluster.copies_credentials;
         credential_files(settings).check_modes("other nodes");
         Self::read(settings)
     }
 
-    /// Reads the files again. Keeps the current credentials on error, because the files may be unreadable once
-    /// privileges are dropped.
-    pub(super) fn reload(&mut self) {
-        if let Ok(credentials) = Self::read(&self.settings) {
+    /// Reads the files that `settings` names. Keeps the current credentials on error, because the files may be
+    /// unreadable once privileges are dropped.
+    pub(super) fn reload(&mut self, settings: &ClientCredentials) {
+        if let Ok(credentials) = Self::read(settings) {
             *self = credentials;
         }
     }

@@ -16,6 +16,7 @@ use super::error::PeerError;
 use super::peer::{HANDSHAKE_TIMEOUT, PeerConnection, PeerProtocol};
 use super::timeout::BatchTimeout;
 use crate::cluster::replication::{OutgoingLink, Pace, Reply, Request};
+use crate::config::cluster::ClientCredentials;
 use crate::session::{NodeReplication, Shared};
 
 /// Interval between requests while changes are streamed.
@@ -72,6 +73,7 @@ impl LinkThread {
             link: link.clone(),
             access: Arc::clone(&access),
             credentials: Arc::clone(credentials),
+            settings: shared.runtime_config.replication_credentials(),
             addresses: PeerAddresses::new(&link.peer),
             connection: None,
             batch_timeout: BatchTimeout::new(Instant::now()),
@@ -100,6 +102,8 @@ struct LinkSender {
     access: Arc<LinkAccess>,
     /// The credentials that any link has last read successfully.
     credentials: Arc<Mutex<ReplicationCredentials>>,
+    /// The settings for the credentials, as of the last reload that this link has noticed.
+    settings: Arc<ClientCredentials>,
     addresses: PeerAddresses,
     connection: Option<PeerConnection>,
     batch_timeout: BatchTimeout,
@@ -148,6 +152,7 @@ impl LinkSender {
 
     /// Sends one request, connecting first if necessary. The connection is closed after an I/O or protocol error.
     fn send(&mut self, request: &Request) -> Result<Reply, PeerError> {
+        self.follow_reload();
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => self.connect()?,
@@ -185,10 +190,38 @@ impl LinkSender {
         reply
     }
 
+    /// Moves to a new connection if a reload has changed the credentials. The old connection stays if the peer rejects
+    /// them, so that a mistake does not interrupt replication.
+    fn follow_reload(&mut self) {
+        let current = |_: &_, shared: &Shared| shared.runtime_config.replication_credentials();
+        match self.access.with_engine(current) {
+            Some(settings) if !Arc::ptr_eq(&settings, &self.settings) => self.settings = settings,
+            _ => return,
+        }
+        if self
+            .connection
+            .as_ref()
+            .is_none_or(|it| it.settings == *self.settings)
+        {
+            return;
+        }
+        match self.connect() {
+            Ok(connection) => self.connection = Some(connection),
+            Err(error) => {
+                let name = self.link.peer.name();
+                let port = self.link.peer.port();
+                log::error!(
+                    "replication: cannot connect with the new credentials, keeping the old connection  \
+                     node={name}:{port} error={error}"
+                );
+            }
+        }
+    }
+
     fn connect(&mut self) -> Result<PeerConnection, PeerError> {
         let credentials = {
             let mut credentials = self.credentials.lock();
-            credentials.reload();
+            credentials.reload(&self.settings);
             credentials.clone()
         };
         let addresses = self.addresses.get().map_err(PeerError::Io)?;

@@ -10,6 +10,7 @@ use super::credentials::ReplicationCredentials;
 use super::error::{PeerError, TLS_ALERT};
 use crate::cluster::Node;
 use crate::cluster::replication::{Reply, Request};
+use crate::config::cluster::ClientCredentials;
 use crate::net::outgoing::OutgoingStream;
 use crate::protocol::ProtocolError;
 use crate::protocol::text::{replication, reply};
@@ -40,6 +41,8 @@ pub(super) enum PeerProtocol {
 pub(super) struct PeerConnection {
     stream: BufReader<OutgoingStream>,
     protocol: PeerProtocol,
+    /// The settings that the connection was opened with.
+    pub(super) settings: ClientCredentials,
 }
 
 impl PeerConnection {
@@ -54,6 +57,7 @@ impl PeerConnection {
         let mut connection = Self {
             stream: BufReader::new(stream.map_err(PeerError::Io)?),
             protocol: PeerProtocol::None,
+            settings: credentials.settings.clone(),
         };
         match (connection.protocol(), &credentials.login) {
             (Ok(_), _) => Ok(connection),

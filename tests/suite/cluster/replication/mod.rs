@@ -5,6 +5,7 @@
 mod cas_values;
 mod clients;
 mod connection_limit;
+mod credentials;
 mod failures;
 mod keys;
 mod large;

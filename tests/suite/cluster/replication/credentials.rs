@@ -1,0 +1,69 @@
+//! Changing the credentials for replication with a reload.
+
+use rustix::process::Signal;
+
+use crate::cluster::pair::{Pair, Role};
+use crate::support::process::wait_until;
+use crate::support::{Client, Server};
+
+#[track_caller]
+fn reload_until_logged(server: &Server, text: &str) {
+    let count = || server.log().matches(text).count();
+    let before = count();
+    server.signal(Signal::HUP);
+    assert!(wait_until(|| count() > before), "{}", server.log());
+}
+
+fn has_client(operator: &mut Client, user: &str) -> bool {
+    let lines = operator.list("stats clients");
+    lines
+        .iter()
+        .any(|line| line.ends_with(&format!(":user {user}")))
+}
+
+#[test]
+fn a_reload_moves_the_link_to_a_new_user_once_the_peer_accepts_it() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = |name: &str| directory.path().join(name).display().to_string();
+    let write = |name: &str, text: &str| std::fs::write(path(name), text).expect("a file");
+    let configure = |user: &str| {
+        let text = format!(
+            "replication-user {user}\nreplication-password-file {}\n",
+            path(user)
+        );
+        write("config", &text);
+    };
+    write("users", "operator:0perator\nold:s3cret-1\nnew:s3cret-2\n");
+    write("old", "s3cret-1");
+    configure("old");
+    let files = ["config", "users"].map(path);
+    let mut pair = Pair::prepare(&["--config", &files[0], "--auth-file", &files[1]]);
+    for role in Role::BOTH {
+        pair.start_node(role, &[]);
+    }
+    let primary = pair.server(Role::Primary);
+    let mut operator = pair.connect(Role::Standby);
+    operator.ask("set _ 0 0 17\r\noperator 0perator\r\n", "STORED\r\n");
+    assert!(
+        wait_until(|| has_client(&mut operator, "old")),
+        "{}",
+        pair.logs()
+    );
+
+    configure("new");
+    reload_until_logged(primary, "replication credentials not reloaded");
+    write("new", "s3cret-mistyped");
+    reload_until_logged(primary, "keeping the old connection");
+    assert!(has_client(&mut operator, "old"));
+
+    write("new", "s3cret-2");
+    primary.signal(Signal::HUP);
+    let has_moved =
+        wait_until(|| has_client(&mut operator, "new") && !has_client(&mut operator, "old"));
+    assert!(has_moved, "{}", pair.logs());
+    let logs = pair.logs();
+    assert!(
+        !logs.contains("needs a restart") && !logs.contains("s3cret"),
+        "{logs}"
+    );
+}
