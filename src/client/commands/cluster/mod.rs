@@ -115,7 +115,8 @@ Examples:
     #[command(after_help = "\
 A standby does not save its replicas, because it normally gets them back from the primary. This command turns them \
 into ordinary items, which --keep-memory, a memory file or a snapshot does save. Run `larder cluster promote` on the \
-standby of a pair before you restart that node without its primary. It is refused while the primary is reachable.
+standby of a pair before you restart that node without its primary. It is refused while the primary is reachable, and \
+on a node without persistence, where `larder dump` saves the items instead.
 
 A failover needs no command: HAProxy switches to the standby by itself.")]
     Promote,
