@@ -375,4 +375,16 @@ mod tests {
         assert!(text.ends_with("\r\n\r\n"), "{text}");
         assert_eq!(whole, [&head[..], b"seven b"].concat());
     }
+
+    #[test]
+    fn only_a_well_formed_report_counts() {
+        let report = Report {
+            is_primary_up: false,
+            is_standby_up: true,
+        };
+        assert_eq!(parse_report(b"0,1"), Some(report));
+        for malformed in ["", "1", "1,", ",1", "1,2", "1,1,1", "up,up"] {
+            assert_eq!(parse_report(malformed.as_bytes()), None, "{malformed}");
+        }
+    }
 }

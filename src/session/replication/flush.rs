@@ -53,12 +53,12 @@ impl Shared {
             return Vec::new();
         };
         let now = self.clock.now();
+        let into_second = Duration::from_nanos(self.clock.uptime().subsec_nanos().into());
         let flush = |(prefix, at_s): (&Vec<u8>, &i64)| {
             let left_s = u64::try_from(at_s.saturating_sub(now.unix_s)).unwrap_or(0);
-            let due_at = Duration::from_secs(left_s.saturating_add(now.uptime_s.into()));
             DelayedFlush {
                 prefix: prefix.clone(),
-                delay: due_at.saturating_sub(self.clock.uptime()),
+                delay: Duration::from_secs(left_s).saturating_sub(into_second),
             }
         };
         let due_flushes = replication.due_flushes.lock();

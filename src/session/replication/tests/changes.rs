@@ -4,7 +4,7 @@ use std::fmt::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::{TwoNodes, config, first_key, keys_of, lose_peer, set, started, unstarted};
+use super::{TwoNodes, config, first_key, keys_of, lose_peer, node, set, started, unstarted};
 use crate::cluster::replication::Items;
 use crate::limits::{COPIED_VALUE_SIZE_MAX, COPY_SIZE_MAX};
 use crate::session::testing::{TestServer, packet};
@@ -328,4 +328,52 @@ fn fills_are_compressed_if_they_would_not_fit_otherwise() {
         let totals = both.0[1].shared.store.totals();
         assert_eq!(totals.curr_items, KEY_COUNT as u64, "{owner}");
     }
+}
+
+#[test]
+fn a_delayed_flush_outlives_the_process_that_has_accepted_it() {
+    for flush in ["flush_all 30\r\n", "flush_prefix s: 30\r\n"] {
+        for restarts in [true, false] {
+            let mut both = TwoNodes::new();
+            let key = first_key();
+            set(&both.0[0], &key, "v");
+            both.0[0].client(1).expect_reply(flush, "OK\r\n");
+            both.settle();
+            both.0[0] = node(0);
+            if restarts {
+                both.settle();
+            }
+            assert_eq!(both.has(&key), [restarts, true], "{flush}");
+            for server in &both.0 {
+                server.advance(40);
+                server.shared.clock.shift(40);
+                server
+                    .shared
+                    .clock
+                    .advance_manually(Duration::from_secs(40));
+            }
+            if restarts {
+                both.settle();
+            } else {
+                lose_peer(&both.0[1]);
+            }
+            assert_eq!(both.has(&key), [false; 2], "{flush}");
+        }
+    }
+}
+
+#[test]
+fn a_higher_memory_limit_brings_back_the_evicted_replicas() {
+    let both = TwoNodes::new();
+    let key = first_key();
+    set(&both.0[0], &key, "v");
+    both.settle();
+    both.0[1].shared.delete(key.as_bytes());
+    both.settle();
+    assert_eq!(both.has(&key), [true, false]);
+    both.0[1]
+        .client(1)
+        .expect_reply("cache_memlimit 128\r\n", "OK\r\n");
+    both.settle();
+    assert_eq!(both.has(&key), [true; 2]);
 }

@@ -228,3 +228,21 @@ fn a_primary_that_has_started_alone_stays_ready_when_the_standby_joins() {
         pair.settle();
     });
 }
+
+/// The store has room for few filters, and frees them only after it has scanned all items.
+#[test]
+fn prefix_flushes_need_no_filter_on_either_node() {
+    let mut pair = filled_pair(3, None);
+    let filter_counts = |pair: &Deployment| {
+        [PRIMARY, STANDBY].map(|node| pair.cluster.nodes[node].store.filter_count.get())
+    };
+    let before = filter_counts(&pair);
+    pair.send_to(PRIMARY, Command::Flush(b"a0"));
+    pair.send_to(PRIMARY, Command::Flush(b"a1"));
+    pair.send_to(STANDBY, Command::Flush(b"a2"));
+    pair.run(200);
+    pair.keys()
+        .for_each(|key| pair.cluster.expect_on_both(key, None));
+    assert_eq!(pair.cluster.verdict(), Ok(()));
+    assert_eq!(filter_counts(&pair), before);
+}
