@@ -19,8 +19,7 @@ fn exhaust(witness: &mut Client, connect: impl Fn() -> Client) -> Vec<Client> {
     clients
 }
 
-fn refused(server: &Server) -> Client {
-    let mut client = server.connect();
+fn refused(mut client: Client) -> Client {
     assert_eq!(client.line(), REFUSAL);
     client
 }
@@ -83,7 +82,7 @@ fn a_link_above_the_limit_outlasts_clients_and_leaves_room_for_operators() {
     let _clients = exhaust(&mut witness, || pair.connect(Role::Standby));
     pair.start_node(Role::Primary, &[]);
     pair.await_stat(Role::Primary, "pair_state", "current");
-    let standby = pair.server(Role::Standby);
+    let connect = || pair.connect(Role::Standby);
     let mut link = Vec::new();
     assert!(wait_until(|| {
         link = link_ids(&mut witness);
@@ -91,9 +90,13 @@ fn a_link_above_the_limit_outlasts_clients_and_leaves_room_for_operators() {
     }));
 
     // Silent clients are evicted or time out, although they are newer than the link.
-    let mut silent: Vec<Client> = (0..100).map(|_| refused(standby)).collect();
+    let mut silent: Vec<Client> = (0..100).map(|_| refused(connect())).collect();
     silent.iter_mut().for_each(Client::expect_close);
-    assert!(refused(standby).command("version").starts_with("VERSION "));
+    assert!(
+        refused(connect())
+            .command("version")
+            .starts_with("VERSION ")
+    );
     // A busy machine can make the primary reconnect.
     let has_timed_out = pair
         .server(Role::Primary)
@@ -113,7 +116,7 @@ fn clients_that_pose_as_peers_do_not_exceed_the_limit() {
     let mut witness = pair.connect(Role::Standby);
     let _clients = exhaust(&mut witness, || pair.connect(Role::Standby));
     let pose = || {
-        let mut client = refused(pair.server(Role::Standby));
+        let mut client = refused(pair.connect(Role::Standby));
         client.ask("replicate\r\n", "REPLICATE 0\r\n\r\n");
         client
     };
@@ -130,7 +133,7 @@ fn a_node_without_replication_admits_no_peers() {
     let server = Server::start(&["-c1"]);
     let mut client = server.connect();
     client.sync();
-    let mut peer = refused(&server);
+    let mut peer = refused(server.connect());
     peer.send("replicate\r\n");
     peer.expect_close();
 }

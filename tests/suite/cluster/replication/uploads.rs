@@ -1,6 +1,6 @@
 //! Large values that are still arriving when memory runs out.
 
-use super::{set, value};
+use super::set;
 use crate::cluster::pair::{Pair, Role};
 
 #[test]
@@ -8,7 +8,7 @@ fn both_nodes_agree_on_the_key_of_a_dropped_upload() {
     let pair = Pair::start(&["-m8"]);
     let values = || {
         pair.await_current();
-        Role::BOTH.map(|role| value(pair.server(role), "k"))
+        Role::BOTH.map(|role| pair.connect(role).list("get k").get(1).cloned())
     };
     let mut witness = pair.connect(Role::Primary);
     set(&mut witness, "k", "old");
