@@ -95,6 +95,10 @@ fn report_unreachable(pair: &PairMetrics, out: &mut Diagnoses<'_>) {
         None => String::new(),
     };
     let is_routine = pair.lag.as_secs() <= RESTART_MAX_S;
+    let save = match pair.is_persistent {
+        true => "run `larder cluster promote`",
+        false => "save its items with `larder dump FILE`",
+    };
     match pair.role {
         PairRole::Primary if is_routine => {
             report! { out, Note; "no contact with the standby {peer} for {time}{cause}"; "this is normal while it starts or restarts";
@@ -106,11 +110,11 @@ fn report_unreachable(pair: &PairMetrics, out: &mut Diagnoses<'_>) {
         }
         PairRole::Standby if is_routine => {
             report! { out, Note; "no contact with the primary {peer} for {time}{cause}"; "this is normal while it starts or restarts";
-            "wait for the primary. If the standby has to restart first, run `larder cluster promote`, because a restart drops the replicas" }
+            format!("wait for the primary. If the standby has to restart first, {save}, because a restart drops the replicas") }
         }
         PairRole::Standby => {
-            report! { out, Warning; "no contact with the primary {peer} for {time}{cause}"; "only the standby has the items, and a restart drops its replicas";
-            "start the primary, or a new host with its name; it recovers the items from the standby. Until then, run `larder cluster promote` before any restart of the standby" }
+            report! { out, Warning; "no contact with the primary {peer} for {time}{cause}"; "if the primary is down, only the standby has the items, and a restart drops its replicas";
+            format!("if the primary is running, make sure that each node can reach the other's cache port. Otherwise start it, or a new host with its name; it recovers the items from the standby. If the standby has to restart first, {save}") }
         }
     }
 }

@@ -22,6 +22,8 @@ pub(crate) struct PairMetrics {
     pub(crate) contact_s: Option<u64>,
     /// For how much of that time the primary has been ready.
     pub(crate) primary_ready_s: Option<u64>,
+    /// The reporting node keeps its own items across a restart.
+    pub(crate) is_persistent: bool,
     /// A node's metrics are missing while it is unreachable.
     pub(crate) primary: Option<MemberMetrics>,
     pub(crate) standby: Option<MemberMetrics>,
@@ -59,6 +61,9 @@ impl PairMetrics {
             error: report.get("pair_error").map(str::to_owned),
             contact_s: report.word("pair_contact_s").parse().ok(),
             primary_ready_s: report.word("pair_primary_ready_s").parse().ok(),
+            is_persistent: report
+                .get("pair_persistence")
+                .is_some_and(|it| it != "none"),
             primary: member(PairRole::Primary),
             standby: member(PairRole::Standby),
         })

@@ -163,7 +163,11 @@ fn an_unreachable_peer_is_a_warning_once_a_restart_should_have_ended() {
         let lines = [&apart[..], &ON_STANDBY, &[lag, "member:primary:"]].concat();
         let standby = diagnose(&lines, severity);
         assert!(standby.seen.contains("the primary a:11211"), "{standby:?}");
-        assert!(standby.advice.contains("`larder cluster promote`"));
+        assert!(standby.advice.contains("`larder dump FILE`"), "{standby:?}");
+        assert!(!standby.advice.contains("promote"), "{standby:?}");
+        let persistent = [&lines[..], &["pair_persistence snapshot"]].concat();
+        let advice = diagnose(&persistent, severity).advice;
+        assert!(advice.contains("`larder cluster promote`"), "{advice}");
     }
 }
 
