@@ -60,6 +60,9 @@ fn routing(page: &mut Page, status: &PairStatus) {
         Gauge "larder_pair_health_check_age_seconds" "Time since the last request for /readyz on this node, or since startup. Kubernetes probes do not count." = seconds(status.own.unchecked_for);
         Gauge "larder_pair_primary_ready_seconds" "How long the primary has been ready and in contact with the standby; otherwise 0." = seconds(status.primary_ready_for.unwrap_or_default());
     }
+    if let Some(unreported_for) = status.own.unreported_for {
+        series! { page; Gauge "larder_pair_report_age_seconds" "Time since the last health check on this node that said which nodes HAProxy considers up, or since startup." = seconds(unreported_for); }
+    }
     if let Some(idle_for) = status.own.idle_for {
         series! { page; Gauge "larder_pair_idle_seconds" "Time since the last client request for a key on this node. Absent until the first such request." = seconds(idle_for); }
     }

@@ -397,7 +397,8 @@ pub(crate) const PAIR: List = List {
         "lag_us" "Lag" "replication lag: time since the two nodes were last in sync";
         "waiting" "Waiting" "keys changed on the reporting node that this peer has not yet acknowledged";
         "idle_s" "Idle" "time since the last client request for a key";
-        "unchecked_s" "Unchecked" "time since the last health check, or since startup; HAProxy checks only the primary";
+        "unchecked_s" "Unchecked" "time since the last health check, or since startup";
+        "unreported_s" "" "time since the last health check that said which nodes HAProxy considers up, or since startup";
         "limit_maxbytes" "" "memory limit (-m)";
         "item_size_max" "" "item size limit (-I)";
         "admin_reach" "" "where the admin listener accepts health checks: network, loopback or none";

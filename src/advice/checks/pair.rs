@@ -1,5 +1,5 @@
-//! Checks that a pair (`--pair`) would survive the loss of a node: the nodes replicate, HAProxy is watching the
-//! primary, and clients are using the primary.
+//! Checks that a pair (`--pair`) would survive the loss of a node: the nodes replicate, HAProxy is watching both
+//! of them, and clients are using the primary.
 //!
 //! Restarts and failbacks pass through the same states as faults do. A state is therefore a note at first, and becomes
 //! a warning once it has lasted longer than routine work takes.
@@ -45,6 +45,7 @@ pub(super) fn pair(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         report_routing(pair, primary, out);
     }
     if let (Some(primary), Some(standby)) = (&pair.primary, &pair.standby) {
+        report_missing_reports(primary, standby, out);
         report_limits(primary, standby, out);
     }
     report_losses(pair, out);
@@ -140,9 +141,7 @@ fn report_lag(pair: &PairMetrics, out: &mut Diagnoses<'_>) {
 fn report_routing(pair: &PairMetrics, primary: &MemberMetrics, out: &mut Diagnoses<'_>) {
     let standby_idle_s = unexplained_standby_request_s(pair);
     let is_standby_serving = standby_idle_s.is_some_and(|idle_s| idle_s < STANDBY_IDLE_MIN_S);
-    let is_checked =
-        primary.admin != AdminReach::None && primary.unchecked_s <= CHECK_INTERVAL_MAX_S;
-    if !is_checked {
+    if !is_checked(primary) {
         let (cause, fix) = missing_checks_cause(primary);
         if is_standby_serving {
             report! { out, Warning; "there is no failover: clients are using the standby although the primary is ready, because {cause}";
@@ -170,6 +169,10 @@ fn report_routing(pair: &PairMetrics, primary: &MemberMetrics, out: &mut Diagnos
     }
 }
 
+fn is_checked(node: &MemberMetrics) -> bool {
+    node.admin != AdminReach::None && node.unchecked_s <= CHECK_INTERVAL_MAX_S
+}
+
 /// Returns the age of the standby's last client request, if it is recent and HAProxy should have failed back by then.
 fn unexplained_standby_request_s(pair: &PairMetrics) -> Option<u64> {
     let idle_s = pair.standby?.idle_s?;
@@ -194,6 +197,54 @@ fn missing_checks_cause(primary: &MemberMetrics) -> (String, &'static str) {
             unchecked,
             "make sure that no firewall blocks the primary's admin port, and that HAProxy is running with that port as its `check port`. To test it, run `curl http://PRIMARY:9150/readyz` on an HAProxy host",
         ),
+    }
+}
+
+/// Reports a node that HAProxy does not tell which nodes are up. A primary without any health checks has its own
+/// diagnosis.
+fn report_missing_reports(
+    primary: &MemberMetrics,
+    standby: &MemberMetrics,
+    out: &mut Diagnoses<'_>,
+) {
+    let Some(primary_s) = primary.unreported_s.filter(|_| is_checked(primary)) else {
+        return;
+    };
+    let is_recent = |age_s: u64| age_s <= CHECK_INTERVAL_MAX_S;
+    let (node, age_s, meaning, fix) = match standby.unreported_s {
+        Some(standby_s) if is_recent(primary_s) && !is_recent(standby_s) => (
+            "standby",
+            standby_s,
+            "HAProxy considers the standby down, so a restarted primary does not wait for it, and a failover after a link failure can serve stale values",
+            unchecked_standby_fix(standby.admin),
+        ),
+        _ if is_recent(primary_s) => return,
+        Some(standby_s) if is_recent(standby_s) => (
+            "primary",
+            primary_s,
+            "its health checks come from something else, so HAProxy considers the primary down",
+            "make sure that no firewall blocks the primary's admin port. To test it, run `curl http://PRIMARY:9150/readyz` on an HAProxy host",
+        ),
+        _ => (
+            "primary",
+            primary_s,
+            "without reports, a primary that starts beside a dead standby serves nothing for 40 seconds, and a failover after a link failure can serve stale values",
+            "replace larder.cfg on every HAProxy host with the file of this release, keep your `setenv` lines, and restart HAProxy",
+        ),
+    };
+    let severity = if age_s > RESTART_MAX_S { Warning } else { Note };
+    let time = duration_words(age_s);
+    report! { out, severity; "the {node} has had no report from HAProxy about which nodes are up for {time}"; meaning; fix }
+}
+
+const fn unchecked_standby_fix(admin: AdminReach) -> &'static str {
+    match admin {
+        AdminReach::None | AdminReach::Loopback => {
+            "set `admin 0.0.0.0:9150` and `public-metrics` on the standby, and restart it"
+        }
+        AdminReach::Network => {
+            "make sure that no firewall blocks the standby's admin port. To test it, run `curl http://STANDBY:9150/readyz` on an HAProxy host"
+        }
     }
 }
 

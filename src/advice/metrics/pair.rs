@@ -35,6 +35,8 @@ pub(crate) struct MemberMetrics {
     pub(crate) idle_s: Option<u64>,
     /// Seconds since the last health check, or since startup.
     pub(crate) unchecked_s: u64,
+    /// The same for health checks with a report. Release 0.6.0 does not know reports.
+    pub(crate) unreported_s: Option<u64>,
     pub(crate) admin: AdminReach,
     pub(crate) memory_limit: u64,
     pub(crate) item_size_max: u64,
@@ -82,6 +84,7 @@ impl MemberMetrics {
         Some(Self {
             idle_s: number("idle_s"),
             unchecked_s: number("unchecked_s")?,
+            unreported_s: number("unreported_s"),
             admin: match row.get("admin_reach")? {
                 "none" => AdminReach::None,
                 "loopback" => AdminReach::Loopback,

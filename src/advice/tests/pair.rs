@@ -151,6 +151,55 @@ fn missing_health_checks_are_a_warning_after_a_minute_even_without_traffic() {
 }
 
 #[test]
+fn missing_reports_are_explained_by_the_node_that_lacks_them() {
+    let [primary_has, primary_lacks] = [
+        "member:primary:unreported_s 0",
+        "member:primary:unreported_s 61",
+    ];
+    let [standby_has, standby_lacks] = [
+        "member:standby:unreported_s 5",
+        "member:standby:unreported_s 61",
+    ];
+    let network = "member:standby:admin_reach network";
+    for (lines, node, fix) in [
+        (
+            &[primary_lacks, standby_lacks][..],
+            "the primary",
+            "replace larder.cfg",
+        ),
+        // The standby runs 0.6.0.
+        (&[primary_lacks], "the primary", "replace larder.cfg"),
+        (
+            &[primary_lacks, standby_has],
+            "the primary",
+            "the primary's admin port",
+        ),
+        (
+            &[primary_has, standby_lacks, network],
+            "the standby",
+            "the standby's admin port",
+        ),
+        (&[primary_has, standby_lacks], "the standby", "set `admin"),
+    ] {
+        let diagnosis = diagnose_on_both(lines, Warning);
+        assert!(diagnosis.seen.starts_with(node), "{diagnosis:?}");
+        assert!(diagnosis.advice.contains(fix), "{diagnosis:?}");
+    }
+    diagnose_on_both(&[primary_has, "member:standby:unreported_s 60"], Note);
+    diagnose_on_both(&[primary_has, standby_has], Fine);
+    // The other node runs 0.6.0.
+    diagnose_on_both(&[primary_has], Fine);
+    diagnose_on_both(&[standby_has], Fine);
+    let unchecked = [
+        primary_lacks,
+        standby_lacks,
+        "member:primary:unchecked_s 61",
+    ];
+    let diagnosis = diagnose_on_both(&unchecked, Warning);
+    assert!(diagnosis.seen.contains("no health check"), "{diagnosis:?}");
+}
+
+#[test]
 fn an_unreachable_peer_is_a_warning_once_a_restart_should_have_ended() {
     let apart = ["pair_state apart", "pair_primary_ready_s"];
     for (lag, severity) in [

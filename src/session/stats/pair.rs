@@ -99,6 +99,9 @@ fn write_member_status(status: &MemberStatus, out: &mut StatsWriter<'_>) {
         out.add("idle_s", time.as_secs());
     }
     out.add("unchecked_s", status.unchecked_for.as_secs());
+    if let Some(time) = status.unreported_for {
+        out.add("unreported_s", time.as_secs());
+    }
     let reach = match status.admin {
         AdminReach::None => "none",
         AdminReach::Loopback => "loopback",
