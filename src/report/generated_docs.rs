@@ -287,6 +287,10 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
                 "how long the primary has been ready and in contact with the standby; absent otherwise",
             ),
             (
+                "pair_shortfall_s",
+                "how long the standby has lacked over a quarter of the primary's items, although replication is current; absent otherwise",
+            ),
+            (
                 "pair_persistence",
                 "what keeps this node's own items across a restart: `keep-memory`, `memory-file`, `snapshot` or `none`",
             ),

@@ -399,6 +399,7 @@ pub(crate) const PAIR: List = List {
         "idle_s" "Idle" "time since the last client request for a key";
         "unchecked_s" "Unchecked" "time since the last health check, or since startup";
         "unreported_s" "" "time since the last health check that said which nodes HAProxy considers up, or since startup";
+        "curr_items" "Items" "number of items, including replicas";
         "limit_maxbytes" "" "memory limit (-m)";
         "item_size_max" "" "item size limit (-I)";
         "admin_reach" "" "where the admin listener accepts health checks: network, loopback or none";

@@ -15,6 +15,7 @@ use super::runtime_config::RuntimeConfig;
 use super::stampede::table::MissWait;
 use super::stats::clients::ClientReport;
 use super::stats::keys::prefix_stats::Prefixes;
+use super::stats::shortfall::Shortfall;
 use super::watch::{DETAIL, Hub};
 use crate::cluster::ConfigEndpoint;
 use crate::config::Config;
@@ -47,6 +48,7 @@ pub struct Shared {
     pub(crate) traffic: Mutex<Traffic>,
     pub(crate) contention: Mutex<Contention>,
     pub(crate) prefix_flushes: Mutex<PrefixFlushLog>,
+    pub(crate) standby_shortfall: Mutex<Shortfall>,
     pub hub: Hub,
     pub runtime_config: RuntimeConfig,
     /// Whether the host has public addresses. The maintenance thread updates it once a minute.
@@ -95,6 +97,7 @@ impl Shared {
             traffic: Mutex::default(),
             contention: Mutex::default(),
             prefix_flushes: Mutex::default(),
+            standby_shortfall: Mutex::default(),
             hub,
             runtime_config: RuntimeConfig::new(&config),
             host_network: Mutex::new(HostNetwork::UNKNOWN),

@@ -19,6 +19,9 @@ const RESTART_MAX_S: u64 = 60;
 /// The time allowed for a resync or a failback after the nodes have reconnected.
 const RESYNC_MAX_S: u64 = 300;
 
+/// The time allowed for both nodes to free their expired and flushed items, after which their counts should agree.
+const SHORTFALL_MAX_S: u64 = 300;
+
 /// Health checks count as arriving while the last one is at most this old. HAProxy's default interval is two seconds.
 const CHECK_INTERVAL_MAX_S: u64 = 5;
 
@@ -47,6 +50,7 @@ pub(super) fn pair(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     if let (Some(primary), Some(standby)) = (&pair.primary, &pair.standby) {
         report_missing_reports(primary, standby, out);
         report_limits(primary, standby, out);
+        report_shortfall(pair, primary, standby, out);
     }
     report_losses(pair, out);
     if out.diagnoses.len() > diagnoses_before {
@@ -262,6 +266,32 @@ fn report_limits(primary: &MemberMetrics, standby: &MemberMetrics, out: &mut Dia
         let sizes = sizes(|node| node.item_size_max);
         report! { out, Warning; "-I is {sizes}"; "values that only one node accepts are lost in a failover or a restart";
         "raise -I on the node with the smaller limit" }
+    }
+}
+
+/// Reports a standby that lacks many items, unless a smaller memory limit explains that.
+fn report_shortfall(
+    pair: &PairMetrics,
+    primary: &MemberMetrics,
+    standby: &MemberMetrics,
+    out: &mut Diagnoses<'_>,
+) {
+    let Some(shortfall_s) = pair.shortfall_s else {
+        return;
+    };
+    if standby.memory_limit < primary.memory_limit {
+        return;
+    }
+    let [held, wanted] = [standby, primary].map(|node| count(node.item_count));
+    if shortfall_s > SHORTFALL_MAX_S {
+        let time = duration_words(shortfall_s);
+        report! { out, Warning; "the standby has been short of items for {time}: it holds {held}, and the primary {wanted}";
+        "a failover or a restart of the primary would lose the others";
+        "give both nodes the same memory and compression settings, and restart the standby, which then receives all items again" }
+    } else {
+        report! { out, Note; "the standby holds {held} items, and the primary {wanted}";
+        "this is normal for a moment after many items were stored, or have expired or been flushed";
+        "wait until `larder cluster nodes` shows similar counts before you restart the primary" }
     }
 }
 

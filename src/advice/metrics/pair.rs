@@ -22,6 +22,8 @@ pub(crate) struct PairMetrics {
     pub(crate) contact_s: Option<u64>,
     /// For how much of that time the primary has been ready.
     pub(crate) primary_ready_s: Option<u64>,
+    /// How long the standby has held far fewer items than the primary, although replication is current.
+    pub(crate) shortfall_s: Option<u64>,
     /// The reporting node keeps its own items across a restart.
     pub(crate) is_persistent: bool,
     /// A node's metrics are missing while it is unreachable.
@@ -38,6 +40,8 @@ pub(crate) struct MemberMetrics {
     /// The same for health checks with a report. Release 0.6.0 does not know reports.
     pub(crate) unreported_s: Option<u64>,
     pub(crate) admin: AdminReach,
+    /// 0 for release 0.6.0.
+    pub(crate) item_count: u64,
     pub(crate) memory_limit: u64,
     pub(crate) item_size_max: u64,
     pub(crate) skipped: u64,
@@ -63,6 +67,7 @@ impl PairMetrics {
             error: report.get("pair_error").map(str::to_owned),
             contact_s: report.word("pair_contact_s").parse().ok(),
             primary_ready_s: report.word("pair_primary_ready_s").parse().ok(),
+            shortfall_s: report.word("pair_shortfall_s").parse().ok(),
             is_persistent: report
                 .get("pair_persistence")
                 .is_some_and(|it| it != "none"),
@@ -90,6 +95,7 @@ impl MemberMetrics {
                 "loopback" => AdminReach::Loopback,
                 _ => AdminReach::Network,
             },
+            item_count: number("curr_items").unwrap_or(0),
             memory_limit: number("limit_maxbytes")?,
             item_size_max: number("item_size_max")?,
             skipped: number("skipped")?,

@@ -271,6 +271,36 @@ fn different_limits_and_losses_are_reported_by_both_nodes() {
 }
 
 #[test]
+fn a_standby_that_lacks_items_is_not_in_sync() {
+    let counts = [
+        "member:primary:curr_items 4000",
+        "member:standby:curr_items 1018",
+    ];
+    let with = |lines: &[&'static str]| [&counts[..], lines].concat();
+    diagnose_on_both(&with(&["pair_shortfall_s 300"]), Note);
+    let diagnosis = diagnose_on_both(&with(&["pair_shortfall_s 301"]), Warning);
+    assert!(
+        diagnosis
+            .seen
+            .ends_with("it holds 1,018, and the primary 4,000"),
+        "{diagnosis:?}"
+    );
+    assert!(
+        diagnosis.advice.contains("restart the standby"),
+        "{diagnosis:?}"
+    );
+    let smaller = with(&[
+        "pair_shortfall_s 301",
+        "member:standby:limit_maxbytes 33554432",
+    ]);
+    assert!(
+        diagnose_on_both(&smaller, Warning)
+            .seen
+            .starts_with("-m is")
+    );
+}
+
+#[test]
 fn haproxy_is_not_blamed_as_a_dominant_client() {
     assert!(find(&metrics(&["pair"]), "load").is_some());
     assert!(find(&metrics(&[]), "load").is_none());

@@ -21,6 +21,8 @@ pub(crate) struct PairReport {
     pub(crate) counters: Counters,
     pub(crate) skipped: u64,
     persistence: &'static str,
+    /// For how long the standby has held far fewer items than the primary.
+    shortfall_s: Option<u32>,
 }
 
 impl PairReport {
@@ -29,7 +31,9 @@ impl PairReport {
         let status = shared.pair_status()?;
         let replication = shared.replication()?;
         let error = error_of(&replication.errors.lock(), status.member.peer());
+        let now_s = shared.clock.now().uptime_s;
         Some(Self {
+            shortfall_s: shared.standby_shortfall.lock().update(&status, now_s),
             status,
             error,
             replicas: shared.store.replica_stats(),
@@ -58,6 +62,9 @@ impl PairReport {
         }
         if let Some(time) = self.status.primary_ready_for {
             out.add("pair_primary_ready_s", time.as_secs());
+        }
+        if let Some(seconds) = self.shortfall_s {
+            out.add("pair_shortfall_s", seconds);
         }
         out.add("pair_persistence", self.persistence);
         out.add("pair_replicas", self.replicas.count);
@@ -108,6 +115,9 @@ fn write_member_status(status: &MemberStatus, out: &mut StatsWriter<'_>) {
         AdminReach::Network => "network",
     };
     out.add("admin_reach", reach);
+    if let Some(count) = status.item_count {
+        out.add("curr_items", count);
+    }
     out.add("limit_maxbytes", status.memory_limit);
     out.add("item_size_max", status.item_size_max);
     out.add("skipped", status.skipped);

@@ -205,6 +205,10 @@ impl Shared {
     /// report.
     pub fn record_history(&self) -> Totals {
         self.record_traffic(self.clock.now());
+        if let Some(status) = self.pair_status() {
+            let now_s = self.clock.now().uptime_s;
+            self.standby_shortfall.lock().update(&status, now_s);
+        }
         let began_s = self.clock.now().uptime_s;
         let reading = ServerReading::take(self);
         let mut history = self.history.lock();

@@ -7,6 +7,7 @@ mod clients;
 mod connection_limit;
 mod credentials;
 mod failures;
+mod item_counts;
 mod keys;
 mod large;
 mod names;

@@ -1,0 +1,28 @@
+//! The comparison of the item counts of a primary and its standby.
+
+use super::set;
+use crate::cluster::pair::{Pair, Role};
+use crate::support::process::wait_until;
+
+#[test]
+fn both_nodes_notice_that_the_standby_has_evicted_most_replicas() {
+    let mut pair = Pair::prepare(&["-ono_compress"]);
+    pair.start_node(Role::Standby, &["-m4"]);
+    pair.start_node(Role::Primary, &["-m64"]);
+    pair.await_current();
+    let mut client = pair.connect(Role::Primary);
+    for number in 0..1000 {
+        set(&mut client, &format!("k{number}"), &"v".repeat(10_000));
+    }
+    for role in Role::BOTH {
+        pair.await_stat(role, "member:primary:curr_items", "1000");
+        let shortfall_s = || pair.stat(role, "pair_shortfall_s").parse().unwrap_or(0);
+        assert!(wait_until(|| shortfall_s() > 1));
+    }
+
+    client.ask("flush_all\r\n", "OK\r\n");
+    for role in Role::BOTH {
+        pair.await_stat(role, "member:primary:curr_items", "0");
+        pair.await_stat(role, "pair_shortfall_s", "");
+    }
+}
