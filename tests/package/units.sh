@@ -90,7 +90,7 @@ install_release() {
 # Starts two instances with these names as a pair, and HAProxy as the manual sets it up. Stores 300,000 sessions on the primary.
 start_pair() {
     systemctl disable --now larderd
-    for node in "$1:127.0.0.2" "$2:127.0.0.3"; do
+    for node in "$2:127.0.0.3" "$1:127.0.0.2"; do
         printf '%s\n' "listen ${node#*:}" "admin ${node#*:}:9150" 'pair 127.0.0.2,127.0.0.3' '-m 96' -v > "/etc/larder/${node%:*}.conf"
         systemctl start "larderd@${node%:*}"
     done
@@ -457,6 +457,23 @@ pair_upgraded() {
         have_sessions "${names%:*}"
         systemctl stop haproxy larderd@a larderd@b
     done
+}
+
+# A primary that cannot reach its standby stays unready, but does not hold up the upgrade.
+pair_upgraded_without_link() {
+    start_pair primary standby
+    have_sessions primary
+    sed -i 's/,127.0.0.3/,127.0.0.4/' /etc/larder/primary.conf
+    # The upgrade leaves a node with invalid settings running, as if it were on another host.
+    echo '-m abc' >> /etc/larder/standby.conf
+    upgrade
+    is_new larderd@primary
+    is larderd@primary ActiveState active
+    property larderd@primary StatusText | grep '^Not ready: cannot replicate with 127.0.0.4'
+    have_sessions standby
+    sed -i 's/,127.0.0.4/,127.0.0.3/' /etc/larder/primary.conf
+    systemctl restart larderd@primary
+    have_sessions primary
 }
 
 # Each release has another text there. An unattended upgrade keeps a changed one.
