@@ -268,8 +268,8 @@ fn hand_over(server: &Server, stop: Stop, admin: Option<&AdminServer>, sd_notify
 }
 
 /// Reports readiness to whoever has started the daemon: a service manager, the parent process of `-d`, or a terminal.
-/// A primary can wait for its standby indefinitely, whereas a boot or a package upgrade must go on. They are told early,
-/// and `/readyz` keeps failing.
+/// A primary can wait for its standby indefinitely, whereas a boot or a package upgrade must go on. They are told
+/// early, and `/readyz` keeps failing.
 fn report_readiness(
     config: &Config,
     server: &Server,

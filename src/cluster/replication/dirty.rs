@@ -4,8 +4,8 @@
 //! a write takes no lock that all workers share.
 //!
 //! A full set *overflows*: it notes the store's serial number, and every unmarked item with a higher one then counts as
-//! changed until a scan has sent it. Deletions leave no item to find, so tombstones have a reserve. So do the changes of
-//! a replica node that shorten the life of an item, which may have expired by the time of the scan.
+//! changed until a scan has sent it. Deletions leave no item to find, so tombstones have a reserve. So do the changes
+//! of a replica node that shorten the life of an item, which may have expired by the time of the scan.
 //!
 //! **Invariant:** a replicated key changes only under the lock of its stripe, whether a client or the peer changes it.
 //!

@@ -155,7 +155,8 @@ pub(crate) enum Safeguard {
     PairStaysReady,
     /// The primary of a pair discards the items of an outdated file, except for undelivered writes.
     PairDropsFile,
-    /// A file of release 0.6.0 is also outdated if the primary has received changes from the standby since it was saved.
+    /// A file of release 0.6.0 is also outdated if the primary has received changes from the standby since it was
+    /// saved.
     PairOutdates,
     /// A write that a standby's full dirty set did not record still conflicts with a change from the primary.
     PairInfersConflicts,

@@ -133,8 +133,8 @@ impl Maintainer {
         }
     }
 
-    /// Warns if the node waits for a peer, or serves although items may be missing, and logs how many items were recovered once
-    /// the node is ready.
+    /// Warns if the node waits for a peer, or serves although items may be missing, and logs how many items were
+    /// recovered once the node is ready.
     fn log_readiness(&mut self, replication: &NodeReplication) {
         let engine = &replication.engine;
         let awaits_peer = engine.peer_wait(self.shared.clock.uptime()).is_some();

@@ -159,8 +159,8 @@ impl<C: Clone + Default + Eq> Outbox<C> {
         cx.for_each_set(DirtySet::abort_scan);
     }
 
-    /// Builds the next batch. `fill` gives the entry for a scanned key that no client has changed, and `restore` the one
-    /// that precedes a touch.
+    /// Builds the next batch. `fill` gives the entry for a scanned key that no client has changed, and `restore` the
+    /// one that precedes a touch.
     pub(super) fn offer(
         &mut self,
         cx: &Context<'_, C>,

@@ -108,7 +108,7 @@ impl Chaos {
             0..50 => drop(cluster.set(node, key)),
             50..52 => cluster.set_large(node, key),
             52..76 => cluster.delete(node, key),
-            76..80 => cluster.touch(node, key, LONG_TTL_S),
+            76..80 => drop(cluster.touch(node, key, LONG_TTL_S)),
             80..88 => drop(cluster.get(node, key)),
             88..96 => cluster.evict(node, key),
             _ => {

@@ -272,8 +272,10 @@ impl Cluster {
         self.oracle.excuse_before(key, self.now, None, reason);
     }
 
-    pub(super) fn touch(&mut self, node: usize, key: usize, ttl_s: u32) {
-        self.begin(format_args!("touch {key} on node {node}"));
+    /// Returns the value that the touch has found.
+    pub(super) fn touch(&mut self, node: usize, key: usize, ttl_s: u32) -> Option<u64> {
+        self.begin(format_args!("touch {key} for {ttl_s} s on node {node}"));
+        let value = self.value(node, key);
         let name = &self.layout.keys[key];
         self.nodes[node].change(name, Change::Touched, |store| {
             store.touch(name, Some(ttl_s)).then_some(Change::Touched)
@@ -283,6 +285,7 @@ impl Cluster {
                 node.baseline.remove(&key);
             }
         }
+        value
     }
 
     pub(super) fn flush(&mut self, node: usize, prefix: &[u8]) {
@@ -419,7 +422,7 @@ impl Cluster {
         starting.has_list = has_list;
         starting.start(origin, node, &layout, self.limits);
         self.maintain(node);
-        if origin == Origin::Snapshot && self.nodes[node].has_single_use_snapshot() {
+        if self.nodes[node].has_single_use_snapshot() {
             self.save_snapshot(node);
         }
         if layout.is_pair && node == layout.links[0].replica {

@@ -88,14 +88,17 @@ fn check_config_warns_about_a_missing_health_check() {
 fn nodes_that_start_a_moment_apart_warn_only_about_their_different_sizes() {
     let mut pair = Pair::prepare(&[]);
     pair.start_node(Role::Primary, &["-m32"]);
-    pair.await_ready(Role::Primary);
+    pair.await_stat(Role::Primary, "pair_state", "apart");
     pair.start_node(Role::Standby, &["-m16"]);
     store_items(&pair);
     await_log(&pair, Role::Primary, "memory_mb=32 peer_memory_mb=16");
     await_log(&pair, Role::Standby, "memory_mb=16 peer_memory_mb=32");
     let logs = pair.logs();
-    // On a busy machine, a request can time out, which does deserve a warning.
-    if !logs.contains("in time") && !logs.contains("timed out") {
+    // On a busy machine, a request can time out or a start can take long, which does deserve a warning.
+    if !["in time", "timed out", "not ready until"]
+        .iter()
+        .any(|text| logs.contains(text))
+    {
         assert_eq!(logs.matches(" warn ").count(), 2, "{logs}");
     }
 }

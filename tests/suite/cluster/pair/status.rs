@@ -6,11 +6,11 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::{Pair, Role};
-use crate::support::Server;
 use crate::support::cli::{larder, larder_fails, larder_json, larder_ok};
 use crate::support::process::wait_until;
 use crate::support::server::free_port;
 use crate::support::third_party::needs;
+use crate::support::{Server, path_text};
 
 /// The diagnoses of the `pair` check, one per line, with their severity and fix.
 fn diagnoses(server: &str) -> String {
@@ -149,7 +149,7 @@ fn commands_report_on_both_nodes_and_see_each_item_once() {
 }
 
 #[test]
-fn promote_says_what_to_do_next_and_warns_without_persistence() {
+fn promote_is_refused_where_it_would_keep_nothing() {
     let mut pair = Pair::start(&[]);
     let [primary, standby] = Role::BOTH.map(|role| pair.address(role).to_string());
     larder_ok(&primary, &["set", "session", "1"]);
@@ -160,7 +160,31 @@ fn promote_says_what_to_do_next_and_warns_without_persistence() {
 
     pair.stop(Role::Primary, Signal::KILL);
     let all = await_diagnosis(&standby, "note: no contact with the primary");
+    assert!(
+        all.contains("`larder dump") && !all.contains("promote"),
+        "{all}"
+    );
+    wait_until(|| {
+        let errors = larder(&standby, &promote, b"").stderr;
+        !String::from_utf8_lossy(&errors).contains("still reachable")
+    });
+    larder_fails(&standby, &promote, 1, "no persistence");
+}
+
+#[test]
+fn promote_says_what_to_do_next() {
+    let directory = tempfile::tempdir().unwrap();
+    let snapshot = format!("--snapshot={}/snapshot", path_text(directory.path()));
+    let mut pair = Pair::prepare(&[]);
+    pair.start_node(Role::Standby, &[&snapshot]);
+    pair.start_node(Role::Primary, &[]);
+    let [primary, standby] = Role::BOTH.map(|role| pair.address(role).to_string());
+    larder_ok(&primary, &["set", "session", "1"]);
+    pair.await_stat(Role::Standby, "pair_replicas", "1");
+    pair.stop(Role::Primary, Signal::KILL);
+    let all = await_diagnosis(&standby, "note: no contact with the primary");
     assert!(all.contains("`larder cluster promote`"), "{all}");
+    let promote = ["cluster", "promote"];
     let mut output = larder(&standby, &promote, b"");
     wait_until(|| {
         if !output.status.success() {
@@ -172,8 +196,5 @@ fn promote_says_what_to_do_next_and_warns_without_persistence() {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(text.starts_with("Promoted 1 replica "), "{text}{errors}");
     assert!(text.contains(&format!("`pair {standby},{primary}`")));
-    assert!(
-        errors.contains("a restart still loses its items"),
-        "{errors}"
-    );
+    assert_eq!(errors, "");
 }

@@ -332,11 +332,8 @@ impl Deployment {
                 Vec::new()
             }
             Command::Touch(key, ttl_s) => {
-                cluster.wait(1);
-                let expires_at = cluster.nodes[node].store.expiry(Some(ttl_s)).unwrap();
-                let value = cluster.value(node, key);
-                cluster.touch(node, key, ttl_s);
-                if let Some(value) = value {
+                if let Some(value) = cluster.touch(node, key, ttl_s) {
+                    let expires_at = cluster.nodes[node].store.expiry(Some(ttl_s)).unwrap();
                     let is_recorded = cluster.nodes[node].is_dirty(&cluster.layout.keys[key]);
                     let touch = Touch {
                         time: cluster.now,
