@@ -81,7 +81,10 @@ fn a_primary_without_a_standby_serves_as_soon_as_its_stall_is_over() {
     // The failback delay becomes endless, so that the test need not measure time.
     assert!(pair.haproxy_config.contains(" rise 15 "));
     pair.haproxy_config = pair.haproxy_config.replace(" rise 15 ", " rise 99999 ");
-    start_all(&mut pair, SESSIONS);
+    pair.start_nodes();
+    Application::on_node(&pair, Role::Primary).write(SESSIONS, 1);
+    // This does not wait for routing to the primary, which one slow check would end for good.
+    pair.start_haproxy_checking(pair.admin_address(Role::Primary).port());
     pair.stop(Role::Standby, Signal::TERM);
     pair.await_haproxy_log("larder-pair/standby-port is DOWN");
 
