@@ -9,6 +9,7 @@ use super::application::{Application, key};
 use super::failover::{assert_has_all, start_all};
 use super::network::{Dns, Host};
 use super::{DECISION_TIME, Pair, Role};
+use crate::support::client::show;
 use crate::support::process::wait_until;
 use crate::support::third_party::needs;
 use crate::support::{Authority, Client};
@@ -82,6 +83,29 @@ fn a_primary_that_cannot_resolve_the_standby_stays_unready_until_it_can() {
     assert_primary_waits(&pair);
     pair.network().set_dns(Dns::Healthy);
     finish_rolling_restart(&mut pair);
+}
+
+/// After a quick restart, HAProxy sends clients to the primary until its second check has failed.
+#[test]
+fn a_primary_that_waits_for_the_standby_answers_no_request_with_a_miss() {
+    needs!("haproxy");
+    let Some(mut pair) = Pair::require_network(&[]) else {
+        return;
+    };
+    start_all(&mut pair, SESSIONS);
+    pair.network().set_dns(Dns::Failing);
+    restart_primary(&mut pair);
+    let has_failed = || !pair.stat(Role::Primary, "pair_error").is_empty();
+    assert!(wait_until(has_failed), "{}", pair.logs());
+
+    let mut client = pair.connect(Role::Primary);
+    client.send(format!("mg {}\r\n", key(0)));
+    let mut reply = client.drain(Duration::from_secs(1));
+    pair.network().set_dns(Dns::Healthy);
+    if reply.is_empty() {
+        reply = client.take_line();
+    }
+    assert_eq!(show(&reply), show(b"HD\r\n"), "{}", pair.logs());
 }
 
 #[test]
