@@ -10,9 +10,11 @@
 use super::EVICTION_ORDER;
 use crate::store::item::{self, ChunkKind, ItemHeader, Queue, State};
 use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::ids::ChunkClassId;
+use crate::store::memory::classes::Classes;
+use crate::store::memory::ids::{ByChunkClass, ChunkClassId};
 use crate::store::memory::page_mover::EvacuationPurpose;
 use crate::store::shard::{Evict, Shard};
+use crate::store::uptime::Uptime;
 use crate::time::Now;
 
 /// After a failed search for a staler class, the next search waits for this many writes to the shard per class that was
@@ -60,34 +62,93 @@ struct Donor {
     chunk_class: ChunkClassId,
 }
 
+/// The staleness that each chunk class had when it was last examined, or infinity if that is unknown.
+///
+/// Evictions make the tails of a class younger, so these values serve as upper bounds until the clock or the horizon
+/// moves. A search skips the classes whose bound is too low. If a bound is wrong, a page move is merely delayed: a
+/// class that must have a page examines all classes.
+#[derive(Debug)]
+pub(super) struct StalenessBounds {
+    by_class: ByChunkClass<f64>,
+    /// The second in which the bounds are valid.
+    valid_at: Option<Uptime>,
+}
+
+impl StalenessBounds {
+    pub(super) fn new(classes: &Classes) -> Self {
+        Self {
+            by_class: classes.chunk_classes().with_each(f64::INFINITY),
+            valid_at: None,
+        }
+    }
+
+    pub(super) fn invalidate(&mut self) {
+        self.valid_at = None;
+    }
+
+    fn reset_if_outdated(&mut self, now: Now) {
+        if self.valid_at != Some(now.uptime()) {
+            self.valid_at = Some(now.uptime());
+            for bound in self.by_class.iter_mut() {
+                *bound = f64::INFINITY;
+            }
+        }
+    }
+}
+
 impl Shard {
     /// Starts to empty a page of a class whose next victims are much staler than those of `chunk_class`.
     pub(super) fn try_evacuate_staler(&mut self, chunk_class: ChunkClassId, now: Now) -> bool {
         if self.is_evacuating() || !self.balance.is_automatic() {
             return false;
         }
-        // Ordinary values can be moved to flash to make room, so they take no page from flash stubs.
-        let wants_values = !self.has_stubs(chunk_class);
-        let keeps_permanent = self.is_volatile_ttl()
-            && (self.queues[chunk_class].count(Queue::Cold) > 0
-                || self.can_wait_for_volatile(chunk_class));
-        let own = self.staleness(chunk_class, now).unwrap_or(0.0);
-        let mut donors = self.donors(Some(chunk_class), Evict::Old, now);
-        let compared = donors.len() as u64;
-        donors.retain(|donor| {
-            donor.is_large
-                && (donor.has_values || !wants_values)
-                && (donor.is_volatile || !keeps_permanent)
-                && own < donor.staleness * self.balance.ratio
-        });
-        let by_staleness = |a: &Donor, b: &Donor| b.staleness.total_cmp(&a.staleness);
-        donors.sort_unstable_by(by_staleness);
-        let has_begun = self.try_evacuate_first(&donors, EvacuationPurpose::NEED);
-        if !has_begun {
-            let next_search = self.sequence + SEARCH_INTERVAL * compared;
-            self.eviction.next_searches[chunk_class] = next_search;
+        self.eviction.bounds.reset_if_outdated(now);
+        for _ in 0..DONORS_TRIED_MAX {
+            let Some(donor) = self.find_staler(chunk_class, now) else {
+                break;
+            };
+            if self.try_evacuate_from(donor, EvacuationPurpose::NEED) {
+                return true;
+            }
+            // The pages of this class are busy, so the next attempt must choose another.
+            self.eviction.bounds.by_class[donor] = 0.0;
         }
-        has_begun
+        let is_candidate = |other: &ChunkClassId| {
+            self.slabs.chunk_class(*other).pages > 0 && self.eviction.bounds.by_class[*other] > 0.0
+        };
+        let compared = self.chunk_class_ids().filter(is_candidate).count() as u64;
+        self.eviction.next_searches[chunk_class] = self.sequence + SEARCH_INTERVAL * compared;
+        false
+    }
+
+    /// The stalest class that may give a page to `wanting`, if it is much staler than `wanting`.
+    fn find_staler(&mut self, wanting: ChunkClassId, now: Now) -> Option<ChunkClassId> {
+        // Ordinary values can be moved to flash to make room, so they take no page from flash stubs.
+        let wants_values = !self.has_stubs(wanting);
+        let keeps_permanent = self.is_volatile_ttl()
+            && (self.queues[wanting].count(Queue::Cold) > 0 || self.can_wait_for_volatile(wanting));
+        let protected_pages = self.protected_pages_against(Some(wanting));
+        let own = self.staleness(wanting, now).unwrap_or(0.0);
+        let mut threshold = own / self.balance.ratio;
+        let mut stalest = None;
+        // Large items have the highest weights. Starting with them raises the threshold early.
+        for other in self.chunk_class_ids().rev() {
+            let is_candidate = self.eviction.bounds.by_class[other] > threshold
+                && other != wanting
+                && self.is_large(other, protected_pages)
+                && !(wants_values && self.has_stubs(other))
+                && (!keeps_permanent || self.has_volatile_page(other));
+            if !is_candidate {
+                continue;
+            }
+            let staleness = self.donor_staleness(other, now).unwrap_or(0.0);
+            self.eviction.bounds.by_class[other] = staleness;
+            if staleness > threshold {
+                threshold = staleness;
+                stalest = Some(other);
+            }
+        }
+        stalest
     }
 
     /// Starts to empty a page of the best donor. `spared` is the class that needs the page.
@@ -99,32 +160,23 @@ impl Shard {
     ) -> bool {
         let mut donors = self.donors(spared, purpose.evict, now);
         donors.sort_unstable_by(|a, b| b.partial_cmp(a).expect("a staleness is a number"));
-        let has_begun = self.try_evacuate_first(&donors, purpose);
+        let mut tried = donors.iter().take(DONORS_TRIED_MAX);
+        let has_begun = tried.any(|donor| self.try_evacuate_from(donor.chunk_class, purpose));
         if !has_begun {
             self.report_lack_of_old_items(now);
         }
         has_begun
     }
 
-    fn try_evacuate_first(&mut self, donors: &[Donor], purpose: EvacuationPurpose) -> bool {
-        let mut tried = donors.iter().take(DONORS_TRIED_MAX);
-        tried.any(|donor| self.try_evacuate_from(donor.chunk_class, purpose))
-    }
-
     /// The chunk classes, other than `wanting`, that have a page and something to evict for it.
     fn donors(&self, wanting: Option<ChunkClassId>, evict: Evict, now: Now) -> Vec<Donor> {
-        let protected_pages = match wanting {
-            Some(wanting) => self.protected_pages().min(self.slab_class_pages(wanting)),
-            None => self.protected_pages(),
-        };
+        let protected_pages = self.protected_pages_against(wanting);
         let donor = |chunk_class| {
-            let pages = self.slabs.chunk_class(chunk_class);
-            if pages.pages == 0 || Some(chunk_class) == wanting {
+            let pages = self.slabs.chunk_class(chunk_class).pages;
+            if pages == 0 || Some(chunk_class) == wanting {
                 return None;
             }
-            let is_free = self.slabs.free_chunks(chunk_class) >= u64::from(pages.capacity);
-            let staleness = match self.staleness(chunk_class, now) {
-                _ if is_free => f64::INFINITY,
+            let staleness = match self.donor_staleness(chunk_class, now) {
                 Some(staleness) => staleness,
                 None if !self.spares_recent_items(evict) => 0.0,
                 None => return None,
@@ -132,17 +184,34 @@ impl Shard {
             Some(Donor {
                 is_volatile: self.has_volatile_page(chunk_class),
                 has_values: !self.has_stubs(chunk_class),
-                is_large: pages.pages >= 2 && self.slab_class_pages(chunk_class) >= protected_pages,
+                is_large: self.is_large(chunk_class, protected_pages),
                 staleness,
-                pages: pages.pages,
+                pages,
                 chunk_class,
             })
         };
         self.chunk_class_ids().filter_map(donor).collect()
     }
 
+    /// See [`Donor::is_large`].
+    fn is_large(&self, chunk_class: ChunkClassId, protected_pages: u64) -> bool {
+        self.slabs.chunk_class(chunk_class).pages >= 2
+            && self.slab_class_pages(chunk_class) >= protected_pages
+    }
+
+    /// Like [`Self::staleness`], but infinite if the class can give up a page without evicting anything.
+    fn donor_staleness(&self, chunk_class: ChunkClassId, now: Now) -> Option<f64> {
+        let capacity = self.slabs.chunk_class(chunk_class).capacity;
+        if self.slabs.free_chunks(chunk_class) >= u64::from(capacity) {
+            return Some(f64::INFINITY);
+        }
+        self.staleness(chunk_class, now)
+    }
+
     /// The weighted idle time of the next victims of a chunk class. `None` if no old item is near a tail.
     pub(in crate::store) fn staleness(&self, chunk_class: ChunkClassId, now: Now) -> Option<f64> {
+        #[cfg(test)]
+        self.eviction.examined_classes.update(|count| count + 1);
         let order = match self.is_s3_fifo() {
             true => [Queue::Cold, Queue::Warm, Queue::Hot],
             false => EVICTION_ORDER,
@@ -186,6 +255,14 @@ impl Shard {
         let size = PROTECTED_SIZE / u64::from(self.common.shard_count);
         let size = size.min(self.common.memory_per_shard() / PROTECTED_SHARE);
         size / self.common.pool.page_size()
+    }
+
+    /// A slab class with fewer pages than this is protected from the class that needs a page.
+    fn protected_pages_against(&self, wanting: Option<ChunkClassId>) -> u64 {
+        match wanting {
+            Some(wanting) => self.protected_pages().min(self.slab_class_pages(wanting)),
+            None => self.protected_pages(),
+        }
     }
 
     /// The number of pages in the whole slab class that this chunk class belongs to.

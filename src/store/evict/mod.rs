@@ -33,6 +33,7 @@ use super::memory::slab::Slabs;
 use super::shard::{AllocError, Evict, Shard};
 use crate::miss_cause::MissCause;
 use crate::time::{Expiry, Now};
+use donors::StalenessBounds;
 use horizon::Horizon;
 use lru::Ghosts;
 use savings_trend::{SavingsSample, SavingsTrend, SizeBasis};
@@ -70,6 +71,10 @@ pub(super) struct EvictionState {
     wants_rebalancing: bool,
     /// For each chunk class, the value of the write counter before which it does not search for a staler class again.
     next_searches: ByChunkClass<u64>,
+    bounds: StalenessBounds,
+    /// How often the tails of a chunk class were read to find its staleness.
+    #[cfg(test)]
+    examined_classes: std::cell::Cell<u64>,
     /// The sweeps so far, which seed the choice of the next page, and those since one has found an old item.
     sweeps: u64,
     fruitless_sweeps: u32,
@@ -86,6 +91,9 @@ impl EvictionState {
             missing_pages: 0,
             wants_rebalancing: false,
             next_searches: classes.chunk_classes().with_each(0),
+            bounds: StalenessBounds::new(classes),
+            #[cfg(test)]
+            examined_classes: std::cell::Cell::new(0),
             sweeps: 0,
             fruitless_sweeps: 0,
             ghosts: Ghosts::default(),
@@ -126,6 +134,7 @@ impl Shard {
 
     fn begin_horizon(&mut self, horizon: Horizon) {
         self.eviction.horizon = horizon;
+        self.eviction.bounds.invalidate();
         self.eviction.missing_pages = self.missing_pages();
         self.eviction.fruitless_sweeps = 0;
     }

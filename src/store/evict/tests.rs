@@ -702,3 +702,31 @@ fn a_burst_of_a_new_size_takes_the_oldest_items_of_every_class() {
     }
     store.check();
 }
+
+/// In this write-only load, the classes of large values keep running out of old items, so they often need a page.
+#[test]
+fn a_search_for_a_page_examines_few_classes() {
+    let store = store(&testing::config(16));
+    let text = vec![b'x'; 16_000];
+    let mut stored_size = 0;
+    for number in 0..200_000_u32 {
+        let now = later(number / 2000);
+        let size = if number % 100 < 5 {
+            4000 + store.common.draw(number, 12_000)
+        } else {
+            20 + store.common.draw(number, 1000)
+        };
+        set(&store, &number.to_le_bytes(), &text[..size as usize], now);
+        stored_size += u64::from(size);
+        if number % 250 == 0 {
+            run_maintenance(&store, now);
+        }
+    }
+    let stored_pages = stored_size / store.common.pool.page_size();
+    let slots = store.slots.iter();
+    let examined: u64 = slots
+        .map(|slot| slot.inspect().eviction.examined_classes.get())
+        .sum();
+    assert!(store.totals().evicted > 100_000);
+    assert!(examined < 10 * stored_pages, "{examined} {stored_pages}");
+}
