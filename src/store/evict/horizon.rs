@@ -18,7 +18,9 @@ use parking_lot::Mutex;
 
 use crate::store::Store;
 use crate::store::item::{self, ChunkKind, ItemHeader};
+use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::PageId;
+use crate::store::memory::slab::Slabs;
 use crate::store::shard::Shard;
 use crate::store::slot::Exempt;
 use crate::store::uptime::Uptime;
@@ -111,13 +113,17 @@ impl Default for Horizon {
 
 /// Finds the last use of the newest item that is not protected, given the size of the exact LRU cache.
 fn find_last_old(mut samples: Vec<Sample>, lru_size: f64) -> LastUse {
-    samples.sort_unstable_by_key(|sample| Reverse(sample.last_use));
-    let Some(oldest_allowed) = samples.get(samples.len() * RECENT_PERCENT_MAX / 100) else {
+    if samples.is_empty() {
         return LastUse::before(i64::MAX);
-    };
+    }
+    let newest_first = |sample: &Sample| Reverse(sample.last_use);
+    let recent_count_max = samples.len() * RECENT_PERCENT_MAX / 100;
+    let (newer, oldest_allowed, _) =
+        samples.select_nth_unstable_by_key(recent_count_max, newest_first);
+    newer.sort_unstable_by_key(newest_first);
     let mut size = 0.0;
     let mut variance = 0.0;
-    let last_needed = samples.iter().find(|sample| {
+    let last_needed = newer.iter().find(|sample| {
         size += sample.size;
         variance += sample.size * sample.size;
         size - SAFETY_MARGIN * variance.sqrt() >= lru_size
@@ -176,8 +182,11 @@ impl Store {
             let sequence = slot.inspect().sequence;
             for part in pages.chunks(128) {
                 let shard = slot.inspect();
-                let sample = |page: &PageId| shard.sample(*page, stride, sequence, round, now);
-                samples.extend(part.iter().filter_map(sample));
+                // All chunks are drawn before the first is read, so that the CPU's cache misses overlap.
+                let draw = |page: &PageId| shard.draw_chunk(*page, round);
+                let chunks: Vec<_> = part.iter().filter_map(draw).collect();
+                let sample = |chunk| shard.sample(chunk, stride, sequence, now);
+                samples.extend(chunks.into_iter().filter_map(sample));
             }
             sequences.push(sequence);
         }
@@ -225,22 +234,22 @@ impl Shard {
         self.last_use(header, horizon.sequence, now) > horizon.last_old
     }
 
-    /// Samples a random chunk of a page that stands for `stride` pages. Returns `None` unless it holds a live item.
-    fn sample(
-        &self,
-        page: PageId,
-        stride: u32,
-        sequence: u64,
-        round: u64,
-        now: Now,
-    ) -> Option<Sample> {
-        let capacity = self
-            .slabs
-            .chunk_class(self.memory.class_of_data_page(page)?)
-            .capacity;
+    /// Chooses a random chunk of a page, and prefetches it. Returns `None` if that chunk has never been used.
+    fn draw_chunk(&self, page: PageId, round: u64) -> Option<ItemHandle> {
+        let chunk_class = self.memory.class_of_data_page(page)?;
+        let capacity = self.slabs.chunk_class(chunk_class).capacity;
         let mut chunks = self.slabs.chunks_of(&self.memory, page);
         chunks.skip(self.common.draw((page, round), capacity) as usize);
-        let handle = self.head_of_chunk(chunks.next(&self.memory)?);
+        let chunk = chunks.next(&self.memory)?;
+        self.memory.arena().prefetch_key(chunk);
+        Some(chunk)
+    }
+
+    /// Samples a chunk whose page stands for `stride` pages. Returns `None` unless it holds a live item.
+    fn sample(&self, drawn: ItemHandle, stride: u32, sequence: u64, now: Now) -> Option<Sample> {
+        let chunk_class = Slabs::chunk_class_of(&self.memory, drawn);
+        let capacity = self.slabs.chunk_class(chunk_class).capacity;
+        let handle = self.head_of_chunk(drawn);
         if item::kind_of(self.memory.chunk_header(handle)) != ChunkKind::Linked {
             return None;
         }
