@@ -367,7 +367,8 @@ impl<C: Clone + Default + Eq> Replication<C> {
             let saved = |role| prior.link(routing.saved_name(LinkId { peering, role }));
             let flushes = |role| {
                 let flushes = saved(role).and_then(|saved| saved.flushes.clone());
-                flushes.unwrap_or_else(|| Flushes::new(self.new_id()))
+                let sequence = self.new_id();
+                flushes.map_or_else(|| Flushes::new(sequence), |it| it.resumed(sequence))
             };
             let is_complete = saved(Role::Primary).map_or(prior.is_complete, |it| it.is_complete);
             let epoch = self.new_id();

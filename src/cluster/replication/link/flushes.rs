@@ -21,7 +21,7 @@ use crate::cluster::replication::message::{Batch, FLUSH_COUNT_MAX, Flush};
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Flushes {
-    /// A random number that identifies the numbering, which continues after a warm restart.
+    /// A random number that identifies the numbering, which continues after a restart if any flush is undelivered.
     sequence: u64,
     last_number: u64,
     /// In the order of their numbers.
@@ -38,6 +38,15 @@ impl Flushes {
             undelivered: Vec::new(),
             received: (0, 0),
         }
+    }
+
+    /// Must be called on flushes that come from a file. A snapshot can be loaded twice, and the peer would then take
+    /// new flushes for those that it has already received under the same numbers.
+    pub(crate) fn resumed(mut self, new_sequence: u64) -> Self {
+        if self.is_empty() {
+            self.sequence = new_sequence;
+        }
+        self
     }
 
     pub(super) fn len(&self) -> usize {

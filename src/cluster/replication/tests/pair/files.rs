@@ -157,6 +157,21 @@ fn the_changes_in_a_snapshot_apply_only_once() {
 }
 
 #[test]
+fn a_flush_is_replicated_after_each_start_from_the_same_snapshot() {
+    let mut pair = filled_pair(3, None);
+    pair.stop(PRIMARY, SNAPSHOT);
+    for prefix in [b"a0", b"a1"] {
+        pair.start(PRIMARY, Origin::Snapshot);
+        pair.settle();
+        pair.send(Command::Flush(prefix));
+        pair.run(200);
+        pair.crash(PRIMARY);
+        pair.await_failover();
+    }
+    pair.cluster.verdict().unwrap();
+}
+
+#[test]
 fn a_standby_does_not_save_the_writes_that_it_has_delivered() {
     assert_needs(Safeguard::PairSavesNoCopy, 3, |pair| {
         pair.cut_off(PRIMARY);

@@ -133,7 +133,10 @@ impl Outages {
     fn fail_link(&mut self) {
         let refuses = self.0.dice.chance(50);
         self.0.break_link(refuses);
-        if self.0.reporting != Reporting::Both || self.0.dice.chance(50) {
+        // Both nodes would have changes then, and an overflow can hide their conflicts.
+        let can_overflow =
+            self.0.cluster.limits.link_dirty_size_min < 2 * self.0.keys().len() * ENTRY_OVERHEAD;
+        if self.0.reporting != Reporting::Both || can_overflow || self.0.dice.chance(30) {
             self.0.needs_ready_primary = true;
             self.stay_away();
             return self.0.heal();
