@@ -4,6 +4,9 @@
 //! immediately. After 30 seconds, keys that have not arrived are misses. A waiting request also delays the later
 //! requests on its connection. UDP requests for the affected keys are dropped.
 //!
+//! On the primary of a pair, requests wait until the node is ready, however long that takes. A load balancer sends it
+//! clients only by mistake then, as after a quick restart, and soon moves them to the standby, which has their items.
+//!
 //! A `delete` runs at once, unless an earlier request on its connection is blocked. If the client then disconnects, all
 //! its queued requests are discarded, and the key is not deleted.
 
@@ -22,10 +25,7 @@ use super::routing::{LinkId, Role, Routing};
 use super::topology::{Links, Peering, Topology};
 
 /// The longest time for which requests wait for the recovery of their keys.
-const HOLD_MAX: Duration = Duration::from_secs(30);
-
-/// After a quick restart, a load balancer can send clients to an unready primary for this long. Their requests wait.
-const FAILOVER_TIME: Duration = Duration::from_secs(1);
+pub(crate) const HOLD_MAX: Duration = Duration::from_secs(30);
 
 /// The longest time for which a rebalance keeps a new node from being ready.
 const REBALANCE_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -139,15 +139,18 @@ impl<C: Clone + Default + Eq> Replication<C> {
             return;
         };
         let is_running = topology.pause.is_none();
+        let is_ready = self.is_ready_in(topology, now);
         let mut is_holding = false;
         for (number, peering) in links.peerings.iter().enumerate() {
             let hides = is_running
                 && self.policy.hides_replicas()
                 && peering.has_live_primary(&self.limits, now);
             gates.hides_replicas[number].store(hides, Ordering::Relaxed);
-            let holds = is_running
-                && now < links.began + HOLD_MAX
-                && self.awaits_items(links, peering, now);
+            let holds = if self.policy.has(Safeguard::PairAwaitsStandby) {
+                !is_ready
+            } else {
+                is_running && now < links.began + HOLD_MAX && self.awaits_items(links, peering, now)
+            };
             // A gate that has opened stays open.
             is_holding |= gates.holds_requests[number].fetch_and(holds, Ordering::SeqCst) && holds;
         }
@@ -161,7 +164,6 @@ impl<C: Clone + Default + Eq> Replication<C> {
             pair.is_failing_back
                 .store(is_failing_back, Ordering::Relaxed);
         }
-        self.is_ready_in(topology, now);
     }
 
     /// Whether items that clients may ask for are still on their way from the peer.
@@ -176,10 +178,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         } else {
             !has_failed_back
         };
-        let is_failing_over = self.policy.has(Safeguard::PairAwaitsStandby)
-            && !self.has_synced()
-            && now < links.began + FAILOVER_TIME;
-        lacks_items && (is_failing_over || matches!(contact, Contact::Unknown | Contact::Connected))
+        lacks_items && matches!(contact, Contact::Unknown | Contact::Connected)
     }
 
     /// Whether [`Self::must_wait`] is true for any key.

@@ -33,7 +33,7 @@ pub(super) use error::is_timeout_message;
 pub(super) use membership::PairMembership;
 
 use super::threads::{POLL_INTERVAL, join, spawn};
-use crate::cluster::replication::{LoadedFile, PairStatus, PeerWait};
+use crate::cluster::replication::{HOLD_MAX, LoadedFile, PairStatus, PeerWait};
 use crate::session::{NodeReplication, Shared};
 use crate::start_error::StartError;
 use maintainer::Maintainer;
@@ -86,10 +86,14 @@ impl ReplicationThreads {
         }))
     }
 
-    /// Waits until this node has recovered its own items, or until the engine's deadline for that.
+    /// Waits until this node has recovered its own items, for at most [`HOLD_MAX`].
     pub(super) fn await_recovery(&self, may_continue: &dyn Fn() -> bool) -> ControlFlow<()> {
         let engine = &self.replication().engine;
-        wait_until(&|| !engine.is_holding_requests(), may_continue)
+        let begun = Instant::now();
+        wait_until(
+            &|| !engine.is_holding_requests() || begun.elapsed() > HOLD_MAX,
+            may_continue,
+        )
     }
 
     /// Waits until this node also holds the replicas of its reachable peers. The workers must be running.
