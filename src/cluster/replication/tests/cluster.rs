@@ -332,6 +332,11 @@ impl Cluster {
         let mut promotion = engine.begin_promotion(true, store.now())?;
         while engine.promote_step(&mut promotion, store) == ScanStep::More {}
         self.excuse_items_of_standby(node);
+        for key in 0..self.layout.keys.len() {
+            if self.nodes[node].has_overflowed(&self.layout.keys[key]) {
+                self.oracle.record(key, node, self.now, Scope::Promotion);
+            }
+        }
         Ok(promotion.count())
     }
 

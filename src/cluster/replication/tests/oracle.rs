@@ -40,6 +40,8 @@ pub(super) enum Scope {
     /// The replica node could not be sure of that, so the flush may or may not reach the primary.
     InDoubt,
     BothNodes,
+    /// A promotion supersedes nothing. After an overflow, its item can look like a write, and conflicts like one.
+    Promotion,
 }
 
 #[derive(Debug)]
