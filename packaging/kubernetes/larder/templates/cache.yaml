@@ -143,12 +143,10 @@ spec:
       # larderd does not use variables such as CACHE_PORT.
       enableServiceLinks: false
       automountServiceAccountToken: false
-      {{- if $isPair }}
-      # 30 seconds for the preStop hook, up to 60 for replication to catch up, and the default of 30 for the rest.
-      terminationGracePeriodSeconds: 120
-      {{- else if $replicates }}
-      # Shutdown waits up to 60 seconds for replication to catch up. The default of 30 remains for the rest.
-      terminationGracePeriodSeconds: 90
+      {{- $stopDelay := ternary 30 60 $isPair }}
+      {{- if or $isPair $replicates }}
+      # The preStop hook, up to 60 seconds for replication to catch up, and the default of 30 for the rest.
+      terminationGracePeriodSeconds: {{ add $stopDelay 90 }}
       {{- end }}
       {{- include "larder.podSettings" . | nindent 6 }}
       affinity:
@@ -222,12 +220,13 @@ spec:
               memory: {{ $memory }}Mi
             limits:
               memory: {{ $memory }}Mi
-          {{- if $isPair }}
-          # The other node may have just been replaced, and cluster DNS can give HAProxy its old address for 30 seconds.
+          {{- if or $isPair $replicates }}
+          # Another node may have just been replaced. Cluster DNS can give out its old address for 30 seconds, and the
+          # clients of a sharded cluster can then avoid it for 30 more. Unlike minReadySeconds, this also delays drains.
           lifecycle:
             preStop:
               exec:
-                command: [sleep, "30"]
+                command: [sleep, "{{ $stopDelay }}"]
           {{- end }}
           readinessProbe:
             httpGet:
