@@ -16,7 +16,8 @@
 //! # Undocumented behavior of memcached
 //!
 //! memcached's specification does not mention the following behavior, but clients can depend on it, so larder behaves
-//! the same way.
+//! the same way. Defects that lose data or desynchronize replies are not reproduced, and `docs/reference/protocol.md`
+//! lists each such difference.
 //!
 //! ## Text and meta protocols
 //!
