@@ -11,7 +11,8 @@
 //!
 //! **Invariant:** the version only increases. If a node reads a list older than its own because etcd was restored, it
 //! writes its own list back, [`RESTORE_STEP`] versions higher. No version is thus used for two different lists, even if
-//! that node had missed the latest changes.
+//! that node had missed the latest changes. This recovery needs one node that is still running or has its state file.
+//! If etcd was emptied, the operator must also create the etcd user of larderd again.
 //!
 //! A running node that is missing from the list rejoins, unless it was removed deliberately. A deliberate removal also
 //! deletes the node's `running` key; see [`removed`].

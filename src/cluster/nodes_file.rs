@@ -9,7 +9,8 @@
 //! ```
 //!
 //! A changed list is rejected unless it has a higher `version`. Without that line, the version is derived from the
-//! modification time of the file, so that daemons that share a file use the same version.
+//! modification time of the file, so that daemons that share a file use the same version. Distribute such a file
+//! with a tool that preserves the time, such as `rsync -t`.
 
 use std::collections::BTreeMap;
 use std::fmt;

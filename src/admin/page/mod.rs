@@ -8,6 +8,8 @@
 //! html.rs  drawings.rs                       lists and drawings as HTML
 //! ```
 //!
+//! The page loads nothing from other hosts, which its content security policy enforces.
+//!
 //! The page works without JavaScript. Its script polls `/api/v1/page` and updates the parts that have changed: cheap
 //! parts once a second, expensive ones every ten seconds. It draws the charts from `/api/v1/history`. Start reading at
 //! `document`.
