@@ -279,6 +279,10 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
             ),
             ("pair_error", "error of the last failed request to the peer"),
             (
+                "pair_peer_reported_up",
+                "whether HAProxy has just reported that the peer is up",
+            ),
+            (
                 "pair_contact_s",
                 "how long the nodes have been in uninterrupted contact; absent while they are out of contact",
             ),

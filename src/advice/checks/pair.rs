@@ -16,6 +16,9 @@ use crate::report::units::{count, duration_words, size};
 /// The time allowed for restarting a node or HAProxy, or for starting both nodes.
 const RESTART_MAX_S: u64 = 60;
 
+/// After this time without contact, HAProxy has noticed a peer that is down, even if only one of its threads is stuck.
+const REPORT_DELAY_MAX_S: u64 = 10;
+
 /// The time allowed for a resync or a failback after the nodes have reconnected.
 const RESYNC_MAX_S: u64 = 300;
 
@@ -105,6 +108,18 @@ fn report_unreachable(pair: &PairMetrics, out: &mut Diagnoses<'_>) {
         false => "save its items with `larder dump FILE`",
     };
     match pair.role {
+        _ if pair.is_peer_reported_up && pair.lag.as_secs() > REPORT_DELAY_MAX_S => {
+            let meaning = match pair.role {
+                PairRole::Primary => {
+                    "the link is broken, and a primary that has just started stays unready until it is repaired"
+                }
+                PairRole::Standby => {
+                    "the link is broken, so the standby has dropped its replicas, or they are stale"
+                }
+            };
+            report! { out, Warning; "no contact with {peer} for {time}, although HAProxy reports it up{cause}"; meaning;
+            "make sure that each node can reach the other's cache port, and restart neither until `larder cluster nodes` shows the peer as current" }
+        }
         PairRole::Primary if is_routine => {
             report! { out, Note; "no contact with the standby {peer} for {time}{cause}"; "this is normal while it starts or restarts";
             "wait until `larder cluster nodes` shows the standby as current before you restart the primary" }

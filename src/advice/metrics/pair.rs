@@ -18,6 +18,8 @@ pub(crate) struct PairMetrics {
     pub(crate) lag: Duration,
     pub(crate) pending_changes: u64,
     pub(crate) error: Option<String>,
+    /// HAProxy has just reported that the peer is up.
+    pub(crate) is_peer_reported_up: bool,
     /// How long the nodes have been in uninterrupted contact.
     pub(crate) contact_s: Option<u64>,
     /// For how much of that time the primary has been ready.
@@ -65,6 +67,7 @@ impl PairMetrics {
             lag: Duration::from_micros(report.number("pair_lag_us")),
             pending_changes: report.number("pair_waiting"),
             error: report.get("pair_error").map(str::to_owned),
+            is_peer_reported_up: report.word("pair_peer_reported_up") == "yes",
             contact_s: report.word("pair_contact_s").parse().ok(),
             primary_ready_s: report.word("pair_primary_ready_s").parse().ok(),
             shortfall_s: report.word("pair_shortfall_s").parse().ok(),

@@ -221,6 +221,27 @@ fn an_unreachable_peer_is_a_warning_once_a_restart_should_have_ended() {
 }
 
 #[test]
+fn a_peer_that_haproxy_reports_up_is_not_mistaken_for_a_dead_one() {
+    let apart = [
+        "pair_state apart",
+        "pair_primary_ready_s",
+        "pair_lag_us 11000000",
+        "pair_peer_reported_up yes",
+        "pair_persistence snapshot",
+    ];
+    let on_primary = [&apart[..], &["member:standby:"]].concat();
+    let on_standby = [&apart[..], &ON_STANDBY, &["member:primary:"]].concat();
+    for lines in [on_primary, on_standby] {
+        let diagnosis = diagnose(&lines, Warning);
+        assert!(
+            diagnosis.seen.contains("HAProxy reports it up"),
+            "{diagnosis:?}"
+        );
+        assert!(!diagnosis.advice.contains("promote"), "{diagnosis:?}");
+    }
+}
+
+#[test]
 fn the_fix_for_lag_depends_on_its_cause() {
     let lag = "pair_lag_us 61000000";
     let filling = "pair_state filling";

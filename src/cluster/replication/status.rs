@@ -161,10 +161,14 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let synced_at = match (has_keys(Role::Primary), has_keys(Role::Replica)) {
             (true, true) => primary.synced_at.min(heard_at).filter(|_| is_full),
             (true, false) => primary.synced_at,
-            (false, _) => replica_synced_at.filter(|_| is_full),
+            (false, _) => replica_synced_at,
         };
         let behind = now.saturating_sub(synced_at.unwrap_or(links.began));
-        let is_current = synced_at.is_some() && primary.is_streaming() && behind < CURRENT_LAG_MAX;
+        let has_replicas = is_full || !has_keys(Role::Replica);
+        let is_current = synced_at.is_some()
+            && has_replicas
+            && primary.is_streaming()
+            && behind < CURRENT_LAG_MAX;
         let state = match primary.contact {
             Contact::Connected if is_current => CopyState::Current,
             Contact::Connected | Contact::Unknown => CopyState::Filling,

@@ -148,7 +148,7 @@ impl PairLog {
         replica_count: u64,
         now: Duration,
     ) -> Option<String> {
-        if !has_lost_primary(status) {
+        if !has_lost_primary(status) || status.is_peer_reported_up {
             self.primary_lost_at = None;
             self.has_warned_of_restart = false;
             return None;
@@ -232,6 +232,7 @@ mod tests {
             },
             own: NODE,
             peer: Some(NODE),
+            is_peer_reported_up: false,
             contact_for: None,
             primary_ready_for: None,
             sent: 0,

@@ -57,6 +57,10 @@ impl PairReport {
         if let Some(error) = &self.error {
             out.add("pair_error", error.as_str());
         }
+        out.add(
+            "pair_peer_reported_up",
+            yes_no(self.status.is_peer_reported_up),
+        );
         if let Some(time) = self.status.contact_for {
             out.add("pair_contact_s", time.as_secs());
         }

@@ -93,6 +93,15 @@ impl<C: Clone + Default + Eq> Context<'_, C> {
         self.routing.parts(self.link.peering).0
     }
 
+    /// Whether a client has written the key's item after the dirty set had overflowed.
+    fn is_unrecorded(&self, set: &DirtySet, key: &[u8]) -> bool {
+        set.inferred_above().is_some()
+            && self
+                .items
+                .stamp(key)
+                .is_some_and(|stamp| set.infers_change(stamp))
+    }
+
     fn has_same_value(&self, key: &[u8], value: &Value) -> bool {
         self.items
             .read(key)

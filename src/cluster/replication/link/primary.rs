@@ -612,6 +612,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
                 self.take_change(set, key, (*source, value.as_ref()), is_uncertain, cx);
             }
             Content::Touch(_) | Content::Fill(_) | Content::PastTombstone(_) if is_changed => {}
+            Content::Touch(_) if cx.is_unrecorded(set, key) => {}
             Content::Touch(ttl_s) => drop(cx.items.touch(key, *ttl_s)),
             Content::Fill(_) | Content::PastTombstone(_) if is_uncertain => {}
             Content::Fill(value) => {

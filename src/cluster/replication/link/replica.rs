@@ -157,8 +157,22 @@ impl<C: Clone + Default + Eq> Replica<C> {
             cx.flush_except(vec![Vec::new()], u64::MAX, |_| true);
         }
         cx.for_each_set(|set| {
-            for (key, _) in set.iter().filter(|(_, change)| *change == Change::Touched) {
-                cx.items.promote(key);
+            let touched = set.iter().filter(|(_, change)| *change == Change::Touched);
+            let keys: Vec<_> = touched.map(|(key, _)| key.clone()).collect();
+            for key in keys {
+                // Without its mark, a replica that has arrived since an overflow would look like a client's write.
+                let is_ambiguous = |stamp: Stamp| {
+                    stamp.is_replica
+                        && set.infers_change(Stamp {
+                            is_replica: false,
+                            ..stamp
+                        })
+                };
+                if cx.items.stamp(&key).is_some_and(is_ambiguous) {
+                    set.remove(&key);
+                } else {
+                    cx.items.promote(&key);
+                }
             }
         });
     }
@@ -497,9 +511,8 @@ impl<C: Clone + Default + Eq> Replica<C> {
             Content::Change(source, value) => {
                 // A primary that has hung executes old requests, which must not replace the writes of the failover.
                 if cx.has(Safeguard::PairInfersConflicts)
-                    && set.inferred_above().is_some()
                     && !set.has_changed(key)
-                    && cx.items.stamp(key).is_some_and(|it| set.infers_change(it))
+                    && cx.is_unrecorded(set, key)
                 {
                     set.insert(key, Change::Stored);
                 }
@@ -524,6 +537,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
                 }
             }
             Content::Touch(_) | Content::Fill(_) if set.has_changed(key) => {}
+            Content::Touch(_) if cx.is_unrecorded(set, key) => {}
             Content::Touch(_) if set.is_touched(key) && cx.has(Safeguard::TouchPrevails) => {}
             Content::Fill(value) if set.is_touched(key) && cx.has(Safeguard::TouchPrevails) => {
                 let touched = || set.touched_ttl_s(key, cx.now).or(value.ttl_s);

@@ -111,6 +111,8 @@ pub(crate) struct PairStatus {
     pub(crate) own: MemberStatus,
     /// `None` unless the peer has sent a request recently.
     pub(crate) peer: Option<MemberStatus>,
+    /// A load balancer has just said that the peer is up.
+    pub(crate) is_peer_reported_up: bool,
     /// How long the nodes have been in contact, without an interruption or a restart.
     pub(crate) contact_for: Option<Duration>,
     /// How long the primary has been ready and in uninterrupted contact with the standby.
@@ -129,8 +131,16 @@ impl PairStatus {
         }
     }
 
-    /// The node that has had the latest client request.
+    /// The node that has had the latest client request. An idle standby without contact goes by the reports.
     pub(crate) fn serving(&self) -> Option<PairRole> {
+        let is_idle = self.own.idle_for.is_none_or(|time| time > CONTACT_GAP);
+        if self.member.role == PairRole::Standby
+            && self.peer.is_none()
+            && self.is_peer_reported_up
+            && is_idle
+        {
+            return Some(PairRole::Primary);
+        }
         let idle_for = |role| Some((self.status_of(role)?.idle_for?, role));
         let nodes = PairRole::ALL.into_iter().filter_map(idle_for);
         nodes.min_by_key(|(time, _)| *time).map(|(_, role)| role)
@@ -308,6 +318,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
             link: (self.peer_status(pair.member.peer(), now)).unwrap_or(starting),
             own: pair.own_status(),
             peer: contact.map(|peer| aged(peer.status, now.saturating_sub(peer.heard_at))),
+            is_peer_reported_up: pair.is_peer_reported_up(now),
             contact_for: contact.map(|peer| now.saturating_sub(peer.since)),
             primary_ready_for: ready_since.map(|since| now.saturating_sub(since)),
             sent: counters.sent.load(Ordering::Relaxed),

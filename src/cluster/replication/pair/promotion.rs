@@ -49,7 +49,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let topology = self.topology.read();
         let peering = topology.links.as_ref().map(|links| &links.peerings[0]);
         let peering = peering
-            .filter(|it| !it.is_primary_up(now))
+            .filter(|it| !it.is_primary_up(now) && !pair.is_peer_reported_up(now))
             .ok_or(PromoteError::PrimaryIsUp)?;
         if !is_persistent {
             return Err(PromoteError::NoPersistence);

@@ -113,3 +113,19 @@ fn an_old_value_does_not_outlive_a_short_one_for_which_the_dirty_set_had_no_room
         });
     }
 }
+
+#[test]
+fn a_touch_yields_to_a_write_for_which_the_dirty_set_had_no_room() {
+    for writer in [0, 1] {
+        let mut cluster = Cluster::small_pair(None);
+        replicate(&mut cluster, None);
+        cluster.partition(0, 1);
+        cluster.touch(1 - writer, 0, 1);
+        cluster.set(writer, 1);
+        cluster.set(writer, 2);
+        let value = cluster.set(writer, 0);
+        heal_later(&mut cluster);
+        cluster.expect(writer, 0, Some(value));
+        cluster.verdict().unwrap();
+    }
+}

@@ -1,6 +1,6 @@
 //! Histories in which the nodes of a pair cannot replicate, and only the reports of the load balancers reach them.
 
-use super::super::super::{FileKind, Items, PeerWait, Safeguard};
+use super::super::super::{FileKind, Items, PairRole, PeerWait, Safeguard};
 use super::super::cluster::Exit;
 use super::super::node::Origin;
 use super::balancer::Reporting;
@@ -188,4 +188,18 @@ fn the_standby_of_a_primary_that_has_left_the_pair_drops_everything() {
     assert!(has_replicas(&pair));
     pair.run(1000);
     assert!(!has_replicas(&pair));
+}
+
+#[test]
+fn an_emptied_standby_reports_the_true_lag_and_who_is_serving() {
+    let mut pair = filled_pair(3, None);
+    pair.send_to(STANDBY, Command::Get(0));
+    pair.run(20_000);
+    pair.break_link(false);
+    pair.run(12_000);
+    assert!(!has_replicas(&pair));
+    let standby = &pair.cluster.nodes[STANDBY];
+    let status = standby.engine().pair_status(standby.store.now()).unwrap();
+    assert_eq!(status.link.behind.as_secs(), 12);
+    assert_eq!(status.serving(), Some(PairRole::Primary));
 }

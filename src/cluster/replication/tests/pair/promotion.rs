@@ -3,6 +3,7 @@
 use super::super::super::{FileKind, Items, PromoteError};
 use super::super::cluster::Exit;
 use super::super::node::Origin;
+use super::balancer::Reporting;
 use super::deployment::{Command, Deployment};
 use super::safeguards::filled_pair;
 use super::{PRIMARY, STANDBY};
@@ -75,6 +76,13 @@ fn a_promotion_in_the_middle_of_a_resync_costs_no_item() {
 fn a_promotion_during_a_link_failure_deletes_nothing_on_the_primary() {
     let mut pair = filled_pair(3, None);
     pair.break_link(false);
+    pair.run(5000);
+    assert_eq!(
+        pair.cluster.promote(STANDBY),
+        Err(PromoteError::PrimaryIsUp)
+    );
+    // Without reports, the standby cannot know better.
+    pair.reporting = Reporting::None;
     promote_when_possible(&mut pair);
     pair.stop(STANDBY, Exit::Saving(FileKind::Memory));
     pair.launch(STANDBY, Origin::MemoryFile);
