@@ -13,11 +13,16 @@ use crate::net::lookup::{self, PendingLookup, SLOW_LOOKUP_TIMEOUT};
 /// Shortest time between the end of a lookup and the start of the next one.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A lookup vouches for its addresses for this long.
+const CONFIRMATION_TIME: Duration = Duration::from_secs(3);
+
 pub(super) struct PeerAddresses {
     host: String,
     port: u16,
     /// The result of the last successful lookup. An error only if there has been none.
     known: io::Result<Vec<SocketAddr>>,
+    /// When the last lookup has ended, unless it has failed.
+    confirmed_at: Option<Instant>,
     /// The running lookup, and until when it is worth waiting for.
     pending: Option<(PendingLookup, Instant)>,
     next_lookup: Instant,
@@ -29,6 +34,7 @@ impl PeerAddresses {
             host: node.host(),
             port: node.port(),
             known: Err(lookup::timed_out()),
+            confirmed_at: None,
             pending: None,
             next_lookup: Instant::now(),
         }
@@ -48,6 +54,14 @@ impl PeerAddresses {
         self.get().is_ok_and(|known| !known.contains(&address))
     }
 
+    /// Whether the name has just resolved to this address. One that is merely the last known may have been reused.
+    pub(super) fn confirms(&mut self, address: SocketAddr) -> bool {
+        !self.has_moved_from(address)
+            && self
+                .confirmed_at
+                .is_some_and(|time| time.elapsed() < CONFIRMATION_TIME)
+    }
+
     fn refresh(&mut self) {
         let now = Instant::now();
         if self.pending.is_none() && now >= self.next_lookup {
@@ -63,6 +77,7 @@ impl PeerAddresses {
         };
         self.pending = None;
         self.next_lookup = Instant::now() + LOOKUP_INTERVAL;
+        self.confirmed_at = found.is_ok().then(Instant::now);
         if found.is_ok() || self.known.is_err() {
             self.known = found;
         }

@@ -23,6 +23,8 @@ pub(super) enum PeerError {
     Io(io::Error),
     /// The peer knows only the `copies` command.
     OldVersion,
+    /// A server without replication answers at an address that the peer's name no longer resolves to.
+    Stranger,
     TlsRequired,
     Tls(TlsProblem),
     TlsTimedOut,
@@ -58,6 +60,7 @@ impl PeerError {
             | Self::Closed
             | Self::Io(_)
             | Self::OldVersion
+            | Self::Stranger
             | Self::TlsTimedOut
             | Self::NoThread(_) => Failure::Silence,
             Self::TlsRequired
@@ -105,6 +108,7 @@ impl fmt::Display for PeerError {
             Self::OldVersion => {
                 "it runs larder 0.5, which has another replication protocol; upgrade that node"
             }
+            Self::Stranger => "its name does not resolve, and another server has its last address",
             Self::TlsRequired => "it requires TLS; set `replication-ca`",
             Self::Tls(TlsProblem::Plaintext) => {
                 "it does not use TLS; enable TLS on that node, or remove `replication-ca`"

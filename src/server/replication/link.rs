@@ -157,7 +157,7 @@ impl LinkSender {
             Some(connection) => connection,
             None => self.connect()?,
         };
-        let reply = match connection.protocol()? {
+        let mut reply = match connection.protocol()? {
             PeerProtocol::Current if request.has_batch() => {
                 Ok(self.send_batch(&mut connection, request)?)
             }
@@ -166,6 +166,11 @@ impl LinkSender {
             PeerProtocol::Old => Err(PeerError::OldVersion),
             PeerProtocol::None => Ok(Reply::NoSuchRule),
         };
+        // This reply makes the engine drop replicas, so it must come from the peer.
+        if matches!(reply, Ok(Reply::NoSuchRule)) && !self.addresses.confirms(connection.address()?)
+        {
+            reply = Err(PeerError::Stranger);
+        }
         // Another server may have taken over the peer's old address, and would never close this connection.
         let may_be_stranger = matches!(reply, Err(_) | Ok(Reply::NoSuchRule | Reply::Waiting(_)));
         if !(may_be_stranger && self.addresses.has_moved_from(connection.address()?)) {

@@ -126,3 +126,20 @@ fn a_new_address_is_found_although_another_server_answers_at_the_old_one() {
     let _standby = pair.start_standby(new);
     pair.await_replication(&primary, new);
 }
+
+/// A peer that does not replicate makes a node drop its replicas, which a server at a reused address must not.
+#[test]
+fn a_server_without_replication_counts_as_the_peer_only_while_the_name_resolves_to_it() {
+    let pair = NamedPair::new();
+    let address = fresh_address();
+    let _stranger =
+        Server::start_bare(&[&format!("-l{address}"), &format!("-p{}", pair.standby_port)]);
+    pair.resolve(0, Some(address));
+    let primary = pair.start_primary();
+    let state = || primary.connect().find_stat("stats cluster", "pair_state");
+    for (answer, expected) in [(Some(address), "other-settings"), (None, "apart")] {
+        pair.resolve(0, answer);
+        let has_state = wait_until(|| state().as_deref() == Some(expected));
+        assert!(has_state, "{expected}: {}", primary.log());
+    }
+}
