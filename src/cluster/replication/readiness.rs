@@ -37,6 +37,9 @@ const MUTE_HOLD_MAX: Duration = Duration::from_secs(10);
 /// outlasts the caching of DNS, which can keep the peer from finding this node.
 const PEER_WAIT_MAX: Duration = Duration::from_secs(90);
 
+/// A link that carries no batch for this long is stuck, even if its handshakes succeed. It exceeds any batch's timeout.
+const BATCH_GAP_MAX: Duration = Duration::from_secs(40);
+
 /// Within this time after startup, a running peer or a load balancer has made itself known.
 const PEER_WAIT_MIN: Duration = Duration::from_millis(500);
 
@@ -56,7 +59,7 @@ struct Settling {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum PeerWait {
     Begun,
-    /// Only a primary whose standby is serving waits this long. Whoever has started it should no longer wait too.
+    /// The node may wait indefinitely, as a primary whose standby is serving does. Whoever has started it should not.
     Overdue,
 }
 
@@ -298,8 +301,15 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let topology = self.topology.read();
         let links = topology.links.as_ref()?;
         let is_awaited = |number: usize| {
-            let contact = links.peerings[number].primary.lock().contact;
-            contact != Contact::Connected && !self.is_peering_ready(links, number, now)
+            let peering = &links.peerings[number];
+            let (contact, applied_at) = {
+                let primary = peering.primary.lock();
+                (primary.contact, primary.applied_at)
+            };
+            let applied_at = applied_at.min(peering.replica.lock().applied_at);
+            let is_stuck = now >= applied_at.unwrap_or(links.began) + BATCH_GAP_MAX;
+            (contact != Contact::Connected || is_stuck)
+                && !self.is_peering_ready(links, number, now)
         };
         let is_waiting = !self.has_synced()
             && topology.pause.is_none()

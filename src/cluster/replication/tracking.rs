@@ -120,6 +120,17 @@ impl<C: Clone + Default + Eq> Replication<C> {
         // No batch may be built or applied between the flush and its entry in the queues.
         let topology = &mut *self.topology.write();
         let (result, has_flushed) = run();
+        // A pair acts as one server, on which a new flush replaces a delayed one.
+        if let Some(links) = topology
+            .links
+            .as_ref()
+            .filter(|_| self.policy.has_one_link())
+        {
+            links.peerings[0]
+                .replica
+                .lock()
+                .cancel_delayed_flush(prefix);
+        }
         if !has_flushed {
             return result;
         }

@@ -44,6 +44,11 @@ impl LongCommand for MessageUpload {
         let received = input.len().min(self.block_size - self.bytes.len());
         self.bytes.extend_from_slice(&input[..received]);
         if self.bytes.len() < self.block_size {
+            if let Some(replication) = ctx.shared().replication() {
+                replication
+                    .engine
+                    .note_transfer(ctx.shared().clock.uptime());
+            }
             session.state = SessionState::Long(self);
             return SessionStep::read(received, 1);
         }

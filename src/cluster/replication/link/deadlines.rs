@@ -28,6 +28,10 @@ impl Deadlines {
         self.0.iter().map(flush).collect()
     }
 
+    pub(super) fn cancel(&mut self, prefix: &[u8]) {
+        self.0.retain(|(other, _)| other != prefix);
+    }
+
     /// Removes and returns the prefixes that are due.
     pub(super) fn take_due(&mut self, now: Duration) -> Vec<Vec<u8>> {
         let due = self.0.extract_if(.., |(_, due_at)| *due_at <= now);

@@ -113,7 +113,7 @@ pub(crate) struct Primary<C> {
     backlog: Backlog,
     outage: Outage,
     /// When the peer's last batch was applied.
-    applied_at: Option<Duration>,
+    pub(crate) applied_at: Option<Duration>,
     needs_resync: bool,
     /// Prefixes that were flushed on the replica node only, and the earliest time to send their keys again.
     refills: Vec<Vec<u8>>,

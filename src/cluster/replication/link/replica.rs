@@ -70,6 +70,8 @@ pub(crate) struct Replica<C> {
     deadlines: Deadlines,
     /// When the last request arrived.
     pub(crate) heard_at: Option<Duration>,
+    /// When the primary's last batch was applied.
+    pub(crate) applied_at: Option<Duration>,
     /// The last contact, read or write. `None` while there are no replicas that could age.
     used_at: Option<Duration>,
     /// When the nodes last had all of each other's changes.
@@ -99,6 +101,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
             history: History::default(),
             deadlines: Deadlines::default(),
             heard_at: None,
+            applied_at: None,
             used_at: None,
             synced_at: None,
             heard_ms: 0,
@@ -168,10 +171,11 @@ impl<C: Clone + Default + Eq> Replica<C> {
                             ..stamp
                         })
                 };
-                if cx.items.stamp(&key).is_some_and(is_ambiguous) {
-                    set.remove(&key);
-                } else {
-                    cx.items.promote(&key);
+                match cx.items.stamp(&key) {
+                    Some(stamp) if !is_ambiguous(stamp) => cx.items.promote(&key),
+                    None if set.touched_ttl_s(&key, cx.now) == Some(0) => {}
+                    // The next process would take the missing item for one that has expired.
+                    Some(_) | None => set.remove(&key),
                 }
             }
         });
@@ -223,6 +227,11 @@ impl<C: Clone + Default + Eq> Replica<C> {
         if is_aged && cx.has(Safeguard::Aging) && !cx.has(Safeguard::PairKeeps) {
             self.drop_replicas(cx);
         }
+    }
+
+    /// Forgets the primary's delayed flush of this prefix, because a client has replaced it.
+    pub(crate) fn cancel_delayed_flush(&mut self, prefix: &[u8]) {
+        self.deadlines.cancel(prefix);
     }
 
     /// Returns the delayed flushes that are due, and that the primary is not there to run.
@@ -355,6 +364,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
             self.confirm(turn.unix_ms, cx);
         }
         self.heard_ms = turn.unix_ms;
+        self.applied_at = Some(cx.now);
 
         let wanted = self.take_batch(&mut turn, cx);
         if matches!(turn.phase, Phase::Resync(_)) && turn.batch.ends_scan {

@@ -268,6 +268,13 @@ impl<C: Clone + Default + Eq> Replication<C> {
         !pair.lacks_copy.load(Ordering::Relaxed)
     }
 
+    /// Must be called when a part of a large request has arrived.
+    pub(crate) fn note_transfer(&self, now: Duration) {
+        if let Some(pair) = &self.pair {
+            pair.reports.lock().note_transfer(now);
+        }
+    }
+
     /// Drops the replicas of a standby if they have become stale. Must be called every few milliseconds.
     pub(super) fn watch_primary(&self, links: &Links<C>, items: &dyn Items<Cursor = C>) {
         let Some(pair) = self

@@ -72,6 +72,13 @@ impl Reports {
         });
     }
 
+    /// Must be called while a message of the primary is arriving. On a slow link, that can outlast the watch.
+    pub(super) const fn note_transfer(&mut self, now: Duration) {
+        if let Some(watch) = &mut self.watch {
+            watch.since = now;
+        }
+    }
+
     /// Must be called when a server without replication has answered at the primary's address.
     pub(super) fn note_stranger(&mut self, now: Duration) {
         self.note(true, now);

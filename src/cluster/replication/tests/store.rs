@@ -37,6 +37,7 @@ pub(super) struct MapStore {
     pub(super) now_ms: Cell<u64>,
     /// How far the wall clock has been set back.
     pub(super) clock_step_ms: Cell<u64>,
+    pub(super) delayed_flushes: RefCell<Vec<DelayedFlush>>,
     pub(super) is_rebalancing: Cell<bool>,
     pub(super) is_flush_table_full: Cell<bool>,
     /// The number of scans that have started.
@@ -160,7 +161,7 @@ impl Items for MapStore {
     }
 
     fn delayed_flushes(&self, _: usize) -> Vec<DelayedFlush> {
-        Vec::new()
+        self.delayed_flushes.borrow().clone()
     }
 
     fn has_room_for_flushes(&self) -> bool {

@@ -2,6 +2,7 @@
 
 use super::super::super::{FileKind, Items, PairRole, PeerWait, Safeguard};
 use super::super::cluster::Exit;
+use super::super::network::Fate;
 use super::super::node::Origin;
 use super::balancer::Reporting;
 use super::deployment::{Command, Deployment};
@@ -202,4 +203,40 @@ fn an_emptied_standby_reports_the_true_lag_and_who_is_serving() {
     let status = standby.engine().pair_status(standby.store.now()).unwrap();
     assert_eq!(status.link.behind.as_secs(), 12);
     assert_eq!(status.serving(), Some(PairRole::Primary));
+}
+
+#[test]
+fn a_slow_message_is_not_a_lost_contact() {
+    let mut pair = filled_pair(3, None);
+    pair.break_link(false);
+    for _ in 0..25 {
+        pair.run(1000);
+        let standby = &pair.cluster.nodes[STANDBY];
+        standby.engine().note_transfer(standby.store.now());
+    }
+    assert!(has_replicas(&pair));
+}
+
+#[test]
+fn a_start_is_overdue_if_only_handshakes_get_through() {
+    let mut pair = filled_pair(3, None);
+    pair.stop(PRIMARY, Exit::Cold);
+    pair.launch(PRIMARY, Origin::Empty);
+    let cluster = &mut pair.cluster;
+    for _ in 0..460 {
+        cluster.wait(200);
+        cluster.step(PRIMARY, Fate::Delivered);
+        let has_batch = cluster.network.request(PRIMARY).unwrap().has_batch();
+        let fate = if has_batch {
+            Fate::Lost
+        } else {
+            Fate::Delivered
+        };
+        while cluster.step(PRIMARY, fate).is_none() {}
+    }
+    let primary = &cluster.nodes[PRIMARY];
+    assert_eq!(
+        primary.engine().peer_wait(primary.store.now()),
+        Some(PeerWait::Overdue)
+    );
 }

@@ -1,6 +1,8 @@
 //! Histories in which a node of a pair returns with a file.
 
-use super::super::super::{FileKind, Safeguard};
+use std::time::Duration;
+
+use super::super::super::{DelayedFlush, FileKind, Safeguard};
 use super::super::cluster::Exit;
 use super::super::node::Origin;
 use super::deployment::{Command, Deployment};
@@ -145,6 +147,22 @@ fn both_nodes_come_back_with_everything_after_a_clean_shutdown() {
 }
 
 #[test]
+fn a_touched_item_that_the_standby_has_evicted_survives_on_the_primary() {
+    let mut pair = filled_pair(3, None);
+    let value = pair.cluster.value(PRIMARY, 0);
+    pair.stop(PRIMARY, SNAPSHOT);
+    pair.needs_service = false;
+    pair.send_to(STANDBY, Command::Touch(0, 7200));
+    pair.cluster.evict(STANDBY, 0);
+    pair.stop(STANDBY, SNAPSHOT);
+    pair.launch(STANDBY, Origin::Snapshot);
+    pair.start(PRIMARY, Origin::Snapshot);
+    pair.settle();
+    pair.cluster.expect_on_both(0, value);
+    pair.cluster.verdict().unwrap();
+}
+
+#[test]
 fn the_changes_in_a_snapshot_apply_only_once() {
     let mut pair = filled_pair(3, None);
     shut_down_both(&mut pair, FILES[1], &[Command::Set(0)]);
@@ -186,4 +204,30 @@ fn a_standby_does_not_save_the_writes_that_it_has_delivered() {
         pair.start(STANDBY, Origin::Snapshot);
         pair.run(1000);
     });
+}
+
+#[test]
+fn a_restarted_primary_inherits_a_delayed_flush_unless_a_client_has_replaced_it() {
+    for is_replaced in [false, true] {
+        let mut pair = filled_pair(3, None);
+        let flush = DelayedFlush {
+            prefix: b"a1".to_vec(),
+            delay: Duration::from_secs(60),
+        };
+        pair.cluster.nodes[PRIMARY]
+            .store
+            .delayed_flushes
+            .replace(vec![flush]);
+        pair.run(200);
+        pair.crash(PRIMARY);
+        pair.await_failover();
+        if is_replaced {
+            pair.send(Command::Flush(b"a1"));
+        }
+        pair.start(PRIMARY, Origin::Empty);
+        let primary = &pair.cluster.nodes[PRIMARY];
+        let link = primary.outgoing(0, STANDBY, &pair.cluster.layout).unwrap();
+        let inherited = primary.engine().take_inherited_flushes(&link);
+        assert_eq!(inherited.len(), usize::from(!is_replaced));
+    }
 }
