@@ -109,6 +109,25 @@ fn a_primary_that_waits_for_the_standby_answers_no_request_with_a_miss() {
 }
 
 #[test]
+fn a_primary_that_waits_for_the_standby_acknowledges_no_logout_that_the_standby_lacks() {
+    needs!("haproxy");
+    let Some(mut pair) = Pair::require_network(&[]) else {
+        return;
+    };
+    start_all(&mut pair, SESSIONS);
+    pair.network().set_dns(Dns::Failing);
+    restart_primary(&mut pair);
+
+    let mut client = pair.connect(Role::Primary);
+    client.send(format!("md {}\r\n", key(0)));
+    let reply = client.drain(Duration::from_secs(1));
+    if !reply.is_empty() {
+        let reads = Application::new(pair.endpoint()).read(0..1, 1);
+        assert_eq!(reads.hits, 0, "after {}\n{}", show(&reply), pair.logs());
+    }
+}
+
+#[test]
 fn a_primary_that_rejects_the_certificate_of_the_standby_stays_unready_until_it_is_replaced() {
     needs!("haproxy");
     let authority = Authority::new();
