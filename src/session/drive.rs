@@ -75,7 +75,13 @@ fn first_held<'i>(
     incomplete: Option<KeyRequest<'i>>,
 ) -> Option<usize> {
     let requests = batch.iter().map(|(_, request)| request).chain(&incomplete);
-    ctx.first_held(requests.map(|it| needs_item(&it.operation).then(|| it.decoded_key())))
+    let holds_all = ctx
+        .shared()
+        .replication()
+        .is_some_and(|it| it.engine.is_holding_deletes());
+    ctx.first_held(
+        requests.map(|it| (holds_all || needs_item(&it.operation)).then(|| it.decoded_key())),
+    )
 }
 
 /// True for operator commands: those that report stats, change settings or manage clients. Commands that access keys or

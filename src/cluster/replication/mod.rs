@@ -184,7 +184,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         });
         Self {
             topology: RwLock::new(Topology::new(startup.restore(&stripes, policy), serial)),
-            readiness: Readiness::new(items.now()),
+            readiness: Readiness::new(policy, items.now()),
             survey: Mutex::new(Survey::new(rule_count)),
             counters: SharedCounters::new(rule_count),
             saw_rebalance: AtomicBool::new(false),

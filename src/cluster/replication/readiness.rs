@@ -7,8 +7,8 @@
 //! On the primary of a pair, requests wait until the node is ready, however long that takes. A load balancer sends it
 //! clients only by mistake then, as after a quick restart, and soon moves them to the standby, which has their items.
 //!
-//! A `delete` runs at once, unless an earlier request on its connection is blocked. If the client then disconnects, all
-//! its queued requests are discarded, and the key is not deleted.
+//! A `delete` runs at once, unless such a primary is out of contact, or an earlier request on its connection is
+//! blocked. If the client then disconnects, all its queued requests are discarded, and the key is not deleted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use super::Replication;
 use super::link::primary::Contact;
 use super::link::replica::Replica;
-use super::policy::Safeguard;
+use super::policy::{Policy, Safeguard};
 use super::routing::{LinkId, Role, Routing};
 use super::topology::{Links, Peering, Topology};
 
@@ -77,6 +77,8 @@ struct Gates {
 pub(super) struct Readiness {
     gates: ArcSwapOption<Gates>,
     is_holding_requests: AtomicBool,
+    /// See [`Replication::is_holding_deletes`].
+    is_holding_deletes: AtomicBool,
     /// The node has been ready while it had peers. It then stays ready.
     has_synced: AtomicBool,
     is_stopping: AtomicBool,
@@ -84,10 +86,11 @@ pub(super) struct Readiness {
 }
 
 impl Readiness {
-    pub(super) fn new(now: Duration) -> Self {
+    pub(super) fn new(policy: Policy, now: Duration) -> Self {
         Self {
             gates: ArcSwapOption::empty(),
             is_holding_requests: AtomicBool::new(true),
+            is_holding_deletes: AtomicBool::new(policy.has(Safeguard::PairAwaitsStandby)),
             has_synced: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             settling: Mutex::new(Settling {
@@ -150,6 +153,10 @@ impl<C: Clone + Default + Eq> Replication<C> {
                 && peering.has_live_primary(&self.limits, now);
             gates.hides_replicas[number].store(hides, Ordering::Relaxed);
             let holds = if self.policy.has(Safeguard::PairAwaitsStandby) {
+                let is_connected = peering.primary.lock().contact == Contact::Connected;
+                readiness
+                    .is_holding_deletes
+                    .store(!is_connected, Ordering::Relaxed);
                 !is_ready
             } else {
                 is_running && now < links.began + HOLD_MAX && self.awaits_items(links, peering, now)
@@ -187,6 +194,12 @@ impl<C: Clone + Default + Eq> Replication<C> {
     /// Whether [`Self::must_wait`] is true for any key.
     pub(crate) fn is_holding_requests(&self) -> bool {
         self.readiness.is_holding_requests.load(Ordering::SeqCst)
+    }
+
+    /// Whether deletes must wait like other requests. A primary that cannot reach its standby would acknowledge them,
+    /// while clients go on reading the item there.
+    pub(crate) fn is_holding_deletes(&self) -> bool {
+        self.readiness.is_holding_deletes.load(Ordering::Relaxed)
     }
 
     /// Whether the current value of a key may still be on its way from the replica node. Takes no lock.
