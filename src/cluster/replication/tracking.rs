@@ -46,6 +46,15 @@ impl<C: Clone + Default + Eq> Replication<C> {
             }
         }
         let (result, change) = run();
+        // The write that an overflow has left unrecorded must not vanish with its item.
+        let is_unrecorded = || {
+            set.inferred_above().is_some()
+                && items.stamp(key).is_some_and(|it| set.infers_change(it))
+        };
+        let change = match change {
+            Some(Change::Touched) if is_unrecorded() => Some(Change::Stored),
+            other => other,
+        };
         let is_shortened = |old| items.ttl_s(key).map_or(0, seconds) < seconds(old);
         let has_reserve = set.has_reserve() && old_ttl_s.is_some_and(is_shortened);
         match change {

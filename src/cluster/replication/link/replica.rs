@@ -546,7 +546,8 @@ impl<C: Clone + Default + Eq> Replica<C> {
                     self.remember_tombstone(key, cx);
                 }
             }
-            Content::Touch(_) | Content::Fill(_) if set.has_changed(key) => {}
+            Content::Touch(_) if set.has_changed(key) => {}
+            Content::Fill(_) if set.has_changed(key) => self.spare_from_sweep(key, cx),
             Content::Touch(_) if cx.is_unrecorded(set, key) => {}
             Content::Touch(_) if set.is_touched(key) && cx.has(Safeguard::TouchPrevails) => {}
             Content::Fill(value) if set.is_touched(key) && cx.has(Safeguard::TouchPrevails) => {
@@ -588,6 +589,20 @@ impl<C: Clone + Default + Eq> Replica<C> {
         };
         self.history.forget(key);
         store(set, key, value, mark, Cause::Fill, cx);
+    }
+
+    /// A touch keeps an earlier write dirty without giving it a new serial number. The resync then skips its key, and
+    /// the sweep of a standby would take the item for obsolete.
+    fn spare_from_sweep(&self, key: &[u8], cx: &Context<'_, C>) {
+        if cx.has(Safeguard::PairMirrors)
+            && cx
+                .items
+                .stamp(key)
+                .is_some_and(|stamp| stamp.serial <= self.drained.serial)
+            && let Some(value) = cx.items.read(key)
+        {
+            cx.items.write(key, &value, Mark::None, Cause::Change);
+        }
     }
 
     /// Ends a resync. It has given each item that the primary has a new serial number, so older replicas are obsolete.

@@ -129,3 +129,16 @@ fn a_touch_yields_to_a_write_for_which_the_dirty_set_had_no_room() {
         cluster.verdict().unwrap();
     }
 }
+
+#[test]
+fn an_unrecorded_write_still_conflicts_after_a_touch_has_ended_its_life() {
+    let mut cluster = Cluster::small_pair(None);
+    cluster.partition(0, 1);
+    cluster.set(0, 0);
+    for key in [1, 2, 0] {
+        cluster.set(1, key);
+    }
+    cluster.touch(1, 0, 1);
+    heal_later(&mut cluster);
+    cluster.expect_on_both(0, None);
+}

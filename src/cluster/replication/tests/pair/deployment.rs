@@ -314,13 +314,17 @@ impl Deployment {
             for (key, value) in self.execute(node, command) {
                 self.ledger.record(key, node, value, self.cluster.now);
             }
-        } else if node == PRIMARY
-            && self.cluster.nodes[node].is_stalled
-            && self.queued.len() < 2
-            && !matches!(command, Command::Touch(..))
+        } else if node == PRIMARY && self.cluster.nodes[node].is_stalled && self.may_queue(command)
         {
             self.queued.push((command, self.cluster.now));
         }
+    }
+
+    /// The ledger has no late touches. Nor does anything follow a late flush, which removes the only trace of the
+    /// standby's unrecorded writes, so that an overflow hides their conflicts.
+    fn may_queue(&self, command: Command) -> bool {
+        let has_flush = matches!(self.queued[..], [(Command::Flush(_), _)]);
+        self.queued.len() < 2 && !has_flush && !matches!(command, Command::Touch(..))
     }
 
     /// Returns the keys that have changed, with their values.
