@@ -39,12 +39,14 @@ pub(super) enum Stale {
 #[derive(Clone, Copy, Debug)]
 struct Watch {
     since: Duration,
+    /// The last evidence, which need not be a report.
+    confirmed_at: Duration,
     outcome: Stale,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    /// When the peer was last said to be up.
+    /// When the peer was last reported up.
     up_at: Option<Duration>,
     /// The first report since then that it is down.
     down_since: Option<Duration>,
@@ -55,6 +57,9 @@ impl Reports {
     pub(super) fn note(&mut self, is_peer_up: bool, now: Duration) {
         if is_peer_up {
             self.end_watch_after_gap(now);
+            if let Some(watch) = &mut self.watch {
+                watch.confirmed_at = now;
+            }
             self.up_at = Some(now);
             self.down_since = None;
         } else {
@@ -68,6 +73,7 @@ impl Reports {
     pub(super) fn note_contact(&mut self, is_primary_complete: bool, now: Duration) {
         self.watch = is_primary_complete.then_some(Watch {
             since: now,
+            confirmed_at: now,
             outcome: Stale::LinkIsDown,
         });
     }
@@ -76,14 +82,16 @@ impl Reports {
     pub(super) const fn note_transfer(&mut self, now: Duration) {
         if let Some(watch) = &mut self.watch {
             watch.since = now;
+            watch.confirmed_at = now;
         }
     }
 
     /// Must be called when a server without replication has answered at the primary's address.
     pub(super) fn note_stranger(&mut self, now: Duration) {
-        self.note(true, now);
+        self.end_watch_after_gap(now);
         self.watch = Some(Watch {
             since: self.watch.map_or(now, |watch| watch.since),
+            confirmed_at: now,
             outcome: Stale::PrimaryHasLeft,
         });
     }
@@ -94,9 +102,8 @@ impl Reports {
     }
 
     fn end_watch_after_gap(&mut self, now: Duration) {
-        let up_at = self.up_at.unwrap_or_default();
         self.watch
-            .take_if(|watch| now > up_at.max(watch.since) + REPORT_GAP);
+            .take_if(|watch| now > watch.confirmed_at + REPORT_GAP);
     }
 
     /// Returns, once, why a standby must drop its replicas. `idle_for` is the time since its last client request.

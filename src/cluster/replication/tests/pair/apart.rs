@@ -173,6 +173,9 @@ fn another_server_at_the_address_of_a_lost_primary_deletes_nothing() {
         pair.await_failover();
         pair.cluster.network.has_stranger = true;
         pair.run(30_000);
+        let standby = &pair.cluster.nodes[STANDBY];
+        let status = standby.engine().pair_status(standby.store.now()).unwrap();
+        assert!(!status.is_peer_reported_up);
     });
 }
 
