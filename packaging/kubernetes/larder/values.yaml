@@ -3,10 +3,15 @@
 # The chart rejects those values, and node list options in extraArgs, together with it.
 pair: false
 
-# The two HAProxy pods of a pair. `cpu` is the requested CPU time of each.
+# HAProxy in front of a pair.
 haproxy:
-  image: haproxy:3.0
+  # The shared pods behind the Service. Each has ports for about 470 new connections per second.
+  replicas: 2
+  image: docker.io/library/haproxy:3.0
+  # Requested CPU time of each.
   cpu: 500m
+  # Creates the ConfigMap NAME-sidecar for an HAProxy in each pod of your application, and lets those pods reach the nodes.
+  sidecar: false
 
 # Nodes of the cluster. Clients distribute the keys among them. A change restarts no node.
 replicaCount: 3
@@ -19,9 +24,9 @@ listedCount: null
 # could be replaced before they know one.
 minReadySeconds: 90
 
-# Push the image of packaging/docker to a registry, and set its name here. The default tag is the version of the chart.
+# The published chart has the name of the published image here. The default tag is the version of the chart.
 image:
-  repository: larder
+  repository: docker.io/library/larder
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
@@ -35,6 +40,9 @@ connLimit: 4096
 
 # Requested CPU time.
 cpu: "1"
+
+# Requests and limits of each node. They replace those that the chart derives from memoryLimit, connLimit and cpu.
+resources: {}
 
 # Replication, so that sessions survive the loss of a pod. Each rule is PREFIX=CLIENT: the keys to replicate, including the
 # client's namespace, and the client library. Clients must use the node names that Helm prints, or auto discovery.
@@ -70,8 +78,17 @@ podMonitor:
 # Default: user and group 11211. OpenShift selects them itself: set only `runAsNonRoot: true`.
 podSecurityContext: {}
 
+# These apply to all pods, including HAProxy's.
+podLabels: {}
+podAnnotations: {}
+priorityClassName: ""
 nodeSelector: {}
 tolerations: []
+
+# These apply to the nodes. An affinity replaces the default, which prefers different zones and hosts. A constraint
+# without a labelSelector selects the nodes.
+affinity: {}
+topologySpreadConstraints: []
 
 # Names of the service and of the nodes. Default: the release, with "larder".
 fullnameOverride: ""

@@ -444,6 +444,15 @@ fn manifest<'m>(manifests: &'m str, kind: &str) -> &'m str {
     found.unwrap_or_else(|| panic!("no {kind} in {manifests}"))
 }
 
+/// The manifest with this kind and name.
+#[track_caller]
+fn object<'m>(manifests: &'m str, kind: &str, name: &str) -> &'m str {
+    let header = format!("\nkind: {kind}\nmetadata:\n  name: {name}\n");
+    let mut all = manifests.split("\n---\n");
+    let found = all.find(|manifest| manifest.contains(&header));
+    found.unwrap_or_else(|| panic!("no {kind} {name} in {manifests}"))
+}
+
 fn pod_template(manifests: &str) -> &str {
     let set = manifest(manifests, "StatefulSet");
     set.split_once("\n  template:\n").expect("pods").1
@@ -458,7 +467,10 @@ fn the_helm_chart_is_valid() {
     let (code, output) = run(lint.arg(packaging().join("kubernetes/larder")), "");
     assert_eq!(code, Some(0), "{output}");
     let all = manifests(&["memoryLimit=2000000"]);
-    let image = format!("image: larder:{}\n", env!("CARGO_PKG_VERSION"));
+    let image = format!(
+        "image: docker.io/library/larder:{}\n",
+        env!("CARGO_PKG_VERSION")
+    );
     for line in [
         &*image,
         // The nodes may connect to each other.
@@ -621,7 +633,7 @@ fn the_chart_refuses_unknown_names_and_wrong_values() {
     needs!("Python clients");
     for value in [
         "memorylimit=1024",
-        "resources.limits.cpu=1",
+        "resources.limit.cpu=1",
         "image.name=larder",
         "memoryLimit=0",
         "memoryLimit=1Gb",
@@ -637,6 +649,8 @@ fn the_chart_refuses_unknown_names_and_wrong_values() {
         "fullnameOverride=my.cache",
         "nodeSelector.gpu=true",
         "selectorLabels.app=1",
+        "podLabels.app=1",
+        "podAnnotations.scrape=true",
         "podMonitor.labels.release=1",
         "imagePullSecrets={regcred}",
         "tolerations={gpu}",
@@ -646,6 +660,49 @@ fn the_chart_refuses_unknown_names_and_wrong_values() {
         let name = value.split(['=', '.']).next().expect("a name");
         let error = render(&[value]).expect_err(value);
         assert!(error.contains(name), "{value}: {error}");
+    }
+}
+
+#[test]
+fn the_configuration_endpoint_of_the_chart_is_one_address_for_the_ready_nodes() {
+    needs!("Python clients");
+    let all = manifests(&[]);
+    let service = object(&all, "Service", "cache-larder-discovery");
+    assert!(service.contains("selector:\n    app.kubernetes.io/name: larder\n"));
+    assert!(!service.contains("clusterIP") && !service.contains("publishNotReadyAddresses"));
+    assert!(notes(&[]).contains("    cache-larder-discovery.web.svc.cluster.local:11211\n"));
+    assert!(!manifests(&["pair=true"]).contains("discovery"));
+}
+
+#[test]
+fn the_chart_takes_the_usual_values_for_its_pods() {
+    needs!("Python clients");
+    assert!(pod_template(&manifests(&[])).contains("topologyKey: topology.kubernetes.io/zone\n"));
+    let all = manifests(&[
+        "pair=true,priorityClassName=high,resources.limits.memory=3Gi",
+        r#"podLabels={"team":"web","app.kubernetes.io/name":"other"}"#,
+        r#"podAnnotations={"prometheus.io/scrape":"false"}"#,
+        r#"affinity={"nodeAffinity":{}}"#,
+        r#"topologySpreadConstraints=[{"maxSkew":1,"topologyKey":"rack"}]"#,
+    ]);
+    let nodes = pod_template(&all);
+    for pods in [nodes, manifest(&all, "Deployment")] {
+        for line in [
+            "        team: web\n",
+            "        prometheus.io/scrape: \"false\"\n",
+            "      priorityClassName: \"high\"\n",
+        ] {
+            assert!(pods.contains(line), "{line} in {pods}");
+        }
+    }
+    // A pod without the label of the selector would belong to no Service.
+    assert!(!all.contains("name: other"), "{all}");
+    for line in [
+        "      affinity:\n        nodeAffinity: {}\n      topologySpreadConstraints:\n        - labelSelector:\n",
+        "app.kubernetes.io/name: larder\n          maxSkew: 1\n          topologyKey: rack\n",
+        "resources:\n            limits:\n              memory: 3Gi\n",
+    ] {
+        assert!(nodes.contains(line), "{line} in {nodes}");
     }
 }
 
@@ -669,6 +726,8 @@ fn the_chart_fits_into_other_clusters() {
         "podSecurityContext=null",
         "podMonitor=null",
         "replication=null",
+        "resources=null,affinity=null,topologySpreadConstraints=null",
+        "podLabels=null,podAnnotations=null,priorityClassName=null",
     ]);
     assert_eq!(old, manifests(&[]));
 
@@ -705,7 +764,8 @@ fn the_helm_chart_can_take_over_the_cluster_of_a_manifest() {
     let count = |text: &str| manifests.matches(text).count();
     // Service, PodDisruptionBudget, NetworkPolicy and StatefulSet.
     assert_eq!(count("\nmetadata:\n  name: cache\n"), 4, "{manifests}");
-    assert_eq!(count("\n  selector:\n    app: cache\n  ports:"), 1);
+    // The headless Service and the configuration endpoint.
+    assert_eq!(count("\n  selector:\n    app: cache\n  ports:"), 2);
     assert_eq!(count("\n  serviceName: cache\n"), 1);
     assert_eq!(count("\n  podManagementPolicy: Parallel\n"), 1);
     let selector = "\n  selector:\n    matchLabels:\n      app: cache\n";

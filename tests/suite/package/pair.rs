@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::{CHART_RULES, manifests, notes, packaging, pod_template, render, text};
+use super::{CHART_RULES, manifests, notes, object, packaging, pod_template, render, text};
 use crate::support::server;
 use crate::support::third_party::{in_path, needs, run};
 use crate::support::{path_text, text_file};
@@ -45,15 +45,6 @@ fn check_larderd(yaml: &str, more: &[&str]) {
     flags.extend(more);
     let ended = server::run(&flags, &[]);
     assert_eq!(ended.code, Some(0), "{flags:?}: {}", ended.stderr);
-}
-
-/// The manifest with this kind and name.
-#[track_caller]
-fn object<'m>(manifests: &'m str, kind: &str, name: &str) -> &'m str {
-    let header = format!("\nkind: {kind}\nmetadata:\n  name: {name}\n");
-    let mut all = manifests.split("\n---\n");
-    let found = all.find(|manifest| manifest.contains(&header));
-    found.unwrap_or_else(|| panic!("no {kind} {name} in {manifests}"))
 }
 
 #[test]
@@ -151,6 +142,29 @@ fn clients_of_the_chart_reach_a_pair_only_through_haproxy() {
 }
 
 #[test]
+fn the_sidecar_of_the_example_gets_a_configuration_and_may_reach_the_nodes() {
+    needs!("Python clients", "haproxy");
+    let values = [PAIR, "haproxy.sidecar=true", "haproxy.replicas=0"];
+    let all = manifests(&values);
+    let config_map = object(&all, "ConfigMap", "cache-larder-sidecar");
+    let (_, config) = config_map.split_once("haproxy.cfg: |\n").expect("a file");
+    check_haproxy(&[&format!("{config}\n")]);
+    assert!(config.contains("bind 127.0.0.1:11211\n"), "{config}");
+    assert!(notes(&values).contains("    127.0.0.1:11211\n"));
+
+    let example = text("../docs/examples/kubernetes-sidecar.yaml");
+    let shared = object(&all, "Deployment", "cache-larder-haproxy");
+    assert!(shared.contains("\n  replicas: 0\n"), "{shared}");
+    let image = shared.lines().find_map(|line| line.split_once("image: "));
+    let image = image.expect("an image").1.trim_matches('"');
+    assert!(example.contains(&format!("image: {image}\n")), "{image}");
+    assert!(example.contains("name: cache-larder-sidecar\n"));
+    let label = "cache-larder-client: \"true\"\n";
+    assert!(example.contains(label));
+    assert!(object(&all, "NetworkPolicy", "cache-larder").contains(label));
+}
+
+#[test]
 fn the_chart_refuses_a_pair_with_the_values_of_a_cluster() {
     needs!("Python clients");
     for (value, wanted) in [
@@ -166,4 +180,6 @@ fn the_chart_refuses_a_pair_with_the_values_of_a_cluster() {
     }
     // `helm upgrade --reuse-values` from a release without these values.
     assert_eq!(manifests(&["pair=null", "haproxy=null"]), manifests(&[]));
+    let old = [PAIR, "haproxy.replicas=null", "haproxy.sidecar=null"];
+    assert_eq!(manifests(&old), manifests(&[PAIR]));
 }

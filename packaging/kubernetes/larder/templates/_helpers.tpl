@@ -80,31 +80,38 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- $config := regexReplaceAll "(?m)^ *#.*\n" (.Files.Get "files/haproxy.cfg") "" }}
 {{- /* Another pod may get the address of a deleted one, so HAProxy must not keep it. */}}
 {{- $config = regexReplaceAll "(?m)^ *hold nx .*\n" $config "" }}
-{{- $config = replace "127.0.0.1:11211" `"${POD_IP}:11211,127.0.0.1:11211"` $config }}
 {{- $config = replace "cache-1.example" (printf "%s-0.%s" $name $domain) $config }}
 {{- $config = replace "cache-2.example" (printf "%s-1.%s" $name $domain) $config -}}
 global
     # HAProxy would derive both from the host, which can be much larger than the container.
     maxconn {{ include "larder.number" .Values.connLimit }}
     nbthread 2
-    # A stopping HAProxy no longer checks health, so its clients should move to the other pod soon.
+    # A stopping HAProxy no longer checks health, so its clients should move to another pod soon.
     hard-stop-after 2s
 
 {{ trim $config }}
 {{- end }}
 
-{{/* Prefers different hosts for the pods with `labels`, and different zones too if `zones` is set. */}}
+{{/* Prefers different hosts and zones for the pods with the given labels. */}}
 {{- define "larder.antiAffinity" -}}
 podAntiAffinity:
   preferredDuringSchedulingIgnoredDuringExecution:
-    {{- range compact (list "kubernetes.io/hostname" (ternary "topology.kubernetes.io/zone" "" .zones)) }}
+    {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
     - weight: 100
       podAffinityTerm:
         topologyKey: {{ . }}
         labelSelector:
           matchLabels:
-            {{- $.labels | nindent 12 }}
+            {{- $ | nindent 12 }}
     {{- end }}
+{{- end }}
+
+{{/* The chart's `labels` and `annotations` of a pod, merged with the user's. Selectors depend on the chart's labels. */}}
+{{- define "larder.podMetadata" -}}
+labels:
+  {{- merge (fromYaml .labels) (.Values.podLabels | default dict) | toYaml | nindent 2 }}
+annotations:
+  {{- merge dict (.Values.podAnnotations | default dict) .annotations | toYaml | nindent 2 }}
 {{- end }}
 
 {{/* The settings that the pods of larderd and HAProxy share. */}}
@@ -112,6 +119,9 @@ podAntiAffinity:
 {{- with .Values.imagePullSecrets -}}
 imagePullSecrets:
   {{- toYaml . | nindent 2 }}
+{{ end }}
+{{- with .Values.priorityClassName -}}
+priorityClassName: {{ quote . }}
 {{ end }}
 {{- with .Values.nodeSelector -}}
 nodeSelector:

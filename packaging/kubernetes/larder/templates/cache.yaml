@@ -24,6 +24,22 @@ spec:
       port: 11211
 {{- if not $isPair }}
 ---
+# The configuration endpoint. Several clients try only the first address of a name, so they need one address that leads
+# only to ready nodes.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-discovery
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- $labels | nindent 4 }}
+spec:
+  selector:
+    {{- $labels | nindent 4 }}
+  ports:
+    - name: memcache
+      port: 11211
+---
 # The nodes of the cluster. A pod that is replaced stays listed; otherwise its keys would move twice. larderd follows
 # changes of this list, so nothing in the pod template may depend on the number of nodes.
 apiVersion: v1
@@ -75,13 +91,16 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - from:
+        {{- if $isPair }}
         - podSelector:
             matchLabels:
-              {{- if $isPair }}
               {{- include "larder.haproxyLabels" . | nindent 14 }}
-              {{- else }}
+        {{- end }}
+        {{- if or (not $isPair) .Values.haproxy.sidecar }}
+        - podSelector:
+            matchLabels:
               {{ $name }}-client: "true"
-              {{- end }}
+        {{- end }}
         # The nodes replicate to each other{{ if not $isPair }}, and agree on the version of their list{{ end }}.
         - podSelector:
             matchLabels:
@@ -134,11 +153,8 @@ spec:
       {{- $labels | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- $labels | nindent 8 }}
-      annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "9150"
+      {{- $annotations := dict "prometheus.io/scrape" "true" "prometheus.io/port" "9150" }}
+      {{- include "larder.podMetadata" (dict "Values" .Values "labels" $labels "annotations" $annotations) | nindent 6 }}
     spec:
       # larderd does not use variables such as CACHE_PORT.
       enableServiceLinks: false
@@ -150,7 +166,18 @@ spec:
       {{- end }}
       {{- include "larder.podSettings" . | nindent 6 }}
       affinity:
-        {{- include "larder.antiAffinity" (dict "labels" $labels "zones" $isPair) | nindent 8 }}
+        {{- with .Values.affinity }}
+        {{- toYaml . | nindent 8 }}
+        {{- else }}
+        {{- include "larder.antiAffinity" $labels | nindent 8 }}
+        {{- end }}
+      {{- with .Values.topologySpreadConstraints }}
+      topologySpreadConstraints:
+        {{- range . }}
+        {{- $selector := .labelSelector | default (dict "matchLabels" (fromYaml $labels)) }}
+        - {{ set (deepCopy .) "labelSelector" $selector | toYaml | nindent 10 | trim }}
+        {{- end }}
+      {{- end }}
       containers:
         - name: larderd
           {{- $image := .Values.image.repository }}
@@ -215,11 +242,15 @@ spec:
           {{- $memory = add $memory 32 (div $memoryLimit 25) }}
           {{- end }}
           resources:
+            {{- with .Values.resources }}
+            {{- toYaml . | nindent 12 }}
+            {{- else }}
             requests:
               cpu: {{ .Values.cpu | quote }}
               memory: {{ $memory }}Mi
             limits:
               memory: {{ $memory }}Mi
+            {{- end }}
           {{- if or $isPair $replicates }}
           # Another node may have just been replaced. Cluster DNS can give out its old address for 30 seconds, and the
           # clients of a sharded cluster can then avoid it for 30 more. Unlike minReadySeconds, this also delays drains.

@@ -11,7 +11,8 @@
 {{- end }}
 {{- $name := include "larder.fullname" . }}
 {{- $labels := include "larder.haproxyLabels" . }}
-{{- $config := include "larder.haproxyConfig" . }}
+{{- $loopbackConfig := include "larder.haproxyConfig" . }}
+{{- $config := replace "127.0.0.1:11211" `"${POD_IP}:11211,127.0.0.1:11211"` $loopbackConfig }}
 # The address for clients.
 apiVersion: v1
 kind: Service
@@ -37,6 +38,20 @@ metadata:
 data:
   haproxy.cfg: |
     {{- $config | nindent 4 }}
+{{- if .Values.haproxy.sidecar }}
+---
+# For an HAProxy in each pod of the application. It listens only on loopback.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-sidecar
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- $labels | nindent 4 }}
+data:
+  haproxy.cfg: |
+    {{- $loopbackConfig | nindent 4 }}
+{{- end }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -83,7 +98,7 @@ metadata:
   labels:
     {{- $labels | nindent 4 }}
 spec:
-  replicas: 2
+  replicas: {{ kindIs "invalid" .Values.haproxy.replicas | ternary 2 .Values.haproxy.replicas }}
   minReadySeconds: 5
   strategy:
     rollingUpdate:
@@ -94,17 +109,15 @@ spec:
       {{- $labels | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- $labels | nindent 8 }}
-      annotations:
-        # HAProxy reads its configuration only at startup, so a change must replace the pods.
-        checksum/config: {{ sha256sum $config | quote }}
+      {{- /* HAProxy reads its configuration only at startup, so a change must replace the pods. */}}
+      {{- $annotations := dict "checksum/config" (sha256sum $config) }}
+      {{- include "larder.podMetadata" (dict "Values" .Values "labels" $labels "annotations" $annotations) | nindent 6 }}
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
       {{- include "larder.podSettings" . | nindent 6 }}
       affinity:
-        {{- include "larder.antiAffinity" (dict "labels" $labels "zones" true) | nindent 8 }}
+        {{- include "larder.antiAffinity" $labels | nindent 8 }}
       containers:
         - name: haproxy
           image: {{ .Values.haproxy.image | quote }}
