@@ -32,6 +32,11 @@ COPY packaging/docker/docker-entrypoint.sh /usr/local/bin/
 COPY packaging/docker/nc.sh /usr/local/bin/nc
 # For commands and manifests that start memcached.
 RUN ln -s larderd /usr/local/bin/memcached
+# For commands and manifests that name the scripts of Bitnami's image.
+RUN mkdir -p /opt/bitnami/scripts/memcached \
+    && for link in /entrypoint.sh /run.sh /opt/bitnami/scripts/memcached/entrypoint.sh /opt/bitnami/scripts/memcached/run.sh; do \
+        ln -s /usr/local/bin/docker-entrypoint.sh "$link" || exit; \
+    done
 
 ENV LARDER_CONFIG=/etc/larder/larderd.conf
 # By number, so that Kubernetes can check that it is not root.

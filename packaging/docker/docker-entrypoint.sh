@@ -2,6 +2,11 @@
 # Starts larderd if there are no arguments, or if the first one is an option. Anything else is a command.
 set -e
 
+# Bitnami's run.sh is a link to this script. It passes all its arguments to memcached.
+if [ "${0##*/}" = run.sh ]; then
+	set -- memcached "$@"
+fi
+
 # In these cases, the process of the official image is named memcached, and health checks look for that name. The kernel takes it from
 # the link that is executed. argv[0] remains larderd, because `memcached` there changes the meaning of -s, -h and -V.
 argv0=

@@ -158,8 +158,32 @@ health_checks() {
     done
 }
 
+# Bitnami's README and chart pass options after run.sh. A Kubernetes `command` replaces the entry point with either script.
+bitnami() {
+    local options=(--read-only --user 1001 --env MEMCACHED_PASSWORD=secret --env MEMCACHED_CACHE_SIZE=32 --env MEMCACHED_THREADS=3)
+    local arguments=('-m 48' --max-item-size=2m)
+    for directory in '' /opt/bitnami/scripts/memcached; do
+        start "${options[@]}" "$image" "$directory/run.sh" "${arguments[@]}"
+        assert_bitnami_settings
+        start "${options[@]}" --entrypoint "$directory/entrypoint.sh" "$image" "$directory/run.sh" "${arguments[@]}"
+        assert_bitnami_settings
+        start "${options[@]}" --entrypoint "$directory/run.sh" "$image" "${arguments[@]}"
+        assert_bitnami_settings
+    done
+}
+
+# The variables apply, the arguments override them, and the server is the process that gets the container's signals.
+assert_bitnami_settings() {
+    local settings
+    settings=$("$engine" exec "$name" docker-entrypoint.sh larder stats settings) || fail 'cannot authenticate'
+    for setting in "maxbytes +$((48 << 20))" "item_size_max +$((2 << 20))" 'num_threads +3' 'auth_enabled_sasl +yes'; do
+        grep -Ex "$setting" <<< "$settings" > /dev/null || fail "no setting $setting in $settings"
+    done
+    [ "$("$engine" exec "$name" pgrep -x memcached)" = 1 ] || fail 'process 1 is not memcached'
+}
+
 trap clean_up EXIT
-[ $# -gt 0 ] || set -- health_checks zulip loki memory_file
+[ $# -gt 0 ] || set -- health_checks bitnami zulip loki memory_file
 for current in "$@"; do
     "$engine" volume create "$name" > /dev/null
     on_volume 'chown 11211:11211 /data && touch /data/.keep'
