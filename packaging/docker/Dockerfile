@@ -1,17 +1,17 @@
 # larderd and larder, compatible with the official memcached image: account memcache (11211), port 11211, options as arguments.
 # Build it in the root folder of the repository:
 #
-#     docker build -f packaging/docker/Dockerfile -t larder .
-#     docker run -p 127.0.0.1:11211:11211 larder -m 256
+#     docker build -f packaging/docker/Dockerfile -t localhost/larder .
+#     docker run -p 127.0.0.1:11211:11211 localhost/larder -m 256
 
 ARG RUST_VERSION=1
-FROM rust:${RUST_VERSION}-slim-bookworm AS build
+FROM docker.io/library/rust:${RUST_VERSION}-slim-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --release --locked --bins \
     && strip --strip-debug target/release/larderd target/release/larder
 
-FROM debian:bookworm-slim
+FROM docker.io/library/debian:bookworm-slim
 # For the health checks that people write for memcached's images: nc, pidof, pgrep and ps.
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends busybox netcat-openbsd procps \

@@ -11,7 +11,7 @@ x-sandbox: &sandbox
 
 x-node: &node
   <<: *sandbox
-  image: larder
+  image: localhost/larder
   command:
     - "--memory-limit=256"
     - "--conn-limit=4096"
@@ -49,7 +49,7 @@ services:
 
   cache:
     <<: *sandbox
-    image: haproxy:3.0
+    image: docker.io/library/haproxy:3.0
     # The packaged configuration listens on loopback, which other containers cannot reach.
     command:
       - sh

@@ -6,7 +6,7 @@ services:
     build:
       context: ../..
       dockerfile: packaging/docker/Dockerfile
-    image: larder
+    image: localhost/larder
     command:
       - "--memory-limit=256"
       - "--conn-limit=4096"

@@ -21,7 +21,7 @@ strip --strip-debug -o "$scratch/build/src/target/release/larderd" "$programs/la
 strip --strip-debug -o "$scratch/build/src/target/release/larder" "$programs/larder"
 {
     echo "FROM $base"
-    sed '1,/^FROM debian:/d' "$source/packaging/docker/Dockerfile"
+    sed '1,/^FROM .*debian:/d' "$source/packaging/docker/Dockerfile"
 } > "$scratch/Dockerfile"
 podman build --quiet --network host --build-context "build=$scratch/build" --file "$scratch/Dockerfile" --tag localhost/larder-test "$source"
 
