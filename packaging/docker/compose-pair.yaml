@@ -23,6 +23,8 @@ x-node: &node
     test: ["CMD", "busybox", "wget", "-q", "-O", "/dev/null", "http://127.0.0.1:9150/readyz"]
     interval: 5s
     timeout: 5s
+    # A starting node can wait 90 seconds for its peer before it resyncs. `up --wait` would give up after three checks.
+    start_period: 5m
 
 services:
   # The aliases are the names in HAProxy's configuration.
