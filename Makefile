@@ -55,6 +55,8 @@ DEBIAN ?= bookworm
 DEBIAN_DISK = target/$(DEBIAN)-2.ext4
 # Stands in for the base image of the Dockerfile in `make image-test`.
 IMAGE_ROOT = target/bookworm.tar
+# Docker Compose for `make image-test`. Debian 12 has only version 1, so the default comes from conda-forge.
+COMPOSE = target/compose/bin/docker-compose
 # Debian packages that are unpacked here, because their installation starts a service.
 PROMETHEUS = target/prometheus
 ETCD = target/etcd
@@ -259,11 +261,12 @@ package-test: package $(PREVIOUS_PACKAGES)/.ready $(DEBIAN_DISK) ## Test the pac
 	done
 	tests/package/boot.sh $(DEBIAN_DISK) $(PACKAGES)/shared $(ARGS)
 
-image-test: rust $(IMAGE_ROOT) ## Test that the container image replaces memcached's, with podman and without a registry
-	@command -v podman > /dev/null || { $(call install,podman runc); }
+image-test: PODMAN_PACKAGES = aardvark-dns iproute2 iptables netavark podman runc
+image-test: rust $(IMAGE_ROOT) $(COMPOSE) ## Test the container image and the Compose files, with podman and without a registry
+	@[ "$$(dpkg-query -W -f '$${db:Status-Status}\n' $(PODMAN_PACKAGES) 2>&1 | sort -u)" = installed ] || \
+		{ $(call install,$(PODMAN_PACKAGES)); }
 	LARDER_VERSION='$(VERSION)' $(CARGO) build --profile make-run --locked --bins
-	$(SUDO) tests/package/offline-images.sh $(IMAGE_ROOT) target/make-run
-	$(SUDO) tests/package/image.sh podman localhost/larder-test localhost/larder-test-memcached $(ARGS)
+	$(SUDO) tests/package/image-test.sh $(IMAGE_ROOT) target/make-run $(COMPOSE) $(ARGS)
 
 soak: deps fuzz ## Long tests: fuzzing, random traffic for an hour, 100 million commands on compressed items, rebalancing, replication, failover, evictions, restarts under load, etcd clusters
 	seed=$$(date +%s); echo "PROPTEST_RNG_SEED=$$seed"; PROPTEST_RNG_SEED=$$seed PROPTEST_CASES=4000 $(CARGO) test --locked --lib store::tests::random
@@ -326,6 +329,10 @@ $(IMAGE_ROOT):
 	$(SUDO) tar -c -C $@.root --exclude='./var/cache/apt/archives/*.deb' . > $@.new
 	$(SUDO) rm -r $@.root
 	mv $@.new $@
+
+target/compose/bin/docker-compose:
+	@command -v micromamba > /dev/null || { echo "Install micromamba, or set COMPOSE to the path of Docker Compose 2 or newer" >&2; exit 1; }
+	micromamba create --quiet --yes --prefix $(CURDIR)/target/compose --override-channels --channel conda-forge docker-compose=5.5.1
 
 $(PYTHON_LINTERS)/.ready:
 	@python3 -c 'import ensurepip, venv' 2> /dev/null || { $(call install,python3-venv); }
