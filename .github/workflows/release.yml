@@ -18,10 +18,14 @@ jobs:
     runs-on: ubuntu-24.04
     outputs:
       version: ${{ steps.manifest.outputs.version }}
+      image: ${{ steps.registry.outputs.image }}
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
       - id: manifest
         run: sed -n 's/^version = "\(.*\)"/version=\1/p' Cargo.toml | head -n 1 >> "$GITHUB_OUTPUT"
+      - id: registry
+        name: Name the image after the repository, in lower case
+        run: echo "image=ghcr.io/${GITHUB_REPOSITORY,,}" >> "$GITHUB_OUTPUT"
       - name: The tag is the version, and the changelog has its date
         if: github.ref_type == 'tag'
         env:
@@ -71,7 +75,7 @@ jobs:
         env:
           MAINTAINER: ${{ vars.PACKAGE_MAINTAINER }}
         run: >
-          docker run --rm --env MAINTAINER -v "$PWD:/larder" -w /larder "rust:$RUST_VERSION-bookworm"
+          docker run --rm --env MAINTAINER -v "$PWD:/larder" -w /larder "docker.io/library/rust:$RUST_VERSION-bookworm"
           sh -c 'git config --global --add safe.directory /larder && make package && chmod -R a+rX target/package'
       - name: Archive the programs, manual pages and completions
         run: |
@@ -91,32 +95,46 @@ jobs:
           trap 'kill "$(cat pid)"' EXIT
           ./larder --server "$PWD/socket" set greeting hello
           test "$(./larder --server "$PWD/socket" get greeting)" = hello
-      - name: Build the image, for docker load
+      # The label links the image to this repository on GitHub.
+      - name: Build the image
         run: |
-          docker build --build-arg RUST_VERSION -f packaging/docker/Dockerfile -t "larder:$RELEASE" .
-          docker save --output "release/larder-image-$RELEASE-$ARCHITECTURE.tar" "larder:$RELEASE"
+          docker build --build-arg RUST_VERSION -f packaging/docker/Dockerfile -t "localhost/larder:$RELEASE" \
+            --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" .
+          docker save --output "release/larder-image-$RELEASE-$ARCHITECTURE.tar" "localhost/larder:$RELEASE"
           gzip "release/larder-image-$RELEASE-$ARCHITECTURE.tar"
       - name: Replace memcached's image with it
-        run: tests/package/image.sh docker "larder:$RELEASE" memcached:1.6-alpine
+        run: tests/package/image.sh docker "localhost/larder:$RELEASE" docker.io/library/memcached:1.6-alpine
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: build-${{ matrix.architecture }}
           path: release
           if-no-files-found: error
 
+  chart:
+    needs: version
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+      - run: packaging/kubernetes/package-chart.sh "$IMAGE" release
+        env:
+          IMAGE: ${{ needs.version.outputs.image }}
+      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+        with:
+          name: build-chart
+          path: release
+          if-no-files-found: error
+
   publish:
-    needs: [test, build]
+    needs: [test, build, chart]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
     steps:
-      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
       - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
           pattern: build-*
           path: release
           merge-multiple: true
-      - run: helm package packaging/kubernetes/larder --destination release
       - run: cd release && sha256sum -- * > SHA256SUMS
       - if: github.event_name == 'workflow_dispatch'
         uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
@@ -127,3 +145,30 @@ jobs:
         run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --verify-tag --generate-notes release/*
         env:
           GH_TOKEN: ${{ github.token }}
+
+  # Pushes the files that were tested and released, so this job can be run again if the registry fails.
+  registry:
+    if: github.event_name == 'push'
+    needs: [version, publish]
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: read
+      packages: write
+    env:
+      RELEASE: ${{ needs.version.outputs.version }}
+      IMAGE: ${{ needs.version.outputs.image }}
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+        with:
+          pattern: build-*
+          path: release
+          merge-multiple: true
+      - name: Log in
+        env:
+          TOKEN: ${{ github.token }}
+        run: |
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$TOKEN"
+          helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$TOKEN"
+      - run: packaging/docker/push-image.sh "$IMAGE" "$RELEASE" release/larder-image-*.tar.gz
+      - run: helm push "release/larder-$RELEASE.tgz" "oci://$IMAGE/charts"
