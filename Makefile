@@ -177,7 +177,7 @@ deps: $(VENV)/.ready $(FOREIGN_SUITES) $(NODE_CLIENTS) $(PROMETHEUS)/.ready $(ET
 
 test-frameworks: deps $(PAIR_CLIENTS)/.ready ## Install Django, Flask, Rails, PHP and Express, run the applications in docs/examples
 	$(call install,curl php-cli php-memcache php-memcached puma ruby-byebug ruby-connection-pool ruby-dalli ruby-listen ruby-rails)
-	$(CARGO) test --locked --test suite guides -- --ignored --skip guides::pair
+	$(CARGO) test --locked --test suite -- guides discovery_clients --ignored --skip guides::pair
 	@# These tests measure how long a failover takes, so they run one at a time.
 	$(CARGO) test --locked --release --test suite guides::pair -- --ignored --nocapture --test-threads 1
 
@@ -185,7 +185,7 @@ test-newest-haproxy: deps ## Run the failover tests with the newest HAProxy that
 	$(APT) update
 	tests/package/newest-haproxy.sh $(NEWEST_HAPROXY)
 	LARDER_REQUIRE_DEPS=1 LARDER_HAPROXY=$(CURDIR)/$(NEWEST_HAPROXY)/haproxy $(CARGO) test --locked --test suite -- \
-		cluster::pair package::pair --include-ignored --skip full_cache --skip many_fault_episodes
+		cluster::pair package::pair discovery_clients::endpoint --include-ignored --skip full_cache --skip many_fault_episodes
 
 bench: ## Benchmark store, protocols and sessions in process
 	$(CARGO) bench --locked --bench store --bench protocol --bench session

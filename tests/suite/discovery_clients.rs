@@ -1,5 +1,7 @@
 //! Third-party clients with auto discovery, while nodes join and leave.
 
+mod endpoint;
+
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
@@ -12,12 +14,33 @@ use rustix::process::Signal;
 
 use crate::cluster::fresh_address;
 use crate::support::cli::larder_ok;
+use crate::support::code_block::{CodeBlock, code_blocks};
 use crate::support::process::{Running, TIMEOUT_VARIABLE, test_timeout_s, wait_until};
 use crate::support::third_party::{in_path, needs, python};
 use crate::support::{Client, Etcd, Server};
 
 /// Keys that an application stores.
 const KEY_COUNT: usize = 600;
+
+/// The endpoint in the guide and in the packaged configuration of HAProxy.
+const GUIDE_ENDPOINT: &str = "127.0.0.1:11210";
+
+/// The code blocks in this language under a heading of the guide to clusters.
+fn guide_blocks(heading: &str, language: &str) -> String {
+    let blocks = code_blocks("docs/clusters.md").into_iter();
+    let is_wanted = |block: &CodeBlock| block.section == heading && block.language == language;
+    let text: String = blocks.filter(is_wanted).map(|block| block.text).collect();
+    assert!(!text.is_empty(), "no {language} block under {heading}");
+    text
+}
+
+/// Django's settings from the guide, with frequent polls, and with timeouts that suit a busy machine.
+fn django_settings(endpoint: SocketAddr) -> String {
+    guide_blocks("Auto discovery", "python")
+        .replace("interval\": 60", "interval\": 0.1")
+        .replace("timeout\": 1", &format!("timeout\": {}", test_timeout_s()))
+        .replace(GUIDE_ENDPOINT, &endpoint.to_string())
+}
 
 /// A client library with an application in `tests/clients/discovery`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -86,6 +109,9 @@ impl Application {
         command
             .arg(endpoint.to_string())
             .env(TIMEOUT_VARIABLE, test_timeout_s());
+        if library == Library::Django {
+            command.env("GUIDE_SETTINGS", django_settings(endpoint));
+        }
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = Running::start(&mut command);
         let (input, output) = (process.stdin.take(), process.stdout.take());

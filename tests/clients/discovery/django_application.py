@@ -1,26 +1,27 @@
 """Django with django-elastipymemcache, which polls the list."""
 
+import os
+
 from django.conf import settings
 
 import application
-from application import ENDPOINT
 
-settings.configure(
-    CACHES={
-        "default": {
-            "BACKEND": "django_elastipymemcache.backend.ElastiPymemcache",
-            "LOCATION": ENDPOINT,
-            "OPTIONS": {"discovery_interval": 0.1},
-        }
-    }
-)
+# The test passes the settings of docs/clusters.md.
+guide = {}
+exec(os.environ["GUIDE_SETTINGS"], guide)
+settings.configure(CACHES=guide["CACHES"])
 
 from django.core.cache import cache  # noqa: E402 - it reads the settings
 
 
 def nodes():
     """A request updates the nodes, which only a private attribute has."""
-    cache.get("anything")
+    try:
+        cache.get("anything")
+    except ValueError as error:
+        # The library raises this once if a node leaves the list after the client has given it up.
+        if "No such node" not in str(error):
+            raise
     return list(cache._cache.clients)
 
 

@@ -51,11 +51,15 @@ fn check_larderd(yaml: &str, more: &[&str]) {
 fn haproxy_accepts_the_configuration_alone_and_after_that_of_the_distribution() {
     needs!("haproxy");
     let ours = text("haproxy/larder.cfg");
+    let discovery = text("haproxy/larder-discovery.cfg");
     check_haproxy(&[&ours]);
+    check_haproxy(&[&discovery]);
     let path = Path::new("/etc/haproxy/haproxy.cfg");
     if let Ok(theirs) = std::fs::read_to_string(path) {
         check_haproxy(&[&theirs, &ours]);
         check_haproxy(&[&format!("{theirs}{ours}")]);
+        check_haproxy(&[&theirs, &discovery]);
+        check_haproxy(&[&theirs, &ours, &discovery]);
     }
 }
 
