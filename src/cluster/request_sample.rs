@@ -1,8 +1,7 @@
 //! Infers the hashing schemes of the clients from the keys that they request on each node.
 //!
-//! Stored items are not evidence, because a change of the node list leaves orphaned keys on nodes where no client looks
-//! for them. Only requests show where clients look. Assuming the wrong scheme would delete live items, so the result is
-//! "unknown" unless the requests are conclusive.
+//! Assuming the wrong scheme would delete live items, so the result is "unknown" unless the requests are conclusive.
+//! On a quiet cluster, rebalancing fills a sample with stored keys instead, and applies further checks.
 //!
 //! If no scheme explains the requests, the clients may be adding key prefixes that they do not hash. Each common prefix
 //! of the sampled keys is then tried; see `unhashed_prefixes`.
@@ -36,7 +35,7 @@ const PREFIX_PART_MIN: usize = 1000;
 
 /// Number of keys that may contradict a hashing scheme in any sample, however small. The allowance is for health
 /// checks, which request their key from every node.
-const OUTLIER_KEY_COUNT: usize = 5;
+pub(crate) const OUTLIER_KEY_COUNT: usize = 5;
 
 /// The maximum number of different schemes that can be detected in one sample.
 const KIND_COUNT_MAX: u32 = 3;
@@ -81,6 +80,27 @@ impl RequestSample {
         self.down.insert(node);
     }
 
+    /// The pairs of node index and key.
+    #[cfg(feature = "client")]
+    pub(crate) fn requests(&self) -> impl Iterator<Item = (usize, &[u8])> {
+        self.requests.iter().map(|(node, key)| (*node, &key[..]))
+    }
+
+    /// Converts the node indices to those of another list. Leaves out the nodes for which `position` returns `None`.
+    #[cfg(feature = "client")]
+    pub(crate) fn renumbered(&self, position: impl Fn(usize) -> Option<usize>) -> Self {
+        let requests = self.requests.iter();
+        let requests = requests.filter_map(|(node, key)| Some((position(*node)?, key.clone())));
+        Self {
+            requests: requests.collect(),
+            down: self
+                .down
+                .iter()
+                .filter_map(|node| position(*node))
+                .collect(),
+        }
+    }
+
     /// Whether a client with this placement could have sent the key to `node`.
     fn is_predicted(&self, placement: &Placement, key: &[u8], node: usize) -> bool {
         let Some(owner) = placement.owner(key) else {
@@ -104,13 +124,18 @@ impl RequestSample {
         if self.count() < SAMPLE_COUNT_MIN {
             return FoundClients::TooFew;
         }
+        self.identify(nodes, unhashed)
+    }
+
+    /// [`Self::clients`] without a minimum sample size.
+    pub(crate) fn identify(&self, nodes: &[Node], unhashed: &[Vec<u8>]) -> FoundClients {
         if !self.down.is_empty() {
             // Try without failover first. It makes more schemes fit, and all of them if only one node is up.
             let without_failover = Self {
                 requests: self.requests.clone(),
                 down: BTreeSet::new(),
             };
-            if let found @ FoundClients::Known(_) = without_failover.clients(nodes, unhashed) {
+            if let found @ FoundClients::Known(_) = without_failover.identify(nodes, unhashed) {
                 return found;
             }
         }

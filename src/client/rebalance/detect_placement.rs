@@ -1,16 +1,20 @@
 //! Detects the hashing schemes of the clients by sampling their requests with `watch`.
 //!
-//! The sample is evaluated in `cluster/request_sample.rs`.
+//! The sample is evaluated in `cluster/request_sample.rs`. If it is too small, `stored_keys.rs` takes over.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
 use super::nodes::node_lists;
+use super::record::RebalanceRecord;
+use super::rules::routes::Routes;
+use super::stored_keys::{self, Inference};
 use crate::client::commands::inspect::monitor::can_watch_mutations;
 use crate::client::connection::reply_error;
 use crate::client::key::{Key, shown};
 use crate::client::{CliContext, ClientError, ClientResult};
 use crate::cluster::Node;
+use crate::cluster::own_keys::is_own_key;
 use crate::cluster::placement::{Client, PlacementRules};
 use crate::cluster::request_sample::{FoundClients, RequestSample, SAMPLE_COUNT_MIN};
 use crate::protocol::client::Fields;
@@ -35,12 +39,17 @@ const UNLISTED_KEY_COUNT_MIN: usize = 10;
 /// The option name that precedes each prefix in [`KnownClients::names`].
 const UNHASHED_OPTION: &str = "--unhashed-prefix ";
 
+pub(super) const UNDETECTED: ClientError = ClientError::ConditionFailed(
+    "too few requests to detect the hashing scheme, and the stored keys do not show it: name the clients with \
+     --placement. Nothing was changed",
+);
+
 /// How certain it is that the hashing schemes are the right ones.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(in crate::client) enum Certainty {
-    /// Any known scheme may be in use, so nothing is deleted.
+    /// Any known scheme may be in use, so orphaned keys cannot be identified.
     Unknown,
-    /// The operator has named the schemes, and there are too few requests to verify them.
+    /// The operator has named the schemes or the stored keys show them, and there are too few requests to verify them.
     Named,
     /// The sampled requests confirm the schemes.
     Seen,
@@ -58,46 +67,58 @@ impl KnownClients {
         Self { rules, certainty }
     }
 
-    /// Samples the requests to `nodes`, which must be in list order, and checks that no clients use the unlisted nodes
-    /// in `others`. Schemes named by the operator are accepted unless the requests contradict them.
-    pub(in crate::client) fn find(
+    /// Samples the requests to `nodes`, which must be in list order. Schemes named by the operator are accepted unless
+    /// the requests contradict them.
+    pub(in crate::client) fn find(context: &CliContext, nodes: &[Node]) -> ClientResult<Self> {
+        Self::from_requests(context, nodes, &sample_requests(context, nodes)?)
+    }
+
+    /// Like [`Self::find`], for a change from `old` to `new`. Checks that no clients use the nodes that will be added,
+    /// and falls back to the stored keys. `record` is the record of an earlier rebalance.
+    pub(super) fn find_for_change(
         context: &CliContext,
-        nodes: &[Node],
-        others: &[Node],
+        [old, new]: [&[Node]; 2],
+        record: Option<&RebalanceRecord>,
     ) -> ClientResult<Self> {
-        let time_max = match context.placements.is_empty() {
-            true => SAMPLE_DURATION_MAX,
-            false => SAMPLE_DURATION_MIN,
-        };
-        let words = "detecting the hashing scheme from client requests";
-        context.progress.show(words);
-        let mut sample = RequestSample::default();
-        let mut unlisted_key_count = 0;
-        thread::scope(|scope| {
-            let all = nodes.iter().chain(others).enumerate();
-            let threads = all.map(|(index, node)| {
-                let sample = move || sample_node(context, index, node, time_max);
-                thread::Builder::new().spawn_scoped(scope, sample)
-            });
-            let threads: Vec<_> = threads.collect::<Result<_, _>>()?;
-            for (index, thread) in threads.into_iter().enumerate() {
-                let failed = |_| ClientError::local("a thread has failed");
-                let requests = thread.join().map_err(failed)??;
-                if index < nodes.len() {
-                    sample.extend(requests);
-                } else {
-                    unlisted_key_count = unlisted_key_count.max(requests.count());
-                }
-            }
-            Ok::<_, ClientError>(())
-        })?;
-        if unlisted_key_count >= UNLISTED_KEY_COUNT_MIN {
+        let all = Routes::all_nodes(old, new);
+        let samples = sample_nodes(context, &all)?;
+        let (listed, added) = samples.split_at(old.len());
+        if added.iter().any(|it| it.count() >= UNLISTED_KEY_COUNT_MIN) {
             return Err(ClientError::refused(
                 "clients use a node that the list does not have, so its items cannot be replaced",
             ));
         }
+        let sample = merge(listed);
+        let known = match Self::from_requests(context, old, &sample) {
+            // Without migration, a change could turn the orphaned keys of an earlier one into stale values.
+            Err(ClientError::Refused(words))
+                if record.is_none() && context.placements.is_empty() && old != new =>
+            {
+                let words = format!("{words}; --no-move changes only the list");
+                return Err(ClientError::Refused(words));
+            }
+            known => known?,
+        };
+        if known.certainty != Certainty::Unknown {
+            return Ok(known);
+        }
+        match stored_keys::infer(context, [old, new], record)? {
+            Inference::Scheme(rules) if sample.contradiction(old, &rules).is_none() => {
+                Ok(Self::new(rules, Certainty::Named))
+            }
+            Inference::Ambiguous => Ok(known),
+            Inference::Scheme(_) | Inference::Unexplained => Err(UNDETECTED),
+        }
+    }
+
+    /// Evaluates a sample of the requests to `nodes`.
+    pub(super) fn from_requests(
+        context: &CliContext,
+        nodes: &[Node],
+        sample: &RequestSample,
+    ) -> ClientResult<Self> {
         if !context.placements.is_empty() {
-            return Self::named(context, nodes, &sample);
+            return Self::named(context, nodes, sample);
         }
         match sample.clients(nodes, &context.unhashed) {
             FoundClients::Known(rules) => Ok(Self::new(rules, Certainty::Seen)),
@@ -105,7 +126,7 @@ impl KnownClients {
             FoundClients::Unknown { best, percent } => Err(ClientError::refused(format!(
                 "no known hashing scheme explains the client requests ({} explains {percent} %): some have an old \
                  node list, are behind a load balancer, or use a scheme that larder does not know. \
-                 Nothing was changed; `join --no-move` changes only the list",
+                 Nothing was changed",
                 best.name()
             ))),
         }
@@ -152,8 +173,8 @@ impl KnownClients {
         if self.certainty != Certainty::Unknown {
             return format!("clients place keys as: {}\n", self.names());
         }
-        "too few requests to detect the hashing scheme: keys are migrated for all known clients, and nothing is \
-         deleted. --placement names the clients\n"
+        "too few requests to detect the hashing scheme: keys are migrated for all known clients, unless \
+         --placement names yours\n"
             .to_owned()
     }
 
@@ -203,6 +224,38 @@ impl KnownClients {
     }
 }
 
+/// Samples the requests to all of these nodes. The sample has the positions of the nodes in `nodes`.
+pub(super) fn sample_requests(context: &CliContext, nodes: &[Node]) -> ClientResult<RequestSample> {
+    Ok(merge(&sample_nodes(context, nodes)?))
+}
+
+fn merge(samples: &[RequestSample]) -> RequestSample {
+    let mut all = RequestSample::default();
+    for sample in samples {
+        all.extend(sample.clone());
+    }
+    all
+}
+
+/// Takes a sample from each node, all at the same time.
+fn sample_nodes(context: &CliContext, nodes: &[Node]) -> ClientResult<Vec<RequestSample>> {
+    let time_max = match context.placements.is_empty() {
+        true => SAMPLE_DURATION_MAX,
+        false => SAMPLE_DURATION_MIN,
+    };
+    context.progress.show("sampling client requests");
+    thread::scope(|scope| {
+        let threads = nodes.iter().enumerate().map(|(index, node)| {
+            let sample = move || sample_node(context, index, node, time_max);
+            thread::Builder::new().spawn_scoped(scope, sample)
+        });
+        let threads: Vec<_> = threads.collect::<Result<_, _>>()?;
+        let failed = |_| ClientError::local("a thread has failed");
+        let results = threads.into_iter().map(|thread| thread.join());
+        results.map(|result| result.map_err(failed)?).collect()
+    })
+}
+
 /// Samples the requests to the node at position `index` of the list. An unreachable node is recorded as down.
 fn sample_node(
     context: &CliContext,
@@ -228,7 +281,9 @@ fn sample_node(
     while sampled < SAMPLE_DURATION_MIN || sample.count() < SAMPLE_COUNT && sampled < time_max {
         let begun = Instant::now();
         let event = connection.event()?;
-        if let Some(key) = event.and_then(|event| Fields(&event).key("key")) {
+        if let Some(key) = event.and_then(|event| Fields(&event).key("key"))
+            && !is_own_key(&key)
+        {
             sample.add(index, key);
         }
         sampled += begun.elapsed().min(READ_DURATION_MAX);

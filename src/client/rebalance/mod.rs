@@ -10,6 +10,8 @@
 //!  nodes/               executes those requests on the real nodes
 //!  record.rs            the progress record from which the next coordinator resumes
 //!  detect_placement.rs  detects the hashing schemes of the clients
+//!  stored_keys.rs       infers the scheme of a quiet cluster
+//!  late_clients.rs      finds clients that have kept the old list
 //!  replicas.rs          computes where replication keeps the replica of a key
 //!  summary.rs           the output of the commands
 //!  tests/               runs the state machine against a simulated cluster
@@ -22,7 +24,7 @@
 //! Before the new list is published, a repeated command starts over. Afterward, it finishes the rebalance, and may
 //! first wait up to 10 seconds for the lock of the first command to expire. If a node restarts, the coordinator keeps
 //! the other nodes in sync and reconnects. If a node does not return, the command fails at the end, and has to be
-//! repeated.
+//! repeated. The same goes if clients still use the old list at the end.
 //!
 //! After the repeated command finishes, no stale values remain from the interruption. If the command cannot tell which
 //! change to a key came last, it deletes the key and counts it in the summary. The following keys become misses:
@@ -40,10 +42,12 @@
 //! replicas belong, so a rebalance drops the replicas of all running primaries, and a resync rebuilds them afterward.
 
 pub(super) mod detect_placement;
+mod late_clients;
 pub(super) mod nodes;
 mod record;
 pub(super) mod replicas;
 mod rules;
+mod stored_keys;
 pub(super) mod summary;
 #[cfg(test)]
 mod tests;
@@ -59,7 +63,7 @@ use super::{CliContext, ClientError, ClientResult, seconds};
 use crate::cluster::placement::Client;
 use crate::cluster::{Node, NodeList};
 use crate::time::unix_us;
-use detect_placement::{Certainty, KnownClients};
+use detect_placement::{Certainty, KnownClients, UNDETECTED};
 use nodes::cache_node::now;
 use nodes::driver::{CacheNodes, ClusterDriver, RebalanceOperation, Work};
 use nodes::node_lists;
@@ -73,6 +77,11 @@ use summary::Cleanup;
 
 /// The default of `--refresh`: every client is assumed to fetch the node list at least this often.
 const REFRESH_DEFAULT: Duration = Duration::from_secs(90);
+
+const UNEXPLAINED_REQUESTS: ClientError = ClientError::ConditionFailed(
+    "the node list has changed, but client requests do not match the hashing scheme that keys were migrated for. \
+     Check that all clients have the new list, then run `larder cluster clean`",
+);
 
 #[derive(Args, Default)]
 pub(super) struct RebalanceArgs {
@@ -111,14 +120,22 @@ pub(super) fn change_node_list(
         }
         return node_lists::replace(context, old, &new);
     }
-    let is_new = |node: &&Node| !old.nodes().contains(node);
-    let others: Vec<Node> = new.nodes().iter().filter(is_new).cloned().collect();
-    let known = KnownClients::find(context, old.nodes(), &others)?;
+    let known = find_clients(context, old, &new)?;
     let work = match options.dry_run {
         true => Work::DryRun,
         false => Work::Migrate,
     };
     run(context, options, [old, &new, old], known, work)
+}
+
+fn find_clients(
+    context: &CliContext,
+    old: &NodeList,
+    new: &NodeList,
+) -> ClientResult<KnownClients> {
+    let found = ask_nodes(context, old, RebalanceRecord::find)?;
+    let record = found.map(|bytes| RebalanceRecord::parse(&bytes, unix_us()));
+    KnownClients::find_for_change(context, [old.nodes(), new.nodes()], record.as_ref())
 }
 
 /// Whether [`resume`] found an interrupted rebalance, and finished it.
@@ -163,11 +180,9 @@ pub(super) fn clean(context: &CliContext, dry_run: bool) -> ClientResult<()> {
         return Ok(());
     }
     let list = node_lists::node_list(context)?;
-    let known = KnownClients::find(context, list.nodes(), &[])?;
+    let known = find_clients(context, &list, &list)?;
     if known.certainty == Certainty::Unknown {
-        return Err(ClientError::ConditionFailed(
-            "too few requests to detect the hashing scheme; name the clients with --placement",
-        ));
+        return Err(UNDETECTED);
     }
     let work = match dry_run {
         true => Work::DryRunClean,
@@ -204,7 +219,7 @@ fn is_replacement_host(context: &CliContext, old: &NodeList, new: &NodeList) -> 
     // Keys without a rule may belong to other clients, for which the address matters. Any scheme seems to fit the
     // requests to a single node, so this takes two.
     others.len() < 2
-        || !KnownClients::find(context, old.nodes(), &[]).is_ok_and(|known| {
+        || !KnownClients::find(context, old.nodes()).is_ok_and(|known| {
             known.certainty == Certainty::Seen && known.rules.clients.iter().any(is_remapped)
         })
 }
@@ -317,12 +332,11 @@ fn run(
             .collect(),
     };
     let failover = Failover { failed, rules };
-    let routes = Arc::new(Routes::new(
-        &known.rules,
-        old.nodes(),
-        new.nodes(),
-        failover,
-    ));
+    let routes = Routes::new(&known.rules, old.nodes(), new.nodes(), failover);
+    let routes = Arc::new(match known.certainty {
+        Certainty::Unknown => routes.with_duplicates(),
+        Certainty::Named | Certainty::Seen => routes,
+    });
     check_failed_nodes(&routes, &work)?;
     for (index, node) in all.iter().enumerate() {
         if reachable.contains(&index) {
@@ -437,18 +451,31 @@ fn drive(
         rebalance.counts.evicted = cluster.nodes.evicted();
         let known = &cluster.known;
         let counts = &rebalance.counts;
-        context.show(match operation.work {
-            Work::DryRun => summary::plan(known, counts),
-            Work::DryRunClean => summary::cleaned(known, counts, Cleanup::DryRun),
-            Work::Clean => summary::cleaned(known, counts, Cleanup::Done),
+        match operation.work {
+            Work::DryRun => context.show(summary::plan(known, counts)),
+            Work::DryRunClean => context.show(summary::cleaned(known, counts, Cleanup::DryRun)),
+            Work::Clean => context.show(summary::cleaned(known, counts, Cleanup::Done)),
             Work::Migrate | Work::Resume(_) => {
                 // A coordinator that resumed at the cleanup stage has not published a list itself.
-                let published = cluster.published.unwrap_or_else(|| Published {
-                    node_list: operation.listed.clone(),
-                    missed: 0,
-                });
-                summary::moved(known, counts, operation.old, &published, begun.elapsed())
+                let published = cluster.published;
+                let published =
+                    published.unwrap_or_else(|| Published::complete(operation.listed.clone()));
+                let outcome = match cluster.has_unexplained_requests {
+                    true => Err(UNEXPLAINED_REQUESTS),
+                    false => published.check(),
+                };
+                let took = begun.elapsed();
+                let is_safe = outcome.is_ok();
+                context.show(summary::moved(
+                    known,
+                    counts,
+                    operation.old,
+                    &published,
+                    took,
+                    is_safe,
+                ))?;
+                outcome
             }
-        })
+        }
     })
 }

@@ -24,6 +24,9 @@ named_enum! {
         Published = "published",
         /// All clients have the new list, and the orphaned keys are being deleted.
         Cleaning = "cleaning",
+        /// The rebalance has finished, and has left each item on the nodes of all hashing schemes. The record has only
+        /// the starting CAS value of the node that stores it.
+        Duplicates = "duplicates",
         /// Orphaned keys remain, and it is unknown which ones they are.
         #[default]
         OrphansLeft = "old-copies",
@@ -71,10 +74,11 @@ impl RebalanceRecord {
     }
 
     /// Parses a record. If its format is unknown, the result says only that orphaned keys may exist. The same goes for
-    /// a record that is more than a day old, because nodes may have been down in the meantime.
+    /// an interrupted rebalance that is more than a day old, because nodes may have been down in the meantime.
     pub(super) fn parse(bytes: &[u8], unix_us: u64) -> Self {
         let record = Self::parse_known(bytes).unwrap_or_default();
-        match unix_us > record.cas_range.next.saturating_add(AGE_MAX_US) {
+        let is_old = unix_us > record.cas_range.next.saturating_add(AGE_MAX_US);
+        match is_old && record.stage != RebalanceStage::Duplicates {
             true => Self::default(),
             false => record,
         }

@@ -89,12 +89,14 @@ pub(in crate::client) fn cleaned(
     )
 }
 
+/// `is_safe` says whether the nodes that have left can be stopped.
 pub(in crate::client) fn moved(
     known: &KnownClients,
     counts: &MigrationCounts,
     old: &NodeList,
     published: &Published,
     took: Duration,
+    is_safe: bool,
 ) -> CommandOutput {
     let count = units::count;
     let is_certain = known.certainty != Certainty::Unknown;
@@ -136,13 +138,15 @@ pub(in crate::client) fn moved(
         text += &format!("{skipped} cannot move, such as {key}: {cause}\n");
     }
     if !is_certain {
-        text += "orphaned keys are kept (too few requests to detect the hashing scheme): \
-                     run `larder cluster clean` while clients are active, or name them with --placement\n";
+        text += "orphaned keys are kept (the hashing scheme is unknown): \
+                 `larder cluster clean --placement CLIENT` deletes them\n";
     }
-    let list = &published.node_list;
-    let has_left = |node: &&Node| !list.nodes().contains(node);
-    for node in old.nodes().iter().filter(has_left) {
-        text += &format!("{}:{} can be stopped now\n", node.name(), node.port());
+    if is_safe {
+        let list = &published.node_list;
+        let has_left = |node: &&Node| !list.nodes().contains(node);
+        for node in old.nodes().iter().filter(has_left) {
+            text += &format!("{}:{} can be stopped now\n", node.name(), node.port());
+        }
     }
     let (summary, mut json) = published.output();
     json["moved"] = json!({

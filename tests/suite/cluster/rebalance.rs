@@ -197,6 +197,8 @@ struct WritePacer {
     source: Client,
     target: Client,
     version: u64,
+    /// The version of the node list when the first marker was written.
+    list_version: Option<String>,
     /// When this version of the marker was written; `None` until the join has begun.
     written: Option<Instant>,
     batch_size: usize,
@@ -219,6 +221,7 @@ impl WritePacer {
             target: new.connect(),
             marker,
             version: 0,
+            list_version: None,
             written: None,
             batch_size: Self::KEY_COUNT,
         }
@@ -244,6 +247,13 @@ impl WritePacer {
     }
 
     fn write_marker(&mut self) {
+        // Once the list is published, a write to the old node would be that of a late client.
+        let version = self.source.find_stat("stats cluster", "config_version");
+        let version = version.expect("a version");
+        if *self.list_version.get_or_insert_with(|| version.clone()) != version {
+            self.written = Some(Instant::now());
+            return;
+        }
         self.version += 1;
         let value = self.version.to_string();
         let set = format!("set {} 0 0 {}\r\n{value}\r\n", self.marker, value.len());
@@ -273,16 +283,20 @@ fn clients_with_an_old_list_prevent_the_next_change_until_they_are_restarted() {
     let mut application = Application::new(Rules::Pymemcache, servers[0].address(), KEY_COUNT);
     application.keep_some_lists();
     let running = application.start();
-    larder_ok(
-        &first,
-        &["cluster", "join", &node(&new), "--refresh", REFRESH],
-    );
+    let join = ["cluster", "join", &node(&new), "--refresh", REFRESH];
+    let late = ["clients still use the old node list"];
+    sampled_fails(&first, &join, &late);
     let leave = ["cluster", "leave", &name(&new), "--refresh", REFRESH];
-    sampled_fails(&first, &leave, &["some have an old node list"]);
+    sampled_fails(&first, &leave, &late);
     let mut application = running.stop();
 
     // All clients read the new list here. Nothing that the old one has left returns.
     application.sweep();
+    application.rewrite();
+    let running = application.start();
+    larder_ok(&first, &join);
+    let mut application = running.stop();
+    assert_eq!(application.sweep().old, 0);
     application.rewrite();
     let running = application.start();
     let result = sampled_json(&first, &leave);

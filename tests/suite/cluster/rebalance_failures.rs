@@ -9,7 +9,7 @@ use super::rebalance::{
     start_join,
 };
 use crate::support::Server;
-use crate::support::cli::{larder_fails, larder_json, larder_ok};
+use crate::support::cli::{larder, larder_fails, larder_json, larder_ok};
 
 const KEY_COUNT: usize = 4000;
 
@@ -134,7 +134,10 @@ fn repeat_without(lost: usize, is_published: bool) {
     assert!(!output.status.success(), "{errors}");
     assert!(errors.contains(state), "{errors}");
     let words = [&["cluster"], &join[..], &["--refresh", "0.1"]].concat();
-    let result = larder_json(&first, &words);
+    let output = larder(&first, &[&words[..], &["--json"]].concat(), b"");
+    // A node that died before the list was published has not got it.
+    assert_eq!(output.status.code(), Some(i32::from(!is_published)));
+    let result: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
     assert_eq!(result["nodes"], 3, "{result}");
     let left = servers.iter().map(|server| count(server, &keys));
     // A third is lost with its server, and the rest is there once.

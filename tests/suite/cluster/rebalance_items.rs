@@ -177,12 +177,8 @@ fn clean_deletes_the_copies_that_a_join_without_moving_has_left() {
     assert_eq!((after.misses, after.old), (0, 0), "{clean}");
     let clean = ["cluster", "clean", "--dry-run", "--placement", "pymemcache"];
     assert_eq!(larder_json(&first, &clean)["removed"], 0);
-    larder_fails(
-        &first,
-        &["cluster", "clean"],
-        1,
-        "too few requests to detect the hashing scheme; name",
-    );
+    let quiet = larder_json(&first, &["cluster", "clean"]);
+    assert_eq!(quiet["removed"], 0, "{quiet}");
 }
 
 #[test]

@@ -231,13 +231,12 @@ fn without_requests_old_copies_prevent_the_next_change_also_after_a_restart() {
     let lasting = [(); 3].map(|()| LastingServer::new());
     let mut servers = lasting.each_ref().map(LastingServer::start);
     connect(&servers[..2]);
-    let keys = fill(Rules::Ketama, &[&servers[0], &servers[1]], "key", 300);
+    // Too few to show the hashing scheme.
+    let keys = fill(Rules::Ketama, &[&servers[0], &servers[1]], "key", 15);
     let (first, last) = (name(&servers[0]), name(&servers[2]));
     let new = node(&servers[2]);
-    let joined = larder_ok(&first, &["cluster", "join", &new, "--refresh", "0.1"]);
-    assert!(joined.contains("orphaned keys are kept ("), "{joined}");
+    larder_ok(&first, &["cluster", "join", &new, "--no-move"]);
     let mut client = ListClient::new(&servers.each_ref());
-    client.expect(&keys, &filled(), &joined);
     keys.iter().for_each(|key| client.set(key, "new"));
 
     let leave = ["cluster", "leave", &last, "--refresh", "0.1"];
@@ -441,7 +440,7 @@ fn named_clients_end_the_refusal_because_of_old_copies() {
     let old = [&servers[0], &servers[1]];
     let keys = fill(Rules::Ketama, &old, "key", 300);
     let (first, node, last) = (name(old[0]), node(&new), name(&new));
-    larder_ok(&first, &["cluster", "join", &node, "--refresh", "0.1"]);
+    larder_ok(&first, &["cluster", "join", &node, "--no-move"]);
     let mut client = ListClient::new(&[old[0], old[1], &new]);
     keys.iter().for_each(|key| client.set(key, "new"));
     let leave = [&["cluster", "leave", &last], &QUICK[..]].concat();

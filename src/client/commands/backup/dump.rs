@@ -339,7 +339,7 @@ fn routers(context: &CliContext) -> ClientResult<Vec<KeyRouter>> {
     if nodes.len() < 2 {
         return Ok(Vec::new());
     }
-    if let Ok(KnownClients { rules, certainty }) = KnownClients::find(context, &nodes, &[])
+    if let Ok(KnownClients { rules, certainty }) = KnownClients::find(context, &nodes)
         && certainty != Certainty::Unknown
     {
         let clients = rules.clients.iter();

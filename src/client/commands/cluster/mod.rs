@@ -38,12 +38,17 @@ The affected keys are migrated first, then the list changes, then the originals 
 use the old list, writes are forwarded between a key's old and new node within 10 to 20 ms. Any items that a new node \
 already holds are deleted.
 
-The hashing scheme is detected from client requests; name it with --placement if there are too few. A rebalance can be \
-interrupted and repeated at any time. With --copies, `leave` and `replace` keep the replicated items of a node that \
-is down.
+The hashing scheme is detected from requests for 300 different keys within three seconds, or else from the stored \
+keys. If these fit several schemes, items are migrated for all of them if there is room. Otherwise the command asks \
+for --placement. A rebalance can be interrupted and repeated at any time. With --copies, `leave` and `replace` keep \
+the replicated items of a node that is down.
+
+The exit code is 1 if a node did not get the list, or if a short sample of requests after --refresh shows clients \
+with the old list. Fix the cause, and repeat the command. Replication stays paused while such clients remain.
 
 The command stops if the requests contradict --placement or, without traffic, if more than 40% of the stored keys are \
-on the wrong node for it. It skips and reports the items that the new node rejects, and binary keys above 186 bytes. \
+on the wrong node for it, except after --no-move. It skips and reports the items that the new node rejects, and \
+binary keys above 186 bytes. \
 Only one rebalance runs at a time, and a command that is suspended for more than 10 seconds loses its lock.
 
 "
@@ -101,7 +106,7 @@ pub(in crate::client) enum ClusterCommand {
 Changing the node list without key migration leaves orphaned keys behind. After the next change, clients could read \
 them as stale values.
 
-The hashing scheme is detected from client requests. If there are too few, name it with --placement.
+The hashing scheme is detected from client requests or stored keys. If neither shows it, name it with --placement.
 
 Examples:
   larder cluster clean --dry-run --placement pymemcache
@@ -200,13 +205,15 @@ pub(in crate::client) fn run(context: &CliContext, command: &ClusterCommand) -> 
             name,
             node,
             options,
-        } => change(context, options, |_, nodes, resumed| {
+        } => change(context, options, |old, nodes, resumed| {
             let node = node.entry(nodes)?;
             match find(nodes, name)? {
                 Some(index) => nodes[index] = node,
                 None if resumed == Resumed::Yes && nodes.contains(&node) => {
                     return Ok(ListEdit::AlreadyApplied);
                 }
+                // As for `leave`, publish the list again if some node has missed it.
+                None if nodes.contains(&node) && !node_lists::is_served_by_all(context, old)? => {}
                 None => return Err(not_listed(name)),
             }
             Ok(ListEdit::Apply)

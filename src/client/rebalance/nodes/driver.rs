@@ -8,7 +8,8 @@ use std::sync::{Arc, mpsc};
 use std::thread::{Builder, Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-use super::super::detect_placement::{Certainty, KnownClients};
+use super::super::detect_placement::{Certainty, KnownClients, sample_requests};
+use super::super::late_clients;
 use super::cache_node::{CacheNode, now};
 use super::change_feed::ChangeFeed;
 use super::node_lists;
@@ -32,6 +33,9 @@ const PAUSE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The coordinator gives up after more than this many connection failures.
 const FAILURE_COUNT_MAX: u32 = 20;
+
+const LATE_CLIENTS: &str = "clients still use the old node list, so do not stop any node yet. Their writes are no \
+    longer forwarded: restart them or give them the new list, then repeat this command";
 
 /// The connections to the nodes, by index; `None` for an unreachable node.
 pub(in crate::client::rebalance) struct CacheNodes<'c> {
@@ -277,6 +281,8 @@ pub(in crate::client::rebalance) struct ClusterDriver<'c, 's> {
     failure_count: u32,
     publication: Option<Publication<'s>>,
     pub(in crate::client::rebalance) published: Option<Published>,
+    /// The requests under the new list do not match the hashing schemes for which the keys were migrated.
+    pub(in crate::client::rebalance) has_unexplained_requests: bool,
 }
 
 impl<'c, 's> ClusterDriver<'c, 's> {
@@ -299,6 +305,7 @@ impl<'c, 's> ClusterDriver<'c, 's> {
             feed: ChangeFeed::new(),
             publication: None,
             published: None,
+            has_unexplained_requests: false,
         }
     }
 
@@ -492,11 +499,7 @@ impl<'c, 's> ClusterDriver<'c, 's> {
                     return node_lists::wait_until_declared(context, source, old, new, &ended);
                 }
                 if listed.nodes() == new.nodes() && node_lists::is_served_by_all(context, new)? {
-                    let node_list = new.clone();
-                    return Ok(Published {
-                        node_list,
-                        missed: 0,
-                    });
+                    return Ok(Published::complete(new.clone()));
                 }
                 node_lists::publish(context, listed, new.nodes().to_vec())
             };
@@ -515,26 +518,30 @@ impl<'c, 's> ClusterDriver<'c, 's> {
         Ok(())
     }
 
-    /// Detects the hashing schemes again under the new list, which may tell apart schemes that were indistinguishable
-    /// under the old one.
+    /// Checks that all clients have the new list. Also detects the hashing schemes again, because that list may tell
+    /// apart schemes that were indistinguishable under the old one.
     fn detect_schemes(&mut self) -> ClientResult<Option<Routes>> {
         let context = self.nodes.context;
-        let new = self.operation.new.nodes();
-        let now = match KnownClients::find(context, new, &[]) {
-            Err(error @ ClientError::Refused(_)) => {
-                context.warn(&format!("{error}. Orphaned keys are kept"));
-                None
+        let [old, new] = [self.operation.old, self.operation.new].map(NodeList::nodes);
+        let all = &self.routes.nodes;
+        let sample = sample_requests(context, all)?;
+        let in_use = late_clients::nodes_in_use(&self.routes, &sample, &self.nodes.reachable());
+        if !in_use.is_empty() {
+            let in_use = in_use.into_iter().map(|index| &all[index]);
+            return Err(node_lists::failure_of(in_use, LATE_CLIENTS));
+        }
+        let sample = sample.renumbered(|index| new.iter().position(|node| *node == all[index]));
+        self.known.certainty = match KnownClients::from_requests(context, new, &sample) {
+            Ok(now) if now.certainty != Certainty::Seen => return Ok(None),
+            Ok(now) => self.known.restrict(&now),
+            // The requests made sense under the old list, so not all clients have switched.
+            Err(_) if self.known.certainty == Certainty::Seen => {
+                return Err(node_lists::failure_of(old, LATE_CLIENTS));
             }
-            now => Some(now?),
+            Err(_) => Certainty::Unknown,
         };
-        self.known.certainty = match now {
-            Some(now) if now.certainty != Certainty::Seen => return Ok(None),
-            Some(now) => self.known.restrict(&now),
-            None => Certainty::Unknown,
-        };
-        let is_seen = self.known.certainty == Certainty::Seen;
-        let old = self.operation.old.nodes();
+        self.has_unexplained_requests = self.known.certainty == Certainty::Unknown;
         let failover = self.routes.failover.clone();
-        Ok(is_seen.then(|| Routes::new(&self.known.rules, old, new, failover)))
+        Ok(Some(Routes::new(&self.known.rules, old, new, failover)))
     }
 }

@@ -161,14 +161,49 @@ pub(in crate::client) fn is_served_by_any(context: &CliContext, nodes: &[Node]) 
     served.any(|served| served.is_ok_and(|served| served.nodes() == nodes))
 }
 
+/// An error with exit code 1 that names these nodes.
+pub(in crate::client) fn failure_of<'n>(
+    nodes: impl IntoIterator<Item = &'n Node>,
+    text: &'static str,
+) -> ClientError {
+    let name = |node: &Node| format!("{}:{}", node.name(), node.port());
+    let names: Vec<_> = nodes.into_iter().map(name).collect();
+    ClientError::At(
+        names.join(", "),
+        Box::new(ClientError::ConditionFailed(text)),
+    )
+}
+
 /// The result of publishing a node list.
 pub(in crate::client) struct Published {
     pub(in crate::client) node_list: NodeList,
     /// The number of nodes that were unreachable.
     pub(in crate::client) missed: usize,
+    /// The unreachable nodes that will not get the list by themselves, as they would from a file or DNS.
+    outdated: Vec<Node>,
 }
 
 impl Published {
+    pub(in crate::client) fn complete(node_list: NodeList) -> Self {
+        Self {
+            node_list,
+            missed: 0,
+            outdated: Vec::new(),
+        }
+    }
+
+    /// Fails if a node may still give clients the old list.
+    pub(in crate::client) fn check(&self) -> ClientResult<()> {
+        if self.outdated.is_empty() {
+            return Ok(());
+        }
+        Err(failure_of(
+            &self.outdated,
+            "did not get the new node list, which the other nodes now serve. Repeat this command when the node is \
+             reachable, or remove it with `larder cluster leave`",
+        ))
+    }
+
     pub(in crate::client) fn output(&self) -> CommandOutput {
         let version = self.node_list.version();
         let count = self.node_list.nodes().len();
@@ -189,10 +224,10 @@ pub(in crate::client) fn publish(
     let mut connection = context.connect()?;
     let mut all_connections = Vec::new();
     let mut version = old.version();
-    let mut missed = 0;
+    let mut outdated = Vec::new();
     let mut miss = |node: &Node, error: ClientError| {
         if nodes.contains(node) {
-            missed += 1;
+            outdated.push(node.clone());
             let condition = match &error {
                 // Errors of kind `Other` are our own, about a node that has answered, for example in the TLS handshake.
                 ClientError::Connect { cause, .. } | ClientError::Broken(cause)
@@ -239,7 +274,8 @@ pub(in crate::client) fn publish(
     }
     Ok(Published {
         node_list: node_list(context)?,
-        missed,
+        missed: outdated.len(),
+        outdated,
     })
 }
 
@@ -253,7 +289,9 @@ pub(in crate::client) fn replace(
         let words = format!("the node list comes from {source}: change it there");
         return Err(ClientError::refused(words));
     }
-    context.show(publish(context, old, new.nodes().to_vec())?.output())
+    let published = publish(context, old, new.nodes().to_vec())?;
+    context.show(published.output())?;
+    published.check()
 }
 
 /// Tells the operator what to put in the file or in DNS, and waits until all running nodes of both lists serve the new
@@ -294,7 +332,12 @@ pub(in crate::client) fn wait_until_declared(
             }
         }
         match (newest, waiting) {
-            (Some(node_list), None) => return Ok(Published { node_list, missed }),
+            (Some(node_list), None) => {
+                return Ok(Published {
+                    missed,
+                    ..Published::complete(node_list)
+                });
+            }
             (_, Some(node)) => {
                 let words = format!("waiting until {node} has the new list");
                 context.progress.show(words);

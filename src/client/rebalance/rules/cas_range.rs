@@ -87,11 +87,15 @@ impl MigrationCasRange {
     /// Whether a client has written the item after the node's CAS counter passed `start_cas`, and the item has not been
     /// migrated since.
     pub(in crate::client::rebalance) fn is_changed(self, cas: u64, start_cas: u64) -> bool {
-        let is_counted = cas > start_cas && cas - start_cas < CAS_ADVANCE_MAX;
         // Clients can also set a CAS value of their own, such as a timestamp.
         let is_chosen = (self.next..MIGRATION_CAS_END).contains(&cas);
-        !self.contains(cas) && (is_counted || is_chosen)
+        !self.contains(cas) && (is_counted(cas, start_cas) || is_chosen)
     }
+}
+
+/// Whether a node's counter has assigned this CAS value after it passed `start_cas`.
+pub(super) fn is_counted(cas: u64, start_cas: u64) -> bool {
+    cas > start_cas && cas - start_cas < CAS_ADVANCE_MAX
 }
 
 #[cfg(test)]

@@ -91,7 +91,7 @@ requests! {
     /// Aborts the rebalance if another client has changed the list, or if a node has failed and not come back.
     CheckList, check_list() -> ();
     /// Detects the clients' hashing schemes again, under the new list. Returns the updated mapping of keys to nodes, or
-    /// `None` if the previous mapping still applies.
+    /// `None` if the previous mapping still applies. Aborts the rebalance if clients still use the old list.
     DetectSchemes, detect_schemes() -> (Certainty, Option<Routes>);
     Wait, wait(time: Duration) -> ();
 }

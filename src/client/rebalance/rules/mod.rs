@@ -2,6 +2,7 @@
 //!
 //! * `phases.rs`: the phases of a rebalance. Start reading here.
 //! * `sync.rs`: decides for each key what to migrate or delete, and resolves conflicts.
+//! * `duplicates.rs`: finds the stale items after a rebalance for all hashing schemes.
 //! * `channel.rs`: the requests that the state machine makes of the cluster.
 //! * `lock.rs`: allows only one rebalance at a time.
 //! * `routes.rs`: the nodes that own a key under the old and the new list.
@@ -10,6 +11,7 @@
 
 pub(super) mod cas_range;
 pub(super) mod channel;
+mod duplicates;
 pub(super) mod idle_times;
 pub(super) mod lock;
 pub(super) mod node_memory;

@@ -21,10 +21,11 @@ use super::cas_range::{MIGRATION_CAS_END, MigrationCasRange};
 use super::channel::{
     CasUpdate, FlushResult, ListFrom, NodeIndex, PublishState, RequestChannel, StoreIf,
 };
+use super::duplicates::{Duplicates, ItemAge};
 use super::idle_times::{IdleLimit, IdleTimes};
 use super::lock::RebalanceLock;
 use super::node_memory::NodeMemory;
-use super::routes::Routes;
+use super::routes::{NodeSet, Routes};
 use super::sync::KeySource;
 use crate::client::key::is_nameable;
 use crate::client::rebalance::nodes::change_feed::Effect;
@@ -63,6 +64,16 @@ const UNUSED_PREFIX: &[u8] = b"larder:no-such-key";
 const KEY_TOO_LONG: &str = "the key is too long for a request of the text protocol";
 
 const PROBE: &[u8] = b"larder:node-change-probe";
+
+const ORPHANS_OF_UNKNOWN_SCHEME: ClientError = ClientError::ConditionFailed(
+    "an earlier rebalance left orphaned keys, and there are too few requests to detect the hashing scheme: name the \
+     clients with --placement. Nothing was changed",
+);
+
+const NO_ROOM_FOR_DUPLICATES: ClientError = ClientError::ConditionFailed(
+    "too few requests to detect the hashing scheme, and too little memory to migrate the keys for all schemes: name \
+     the clients with --placement. Nothing was changed",
+);
 
 pub(in crate::client::rebalance) struct RebalanceOptions {
     /// The time within which every client picks up the new list.
@@ -129,6 +140,8 @@ pub(in crate::client::rebalance) struct Rebalance<'p> {
     is_interrupted: bool,
     /// All client writes up to this time have been migrated.
     synced: Duration,
+    /// Set if the last rebalance has left duplicates, and the hashing scheme is still unknown.
+    duplicates: Option<Duplicates>,
     pub(in crate::client::rebalance) counts: MigrationCounts,
 }
 
@@ -157,6 +170,7 @@ impl<'p> Rebalance<'p> {
             is_incomplete: false,
             is_interrupted: false,
             synced: Duration::ZERO,
+            duplicates: None,
             counts: MigrationCounts::default(),
         }
     }
@@ -168,6 +182,10 @@ impl<'p> Rebalance<'p> {
         // the full scan that follows will find them anyway.
         self.channel.changes(None).await;
         self.plan().await?;
+        let duplicates = self.duplicates.take();
+        if let Some(duplicates) = &duplicates {
+            self.remove_stale_duplicates(duplicates).await?;
+        }
         self.remove_leftovers().await?;
         self.promote_replicas().await?;
         for node in self.reachable() {
@@ -183,7 +201,10 @@ impl<'p> Rebalance<'p> {
                 .await;
             self.nodes.entry(node).or_default().start_cas = start_cas;
         }
-        self.store_record(RebalanceStage::Migrating).await?;
+        // After an interruption, the next coordinator needs the record of the duplicates to check them again.
+        if duplicates.is_none() {
+            self.store_record(RebalanceStage::Migrating).await?;
+        }
         self.sync_all(ListFrom::Start).await?;
         self.catch_up(None).await?;
         self.store_record(RebalanceStage::Published).await?;
@@ -283,12 +304,17 @@ impl<'p> Rebalance<'p> {
         let unix_us = self.options.unix_us;
         let record = self.options.found.as_deref();
         let record = record.map(|bytes| RebalanceRecord::parse(bytes, unix_us));
-        let is_migrating = |record: &RebalanceRecord| record.stage == RebalanceStage::Migrating;
-        if self.certainty == Certainty::Unknown && !record.as_ref().is_none_or(is_migrating) {
-            return Err(ClientError::ConditionFailed(
-                "an earlier rebalance left orphaned keys, and there are too few requests to detect the hashing \
-                 scheme: name the clients with --placement, or use --no-move",
-            ));
+        let stage = record.as_ref().map(|record| record.stage);
+        if let Some(record) = &record
+            && self.certainty == Certainty::Unknown
+        {
+            match record.stage {
+                RebalanceStage::Migrating => {}
+                RebalanceStage::Duplicates => {
+                    self.duplicates = Some(self.read_duplicates(record.cas_range).await);
+                }
+                _ => return Err(ORPHANS_OF_UNKNOWN_SCHEME),
+            }
         }
         // Keyed by the node that has the items now and the node that will have them.
         let mut idle_times: BTreeMap<(NodeIndex, NodeIndex), IdleTimes> = BTreeMap::new();
@@ -306,7 +332,7 @@ impl<'p> Rebalance<'p> {
                 listed += items.iter().map(|item| item.size).sum::<u64>();
                 self.counts.items += if is_old { items.len() as u64 } else { 0 };
                 for item in items {
-                    let targets = self.routes.targets(&item.key, node);
+                    let targets = self.planned_targets(node, &item);
                     if !is_nameable(&item.key) {
                         if !targets.is_empty() {
                             self.skip(&item.key, KEY_TOO_LONG);
@@ -347,7 +373,10 @@ impl<'p> Rebalance<'p> {
             self.nodes.entry(node).or_default().memory.listed = listed;
         }
         let misplaced = sample.values().filter(|is_placed| !**is_placed).count();
+        // After a change without migration, most items can be misplaced under the right scheme too.
+        let has_orphans = stage == Some(RebalanceStage::OrphansLeft);
         if self.certainty == Certainty::Named
+            && !has_orphans
             && misplaced * 100 > sample.len() * MISPLACED_PERCENT_MAX
         {
             return Err(ClientError::ConditionFailed(
@@ -357,12 +386,28 @@ impl<'p> Rebalance<'p> {
         }
         for node in self.reachable() {
             let idle_limit = self.idle_limit(node, &idle_times);
+            if self.certainty == Certainty::Unknown && idle_limit != IdleLimit::default() {
+                return Err(NO_ROOM_FOR_DUPLICATES);
+            }
             self.nodes.entry(node).or_default().idle_limit = idle_limit;
         }
         let begun = MigrationCasRange::begin(unix_us, highest);
-        let interrupted = record.filter(is_migrating);
+        let interrupted = record.filter(|record| record.stage == RebalanceStage::Migrating);
         self.cas_range = interrupted.map_or(begun, |record| begun.after(record.cas_range));
         Ok(())
+    }
+
+    /// The nodes that need room for this item. Of several duplicates only one counts, and only for nodes without one.
+    fn planned_targets(&self, node: NodeIndex, item: &ListedItem) -> NodeSet {
+        let mut targets = self.routes.targets(&item.key, node);
+        if let Some(duplicates) = &self.duplicates
+            && self.routes.is_in_old_list(node)
+            && duplicates.age(node, item.cas) == ItemAge::Unchanged
+        {
+            let owners = self.routes.old_owners(&item.key);
+            targets.retain(|target| owners.first() == Some(&node) && !owners.contains(target));
+        }
+        targets
     }
 
     /// Decides which incoming items fit on `target`. `listed` has a histogram of item sizes by idle time for each pair
@@ -399,7 +444,7 @@ impl<'p> Rebalance<'p> {
     }
 
     /// Returns the next items of a node's listing, or `None` at the end.
-    async fn list(
+    pub(super) async fn list(
         &mut self,
         node: NodeIndex,
         from: &mut ListFrom,
@@ -598,7 +643,7 @@ impl<'p> Rebalance<'p> {
             }
             if is_late {
                 return Err(ClientError::ConditionFailed(
-                    "clients change items faster than they can be migrated; retry later, or use --no-move",
+                    "clients change items faster than they can be migrated; retry when there are fewer writes",
                 ));
             }
         }
@@ -620,6 +665,11 @@ impl<'p> Rebalance<'p> {
         let (certainty, routes) = self.channel.detect_schemes().await;
         self.certainty = certainty;
         self.routes = routes.map_or(Arc::clone(&self.routes), Arc::new);
+        if self.routes.has_duplicates {
+            self.record_duplicates().await?;
+            self.release().await;
+            return Ok(());
+        }
         // Record the cleanup stage first. Otherwise, if this process is interrupted, the next one would mistake the
         // items that cleanup has deleted from their old nodes for deletions by clients.
         self.store_record(RebalanceStage::Cleaning).await?;

@@ -12,8 +12,8 @@ use crate::cluster::Node;
 use crate::cluster::placement::{Client, Placement, PlacementRules};
 
 /// The maximum number of pairs of nodes that a key connects. Each hashing scheme pairs its old with its new owner, and
-/// each of those with its stand-in.
-const PAIR_COUNT_MAX: usize = 3 * Client::ALL.len();
+/// each of those with its stand-in. With duplicates, it also pairs its old owner with that of the first scheme.
+const PAIR_COUNT_MAX: usize = 4 * Client::ALL.len();
 
 /// A set of indices into [`Routes::nodes`].
 pub(in crate::client::rebalance) type NodeSet = ArrayVec<usize, { PAIR_COUNT_MAX + 1 }>;
@@ -32,6 +32,8 @@ pub(in crate::client::rebalance) struct Routes {
     /// The number of nodes in the old list. They come first in `nodes`.
     old_count: usize,
     schemes: Vec<SchemeRoutes>,
+    /// Clients may use any one of the schemes, so each item is kept on the nodes of all of them.
+    pub(in crate::client::rebalance) has_duplicates: bool,
     pub(in crate::client::rebalance) failover: Failover,
 }
 
@@ -110,8 +112,15 @@ impl Routes {
             schemes: schemes.collect(),
             nodes,
             old_count: old.len(),
+            has_duplicates: false,
             failover,
         }
+    }
+
+    /// Links all nodes on which any of the schemes looks for a key, as `duplicates.rs` requires.
+    pub(in crate::client::rebalance) fn with_duplicates(mut self) -> Self {
+        self.has_duplicates = true;
+        self
     }
 
     /// The nodes of both lists, in the order of [`Self::nodes`].
@@ -145,6 +154,9 @@ impl Routes {
     /// The nodes to which a key must be migrated from the node at `index`. These are the key's new owners for
     /// all hashing schemes that currently map it to that node.
     pub(in crate::client::rebalance) fn targets(&self, key: &[u8], index: usize) -> NodeSet {
+        if self.has_duplicates {
+            return self.linked(key, index).into_iter().skip(1).collect();
+        }
         let mut targets = NodeSet::new();
         for (old, new) in self.locations(key) {
             if old.includes(index) && new.serving != index && !targets.contains(&new.serving) {
@@ -161,6 +173,9 @@ impl Routes {
         let mut pairs: ArrayVec<_, PAIR_COUNT_MAX> = ArrayVec::new();
         for (old, new) in self.locations(key) {
             pairs.push((old.owner, new.owner));
+            if self.has_duplicates {
+                pairs.push((old.owner, pairs[0].0));
+            }
             let failed_over = [old, new].into_iter().filter(|it| it.serving != it.owner);
             pairs.extend(failed_over.map(|it| (it.owner, it.serving)));
         }
@@ -186,6 +201,11 @@ impl Routes {
     pub(in crate::client::rebalance) fn is_in_new_list(&self, index: usize) -> bool {
         let mut schemes = self.schemes.iter();
         schemes.any(|scheme| scheme.new.indices.contains(&index))
+    }
+
+    /// The nodes on which clients with the old list look for the key, in the order of the schemes.
+    pub(in crate::client::rebalance) fn old_owners(&self, key: &[u8]) -> NodeSet {
+        self.locations(key).map(|(old, _)| old.serving).collect()
     }
 
     pub(in crate::client::rebalance) fn is_old_owner(&self, key: &[u8], index: usize) -> bool {

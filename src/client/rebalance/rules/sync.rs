@@ -13,7 +13,7 @@
 //! be ordered. The key is then deleted, because a miss is better than a stale value. The exception is two numeric
 //! values: they are assumed to be counters, and the larger one wins.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::channel::{CasUpdate, MigrationItem, MigrationResult, NodeIndex};
 use super::phases::{Rebalance, UnconfirmedItem};
@@ -285,6 +285,8 @@ impl Rebalance<'_> {
         // The CAS value that each original item had when it was read. `None` if the item changed between the reads for
         // different targets, or if a target did not store it.
         let mut originals: BTreeMap<(NodeIndex, Vec<u8>), Option<u64>> = BTreeMap::new();
+        // An item counts once, however many nodes receive it.
+        let mut migrated = BTreeSet::new();
         for ((from, to), migrations) in migrations {
             self.lock.check(to).await?;
             let results = self.channel.migrate(from, to, migrations.clone()).await;
@@ -300,6 +302,7 @@ impl Rebalance<'_> {
                 *original = original.filter(|original| Some(*original) == stored);
                 match result {
                     MigrationResult::Stored(_) | MigrationResult::StoredStale => {
+                        migrated.insert((from, item.key.clone()));
                         if self.cas_range.is_unconfirmed(item.cas, u64::MAX) {
                             self.unconfirmed.push(UnconfirmedItem {
                                 written_at: self.channel.now.get(),
@@ -307,11 +310,6 @@ impl Rebalance<'_> {
                                 key: item.key,
                                 cas: item.cas,
                             });
-                        }
-                        if source.is_scan() && !self.is_published {
-                            self.counts.migrated += 1;
-                        } else {
-                            self.counts.migrated_again += 1;
                         }
                         continue;
                     }
@@ -326,6 +324,11 @@ impl Rebalance<'_> {
                 missing.extend(item.replaces_cas.map(|cas| (item.key, cas)));
             }
             self.delete(to, missing).await?;
+        }
+        let is_initial_scan = source.is_scan() && !self.is_published && self.compared_from == 0;
+        match is_initial_scan {
+            true => self.counts.migrated += migrated.len() as u64,
+            false => self.counts.migrated_again += migrated.len() as u64,
         }
         let mut updates: BTreeMap<NodeIndex, Vec<CasUpdate>> = BTreeMap::new();
         for ((node, key), cas) in originals {

@@ -210,6 +210,8 @@ pub(super) struct SimulatedCluster {
     /// Coordinators whose host has dropped off the network, so that the nodes do not see their connections close.
     vanished: Vec<usize>,
     coordinator_count: usize,
+    /// What the first coordinator of the latest rebalance knew about the hashing scheme.
+    certainty: Certainty,
     value_count: u64,
     trace: Option<String>,
     /// The replication state of each node; empty if replication is off.
@@ -248,6 +250,7 @@ impl SimulatedCluster {
             coordinators: Vec::new(),
             vanished: Vec::new(),
             coordinator_count: 0,
+            certainty: Certainty::Seen,
             value_count: 0,
             trace: is_traced.then(String::new),
             links: Vec::new(),
@@ -296,9 +299,14 @@ impl SimulatedCluster {
             // Without the hashing scheme, an item that a client wrote during a failover cannot be told from the
             // original, with or without replication.
             0 if !self.has_misplaced_writes() => Certainty::Unknown,
+            // A quiet cluster tends to stay quiet, so that a rebalance finds the duplicates of the last one.
+            2..6 if self.certainty == Certainty::Unknown && !self.has_misplaced_writes() => {
+                Certainty::Unknown
+            }
             1 => Certainty::Named,
             _ => Certainty::Seen,
         };
+        self.certainty = certainty;
         self.begin(target, certainty)?;
         let mut attempts = 0;
         let mut steps = 0;
@@ -499,12 +507,19 @@ impl SimulatedCluster {
             let part = u32::try_from(self.choices.below(16)).unwrap();
             client.refreshes = Some(self.now + REFRESH * part / 16);
         }
+        if self.choices.below(32) == 31 {
+            // One client switches too late, so the coordinator fails and nobody forwards writes until it is repeated.
+            self.clients[0].refreshes = Some(self.now + REFRESH * 3 / 2);
+            for history in &mut self.histories {
+                history.is_unsettled = true;
+            }
+        }
         self.refreshes = self.now;
         self.trace_event(|| format!("the list is {list:?}"));
     }
 
     /// Some clients do not have the published list yet.
-    fn is_split(&self) -> bool {
+    pub(super) fn is_split(&self) -> bool {
         self.clients.iter().any(|client| client.list != self.list)
     }
 

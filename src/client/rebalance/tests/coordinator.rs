@@ -173,7 +173,11 @@ impl SimulatedCoordinator {
             unhashed: Vec::new(),
         };
         let failover = failover(cluster, &old, unfinished.as_ref().filter(|_| is_resumed));
-        let routes = Arc::new(Routes::new(&rules, &nodes(&old), &nodes(&new), failover));
+        let routes = Routes::new(&rules, &nodes(&old), &nodes(&new), failover);
+        let routes = Arc::new(match certainty {
+            Certainty::Unknown => routes.with_duplicates(),
+            Certainty::Named | Certainty::Seen => routes,
+        });
         let mut simulated_nodes = old.clone();
         simulated_nodes.extend(new.iter().filter(|node| !old.contains(node)));
         let connections = connections(cluster, &simulated_nodes);
@@ -540,6 +544,9 @@ impl SimulatedCoordinator {
                     return Err("a node has not returned".to_owned());
                 }
                 reply.set(());
+            }
+            ClusterRequest::DetectSchemes(_) if cluster.is_split() => {
+                return Err("clients still use the old list".to_owned());
             }
             ClusterRequest::DetectSchemes(reply) => reply.set((self.certainty, None)),
             ClusterRequest::Wait(time, _) if index == 0 => {
