@@ -24,6 +24,11 @@ listedCount: null
 # could be replaced before they know one.
 minReadySeconds: 90
 
+# By default, an existing StatefulSet keeps its policy, which Kubernetes cannot change. A new one gets OrderedReady if it
+# replicates, which makes rollbacks safe, and otherwise Parallel. `helm template` and Argo CD cannot see the existing
+# policy, so set it here if it differs from that of a new release.
+podManagementPolicy: ""
+
 # The published chart has the name of the published image here. The default tag is the version of the chart.
 image:
   repository: docker.io/library/larder

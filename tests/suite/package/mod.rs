@@ -674,6 +674,27 @@ fn the_configuration_endpoint_of_the_chart_is_one_address_for_the_ready_nodes() 
     assert!(!manifests(&["pair=true"]).contains("discovery"));
 }
 
+/// `make test-kubernetes` covers existing releases, which keep their policy.
+#[test]
+fn a_new_release_that_replicates_manages_its_pods_in_order() {
+    needs!("Python clients");
+    let cases: [(&[&str], &str, bool); 4] = [
+        (&[], "Parallel", false),
+        (&["pair=true"], "OrderedReady", false),
+        (&[CHART_RULES], "OrderedReady", false),
+        (
+            &["pair=true", "podManagementPolicy=Parallel"],
+            "Parallel",
+            true,
+        ),
+    ];
+    for (values, policy, has_warning) in cases {
+        let line = format!("\n  podManagementPolicy: {policy}\n");
+        assert!(manifests(values).contains(&line), "{values:?}");
+        assert_eq!(notes(values).contains("--cascade=orphan"), has_warning);
+    }
+}
+
 #[test]
 fn the_chart_takes_the_usual_values_for_its_pods() {
     needs!("Python clients");

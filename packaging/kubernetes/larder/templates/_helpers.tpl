@@ -67,6 +67,16 @@ seccompProfile:
 {{- if or .Values.pair (include "larder.hasRules" .) }}true{{ end }}
 {{- end }}
 
+{{/*
+With Parallel, a rollback replaces the last pod even while another one is down, so both nodes of a key can be lost. The
+field is immutable, so an existing StatefulSet keeps its policy. `lookup` finds nothing in `helm template`.
+*/}}
+{{- define "larder.podManagementPolicy" -}}
+{{- $existing := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "larder.fullname" .) }}
+{{- $default := empty (include "larder.replicates" .) | ternary "Parallel" "OrderedReady" }}
+{{- .Values.podManagementPolicy | default (dig "spec" "podManagementPolicy" $default $existing) }}
+{{- end }}
+
 {{/* These labels must not match the selector of the nodes. */}}
 {{- define "larder.haproxyLabels" -}}
 app.kubernetes.io/name: {{ .Chart.Name }}-haproxy

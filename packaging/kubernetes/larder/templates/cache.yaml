@@ -145,7 +145,7 @@ metadata:
 spec:
   serviceName: {{ include "larder.headlessService" . }}
   replicas: {{ $isPair | ternary 2 .Values.replicaCount }}
-  podManagementPolicy: Parallel
+  podManagementPolicy: {{ include "larder.podManagementPolicy" . }}
   {{- /* Not with `default`, which replaces 0, too. */}}
   minReadySeconds: {{ kindIs "invalid" .Values.minReadySeconds | ternary 90 .Values.minReadySeconds }}
   selector:
