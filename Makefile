@@ -61,6 +61,9 @@ COMPOSE = target/compose/bin/docker-compose
 PROMETHEUS = target/prometheus
 ETCD = target/etcd
 NEWEST_HAPROXY = target/newest-haproxy
+# Versions for `make test-kubernetes`. To update `newest`, remove its directory.
+KUBERNETES_VERSIONS ?= 1.33 newest
+KUBERNETES = $(addprefix target/kubernetes/,$(KUBERNETES_VERSIONS))
 RUST_CLIENT = target/clients/debug/memcache_tls
 SEGCACHE = target/segcache/release/segcache_trace
 # Requests to a cache of Twitter, for `make hit-ratio TRACE=twitter`.
@@ -84,7 +87,7 @@ PYTHON_SOURCES = $(filter-out tests/%,$(PYTHON_SCRIPTS))
 JAVASCRIPT_FILES = $(call scripts,'*.js' '*.mjs' '*.cjs')
 PYTHON_LINTERS = target/python-linters
 
-.PHONY: help rust run install-client test test-frameworks test-newest-haproxy test-upgrade test-sanitizer check check-api check-instructions check-msrv check-scripts bench compare hit-ratio probe fuzz image-test package package-test soak clean deps
+.PHONY: help rust run install-client test test-frameworks test-kubernetes test-newest-haproxy test-upgrade test-sanitizer check check-api check-instructions check-msrv check-scripts bench compare hit-ratio probe fuzz image-test package package-test soak clean deps
 
 help:
 	@awk -F ':.*## ' '/^##@ / { print "\n" substr($$0, 5) } \
@@ -268,6 +271,16 @@ image-test: rust $(IMAGE_ROOT) $(COMPOSE) ## Test the container image and the Co
 	LARDER_VERSION='$(VERSION)' $(CARGO) build --profile make-run --locked --bins
 	$(SUDO) tests/package/image-test.sh $(IMAGE_ROOT) target/make-run $(COMPOSE) $(ARGS)
 
+test-kubernetes: $(KUBERNETES:=/.ready) rust $(ETCD)/.ready ## Run the Helm chart on Kubernetes control planes from conda-forge; ARGS selects scenarios
+	@PATH=$$PATH:/usr/sbin; { command -v haproxy && command -v ip && command -v openssl && command -v python3 && ruby -rdalli -e 0; } \
+		> /dev/null 2>&1 || { $(call install,haproxy iproute2 openssl python3 ruby ruby-dalli); }
+	LARDER_VERSION='$(VERSION)' $(CARGO) build --profile make-run --locked --bins
+	mkdir -p $(PREVIOUS)
+	git archive $(LAST_COMMIT) | tar -x -C $(PREVIOUS)
+	$(CARGO) build --profile make-run --locked --bins --manifest-path $(PREVIOUS)/Cargo.toml --target-dir $(PREVIOUS)/target
+	$(SUDO) env PATH="$(CURDIR)/$(ETCD)/usr/bin:$$PATH:/usr/sbin" python3 -B tests/kubernetes/main.py $(KUBERNETES:%=--kubernetes=%) \
+		--programs=target/make-run --previous=$(PREVIOUS) --previous-programs=$(PREVIOUS)/target/make-run $(ARGS)
+
 soak: deps fuzz ## Long tests: fuzzing, random traffic for an hour, 100 million commands on compressed items, rebalancing, replication, failover, evictions, restarts under load, etcd clusters
 	seed=$$(date +%s); echo "PROPTEST_RNG_SEED=$$seed"; PROPTEST_RNG_SEED=$$seed PROPTEST_CASES=4000 $(CARGO) test --locked --lib store::tests::random
 	seed=$$(date +%s); echo "LARDER_SEED=$$seed"; LARDER_SEED=$$seed LARDER_NODE_CHANGES=$(NODE_CHANGES) \
@@ -398,6 +411,13 @@ $(ETCD)/.ready:
 		{ apt-get -q download etcd-server etcd-client || \
 			{ $(APT) update && apt-get -q download etcd-server etcd-client; }; } && \
 		for package in etcd-*.deb; do dpkg-deb --extract $$package . || exit 1; done && rm etcd-*.deb; }
+	@touch $@
+
+# Kubernetes and Helm. A numbered version comes with Helm 3, which applies changes differently from Helm 4.
+target/kubernetes/%/.ready:
+	@command -v micromamba > /dev/null || { echo "test-kubernetes needs micromamba on PATH, to install Kubernetes from conda-forge" >&2; exit 1; }
+	micromamba create --quiet --yes --root-prefix $(CURDIR)/target/micromamba --prefix $(CURDIR)/$(@D) --override-channels --channel conda-forge \
+		$(if $(filter newest,$*),kubernetes-server kubernetes-client kubernetes-helm,kubernetes-server=$* kubernetes-client=$* kubernetes-helm=3)
 	@touch $@
 
 # A Rust client that uses OpenSSL.

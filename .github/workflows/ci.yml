@@ -6,7 +6,7 @@ on:
   pull_request:
   workflow_dispatch:
   schedule:
-    # Mondays: new advisories on dependencies, the sanitizer, and the newest HAProxy.
+    # Mondays: new advisories on dependencies, the sanitizer, the newest HAProxy, and Kubernetes.
     - cron: "0 5 * * 1"
 
 permissions:
@@ -84,6 +84,20 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
       - run: make test-newest-haproxy
+
+  kubernetes:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          # The test upgrades from the commit of the last release.
+          fetch-depth: 0
+      - name: Install micromamba
+        run: |
+          "$CONDA/bin/conda" create --yes --prefix "$RUNNER_TEMP/micromamba" --override-channels --channel conda-forge micromamba
+          sudo ln -s "$RUNNER_TEMP/micromamba/bin/micromamba" /usr/local/bin/
+      - run: make test-kubernetes
 
   dependencies:
     runs-on: ubuntu-24.04
