@@ -33,7 +33,7 @@ class Container:
         words = spec.get("command", image.entrypoint) + spec.get("args", [])
         words = [re.sub(r"\$\((\w+)\)", lambda match: self.environment[match[1]], word) for word in words]
         with open(self.log, "w") as log:
-            self.process = self.spawn(*words, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
+            self.process = self.spawn(*words, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0)
 
     def run(self, *command):
         """Like `kubectl exec`."""

@@ -21,8 +21,8 @@ from release import Release
 from scenarios import SCENARIOS
 from support import SCRATCH, Failure, log, run
 
-# Seconds between the starts of two scenarios, because Helm needs a lot of CPU time.
-STAGGER = 3
+# Seconds between the starts of two scenarios. Installing all at once overloads two cores, and clients then time out.
+STAGGER = 15
 
 
 def parse_arguments():
