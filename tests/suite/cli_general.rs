@@ -36,7 +36,14 @@ fn run_examples(server: &Server) -> Vec<(String, Option<i32>, String)> {
     let mut failed = Vec::new();
     let examples = examples(&larder::client::command());
     assert!(examples.len() >= larder::client::command().get_subcommands().count());
-    for example in examples {
+    let nodes = ["11298", "11299"].map(|port| (port, Server::start(&[])));
+    for mut example in examples {
+        if nodes.iter().any(|(port, _)| example.contains(port)) {
+            for (port, node) in &nodes {
+                example = example.replace(port, &node.address().port().to_string());
+            }
+            example += " --refresh=0.1";
+        }
         if example.starts_with("larder cluster dev") {
             // Runs until it is stopped, see `cluster_dev_runs_until_it_is_stopped`.
             continue;

@@ -300,6 +300,8 @@ impl Application {
                     self.counts.old += usize::from(value != expected);
                     // Raised from an old value, it can be lower than that on another node. The larger one stays.
                     self.written[key] = self.written[key].max(Some(value));
+                    // Raised from a deleted value, it can be ahead of all versions. Later writes must still be larger.
+                    self.last_version = self.last_version.max(value);
                 }
             }
         }
