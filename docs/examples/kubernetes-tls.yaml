@@ -16,7 +16,7 @@
 #
 # 3. Apply this file, which replaces every pod:
 #
-#        helm upgrade cache packaging/kubernetes/larder --reuse-values -f docs/examples/kubernetes-tls.yaml
+#        helm upgrade cache CHART --reuse-values -f docs/examples/kubernetes-tls.yaml
 #
 # 4. Check the result. Every `larder` command in a pod now needs these flags. In a pair, the server name is
 #    cache-larder-0.cache-larder-nodes.default.svc.cluster.local.
