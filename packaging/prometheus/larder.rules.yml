@@ -272,7 +272,7 @@ groups:
         expr: >-
           count by (job, cluster, namespace, app, app_kubernetes_io_instance) (
             count_values by (job, cluster, namespace, app, app_kubernetes_io_instance)
-              ("version", larder_cluster_config_version)
+              ("list", larder_cluster_config_checksum)
           ) > 1
         for: 15m
         labels:

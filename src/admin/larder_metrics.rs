@@ -274,6 +274,7 @@ fn cluster(page: &mut Page, cluster: &ClusterReport) {
         };
         Gauge "larder_cluster_source_up" "0 if the source of the node list is failing, in which case the last known list is served." = u8::from(cluster.source_error.is_none());
         Gauge "larder_cluster_config_version" "Version of the node list. It never decreases." = cluster.version;
+        Gauge "larder_cluster_config_checksum" "Checksum of the nodes in the list. It is equal on nodes that agree, even if their versions differ." = cluster.checksum();
         Counter "larder_cluster_config_requests_total" "Requests for the node list or another entry of `config`." = cluster.gets;
     }
     if let Some(report) = &cluster.replication {

@@ -12,7 +12,7 @@ pub(crate) struct ClusterMetrics {
     pub(crate) reachable: u64,
     /// Nodes that did not answer `larder doctor` itself.
     pub(crate) silent: Vec<String>,
-    /// The distinct versions of the node list that the nodes serve. Only `larder doctor` asks for them.
+    /// The version of each distinct list of nodes that the nodes serve. Only `larder doctor` asks for them.
     pub(crate) versions: Vec<u32>,
     /// The source of the node list, such as `etcd`, and its error.
     pub(crate) source: String,

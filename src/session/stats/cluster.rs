@@ -94,6 +94,15 @@ impl ClusterReport {
         }
     }
 
+    /// A checksum of the nodes in the list, which does not depend on its version.
+    pub(crate) fn checksum(&self) -> u32 {
+        let mut checksum = crc32fast::Hasher::new();
+        for node in self.view.nodes() {
+            checksum.update(format!("{node} ").as_bytes());
+        }
+        checksum.finalize()
+    }
+
     /// `stats cluster`.
     pub(crate) fn write(&self, out: &mut StatsWriter<'_>) {
         self.totals(out);

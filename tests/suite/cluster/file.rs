@@ -5,7 +5,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rustix::process::Signal;
 
+use super::rebalance::{name, node};
 use crate::support::Server;
+use crate::support::cli::larder;
 use crate::support::process::wait_until;
 use crate::support::server::run;
 
@@ -70,6 +72,26 @@ fn read_list(server: &Server) -> (u32, String) {
     client.line();
     let version = client.line().parse().expect("a version");
     (version, client.line())
+}
+
+#[test]
+fn doctor_compares_the_nodes_of_two_lists_and_not_their_versions() {
+    let both = [(); 2].map(|()| FileCluster::start("version 1\na||11211\n"));
+    let nodes = both.each_ref().map(|it| node(it.server()));
+    let serve = |cluster: &FileCluster, version: u32, nodes: &[String]| {
+        cluster.write(&format!("version {version}\n{}\n", nodes.join("\n")));
+        cluster.server().signal(Signal::HUP);
+        assert!(wait_until(|| cluster.list().0 == version));
+    };
+    let warns = || {
+        let output = larder(&name(both[0].server()), &["doctor"], b"");
+        String::from_utf8_lossy(&output.stdout).contains("different versions")
+    };
+    serve(&both[0], 2, &nodes);
+    serve(&both[1], 3, &nodes);
+    assert!(!warns());
+    serve(&both[1], 4, &nodes[1..]);
+    assert!(warns());
 }
 
 #[test]

@@ -821,20 +821,20 @@ fn raised(series: &[(&str, u8)], alert: &str) -> usize {
 #[test]
 fn alerts_tell_clusters_of_one_job_apart() {
     needs!("promtool");
-    let version = |release: &str, node: u8, version: u8| {
+    let list = |release: &str, node: u8, checksum: u8| {
         let labels = format!("job=\"kubernetes-pods\",app_kubernetes_io_instance=\"{release}\"");
         (
-            format!("larder_cluster_config_version{{{labels},instance=\"{release}{node}\"}}"),
-            version,
+            format!("larder_cluster_config_checksum{{{labels},instance=\"{release}{node}\"}}"),
+            checksum,
         )
     };
     let count = |all: &[(String, u8)]| {
         let all: Vec<_> = all.iter().map(|(name, value)| (&**name, *value)).collect();
         raised(&all, "LarderListsDiffer")
     };
-    let healthy = [version("a", 0, 3), version("a", 1, 3), version("b", 0, 7)];
+    let healthy = [list("a", 0, 3), list("a", 1, 3), list("b", 0, 7)];
     assert_eq!(count(&healthy), 0);
-    assert_eq!(count(&[&healthy[..], &[version("b", 1, 8)]].concat()), 1);
+    assert_eq!(count(&[&healthy[..], &[list("b", 1, 8)]].concat()), 1);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::advice::{CoverageGap, ServerMetrics};
 use crate::client::rebalance::nodes::node_lists;
 use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientResult};
+use crate::cluster::NodeList;
 use crate::process_facts::ProcessInfo;
 use crate::report::figures::Report;
 use crate::util::host_network::{AddressScope, HostNetwork};
@@ -89,7 +90,7 @@ fn host_network(metrics: &ServerMetrics, connection: &ClientConnection) -> HostN
     }
 }
 
-/// Asks each node of a cluster for the version of its node list.
+/// Asks each node of a cluster for its node list.
 fn probe_nodes(
     context: &CliContext,
     connection: &mut ClientConnection,
@@ -107,15 +108,18 @@ fn probe_nodes(
             return Ok(());
         }
     };
+    let mut lists: Vec<NodeList> = Vec::new();
     for node in list.nodes() {
         let address = node_lists::address(node);
         let opened = ClientConnection::open(&address, &context.access);
         match opened.and_then(|mut connection| node_lists::served(&mut connection)) {
-            Ok(list) => cluster.versions.push(list.version()),
+            // Nodes that take the version from their clock serve the same nodes under different versions.
+            Ok(list) if lists.iter().any(|other| other.nodes() == list.nodes()) => {}
+            Ok(list) => lists.push(list),
             Err(_) => cluster.silent.push(address.to_string()),
         }
     }
+    cluster.versions = lists.iter().map(NodeList::version).collect();
     cluster.versions.sort_unstable();
-    cluster.versions.dedup();
     Ok(())
 }
