@@ -40,7 +40,7 @@ static WORDS: LazyLock<Vec<String>> = LazyLock::new(|| {
     (0..3000).map(word).collect()
 });
 
-fn word(random: &mut SeededRandom) -> &'static str {
+pub(crate) fn word(random: &mut SeededRandom) -> &'static str {
     &WORDS[random.below(WORDS.len())]
 }
 

@@ -6,16 +6,17 @@
 //!
 //! ```text
 //!   more than a quarter of the memory is free   values are stored uncompressed
-//!   the first time that less is free            a dictionary is trained on the stored values
+//!   the first time that less is free            dictionaries are trained on the stored values
 //!   from then on                                the loader stores values with Store::put_compressed
 //!   and whenever less than a quarter is free    a pass through the index compresses the items stored earlier
+//!   each time that another 1/32 is used up      more are trained, if the values have changed
 //! ```
 //!
 //! The pass compresses [`PACE`] bytes for each announced byte, so it finishes long before the last quarter is used up.
 //! None of this depends on the progress of the maintenance thread.
 //!
-//! A refill must compress better than the cache that it comes from, for three reasons: its dictionary is trained on a
-//! different random sample and may be worse, its shards have different partly filled pages, and a migrated item needs
+//! A refill must compress better than the cache that it comes from, for three reasons: its dictionaries are trained on
+//! other random samples and may be worse, its shards have different partly filled pages, and a migrated item needs
 //! eight more bytes for its CAS. So bulk loads use [`Effort::Thorough`], and the pass also recompresses what
 //! maintenance has already compressed.
 
@@ -26,9 +27,8 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::Store;
 use super::api::{DumpCursor, HashedKey, Put, PutReply};
-use super::compress::adoption::Adoption;
 use super::compress::lz4::Effort;
-use super::compress::state::{COMPRESSOR, Compressed, NumberedDictionary, SIZES};
+use super::compress::state::{ActiveDictionaries, COMPRESSOR, Compressed, SIZES};
 use super::item::{Flag, ItemHeader, ValueForm};
 use super::memory::page_mover::{EvacuationStep, PageTarget};
 use super::memory::slab::Slabs;
@@ -41,6 +41,13 @@ use crate::time::Now;
 /// items.
 const PACE: u64 = 8;
 
+/// Limit for the work that one batch waits for, in bytes to compress: about a fifth of a second. The following batches
+/// wait for the rest.
+const BATCH_WORK_MAX: u64 = 16 << 20;
+
+/// Cost of a step of training, expressed as the equivalent number of bytes to compress.
+const TRAINING_STEP_SIZE: u64 = 256 << 10;
+
 /// Bytes of items that one step visits, rounded up to a whole index bucket. Compressing them takes about 0.1 ms.
 const STEP_SIZE: u64 = 8 << 10;
 
@@ -51,10 +58,9 @@ const VISIT_SIZE: u64 = 32;
 /// That is enough to keep up with the space that compression frees.
 const EVACUATION_STEPS: usize = 16;
 
-/// The dictionary is retrained during the load, because the kind of values may change. The number of bytes loaded
-/// between two trainings starts at 1/16 of the memory limit and doubles each time. It is capped at 1/8 of the limit or
-/// at this constant, whichever is larger.
-const TRAINING_INTERVAL_SIZE: u64 = 16 << 20;
+/// Training is repeated whenever another `1 / TRAINING_INTERVALS` of the memory is used up, because the kind of values
+/// may change. That much memory can fill with values that no dictionary suits.
+const TRAINING_INTERVALS: u32 = 32;
 
 /// What the pass does with items that clients have read repeatedly.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -85,14 +91,14 @@ pub(crate) struct BulkLoad {
 struct BulkLoadState {
     /// Size of the batch that is about to be stored, in bytes.
     batch_size: u64,
-    /// Bytes of existing items that the compression pass may still visit before that batch is stored.
+    /// Bytes of existing items that the compression pass has yet to visit for the batches so far.
     budget: u64,
-    /// Bytes still to be loaded before the dictionary is trained again.
-    until_training: u64,
-    /// Bytes loaded between two dictionary trainings. Zero before the first training.
-    training_interval: u64,
-    /// The dictionary with which the last pass began.
-    pass_dictionary: Option<Arc<NumberedDictionary>>,
+    /// The work that this batch has waited for, in bytes to compress.
+    batch_work: u64,
+    /// Training is due when no more than this many memory pages are free. `None` while it is due.
+    train_at: Option<i64>,
+    /// The dictionaries with which the last pass began.
+    pass_dictionaries: Arc<ActiveDictionaries>,
     /// Position of the compression pass in the index. `None` between two passes.
     cursor: Option<DumpCursor>,
 }
@@ -119,7 +125,7 @@ impl BulkLoad {
         let mut state = self.state.lock();
         state.batch_size = size;
         state.budget = state.budget.saturating_add(size.saturating_mul(PACE));
-        state.until_training = state.until_training.saturating_sub(size);
+        state.batch_work = 0;
     }
 
     /// Whether the loader must store values with [`Store::put_compressed`]. Once true, it stays true.
@@ -132,25 +138,28 @@ impl Store {
     /// Makes room for the loader's next batch of items, by training a dictionary or compressing stored items. Each call
     /// does a bounded amount of work, so call it until it returns `RoomStep::Done`.
     pub(crate) fn make_room(&self, load: &BulkLoad, now: Now) -> RoomStep {
+        self.keep_dictionaries(now);
         let mut state = load.state.lock();
         if !self.compresses() || !self.is_short_after(state.batch_size) {
             state.budget = 0;
             return RoomStep::Done;
         }
         load.is_compressing.store(true, Ordering::Relaxed);
-        if state.until_training == 0 {
-            self.train_for(&mut state, now);
+        if state.batch_work >= BATCH_WORK_MAX {
+            return RoomStep::Done;
+        }
+        if self.is_training_due(&mut state) {
+            state.batch_work += TRAINING_STEP_SIZE;
+            if self.train_for_bulk_load(now) == Progress::Done {
+                state.train_at = Some(self.next_training());
+            }
             return RoomStep::More;
         }
-        let Some(dictionary) = self.compression.owned_dictionary() else {
-            state.budget = 0;
-            return RoomStep::Done;
-        };
-        self.pass_step(load, state, &dictionary, now)
+        self.pass_step(load, state, now)
     }
 
-    /// The variant of [`Self::put`] for bulk loads. If there is a dictionary, compresses the value regardless of the
-    /// CPU cost.
+    /// The variant of [`Self::put`] for bulk loads. Compresses the value with the best active dictionary, regardless of
+    /// the CPU cost.
     #[inline(never)]
     pub(crate) fn put_compressed(
         &self,
@@ -173,14 +182,14 @@ impl Store {
         value: &[u8],
         store: impl FnOnce(Option<&Compressed<'_>>) -> PutReply,
     ) -> PutReply {
-        let current = self.compression.dictionary();
+        if !self.may_compress(put, value) {
+            return store(None);
+        }
+        let active = self.compression.active();
         COMPRESSOR.with_borrow_mut(|compressor| {
-            let compressed = match current.as_ref() {
-                Some(dictionary) if self.may_compress(put, value) => {
-                    compressor.compress(value, put.client_flags, dictionary, Effort::Thorough)
-                }
-                _ => None,
-            };
+            let compressed = active.best_for(value).and_then(|dictionary| {
+                compressor.compress(value, put.client_flags, dictionary, Effort::Thorough)
+            });
             store(compressed.as_ref())
         })
     }
@@ -190,9 +199,7 @@ impl Store {
     pub(super) fn begin_bulk_pass(&self, now: Now) {
         let load = BulkLoad::new(ActiveItems::Compress);
         load.announce(1);
-        if let Some(dictionary) = self.compression.owned_dictionary() {
-            let _ = self.pass_step(&load, load.state.lock(), &dictionary, now);
-        }
+        let _ = self.pass_step(&load, load.state.lock(), now);
     }
 
     /// Compresses the next items of the pass. Releases the state lock first, so that other threads can work on the
@@ -201,15 +208,15 @@ impl Store {
         &self,
         load: &BulkLoad,
         mut state: MutexGuard<'_, BulkLoadState>,
-        dictionary: &Arc<NumberedDictionary>,
         now: Now,
     ) -> RoomStep {
-        let Some((shard, items)) = self.continue_pass(&mut state, dictionary, load, now) else {
+        let active = self.compression.active();
+        let Some((shard, items)) = self.continue_pass(&mut state, &active, load, now) else {
             state.budget = 0;
             return RoomStep::Done;
         };
         drop(state);
-        self.compress_visited(shard, &items, dictionary, now);
+        self.compress_visited(shard, &items, &active, now);
         self.release_spare_pages(shard, EVACUATION_STEPS, now);
         RoomStep::More
     }
@@ -221,34 +228,39 @@ impl Store {
         free.saturating_sub(size / self.common.pool.page_size()) < u64::from(pages.limit / 4)
     }
 
-    /// Runs one step of the training, and schedules the next training after the last step.
-    fn train_for(&self, state: &mut BulkLoadState, now: Now) {
-        // Before the first pass, accept any real improvement: maintenance may have trained the current dictionary on
-        // only a few items. Later, a new dictionary causes another pass over all items, so it must be much better.
-        let adoption = match state.pass_dictionary {
-            None => Adoption::Lenient,
-            Some(_) => Adoption::Strict,
-        };
-        if self.train_dictionary(adoption, now) == Progress::Done {
-            let limit = self.memory_limit();
-            let longest = (limit / 8).max(TRAINING_INTERVAL_SIZE);
-            state.training_interval = (state.training_interval * 2).clamp(limit / 16, longest);
-            state.until_training = state.training_interval.max(1);
+    /// The number of free pages at which the next training is due.
+    fn next_training(&self) -> i64 {
+        let pages = self.common.pool.state();
+        self.free_pages() - i64::from(pages.limit.div_ceil(TRAINING_INTERVALS))
+    }
+
+    fn free_pages(&self) -> i64 {
+        let pages = self.common.pool.state();
+        i64::from(pages.limit.saturating_sub(pages.lent))
+    }
+
+    fn is_training_due(&self, state: &mut BulkLoadState) -> bool {
+        // Memory that the pass or a flush has freed starts a new interval.
+        let next = self.next_training();
+        state.train_at = state.train_at.map(|at| at.max(next));
+        if state.train_at.is_some_and(|at| self.free_pages() <= at) {
+            state.train_at = None;
         }
+        state.train_at.is_none()
     }
 
     /// Collects the next items for the compression pass, and returns them with their shard number. Returns `None` if
-    /// the budget is used up, or if a pass with this dictionary has already finished.
+    /// the budget is used up, or if a pass with these dictionaries has already finished.
     fn continue_pass(
         &self,
         state: &mut BulkLoadState,
-        dictionary: &Arc<NumberedDictionary>,
+        active: &Arc<ActiveDictionaries>,
         load: &BulkLoad,
         now: Now,
     ) -> Option<(usize, Vec<VisitedItem>)> {
-        let passed = state.pass_dictionary.as_ref();
-        if state.cursor.is_none() && !passed.is_some_and(|it| Arc::ptr_eq(it, dictionary)) {
-            state.pass_dictionary = Some(Arc::clone(dictionary));
+        let is_new = !active.is_empty() && !Arc::ptr_eq(&state.pass_dictionaries, active);
+        if state.cursor.is_none() && is_new {
+            state.pass_dictionaries = Arc::clone(active);
             state.cursor = Some(DumpCursor::default());
         }
         if state.budget == 0 {
@@ -275,6 +287,7 @@ impl Store {
             state.cursor = None;
         }
         state.budget = state.budget.saturating_sub(work);
+        state.batch_work += work;
         Some((number, items))
     }
 
@@ -282,11 +295,14 @@ impl Store {
         &self,
         shard: usize,
         items: &[VisitedItem],
-        dictionary: &Arc<NumberedDictionary>,
+        active: &ActiveDictionaries,
         now: Now,
     ) {
         COMPRESSOR.with_borrow_mut(|compressor| {
             for item in items {
+                let Some(dictionary) = active.best_for(&item.value) else {
+                    continue;
+                };
                 let compressed = compressor.compress(
                     &item.value,
                     item.client_flags,
@@ -404,5 +420,7 @@ impl Shard {
     }
 }
 
+#[cfg(test)]
+mod kinds_tests;
 #[cfg(test)]
 mod tests;

@@ -6,14 +6,14 @@ use crate::store::testing::{self, NOW};
 use crate::store::tests::{SET, later, set, store, value};
 use crate::store::{PutStatus, StoreConfig};
 
-fn compressing(megabytes: u64) -> Store {
+pub(super) fn compressing(megabytes: u64) -> Store {
     store(&StoreConfig {
         compress: true,
         ..testing::config(megabytes)
     })
 }
 
-fn key(number: usize) -> Vec<u8> {
+pub(super) fn key(number: usize) -> Vec<u8> {
     format!("key:{number}").into_bytes()
 }
 
@@ -32,7 +32,7 @@ fn record(kind: usize, number: usize) -> Vec<u8> {
     (0..27).map(field).collect::<String>().into_bytes()
 }
 
-fn load_one(store: &Store, load: &BulkLoad, number: usize, value: &[u8]) {
+pub(super) fn load_one(store: &Store, load: &BulkLoad, number: usize, value: &[u8]) {
     load.announce(value.len() as u64);
     while store.make_room(load, NOW) == RoomStep::More {}
     let key = key(number);
@@ -111,7 +111,7 @@ fn nothing_is_compressed_while_compression_is_off() {
 fn an_item_that_changes_during_a_step_keeps_its_new_value() {
     let store = compressing(2);
     store.compress_with(record(0, 0));
-    let dictionary = store.compression.owned_dictionary().unwrap();
+    let active = store.compression.active();
     let visited = |number| VisitedItem {
         key: key(number),
         client_flags: 0,
@@ -119,8 +119,26 @@ fn an_item_that_changes_during_a_step_keeps_its_new_value() {
     };
     set(&store, &key(0), &record(0, 0), NOW);
     set(&store, &key(1), &record(0, 1), NOW);
-    store.compress_visited(0, &[0, 1, 2].map(visited), &dictionary, NOW);
+    store.compress_visited(0, &[0, 1, 2].map(visited), &active, NOW);
     assert_eq!(store.totals().compressed_items, 1);
     assert_eq!(value(&store, &key(1), NOW), Ok(record(0, 1)));
     assert!(value(&store, &key(2), NOW).is_err());
+}
+
+#[test]
+fn a_huge_batch_leaves_part_of_its_work_to_the_following_ones() {
+    let store = compressing(8);
+    store.compress_with(record(0, 0));
+    for number in 0..30_000 {
+        store.put_compressed(&store.key(&key(number)), &SET, &record(0, number), NOW);
+    }
+    let load = BulkLoad::new(ActiveItems::Skip);
+    let has_finished_pass_after = |size| {
+        load.announce(size);
+        while store.make_room(&load, NOW) == RoomStep::More {}
+        load.state.lock().cursor.is_none()
+    };
+    assert!(store.totals().curr_items * 1000 > BATCH_WORK_MAX);
+    assert!(!has_finished_pass_after(16 << 20));
+    assert!((0..3).any(|_| has_finished_pass_after(1 << 20)));
 }

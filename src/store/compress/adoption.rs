@@ -1,14 +1,12 @@
-//! Decides whether a new dictionary saves enough to replace the current one.
+//! Decides whether a new dictionary saves enough to replace the current one, or to be used beside it.
 
 use super::lz4::Dictionary;
-use super::state::compressed_size;
+use super::state::{ActiveDictionaries, compressed_size};
 
 /// How much a new dictionary must save to be adopted. The baseline is the current dictionary, or the uncompressed size
 /// if there is none.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::store) enum Adoption {
-    /// The values shrink by another 3%.
-    Lenient,
+pub(super) enum Adoption {
     /// The compressible values shrink by another 10%, and all values together by 5%.
     Moderate,
     /// The compressible values shrink by another 20%, and all values together by 5%.
@@ -37,10 +35,26 @@ impl Adoption {
             }
         }
         let saving_min = match self {
-            Self::Lenient => before / 32,
             Self::Moderate => (compressible / 10).max(before / 20),
             Self::Strict => (compressible / 5).max(before / 20),
         };
         after + saving_min < before
     }
+}
+
+/// Whether `values` shrink by another 3% if each may use `candidate` instead of the best active dictionary.
+pub(super) fn adds_enough(
+    candidate: &Dictionary,
+    active: &ActiveDictionaries,
+    values: &[Vec<u8>],
+) -> bool {
+    let mut before = 0;
+    let mut after = 0;
+    for value in values {
+        let sizes = active.dictionaries().map(|it| compressed_size(it, value));
+        let old_size = sizes.min().unwrap_or(value.len());
+        before += old_size;
+        after += old_size.min(compressed_size(candidate, value));
+    }
+    after + before / 32 < before
 }

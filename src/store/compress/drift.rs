@@ -110,7 +110,7 @@ impl Store {
                 trials.push(value);
             }
         }
-        let current = self.compression.owned_dictionary();
+        let current = self.compression.dictionary();
         let current = current.as_ref().map(|current| &current.dictionary);
         Adoption::Moderate.accepts(&Dictionary::new(text), current, &trials)
     }

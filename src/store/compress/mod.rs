@@ -18,6 +18,8 @@
 //!
 //! * `renewal.rs`: schedules and runs the trainings.
 //! * `drift.rs`: detects that the current dictionary does not suit the recent values.
+//! * `bulk_training.rs`: trains as many dictionaries as a bulk load needs.
+//! * `gaps.rs`: finds the shared text that those dictionaries still lack.
 //! * `sampling.rs`: takes random samples of the values.
 //! * `training.rs`: selects the text of a dictionary.
 //! * `adoption.rs`: decides whether a new dictionary saves enough.
@@ -25,10 +27,12 @@
 //!
 //! Start reading at `state.rs`, then `background.rs`.
 
-pub(super) mod adoption;
+mod adoption;
 pub(super) mod background;
+mod bulk_training;
 pub(super) mod census;
 mod drift;
+mod gaps;
 mod items;
 pub(super) mod lz4;
 mod popular;
@@ -54,12 +58,13 @@ impl Store {
         // Wait for the current steps of background compression to finish.
         let _steps = self.compression.steps.write();
         self.compression.size_max.store(size_max, Ordering::Relaxed);
-        self.compression.renewal.lock().next_at = Uptime::MIN;
+        let mut renewal = self.compression.renewal.lock();
+        renewal.next_at = Uptime::MIN;
         if size_max == 0 {
             self.compression
                 .is_memory_short
                 .store(false, Ordering::Relaxed);
-            self.retire_dictionary();
+            self.retire_dictionaries();
         }
     }
 

@@ -1,15 +1,16 @@
 //! Schedules the training of dictionaries. Start reading at [`Store::renew_dictionary`].
 //!
 //! A training has one of three causes: the periodic schedule, drift of the recent values (see `drift.rs`), or a bulk
-//! load.
+//! load (see `bulk_training.rs`).
 
 use std::sync::Arc;
 
 use super::adoption::Adoption;
+use super::bulk_training::BulkTraining;
 use super::drift::DriftDetector;
 use super::lz4::Dictionary;
 use super::sampling::Population;
-use super::state::{DICTIONARY_COUNT, NumberedDictionary};
+use super::state::NumberedDictionary;
 use super::training::DictionaryTrainer;
 use crate::store::Store;
 use crate::store::api::DumpCursor;
@@ -62,7 +63,7 @@ pub(super) struct Renewal {
     /// The training in progress for the next dictionary.
     training: Option<Training>,
     /// The training in progress for a bulk load, which does not wait for maintenance.
-    bulk_trainer: Option<DictionaryTrainer>,
+    pub(super) bulk_training: BulkTraining,
     /// The dictionary whose items are being decompressed to free its slot, and the position of that scan.
     emptied: Option<(usize, DumpCursor)>,
     /// Number of trainings that were completed.
@@ -83,6 +84,11 @@ impl Store {
         }
         renewal.checked_at = now.uptime();
         self.reset_dictionary_after_flush(&mut renewal, now);
+        if !self.is_loading(now) {
+            // An abandoned load may have left a sample behind.
+            renewal.bulk_training = BulkTraining::default();
+            self.retire_other_dictionaries();
+        }
         if let Some((number, cursor)) = &mut renewal.emptied {
             if self.empty_dictionary(*number, cursor, now).has_more() {
                 return Progress::More;
@@ -101,12 +107,8 @@ impl Store {
             return Progress::More;
         }
         let population = training.population;
-        let adoption = match population {
-            Population::All => Adoption::Strict,
-            Population::Recent => Adoption::Moderate,
-        };
         let dictionary = training.trainer.dictionary();
-        let trial = self.try_dictionary(dictionary, adoption, population, &mut renewal, now);
+        let trial = self.try_dictionary(dictionary, population, &mut renewal, now);
         self.schedule_renewal(&mut renewal, population, trial, now);
         Progress::Done
     }
@@ -149,38 +151,10 @@ impl Store {
         renewal.next_at = now.uptime().plus_s(renewal.pause_s);
     }
 
-    /// Runs one step of dictionary training for a bulk load, which takes a few milliseconds. The last step makes the
-    /// new dictionary the current one if it is good enough.
-    pub(in crate::store) fn train_dictionary(&self, adoption: Adoption, now: Now) -> Progress {
-        let mut renewal = self.compression.renewal.lock();
-        self.reset_dictionary_after_flush(&mut renewal, now);
-        let Some(mut text) = renewal.bulk_trainer.take() else {
-            let values = self.training_sample(Population::All, &mut renewal.random, now);
-            renewal.bulk_trainer = values.map(DictionaryTrainer::new);
-            return match renewal.bulk_trainer {
-                Some(_) => Progress::More,
-                None => Progress::Done,
-            };
-        };
-        if text.count_part().has_more() {
-            renewal.bulk_trainer = Some(text);
-            return Progress::More;
-        }
-        self.try_dictionary(
-            text.dictionary(),
-            adoption,
-            Population::All,
-            &mut renewal,
-            now,
-        );
-        Progress::Done
-    }
-
     /// Makes this the current dictionary if it saves enough. While compression is off, only estimates the gain.
     fn try_dictionary(
         &self,
         dictionary: Dictionary,
-        adoption: Adoption,
         population: Population,
         renewal: &mut Renewal,
         now: Now,
@@ -200,13 +174,20 @@ impl Store {
         let Some(trials) = self.trial_sample(population, &mut renewal.random, now) else {
             return Trial::TooFewValues;
         };
-        let current = self.compression.owned_dictionary();
+        let current = self.compression.dictionary();
         let current = current.as_ref().map(|current| &current.dictionary);
+        let adoption = match population {
+            Population::All => Adoption::Strict,
+            Population::Recent => Adoption::Moderate,
+        };
         if !adoption.accepts(&dictionary, current, &trials) {
             return Trial::Rejected;
         }
-        let Some(number) = (0..DICTIONARY_COUNT).find(|number| self.is_free(*number)) else {
-            renewal.emptied = Some((self.least_used_dictionary(), DumpCursor::default()));
+        let Some(number) = self.free_slots().next() else {
+            // A load would use the emptied dictionary again, and has its own for new values.
+            if !self.is_loading(now) {
+                renewal.emptied = Some((self.least_used_dictionary(), DumpCursor::default()));
+            }
             return Trial::Rejected;
         };
         let dictionary = Arc::new(NumberedDictionary { number, dictionary });
@@ -215,7 +196,7 @@ impl Store {
     }
 
     /// Drops the current dictionary and any training in progress if there has been a `flush_all`.
-    fn reset_dictionary_after_flush(&self, renewal: &mut Renewal, now: Now) {
+    pub(super) fn reset_dictionary_after_flush(&self, renewal: &mut Renewal, now: Now) {
         let first = &self.slots[0];
         let is_flush_due = first.inspect().flushes.is_due(now);
         let flushes = if is_flush_due {
@@ -231,7 +212,7 @@ impl Store {
                 ..Renewal::default()
             };
             *self.compression.gain.lock() = None;
-            self.retire_dictionary();
+            self.retire_dictionaries();
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::store::{KeyHash, Store};
 use crate::time::Now;
 
 /// Total size of the values that are sampled to train a dictionary, in bytes.
-const SAMPLED_SIZE: usize = 384 << 10;
+pub(super) const SAMPLED_SIZE: usize = 384 << 10;
 
 /// Minimum sample size for training a dictionary, in bytes.
 const SAMPLED_SIZE_MIN: usize = 64 << 10;

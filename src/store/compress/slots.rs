@@ -1,10 +1,12 @@
 //! The dictionary slots: installs and retires dictionaries, frees a slot for reuse, and saves and restores the slots.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::lz4::Dictionary;
 use super::state::{
-    DICTIONARY_COUNT, DictionarySlot, NumberedDictionary, SavedDictionary, number_of,
+    ActiveDictionaries, DICTIONARY_COUNT, DictionarySlot, NumberedDictionary, SavedDictionary,
+    number_of,
 };
 use crate::store::Store;
 use crate::store::api::DumpCursor;
@@ -20,28 +22,81 @@ use crate::time::Now;
 const EMPTIED_BUCKETS: usize = 32;
 const EMPTY_STEPS: usize = 16;
 
+/// A bulk load counts as running for this many seconds after its last batch.
+const LOAD_PAUSE_MAX_S: u32 = 60;
+
 impl Store {
-    pub(super) fn is_free(&self, number: usize) -> bool {
+    fn is_free(&self, number: usize) -> bool {
         let mut slots = self.slots.iter();
         slots.all(|slot| slot.inspect().compression.dictionaries.slots[number].is_none())
     }
 
-    /// Makes this the dictionary that values are compressed with. Its slot must be free.
-    pub(super) fn adopt(&self, dictionary: Arc<NumberedDictionary>) {
+    pub(super) fn free_slots(&self) -> impl Iterator<Item = usize> {
+        (0..DICTIONARY_COUNT).filter(|number| self.is_free(*number))
+    }
+
+    /// Installs a dictionary and adds it to the active ones. Its slot must be free.
+    pub(super) fn activate(&self, dictionary: &Arc<NumberedDictionary>) {
         for slot in &self.slots {
             let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
-            shard.install_dictionary(&dictionary);
+            shard.install_dictionary(dictionary, true);
+        }
+        let mut active = self.compression.active().0.clone();
+        active.push(Arc::clone(dictionary));
+        let active = Arc::new(ActiveDictionaries(active));
+        self.compression.active.store(active);
+    }
+
+    /// Makes this the current dictionary. Its slot must be free.
+    pub(super) fn adopt(&self, dictionary: Arc<NumberedDictionary>) {
+        self.activate(&dictionary);
+        for slot in &self.slots {
+            let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
             shard.compression.current = Some(Arc::clone(&dictionary));
+            // Restart background compression, because items that did not shrink with the old dictionary may shrink with
+            // the new one.
+            for checked in shard.compression.cold.checked.iter_mut() {
+                *checked = ItemHandle::NONE;
+            }
         }
         self.compression.current.store(Some(dictionary));
     }
 
-    /// Stops compressing with the current dictionary. Each shard frees it once none of its items uses it.
-    pub(super) fn retire_dictionary(&self) {
+    /// Stops compressing with any dictionary. Each shard frees a dictionary once none of its items uses it.
+    pub(super) fn retire_dictionaries(&self) {
         if self.compression.current.swap(None).is_some() {
             for slot in &self.slots {
                 let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
                 shard.compression.current = None;
+            }
+        }
+        self.retire_other_dictionaries();
+    }
+
+    /// Keeps the active dictionaries for a bulk load. Must be called for each of its batches.
+    pub(in crate::store) fn keep_dictionaries(&self, now: Now) {
+        let until_s = now.uptime().plus_s(LOAD_PAUSE_MAX_S).seconds();
+        let loading_until_s = &self.compression.loading_until_s;
+        loading_until_s.store(until_s, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_loading(&self, now: Now) -> bool {
+        now.uptime_s < self.compression.loading_until_s.load(Ordering::Relaxed)
+    }
+
+    /// Leaves only the current dictionary active.
+    pub(super) fn retire_other_dictionaries(&self) {
+        let current = self.compression.dictionary();
+        if self.compression.active.load().0.len() == current.iter().len() {
+            return;
+        }
+        let number = current.as_ref().map(|current| current.number);
+        let active = Arc::new(ActiveDictionaries(Vec::from_iter(current)));
+        self.compression.active.store(active);
+        for slot in &self.slots {
+            let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
+            for slot in shard.compression.dictionaries.slots.iter_mut().flatten() {
+                slot.is_active = Some(slot.dictionary.number) == number;
             }
         }
     }
@@ -124,7 +179,7 @@ impl Store {
             let dictionary = Arc::new(NumberedDictionary { number, dictionary });
             for slot in &self.slots {
                 slot.lock_without_flush(Exempt::Restore)
-                    .install_dictionary(&dictionary);
+                    .install_dictionary(&dictionary, false);
             }
             true
         })
@@ -137,21 +192,18 @@ impl Store {
             number: 0,
             dictionary: Dictionary::new(text),
         });
+        self.retire_dictionaries();
         self.adopt(dictionary);
     }
 }
 
 impl Shard {
-    fn install_dictionary(&mut self, dictionary: &Arc<NumberedDictionary>) {
+    fn install_dictionary(&mut self, dictionary: &Arc<NumberedDictionary>, is_active: bool) {
         self.compression.dictionaries.slots[dictionary.number] = Some(DictionarySlot {
             dictionary: Arc::clone(dictionary),
             items: 0,
+            is_active,
         });
-        // Restart background compression, because items that did not shrink with the old dictionary may shrink with the
-        // new one.
-        for checked in self.compression.cold.checked.iter_mut() {
-            *checked = ItemHandle::NONE;
-        }
     }
 
     /// Decompresses the items of one index bucket that use dictionary `number`.

@@ -20,7 +20,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-use arc_swap::{ArcSwapOption, Guard};
+use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
@@ -70,6 +70,31 @@ impl fmt::Debug for NumberedDictionary {
     }
 }
 
+/// The dictionaries that values may be compressed with: the current one, and during a bulk load also those that were
+/// current before it or were trained for the load. Every shard keeps them installed.
+#[derive(Debug, Default)]
+pub(in crate::store) struct ActiveDictionaries(pub(super) Vec<Arc<NumberedDictionary>>);
+
+impl ActiveDictionaries {
+    pub(in crate::store) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn dictionaries(&self) -> impl Iterator<Item = &Dictionary> {
+        self.0.iter().map(|numbered| &numbered.dictionary)
+    }
+
+    /// The dictionary with which the fast encoder makes this value smallest.
+    pub(in crate::store) fn best_for(&self, value: &[u8]) -> Option<&Arc<NumberedDictionary>> {
+        match self.0.as_slice() {
+            [only] => Some(only),
+            all => all
+                .iter()
+                .min_by_key(|it| compressed_size(&it.dictionary, value)),
+        }
+    }
+}
+
 /// A compressed value and its dictionary.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::store) struct Compressed<'v> {
@@ -105,6 +130,8 @@ pub struct SavedDictionary {
 pub(super) struct DictionarySlot {
     pub(super) dictionary: Arc<NumberedDictionary>,
     pub(super) items: u64,
+    /// Whether the dictionary is one of the [`ActiveDictionaries`].
+    pub(super) is_active: bool,
 }
 
 /// The dictionaries of a shard.
@@ -170,12 +197,10 @@ impl Dictionaries {
         assert!(is_whole, "a compressed value is damaged");
     }
 
-    /// Frees the dictionaries that no item uses, except the current one.
-    pub(in crate::store) fn free_unused(&mut self, current: Option<&Arc<NumberedDictionary>>) {
+    /// Frees the dictionaries that no item uses, except the active ones.
+    fn free_unused(&mut self) {
         for slot in &mut self.slots {
-            slot.take_if(|slot| {
-                slot.items == 0 && !current.is_some_and(|it| Arc::ptr_eq(it, &slot.dictionary))
-            });
+            slot.take_if(|slot| slot.items == 0 && !slot.is_active);
         }
     }
 }
@@ -258,8 +283,11 @@ pub(in crate::store) struct CompressionState {
     pub(super) size_max: AtomicU32,
     /// Set while memory is short: a set then compresses its value if no chunk is free for it.
     pub(super) is_memory_short: AtomicBool,
-    /// The dictionary that values are compressed with.
+    /// The dictionary that sets and background compression use.
     pub(super) current: ArcSwapOption<NumberedDictionary>,
+    pub(super) active: ArcSwap<ActiveDictionaries>,
+    /// The uptime in seconds until which a bulk load counts as running.
+    pub(super) loading_until_s: AtomicU32,
     pub(super) renewal: Mutex<Renewal>,
     /// Estimated number of items that would fit with compression, as a percentage of the current count. It has a lock
     /// of its own, because training holds `renewal` for milliseconds and maintenance must not wait for that.
@@ -283,14 +311,13 @@ impl CompressionState {
         self.is_memory_short.store(is_short, Ordering::Relaxed);
     }
 
-    /// The dictionary that values are compressed with, if one has been trained.
-    pub(in crate::store) fn dictionary(&self) -> Guard<Option<Arc<NumberedDictionary>>> {
-        self.current.load()
+    /// The current dictionary, if one has been trained.
+    pub(in crate::store) fn dictionary(&self) -> Option<Arc<NumberedDictionary>> {
+        self.current.load_full()
     }
 
-    /// Like [`Self::dictionary`], for a caller that keeps the dictionary for longer than one request.
-    pub(in crate::store) fn owned_dictionary(&self) -> Option<Arc<NumberedDictionary>> {
-        self.current.load_full()
+    pub(in crate::store) fn active(&self) -> Arc<ActiveDictionaries> {
+        self.active.load_full()
     }
 }
 
@@ -363,7 +390,7 @@ impl ShardCompression {
 
     /// Must be called once a second while the shard is in use.
     pub(in crate::store) fn begin_second(&mut self) {
-        self.dictionaries.free_unused(self.current.as_ref());
+        self.dictionaries.free_unused();
         self.reads.get_mut().end_period();
     }
 

@@ -411,7 +411,7 @@ impl WriteLoad {
     /// Whether the current dictionary shrinks a new record of this kind to less than half.
     fn suits(&self, kind: usize) -> bool {
         let value = record(&self.store, kind, self.written);
-        let current = self.store.compression.owned_dictionary();
+        let current = self.store.compression.dictionary();
         current.is_some_and(|it| compressed_size(&it.dictionary, &value) < value.len() / 2)
     }
 }

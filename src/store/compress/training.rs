@@ -13,7 +13,7 @@ use super::lz4::{Dictionary, WINDOW_SIZE};
 use crate::store::progress::Progress;
 
 /// Minimum number of different values that must contain a word for it to enter the dictionary.
-const SHARED_BY: usize = 8;
+pub(super) const SHARED_BY: usize = 8;
 
 /// Text is compared in words of this many bytes, the shortest match of the fast encoder.
 const WORD_SIZE: usize = 8;
@@ -83,7 +83,7 @@ impl DictionaryTrainer {
     }
 }
 
-fn words_of(value: &[u8]) -> impl Iterator<Item = u64> {
+pub(super) fn words_of(value: &[u8]) -> impl Iterator<Item = u64> {
     let words = value.windows(WORD_SIZE).filter_map(<[u8]>::first_chunk);
     words.map(|word| u64::from_le_bytes(*word))
 }

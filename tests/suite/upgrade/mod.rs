@@ -6,6 +6,7 @@
 //! feature.
 
 mod full_cache;
+mod many_kinds;
 mod pair;
 mod replication;
 
