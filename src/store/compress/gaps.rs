@@ -61,16 +61,19 @@ impl GapSearch {
         let mut unselected: Vec<_> = self.values.into_iter().map(Some).collect();
         let mut selected = Vec::new();
         let mut size = 0;
-        for gap in gaps {
-            let indexes = || gap.iter().map(|(_, index)| *index as usize);
-            let count = indexes().filter(|at| unselected[*at].is_none()).count();
-            let values = indexes().filter_map(|at| unselected[at].take());
-            for value in values.take(SELECTED_PER_ANCHOR.saturating_sub(count)) {
-                size += value.len();
-                selected.push(value);
-            }
-            if size >= SAMPLED_SIZE {
-                break;
+        // If there is room left, take the other values of the gaps too: they bring text that only some of them share.
+        for wanted in [SELECTED_PER_ANCHOR, usize::MAX] {
+            for gap in &gaps {
+                let indexes = || gap.iter().map(|(_, index)| *index as usize);
+                let count = indexes().filter(|at| unselected[*at].is_none()).count();
+                let values = indexes().filter_map(|at| unselected[at].take());
+                for value in values.take(wanted.saturating_sub(count)) {
+                    size += value.len();
+                    selected.push(value);
+                    if size >= SAMPLED_SIZE {
+                        return selected;
+                    }
+                }
             }
         }
         selected
@@ -104,7 +107,7 @@ mod tests {
             }
         }
         let selected = search.select([Dictionary::new(known)].iter());
-        assert_eq!(selected.len(), SELECTED_PER_ANCHOR);
+        assert_eq!(selected.len(), 40);
         assert!(selected.iter().all(|value| value.starts_with(&missing)));
     }
 }
