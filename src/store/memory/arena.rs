@@ -519,8 +519,8 @@ impl ShardMemory {
 
     /// Lends part of a chunk for reading without the shard lock.
     ///
-    /// The bytes must not change while the result exists. The store ensures this by pinning the item first and
-    /// unpinning it afterwards. A pinned item is not changed, moved or freed.
+    /// The bytes must not change while the result exists. A pinned item is not changed, moved or freed, and the only
+    /// caller, in `ops/pins.rs`, keeps the pin from being released until the result is gone.
     pub(in crate::store) fn lend<'a>(&self, handle: ItemHandle, part: Range<usize>) -> &'a [u8] {
         let start = self.part(handle, &part);
         // JUSTIFICATION: without this, each byte of a large value is copied twice, see the values of
@@ -532,8 +532,8 @@ impl ShardMemory {
 
     /// Lends part of a chunk for writing without the shard lock.
     ///
-    /// Nothing else may access these bytes while the result exists. The chunk belongs to an upload that is held, so it
-    /// cannot be dropped, and other threads read only its [`Self::chunk_header`].
+    /// Nothing else may access these bytes while the result exists. The chunk belongs to an upload that is marked as
+    /// lent, so it cannot be used or dropped, and other threads read only its [`Self::chunk_header`].
     pub(in crate::store) fn lend_mut<'a>(
         &mut self,
         handle: ItemHandle,

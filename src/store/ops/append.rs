@@ -3,8 +3,9 @@
 //! The two parts are joined in a buffer, and the result is stored uncompressed like any other value. An append to a
 //! chunked value instead fills its last continuation chunk and adds new ones, so that only the added bytes are copied.
 
+use super::pins::ReadPosition;
 use super::put::AppendedPart;
-use super::upload_state::{PinState, PutTail};
+use super::upload_state::PutTail;
 use crate::limits::COPY_SIZE_MAX;
 use crate::store::api::{HashedKey, Put, PutMode, PutReply, PutStatus};
 use crate::store::item;
@@ -136,7 +137,7 @@ impl Shard {
     ) -> Result<(), AllocError> {
         let source = self.upload_head(upload);
         let header = ItemHeader::read(self.memory.at(source));
-        let mut at = PinState::at_start(source, &header);
+        let mut at = ReadPosition::at_start(source, &header);
         let mut left = header.stored_size(self.memory.at(source));
         let mut bytes = Vec::new();
         while left > 0 {

@@ -1,15 +1,12 @@
-//! Reads: fetching items, and pinning values while they are sent.
+//! Reads: finding and fetching items.
 
 use std::cell::Cell;
-use std::io::IoSlice;
-use std::ops::Range;
 
-use super::upload_state::PinState;
 use crate::store::Store;
 use crate::store::api::{Fetch, FlashValue, GraceRole, HashedKey, ItemInfo, Miss, Pin};
 use crate::store::evict::shards::OUT_OF_MEMORY_ATTEMPTS_MAX;
 use crate::store::item;
-use crate::store::item::{CONTINUATION_HEADER_SIZE, ChunkKind, Flag, ItemHeader, Queue, State};
+use crate::store::item::{CONTINUATION_HEADER_SIZE, Flag, ItemHeader, Queue, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
 use crate::store::shard::{AllocError, FoundItem, Shard};
@@ -17,17 +14,6 @@ use crate::store::sizing::simulation::AccessKind;
 use crate::store::slot::Exempt;
 use crate::store::uptime::Uptime;
 use crate::time::{Expiry, Now};
-
-impl PinState {
-    pub(in crate::store) fn at_start(head: ItemHandle, header: &ItemHeader) -> Self {
-        Self {
-            head,
-            chunk: head,
-            offset: header.value_at(),
-            left: header.inline_size(),
-        }
-    }
-}
 
 #[derive(Debug)]
 pub enum Fetched<'s> {
@@ -147,17 +133,13 @@ impl Hit<'_> {
 
     /// Pins the value: keeps it unchanged, so that it can be read in parts after the lock is released. The value must
     /// be longer than [`COPY_ALONE_MAX`](crate::limits::COPY_ALONE_MAX) bytes, because shorter ones may be compressed.
+    ///
+    /// Must be called at most once per fetch, and not on a clone. Using any further pin may panic.
     #[inline(always)]
     pub fn pin(&self) -> Pin {
         self.pinned.set(true);
-        // The pin does not exist yet: `Store::fetch` creates it afterwards, in the next vacant slot. Use that slot's
-        // id.
-        let id = self.shard.transfers.pins.vacant_key();
-        Pin {
-            shard: self.shard.number,
-            id: u32::try_from(id).unwrap_or(u32::MAX),
-            remaining: self.value_size(),
-        }
+        // The pin does not exist yet: `Store::fetch` creates it afterwards.
+        self.shard.next_pin(self.value_size())
     }
 
     #[inline(always)]
@@ -680,122 +662,6 @@ impl Shard {
             memory_size: self.memory_size(handle, &header),
             flash_position: self.flash_position(handle, &header),
             client_flags: header.client_flags(chunk),
-        }
-    }
-
-    pub(in crate::store) fn pin_at(&mut self, handle: ItemHandle) -> Pin {
-        let chunk = self.memory.at(handle);
-        let header = ItemHeader::read(chunk);
-        let remaining = header.stored_size(chunk);
-        let id = self.pin_value(handle);
-        Pin {
-            shard: self.number,
-            id: u32::try_from(id).unwrap_or(u32::MAX),
-            remaining,
-        }
-    }
-
-    /// Returns the id of the pin.
-    fn pin_value(&mut self, handle: ItemHandle) -> usize {
-        let header = ItemHeader::read(self.memory.at(handle));
-        assert!(
-            !header.has(State::COMPRESSED),
-            "compressed values are copied"
-        );
-        item::set_state(self.memory.item_header_mut(handle), State::PINNED, true);
-        self.transfers
-            .pins
-            .insert(PinState::at_start(handle, &header))
-    }
-
-    /// Appends up to `max` bytes of a value to `out`, and returns the number of bytes left. The value must not change
-    /// between calls.
-    pub(in crate::store) fn read_on(
-        &self,
-        state: &mut PinState,
-        mut remaining: u32,
-        max: usize,
-        out: &mut Vec<u8>,
-    ) -> u32 {
-        let end = remaining.saturating_sub(u32::try_from(max).unwrap_or(u32::MAX));
-        while remaining > end {
-            let (chunk, part) = self.next_part(state, (remaining - end) as usize);
-            remaining -= u32::try_from(part.len()).unwrap_or(remaining);
-            out.extend_from_slice(&self.memory.at(chunk)[part]);
-        }
-        remaining
-    }
-
-    /// Returns the next contiguous range of a value, of at most `max` bytes, and advances the position past it.
-    fn next_part(&self, state: &mut PinState, max: usize) -> (ItemHandle, Range<usize>) {
-        if state.left == 0 {
-            let chunk_class = Slabs::chunk_class_of(&self.memory, state.head);
-            state.chunk = self.next_continuation(state.head, state.chunk);
-            state.offset = CONTINUATION_HEADER_SIZE;
-            state.left = self.common.classes.continuation_room(chunk_class);
-        }
-        let size = state.left.min(max);
-        let part = state.offset..state.offset + size;
-        state.offset += size;
-        state.left -= size;
-        (state.chunk, part)
-    }
-
-    /// The continuation chunk that follows a chunk of an item, or `NONE` after the last one.
-    pub(in crate::store) fn next_continuation(
-        &self,
-        head: ItemHandle,
-        chunk: ItemHandle,
-    ) -> ItemHandle {
-        if chunk == head {
-            let chunk = self.memory.at(head);
-            ItemHeader::read(chunk).first_continuation(chunk)
-        } else {
-            item::continuation_next(self.memory.chunk_header(chunk))
-        }
-    }
-
-    /// Fills `parts` with slices of the unsent part of a pinned value, for a vectored write outside the lock. Returns
-    /// the number of slices and their total size.
-    pub(in crate::store) fn lend_pinned<'a>(
-        &self,
-        id: usize,
-        remaining: u32,
-        parts: &mut [IoSlice<'a>],
-    ) -> (usize, usize) {
-        let mut state = self.transfers.pins[id];
-        let mut count = 0;
-        let mut size = 0;
-        while count < parts.len() && size < remaining as usize {
-            let (chunk, part) = self.next_part(&mut state, remaining as usize - size);
-            size += part.len();
-            parts[count] = IoSlice::new(self.memory.lend(chunk, part));
-            count += 1;
-        }
-        (count, size)
-    }
-
-    /// Advances a pin past `size` bytes that have been sent. Returns the number of bytes left.
-    pub(in crate::store) fn skip_pinned(&mut self, id: usize, remaining: u32, size: usize) -> u32 {
-        let mut state = self.transfers.pins[id];
-        let mut left = size;
-        while left > 0 {
-            left -= self.next_part(&mut state, left).1.len();
-        }
-        self.transfers.pins[id] = state;
-        remaining.saturating_sub(u32::try_from(size).unwrap_or(remaining))
-    }
-
-    /// Releases a pin. If it was the item's last pin and the item has been replaced or deleted, frees the item.
-    pub(in crate::store) fn unpin(&mut self, id: usize) {
-        let head = self.transfers.pins.remove(id).head;
-        if self.transfers.pins.iter().any(|(_, pin)| pin.head == head) {
-            return;
-        }
-        if item::kind_of(self.memory.at(head)) == ChunkKind::Detached {
-            self.free_chunks(head);
-        } else {
-            item::set_state(self.memory.item_header_mut(head), State::PINNED, false);
         }
     }
 }

@@ -3,15 +3,19 @@
 //! Most operations have two halves. The `Store` method locks the shard, and retries after freeing memory if necessary.
 //! The `Shard` method does the work under the lock. Start reading at `get.rs` and `put.rs`.
 //!
-//! * `get.rs`: lookups, and pins that keep a value unchanged while it is sent.
+//! * `get.rs`: lookups.
+//! * `pins.rs`: pins, which keep a large value unchanged while it is sent in parts.
 //! * `put.rs`: set, add, replace, cas, delete, incr, decr and touch.
 //! * `append.rs`: append and prepend.
-//! * `upload.rs` and `upload_state.rs`: large values that are received or sent in parts.
+//! * `upload.rs` and `upload_state.rs`: large values that are received in parts.
 //! * `rewrite.rs`: converting a stored value to or from its compressed form or a flash stub.
 //! * `scan.rs`: incremental scans for the largest items, the size histogram, and random samples.
 
 pub(super) mod append;
 pub(super) mod get;
+#[cfg(test)]
+mod lending_tests;
+pub(super) mod pins;
 pub(super) mod put;
 pub(super) mod rewrite;
 pub(super) mod scan;

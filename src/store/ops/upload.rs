@@ -1,13 +1,12 @@
-//! Large values that are received or sent in parts, directly between the socket and the store's memory.
+//! Uploads: large values that are received in parts, directly from the socket into the store's memory.
 //!
 //! ```text
 //!   lock     the shard lends the next parts of the value (see `store/memory/arena.rs`)
-//!   unlock   one system call sends or fills them
+//!   unlock   one system call fills them
 //!   lock     the position moves by the number of bytes
 //! ```
 //!
-//! **Invariant:** a value is pinned while it is sent, and an upload is held while it is filled, so their chunks are
-//! neither freed nor moved while the lock is released.
+//! **Invariant:** while the parts of an upload are lent, it is not dropped as idle, and any other use of it panics.
 //!
 //! An upload is a detached item that grows as its value arrives. A large value therefore needs no buffer, and the
 //! memory for it is freed in small steps. An upload reserves twice as many bytes as are waiting in the socket, because
@@ -19,12 +18,12 @@
 //! [`UPLOAD_IDLE_TIMEOUT_S`] are dropped. That only frees their memory. The put fails when its client next sends data,
 //! because a failed set deletes the key's value, and only a request's own write path can report that.
 
-use std::io::{IoSlice, IoSliceMut};
+use std::io::IoSliceMut;
 
 use super::put::{AppendedPart, PutDecision};
 use super::upload_state::{PutTail, UploadState, UploadTarget};
 use crate::store::Store;
-use crate::store::api::{HashedKey, Pin, Put, PutReply, PutStatus, Upload};
+use crate::store::api::{HashedKey, Put, PutReply, PutStatus, Upload};
 use crate::store::item;
 use crate::store::item::{CONTINUATION_HEADER_SIZE, ItemHeader, State};
 use crate::store::memory::arena::ItemHandle;
@@ -36,7 +35,7 @@ use crate::store::uptime::Uptime;
 use crate::time::Now;
 
 /// Maximum chunks that one call sends or fills. This also bounds the duration of the system call.
-const PART_COUNT_MAX: usize = 64;
+pub(super) const PART_COUNT_MAX: usize = 64;
 
 impl Store {
     /// Begins to store a value of `size` bytes that arrives in parts.
@@ -164,58 +163,6 @@ impl Store {
     pub(in crate::store) fn has_dropped(&self, upload: &Upload) -> bool {
         let shard = self.slots[upload.shard as usize].lock_without_flush(Exempt::Test);
         shard.upload_head(upload.id as usize).is_none()
-    }
-
-    /// Appends up to `max` bytes of a pinned value to `out` and advances the pin.
-    pub fn read_pin(&self, pin: &mut Pin, max: usize, out: &mut Vec<u8>) {
-        out.reserve(max.min(pin.remaining as usize));
-        let mut shard = self.slots[pin.shard as usize].lock_without_flush(Exempt::Transfer);
-        let mut state = shard.transfers.pins[pin.id as usize];
-        pin.remaining = shard.read_on(&mut state, pin.remaining, max, out);
-        shard.transfers.pins[pin.id as usize] = state;
-    }
-
-    pub fn unpin(&self, pin: Pin) {
-        let mut shard = self.slots[pin.shard as usize].lock_without_flush(Exempt::Transfer);
-        shard.unpin(pin.id as usize);
-    }
-}
-
-impl Store {
-    /// Calls `send` with `output`, then the next parts of a pinned value, then `tail` if those parts complete the
-    /// value. `send` returns how many bytes it sent. Advances the pin, and removes the sent bytes from `output`. Once
-    /// the whole value is sent, `output` holds the unsent part of `tail`.
-    pub fn send_pinned(
-        &self,
-        pin: &mut Pin,
-        output: &mut Vec<u8>,
-        tail: &[u8],
-        send: impl FnOnce(&mut [IoSlice<'_>]) -> usize,
-    ) {
-        let number = pin.shard as usize;
-        let id = pin.id as usize;
-        let mut parts = [IoSlice::new(&[]); PART_COUNT_MAX + 2];
-        let shard = self.slots[number].lock_without_flush(Exempt::Transfer);
-        let (count, size) = shard.lend_pinned(id, pin.remaining, &mut parts[1..=PART_COUNT_MAX]);
-        drop(shard);
-        parts[0] = IoSlice::new(output);
-        let complete = size == pin.remaining as usize;
-        if complete {
-            parts[1 + count] = IoSlice::new(tail);
-        }
-        let sent = send(&mut parts[..count + 2]);
-        let Some(sent) = sent.checked_sub(output.len()) else {
-            output.drain(..sent);
-            return;
-        };
-        output.clear();
-        if complete && sent >= size {
-            pin.remaining = 0;
-            output.extend_from_slice(&tail[sent - size..]);
-        } else {
-            let mut shard = self.slots[number].lock_without_flush(Exempt::Transfer);
-            pin.remaining = shard.skip_pinned(id, pin.remaining, sent);
-        }
     }
 
     /// Calls `receive` with buffers for the next bytes of an upload, followed by `scratch`. `waiting` is the number of
@@ -471,11 +418,13 @@ impl Shard {
             };
             next = item::continuation_next(self.memory.chunk_header(next));
         }
+        self.transfers.uploads.set_lent(id, true);
         true
     }
 
     /// Advances an upload past the `size` bytes that were read into the buffers from `try_lend_upload`.
     pub(in crate::store) fn upload_received(&mut self, id: usize, size: usize, now: Now) {
+        self.transfers.uploads.set_lent(id, false);
         let mut state = self.transfers.uploads.get(id);
         let mut left = size;
         while left > 0 {
@@ -509,10 +458,7 @@ impl Shard {
         for id in uploads {
             self.abort_upload(id);
         }
-        let pins: Vec<usize> = self.transfers.pins.iter().map(|(id, _)| id).collect();
-        for id in pins {
-            self.unpin(id);
-        }
+        self.unpin_all();
     }
 
     /// Treats an upload that ran out of memory, or was dropped, like a failed put.

@@ -1,5 +1,5 @@
-//! The large values that a shard is sending or receiving, and the accounting of the memory of uploads. `upload.rs` does
-//! the transfers.
+//! The large values that a shard is sending or receiving, and the accounting of the memory of uploads. `pins.rs` and
+//! `upload.rs` do the transfers.
 //!
 //! **Invariant:** the [`UploadBudget`] holds the sum of what [`Uploads::try_reserve`] has charged to the uploads of all
 //! shards that still have their item.
@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use slab::Slab;
 
+use super::pins::PinState;
 use crate::store::api::{KeyHash, Put};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::uptime::Uptime;
@@ -49,6 +50,15 @@ struct CountedUpload {
     counted: u32,
     /// Set once the upload has been dropped, which frees the item that holds its key.
     dropped_target: Option<UploadTarget>,
+    /// A caller holds mutable references to the upload's memory, without the lock.
+    is_lent: bool,
+}
+
+impl CountedUpload {
+    /// An `Upload` of another store can have the same id, so the borrow of the `Upload` does not protect the memory.
+    fn assert_not_lent(&self) {
+        assert!(!self.is_lent, "the upload is being received");
+    }
 }
 
 /// The bytes that the uploads of all shards hold. It has a cache line of its own, because workers write to it.
@@ -82,18 +92,26 @@ impl Uploads {
             state,
             counted: 0,
             dropped_target: None,
+            is_lent: false,
         })
     }
 
     pub(super) fn get(&self, id: usize) -> UploadState {
+        self.all[id].assert_not_lent();
         self.all[id].state
     }
 
     pub(super) fn get_mut(&mut self, id: usize) -> &mut UploadState {
+        self.all[id].assert_not_lent();
         &mut self.all[id].state
     }
 
+    pub(super) fn set_lent(&mut self, id: usize, is_lent: bool) {
+        self.all[id].is_lent = is_lent;
+    }
+
     pub(super) fn remove(&mut self, id: usize, budget: &UploadBudget) -> UploadState {
+        self.all[id].assert_not_lent();
         let upload = self.all.remove(id);
         budget.refund(upload.counted);
         upload.state
@@ -141,17 +159,6 @@ impl Uploads {
     }
 }
 
-/// Position in a value that is being sent.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct PinState {
-    pub(super) head: ItemHandle,
-    /// The chunk with the next byte.
-    pub(super) chunk: ItemHandle,
-    pub(super) offset: usize,
-    /// Bytes left in that chunk.
-    pub(super) left: usize,
-}
-
 /// The large values that a shard is sending or receiving.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Transfers {
@@ -167,7 +174,7 @@ impl Transfers {
 
     /// The first chunk of each value that is being sent or received.
     pub(in crate::store) fn heads(&self) -> impl Iterator<Item = ItemHandle> {
-        let sent = self.pins.iter().map(|(_, pin)| pin.head);
+        let sent = self.pins.iter().map(|(_, pin)| pin.head());
         let uploaded = self.uploads.iter().map(|(_, upload)| upload.head);
         sent.chain(uploaded)
     }

@@ -342,6 +342,8 @@ impl Shard {
         shards: usize,
         fresh_at: usize,
     ) -> Result<(), Corruption> {
+        // Adopting a page twice would hand out chunks that are in use.
+        assert_eq!(self.data_pages(), 0, "only an empty shard can be restored");
         let common = std::sync::Arc::clone(&self.common);
         let take = |memory: &mut _| common.pool.take(memory);
         if !self

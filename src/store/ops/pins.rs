@@ -1,0 +1,247 @@
+//! Pins: keep a large value unchanged and in its place, so that it can be read or sent in parts.
+//!
+//! ```text
+//!   lock     the shard lends the next parts of the value (see `store/memory/arena.rs`)
+//!   unlock   one system call sends them
+//!   lock     the position moves by the number of bytes
+//! ```
+//!
+//! **Invariant:** a pin is not released while parts of its value are lent. The shard enforces this itself, because safe
+//! code can obtain a second [`Pin`] with the same id, for example from another store.
+
+use std::io::IoSlice;
+use std::ops::Range;
+
+use parking_lot::MutexGuard;
+
+use super::upload::PART_COUNT_MAX;
+use crate::store::Store;
+use crate::store::api::Pin;
+use crate::store::item::{self, CONTINUATION_HEADER_SIZE, ChunkKind, ItemHeader, State};
+use crate::store::memory::arena::ItemHandle;
+use crate::store::memory::slab::Slabs;
+use crate::store::shard::Shard;
+use crate::store::slot::Exempt;
+
+/// Position of the next byte to read in a stored value.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::store) struct ReadPosition {
+    head: ItemHandle,
+    /// The chunk with the next byte.
+    chunk: ItemHandle,
+    offset: usize,
+    /// Bytes left in that chunk.
+    left: usize,
+}
+
+impl ReadPosition {
+    pub(in crate::store) fn at_start(head: ItemHandle, header: &ItemHeader) -> Self {
+        Self {
+            head,
+            chunk: head,
+            offset: header.value_at(),
+            left: header.inline_size(),
+        }
+    }
+}
+
+/// The shard's side of a [`Pin`].
+#[derive(Debug)]
+pub(super) struct PinState {
+    position: ReadPosition,
+    /// A caller holds references to the value, without the lock.
+    is_lent: bool,
+}
+
+impl PinState {
+    pub(super) fn head(&self) -> ItemHandle {
+        self.position.head
+    }
+
+    fn assert_not_lent(&self) {
+        assert!(!self.is_lent, "the pinned value is being sent");
+    }
+}
+
+impl Store {
+    fn lock_shard_of(&self, pin: &Pin) -> MutexGuard<'_, Shard> {
+        self.slots[pin.shard as usize].lock_without_flush(Exempt::Transfer)
+    }
+
+    /// Appends up to `max` bytes of a pinned value to `out` and advances the pin.
+    pub fn read_pin(&self, pin: &mut Pin, max: usize, out: &mut Vec<u8>) {
+        out.reserve(max.min(pin.remaining as usize));
+        let mut shard = self.lock_shard_of(pin);
+        let mut position = shard.transfers.pins[pin.id as usize].position;
+        pin.remaining = shard.read_on(&mut position, pin.remaining, max, out);
+        shard.transfers.pins[pin.id as usize].position = position;
+    }
+
+    pub fn unpin(&self, pin: Pin) {
+        self.lock_shard_of(&pin).unpin(pin.id as usize);
+    }
+
+    /// Calls `send` with `output`, then the next parts of a pinned value, then `tail` if those parts complete the
+    /// value. `send` returns how many bytes it sent. Advances the pin, and removes the sent bytes from `output`. Once
+    /// the whole value is sent, `output` holds the unsent part of `tail`.
+    pub fn send_pinned(
+        &self,
+        pin: &mut Pin,
+        output: &mut Vec<u8>,
+        tail: &[u8],
+        send: impl FnOnce(&mut [IoSlice<'_>]) -> usize,
+    ) {
+        let mut parts = [IoSlice::new(&[]); PART_COUNT_MAX + 2];
+        let (count, size) = self
+            .lock_shard_of(pin)
+            .lend_pinned(pin, &mut parts[1..=PART_COUNT_MAX]);
+        parts[0] = IoSlice::new(output);
+        let is_complete = size == pin.remaining as usize;
+        if is_complete {
+            parts[1 + count] = IoSlice::new(tail);
+        }
+        let sent = send(&mut parts[..count + 2]);
+        let past_output = sent.checked_sub(output.len());
+        output.drain(..sent.min(output.len()));
+        if is_complete && let Some(past_value) = past_output.and_then(|it| it.checked_sub(size)) {
+            output.extend_from_slice(&tail[past_value..]);
+        }
+        let sent_of_value = past_output.unwrap_or(0).min(size);
+        self.lock_shard_of(pin).end_loan(pin, sent_of_value);
+    }
+}
+
+impl Shard {
+    /// The pin that the next call of [`Self::pin_value`] creates.
+    #[inline(always)]
+    pub(super) fn next_pin(&self, remaining: u32) -> Pin {
+        Pin {
+            shard: self.number,
+            id: u32::try_from(self.transfers.pins.vacant_key()).unwrap_or(u32::MAX),
+            remaining,
+        }
+    }
+
+    pub(in crate::store) fn pin_at(&mut self, handle: ItemHandle) -> Pin {
+        let chunk = self.memory.at(handle);
+        let pin = self.next_pin(ItemHeader::read(chunk).plain_size(chunk));
+        self.pin_value(handle);
+        pin
+    }
+
+    pub(super) fn pin_value(&mut self, handle: ItemHandle) {
+        let header = ItemHeader::read(self.memory.at(handle));
+        assert!(
+            !header.has(State::COMPRESSED),
+            "compressed values are copied"
+        );
+        item::set_state(self.memory.item_header_mut(handle), State::PINNED, true);
+        self.transfers.pins.insert(PinState {
+            position: ReadPosition::at_start(handle, &header),
+            is_lent: false,
+        });
+    }
+
+    /// Appends up to `max` bytes of a value to `out`, and returns the number of bytes left. The value must not change
+    /// between calls.
+    pub(in crate::store) fn read_on(
+        &self,
+        position: &mut ReadPosition,
+        mut remaining: u32,
+        max: usize,
+        out: &mut Vec<u8>,
+    ) -> u32 {
+        let end = remaining.saturating_sub(u32::try_from(max).unwrap_or(u32::MAX));
+        while remaining > end {
+            let (chunk, part) = self.next_part(position, (remaining - end) as usize);
+            remaining -= u32::try_from(part.len()).unwrap_or(remaining);
+            out.extend_from_slice(&self.memory.at(chunk)[part]);
+        }
+        remaining
+    }
+
+    /// Returns the next contiguous range of a value, of at most `max` bytes, and advances the position past it.
+    fn next_part(&self, position: &mut ReadPosition, max: usize) -> (ItemHandle, Range<usize>) {
+        if position.left == 0 {
+            let chunk_class = Slabs::chunk_class_of(&self.memory, position.head);
+            position.chunk = self.next_continuation(position.head, position.chunk);
+            position.offset = CONTINUATION_HEADER_SIZE;
+            position.left = self.common.classes.continuation_room(chunk_class);
+        }
+        let size = position.left.min(max);
+        let part = position.offset..position.offset + size;
+        position.offset += size;
+        position.left -= size;
+        (position.chunk, part)
+    }
+
+    /// The continuation chunk that follows a chunk of an item, or `NONE` after the last one.
+    pub(in crate::store) fn next_continuation(
+        &self,
+        head: ItemHandle,
+        chunk: ItemHandle,
+    ) -> ItemHandle {
+        if chunk == head {
+            let chunk = self.memory.at(head);
+            ItemHeader::read(chunk).first_continuation(chunk)
+        } else {
+            item::continuation_next(self.memory.chunk_header(chunk))
+        }
+    }
+
+    /// Fills `parts` with slices of the unsent part of a pinned value, for a vectored write outside the lock. Returns
+    /// the number of slices and their total size. The slices are valid until [`Self::end_loan`].
+    fn lend_pinned(&mut self, pin: &Pin, parts: &mut [IoSlice<'_>]) -> (usize, usize) {
+        let state = &mut self.transfers.pins[pin.id as usize];
+        state.assert_not_lent();
+        state.is_lent = true;
+        let mut position = state.position;
+        let remaining = pin.remaining as usize;
+        let mut count = 0;
+        let mut size = 0;
+        while count < parts.len() && size < remaining {
+            let (chunk, part) = self.next_part(&mut position, remaining - size);
+            size += part.len();
+            parts[count] = IoSlice::new(self.memory.lend(chunk, part));
+            count += 1;
+        }
+        (count, size)
+    }
+
+    /// Advances a pin past the `sent` bytes that were sent of its lent parts.
+    fn end_loan(&mut self, pin: &mut Pin, sent: usize) {
+        pin.remaining -= u32::try_from(sent).expect("at most the rest of the value is lent");
+        let mut position = self.transfers.pins[pin.id as usize].position;
+        // The position is not needed after the last byte.
+        let mut left = if pin.remaining == 0 { 0 } else { sent };
+        while left > 0 {
+            left -= self.next_part(&mut position, left).1.len();
+        }
+        self.transfers.pins[pin.id as usize] = PinState {
+            position,
+            is_lent: false,
+        };
+    }
+
+    /// Releases a pin. If it was the item's last pin and the item has been replaced or deleted, frees the item.
+    pub(in crate::store) fn unpin(&mut self, id: usize) {
+        let pins = &mut self.transfers.pins;
+        pins[id].assert_not_lent();
+        let head = pins.remove(id).head();
+        if pins.iter().any(|(_, pin)| pin.head() == head) {
+            return;
+        }
+        if item::kind_of(self.memory.at(head)) == ChunkKind::Detached {
+            self.free_chunks(head);
+        } else {
+            item::set_state(self.memory.item_header_mut(head), State::PINNED, false);
+        }
+    }
+
+    pub(super) fn unpin_all(&mut self) {
+        let pins: Vec<usize> = self.transfers.pins.iter().map(|(id, _)| id).collect();
+        for id in pins {
+            self.unpin(id);
+        }
+    }
+}
