@@ -17,7 +17,7 @@ const VERSION: &str = "VERSION 1.6.46\r\n";
 fn workers(workers: usize) -> StoreConfig {
     StoreConfig {
         workers,
-        ..StoreConfig::default()
+        ..Config::default().store
     }
 }
 

@@ -1,16 +1,13 @@
 //! Tests of bulk loads without a maintenance thread, or with maintenance running at the worst moments.
 
 use super::*;
+use crate::store::PutStatus;
 use crate::store::slot::Exempt;
 use crate::store::testing::{self, NOW};
 use crate::store::tests::{SET, later, set, store, value};
-use crate::store::{PutStatus, StoreConfig};
 
 pub(super) fn compressing(megabytes: u64) -> Store {
-    store(&StoreConfig {
-        compress: true,
-        ..testing::config(megabytes)
-    })
+    store(&testing::config(megabytes))
 }
 
 pub(super) fn key(number: usize) -> Vec<u8> {

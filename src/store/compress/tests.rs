@@ -84,10 +84,7 @@ fn no_size_shows_if_a_guess_is_the_text_of_another_value() {
 }
 
 pub(in crate::store) fn compressing(megabytes: u64) -> Store {
-    store(&StoreConfig {
-        compress: true,
-        ..testing::config(megabytes)
-    })
+    store(&testing::config(megabytes))
 }
 
 /// An HTML fragment to use as a value. Each one is unique, but has much in common with the others.
@@ -137,6 +134,7 @@ fn cold_values_are_compressed_once_free_memory_is_short() {
     );
 
     let plain = store(&testing::config(8));
+    plain.set_packing(0);
     fill(&plain, 0..100_000);
     fill(&compressing, 10_000..100_000);
     let items = compressing.totals().curr_items;
@@ -201,7 +199,6 @@ fn a_burst_of_values_too_large_to_compress_in_a_set_evicts_no_new_item() {
 fn a_value_that_would_need_several_chunks_even_when_compressed_is_stored_plain() {
     // With this growth factor, values above 1 KiB are split into a chain of 2 KiB chunks.
     let store = store(&StoreConfig {
-        compress: true,
         growth_factor: 10.0,
         ..testing::config(4)
     });

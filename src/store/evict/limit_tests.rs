@@ -1,7 +1,7 @@
 //! Tests of how the shards share the memory limit.
 
 use crate::store::testing::{self, NOW, upload};
-use crate::store::tests::{SET, later, run_maintenance, set, store, value};
+use crate::store::tests::{SET, later, noise, run_maintenance, set, store, value};
 use crate::store::{Put, PutMode, PutStatus, Store, StoreConfig};
 
 /// A store of 32 shards, with this memory limit in MiB.
@@ -19,7 +19,7 @@ fn store_with_many_shards(megabytes: u64) -> Store {
 fn set_rows(store: &Store, numbers: std::ops::Range<u32>) {
     for number in numbers {
         let now = later(number / 1000);
-        let reply = set(store, &number.to_le_bytes(), &[b'r'; 3500], now);
+        let reply = set(store, &number.to_le_bytes(), &noise(3500), now);
         assert_eq!(reply.status, PutStatus::Stored, "row {number}");
     }
 }
@@ -37,7 +37,7 @@ fn a_shard_keeps_its_share_although_its_large_value_is_rewritten() {
     set_rows(&store, 0..6000);
     for round in 20..120 {
         let now = later(round * 300 / 1000);
-        upload(&store, b"large", &SET, &vec![b'l'; 500_000], now).unwrap();
+        upload(&store, b"large", &SET, &noise(500_000), now).unwrap();
         set_rows(&store, round * 300..(round + 1) * 300);
         run_maintenance(&store, now);
     }
@@ -51,7 +51,7 @@ fn a_shard_keeps_its_share_although_its_large_value_is_rewritten() {
 fn a_value_larger_than_its_shard_evicts_only_old_items() {
     let store = store_with_many_shards(32);
     set_rows(&store, 0..12_000);
-    let large = vec![b'l'; 3 << 20];
+    let large = noise(3 << 20);
     let reply = upload(&store, b"uploaded", &SET, &large, later(12));
     assert_eq!(reply.unwrap().status, PutStatus::Stored);
     // A value that is stored at once needs all its pages in one attempt.
@@ -67,7 +67,7 @@ fn a_value_larger_than_its_shard_evicts_only_old_items() {
 #[test]
 fn concurrent_uploads_share_one_budget() {
     let store = store_with_many_shards(32);
-    let part = vec![b'u'; 100_000];
+    let part = noise(100_000);
     let begin = |number: u32| {
         let key = number.to_le_bytes();
         store
@@ -96,7 +96,7 @@ fn writes_succeed_while_the_store_is_above_a_lowered_limit() {
     let store = store_with_many_shards(24);
     for number in 0..40 {
         let key = format!("large {number}");
-        upload(&store, key.as_bytes(), &SET, &vec![b'l'; 900_000], NOW).unwrap();
+        upload(&store, key.as_bytes(), &SET, &noise(900_000), NOW).unwrap();
     }
     assert!(store.set_memory_limit(16 << 20));
     // Maintenance does not run, so the pool lends nothing. Some shards have no page to give up either.
@@ -108,9 +108,9 @@ fn writes_succeed_while_the_store_is_above_a_lowered_limit() {
 fn a_value_that_cannot_fit_evicts_nothing() {
     let store = store_with_many_shards(16);
     set_rows(&store, 0..1000);
-    let reply = upload(&store, b"huge", &SET, &vec![b'h'; 20 << 20], NOW);
+    let reply = upload(&store, b"huge", &SET, &noise(20 << 20), NOW);
     assert_eq!(reply.unwrap_err(), PutStatus::NoMemory);
-    upload(&store, b"large", &SET, &vec![b'l'; 9 << 20], NOW).unwrap();
+    upload(&store, b"large", &SET, &noise(9 << 20), NOW).unwrap();
     let prepend = Put {
         mode: PutMode::Prepend,
         ..Put::SET

@@ -6,7 +6,7 @@ use crate::store::compress::tests::compressing;
 use crate::store::slot::Exempt;
 use crate::store::testing;
 use crate::store::testing::NOW;
-use crate::store::tests::{SET, later, run_maintenance, set, store, value};
+use crate::store::tests::{SET, later, noise, run_maintenance, set, store, value};
 use crate::store::{
     BalanceConfig, Fetch, LruConfig, LruPolicy, Put, PutStatus, Store, StoreConfig,
 };
@@ -28,7 +28,7 @@ fn fill(store: &Store, size: usize, now: Now) {
     let mut number = 0;
     while store.totals().evicted == 0 {
         let key = format!("filler {size} {number}");
-        set(store, key.as_bytes(), &vec![b'x'; size], now);
+        set(store, key.as_bytes(), &noise(size), now);
         number += 1;
     }
 }
@@ -43,11 +43,11 @@ fn moving_a_page_evicts_only_the_least_useful_items() {
         .collect();
     let mut class = 0;
     for key in &keys {
-        class = set(&store, key.as_bytes(), &[b'w'; 100], later(1)).class;
+        class = set(&store, key.as_bytes(), &noise(100), later(1)).class;
         // Store other items in between, so that the wanted keys are spread over all pages, not only the newest.
         for other in 0..20 {
             let other = format!("{}{other:02}", key.replace("wanted ", "other"));
-            set(&store, other.as_bytes(), &[b'x'; 100], later(1));
+            set(&store, other.as_bytes(), &noise(100), later(1));
         }
     }
     for key in &keys {
@@ -76,7 +76,7 @@ fn after_mixed_sizes(change: impl Fn(&mut BalanceConfig)) -> (u64, u64) {
         for number in 0..1500 {
             let size = if number % 30 == 29 { 4000 } else { 100 };
             let key = format!("{second} {number}");
-            let reply = set(&store, key.as_bytes(), &vec![b'x'; size], later(second));
+            let reply = set(&store, key.as_bytes(), &noise(size), later(second));
             class = reply.class.max(class);
         }
         run_maintenance(&store, later(second));
@@ -112,7 +112,7 @@ fn a_higher_size_bias_evicts_large_items_sooner() {
 fn scan(store: &Store, name: &str, count: u32, now: Now) {
     for number in 0..count {
         let key = format!("{name} {number}");
-        set(store, key.as_bytes(), &[b'x'; 100], now);
+        set(store, key.as_bytes(), &noise(100), now);
         if number % 1000 == 0 {
             run_maintenance(store, now);
         }
@@ -124,7 +124,7 @@ fn hit_items_left(policy: LruPolicy) -> usize {
     let store = store_by(policy);
     let keys: Vec<String> = (0..10_000).map(|number| format!("hit {number}")).collect();
     for key in &keys {
-        set(&store, key.as_bytes(), &[b'h'; 100], NOW);
+        set(&store, key.as_bytes(), &noise(100), NOW);
         assert!(value(&store, key.as_bytes(), NOW).is_ok());
     }
     scan(&store, "scan", 150_000, later(1));
@@ -149,7 +149,7 @@ fn s3fifo_keeps_items_that_return_soon() {
     let mut gone = 0;
     for key in &keys {
         gone += usize::from(value(&store, key.as_bytes(), later(1)).is_err());
-        set(&store, key.as_bytes(), &[b'x'; 100], later(1));
+        set(&store, key.as_bytes(), &noise(100), later(1));
     }
     // Nearly all of the keys must be gone. About one in eight thousand is still cached, because a false positive in the
     // ghost queue put it in WARM.
@@ -170,7 +170,7 @@ fn volatile_ttl_evicts_the_items_that_expire_first() {
             expiry: Expiry::at(if soon(number) { 10_000 } else { 20_000 }),
             ..SET
         };
-        store.put(&store.key(key.as_bytes()), &request, &[b'x'; 100], NOW);
+        store.put(&store.key(key.as_bytes()), &request, &noise(100), NOW);
     }
     fill_with_expiry(&store, 2000, 30_000);
     let mut lost = [0, 0];
@@ -191,7 +191,7 @@ fn set_until(store: &Store, key: &str, size: usize, expiry_s: u32) {
         _ => Expiry::at(expiry_s),
     };
     let request = Put { expiry, ..SET };
-    let reply = store.put(&store.key(key.as_bytes()), &request, &vec![b'x'; size], NOW);
+    let reply = store.put(&store.key(key.as_bytes()), &request, &noise(size), NOW);
     assert_eq!(reply.status, PutStatus::Stored, "{key}");
 }
 
@@ -295,7 +295,7 @@ fn fill_with_expiry(store: &Store, evictions: u64, expiry_s: u32) {
             expiry: Expiry::at(expiry_s),
             ..SET
         };
-        store.put(&store.key(key.as_bytes()), &request, &[b'x'; 100], NOW);
+        store.put(&store.key(key.as_bytes()), &request, &noise(100), NOW);
         number += 1;
     }
 }
@@ -327,19 +327,14 @@ fn sessions_stay_beside_a_stream_of_web_pages() {
         set(
             &store,
             session.as_bytes(),
-            &vec![b's'; 300 + user * 37 % 1200],
+            &noise(300 + user * 37 % 1200),
             NOW,
         );
     }
     for page in 0..10_000_u32 {
         let now = later(page / 100);
         let size = 2000 + page as usize * 7919 % 20_000;
-        set(
-            &store,
-            format!("page {page}").as_bytes(),
-            &vec![b'p'; size],
-            now,
-        );
+        set(&store, format!("page {page}").as_bytes(), &noise(size), now);
         if page % 100 == 0 {
             run_maintenance(&store, now);
         }
@@ -359,11 +354,11 @@ fn idle_small_sessions_stay_while_web_pages_of_many_sizes_are_read() {
         set(
             &store,
             session.as_bytes(),
-            &vec![b's'; 300 + user * 37 % 1200],
+            &noise(300 + user * 37 % 1200),
             NOW,
         );
     }
-    let text = vec![b'p'; 120_000];
+    let text = noise(120_000);
     for view in 0..15_000 {
         let now = later(view / 100);
         let page = store.common.draw(view, 10_000);
@@ -404,7 +399,7 @@ fn store_with_cold_sessions() -> Store {
         set(
             &store,
             format!("session {user}").as_bytes(),
-            &[b's'; 100],
+            &noise(100),
             NOW,
         );
     }
@@ -426,7 +421,7 @@ fn items_that_are_being_read_keep_their_pages_while_maintenance_is_behind() {
     for second in 0..40 {
         for page in 0..600 {
             let key = format!("page {second} {page}");
-            set(&store, key.as_bytes(), &[b'p'; 3000], later(second));
+            set(&store, key.as_bytes(), &noise(3000), later(second));
         }
         assert_eq!(read_sessions(&store, later(second)), 0, "{second}");
     }
@@ -436,12 +431,12 @@ fn items_that_are_being_read_keep_their_pages_while_maintenance_is_behind() {
 #[test]
 fn one_old_item_does_not_cost_a_class_of_active_items_its_page() {
     let store = store_without_size_bias();
-    set(&store, b"unread 0000", &[b'u'; 100], NOW);
+    set(&store, b"unread 0000", &noise(100), NOW);
     for user in 0..5000 {
         set(
             &store,
             format!("session {user}").as_bytes(),
-            &[b's'; 100],
+            &noise(100),
             NOW,
         );
     }
@@ -450,7 +445,7 @@ fn one_old_item_does_not_cost_a_class_of_active_items_its_page() {
         run_maintenance(&store, later(second));
         for page in 0..600 {
             let key = format!("page {second} {page}");
-            set(&store, key.as_bytes(), &[b'p'; 3000], later(second));
+            set(&store, key.as_bytes(), &noise(3000), later(second));
         }
     }
     assert!(store.totals().evicted > 10_000);
@@ -479,7 +474,7 @@ fn without_eviction_a_reassigned_page_keeps_its_items() {
     let keys: Vec<String> = (0..5000).map(|number| format!("key {number}")).collect();
     let mut class = 0;
     for key in &keys {
-        class = set(&store, key.as_bytes(), &[b'x'; 100], NOW).class;
+        class = set(&store, key.as_bytes(), &noise(100), NOW).class;
     }
     for _ in 0..40 {
         store.reassign(i32::from(class), 0, NOW);
@@ -545,12 +540,11 @@ impl SessionMix {
     /// Runs `ROUNDS` rounds in which every user reads their session. Returns the number of misses in each round.
     fn lost_views<const ROUNDS: usize>(self, lru: LruConfig) -> [u32; ROUNDS] {
         let store = store(&StoreConfig {
-            compress: false,
             lru,
             ..testing::config(8)
         });
-        let session = vec![b's'; self.session_size];
-        let streamed = vec![b'x'; self.stream_size];
+        let session = noise(self.session_size);
+        let streamed = noise(self.stream_size);
         let mut second = 0;
         let mut next_second = || {
             second += 1;
@@ -681,7 +675,7 @@ fn a_burst_of_a_new_size_takes_the_oldest_items_of_every_class() {
         for number in 0..PER_SECOND {
             for size in [200, 300] {
                 let key = key(size, second, number);
-                set(&store, key.as_bytes(), &vec![b'x'; size], later(second));
+                set(&store, key.as_bytes(), &noise(size), later(second));
             }
         }
         run_maintenance(&store, later(second));
@@ -689,7 +683,7 @@ fn a_burst_of_a_new_size_takes_the_oldest_items_of_every_class() {
     let now = later(SECONDS);
     let mut number = 0;
     while store.totals().evicted < u64::from(SECONDS * PER_SECOND * 2 / 3) {
-        set(&store, key(1000, 0, number).as_bytes(), &[b'x'; 1000], now);
+        set(&store, key(1000, 0, number).as_bytes(), &noise(1000), now);
         number += 1;
     }
     // A third of the items was evicted, so the newer half of each class must be left.
@@ -707,7 +701,7 @@ fn a_burst_of_a_new_size_takes_the_oldest_items_of_every_class() {
 #[test]
 fn a_search_for_a_page_examines_few_classes() {
     let store = store(&testing::config(16));
-    let text = vec![b'x'; 16_000];
+    let text = noise(16_000);
     let mut stored_size = 0;
     for number in 0..200_000_u32 {
         let now = later(number / 2000);

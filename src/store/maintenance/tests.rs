@@ -15,7 +15,6 @@ const SETTLING_S: u32 = 200;
 fn large_store() -> Store {
     let config = StoreConfig {
         workers: 64,
-        compress: true,
         ..testing::config(u64::from(SHARD_COUNT) * 32)
     };
     let store = Store::new(&config).unwrap();

@@ -9,7 +9,7 @@ use crate::store::flush::filtered::KeyFilter;
 use crate::store::memory::geometry::Geometry;
 use crate::store::testing::model::{restore, save};
 use crate::store::testing::{self, NOW, fetch};
-use crate::store::tests::{SET, later, run_maintenance, set, store, value};
+use crate::store::tests::{SET, later, noise, run_maintenance, set, store, value};
 use crate::store::{
     Arithmetic, Build, ClassWalk, Compress, Contents, Delete, DumpCursor, Fetch, ItemStamp,
     KeyCursor, LruPolicy, Put, PutMode, PutStatus, ReplicaStats, Store, StoreConfig, StoreMemory,
@@ -415,7 +415,7 @@ struct Survival {
 /// Writes sessions once, and reads them on the primary twice a second for 80 seconds. Meanwhile, ten times the memory
 /// limit of other items is written to the peer, and that amount times `primary_load` to the primary.
 fn survival(config: &StoreConfig, primary_load: usize, prefixes: Vec<Vec<u8>>) -> Survival {
-    const VALUE: [u8; 1000] = [b'v'; 1000];
+    let value = noise(1000);
     let primary = store(config);
     let peer = store(config);
     primary.track_reads(prefixes);
@@ -428,13 +428,13 @@ fn survival(config: &StoreConfig, primary_load: usize, prefixes: Vec<Vec<u8>>) -
     };
     // With these, the sessions fit into WARM even on a primary without load.
     for number in 0..3 * SESSION_COUNT {
-        set(&primary, &key_of("c:", number), &VALUE, at(0));
+        set(&primary, &key_of("c:", number), &value, at(0));
     }
     for key in &sessions {
-        set(&primary, key, &VALUE, at(0));
-        set_replica(&peer, key, &VALUE, at(0));
+        set(&primary, key, &value, at(0));
+        set_replica(&peer, key, &value, at(0));
     }
-    let pages_per_tick = 10 * usize::try_from(config.memory_limit).unwrap() / VALUE.len() / 160;
+    let pages_per_tick = 10 * usize::try_from(config.memory_limit).unwrap() / value.len() / 160;
     let mut survival = Survival {
         fewest: SESSION_COUNT,
         ..Survival::default()
@@ -445,14 +445,14 @@ fn survival(config: &StoreConfig, primary_load: usize, prefixes: Vec<Vec<u8>>) -
         primary.take_reads(&mut |key| {
             survival.reports += 1;
             if !peer.refresh(&peer.key(key), now) {
-                set_replica(&peer, key, &VALUE, now);
+                set_replica(&peer, key, &value, now);
                 survival.resent += 1;
             }
         });
         for (node, load) in [(&primary, primary_load), (&peer, 1)] {
             let count = load * pages_per_tick;
             for number in tick * count..(tick + 1) * count {
-                set(node, &key_of("p:", number), &VALUE, now);
+                set(node, &key_of("p:", number), &value, now);
             }
             run_maintenance(node, now);
         }

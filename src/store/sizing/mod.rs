@@ -277,7 +277,6 @@ mod tests {
         let store = |mebibytes| {
             let mut config = testing::config(mebibytes);
             config.workers = 1;
-            config.compress = true;
             Store::new(&config).unwrap()
         };
         let today = store(6);

@@ -18,11 +18,12 @@ pub const NOW: Now = Now {
     unix_s: 1_700_000_000,
 };
 
-/// The default configuration, with a memory limit in MiB, two workers and a fixed hash seed.
+/// The daemon's default configuration, with a memory limit in MiB, two workers and a fixed hash seed.
 pub fn config(megabytes: u64) -> StoreConfig {
     StoreConfig {
         memory_limit: megabytes << 20,
         workers: 2,
+        compress: true,
         hash_seed: Some(1),
         ..StoreConfig::default()
     }

@@ -7,11 +7,14 @@
 mod large_pages;
 mod random;
 
+use std::sync::LazyLock;
+
 use super::testing::{self, NOW, fetch, pin, send, upload as upload_value, used_chunks, value_of};
 use super::{
     Arithmetic, Delete, DeleteStatus, Fetch, Fetched, ItemInfo, Miss, PrefixLimit, Put, PutMode,
     PutReply, PutStatus, Store, StoreConfig,
 };
+use crate::limits::COPY_ALONE_MAX;
 use crate::time::{Expiry, Now};
 
 pub(super) fn later(seconds: u32) -> Now {
@@ -33,6 +36,19 @@ pub(super) const SET: Put = Put {
 
 pub(super) fn set(store: &Store, key: &[u8], value: &[u8], now: Now) -> PutReply {
     store.put(&store.key(key), &SET, value, now)
+}
+
+/// A value that does not shrink, for tests that count on the memory that it takes.
+pub(super) fn noise(size: usize) -> Vec<u8> {
+    static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| {
+        let hasher = ahash::RandomState::with_seeds(1, 2, 3, 4);
+        let words = (0_u64..1 << 13).flat_map(|at| hasher.hash_one(at).to_le_bytes());
+        words.collect()
+    });
+    // The repetitions are too far apart for LZ4.
+    let mut value = NOISE.repeat(size / NOISE.len());
+    value.extend_from_slice(&NOISE[..size % NOISE.len()]);
+    value
 }
 
 pub(super) fn value(store: &Store, key: &[u8], now: Now) -> Result<Vec<u8>, Miss> {
@@ -655,7 +671,8 @@ fn items_of_a_new_size_get_memory_from_old_items() {
 fn named_value(key: &str, turn: u32) -> Vec<u8> {
     let size = match turn % 50 {
         0 => 40_000,
-        1..10 => 3000,
+        1..5 => 3000,
+        5..10 => 3100,
         _ => 20 + turn as usize % 200,
     };
     let pattern = format!("{key}:");
@@ -687,7 +704,10 @@ fn disturb(store: &Store, seed: u32, turns: u32) {
                 set(store, key.as_bytes(), &named_value(&key, turn), NOW);
             }
             4 => {
-                let Some(pin) = pin(store, key.as_bytes(), NOW) else {
+                let pinned = fetch(store, key.as_bytes(), NOW, |hit| {
+                    (hit.value_size() as usize > COPY_ALONE_MAX).then(|| hit.pin())
+                });
+                let Ok(Some(pin)) = pinned else {
                     continue;
                 };
                 let sent = send(store, pin, 700);

@@ -48,19 +48,19 @@ fn settings() -> Vec<StoreConfig> {
             grace: grace(),
             ..config(4)
         },
-        compressing(config(4)),
-        compressing(with_items_of(3, 50 << 10, 2 << 10)),
-        compressing(StoreConfig {
+        StoreConfig {
             cas: false,
             grace: grace(),
             ..config(3)
-        }),
+        },
+        uncompressed(config(4)),
+        uncompressed(with_items_of(3, 50 << 10, 2 << 10)),
     ]
 }
 
-fn compressing(config: StoreConfig) -> StoreConfig {
+fn uncompressed(config: StoreConfig) -> StoreConfig {
     StoreConfig {
-        compress: true,
+        compress: false,
         ..config
     }
 }
@@ -121,7 +121,7 @@ proptest! {
         row in 0..settings().len(),
         evict in any::<bool>(),
     ) {
-        let config = StoreConfig { evict, ..compressing(settings()[row].clone()) };
+        let config = StoreConfig { evict, ..settings()[row].clone() };
         fuzz_hostile_store(&config, &with_steady_memory(&operations));
     }
 
@@ -167,17 +167,17 @@ proptest! {
 
 #[test]
 fn a_long_run_includes_eviction_expiry_page_moves_and_index_growth() {
-    long_run(&config(6));
+    long_run(&uncompressed(config(6)));
 }
 
 #[test]
 fn a_long_run_with_compression_includes_the_same() {
-    assert!(long_run(&compressing(config(3))) > 100);
+    assert!(long_run(&config(3)) > 100);
 }
 
 #[test]
 fn the_hostile_allocator_moves_compresses_and_evicts_the_item_in_hand() {
-    let mut model = Model::hostile(&compressing(config(4)));
+    let mut model = Model::hostile(&config(4));
     for operation in random_operations().take(30_000) {
         model.step(operation);
     }
