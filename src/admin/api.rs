@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::state::AdminState;
 use crate::config::Config;
 use crate::config::flags::{self, Setting, SettingKind};
+use crate::report::figures::SUBTOTAL;
 use crate::session::Choice;
 use crate::session::stats::cluster::ClusterReport;
 use crate::session::stats::daemon::DaemonReport;
@@ -25,7 +26,7 @@ pub(super) const CONTENT_TYPE: &str = "application/json";
 
 /// Converts the `stats` report that `write` produces to a JSON object. Each list in the report becomes an array of
 /// objects, one per row. Each entry of `lists` is `(list name in the report, name of the JSON array, JSON field for the
-/// row ID)`. If that field name is empty, the row ID is omitted.
+/// row ID)`. If that field name is empty, the row ID is omitted. A subtotal becomes an object beside the arrays.
 fn object(lists: &[(&str, &str, &str)], write: impl FnOnce(&mut StatsWriter<'_>)) -> Value {
     let mut all = json!({});
     for (_, array, _) in lists {
@@ -37,6 +38,10 @@ fn object(lists: &[(&str, &str, &str)], write: impl FnOnce(&mut StatsWriter<'_>)
             all[name] = value(stat);
             return;
         };
+        if row.id == StatValue::Text(SUBTOTAL) {
+            all[SUBTOTAL][name] = value(stat);
+            return;
+        }
         let Some((_, array, id_name)) = lists.iter().find(|(list, ..)| *list == row.list) else {
             return;
         };

@@ -7,7 +7,7 @@
 use super::units;
 use crate::util::key_text::{key_word, percent_decode};
 
-/// Name of the field that marks a row as a subtotal. Its value is `yes` if the row is the sum of other rows.
+/// The ID of the row that sums up a split key prefix, and the name of the field that is `yes` in that row.
 pub(crate) const SUBTOTAL: &str = "subtotal";
 
 /// The names and values of a `stats` reply, in the order the server sent them.
@@ -58,11 +58,17 @@ impl Report {
         rows
     }
 
-    /// Returns the rows of a list except its subtotals, so that adding them up counts nothing twice.
+    /// Returns the rows of a list without the subtotal, which a 0.6.0 server sends as the first row.
     pub(crate) fn rows_without_subtotals(&self, list: &str) -> Vec<ReportRow<'_>> {
         let mut rows = self.rows(list);
         rows.retain(|row| !row.is_subtotal());
         rows
+    }
+
+    /// Returns the subtotal of a report by key prefix, if a prefix was split.
+    pub(crate) fn subtotal(&self) -> Option<ReportRow<'_>> {
+        let mut rows = self.rows("").into_iter().chain(self.rows("prefix"));
+        rows.find(ReportRow::is_subtotal)
     }
 }
 
@@ -78,7 +84,7 @@ impl<'a> ReportRow<'a> {
         found.map(|(_, value)| *value)
     }
 
-    pub(crate) fn is_subtotal(&self) -> bool {
+    fn is_subtotal(&self) -> bool {
         self.get(SUBTOTAL) == Some("yes")
     }
 
@@ -232,6 +238,18 @@ mod tests {
         );
         let last = report.rows("").pop().expect("a row");
         assert_eq!((last.id, last.get("user")), ("9", Some("17")));
+    }
+
+    #[test]
+    fn a_subtotal_is_separated_from_the_rows_wherever_the_server_puts_it() {
+        for row in ["subtotal", "prefix:1"] {
+            let mut report = Report::default();
+            report.add(format!("{row}:prefix"), "shop");
+            report.add(format!("{row}:subtotal"), "yes");
+            report.add("prefix:2:prefix", "blog");
+            assert_eq!(report.subtotal().unwrap().get("prefix"), Some("shop"));
+            assert_eq!(report.rows_without_subtotals("prefix").len(), 1);
+        }
     }
 
     #[test]

@@ -127,7 +127,6 @@ pub(crate) const HOT_KEYS: List = List {
     columns: columns! {
         "key" "Key" "sorted by request rate";
         "prefix" "Prefix" "the part of the key before the delimiter (-D)";
-        "subtotal" "Subtotal" "yes if the prefix is broken down in the following rows; skip this row when summing";
         "requests_per_s" "Requests/s" "requests of any kind";
         "share_percent" "Share" "share of all requests";
         "hits_per_s" "Hits/s" "reads that found a value";
@@ -291,7 +290,6 @@ pub(crate) const PREFIX_MEMORY: List = List {
     },
     columns: columns! {
         "prefix" "Prefix" "empty for keys without a delimiter";
-        "subtotal" "Subtotal" "yes if the prefix is broken down in the following rows; skip this row when summing";
         "memory_percent" "Share" "share of all item memory";
         "memory_bytes" "Memory" "memory used by its items";
         "items" "Items" "number of items";

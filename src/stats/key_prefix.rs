@@ -2,8 +2,7 @@
 //!
 //! Many applications start all keys with the same word, such as Django's `KEY_PREFIX`. `shop` would then be the only
 //! group, so it is split into `shop:1:product`, `shop:1:views`, and so on. After the first delimiter, `:`, `.` and `/`
-//! also separate parts. Reports still have a row for `shop`, as a subtotal, so that an alert on that row keeps working
-//! when one application takes over the cache.
+//! also separate parts. Reports give the subtotal of `shop` beside the list, so that the rows count each key once.
 //!
 //! Longer prefixes are counted only while their parent group has more than half of the total, so other keys cost no
 //! extra work.
@@ -67,9 +66,6 @@ pub fn split_groups<T: GroupTotal>(groups: &mut HashMap<Box<[u8]>, T>, delimiter
 }
 
 /// Splits like [`split_groups`], and returns the top-level prefix that was split, if any, with the sum of all its keys.
-///
-/// The subtotal takes over the name of that prefix. The keys that belong to none of its parts are grouped under
-/// `PREFIX:*`, so `groups` still counts every key once, and no two rows of a report have the same name.
 pub(crate) fn split_with_subtotal<T: GroupTotal>(
     groups: &mut HashMap<Box<[u8]>, T>,
     delimiter: u8,
@@ -84,14 +80,6 @@ pub(crate) fn split_with_subtotal<T: GroupTotal>(
     if groups.get(&prefix).map(T::amount) == Some(subtotal.amount()) {
         // No subgroup is large enough for a row of its own.
         return None;
-    }
-    if let Some(rest) = groups.remove(&prefix) {
-        let mut name = [&prefix[..], &[delimiter, b'*']].concat();
-        // A real prefix may already be named `PREFIX:*`, so add stars until the name is unique.
-        while groups.contains_key(&name[..]) {
-            name.push(b'*');
-        }
-        groups.insert(name.into(), rest);
     }
     Some((prefix, subtotal))
 }
@@ -181,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_of_a_split_prefix_replaces_no_part_with_a_star() {
+    fn the_subtotal_includes_the_parts_and_the_rest_of_a_split_prefix() {
         let key = |number: u32| match number % 10 {
             0 => "shop:version".to_owned(),
             1..5 => format!("shop:*:{number}"),
@@ -190,7 +178,7 @@ mod tests {
         let (mut found, total) = counted((0..1000).map(key));
         let (prefix, subtotal) = split_with_subtotal(&mut found, b':', total).unwrap();
         assert_eq!((&*prefix, subtotal.0), (&b"shop"[..], 1000));
-        let counts = ["shop:page", "shop:*", "shop:**"].map(|name| found[name.as_bytes()].0);
+        let counts = ["shop:page", "shop:*", "shop"].map(|name| found[name.as_bytes()].0);
         assert_eq!((counts, found.len()), ([500, 400, 100], 3));
     }
 

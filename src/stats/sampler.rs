@@ -309,9 +309,7 @@ pub(super) fn hottest<'s>(
     let mut groups = prefixes.map(|hot| (hot.name.clone(), hot)).collect();
     let subtotal = split_with_subtotal(&mut groups, delimiter, report.samples);
     report.prefix_subtotal = subtotal.map(|(_, hot)| hot);
-    // Take the names from the map, because splitting may have renamed a group to `PREFIX:*`.
-    let prefixes = groups.into_iter().map(|(name, hot)| HotKey { name, ..hot });
-    report.prefixes = merge(prefixes, count_max);
+    report.prefixes = merge(groups.into_values(), count_max);
     // One full window, and the elapsed part of the current one.
     let window_s = WINDOW_S + now_s % WINDOW_S;
     report.window_s = window_s.min(now_s - first_s).max(1);

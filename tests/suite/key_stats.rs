@@ -6,7 +6,7 @@ use std::thread;
 
 use crate::admin::{get, json, scrape, start, table};
 use crate::support::Client;
-use crate::support::cli::larder_json;
+use crate::support::cli::{larder_json, larder_ok};
 use crate::support::process::settled_size;
 use crate::support::random::SeededRandom;
 use crate::support::server::Server;
@@ -106,7 +106,7 @@ fn hot_keys_are_merged_over_all_workers() {
 }
 
 #[test]
-fn a_split_prefix_has_a_subtotal_that_sums_and_the_page_skip() {
+fn rows_by_prefix_count_each_key_once_and_the_subtotal_is_beside_them() {
     let (server, address) = start(&["-t", "1", "-o", "hot_key_sample=1"]);
     let mut client = server.connect();
     for number in 0..100 {
@@ -119,10 +119,12 @@ fn a_split_prefix_has_a_subtotal_that_sums_and_the_page_skip() {
         client.ask(format!("set {key} 0 0 1\r\nv\r\n"), "STORED\r\n");
     }
     let name = server.address().to_string();
-    let names = ["shop", "shop:page", "shop:cart", "shop:*", "blog"];
-    for report in [
-        json(address, "/api/v1/prefixes"),
-        larder_json(&name, &["size", "--by-prefix"]),
+    let names = ["shop", "shop:page", "shop:cart", "blog"];
+    for (report, amount) in [
+        (json(address, "/api/v1/prefixes"), "items"),
+        (larder_json(&name, &["size", "--by-prefix"]), "items"),
+        (json(address, "/api/v1/hotkeys"), "samples"),
+        (larder_json(&name, &["hotkeys"]), "samples"),
     ] {
         let rows = report["prefixes"].as_array().expect("rows");
         let listed: BTreeSet<_> = rows
@@ -130,17 +132,18 @@ fn a_split_prefix_has_a_subtotal_that_sums_and_the_page_skip() {
             .filter_map(|row| row["prefix"].as_str())
             .collect();
         assert_eq!((listed, rows.len()), (names.into(), names.len()));
-        assert_eq!(rows[0]["prefix"], "shop");
-        assert_eq!(rows[0]["items"], 90);
-        let parts = rows.iter().filter(|row| row["subtotal"] != "yes");
-        let items = parts.filter_map(|row| row["items"].as_u64());
-        assert_eq!(items.sum::<u64>(), 100);
+        let amounts = rows.iter().filter_map(|row| row[amount].as_u64());
+        assert_eq!(amounts.sum::<u64>(), 100);
+        assert_eq!(report["subtotal"]["prefix"], "shop");
+        assert_eq!(report["subtotal"][amount], 90);
     }
+    let text = larder_ok(&name, &["hotkeys"]);
+    assert!(text.ends_with("prefix `shop`: 90.0 %\n"), "{text}");
 
     let hot = larder_json(&name, &["hotkeys", "--limit", "1"]);
     let rows = hot["prefixes"].as_array().expect("rows");
     let listed: Vec<_> = rows.iter().map(|row| &row["prefix"]).collect();
-    assert_eq!(listed, ["shop", "shop:page"]);
+    assert_eq!(listed, ["shop:page"]);
     let share = scrape(address).value("larder_hottest_request_ratio{of=\"prefix\"}");
     assert!(share > 0.85, "{share}");
 
@@ -148,7 +151,7 @@ fn a_split_prefix_has_a_subtotal_that_sums_and_the_page_skip() {
     for section in ["hot-prefixes", "prefix-memory"] {
         let rows = table(&page, section);
         let listed: BTreeSet<_> = rows.iter().map(|row| row[0].as_str()).collect();
-        assert_eq!(listed, names[1..].iter().copied().collect(), "{section}");
+        assert_eq!(listed, names.into(), "{section}");
     }
 }
 

@@ -80,7 +80,7 @@ fn section(list: &'static List, report: &Report, rows: &str, now: Now) -> Sectio
 }
 
 fn first_rows(list: &'static List, report: &Report, rows: &str, now: Now) -> Section {
-    let mut rows = report.rows_without_subtotals(rows);
+    let mut rows = report.rows(rows);
     rows.truncate(ROW_COUNT_MAX);
     Section::new(list, report, &rows, now.unix_s)
 }

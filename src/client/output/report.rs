@@ -9,7 +9,7 @@ use crate::client::CommandOutput;
 use crate::client::connection::server_clock::unix_now;
 use crate::client::key::with_bytes;
 use crate::protocol::client::archive::decoded;
-use crate::report::figures::{FigureKind, Report, ReportRow};
+use crate::report::figures::{FigureKind, Report, ReportRow, SUBTOTAL};
 use crate::report::{List, Table};
 
 /// Minimum width reserved for a key column. A longer key wraps onto the next line.
@@ -30,6 +30,22 @@ pub(in crate::client) fn list_output(
         object
     });
     (list_text(list, report, rows), objects.collect())
+}
+
+/// Appends the subtotal of a report by key prefix, if there is one. The text shows only the field named `share`.
+pub(in crate::client) fn with_subtotal(
+    (mut text, mut json): CommandOutput,
+    report: &Report,
+    share: &str,
+) -> CommandOutput {
+    if let Some(row) = report.subtotal() {
+        let field = |name: &str| FigureKind::of(name).text(row.get(name)?, 0);
+        let prefix = field("prefix").unwrap_or_default();
+        let share = field(share).unwrap_or_default();
+        text += &format!("\nSubtotal of the prefix `{prefix}`: {share}\n");
+        json[SUBTOTAL] = row_object(&row);
+    }
+    (text, json)
 }
 
 /// Renders a list as its summary line followed by its table.

@@ -40,9 +40,14 @@ pub(super) const CHANGES: &[Change] = &[
     // 0.5.0 changed the following answers by mistake. They are those of 0.4.0 again, whose recording guards them.
     changed_after("0.5.0", "limit: larder ping | exit"),
     changed_after("0.5.0", "one-prefix: /metrics | *{of=\"prefix\"}"),
-    changed_after("0.5.0", "one-prefix: * | *[shop].*"),
-    // The subtotal is the first row, so the ranks of its parts are one higher.
-    changed_after("0.5.0", "one-prefix: stats * | prefix:*:prefix"),
+    // The total of a split prefix is beside the list, because as a row it counted its keys twice. The rows are those of
+    // 0.5.0, whose recording guards them.
+    changed_after("0.4.0", "one-prefix: * | *[shop].*"),
+    changed_after("0.4.0", "one-prefix: stats * | prefix:1:prefix"),
+    changed_after("0.6.0", "one-prefix: * | *[shop].*"),
+    changed_after("0.6.0", "one-prefix: * | .prefixes[shop:*].*"),
+    changed_after("0.6.0", "one-prefix: stats * | prefix[shop%3A%2A].*"),
+    changed_after("0.6.0", "one-prefix: stats * | prefix:*:prefix"),
 ];
 
 #[derive(Debug)]

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use clap::Args;
 use serde_json::json;
 
-use super::stats::{larderd_report, show_list};
+use super::stats::larderd_report;
 use crate::advice::CompressionBlock;
-use crate::client::output::report::list_output;
+use crate::client::output::report::{list_output, with_subtotal};
 use crate::client::{CliContext, ClientResult};
 use crate::report::figures::Report;
 use crate::report::lists;
@@ -28,12 +28,15 @@ struct SizeEstimate {
 
 pub(in crate::client) fn run(context: &CliContext, options: &SizeArgs) -> ClientResult<()> {
     if options.by_prefix {
-        let list = (&lists::PREFIX_MEMORY, "prefix");
-        return show_list(context, "prefixes", list, |report, prefixes| {
-            json!({
+        return context.each(|_, connection| {
+            let report = larderd_report(connection, "prefixes")?;
+            let rows = report.rows_without_subtotals("prefix");
+            let (text, prefixes) = list_output(&lists::PREFIX_MEMORY, &report, &rows);
+            let json = json!({
                 "items": report.number("items"), "memory_bytes": report.number("memory_bytes"),
                 "prefixes": prefixes,
-            })
+            });
+            Ok(with_subtotal((text, json), &report, "memory_percent"))
         });
     }
     let nodes = context.nodes()?;

@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::{Value, json};
 
-use crate::client::output::report::{align, list_output, object};
+use crate::client::output::report::{align, list_output, object, with_subtotal};
 use crate::client::{CliContext, ClientConnection, ClientError, ClientResult};
 use crate::protocol::client::is_key;
 use crate::report::figures::{FigureKind, Report};
@@ -81,7 +81,7 @@ pub(in crate::client) fn larderd_report(
 
 /// Prints a list from a `stats` group that only larderd has. `name` is the list's name within that group. `json` builds
 /// the JSON output from the report and the array of rows.
-pub(in crate::client) fn show_list(
+fn show_list(
     context: &CliContext,
     group: &str,
     (list, name): (&List, &str),
@@ -105,11 +105,8 @@ pub(in crate::client) fn hotkeys(context: &CliContext, options: &HotKeysArgs) ->
     context.each(|_, connection| {
         let report = larderd_report(connection, "hotkeys")?;
         let output = |list, name| {
-            let mut rows = report.rows(name);
-            if let Some(limit) = options.limit {
-                let subtotal_count = rows.iter().filter(|row| row.is_subtotal()).count();
-                rows.truncate(usize::from(limit) + subtotal_count);
-            }
+            let mut rows = report.rows_without_subtotals(name);
+            rows.truncate(options.limit.map_or(usize::MAX, usize::from));
             list_output(list, &report, &rows)
         };
         let (keys_text, keys) = output(&lists::HOT_KEYS, "key");
@@ -118,7 +115,8 @@ pub(in crate::client) fn hotkeys(context: &CliContext, options: &HotKeysArgs) ->
             "samples": report.number("samples"), "window_s": report.number("window_s"),
             "keys": keys, "prefixes": prefixes,
         });
-        Ok((format!("{keys_text}\n{prefixes_text}"), json))
+        let text = format!("{keys_text}\n{prefixes_text}");
+        Ok(with_subtotal((text, json), &report, "share_percent"))
     })
 }
 

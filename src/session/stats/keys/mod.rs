@@ -27,12 +27,13 @@ pub(crate) fn hot_keys(hottest: &HotKeyReport, out: &mut StatsWriter<'_>) {
     for (index, hot) in hottest.keys.iter().enumerate() {
         hot_row("key", hot, hottest, &mut out.row("key", index + 1));
     }
-    for (index, hot) in hottest.prefixes_with_subtotal().enumerate() {
-        let mut out = out.row("prefix", index + 1);
+    for (index, hot) in hottest.prefixes.iter().enumerate() {
+        hot_row("prefix", hot, hottest, &mut out.row("prefix", index + 1));
+    }
+    if let Some(hot) = &hottest.prefix_subtotal {
+        let mut out = out.row("", SUBTOTAL);
         hot_row("prefix", hot, hottest, &mut out);
-        if index == 0 && hottest.prefix_subtotal.is_some() {
-            out.add(SUBTOTAL, "yes");
-        }
+        out.add(SUBTOTAL, "yes");
     }
 }
 

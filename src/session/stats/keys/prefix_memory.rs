@@ -11,7 +11,7 @@ use crate::report::figures::SUBTOTAL;
 use crate::session::request_context::RequestContext;
 use crate::session::stats::writer::{StatValue, StatsWriter};
 use crate::session::{DatagramReply, ReplyProgress, Session, Shared};
-use crate::stats::hot_keys::KeyAccess;
+use crate::stats::hot_keys::{HotKey, KeyAccess};
 use crate::stats::key_prefix::{GroupTotal, count_prefixes, split_with_subtotal};
 use crate::store::{DumpCursor, ItemInfo};
 use crate::time::Now;
@@ -116,30 +116,42 @@ impl PrefixMemory {
         let mut prefixes: Vec<_> = self.found.iter().collect();
         prefixes.sort_by_key(|(prefix, used)| (Reverse(used.memory_bytes), *prefix));
         prefixes.truncate(MEMORY_PREFIX_COUNT);
-        if let Some((prefix, used)) = &subtotal {
-            prefixes.insert(0, (prefix, used));
-        }
-        let hottest = shared.registry.hottest(now.uptime_s, MEMORY_PREFIX_COUNT);
-        for (index, (prefix, used)) in prefixes.into_iter().enumerate() {
-            let mut out = out.row("prefix", index + 1);
-            out.add("prefix", StatValue::Key(prefix));
-            out.add("items", scaled(used.items));
-            out.add("memory_bytes", scaled(used.memory_bytes));
-            let share = 1000 * used.memory_bytes / self.all.memory_bytes.max(1);
-            out.add("memory_percent", StatValue::Tenths(share));
-            let mut requested = hottest.prefixes_with_subtotal();
-            if let Some(hot) = requested.find(|hot| hot.name == *prefix) {
-                let of = |access| u64::from(hot.samples[access as usize]);
-                let hits = of(KeyAccess::Hit);
-                let misses = of(KeyAccess::Miss);
-                if let Some(hit_tenths) = (1000 * hits).checked_div(hits + misses) {
-                    out.add("hit_percent", StatValue::Tenths(hit_tenths));
+        let write_row =
+            |prefix: &[u8], used: &PrefixUse, hot: Option<&HotKey>, out: &mut StatsWriter<'_>| {
+                out.add("prefix", StatValue::Key(prefix));
+                out.add("items", scaled(used.items));
+                out.add("memory_bytes", scaled(used.memory_bytes));
+                let share = 1000 * used.memory_bytes / self.all.memory_bytes.max(1);
+                out.add("memory_percent", StatValue::Tenths(share));
+                if let Some(hot) = hot {
+                    let of = |access| u64::from(hot.samples[access as usize]);
+                    let hits = of(KeyAccess::Hit);
+                    let misses = of(KeyAccess::Miss);
+                    if let Some(hit_tenths) = (1000 * hits).checked_div(hits + misses) {
+                        out.add("hit_percent", StatValue::Tenths(hit_tenths));
+                    }
                 }
-            }
-            out.add("mean_idle_s", used.idle_s / used.items.max(1));
-            if index == 0 && subtotal.is_some() {
-                out.add(SUBTOTAL, "yes");
-            }
+                out.add("mean_idle_s", used.idle_s / used.items.max(1));
+            };
+        let hottest = shared.registry.hottest(now.uptime_s, MEMORY_PREFIX_COUNT);
+        let requests_of = |prefix: &[u8]| {
+            hottest
+                .prefixes_with_subtotal()
+                .find(|hot| *hot.name == *prefix)
+        };
+        for (index, (prefix, used)) in prefixes.into_iter().enumerate() {
+            // The row of a split prefix has only the keys that belong to none of its parts.
+            let hot = if subtotal.as_ref().is_some_and(|(split, _)| split == prefix) {
+                hottest.prefixes.iter().find(|hot| hot.name == *prefix)
+            } else {
+                requests_of(prefix)
+            };
+            write_row(prefix, used, hot, &mut out.row("prefix", index + 1));
+        }
+        if let Some((prefix, used)) = &subtotal {
+            let mut out = out.row("", SUBTOTAL);
+            write_row(prefix, used, requests_of(prefix), &mut out);
+            out.add(SUBTOTAL, "yes");
         }
     }
 }

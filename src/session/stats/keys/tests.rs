@@ -270,31 +270,30 @@ fn a_word_before_all_keys_is_split_by_the_next_parts() {
     };
     let seen = report(&mut client, "prefixes");
     let expected = [
-        "shop",
         "shop%3A1%3Aviews",
         "shop%3A1%3Adjango",
         "shop%3A1%3Aproduct",
         "page",
     ];
     assert_eq!(names(&seen), expected);
-    assert_eq!(seen["prefix:1:items"], "3000");
-    assert_eq!(seen["prefix:1:hit_percent"], "100.0");
-    assert_eq!(seen["prefix:1:subtotal"], "yes");
-    for rank in 2..=4 {
+    assert_eq!(seen["subtotal:prefix"], "shop");
+    assert_eq!(seen["subtotal:items"], "3000");
+    assert_eq!(seen["subtotal:hit_percent"], "100.0");
+    assert_eq!(seen["subtotal:subtotal"], "yes");
+    for rank in 1..=3 {
         assert_eq!(seen[&format!("prefix:{rank}:items")], "1000");
         assert_eq!(seen.get(&format!("prefix:{rank}:subtotal")), None);
         assert_eq!(seen[&format!("prefix:{rank}:hit_percent")], "100.0");
     }
     let seen = report(&mut client, "hotkeys");
-    assert_eq!(seen["prefix:1:samples"], "6000");
-    assert_eq!(seen["prefix:1:subtotal"], "yes");
+    assert_eq!(seen["subtotal:samples"], "6000");
+    assert_eq!(seen["subtotal:subtotal"], "yes");
     let mut hot = names(&seen);
     hot.sort();
     assert_eq!(
         hot,
         [
             "page",
-            "shop",
             "shop%3A1%3Adjango",
             "shop%3A1%3Aproduct",
             "shop%3A1%3Aviews"
