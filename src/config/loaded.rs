@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::fmt;
 use std::path::PathBuf;
 
+use super::sysconfig::discarded::DiscardedOptions;
 use super::{Config, flags};
 
 #[derive(Clone, Debug)]
@@ -13,6 +14,7 @@ pub struct LoadedConfig {
     /// The parts of the configuration that will have no effect: words that only look like settings, each with where it
     /// was found, and settings that cannot work. `warnings` has a message for each of them.
     pub(crate) ignored: Vec<String>,
+    pub(super) discarded: Vec<DiscardedOptions>,
     /// The source of each setting, indexed by its position in the settings table.
     pub(super) sources: Vec<SettingSource>,
 }

@@ -14,6 +14,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 use super::cluster::ClusterSource;
 use super::flags::{self, GROUPS, PRESETS, Setting, SettingKind};
 pub use super::loaded::{LoadedConfig, SettingSource};
+use super::sysconfig::discarded::DiscardedOptions;
 use super::sysconfig::{self, FileEntry, is_redirection};
 use super::value::{self, ValueError, closest};
 use super::{
@@ -331,6 +332,7 @@ impl LoadedConfig {
             config: Config::default(),
             warnings: Vec::new(),
             ignored: Vec::new(),
+            discarded: Vec::new(),
             sources: vec![SettingSource::Default; flags::all().count()],
         }
     }
@@ -562,6 +564,14 @@ impl LoadedConfig {
             FileEntry::Arguments(name, words) => {
                 self.command_line(name, words.iter().map(String::as_str), source)
             }
+            FileEntry::Discarded {
+                name,
+                words,
+                last_line,
+            } => {
+                self.discard(name, &words, source, last_line);
+                Ok(())
+            }
             FileEntry::ScriptVariable(name) => {
                 let warning = format!("{name} ({source}): ignored, it is not an option");
                 self.warnings.push(warning);
@@ -576,6 +586,22 @@ impl LoadedConfig {
             }
             FileEntry::Unreadable(reason) => Err(ConfigError::new(format!("{source}: {reason}"))),
         }
+    }
+
+    /// Warns about a command line that `last_line` replaces, and records its settings for `finish` to check.
+    fn discard(&mut self, name: &str, words: &[String], source: &SettingSource, last_line: usize) {
+        let written = format!("{name} ({source})");
+        let description = format!("{written}: ignored, because line {last_line} sets {name} again");
+        self.warnings
+            .push(format!("{description}; merge the two lines, or remove one"));
+        self.ignored.push(written);
+        let mut alone = Self::defaults();
+        // A mistake in a line that has no effect must not prevent startup.
+        drop(alone.command_line(name, words.iter().map(String::as_str), source));
+        self.discarded.push(DiscardedOptions {
+            description,
+            config: alone.config,
+        });
     }
 
     /// Warns about a word that is not an option. `intended` is the larderd option that was probably meant.
@@ -731,6 +757,7 @@ impl LoadedConfig {
             config.protocol = BindingProtocol::Binary;
         }
         let mut errors = validate::errors(config);
+        errors.extend(self.discarded.iter().filter_map(|line| line.error(config)));
         errors.extend(config.cluster.check().err());
         if !errors.is_empty() {
             return Err(ConfigError(errors));

@@ -10,11 +10,13 @@
 //! So only the last assignment of a variable counts, and the options override the other variables wherever they are in
 //! the file. A file can mix assignments with larderd's own lines, because operators copy it and append to it.
 //!
-//! Start reading at `entries`. `syntax.rs` handles quoting and escapes.
+//! Start reading at `entries`. `syntax.rs` handles quoting and escapes, and `discarded.rs` guards against a second
+//! `OPTIONS` line that turns security off.
 
+pub(super) mod discarded;
 mod syntax;
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
 use super::flags::{self, SettingKind};
 use super::foreign_options;
@@ -56,6 +58,12 @@ pub(super) enum FileEntry<'t> {
     Setting(&'static str, String),
     /// A variable that holds a command line.
     Arguments(&'t str, Vec<String>),
+    /// A command line that has no effect, because its variable is assigned again in line `last_line`.
+    Discarded {
+        name: &'t str,
+        words: Vec<String>,
+        last_line: usize,
+    },
     /// A variable that is known not to configure the cache.
     ScriptVariable(&'t str),
     /// A variable that is read neither by memcached nor by any distribution's systemd unit.
@@ -101,10 +109,23 @@ pub(super) fn entries(text: &[u8]) -> Vec<NumberedEntry<'_>> {
             }
         }
     }
-    let mut assigned_later = HashSet::new();
-    for (number, name, value) in assignments.into_iter().rev() {
-        if assigned_later.insert(name) && !value.text.trim().is_empty() {
-            entries.push((number, variable(name, &value)));
+    let mut last_assignments = HashMap::new();
+    for &(number, name, ref value) in assignments.iter().rev() {
+        let text = value.text.trim();
+        let (last_line, last_text) = *last_assignments.entry(name).or_insert((number, text));
+        if text.is_empty() {
+            continue;
+        }
+        if number == last_line {
+            entries.push((number, variable(name, value)));
+        } else if ARGUMENT_VARIABLES.contains(&name) && text != last_text {
+            let words = syntax::split_arguments(text);
+            let entry = FileEntry::Discarded {
+                name,
+                words,
+                last_line,
+            };
+            entries.push((number, entry));
         }
     }
     entries.sort_by_key(|(number, _)| *number);

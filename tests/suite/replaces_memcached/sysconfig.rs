@@ -35,6 +35,68 @@ fn only_the_last_assignment_of_a_variable_counts() {
     );
 }
 
+/// Returns the exit code and the standard error of `--check-config` for a file named `memcached`.
+fn check(text: &str, options: &[&str]) -> (Option<i32>, String) {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join("memcached");
+    fs::write(&path, text).expect("a file");
+    let arguments = ["--config", path_text(&path), "--check-config"];
+    let checked = run(&[&arguments, options].concat(), &[]);
+    (checked.code, checked.stderr)
+}
+
+#[test]
+fn discarded_options_cause_a_warning_with_both_line_numbers() {
+    for (first, is_lost) in [
+        ("-c 77", true),
+        ("--nonsense", true),
+        ("", false),
+        ("-t 2", false),
+    ] {
+        let text = format!("OPTIONS=\"{first}\"\nCACHESIZE=64\nOPTIONS=\"-t 2\"\n");
+        let (code, log) = check(&text, &[]);
+        assert_eq!(code, Some(0), "{first}: {log}");
+        let has_warned = log.contains("memcached:1): ignored, because line 3 sets OPTIONS again");
+        assert_eq!(has_warned, is_lost, "{first}: {log}");
+    }
+}
+
+#[test]
+fn discarded_options_cannot_turn_off_authentication_or_tls() {
+    for (first, second, lost) in [
+        ("-Y /etc/users", "-t 2", "authentication"),
+        ("-m $SIZE --auth-file=$USERS", "", "authentication"),
+        ("-vS", "-t 2", "authentication"),
+        ("-Z -Y /etc/users", "-Y /etc/users", "TLS"),
+        ("-Z -o ssl_verify_mode=2", "-Z", "client certificates"),
+        ("-Z -l mtls:127.0.0.1", "-Z", "client certificates"),
+        ("--admin-token-file /etc/token", "", "the admin token"),
+        ("--admin-tls", "", "TLS for the admin listener"),
+    ] {
+        for name in ["OPTIONS", "MEMCACHED_PARAMS"] {
+            let (code, log) = check(&format!("{name}=\"{first}\"\n{name}=\"{second}\"\n"), &[]);
+            assert_eq!(code, Some(64), "{first}: {log}");
+            let reason = format!("line 2 sets {name} again, which would turn off {lost};");
+            assert!(log.contains(&reason), "{first}: {log}");
+        }
+    }
+}
+
+#[test]
+fn any_source_can_replace_the_authentication_of_discarded_options() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    fs::write(&file, "shop:secret\n").expect("a users file");
+    let users = path_text(file.path());
+    for (rest, options) in [
+        (format!("OPTIONS=\"-Y {users}\""), &[][..]),
+        (format!("OPTIONS=\nauth-file {users}"), &[]),
+        ("OPTIONS=".to_owned(), &["-Y", users]),
+    ] {
+        let (code, log) = check(&format!("OPTIONS=-S\n{rest}\n"), options);
+        assert_eq!(code, Some(0), "{rest}: {log}");
+    }
+}
+
 #[test]
 fn options_override_variables_that_follow_them() {
     assert_settings(
