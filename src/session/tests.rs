@@ -248,10 +248,13 @@ fn a_metadump_without_matches_yields_to_other_clients() {
         let line = format!("set key{number} 0 0 1 noreply\r\nx\r\n");
         assert_eq!(client.send(line.as_bytes()), b"");
     }
-    // The dump would skip an empty slab class without scanning. Put an expired item into class 2, so that the dump
+    // The dump would list a rare slab class without scanning. Put many expired items into class 2, so that the dump
     // scans all items but lists none.
-    let line = format!("set expired 0 -1 40 noreply\r\n{:40}\r\n", "");
-    assert_eq!(client.send(line.as_bytes()), b"");
+    for number in 0..2000 {
+        let line = format!("set old{number:04} 0 1 40 noreply\r\n{:40}\r\n", "");
+        assert_eq!(client.send(line.as_bytes()), b"");
+    }
+    server.advance(2);
     let before = client.turns;
     client.expect_reply("lru_crawler metadump 2\r\n", "OK\r\nEND\r\n");
     let turns = client.turns - before;

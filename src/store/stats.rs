@@ -3,6 +3,7 @@
 use super::api::{ClassStats, DumpCursor, ItemInfo, SlabCounters, StoreCounters, StoreTotals};
 use super::compress::census::CompressedSums;
 use super::item::{ItemHeader, Queue};
+use super::memory::arena::ItemHandle;
 use super::replicas::ItemStamp;
 use super::shard::Shard;
 use super::slot::Exempt;
@@ -12,6 +13,9 @@ use crate::time::Now;
 /// `compression_saves` is rounded down to a multiple of this, so that it does not leak the compressed size of a single
 /// value.
 const COMPRESSION_STEP: u64 = 1 << 20;
+
+/// A step of a listing may exceed its budget by this factor, if that saves the scan of a shard's index.
+const RARE_CLASS_FACTOR: usize = 4;
 
 /// The `hash_power_level` that memcached would report for the items that fit in an index of this many buckets.
 /// memcached doubles its table at 1.5 items per bucket.
@@ -55,6 +59,12 @@ impl Store {
                 // turn and most classes are empty.
                 if !shard.has_items_in(classes) {
                     shown += 1;
+                    cursor.shard += 1;
+                    continue;
+                }
+                let count_max = budget.saturating_mul(RARE_CLASS_FACTOR);
+                if let Some(count) = shard.try_dump_rare_class(classes, count_max, now, visit) {
+                    shown += count;
                     cursor.shard += 1;
                     continue;
                 }
@@ -170,19 +180,62 @@ impl Shard {
         visit: &mut dyn FnMut(&ItemInfo<'_>, ItemStamp),
     ) {
         self.for_each_in(low, bits, |handle| {
-            let chunk = self.memory.at(handle);
-            let header = ItemHeader::read(chunk);
-            let class = self
-                .common
-                .classes
-                .class_of(self.logical_size(&header, chunk));
-            if classes & (1 << class) != 0
-                && !self.is_dead(&header, chunk, now)
-                && !self.is_lost(handle, &header)
-            {
-                visit(&self.info(handle, now), self.stamp_of(&header));
-            }
+            self.dump_item(handle, classes, now, visit)
         });
+    }
+
+    /// Visits all live items of a slab class by following the LRU queues, and returns the number of items examined.
+    /// Does nothing unless `classes` is a single class, and the queues that can hold it have at most `count_max` items.
+    ///
+    /// The walk cannot be split into steps, because items move between queues as soon as the lock is released.
+    fn try_dump_rare_class(
+        &self,
+        classes: u64,
+        count_max: usize,
+        now: Now,
+        visit: &mut dyn FnMut(&ItemInfo<'_>, ItemStamp),
+    ) -> Option<usize> {
+        let class = (1..=self.common.classes.max()).find(|class| classes == 1 << class)?;
+        let candidates = (1..=class)
+            .filter(|host| *host == class || self.compression.census().may_host(*host, class))
+            .flat_map(|host| self.common.classes.chunk_classes_of(host))
+            .map(|id| &self.queues[id]);
+        let count: usize = candidates
+            .clone()
+            .map(|queues| queues.total() as usize)
+            .sum();
+        if count > count_max {
+            return None;
+        }
+        for mut handle in candidates.flat_map(|queues| Queue::ALL.map(|queue| queues.head(queue))) {
+            while !handle.is_none() {
+                self.dump_item(handle, classes, now, visit);
+                handle = ItemHeader::read(self.memory.at(handle)).next;
+            }
+        }
+        Some(count)
+    }
+
+    /// Visits an item if it is live and belongs to one of the chosen slab classes.
+    fn dump_item(
+        &self,
+        handle: ItemHandle,
+        classes: u64,
+        now: Now,
+        visit: &mut dyn FnMut(&ItemInfo<'_>, ItemStamp),
+    ) {
+        let chunk = self.memory.at(handle);
+        let header = ItemHeader::read(chunk);
+        let class = self
+            .common
+            .classes
+            .class_of(self.logical_size(&header, chunk));
+        if classes & (1 << class) != 0
+            && !self.is_dead(&header, chunk, now)
+            && !self.is_lost(handle, &header)
+        {
+            visit(&self.info(handle, now), self.stamp_of(&header));
+        }
     }
 
     /// Whether any of these slab classes has an item. Bit n is class n.

@@ -64,8 +64,8 @@ impl LargeItem {
     }
 }
 
-/// A scan of the live items of a slab class. It follows the index, so an item that exists throughout the scan is
-/// visited exactly once, however often it moves in memory.
+/// A scan of the live items of a slab class. An item that exists throughout the scan is visited exactly once, however
+/// often it moves in memory.
 #[derive(Clone, Copy, Debug)]
 pub struct ClassWalk {
     /// A bitmask with only the bit of the class set.
@@ -83,8 +83,8 @@ impl ClassWalk {
     }
 }
 
-/// A scan of the pages of a slab class, which finds rare items much faster than a [`ClassWalk`]. An item may
-/// appear twice or not at all if it moves between two steps, and compressed items appear in the class of their chunk.
+/// A scan of the pages of a slab class, which unlike a [`ClassWalk`] never reads the index. An item may appear twice or
+/// not at all if it moves between two steps, and compressed items appear in the class of their chunk.
 #[derive(Clone, Copy, Debug)]
 struct PageWalk {
     class: u8,

@@ -136,6 +136,38 @@ fn an_empty_class_is_listed_without_a_scan_of_the_index() {
 }
 
 #[test]
+fn a_rare_class_is_listed_without_a_scan_of_the_index() {
+    let store = ready_to_compress();
+    let keys: Vec<Vec<u8>> = (10..30)
+        .map(|number| format!("rare:{number}").into())
+        .collect();
+    // The digits keep the compressed values out of the crowded classes.
+    let digits = (1..50_u64).flat_map(|number| {
+        number
+            .wrapping_mul(0x9e37_79b9_7f4a_7c15)
+            .to_string()
+            .into_bytes()
+    });
+    let mut value: Vec<u8> = digits.collect();
+    value.resize(2000, b' ');
+    let (compressed, plain) = keys.split_at(10);
+    for key in compressed {
+        store.put_compressed(&store.key(key), &SET, &value, now());
+    }
+    for key in plain {
+        let _ = store.put(&store.key(key), &SET, &value, now());
+    }
+    assert_eq!(store.totals().compressed_items, 10);
+    let class = store.class_of(keys[0].len(), 2000, 0);
+    let mut listed = Vec::new();
+    let mut visit = |item: &ItemInfo<'_>| listed.push(item.key.to_vec());
+    let is_done = store.walk_class(&mut ClassWalk::new(class), now(), &mut visit);
+    assert!(is_done);
+    listed.sort();
+    assert_eq!(listed, keys);
+}
+
+#[test]
 fn the_largest_item_is_found_when_it_is_compressed() {
     let store = ready_to_compress();
     let largest = page(1).repeat(10);
