@@ -460,11 +460,8 @@ pub(super) fn stores(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         }
         out.add(severity, seen, meaning, advice);
     }
-    // The check `failures` reports recent ones, if the server counts them.
-    let failures = metrics.failures.as_ref();
-    if failures.is_none_or(|failures| failures.of(FailureKind::TooLarge).is_none())
-        && let Some((_, too_large)) = events(metrics, &metrics.store_too_large, Note)
-    {
+    // The check `failures` reports these too, but scripts select them by either subject.
+    if let Some((_, too_large)) = events(metrics, &metrics.store_too_large, Note) {
         let most = settings.map_or(0, |settings| settings.item_size_max >> 10);
         report! { out, Note; "writes rejected as larger than -I ({most} KiB): {too_large}"; meaning;
         "raise -I, or have clients compress or split large values" }

@@ -209,6 +209,17 @@ fn a_small_share_is_a_warning_only_if_one_client_or_key_keeps_failing() {
 }
 
 #[test]
+fn oversized_values_are_reported_under_both_subjects() {
+    let server = open_server();
+    server.client(1).send(&oversized_set("catalog", ""));
+    pass(&server, 2);
+    let mut found = diagnoses(&server);
+    found.retain(|it| it.seen.contains("larger than -I"));
+    let subjects: Vec<_> = found.iter().map(|it| it.subject).collect();
+    assert_eq!(subjects, ["failures", "stores"]);
+}
+
+#[test]
 fn clients_and_keys_are_shown_only_to_users_who_may_list_them() {
     let server = locked_server();
     server
