@@ -296,12 +296,13 @@ fn big_keys_ttl_and_waste_agree_between_stats_and_api() {
 
 #[test]
 fn waste_suggests_better_slab_classes() {
-    // Compression would move these values to another slab class whenever it keeps up with the client.
-    let server = Server::start(&["-m", "1", "-I", "512k", "-f", "2", "-o", "no_compress"]);
+    let server = Server::start(&["-m", "1", "-I", "512k", "-f", "2"]);
     let mut client = server.connect();
-    let value = "x".repeat(900);
+    // Compressible values would move to smaller chunks.
+    let mut random = SeededRandom::from_seed(1);
     for number in 0..12_000 {
-        client.send(format!("set k{number} 0 0 900 noreply\r\n{value}\r\n"));
+        let line = format!("set k{number} 0 0 900 noreply\r\n");
+        client.send([line.as_bytes(), &random.noise(900), b"\r\n"].concat());
     }
     client.sync();
     let seen = report(&mut client, "waste");

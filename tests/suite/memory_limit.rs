@@ -336,21 +336,24 @@ fn large_values_of_many_clients_arrive_together() {
 #[test]
 fn the_first_bytes_of_large_values_evict_few_items() {
     const CLIENT_COUNT: u64 = 40;
-    // If compression kept up with the client, these values would never fill the cache.
-    let server = Server::start(&["-m", "64", "-t", "2", "-o", "no_compress"]);
+    let server = Server::start(&["-m", "64", "-t", "2"]);
     let mut witness = server.connect();
-    let value = "v".repeat(1_000);
+    // Compressible values might never fill the cache.
+    let mut random = SeededRandom::from_seed(1);
     for batch in 0..80 {
-        let sets: String = (0..1_000)
-            .map(|n| format!("set k{batch}-{n} 0 0 1000 noreply\r\n{value}\r\n"))
-            .collect();
+        let mut sets = Vec::new();
+        for number in 0..1_000 {
+            let line = format!("set k{batch}-{number} 0 0 1000 noreply\r\n");
+            sets.extend([line.as_bytes(), &random.noise(1_000), b"\r\n"].concat());
+        }
         witness.send(sets);
         witness.sync();
     }
     let evicted = witness.await_stat("evictions", |evicted| evicted > 0);
     let mut clients: Vec<Client> = (0..CLIENT_COUNT).map(|_| server.connect()).collect();
     let head = "set large 0 0 1000000\r\n";
-    for sent in [head, &value[..100], &value[..100], &value[..100]] {
+    let part = "v".repeat(100);
+    for sent in [head, &part, &part, &part] {
         let before = witness.stat("bytes_read");
         for client in &mut clients {
             client.send(sent);

@@ -15,6 +15,13 @@ impl SeededRandom {
         usize::try_from((self.0 >> 11) % bound as u64).expect("less than bound")
     }
 
+    /// A value that cannot be compressed.
+    pub(crate) fn noise(&mut self, size: usize) -> Vec<u8> {
+        (0..size)
+            .map(|_| self.below(256).to_le_bytes()[0])
+            .collect()
+    }
+
     pub(crate) fn of<'a>(&mut self, words: &[&'a str]) -> &'a str {
         words[self.below(words.len())]
     }
