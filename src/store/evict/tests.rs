@@ -8,7 +8,8 @@ use crate::store::testing;
 use crate::store::testing::NOW;
 use crate::store::tests::{SET, later, noise, run_maintenance, set, store, value};
 use crate::store::{
-    BalanceConfig, Fetch, LruConfig, LruPolicy, Put, PutStatus, Store, StoreConfig,
+    BalanceConfig, Delete, Fetch, LruConfig, LruPolicy, Put, PutStatus, Reassign, Store,
+    StoreConfig,
 };
 use crate::time::{Expiry, Now};
 
@@ -463,6 +464,25 @@ fn a_class_with_a_lasting_backlog_does_not_keep_the_others_from_being_balanced()
     }
     let classes = store.class_stats(NOW);
     assert!(classes.iter().any(|class| class.number_warm > 0));
+}
+
+#[test]
+fn the_pool_is_a_valid_source_of_a_reassignment() {
+    let store = store(&testing::config(8));
+    assert_eq!(store.reassign(0, 1, NOW), Reassign::NoSpare);
+    assert_eq!(store.reassign(0, 99, NOW), Reassign::BadClass);
+    assert_eq!(store.reassign(-2, 1, NOW), Reassign::BadClass);
+}
+
+#[test]
+fn the_last_page_of_a_class_is_reassigned_only_if_it_is_empty() {
+    let store = store(&testing::config(8));
+    let class = set(&store, b"key", &[b'x'; 500], NOW).class;
+    assert_eq!(store.reassign(class.into(), 1, NOW), Reassign::NoSpare);
+    let _ = store.delete(&store.key(b"key"), &Delete::default(), NOW);
+    assert_eq!(store.reassign(class.into(), 1, NOW), Reassign::Started);
+    assert_eq!(store.class_stats(NOW)[usize::from(class)].total_pages, 0);
+    store.check();
 }
 
 #[test]

@@ -29,9 +29,9 @@ const SPARE_PAGES_MAX: u32 = 64;
 const SPARE_PAGES: u64 = 2;
 
 impl Store {
-    /// Moves a page between slab classes. A `src` of -1 means any class, and a `dst` of 0 means the free pool. The page
-    /// comes from the shard with the most pages. That shard's last page of `src` is never taken, because its items
-    /// would have nowhere to go. Nothing moves if every candidate page has items that are being sent or uploaded.
+    /// Moves a page between slab classes. A `src` of -1 means any class, and class 0 is the free pool. The page comes
+    /// from the shard that can spare the most. Nothing moves if every candidate page has items that are being sent or
+    /// uploaded. The pool has no page to spare, because each class takes its pages from there when it needs them.
     pub fn reassign(&self, src: i32, dst: i32, now: Now) -> Reassign {
         if src == dst {
             return Reassign::Same;
@@ -39,7 +39,7 @@ impl Store {
         let max = i32::from(self.class_max());
         let from = match src {
             -1 => None,
-            _ if (1..=max).contains(&src) => u8::try_from(src).ok(),
+            _ if (0..=max).contains(&src) => u8::try_from(src).ok(),
             _ => return Reassign::BadClass,
         };
         let to = match u8::try_from(dst) {
@@ -49,12 +49,12 @@ impl Store {
         let pages = |slot: &ShardSlot| {
             let shard = slot.lock(now);
             from.map_or_else(
-                || shard.data_pages(),
-                |class| shard.largest_chunk_class(class).0,
+                || shard.data_pages().saturating_sub(1),
+                |class| shard.donor_chunk_class(class).0,
             )
         };
         let richest = self.slots.iter().map(|slot| (pages(slot), slot));
-        let Some((2.., slot)) = richest.max_by_key(|(pages, _)| *pages) else {
+        let Some((1.., slot)) = richest.max_by_key(|(pages, _)| *pages) else {
             return Reassign::NoSpare;
         };
         let mut has_begun = false;
@@ -189,10 +189,14 @@ impl Shard {
         pages.pages > 2 && self.slabs.free_chunks(chunk_class) > spare
     }
 
-    /// Returns the page count and the id of the chunk class that has the most pages within a slab class.
-    pub(in crate::store) fn largest_chunk_class(&self, class: u8) -> (u32, ChunkClassId) {
+    /// Returns how many pages the richest chunk class of a slab class can give up, and its id. A chunk class with items
+    /// keeps its last page, because they would have nowhere to go.
+    fn donor_chunk_class(&self, class: u8) -> (u32, ChunkClassId) {
         let chunk_classes = self.common.classes.chunk_classes_of(class);
-        let pages = |chunk_class| self.slabs.chunk_class(chunk_class).pages;
+        let pages = |chunk_class| {
+            let held = self.slabs.chunk_class(chunk_class);
+            held.pages.saturating_sub(u32::from(held.used > 0))
+        };
         let each = chunk_classes.map(|chunk_class| (pages(chunk_class), chunk_class));
         each.max().unwrap_or_default()
     }
@@ -215,7 +219,7 @@ impl Shard {
         };
         match from {
             Some(class) => {
-                let (pages, chunk_class) = self.largest_chunk_class(class);
+                let (pages, chunk_class) = self.donor_chunk_class(class);
                 pages > 0 && self.try_evacuate_from(chunk_class, purpose)
             }
             None => {
