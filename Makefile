@@ -12,6 +12,10 @@ TRAFFIC_SECONDS ?= 3600
 # Random commands that `make soak` sends to full, compressing caches.
 TRAFFIC_COMMANDS ?= 100000000
 NODE_CHANGES ?= 1000000
+# Each part of `make soak` is a job in .github/workflows/soak.yml.
+SOAK_PARTS = soak-store soak-simulations soak-cluster soak-pair soak-traffic soak-cold-traffic soak-refill soak-retention
+SEED = $(or $(LARDER_SEED),$(shell date +%s))
+SOAK_TEST = LARDER_SEED=$(SEED) $(CARGO) test --locked --release
 SUDO = $(if $(filter 0,$(shell id -u)),,sudo)
 # `make run` and `make test` can run at the same time: one waits for the other.
 APT = flock Makefile $(SUDO) env DEBIAN_FRONTEND=noninteractive apt-get -qy -o DPkg::Lock::Timeout=600 \
@@ -87,7 +91,7 @@ PYTHON_SOURCES = $(filter-out tests/%,$(PYTHON_SCRIPTS))
 JAVASCRIPT_FILES = $(call scripts,'*.js' '*.mjs' '*.cjs')
 PYTHON_LINTERS = target/python-linters
 
-.PHONY: help rust run install-client test test-frameworks test-kubernetes test-newest-haproxy test-upgrade test-sanitizer check check-api check-instructions check-msrv check-scripts bench compare hit-ratio probe fuzz image-test package package-test soak clean deps
+.PHONY: help rust run install-client test test-frameworks test-kubernetes test-newest-haproxy test-upgrade test-sanitizer check check-api check-instructions check-msrv check-scripts bench compare hit-ratio probe fuzz image-test package package-test soak $(SOAK_PARTS) clean deps
 
 help:
 	@awk -F ':.*## ' '/^##@ / { print "\n" substr($$0, 5) } \
@@ -281,26 +285,41 @@ test-kubernetes: $(KUBERNETES:=/.ready) rust $(ETCD)/.ready ## Run the Helm char
 	$(SUDO) env PATH="$(CURDIR)/$(ETCD)/usr/bin:$$PATH:/usr/sbin" python3 -B tests/kubernetes/main.py $(KUBERNETES:%=--kubernetes=%) \
 		--programs=target/make-run --previous=$(PREVIOUS) --previous-programs=$(PREVIOUS)/target/make-run $(ARGS)
 
-soak: deps fuzz ## Long tests: fuzzing, random traffic for an hour, 100 million commands on compressed items, rebalancing, replication, failover, evictions, restarts under load, etcd clusters
-	seed=$$(date +%s); echo "PROPTEST_RNG_SEED=$$seed"; PROPTEST_RNG_SEED=$$seed PROPTEST_CASES=4000 $(CARGO) test --locked --lib store::tests::random
-	seed=$$(date +%s); echo "LARDER_SEED=$$seed"; LARDER_SEED=$$seed LARDER_NODE_CHANGES=$(NODE_CHANGES) \
-		$(CARGO) test --locked --release --lib clients_lose_nothing
-	seed=$$(date +%s); echo "LARDER_SEED=$$seed"; LARDER_SEED=$$seed LARDER_COPY_HISTORIES=100000 LARDER_COPY_NODE_CHANGES=10000 \
-		$(CARGO) test --locked --release --lib -- cluster::replication::tests::histories_ replication_adds_no_stale_values
-	LARDER_TEST_TIMEOUT_S=600 \
-		$(CARGO) test --locked --release --test suite cluster::replication::large -- --ignored --nocapture --test-threads 1
-	LARDER_CLIENT_SESSIONS=10000 $(CARGO) test --locked --release --test suite cluster::replication::clients
-	seed=$$(date +%s); echo "LARDER_SEED=$$seed"; LARDER_SEED=$$seed \
-		$(CARGO) test --locked --release --test suite cluster::pair -- --ignored --nocapture --test-threads 1
-	LARDER_TRAFFIC_SECONDS=$(TRAFFIC_SECONDS) $(CARGO) test --locked --test suite traffic::random_traffic -- --nocapture
-	LARDER_TRAFFIC_COMMANDS=$(TRAFFIC_COMMANDS) $(CARGO) test --locked --release --test suite traffic::commands_on_cold -- --nocapture
+soak: fuzz $(SOAK_PARTS) ## Long tests: fuzzing, random traffic for an hour, 100 million commands on compressed items, rebalancing, replication, failover, evictions, restarts under load, etcd clusters
+
+$(SOAK_PARTS): deps
+
+soak-store:
+	PROPTEST_RNG_SEED=$(SEED) PROPTEST_CASES=4000 $(CARGO) test --locked --lib store::tests::random
+	LARDER_CHURN_MIB=4096 $(SOAK_TEST) --test suite churn -- --nocapture
+	LARDER_KILLS=300 $(SOAK_TEST) --test suite warm_restart::restarts_under_load -- --nocapture
+
+soak-simulations:
+	LARDER_NODE_CHANGES=$(NODE_CHANGES) $(SOAK_TEST) --lib clients_lose_nothing
+	LARDER_COPY_HISTORIES=100000 LARDER_COPY_NODE_CHANGES=10000 \
+		$(SOAK_TEST) --lib -- cluster::replication::tests::histories_ replication_adds_no_stale_values
+
+soak-cluster:
+	LARDER_TEST_TIMEOUT_S=600 $(SOAK_TEST) --test suite cluster::replication::large -- --ignored --nocapture --test-threads 1
+	LARDER_CLIENT_SESSIONS=10000 $(SOAK_TEST) --test suite cluster::replication::clients
+	LARDER_DEFAULT_TIMES=1 $(SOAK_TEST) --test suite cluster::etcd
+
+soak-pair:
+	$(SOAK_TEST) --test suite cluster::pair -- --ignored --nocapture --test-threads 1
+
+soak-traffic:
+	LARDER_TRAFFIC_SECONDS=$(TRAFFIC_SECONDS) LARDER_SEED=$(SEED) $(CARGO) test --locked --test suite traffic::random_traffic -- --nocapture
+
+soak-cold-traffic:
+	LARDER_TRAFFIC_COMMANDS=$(TRAFFIC_COMMANDS) $(SOAK_TEST) --test suite traffic::commands_on_cold -- --nocapture
+
+soak-refill:
+	$(SOAK_TEST) --lib store::bulk_load -- --ignored --nocapture
 	LARDER_REFILL_MB=16,1024 LARDER_TEST_TIMEOUT_S=2400 \
-		$(CARGO) test --locked --release --test suite refill::a_full -- --include-ignored --nocapture --test-threads 1
-	seed=$$(date +%s); echo "LARDER_SEED=$$seed"; LARDER_SEED=$$seed \
-		$(CARGO) test --locked --release --test suite retention -- --ignored --nocapture
-	LARDER_CHURN_MIB=4096 $(CARGO) test --locked --release --test suite churn -- --nocapture
-	LARDER_KILLS=300 $(CARGO) test --locked --release --test suite warm_restart::restarts_under_load -- --nocapture
-	LARDER_DEFAULT_TIMES=1 $(CARGO) test --locked --release --test suite cluster::etcd
+		$(SOAK_TEST) --test suite refill::a_full -- --include-ignored --nocapture --test-threads 1
+
+soak-retention:
+	$(SOAK_TEST) --test suite retention -- --ignored --nocapture
 
 clean: ## Remove everything that was built or installed in this folder
 	$(CARGO) clean
