@@ -98,10 +98,11 @@ help:
 		/^[a-z-]+:.*## / { printf "  make %-19s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 # On a terminal, larderd itself prints the addresses and how to try it. The log says it elsewhere.
+# Only this target builds incrementally, because the other users of the profile build once.
 run: rust ## Build larderd and serve 127.0.0.1:11211, with the dashboard on port 9150
 	@[ -t 1 ] || export LARDER_VERBOSE=1; \
-	exec $(CARGO) run --profile make-run --no-default-features --locked --bin larderd -- -l 127.0.0.1 -p 11211 \
-		--admin $(ADMIN) $(AS_ROOT) $(ARGS)
+	exec $(CARGO) run --profile make-run --config profile.make-run.incremental=true --no-default-features --locked \
+		--bin larderd -- -l 127.0.0.1 -p 11211 --admin $(ADMIN) $(AS_ROOT) $(ARGS)
 
 install-client: rust ## Install the client `larder` in ~/.cargo/bin
 	$(CARGO) install --profile make-run --locked --path . --bin larder
