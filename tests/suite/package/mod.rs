@@ -401,8 +401,7 @@ fn render(values: &[&str]) -> Result<String, String> {
 }
 
 fn render_chart(chart: &Path, values: &[&str]) -> Result<String, String> {
-    let program = Path::new(env!("CARGO_MANIFEST_DIR")).join(".venv/bin/helm");
-    let mut command = Command::new(program);
+    let mut command = Command::new(in_path("helm"));
     command.args(["template", "cache", "--namespace", "web"]);
     command.arg(chart);
     for value in values {
@@ -460,9 +459,8 @@ fn pod_template(manifests: &str) -> &str {
 
 #[test]
 fn the_helm_chart_is_valid() {
-    needs!("Python clients");
-    let program = Path::new(env!("CARGO_MANIFEST_DIR")).join(".venv/bin/helm");
-    let mut lint = Command::new(program);
+    needs!("helm");
+    let mut lint = Command::new(in_path("helm"));
     lint.args(["lint", "--strict"]);
     let (code, output) = run(lint.arg(packaging().join("kubernetes/larder")), "");
     assert_eq!(code, Some(0), "{output}");
@@ -509,7 +507,7 @@ fn the_helm_chart_is_valid() {
 
 #[test]
 fn scaling_the_chart_extends_the_node_list_and_restarts_no_pod() {
-    needs!("Python clients");
+    needs!("helm");
     let list = |count: usize| -> String {
         let names = (0..count).map(|index| {
             format!("    cache-larder-{index}.cache-larder.web.svc.cluster.local.:11211\n")
@@ -534,7 +532,7 @@ fn scaling_the_chart_extends_the_node_list_and_restarts_no_pod() {
 
 #[test]
 fn another_source_of_the_node_list_replaces_that_of_the_chart() {
-    needs!("Python clients");
+    needs!("helm");
     for (argument, replaces) in [
         ("--cluster-dns=_memcache._tcp.cache", true),
         ("--cluster-dns-names=/etc/nodes", true),
@@ -554,7 +552,7 @@ fn another_source_of_the_node_list_replaces_that_of_the_chart() {
 
 #[test]
 fn a_replicating_pod_has_the_same_name_for_itself_its_peers_and_its_clients() {
-    needs!("Python clients");
+    needs!("helm");
     let domain = "cache-larder.web.svc.cluster.local";
     for value in [CHART_RULES, "extraArgs={--copies=shop:_session_id:=dalli}"] {
         let all = manifests(&[value]);
@@ -584,7 +582,7 @@ fn a_replicating_pod_has_the_same_name_for_itself_its_peers_and_its_clients() {
 
 #[test]
 fn the_chart_passes_credentials_to_replication() {
-    needs!("Python clients");
+    needs!("helm");
     let credentials = "replication.user=node,replication.passwordFile=/p,replication.caFile=/a,\
                        replication.certFile=/c,replication.keyFile=/k";
     let all = manifests(&[CHART_RULES, credentials]);
@@ -603,7 +601,7 @@ fn the_chart_passes_credentials_to_replication() {
 
 #[test]
 fn limits_of_the_chart_can_have_units() {
-    needs!("Python clients");
+    needs!("helm");
     for cpu in ["2", "0.5", "500m"] {
         let all = manifests(&[&format!("cpu={cpu}")]);
         assert!(all.contains(&format!("cpu: \"{cpu}\"\n")), "{all}");
@@ -630,7 +628,7 @@ fn limits_of_the_chart_can_have_units() {
 
 #[test]
 fn the_chart_refuses_unknown_names_and_wrong_values() {
-    needs!("Python clients");
+    needs!("helm");
     for value in [
         "memorylimit=1024",
         "resources.limit.cpu=1",
@@ -665,7 +663,7 @@ fn the_chart_refuses_unknown_names_and_wrong_values() {
 
 #[test]
 fn the_configuration_endpoint_of_the_chart_is_one_address_for_the_ready_nodes() {
-    needs!("Python clients");
+    needs!("helm");
     let all = manifests(&[]);
     let service = object(&all, "Service", "cache-larder-discovery");
     assert!(service.contains("selector:\n    app.kubernetes.io/name: larder\n"));
@@ -677,7 +675,7 @@ fn the_configuration_endpoint_of_the_chart_is_one_address_for_the_ready_nodes() 
 /// `make test-kubernetes` covers existing releases, which keep their policy.
 #[test]
 fn a_new_release_that_replicates_manages_its_pods_in_order() {
-    needs!("Python clients");
+    needs!("helm");
     let cases: [(&[&str], &str, bool); 4] = [
         (&[], "Parallel", false),
         (&["pair=true"], "OrderedReady", false),
@@ -697,7 +695,7 @@ fn a_new_release_that_replicates_manages_its_pods_in_order() {
 
 #[test]
 fn the_chart_takes_the_usual_values_for_its_pods() {
-    needs!("Python clients");
+    needs!("helm");
     assert!(pod_template(&manifests(&[])).contains("topologyKey: topology.kubernetes.io/zone\n"));
     let all = manifests(&[
         "pair=true,priorityClassName=high,resources.limits.memory=3Gi",
@@ -729,7 +727,7 @@ fn the_chart_takes_the_usual_values_for_its_pods() {
 
 #[test]
 fn the_chart_fits_into_other_clusters() {
-    needs!("Python clients");
+    needs!("helm");
     // OpenShift selects the user and the group.
     let all = manifests(&["podSecurityContext.runAsNonRoot=true"]);
     assert!(
@@ -779,7 +777,7 @@ fn the_chart_fits_into_other_clusters() {
 /// StatefulSet.
 #[test]
 fn the_helm_chart_can_take_over_the_cluster_of_a_manifest() {
-    needs!("Python clients");
+    needs!("helm");
     let values = ["fullnameOverride=cache", "selectorLabels.app=cache"];
     let manifests = manifests(&values);
     let count = |text: &str| manifests.matches(text).count();

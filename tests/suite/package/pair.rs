@@ -84,7 +84,7 @@ fn the_nodes_of_the_compose_file_have_the_names_that_haproxy_uses() {
 
 #[test]
 fn haproxy_and_larderd_accept_what_the_chart_renders() {
-    needs!("Python clients", "haproxy");
+    needs!("helm", "haproxy");
     let all = manifests(&[PAIR, "connLimit=2k"]);
     let config_map = object(&all, "ConfigMap", "cache-larder-haproxy");
     let (_, config) = config_map.split_once("haproxy.cfg: |\n").expect("a file");
@@ -110,7 +110,7 @@ fn haproxy_and_larderd_accept_what_the_chart_renders() {
 
 #[test]
 fn clients_of_the_chart_reach_a_pair_only_through_haproxy() {
-    needs!("Python clients");
+    needs!("helm");
     let all = manifests(&[PAIR]);
     let service = object(&all, "Service", "cache-larder");
     assert!(service.contains("selector:\n    app.kubernetes.io/name: larder-haproxy\n"));
@@ -147,7 +147,7 @@ fn clients_of_the_chart_reach_a_pair_only_through_haproxy() {
 
 #[test]
 fn the_sidecar_of_the_example_gets_a_configuration_and_may_reach_the_nodes() {
-    needs!("Python clients", "haproxy");
+    needs!("helm", "haproxy");
     let values = [PAIR, "haproxy.sidecar=true", "haproxy.replicas=0"];
     let all = manifests(&values);
     let config_map = object(&all, "ConfigMap", "cache-larder-sidecar");
@@ -170,7 +170,7 @@ fn the_sidecar_of_the_example_gets_a_configuration_and_may_reach_the_nodes() {
 
 #[test]
 fn the_chart_refuses_a_pair_with_the_values_of_a_cluster() {
-    needs!("Python clients");
+    needs!("helm");
     for (value, wanted) in [
         (CHART_RULES, "remove replication.rules"),
         ("extraArgs={--copies=s:=dalli}", "--copies from extraArgs"),

@@ -39,6 +39,10 @@ pub(crate) use needs;
 
 /// Reports the test as skipped if a program or group of clients is not installed.
 pub(crate) fn is_missing(names: &[&str]) -> bool {
+    if names.contains(&"helm") && !cfg!(target_arch = "x86_64") && !is_installed("helm") {
+        skip("helm is not in PATH, and `make deps` installs it only on x86-64");
+        return true;
+    }
     if std::env::var_os("LARDER_REQUIRE_DEPS").is_some() {
         return false;
     }
@@ -80,6 +84,10 @@ fn find(name: &str) -> Option<PathBuf> {
         && let Some(program) = std::env::var_os("LARDER_HAPROXY")
     {
         return Some(program.into());
+    }
+    let pinned_helm = root().join(".venv/bin/helm");
+    if name == "helm" && pinned_helm.is_file() {
+        return Some(pinned_helm);
     }
     let path = std::env::var_os("PATH").unwrap_or_default();
     // Unpacked Debian packages. Installing them would start services.
