@@ -9,8 +9,8 @@
 //! * `LARDER_DAEMON=FILE`: test this `larderd`, such as a release build.
 //! * `LARDER_HAPROXY=FILE`: put this HAProxy in front of pairs instead of the one in `PATH`.
 //! * `LARDER_TRANSCRIPT=WORD`: run only transcripts with this word in their name.
-//! * `LARDER_SEED=N`: seed of the random requests that are compared with memcached, of the simulations, and of the
-//!   fault histories of a pair.
+//! * `LARDER_SEED=N`: seed of the random requests that are compared with memcached, of the simulations, of random
+//!   traffic, and of the fault histories of a pair.
 //! * `LARDER_PAIR_EPISODES=N`: fault episodes of a pair in `make soak`, default 200.
 //! * `LARDER_NODE_CHANGES=N`: simulated rebalances, default 10,000. Set it with `make soak NODE_CHANGES=N`.
 //! * `LARDER_COPY_HISTORIES=N`, `LARDER_COPY_NODE_CHANGES=N`: simulated fault histories and rebalances with

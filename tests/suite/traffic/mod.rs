@@ -180,11 +180,13 @@ impl Setting {
     }
 }
 
-/// Those of the matching settings that should run, and a seed to repeat.
+/// Those of the matching settings that should run, and a seed that replaces theirs.
 fn selected(matches: fn(&Setting) -> bool) -> (Vec<&'static Setting>, Option<u64>) {
     let settings = SETTINGS.iter().filter(|setting| matches(setting));
     let Ok(text) = std::env::var("LARDER_TRAFFIC") else {
-        return (settings.collect(), None);
+        let seed = std::env::var("LARDER_SEED").ok();
+        let seed = seed.map(|text| text.parse().expect("a number"));
+        return (settings.collect(), seed);
     };
     let (name, seed) = text.split_once(':').unwrap_or((&text, "1"));
     assert!(
