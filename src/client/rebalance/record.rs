@@ -55,11 +55,14 @@ impl RebalanceRecord {
         )
     }
 
+    pub(super) fn start_cas(&self, node: NodeIndex) -> Option<u64> {
+        self.start_cas_values.get(node).copied().flatten()
+    }
+
     /// Which of the first `count` nodes had failed when the rebalance began.
     pub(super) fn failed_nodes(&self, count: usize) -> Vec<NodeIndex> {
         // Earlier releases leave out trailing nodes that were unreachable.
-        let has_failed =
-            |node: &NodeIndex| self.start_cas_values.get(*node).is_none_or(Option::is_none);
+        let has_failed = |node: &NodeIndex| self.start_cas(*node).is_none();
         (0..count).filter(has_failed).collect()
     }
 

@@ -225,12 +225,7 @@ impl<'p> Rebalance<'p> {
         for (node, state) in &mut self.nodes {
             // The record has no starting CAS value for a node that was unreachable when the migration began, so treat
             // all of that node's items as newly written.
-            state.start_cas = record
-                .start_cas_values
-                .get(*node)
-                .copied()
-                .flatten()
-                .unwrap_or(0);
+            state.start_cas = record.start_cas(*node).unwrap_or(0);
         }
         self.is_published = is_published;
         self.cas_range = MigrationCasRange::begin(self.options.unix_us, 0).after(record.cas_range);
@@ -709,12 +704,13 @@ impl<'p> Rebalance<'p> {
         for node in reachable {
             let item = self.channel.get(node, NODE_CHANGE_RECORD.to_vec()).await;
             let record = item.map(|(_, bytes)| RebalanceRecord::parse(&bytes, 0));
+            // A node without this rebalance's record has lost its items, so everything that it has now is newly
+            // written. If a coordinator was killed while it recorded that, only the node's own record may say so.
+            let recorded = record
+                .filter(|record| record.cas_range.first == self.cas_range.first)
+                .and_then(|record| record.start_cas(node));
             let state = self.nodes.entry(node).or_default();
-            if record.is_none_or(|record| record.cas_range.first != self.cas_range.first) {
-                // The node no longer has this rebalance's record, so it has lost its items in the meantime. Treat
-                // everything that it has now as newly written.
-                state.start_cas = 0;
-            }
+            state.start_cas = state.start_cas.min(recorded.unwrap_or(0));
         }
         self.store_record(RebalanceStage::Published).await?;
         // Discard the client writes that the change feed has buffered. Their order across nodes is unknown by now, and

@@ -790,3 +790,35 @@ impl SimulatedCluster {
         Ok(())
     }
 }
+
+/// Random runs rarely kill the coordinator while it updates the progress record on one node after another.
+#[test]
+fn a_write_to_a_node_that_restarted_empty_is_noticed_whenever_the_coordinator_is_killed() {
+    for step_count in 0..100 {
+        let mut cluster = SimulatedCluster::new(Choices::new(&[]), None, true);
+        let key = (0..KEYS.len()).find(|key| cluster.node_for(0, *key) == 0);
+        let key = key.unwrap();
+        // After the restart, the node assigns lower CAS values than these.
+        for _ in 0..100 {
+            cluster.write(0, key, Some(b"old".to_vec()));
+        }
+        cluster.begin(&[3], Certainty::Seen).unwrap();
+        while cluster.list != [3] {
+            cluster.coordinator_step().unwrap();
+        }
+        cluster.clients[0].refreshes = Some(cluster.now + REFRESH);
+        cluster.stop_node(0, DELAY_MAX, true, |_| true);
+        while !cluster.serves(0, key) {
+            cluster.coordinator_step().unwrap();
+        }
+        for _ in 0..step_count {
+            cluster.coordinator_step().unwrap();
+        }
+        cluster.write(0, key, Some(b"new".to_vec()));
+        cluster.kill();
+
+        cluster.begin(&[3], Certainty::Seen).unwrap();
+        while cluster.coordinator_step().unwrap().is_none() {}
+        assert!(cluster.check_all().is_ok(), "{}", cluster.trace());
+    }
+}
