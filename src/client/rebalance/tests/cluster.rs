@@ -586,11 +586,11 @@ impl SimulatedCluster {
             }
             self.lost = None;
         }
-        let is_running = self
+        let will_continue = self
             .coordinators
             .iter()
-            .any(|coordinator| !coordinator.is_suspended);
-        let may_lose = is_running || self.has_record(Some(node_index));
+            .any(SimulatedCoordinator::survives_node_failure);
+        let may_lose = will_continue || self.has_record(Some(node_index));
         let is_empty = self.choices.below(2) == 0 && may_lose && self.may_lose_items(node_index);
         let down = Duration::from_millis(1 + self.choices.below(60) as u64);
         self.trace_event(|| format!("node {node_index} is down for {down:?}, empty: {is_empty}"));

@@ -246,6 +246,11 @@ impl SimulatedCoordinator {
         &self.about
     }
 
+    /// Whether the coordinator is running, and would continue with the other nodes if one failed now.
+    pub(super) fn survives_node_failure(&self) -> bool {
+        !self.is_suspended && self.channel.is_interruptible.get()
+    }
+
     /// Whether the coordinator may be between a lock check and the write that relies on it. A long suspension at that
     /// point is not simulated.
     pub(super) fn is_storing(&self) -> bool {
