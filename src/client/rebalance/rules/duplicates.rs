@@ -20,7 +20,7 @@ use crate::client::rebalance::record::{RebalanceRecord, RebalanceStage};
 
 /// What has happened to an item since the rebalance that left the duplicates.
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub(super) enum ItemAge {
+enum ItemAge {
     Unchanged,
     Written,
     /// The CAS value was chosen by a client or by an interrupted rebalance.
@@ -28,6 +28,7 @@ pub(super) enum ItemAge {
 }
 
 /// The CAS values that the last rebalance has left on the nodes.
+#[derive(Clone)]
 pub(super) struct Duplicates {
     cas_range: MigrationCasRange,
     /// For each reachable node of the old list.
@@ -35,7 +36,7 @@ pub(super) struct Duplicates {
 }
 
 impl Duplicates {
-    pub(super) fn age(&self, node: NodeIndex, cas: u64) -> ItemAge {
+    fn age(&self, node: NodeIndex, cas: u64) -> ItemAge {
         let start_cas = self.start_cas_values[&node];
         if is_counted(cas, start_cas) {
             ItemAge::Written
@@ -59,6 +60,15 @@ fn current_nodes(items: &[(NodeIndex, ItemAge)], owners: &[NodeIndex]) -> Vec<No
 }
 
 impl Rebalance<'_> {
+    /// Whether the last rebalance has left this item as a duplicate, and nobody has written it since.
+    pub(super) fn is_duplicate(&self, node: NodeIndex, cas: u64) -> bool {
+        self.duplicates.as_ref().is_some_and(|duplicates| {
+            duplicates.start_cas_values.contains_key(&node)
+                && !self.cas_range.contains(cas)
+                && duplicates.age(node, cas) == ItemAge::Unchanged
+        })
+    }
+
     /// Reads each node's record of the rebalance with this CAS range.
     pub(super) async fn read_duplicates(&self, cas_range: MigrationCasRange) -> Duplicates {
         let mut start_cas_values = BTreeMap::new();

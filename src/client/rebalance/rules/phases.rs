@@ -21,7 +21,7 @@ use super::cas_range::{MIGRATION_CAS_END, MigrationCasRange};
 use super::channel::{
     CasUpdate, FlushResult, ListFrom, NodeIndex, PublishState, RequestChannel, StoreIf,
 };
-use super::duplicates::{Duplicates, ItemAge};
+use super::duplicates::Duplicates;
 use super::idle_times::{IdleLimit, IdleTimes};
 use super::lock::RebalanceLock;
 use super::node_memory::NodeMemory;
@@ -141,7 +141,7 @@ pub(in crate::client::rebalance) struct Rebalance<'p> {
     /// All client writes up to this time have been migrated.
     synced: Duration,
     /// Set if the last rebalance has left duplicates, and the hashing scheme is still unknown.
-    duplicates: Option<Duplicates>,
+    pub(super) duplicates: Option<Duplicates>,
     pub(in crate::client::rebalance) counts: MigrationCounts,
 }
 
@@ -182,9 +182,8 @@ impl<'p> Rebalance<'p> {
         // the full scan that follows will find them anyway.
         self.channel.changes(None).await;
         self.plan().await?;
-        let duplicates = self.duplicates.take();
-        if let Some(duplicates) = &duplicates {
-            self.remove_stale_duplicates(duplicates).await?;
+        if let Some(duplicates) = self.duplicates.clone() {
+            self.remove_stale_duplicates(&duplicates).await?;
         }
         self.remove_leftovers().await?;
         self.promote_replicas().await?;
@@ -202,7 +201,7 @@ impl<'p> Rebalance<'p> {
             self.nodes.entry(node).or_default().start_cas = start_cas;
         }
         // After an interruption, the next coordinator needs the record of the duplicates to check them again.
-        if duplicates.is_none() {
+        if self.duplicates.is_none() {
             self.store_record(RebalanceStage::Migrating).await?;
         }
         self.sync_all(ListFrom::Start).await?;
@@ -395,10 +394,7 @@ impl<'p> Rebalance<'p> {
     /// The nodes that need room for this item. Of several duplicates only one counts, and only for nodes without one.
     fn planned_targets(&self, node: NodeIndex, item: &ListedItem) -> NodeSet {
         let mut targets = self.routes.targets(&item.key, node);
-        if let Some(duplicates) = &self.duplicates
-            && self.routes.is_in_old_list(node)
-            && duplicates.age(node, item.cas) == ItemAge::Unchanged
-        {
+        if self.is_duplicate(node, item.cas) {
             let owners = self.routes.old_owners(&item.key);
             targets.retain(|target| owners.first() == Some(&node) && !owners.contains(target));
         }

@@ -108,7 +108,7 @@ impl Rebalance<'_> {
                         let Some(cas) = state.cas else { continue };
                         let items = deletions.entry(state.node).or_default();
                         items.push((key.clone(), cas));
-                        if !self.cas_range.contains(cas) {
+                        if !self.cas_range.contains(cas) && !self.is_duplicate(state.node, cas) {
                             // We are deleting a value that a client wrote, and an older value may reach another node in
                             // the meantime. Queue the key as if a client had deleted it, so that the next round deletes
                             // that older value too.
@@ -250,6 +250,18 @@ impl Rebalance<'_> {
         }
         if !source.is_scan() || !is_missing {
             return Decision::Keep;
+        }
+        // The duplicates were complete when this rebalance began. If one is missing now, a client may have deleted it,
+        // and the change feed has yet to report that.
+        let is_duplicate = |state: &KeyState| {
+            state
+                .cas
+                .is_some_and(|cas| self.is_duplicate(state.node, cas))
+        };
+        let is_gone =
+            |state: &KeyState| state.cas.is_none() && self.routes.is_old_owner(key, state.node);
+        if states.iter().any(is_duplicate) && states.iter().any(is_gone) {
+            return Decision::Delete;
         }
         // Until the new list is published, the old nodes are authoritative, even if they have lost the item. A key that
         // is missing on its new node may simply not have been migrated yet.

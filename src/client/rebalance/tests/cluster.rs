@@ -822,3 +822,31 @@ fn a_write_to_a_node_that_restarted_empty_is_noticed_whenever_the_coordinator_is
         assert!(cluster.check_all().is_ok(), "{}", cluster.trace());
     }
 }
+
+#[test]
+fn a_key_that_a_client_deletes_is_not_restored_from_a_duplicate() {
+    for step_count in 0..400 {
+        let mut cluster = SimulatedCluster::new(Choices::new(&[]), None, true);
+        for key in 0..KEYS.len() {
+            cluster.write(0, key, Some(b"old".to_vec()));
+        }
+        cluster.rebalance(&[1, 2]).unwrap();
+        assert_eq!(cluster.certainty, Certainty::Unknown);
+
+        cluster.begin(&[1], Certainty::Unknown).unwrap();
+        for step in 0.. {
+            cluster.coordinator_step().unwrap();
+            if cluster.list == [1] {
+                break;
+            }
+            for (key, name) in KEYS.iter().enumerate() {
+                if step == step_count {
+                    cluster.write(0, key, None);
+                }
+                let node = &cluster.nodes[cluster.node_for(0, key)];
+                let is_present = node.items.contains_key(name.as_bytes());
+                assert_eq!(is_present, step < step_count, "{name}\n{}", cluster.trace());
+            }
+        }
+    }
+}
