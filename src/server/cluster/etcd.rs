@@ -232,6 +232,10 @@ impl EtcdList {
             return Ok(());
         }
         self.is_removed = false;
+        if node_list.nodes().contains(endpoint.node()) {
+            // A join that failed or timed out is no longer needed. Repeating it could undo a later removal.
+            self.must_join = false;
+        }
         if is_running && let Some(lease) = self.lease {
             // Leave standby mode (`--standby`) only once this node has an etcd lease. A node without a lease cannot
             // tell whether an administrator has removed it from the list or etcd has lost its data, so it would rejoin

@@ -153,6 +153,26 @@ fn a_node_that_waits_for_a_restored_etcd_joins_the_newer_list() {
     fleet.await_list(&[0, 1, 2]);
 }
 
+/// The same happens if etcd stores the join of a node, but answers too late.
+#[test]
+fn a_listed_node_whose_join_has_failed_does_not_undo_its_removal() {
+    needs!("etcd");
+    let mut fleet = Fleet::new(Etcd::start(fresh_address(), 1), 2);
+    (0..2).for_each(|index| fleet.start(index, &[]));
+    let version = fleet.await_list(&[0, 1]);
+    fleet.hosts[1].kill();
+    fleet.etcd.kill();
+    // The removal must come before the node reads the list for the second time.
+    fleet.start(1, &["--cluster-etcd-interval=2000"]);
+    fleet.await_log(1, "no list of nodes yet");
+    fleet.etcd.resume();
+    fleet.await_log(1, "etcd is reachable again");
+
+    let request = fleet.replacement(version + 1, &[0]);
+    fleet.connect(0).ask(request, "STORED\r\n");
+    assert_eq!(fleet.await_list(&[0]), version + 1);
+}
+
 /// What etcd has after a mistake of an administrator, or after new nodes have filled an empty etcd.
 #[test]
 fn running_nodes_repair_a_wrong_list() {
