@@ -12,6 +12,7 @@ use super::application::Application;
 use super::sampling::{sampled_fails, sampled_json};
 use crate::support::cli::{command, larder_json, larder_ok};
 use crate::support::process::wait_until;
+use crate::support::random::SeededRandom;
 use crate::support::{Client, Server};
 
 const KEY_COUNT: usize = 6000;
@@ -305,6 +306,17 @@ fn clients_with_an_old_list_prevent_the_next_change_until_they_are_restarted() {
 
 /// Stores items of 1000 bytes on the server on which clients look for them.
 pub(super) fn fill(rules: Rules, servers: &[&Server], prefix: &str, count: usize) -> Vec<String> {
+    fill_with(rules, servers, prefix, count, |size| "v".repeat(size))
+}
+
+/// Like [`fill`], with values that `value_of_size` generates.
+pub(super) fn fill_with(
+    rules: Rules,
+    servers: &[&Server],
+    prefix: &str,
+    count: usize,
+    mut value_of_size: impl FnMut(usize) -> String,
+) -> Vec<String> {
     let keys: Vec<String> = (0..count)
         .map(|number| format!("{prefix}:{number}"))
         .collect();
@@ -320,7 +332,7 @@ pub(super) fn fill(rules: Rules, servers: &[&Server], prefix: &str, count: usize
             .expect("a client");
         client.send(format!(
             "set {key} 0 0 1000 noreply\r\n{}\r\n",
-            "v".repeat(1000)
+            value_of_size(1000)
         ));
     }
     clients.iter_mut().for_each(|(_, client)| client.sync());
@@ -337,17 +349,17 @@ pub(super) fn count(server: &Server, keys: &[String]) -> usize {
 #[test]
 fn a_nearly_full_node_gets_only_items_that_are_used_more_than_its_own() {
     let rules = Rules::Ketama;
-    // With compression, all items would fit.
-    let small = ["-m", "4", "-o", "no_compress"];
-    let servers = [Server::start(&["-m", "64"]), Server::start(&small)];
+    // Compressible values would all fit.
+    let mut random = SeededRandom::from_seed(1);
+    let servers = [Server::start(&["-m", "64"]), Server::start(&["-m", "4"])];
     connect(&servers);
     let both = [&servers[0], &servers[1]];
     // 4 MB in all, for 3.7.
-    let cold = fill(rules, &both, "cold", 2000);
+    let cold = fill_with(rules, &both, "cold", 2000, |size| random.text(size));
     for server in both {
         server.connect().ask("debugtime +1000\r\n", "OK\r\n");
     }
-    let hot = fill(rules, &both, "hot", 2000);
+    let hot = fill_with(rules, &both, "hot", 2000, |size| random.text(size));
     let words = [
         "cluster",
         "leave",

@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use larder::cluster::placement::Client as Rules;
 
-use super::rebalance::{RunningChange, cluster, connect, count, fill, name, node, owner};
+use super::rebalance::{
+    RunningChange, cluster, connect, count, fill, fill_with, name, node, owner,
+};
 use crate::support::Server;
 use crate::support::cli::{larder, larder_fails, larder_json, larder_ok};
+use crate::support::random::SeededRandom;
 use crate::support::server::free_port;
 
 const RULES: Rules = Rules::Gomemcache;
@@ -95,8 +98,9 @@ fn a_nearly_empty_cluster_can_be_changed_repeatedly_without_a_placement() {
 fn a_join_for_all_hashing_schemes_stops_if_the_items_do_not_fit() {
     // The keys of a single node fit every scheme.
     let old = Server::start(&["-m", "64"]);
-    let new = Server::start(&["-m", "4", "-o", "no_compress"]);
-    let keys = fill(RULES, &[&old], "key", 5000);
+    let new = Server::start(&["-m", "4"]);
+    let mut random = SeededRandom::from_seed(1);
+    let keys = fill_with(RULES, &[&old], "key", 5000, |size| random.text(size));
     let join = ["cluster", "join", &node(&new), "--refresh=0.1"];
     larder_fails(&name(&old), &join, 1, "name the clients with --placement");
     assert_eq!(count(&new, &keys), 0);

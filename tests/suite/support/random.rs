@@ -38,4 +38,10 @@ impl SeededRandom {
         }
         text
     }
+
+    /// Random printable text, which the store cannot compress unless other values repeat it.
+    pub(crate) fn text(&mut self, size: usize) -> String {
+        let mut byte = || b'!' + u8::try_from(self.below(94)).expect("less than 94");
+        (0..size).map(|_| char::from(byte())).collect()
+    }
 }

@@ -3,16 +3,18 @@
 use super::set;
 use crate::cluster::pair::{Pair, Role};
 use crate::support::process::wait_until;
+use crate::support::random::SeededRandom;
 
 #[test]
 fn both_nodes_notice_that_the_standby_has_evicted_most_replicas() {
-    let mut pair = Pair::prepare(&["-ono_compress"]);
+    let mut pair = Pair::prepare(&[]);
     pair.start_node(Role::Standby, &["-m4"]);
     pair.start_node(Role::Primary, &["-m64"]);
     pair.await_current();
     let mut client = pair.connect(Role::Primary);
+    let mut random = SeededRandom::from_seed(1);
     for number in 0..1000 {
-        set(&mut client, &format!("k{number}"), &"v".repeat(10_000));
+        set(&mut client, &format!("k{number}"), &random.text(10_000));
     }
     for role in Role::BOTH {
         pair.await_stat(role, "member:primary:curr_items", "1000");

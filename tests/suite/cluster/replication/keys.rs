@@ -37,21 +37,27 @@ impl Keys {
     }
 
     pub(super) fn write(&self, cluster: &Cluster, value: &str) {
-        let size = value.len();
-        let request = |key: &str| format!("set {key} 0 0 {size}\r\n{value}\r\n");
-        self.for_each(cluster, &request, &mut |client| client.expect("STORED\r\n"));
+        self.write_with(cluster, || value.to_owned());
+    }
+
+    pub(super) fn write_with(&self, cluster: &Cluster, mut next_value: impl FnMut() -> String) {
+        let request = |key: &str| {
+            let value = next_value();
+            format!("set {key} 0 0 {}\r\n{value}\r\n", value.len())
+        };
+        self.for_each(cluster, request, &mut |client| client.expect("STORED\r\n"));
     }
 
     pub(super) fn delete(&self, cluster: &Cluster) {
         let request = |key: &str| format!("delete {key}\r\n");
-        self.for_each(cluster, &request, &mut |client| {
+        self.for_each(cluster, request, &mut |client| {
             client.expect("DELETED\r\n");
         });
     }
 
     pub(super) fn read(&self, cluster: &Cluster, expected: &str) -> Reads {
         let mut reads = Reads::default();
-        self.for_each(cluster, &|key| format!("mg {key} v\r\n"), &mut |client| {
+        self.for_each(cluster, |key| format!("mg {key} v\r\n"), &mut |client| {
             let line = client.line();
             if line == "EN" {
                 reads.misses += 1;
@@ -97,7 +103,7 @@ impl Keys {
     fn for_each(
         &self,
         cluster: &Cluster,
-        request: &dyn Fn(&str) -> String,
+        mut request: impl FnMut(&str) -> String,
         read_reply: &mut dyn FnMut(&mut Client),
     ) {
         let nodes = cluster.servers.iter().zip(self.by_node(cluster));

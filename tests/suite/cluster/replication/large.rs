@@ -10,6 +10,7 @@ use super::keys::Keys;
 use super::nodes::{Cluster, link_states};
 use super::proxy::Network;
 use super::restarts::restart_in_turn;
+use crate::support::random::SeededRandom;
 
 /// With this client, every node has replicas on each of its peers.
 const DALLI_RULE: &str = "--copies=session:=dalli";
@@ -64,14 +65,17 @@ fn active_sessions_of_a_full_cache_survive_a_crash() {
     const VALUE_SIZE: usize = 500;
     const ROUNDS_PER_FILL: usize = 20;
     let memory_mb = setting("LARDER_FULL_CACHE_MB", 64);
-    let flags = [DALLI_RULE, &format!("-m{memory_mb}"), "-ono_compress"];
+    let flags = [DALLI_RULE, &format!("-m{memory_mb}")];
     let mut cluster = Cluster::start(3, &flags);
     let value = "v".repeat(VALUE_SIZE);
     let sessions = dalli_keys("session:", 0, 100 * memory_mb);
     sessions.write(&cluster, &value);
     let pages_per_round = 3 * (memory_mb << 20) / VALUE_SIZE / ROUNDS_PER_FILL;
+    // Pages compress to about half their size, so they still fill the cache several times.
+    let mut random = SeededRandom::from_seed(1);
     for round in 0..10 * ROUNDS_PER_FILL {
-        dalli_keys("page:", round * pages_per_round, pages_per_round).write(&cluster, &value);
+        let pages = dalli_keys("page:", round * pages_per_round, pages_per_round);
+        pages.write_with(&cluster, || random.text(VALUE_SIZE / 2).repeat(2));
         sessions.read(&cluster, &value);
     }
     assert!(cluster.servers[1].connect().stat("evictions") > 0);
