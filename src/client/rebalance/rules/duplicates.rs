@@ -36,6 +36,10 @@ pub(super) struct Duplicates {
 }
 
 impl Duplicates {
+    pub(super) fn contains(&self, node: NodeIndex, cas: u64) -> bool {
+        self.start_cas_values.contains_key(&node) && self.age(node, cas) == ItemAge::Unchanged
+    }
+
     fn age(&self, node: NodeIndex, cas: u64) -> ItemAge {
         let start_cas = self.start_cas_values[&node];
         if is_counted(cas, start_cas) {
@@ -62,15 +66,16 @@ fn current_nodes(items: &[(NodeIndex, ItemAge)], owners: &[NodeIndex]) -> Vec<No
 impl Rebalance<'_> {
     /// Whether the last rebalance has left this item as a duplicate, and nobody has written it since.
     pub(super) fn is_duplicate(&self, node: NodeIndex, cas: u64) -> bool {
-        self.duplicates.as_ref().is_some_and(|duplicates| {
-            duplicates.start_cas_values.contains_key(&node)
-                && !self.cas_range.contains(cas)
-                && duplicates.age(node, cas) == ItemAge::Unchanged
-        })
+        let duplicates = self.duplicates.as_ref();
+        duplicates.is_some_and(|it| it.contains(node, cas)) && !self.cas_range.contains(cas)
     }
 
-    /// Reads each node's record of the rebalance with this CAS range.
-    pub(super) async fn read_duplicates(&self, cas_range: MigrationCasRange) -> Duplicates {
+    /// Reads each node's record of the last rebalance, if that one has left duplicates.
+    pub(super) async fn read_duplicates(&self) -> Option<Duplicates> {
+        let last = RebalanceRecord::parse(self.options.found.as_deref()?, 0);
+        if last.stage != RebalanceStage::Duplicates {
+            return None;
+        }
         let mut start_cas_values = BTreeMap::new();
         for node in self.reachable() {
             if self.routes.is_in_old_list(node) {
@@ -81,10 +86,10 @@ impl Rebalance<'_> {
                 start_cas_values.insert(node, start_cas.unwrap_or(0));
             }
         }
-        Duplicates {
-            cas_range,
+        Some(Duplicates {
+            cas_range: last.cas_range,
             start_cas_values,
-        }
+        })
     }
 
     pub(super) async fn record_duplicates(&mut self) -> ClientResult<()> {

@@ -116,7 +116,7 @@ pub(in crate::client::rebalance) struct UnconfirmedItem {
 /// The state machine of one rebalance.
 pub(in crate::client::rebalance) struct Rebalance<'p> {
     pub(in crate::client::rebalance) channel: &'p RequestChannel,
-    options: RebalanceOptions,
+    pub(super) options: RebalanceOptions,
     pub(in crate::client::rebalance) routes: Arc<Routes>,
     pub(in crate::client::rebalance) certainty: Certainty,
     /// Every node that has been reachable at some point, by index.
@@ -304,9 +304,7 @@ impl<'p> Rebalance<'p> {
         {
             match record.stage {
                 RebalanceStage::Migrating => {}
-                RebalanceStage::Duplicates => {
-                    self.duplicates = Some(self.read_duplicates(record.cas_range).await);
-                }
+                RebalanceStage::Duplicates => self.duplicates = self.read_duplicates().await,
                 _ => return Err(ORPHANS_OF_UNKNOWN_SCHEME),
             }
         }
@@ -464,9 +462,15 @@ impl<'p> Rebalance<'p> {
     /// Deletes the leftovers of earlier rebalances: orphaned keys, and items migrated by an interrupted coordinator,
     /// which may be stale by now.
     async fn remove_leftovers(&mut self) -> ClientResult<()> {
+        let duplicates = self.read_duplicates().await;
         for node in self.reachable() {
             let is_leftover = |rebalance: &Self, item: &ListedItem| {
-                let is_orphaned = rebalance.is_orphaned(&item.key, node);
+                // A duplicate is not the write of a client that has failed over, even if the key's owner is down.
+                let is_duplicate = duplicates
+                    .as_ref()
+                    .is_some_and(|it| it.contains(node, item.cas));
+                let is_orphaned = rebalance.is_orphaned(&item.key, node)
+                    || is_duplicate && !rebalance.routes.is_old_owner(&item.key, node);
                 rebalance.cas_range.is_migrated(item.cas)
                     || is_orphaned && rebalance.is_deletable(node)
             };

@@ -850,3 +850,21 @@ fn a_key_that_a_client_deletes_is_not_restored_from_a_duplicate() {
         }
     }
 }
+
+#[test]
+fn stale_duplicates_do_not_replace_the_items_of_a_failed_node() {
+    let mut cluster = SimulatedCluster::new(Choices::new(&[]), None, true);
+    let key = KEYS.iter().position(|name| *name == "lock:1").unwrap();
+    cluster.write(0, key, Some(b"old".to_vec()));
+    cluster.rebalance(&[1, 2]).unwrap();
+    assert!(cluster.nodes[1].items.contains_key(KEYS[key].as_bytes()));
+    assert_eq!(cluster.node_for(0, key), 2);
+    cluster.write(0, key, None);
+
+    cluster.nodes[2].starts = Duration::MAX;
+    cluster.lost = Some(2);
+    cluster.begin(&[1], Certainty::Seen).unwrap();
+    while cluster.coordinator_step().unwrap().is_none() {}
+    assert_eq!(cluster.list, [1]);
+    assert!(cluster.check_all().is_ok(), "{}", cluster.trace());
+}
