@@ -54,6 +54,10 @@ PROFILE = release
 # Packages of the previous release, for `make package-test`.
 PREVIOUS = target/releases/$(LAST_VERSION)
 PREVIOUS_PACKAGES = $(PREVIOUS)/target/package-test
+RELEASED_API = target/api/$(LAST_COMMIT).json
+# Writes the public items of the package in directory $(1) to file $(2). The JSON output of rustdoc is unstable.
+describe_api = RUSTC_BOOTSTRAP=larder $(CARGO) rustdoc --quiet --locked --lib --manifest-path $(1)/Cargo.toml --target-dir target/api \
+	-- -Z unstable-options --output-format json --document-hidden-items --cap-lints allow && mv target/api/doc/larder.json $(2)
 # Virtual machine of `make package-test`: release of Debian, and disk. Raise the number when the disk's packages change.
 DEBIAN ?= bookworm
 DEBIAN_DISK = target/$(DEBIAN)-2.ext4
@@ -203,8 +207,11 @@ test-sanitizer: ## Run the tests of the store with AddressSanitizer; needs a nig
 		--target-dir target/sanitizer store::
 
 # Below version 1.0, the tool would otherwise accept any change in a new minor version. Cargo.toml lists the allowed changes.
-check-api: rust $(TOOLS)/cargo-semver-checks ## Check that the public Rust items of the last release still exist
-	$(TOOLS)/cargo-semver-checks semver-checks --release-type minor --baseline-rev $(LAST_COMMIT) $(ARGS)
+check-api: rust $(TOOLS)/cargo-semver-checks $(RELEASED_API) ## Check that no public Rust item was added or removed since the last release
+	@command -v python3 > /dev/null || { $(call install,python3); }
+	$(call describe_api,.,target/api/current.json)
+	python3 tests/new_public_items.py $(RELEASED_API) target/api/current.json
+	$(TOOLS)/cargo-semver-checks semver-checks --default-features --release-type minor --baseline-rev $(LAST_COMMIT) $(ARGS)
 
 # The second build is that of `make run`. Its output is searched for warnings, because RUSTFLAGS would rebuild everything.
 check-msrv: ## Check all targets with the oldest supported Rust; MSRV_TOOLCHAIN=DIR selects it without rustup
@@ -329,6 +336,11 @@ clean: ## Remove everything that was built or installed in this folder
 # Cargo tools. They run briefly, so optimizing them would cost more time than it saves.
 $(TOOLS)/%:
 	CARGO_PROFILE_DEV_DEBUG=false $(CARGO) install --quiet --locked --debug --force --root $(dir $(@D)) $(filter $*@%,$(TOOL_VERSIONS))
+
+$(RELEASED_API):
+	mkdir -p $(PREVIOUS)
+	git archive $(LAST_COMMIT) | tar -x -C $(PREVIOUS)
+	$(call describe_api,$(PREVIOUS),$@)
 
 $(PREVIOUS_PACKAGES)/.ready: | $(TOOLS)/cargo-deb $(TOOLS)/cargo-generate-rpm
 	mkdir -p $(PREVIOUS)

@@ -38,6 +38,9 @@
 //!
 //! # Changes to the public API
 //!
+//! The library exists for the two programs. Released items stay, but the API does not grow: what tests and benchmarks
+//! need goes into the hidden module `internal`, and `make check-api` rejects any other new public item.
+//!
 //! Renamed items keep their old paths as deprecated aliases. `cluster::copies`, `NodeCopies` and the `*copies` methods
 //! of `Shared` are deprecated, and still run the replication engine of 0.5.0. These changes in 0.5.0 have no alias:
 //!
@@ -64,6 +67,9 @@ pub mod config;
 pub mod daemon;
 #[cfg(test)]
 mod fuzz_tests;
+#[cfg(feature = "internal")]
+#[doc(hidden)]
+pub mod internal;
 pub mod limits;
 mod miss_cause;
 mod named_enum;
