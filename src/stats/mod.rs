@@ -76,12 +76,12 @@ impl Counter {
 }
 
 macro_rules! counters {
-    ($($(#[$doc:meta])* $name:ident: $kind:ident $($meaning:literal)?,)*) => {
+    ($($(#[$doc:meta])* $vis:vis $name:ident: $kind:ident $($meaning:literal)?,)*) => {
         /// The counters of one worker.
         #[derive(Debug, Default)]
         #[repr(align(128))]
         pub struct Counters {
-            $($(#[$doc])* pub $name: Counter,)*
+            $($(#[$doc])* $vis $name: Counter,)*
             /// By slab class, as in `stats slabs`. Index 0 is unused.
             pub classes: ByClass,
             pub latency: Latency,
@@ -94,7 +94,7 @@ macro_rules! counters {
         /// Sum over workers.
         #[derive(Clone, Debug, Default)]
         pub struct Totals {
-            $($(#[$doc])* pub $name: u64,)*
+            $($(#[$doc])* $vis $name: u64,)*
             pub classes: Vec<ClassTotals>,
             pub latency: LatencyTotals,
             pub ttl: TtlTotals,
@@ -138,72 +138,72 @@ macro_rules! counters {
 // and in the documentation of each.
 counters! {
     /// Keys requested by `get`, `gets`, `mg` and the binary gets. `mg` with the flag `p` is not counted.
-    cmd_get: count,
-    cmd_set: count,
+    pub cmd_get: count,
+    pub cmd_set: count,
     /// Touched keys, including get-and-touch.
-    cmd_touch: count,
+    pub cmd_touch: count,
     /// `config get`, in any protocol.
-    cmd_config_get: count,
-    cmd_config_set: count,
-    cmd_flush: count,
-    cmd_meta: count,
-    get_hits: count,
-    get_misses: count,
+    pub cmd_config_get: count,
+    pub cmd_config_set: count,
+    pub cmd_flush: count,
+    pub cmd_meta: count,
+    pub get_hits: count,
+    pub get_misses: count,
     /// Misses because of an expired item.
-    get_expired: count,
+    pub get_expired: count,
     /// Misses because of a flushed item.
-    get_flushed: count,
-    delete_misses: count,
-    delete_hits: count,
-    incr_misses: count,
-    incr_hits: count,
-    decr_misses: count,
-    decr_hits: count,
-    cas_misses: count,
-    cas_hits: count,
-    cas_badval: count,
-    touch_hits: count,
-    touch_misses: count,
+    pub get_flushed: count,
+    pub delete_misses: count,
+    pub delete_hits: count,
+    pub incr_misses: count,
+    pub incr_hits: count,
+    pub decr_misses: count,
+    pub decr_hits: count,
+    pub cas_misses: count,
+    pub cas_hits: count,
+    pub cas_badval: count,
+    pub touch_hits: count,
+    pub touch_misses: count,
     /// Values larger than `item_size_max`.
-    store_too_large: count,
-    store_no_memory: count,
-    auth_cmds: count,
-    auth_errors: count,
+    pub store_too_large: count,
+    pub store_no_memory: count,
+    pub auth_cmds: count,
+    pub auth_errors: count,
     /// Requests denied by an ACL.
-    denied_requests: count,
+    pub denied_requests: count,
     /// Requests refused by a user's rate limit.
-    limited_requests: count,
-    limited_connections: count "Authentications refused because the user was at its connection limit (conns=).",
+    pub limited_requests: count,
+    pub limited_connections: count "Authentications refused because the user was at its connection limit (conns=).",
     /// Connections closed because the client did not authenticate in time.
-    login_timeouts: count,
+    pub login_timeouts: count,
     /// Connections closed by the idle timeout.
-    idle_kicks: count,
-    bytes_read: count,
-    bytes_written: count,
+    pub idle_kicks: count,
+    pub bytes_read: count,
+    pub bytes_written: count,
     /// Event loop iterations.
-    passes: count,
+    pub passes: count,
     /// Request batches, that is, the number of times that a connection was served.
-    turns: count,
+    pub turns: count,
     /// Requests answered, counting text command lines and binary packets.
-    requests: count,
+    pub requests: count,
     /// Request batches cut short by the `-R` limit.
-    conn_yields: count,
+    pub conn_yields: count,
     /// Replies refused because reply buffers were at their memory limit.
-    response_obj_oom: count,
+    pub response_obj_oom: count,
     /// Requests refused because read buffers were at their memory limit.
-    read_buf_oom: count,
+    pub read_buf_oom: count,
     /// Connections closed because the client did not read its replies.
-    slow_client_closed: count,
+    pub slow_client_closed: count,
     /// TLS handshakes without session resumption.
-    ssl_new_sessions: count,
-    ssl_handshake_errors: count,
+    pub ssl_new_sessions: count,
+    pub ssl_handshake_errors: count,
     /// TLS errors after the handshake.
-    ssl_proto_errors: count,
-    curr_connections: gauge,
-    total_connections: count,
+    pub ssl_proto_errors: count,
+    pub curr_connections: gauge,
+    pub total_connections: count,
     /// Buffers held by connections of this worker.
-    buffers: gauge,
-    buffer_bytes: gauge,
+    pub buffers: gauge,
+    pub buffer_bytes: gauge,
 }
 
 macro_rules! class_counters {

@@ -402,12 +402,12 @@ pub struct DumpCursor {
 /// Defines a struct of counters. When two are merged, the fields of the first list are summed, and those of the second
 /// list take the maximum. A string after a name describes and exports the counter, as in `src/stats/mod.rs`.
 macro_rules! counters {
-    ($(#[$about:meta])* $type:ident; $($(#[$doc:meta])* $sum:ident $($meaning:literal)?,)*; $($(#[$max_doc:meta])* $max:ident,)*) => {
+    ($(#[$about:meta])* $type:ident; $($(#[$doc:meta])* $vis:vis $sum:ident $($meaning:literal)?,)*; $($(#[$max_doc:meta])* $max_vis:vis $max:ident,)*) => {
         $(#[$about])*
         #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
         pub struct $type {
-            $($(#[$doc])* pub $sum: u64,)*
-            $($(#[$max_doc])* pub $max: u32,)*
+            $($(#[$doc])* $vis $sum: u64,)*
+            $($(#[$max_doc])* $max_vis $max: u32,)*
         }
 
         impl $type {
@@ -427,55 +427,55 @@ counters! {
     /// Counters of one or more slab classes.
     SlabCounters;
     /// Sum of logical sizes.
-    mem_requested,
-    evicted,
+    pub mem_requested,
+    pub evicted,
     /// Evicted items that had an expiry.
-    evicted_nonzero,
-    evicted_unfetched,
+    pub evicted_nonzero,
+    pub evicted_unfetched,
     /// Evicted items that were hit recently.
-    evicted_active,
+    pub evicted_active,
     /// Requests rejected because memory was full.
-    out_of_memory,
+    pub out_of_memory,
     /// Expired items that were freed.
-    reclaimed,
-    expired_unfetched,
+    pub reclaimed,
+    pub expired_unfetched,
     /// Expired items freed by the background expiry scan, the equivalent of memcached's LRU crawler.
-    crawler_reclaimed,
-    crawler_items_checked,
+    pub crawler_reclaimed,
+    pub crawler_items_checked,
     /// Items at an LRU tail that could not be evicted because they were being sent.
-    lru_tail_pinned,
-    moves_to_cold,
-    moves_to_warm,
+    pub lru_tail_pinned,
+    pub moves_to_cold,
+    pub moves_to_warm,
     /// Moves to the head of the same queue.
-    moves_within_lru,
+    pub moves_within_lru,
     /// Evictions that a request had to do itself.
-    direct_reclaims,
+    pub direct_reclaims,
     ;
     /// Seconds since the last access of the item that was evicted last.
-    evicted_time_s,
+    pub evicted_time_s,
 }
 
 counters! {
     /// Counters that belong to no slab class.
     StoreCounters;
-    total_items,
-    store_expired "Values that were already expired when they were stored. A common cause is a TTL above 30 days, which is read as a Unix time.",
-    malloc_fails,
+    pub total_items,
+    pub store_expired "Values that were already expired when they were stored. A common cause is a TTL above 30 days, which is read as a Unix time.",
+    pub malloc_fails,
     /// Maintenance steps that rebalance the HOT, WARM and COLD queues.
-    maintainer_juggles,
+    pub maintainer_juggles,
     /// Fetches that returned the stale value of an item in its grace period.
-    grace_hits,
+    pub grace_hits,
     /// Fetches in a grace period that returned a miss, so that the client would recompute the value.
-    grace_misses,
+    pub grace_misses,
     /// Requests for items whose flash page had been overwritten.
-    flash_misses,
-    slabs_moved,
+    pub flash_misses,
+    pub slabs_moved,
     /// Items that were relocated to empty their memory page for reassignment.
-    reassign_rescues,
+    pub reassign_rescues,
     /// Chunks of large items that were relocated to empty their memory page for reassignment.
-    reassign_chunk_rescues,
+    pub reassign_chunk_rescues,
     /// Items that were evicted to empty their memory page for reassignment.
-    reassign_evictions,
+    pub reassign_evictions,
     ;
 }
 
