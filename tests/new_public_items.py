@@ -2,7 +2,8 @@
 
 Usage: new_public_items.py RELEASED.json CURRENT.json, both from rustdoc with `--document-hidden-items`.
 
-Enum variants and trait implementations are exempt, because they cannot be private.
+Enum variants and trait implementations are exempt, because they cannot be private. So are the fields of settings: a
+private one would break every program that writes `Config { tcp_port, ..Config::default() }`.
 """
 
 import json
@@ -56,6 +57,8 @@ class Library:
                 if export["is_glob"] and "module" in item["inner"]:
                     yield from self.paths(item, prefix)
                     continue
+            if "struct_field" in item["inner"] and prefix.endswith("Config"):
+                continue
             path = f"{prefix}::{name}"
             # A method can have the name of a field, and a function that of a module.
             yield f"{path}()" if "function" in item["inner"] else path
@@ -65,7 +68,7 @@ class Library:
 def public_paths(file: str) -> set[str]:
     library = Library(file)
     paths = set(library.paths(library.root, "larder"))
-    known = {"larder::store::Store::new()", "larder::config::Config::admin"}
+    known = {"larder::store::Store::new()", "larder::store::Pin::remaining"}
     if not known <= paths:
         sys.exit(f"{file} lacks {known - paths}: has the format of rustdoc changed?")
     return paths
