@@ -721,6 +721,8 @@ fn a_burst_of_a_new_size_takes_the_oldest_items_of_every_class() {
 #[test]
 fn a_search_for_a_page_examines_few_classes() {
     let store = store(&testing::config(16));
+    // All values begin alike, so a dictionary would make them fit.
+    store.set_packing(0);
     let text = noise(16_000);
     let mut stored_size = 0;
     for number in 0..200_000_u32 {
