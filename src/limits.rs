@@ -51,8 +51,12 @@ pub const COPY_SIZE_MAX: usize = 32 << 10;
 /// store needs no extra system call, so it pays off for smaller values.
 pub const COPY_ALONE_MAX: usize = 3 << 10;
 
-/// Longest value that is compressed, in bytes. Longer values are sent directly from the store.
+/// Longest value that is compressed with a dictionary, in bytes. Such a value cannot be pinned.
 pub const COMPRESSED_VALUE_SIZE_MAX: usize = COPY_ALONE_MAX;
+
+/// Default of `--compress-size-max`, in bytes. It bounds the buffer of a compression thread, and the time for which a
+/// bulk load keeps a worker from its other clients.
+pub(crate) const COMPRESS_SIZE_MAX_DEFAULT: u32 = 4 << 20;
 
 /// High-water mark for buffered replies, in bytes. At this size, a session pauses until its output is flushed.
 pub const OUTPUT_SIZE_HIGH: usize = 64 << 10;

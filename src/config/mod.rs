@@ -43,7 +43,7 @@ use self::defaults::with_defaults;
 use self::flash::FlashConfig;
 use self::tls::{ListenTls, TlsConfig, verify};
 use crate::cluster::Advertise;
-use crate::limits::PORT_DEFAULT;
+use crate::limits::{COMPRESS_SIZE_MAX_DEFAULT, PORT_DEFAULT};
 use crate::named_enum::named_enum;
 use crate::stats::sampler::Sampling;
 use crate::store::{PrefixTimes, StoreConfig};
@@ -100,6 +100,8 @@ with_defaults! {
             compress: true,
             ..StoreConfig::default()
         },
+        /// In bytes.
+        pub compress_size_max: u32 = COMPRESS_SIZE_MAX_DEFAULT,
         pub memory_file: Option<PathBuf>,
         pub keep_memory: bool,
         pub snapshot_file: Option<PathBuf>,

@@ -95,7 +95,7 @@ impl Reload {
         }
     }
 
-    /// Logs a message if compression is disabled because some users are limited to key prefixes.
+    /// Logs a message if small values are not compressed because some users are limited to key prefixes.
     pub(super) fn log_compression(&self) {
         let users = self.shared.authenticator.users();
         if self.config.store.compress && users.is_some_and(|users| users.are_separated()) {
@@ -105,8 +105,8 @@ impl Reload {
                 } else {
                     Level::Info
                 },
-                "new values are not compressed: users are limited to key prefixes, and the size of a compressed value \
-                 shows if others have stored a similar one"
+                "new values of up to 3 KiB are not compressed: users are limited to key prefixes, and a shared \
+                 dictionary would show if others have stored similar values"
             );
         }
     }

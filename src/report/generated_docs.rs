@@ -352,7 +352,7 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
             ),
             (
                 "acl_prefix_users",
-                "number of users whose ACL has key prefixes. Any such ACL disables compression",
+                "number of users whose ACL has key prefixes. Any such ACL disables the compression of small values",
             ),
             (
                 "acl_prefix_user",
@@ -360,11 +360,11 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
             ),
             (
                 "acl_items",
-                "current number of items. Present only while an ACL disables compression",
+                "current number of items. Present only while there is such an ACL",
             ),
             (
                 "acl_compressed_items",
-                "items that would fit into the same memory if no ACL disabled compression",
+                "items that would fit into the same memory without such ACLs",
             ),
             ("sampled_one_in", "one in this many keys is tracked"),
             ("sampled_keys", "number of tracked keys"),

@@ -260,9 +260,13 @@ pub(crate) const SIZES: List = List {
             (true, true) => format!(
                 "Compression fits {times} of these items, and starts when less than a quarter of the memory is free."
             ),
-            (true, false) => "Cold values of 48 bytes to 3 KiB are compressed while memory is short, unless they do not shrink."
-                .to_owned(),
-            (false, true) => format!("With `-o compress`, the same memory would hold {times} items."),
+            (true, false) => {
+                "Cold values are compressed while memory is short, unless they do not shrink."
+                    .to_owned()
+            }
+            (false, true) => {
+                format!("With `-o compress`, the same memory would hold {times} items.")
+            }
             (false, false) => String::new(),
         };
         let sentences = [sampled, compressed].into_iter();

@@ -579,7 +579,9 @@ fn store_block(
         let value_size = u32::try_from(value.len()).unwrap_or(u32::MAX);
         PutReply::rejected(PutStatus::NotStored, value_size, 0)
     } else if ctx.compresses_puts {
-        writer.put_compressed(put, value)
+        let stored = writer.put_compressed(put, value);
+        ctx.store().compress_loaded(key, value.len(), ctx.now());
+        stored
     } else {
         writer.put(put, value)
     };

@@ -29,7 +29,7 @@ use crate::stats::recent::{ClientLoad, RecentCounts};
 use crate::stats::traffic::Traffic;
 use crate::stats::traffic::flushes::PrefixFlushLog;
 use crate::stats::{Counters, Registry};
-use crate::store::Store;
+use crate::store::{SharedDictionaries, Store};
 use crate::time::{Clock, Now};
 use crate::util::host_network::HostNetwork;
 
@@ -132,11 +132,11 @@ impl Shared {
         self.set_wait(&self.start_config.wait);
     }
 
-    /// Enables compression if it is configured and no user is restricted to key prefixes. Must be called again whenever
-    /// the users change.
+    /// Enables compression if it is configured, but without dictionaries if a user is restricted to key prefixes. Must
+    /// be called again whenever the users change.
     pub fn allow_compression(&self) {
         let mut size_max = if self.start_config.store.compress {
-            u32::MAX
+            self.start_config.compress_size_max
         } else {
             0
         };
@@ -146,9 +146,12 @@ impl Shared {
             size_max = size_max.min(flash.tuning.lock().item_size);
         }
         let users = self.authenticator.users();
-        let is_refused = size_max > 0 && users.is_some_and(|users| users.are_separated());
-        self.store
-            .set_packing(if is_refused { 0 } else { size_max });
+        let dictionaries = if users.is_some_and(|users| users.are_separated()) {
+            SharedDictionaries::Forbidden
+        } else {
+            SharedDictionaries::Allowed
+        };
+        self.store.set_compression(size_max, dictionaries);
     }
 
     /// Logs a line to the watchers of a stream, through the ring buffer of this worker.

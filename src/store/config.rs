@@ -30,7 +30,7 @@ pub struct StoreConfig {
     pub balance: BalanceConfig,
     /// Stale-while-revalidate: serves some expired items until their new value is stored (`--grace`).
     pub grace: GraceConfig,
-    /// Compress small values when memory is low (`-o compress`). larderd enables this by default.
+    /// Compress cold values when memory is low (`-o compress`). larderd enables this by default.
     pub compress: bool,
     /// Free expired items in the background.
     pub crawler: bool,

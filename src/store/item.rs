@@ -48,6 +48,7 @@
 
 pub(super) use super::api::LruQueue as Queue;
 use super::compress;
+use super::compress::large::format::Layout;
 use super::flash::FlashPlace;
 use super::memory::arena::{CHUNK_HEADER_SIZE, ITEM_HEADER_SIZE, ItemHandle, set_word, word};
 use super::uptime::Uptime;
@@ -109,7 +110,7 @@ impl State {
     pub(super) const PINNED: Self = Self(1 << 29);
     /// The value is a [`FlashPlace`].
     pub(super) const ON_FLASH: Self = Self(1 << 30);
-    /// The value is compressed, see `compress/state.rs`.
+    /// The value is compressed, see `compress/state.rs` and `compress/large/format.rs`.
     pub(super) const COMPRESSED: Self = Self(1 << 31);
 }
 
@@ -630,6 +631,21 @@ impl ItemHeader {
         } else {
             self.stored_size(chunk)
         }
+    }
+
+    /// The layout of a large compressed value, or `None` for any other.
+    #[inline]
+    pub(super) fn block_layout(&self, chunk: &[u8]) -> Option<Layout> {
+        if !self.has(State::COMPRESSED) {
+            return None;
+        }
+        Layout::read(self.inline_value(chunk))
+    }
+
+    /// The number of the dictionary of a small compressed value, or `None` for any other.
+    pub(super) fn dictionary_number(&self, chunk: &[u8]) -> Option<usize> {
+        let is_small = self.has(State::COMPRESSED) && self.block_layout(chunk).is_none();
+        is_small.then(|| compress::state::number_of(self.inline_value(chunk)))
     }
 
     /// Whether the value is stored as the client sent it: not chunked, not compressed and not on flash. Its size is

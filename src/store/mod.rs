@@ -76,6 +76,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 pub use api::*;
 pub(crate) use bulk_load::{ActiveItems, BulkLoad, RoomStep};
+pub(crate) use compress::SharedDictionaries;
 pub(crate) use compress::background::ShardShare;
 pub use compress::state::SavedDictionary;
 pub use config::*;
@@ -90,6 +91,7 @@ pub use testing::model;
 pub use warm_restart::format_001::StoreMeta001;
 pub use warm_restart::{Contents, Corruption, OpenError, SavedShard, StoreMeta};
 
+use crate::limits::COMPRESS_SIZE_MAX_DEFAULT;
 use crate::time::Now;
 use crate::util::host_memory::huge_page_size;
 use compress::state::CompressionState;
@@ -301,7 +303,11 @@ impl Store {
             sizing: Mutex::default(),
         };
         store.set_grace(&config.grace);
-        store.set_packing(if config.compress { u32::MAX } else { 0 });
+        store.set_packing(if config.compress {
+            COMPRESS_SIZE_MAX_DEFAULT
+        } else {
+            0
+        });
         Ok(store)
     }
 

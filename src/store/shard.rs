@@ -147,7 +147,7 @@ pub(super) enum AllocError {
     PagePending,
     /// No memory is free, and the caller has passed [`Evict::No`].
     WouldEvict,
-    /// The item exceeds the item size limit, or it is compressed and does not fit into one chunk.
+    /// The item exceeds the item size limit, or it needs a dictionary and does not fit into one chunk.
     TooLarge,
 }
 
@@ -322,15 +322,21 @@ impl Shard {
         )
     }
 
+    #[inline]
+    pub(super) fn chunk_count(&self, handle: ItemHandle, header: &ItemHeader) -> usize {
+        if !header.is_chunked() {
+            return 1;
+        }
+        let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
+        let rest = header.stored_size(self.memory.at(handle)) as usize - header.inline_size();
+        1 + rest.div_ceil(self.common.classes.continuation_room(chunk_class))
+    }
+
     /// Total size of an item's chunks, in bytes.
     pub(super) fn memory_size(&self, handle: ItemHandle, header: &ItemHeader) -> u32 {
         let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
-        let mut chunks = 1;
-        if header.is_chunked() {
-            let rest = header.stored_size(self.memory.at(handle)) as usize - header.inline_size();
-            chunks += rest.div_ceil(self.common.classes.continuation_room(chunk_class));
-        }
-        let size = chunks * self.common.classes.chunk_class(chunk_class).chunk_size;
+        let chunk_size = self.common.classes.chunk_class(chunk_class).chunk_size;
+        let size = self.chunk_count(handle, header) * chunk_size;
         u32::try_from(size).unwrap_or(u32::MAX)
     }
 

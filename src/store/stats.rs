@@ -136,8 +136,8 @@ impl Store {
             })
             .collect();
         // The stats of compressed items are summed separately and added last. For large values, `count_in_wire_chunks`
-        // converts the number of our chunks to the number of memcached's. A compressed item always occupies one chunk,
-        // so it must be left out of that conversion.
+        // converts the number of our chunks to the number of memcached's. A compressed item is in the chunks of
+        // another class, so it is left out of that conversion, and counts as one chunk.
         let mut compressed = vec![CompressedSums::default(); stats.len()];
         for slot in &self.slots {
             let shard = slot.lock(now);
@@ -263,8 +263,8 @@ impl Shard {
         let (flushed_items, flushed_bytes) = self.flushes.left();
         totals.curr_items += self.index.len() as u64 - flushed_items;
         totals.general.add(&self.totals);
-        totals.compressed_items += self.compression.dictionaries().items();
-        totals.compression_saves += self.compression.dictionaries().saved_bytes();
+        totals.compressed_items += self.compression.items();
+        totals.compression_saves += self.compression.saved_bytes();
         totals.index_bytes +=
             u64::from(self.index.pages()) * self.memory.arena().page_size() as u64;
         totals.counters.add(&self.counter_sums);

@@ -7,7 +7,7 @@ use crate::advice::{Diagnoses, ServerMetrics, SettingConflict};
 /// Compression must make room for this many more items, in percent, before its absence counts as harm.
 const HARMFUL_LOSS_PERCENT: u64 = 30;
 
-/// Reports an ACL that disables compression. Without one, advises compression where it would help.
+/// Reports an ACL that disables the compression of small values. Without one, advises compression where it would help.
 pub(super) fn compression(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let Some(block) = &metrics.compression_block else {
         return memory::compression(metrics, out);
@@ -27,7 +27,7 @@ pub(super) fn compression(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     } else {
         (
             Note,
-            "the size of a compressed value could reveal what other users have stored, so larderd does not compress",
+            "small values share a dictionary, so their compressed size could reveal what other users have stored",
         )
     };
     let fix = "if the applications may see each other's data, remove the ~PREFIX* patterns from the users file and \

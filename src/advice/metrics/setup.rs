@@ -24,7 +24,7 @@ impl SettingConflict {
     }
 }
 
-/// Compression is configured, but disabled because some users are limited to key prefixes.
+/// Compression is configured, but disabled for small values because some users are limited to key prefixes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CompressionBlock {
     /// Number of such users.
@@ -64,11 +64,11 @@ impl CompressionBlock {
                     "with compression, the memory of these {items} items would hold {compressed}"
                 )
             }
-            Some(_) => "the current values would not shrink anyway".to_owned(),
+            Some(_) => "compressing them would gain nothing at present".to_owned(),
             None => "there is no estimate of the cost yet".to_owned(),
         };
         format!(
-            "compression is off for the whole server because {who} limited to key prefixes (~PREFIX*); {cost}"
+            "values of up to 3 KiB are not compressed, because {who} limited to key prefixes (~PREFIX*); {cost}"
         )
     }
 }

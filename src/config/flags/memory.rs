@@ -173,11 +173,21 @@ pub(super) const MEMORY: &[Setting] = &[
     Setting {
         name: "compress",
         extended: Some("compress"),
-        help: "Compress cold values of 48 to 3,072 bytes while less than a quarter of the memory is free, so that \
-               more items fit. Clients get their values back unchanged. Serialized objects, HTML fragments and JSON \
-               compress well, but values that the client has already compressed or encrypted do not. Compression is \
-               off for the whole server while any user's ACL is limited to key prefixes.",
+        help: "Compress cold values of 48 bytes or more while less than a quarter of the memory is free, so that \
+               more items fit. Clients get their values back unchanged. Serialized objects, HTML and JSON compress \
+               well, but values that the client has already compressed or encrypted do not. While any user's ACL is \
+               limited to key prefixes, only values above 3 KiB are compressed.",
         ..toggle!(store.compress)
+    },
+    Setting {
+        name: "compress-size-max",
+        extended: Some("compress_size_max"),
+        help: "Largest value that is compressed, in bytes or with a unit. 3k limits compression to small values, \
+               which cost little CPU time. Each compression thread needs a buffer of up to this size.",
+        ..field! { "SIZE", compress_size_max,
+            |text| value::bytes_in(text, 1, ITEM_SIZE_MAX_LOW..=ITEM_SIZE_MAX_HIGH, "a size from 1k to 1g")?,
+            |size| show_bytes(u64::from(*size))
+        }
     },
     Setting {
         name: "track-sizes",

@@ -127,6 +127,9 @@ impl Shared {
             (Mark::None, Compress::Now) => writer.put_compressed(&put, data).status,
             (Mark::None, Compress::Later) => writer.put(&put, data).status,
         };
+        if matches!(compress, Compress::Now) {
+            self.store.compress_loaded(&key, data.len(), writer.now);
+        }
         status == PutStatus::Stored
     }
 }

@@ -7,18 +7,15 @@ use crate::session::stats::writer::{StatValue, StatsWriter};
 pub(crate) fn sizing(shared: &Shared, out: &mut StatsWriter<'_>) {
     let compresses = shared.store.compresses();
     out.add("compresses", if compresses { "yes" } else { "no" });
-    // Compression stays off, even if configured, while any user is restricted to key prefixes. No option overrides
-    // that, so the gain is then reported as the cost of the ACLs instead.
-    let is_possible = compresses || !shared.start_config.store.compress;
     let remaining_gain = shared.store.compression_potential(shared.clock.now());
-    // The gain is relative to the current item count. If some values are already compressed, report only what
-    // compressing the rest would add.
-    let gain = shared.store.compression_gain().or(remaining_gain);
-    if is_possible && let Some(percent) = gain {
+    // Dictionaries stay off, even if compression is configured, while any user is restricted to key prefixes. No option
+    // overrides that, so their gain is then reported as the cost of the ACLs instead.
+    if shared.start_config.store.compress && !shared.store.uses_dictionaries() {
+        acl_cost(shared, shared.store.gain_at_last_training(), out);
+    } else if let Some(percent) = shared.store.compression_gain().or(remaining_gain) {
+        // The gain is relative to the current item count. If some values are already compressed, this is only what
+        // compressing the rest would add.
         out.add("compressed_items_percent", percent);
-    }
-    if !is_possible {
-        acl_cost(shared, gain, out);
     }
     if let Some(percent) = remaining_gain {
         out.add("compressible_percent", percent);
@@ -37,7 +34,7 @@ pub(crate) fn sizing(shared: &Shared, out: &mut StatsWriter<'_>) {
     }
 }
 
-/// Reports how many users disable compression by being limited to key prefixes, and what that costs in items.
+/// Reports how many users disable dictionaries by being limited to key prefixes, and what that costs in items.
 fn acl_cost(shared: &Shared, gain_percent: Option<u64>, out: &mut StatsWriter<'_>) {
     let users = shared.authenticator.users();
     let Some(users) = users.filter(|users| users.are_separated()) else {
@@ -51,7 +48,7 @@ fn acl_cost(shared: &Shared, gain_percent: Option<u64>, out: &mut StatsWriter<'_
     }
 }
 
-/// Adds the name of a user whose ACL disables compression to `stats sizing`.
+/// Adds the name of a user whose ACL disables dictionaries to `stats sizing`.
 pub(crate) fn prefix_user(shared: &Shared, out: &mut StatsWriter<'_>) {
     if shared.start_config.store.compress
         && let Some(users) = shared.authenticator.users()

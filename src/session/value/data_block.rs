@@ -252,6 +252,10 @@ impl LongCommand for PendingValue {
         if is_terminated {
             head.with_request(ctx, |ctx, request, key, put| {
                 let stored = ctx.writer(request.name, key).finish_upload(put, upload);
+                if ctx.compresses_puts {
+                    ctx.store()
+                        .compress_loaded(key, stored.value_size as usize, ctx.now());
+                }
                 execute::finish_put(ctx, request, key, put, stored);
             });
         } else {

@@ -7,7 +7,7 @@
 //! ```text
 //!   more than a quarter of the memory is free   values are stored uncompressed
 //!   the first time that less is free            dictionaries are trained on the stored values
-//!   from then on                                the loader stores values with Store::put_compressed
+//!   from then on                                the loader uses Store::put_compressed and Store::compress_loaded
 //!   and whenever less than a quarter is free    a pass through the index compresses the items stored earlier
 //!   each time that another 1/32 is used up      more are trained, if the values have changed
 //! ```
@@ -27,6 +27,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::Store;
 use super::api::{DumpCursor, HashedKey, Put, PutReply};
+use super::compress::large::is_eligible;
 use super::compress::lz4::Effort;
 use super::compress::state::{ActiveDictionaries, COMPRESSOR, Compressed, SIZES};
 use super::item::{Flag, ItemHeader, ValueForm};
@@ -97,18 +98,37 @@ struct BulkLoadState {
     batch_work: u64,
     /// Training is due when no more than this many memory pages are free. `None` while it is due.
     train_at: Option<i64>,
-    /// The dictionaries with which the last pass began.
-    pass_dictionaries: Arc<ActiveDictionaries>,
+    /// The dictionaries with which the last pass began. `None` before the first.
+    pass_dictionaries: Option<Arc<ActiveDictionaries>>,
+    /// The keys and sizes of the large values that the pass has found. Each takes a step of its own.
+    large: Vec<(Vec<u8>, u32)>,
     /// Position of the compression pass in the index. `None` between two passes.
     cursor: Option<DumpCursor>,
 }
 
-/// An item that is compressed while its shard is unlocked.
+/// What one step of the pass looks for, and what it has found.
+#[derive(Debug)]
+struct Visit {
+    active_items: ActiveItems,
+    has_dictionaries: bool,
+    size_max: u32,
+    small: Vec<VisitedItem>,
+    large: Vec<(Vec<u8>, u32)>,
+}
+
+/// A small item that is compressed while its shard is unlocked.
 #[derive(Debug)]
 struct VisitedItem {
     key: Vec<u8>,
     client_flags: u32,
     value: Vec<u8>,
+}
+
+impl BulkLoadState {
+    fn charge(&mut self, work: u64) {
+        self.budget = self.budget.saturating_sub(work);
+        self.batch_work += work;
+    }
 }
 
 impl BulkLoad {
@@ -158,8 +178,8 @@ impl Store {
         self.pass_step(load, state, now)
     }
 
-    /// The variant of [`Self::put`] for bulk loads. Compresses the value with the best active dictionary, regardless of
-    /// the CPU cost.
+    /// The variant of [`Self::put`] for bulk loads. Compresses a small value with the best active dictionary,
+    /// regardless of the CPU cost.
     #[inline(never)]
     pub(crate) fn put_compressed(
         &self,
@@ -173,6 +193,16 @@ impl Store {
                 shard.put_precompressed(key, put, value, compressed, now)
             })
         })
+    }
+
+    /// Compresses a value of this size that a bulk load has just stored, if it is too large for
+    /// [`Self::put_compressed`].
+    #[inline(never)]
+    pub(crate) fn compress_loaded(&self, key: &HashedKey<'_>, size: usize, now: Now) {
+        if size > *SIZES.end() {
+            self.compress_large(key, now);
+            self.release_spare_pages(self.shard_number(key.hash), EVACUATION_STEPS, now);
+        }
     }
 
     /// Calls `store` with the compressed form of a value, or with `None` if the value is to be stored as it is.
@@ -210,6 +240,14 @@ impl Store {
         mut state: MutexGuard<'_, BulkLoadState>,
         now: Now,
     ) -> RoomStep {
+        if state.budget > 0
+            && let Some((key, size)) = state.large.pop()
+        {
+            state.charge(size.into());
+            drop(state);
+            self.compress_loaded(&self.key(&key), size as usize, now);
+            return RoomStep::More;
+        }
         let active = self.compression.active();
         let Some((shard, items)) = self.continue_pass(&mut state, &active, load, now) else {
             state.budget = 0;
@@ -258,9 +296,10 @@ impl Store {
         load: &BulkLoad,
         now: Now,
     ) -> Option<(usize, Vec<VisitedItem>)> {
-        let is_new = !active.is_empty() && !Arc::ptr_eq(&state.pass_dictionaries, active);
+        let last = state.pass_dictionaries.as_ref();
+        let is_new = last.is_none_or(|last| !Arc::ptr_eq(last, active));
         if state.cursor.is_none() && is_new {
-            state.pass_dictionaries = Arc::clone(active);
+            state.pass_dictionaries = Some(Arc::clone(active));
             state.cursor = Some(DumpCursor::default());
         }
         if state.budget == 0 {
@@ -273,10 +312,16 @@ impl Store {
             // Freeze the number of hash bits when entering a shard, so that the cursor stays valid if the index grows.
             cursor.bits = shard.dump_bits();
         }
-        let mut items = Vec::new();
+        let mut visit = Visit {
+            active_items: load.active_items,
+            has_dictionaries: !active.is_empty(),
+            size_max: self.compression.size_max(),
+            small: Vec::new(),
+            large: Vec::new(),
+        };
         let mut work = 0;
         while work < STEP_SIZE && cursor.bucket >> cursor.bits == 0 {
-            work += shard.visit_bucket(cursor, load.active_items, &mut items, now);
+            work += shard.visit_bucket(cursor, &mut visit, now);
             cursor.bucket += 1;
         }
         if cursor.bucket >> cursor.bits != 0 {
@@ -286,9 +331,9 @@ impl Store {
         if cursor.shard as usize == self.slots.len() {
             state.cursor = None;
         }
-        state.budget = state.budget.saturating_sub(work);
-        state.batch_work += work;
-        Some((number, items))
+        state.charge(work);
+        state.large = visit.large;
+        Some((number, visit.small))
     }
 
     fn compress_visited(
@@ -332,23 +377,21 @@ impl Store {
 
 impl Shard {
     /// Collects the items of a bucket that may shrink. Returns the cost to charge to the budget, in bytes.
-    fn visit_bucket(
-        &self,
-        cursor: &DumpCursor,
-        active_items: ActiveItems,
-        items: &mut Vec<VisitedItem>,
-        now: Now,
-    ) -> u64 {
+    fn visit_bucket(&self, cursor: &DumpCursor, visit: &mut Visit, now: Now) -> u64 {
         let mut work = VISIT_SIZE;
         self.for_each_in(cursor.bucket, cursor.bits, |handle| {
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);
             let size = header.plain_size(chunk);
-            let is_skipped = active_items == ActiveItems::Skip && header.is(Flag::ACTIVE);
+            let is_skipped = visit.active_items == ActiveItems::Skip && header.is(Flag::ACTIVE)
+                || self.is_dead(&header, chunk, now);
+            if !is_skipped && is_eligible(&header, chunk, visit.size_max) {
+                visit.large.push((header.key(chunk).to_vec(), size));
+            }
             if is_skipped
+                || !visit.has_dictionaries
                 || !header.is_replaceable_by_compressed()
                 || !SIZES.contains(&(size as usize))
-                || self.is_dead(&header, chunk, now)
             {
                 work += VISIT_SIZE;
                 return;
@@ -356,7 +399,7 @@ impl Shard {
             work += u64::from(size);
             let mut value = Vec::with_capacity(size as usize);
             self.read_value(handle, &header, &mut value);
-            items.push(VisitedItem {
+            visit.small.push(VisitedItem {
                 key: header.key(chunk).to_vec(),
                 client_flags: header.client_flags(chunk),
                 value,
@@ -373,7 +416,10 @@ impl Shard {
         let chunk = self.memory.at(found.handle);
         // Do not move an expired or flushed item. In a page that the background expiry scan has already passed, it
         // would not be freed and could become visible again.
-        if !found.header.is_replaceable_by_compressed() || self.is_dead(&found.header, chunk, now) {
+        if !found.header.is_replaceable_by_compressed()
+            || found.header.plain_size(chunk) as usize != item.value.len()
+            || self.is_dead(&found.header, chunk, now)
+        {
             return;
         }
         let mut spec = found.header.spec(chunk);

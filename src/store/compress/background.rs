@@ -19,8 +19,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use super::large::backoff::{Backoff, ValueKind};
+use super::large::{Attempt, is_eligible};
 use super::lz4::Effort;
-use super::state::{COMPRESSOR, NumberedDictionary, SIZES};
+use super::state::{COMPRESSOR, Compressor, NumberedDictionary, SIZES};
 use crate::store::Store;
 use crate::store::item;
 use crate::store::item::{ChunkKind, Flag, ItemHeader, Queue, ValueForm};
@@ -35,6 +37,9 @@ use crate::time::Now;
 
 /// Maximum number of items compressed in one batch, with the shard unlocked. Each takes some tens of microseconds.
 const ITEMS_MAX: usize = 32;
+
+/// A batch also ends once it has this many bytes of large values.
+const LARGE_SIZE_MAX: u32 = 64 << 10;
 
 /// Maximum number of items examined per lock acquisition.
 const VISITED_MAX: usize = 256;
@@ -93,6 +98,25 @@ struct ColdItem {
     compressed: Vec<u8>,
 }
 
+/// The items that were collected under one lock.
+#[derive(Debug, Default)]
+struct Batch {
+    small: Vec<ColdItem>,
+    /// The keys of large values, and the total size of those values.
+    large: Vec<(Vec<u8>, ValueKind)>,
+    large_size: u32,
+}
+
+impl Batch {
+    fn is_empty(&self) -> bool {
+        self.small.is_empty() && self.large.is_empty()
+    }
+
+    fn is_full(&self) -> bool {
+        self.small.len() == ITEMS_MAX || self.large_size >= LARGE_SIZE_MAX
+    }
+}
+
 impl Store {
     /// Decides whether free memory is short, which turns compression on. Must be called several times a second,
     /// because a store can fill up that quickly.
@@ -112,9 +136,7 @@ impl Store {
     /// Whether [`Self::compress_share`] may find something to do. Takes no lock.
     pub(crate) fn has_compression_work(&self, share: ShardShare) -> bool {
         let is_marked = |slot: &ShardSlot| slot.is_marked(Job::Compression);
-        self.compression.is_memory_short()
-            && self.compression.current.load().is_some()
-            && share.slots(&self.slots).any(is_marked)
+        self.compression.is_memory_short() && share.slots(&self.slots).any(is_marked)
     }
 
     /// Compresses some cold items of these shards, if free memory is short.
@@ -147,10 +169,6 @@ impl Store {
     /// Compresses up to [`BATCHES_MAX`] batches. The work is done after a round in which no shard had a full one.
     fn compress_step(&self, share: &mut ShardShare, now: Now) -> Progress {
         let _step = self.compression.steps.read();
-        let Some(dictionary) = self.compression.current.load_full() else {
-            return Progress::Done;
-        };
-        let size_max = self.compression.size_max.load(Ordering::Relaxed);
         let shard_count = share.slots(&self.slots).len();
         let mut finished = 0;
         let mut batches = 0;
@@ -163,68 +181,101 @@ impl Store {
             if !slot.is_marked(Job::Compression) {
                 continue;
             }
-            let mut shard = slot.lock_for(Job::Compression, now);
-            let current = shard.compression.current.as_ref();
-            if !current.is_some_and(|current| Arc::ptr_eq(current, &dictionary)) {
-                // The dictionary is being replaced. Leave the shard's items to a step that has the new one.
-                slot.mark(Job::Compression);
-                return Progress::More;
-            }
-            let (mut items, progress) = shard.next_cold_items(size_max);
-            drop(shard);
+            let compress = |compressor: &mut _| self.compress_batch(slot, compressor, now);
+            let Some(progress) = COMPRESSOR.with_borrow_mut(compress) else {
+                continue;
+            };
+            batches += 1;
             if progress.has_more() {
                 slot.mark(Job::Compression);
                 finished = 0;
-            } else if items.is_empty() {
-                continue;
-            }
-            batches += 1;
-            COMPRESSOR.with_borrow_mut(|compressor| {
-                for item in &mut items {
-                    let compressed = compressor.compress(
-                        &item.value,
-                        item.client_flags,
-                        &dictionary,
-                        Effort::Fast,
-                    );
-                    if let Some(compressed) = compressed {
-                        item.compressed.extend_from_slice(compressed.bytes);
-                    }
-                }
-            });
-            items.retain(|item| !item.compressed.is_empty());
-            if !items.is_empty() {
-                slot.lock(now).compress_items(&items, &dictionary, now);
             }
         }
         Progress::Done
     }
+
+    /// Compresses the next cold items of a shard. Returns `None` if it had nothing to do.
+    fn compress_batch(
+        &self,
+        slot: &ShardSlot,
+        compressor: &mut Compressor,
+        now: Now,
+    ) -> Option<Progress> {
+        let size_max = self.compression.size_max();
+        let mut shard = slot.lock_for(Job::Compression, now);
+        let (mut batch, progress) = shard.next_batch(size_max, &mut compressor.large_backoff);
+        if batch.is_empty() {
+            return progress.has_more().then_some(progress);
+        }
+        let dictionary = shard.compression.current.clone();
+        drop(shard);
+        if let Some(dictionary) = &dictionary {
+            for item in &mut batch.small {
+                let compressed =
+                    compressor.compress(&item.value, item.client_flags, dictionary, Effort::Fast);
+                if let Some(compressed) = compressed {
+                    item.compressed.extend_from_slice(compressed.bytes);
+                }
+            }
+            batch.small.retain(|item| !item.compressed.is_empty());
+            if !batch.small.is_empty() {
+                slot.lock(now).compress_items(&batch.small, dictionary, now);
+            }
+        }
+        for (key, kind) in batch.large {
+            match self.compress_large(&self.key(&key), now) {
+                Attempt::Shrunk => compressor.large_backoff.record_success(kind),
+                Attempt::Incompressible => compressor.large_backoff.record_failure(kind),
+                Attempt::Skipped => {}
+            }
+        }
+        Some(progress)
+    }
 }
 
 impl Shard {
-    /// Collects the next batch of candidates for compression. The work is done if all cold items have been visited.
-    fn next_cold_items(&mut self, size_max: u32) -> (Vec<ColdItem>, Progress) {
-        let mut items = Vec::new();
+    /// Collects the next candidates for compression. The work is done if all cold items have been visited.
+    fn next_batch(&mut self, size_max: u32, backoff: &mut Backoff) -> (Batch, Progress) {
+        let mut batch = Batch::default();
         let mut visited = 0;
-        for _ in 0..self.queues.len() {
-            let chunk_class = self.compression.cold.chunk_class;
+        let classes = &self.common.classes;
+        let has_dictionary = self.compression.current.is_some();
+        let first = if has_dictionary {
+            ChunkClassId::FIRST
+        } else {
+            let smallest_large = classes.class_of(*SIZES.end() as u64);
+            classes.chunk_classes_of(smallest_large).start
+        };
+        for _ in self.chunk_class_ids().filter(|id| *id >= first) {
+            let chunk_class = self.compression.cold.chunk_class.max(first);
             self.compression.cold.chunk_class = self.queues.next_wrapping(chunk_class);
+            if self.slabs.chunk_class(chunk_class).used == 0 {
+                continue;
+            }
             while let Some(handle) = self.next_unchecked(chunk_class) {
-                if visited == VISITED_MAX || items.len() == ITEMS_MAX {
-                    return (items, Progress::More);
+                if visited == VISITED_MAX || batch.is_full() {
+                    return (batch, Progress::More);
                 }
                 visited += 1;
                 self.compression.cold.checked[chunk_class] = handle;
                 let chunk = self.memory.at(handle);
                 let header = ItemHeader::read(chunk);
+                if header.is(Flag::ACTIVE) || self.skips_compression(&header) {
+                    continue;
+                }
                 let size = header.stored_size(chunk);
-                if header.is_replaceable()
-                    && !header.is(Flag::ACTIVE)
-                    && !self.skips_compression(&header)
+                if is_eligible(&header, chunk, size_max) {
+                    let kind = ValueKind::of(&header, chunk);
+                    if backoff.admits(kind) {
+                        batch.large.push((header.key(chunk).to_vec(), kind));
+                        batch.large_size += header.plain_size(chunk);
+                    }
+                } else if has_dictionary
+                    && header.is_replaceable()
                     && SIZES.contains(&(size as usize))
                     && size <= size_max
                 {
-                    items.push(ColdItem {
+                    batch.small.push(ColdItem {
                         handle,
                         chunk_class,
                         client_flags: header.client_flags(chunk),
@@ -234,7 +285,16 @@ impl Shard {
                 }
             }
         }
-        (items, Progress::Done)
+        (batch, Progress::Done)
+    }
+
+    /// Moves the position of background compression to the next older item, if it is at one that is about to leave.
+    pub(super) fn step_back_from(&mut self, handle: ItemHandle, header: &ItemHeader) {
+        let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
+        let checked = &mut self.compression.cold.checked[chunk_class];
+        if *checked == handle {
+            *checked = header.next;
+        }
     }
 
     /// Resets the position of background compression if it is at this item. Must be called before an item is evicted:

@@ -53,6 +53,9 @@ impl Store {
     /// Runs one step, which takes a few milliseconds. The work is done after a round that adds no dictionary.
     pub(in crate::store) fn train_for_bulk_load(&self, now: Now) -> Progress {
         let mut renewal = self.compression.renewal.lock();
+        if !self.uses_dictionaries() {
+            return Progress::Done;
+        }
         self.reset_dictionary_after_flush(&mut renewal, now);
         renewal.bulk_training = match std::mem::take(&mut renewal.bulk_training) {
             BulkTraining::Sampling { mut search, step } if step < SAMPLE_STEPS => {

@@ -19,6 +19,7 @@ pub(in crate::store) struct CensusEntry {
     pub(in crate::store) host: u8,
     pub(in crate::store) queue: LruQueue,
     pub(in crate::store) logical_size: u64,
+    pub(in crate::store) chunks: u64,
     pub(in crate::store) chunk_size: u64,
 }
 
@@ -28,6 +29,7 @@ pub(in crate::store) struct CompressedSums {
     /// Number of items in each LRU queue.
     pub(in crate::store) queued: [u64; 4],
     pub(in crate::store) logical_bytes: u64,
+    pub(in crate::store) chunks: u64,
     pub(in crate::store) chunk_bytes: u64,
 }
 
@@ -41,19 +43,22 @@ impl CompressedSums {
             *sum += count;
         }
         self.logical_bytes += other.logical_bytes;
+        self.chunks += other.chunks;
         self.chunk_bytes += other.chunk_bytes;
     }
 
     fn add(&mut self, entry: &CensusEntry) {
         self.queued[entry.queue as usize] += 1;
         self.logical_bytes += entry.logical_size;
-        self.chunk_bytes += entry.chunk_size;
+        self.chunks += entry.chunks;
+        self.chunk_bytes += entry.chunks * entry.chunk_size;
     }
 
     fn remove(&mut self, entry: &CensusEntry) {
         self.queued[entry.queue as usize] -= 1;
         self.logical_bytes -= entry.logical_size;
-        self.chunk_bytes -= entry.chunk_size;
+        self.chunks -= entry.chunks;
+        self.chunk_bytes -= entry.chunks * entry.chunk_size;
     }
 }
 
@@ -106,6 +111,12 @@ impl CompressedCensus {
         &self.classes[usize::from(class)].hosted
     }
 
+    /// The smallest slab class whose chunks may store items that are reported in `class`.
+    pub(in crate::store) fn smallest_host(&self, class: u8) -> u8 {
+        let hosts = self.classes[usize::from(class)].hosts | 1 << class;
+        u8::try_from(hosts.trailing_zeros()).expect("there are fewer than 64 slab classes")
+    }
+
     /// Whether compressed items that are reported in slab class `class` may be stored in chunks of slab class `host`.
     pub(in crate::store) fn may_host(&self, host: u8, class: u8) -> bool {
         self.classes[usize::from(class)].hosts & (1 << host) != 0
@@ -121,8 +132,8 @@ impl ClassStats {
         }
         self.counters.mem_requested -= hosted.logical_bytes;
         self.item_bytes -= hosted.logical_bytes - hosted.items() * overhead;
-        self.used_chunks -= hosted.items();
-        self.total_chunks -= hosted.items();
+        self.used_chunks -= hosted.chunks;
+        self.total_chunks -= hosted.chunks;
         self.used_bytes -= hosted.chunk_bytes;
         self.memory_bytes -= hosted.chunk_bytes;
     }

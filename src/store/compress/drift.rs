@@ -72,7 +72,10 @@ impl Store {
         random: &mut u64,
         now: Now,
     ) -> bool {
-        if now.uptime() < detector.next_at || !self.compression.is_memory_short() {
+        if now.uptime() < detector.next_at
+            || !self.compression.is_memory_short()
+            || !self.uses_dictionaries()
+        {
             return false;
         }
         // Keys are spread evenly, so the first shard stands for all of them.

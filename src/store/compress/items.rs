@@ -1,7 +1,5 @@
 //! Stores compressed items, keeps their counters, and turns them back into uncompressed ones.
 
-use std::sync::atomic::Ordering;
-
 use super::census::CensusEntry;
 use super::lz4::Effort;
 use super::state::{COMPRESSOR, Compressed, PREFIX_SIZE, SIZES, number_of, size_of};
@@ -18,11 +16,11 @@ use crate::time::Now;
 const PUT_SIZE_MAX: usize = 1 << 10;
 
 impl Store {
-    /// Whether the value of this put is eligible for compression.
+    /// Whether the value of this put is eligible for compression with a dictionary.
     #[inline]
     pub(in crate::store) fn may_compress(&self, put: &Put, value: &[u8]) -> bool {
         SIZES.contains(&value.len())
-            && value_size(value) <= self.compression.size_max.load(Ordering::Relaxed)
+            && value_size(value) <= self.compression.dictionary_size_max()
             && !put.mode.appends()
     }
 
@@ -139,7 +137,7 @@ impl Shard {
             && old.header.is_replaceable_by_compressed()
             && self.has_class_and_queue_for(old, &spec, chunk_class, now)
         {
-            let saves_before = self.compression.dictionaries.saves;
+            let saves_before = self.compression.saved_bytes();
             if old.header.has(State::COMPRESSED) {
                 self.count_compressed(old.handle, LinkChange::Unlinked);
             }
@@ -153,7 +151,7 @@ impl Shard {
             // `overwrite` has counted the compressed sizes, but clients must see the uncompressed ones.
             let stats = &mut self.stats[chunk_class];
             stats.mem_requested =
-                stats.mem_requested + self.compression.dictionaries.saves - saves_before;
+                stats.mem_requested + self.compression.saved_bytes() - saves_before;
             return Ok(old.handle);
         }
         let handle = self.build(&spec, key.bytes, compressed.bytes, Evict::Old, now)?;
@@ -172,8 +170,21 @@ impl Shard {
             self.compression.census.remove(&entry);
         }
         let chunk = self.memory.at(handle);
-        let compressed = ItemHeader::read(chunk).inline_value(chunk);
-        self.compression.dictionaries.count(compressed, change);
+        let header = ItemHeader::read(chunk);
+        let compression = &mut self.compression;
+        let Some(layout) = header.block_layout(chunk) else {
+            return compression
+                .dictionaries
+                .count(header.inline_value(chunk), change);
+        };
+        let saves = u64::from(layout.plain_size - header.stored_size(chunk));
+        if change == LinkChange::Linked {
+            compression.large_items += 1;
+            compression.large_saves += saves;
+        } else {
+            compression.large_items -= 1;
+            compression.large_saves -= saves;
+        }
     }
 
     /// Describes a compressed item for the per-class stats of compression.
@@ -189,6 +200,7 @@ impl Shard {
             host: host.class,
             queue: header.queue(),
             logical_size,
+            chunks: self.chunk_count(handle, &header) as u64,
             chunk_size: host.chunk_size as u64,
         }
     }
@@ -203,7 +215,7 @@ impl Shard {
             .add(&CensusEntry { queue: to, ..entry });
     }
 
-    /// Stores the value of a compressed item uncompressed, if there is memory for it.
+    /// Stores a small compressed value uncompressed, if there is memory for it.
     pub(super) fn decompress_item(&mut self, key: &[u8], now: Now) {
         let hash = self.common.hash(key);
         // The item may have been evicted to make room for one that was decompressed before it.
@@ -222,13 +234,13 @@ impl Shard {
         }
     }
 
-    /// Whether a restored compressed item has a valid prefix and its dictionary is installed.
-    pub(in crate::store) fn knows_dictionary(
-        &self,
-        handle: ItemHandle,
-        header: &ItemHeader,
-    ) -> bool {
-        let compressed = header.inline_value(self.memory.at(handle));
+    /// Whether a restored compressed item has a valid prefix, and any dictionary that it needs is installed.
+    pub(in crate::store) fn can_decompress(&self, handle: ItemHandle, header: &ItemHeader) -> bool {
+        let chunk = self.memory.at(handle);
+        if let Some(layout) = header.block_layout(chunk) {
+            return layout.is_valid(header.stored_size(chunk));
+        }
+        let compressed = header.inline_value(chunk);
         compressed.len() > PREFIX_SIZE
             && size_of(compressed) as usize > compressed.len()
             && self.compression.dictionaries.slots[number_of(compressed)].is_some()

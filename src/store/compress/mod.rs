@@ -1,18 +1,20 @@
-//! Compression: stores small values as LZ4 blocks when memory is short, so that more items fit.
+//! Compression: stores values as LZ4 blocks when memory is short, so that more items fit.
 //!
-//! Most of the saving comes from a dictionary of text that many values share. A background thread trains a
-//! dictionary on a random sample of the values, and trains another one when the values change. This file
-//! has the settings and the estimates for reports.
+//! For small values, most of the saving comes from a dictionary of text that many values share. A background thread
+//! trains a dictionary on a random sample of the values, and trains another one when the values change. Large values
+//! need no dictionary. This file has the settings.
 //!
 //! Items:
 //!
-//! * `state.rs`: the layout of a compressed value, and the state kept per store, shard and thread.
+//! * `state.rs`: the layout of a small compressed value, and the state kept per store, shard and thread.
 //! * `items.rs`: stores compressed items.
+//! * `large/`: the format and the conversion of large values.
 //! * `background.rs`: compresses cold items in the background.
 //! * `popular.rs`: decompresses values that are read often.
 //! * `skip.rs`: marks those values, so that they are not compressed again.
-//! * `lz4.rs`: the encoders.
+//! * `lz4.rs`: the encoders for small values.
 //! * `census.rs`: counts compressed items per slab class, for `stats`.
+//! * `estimate.rs`: estimates what compression would save, for reports.
 //!
 //! Dictionaries:
 //!
@@ -32,8 +34,10 @@ pub(super) mod background;
 mod bulk_training;
 pub(super) mod census;
 mod drift;
+mod estimate;
 mod gaps;
 mod items;
+pub(super) mod large;
 pub(super) mod lz4;
 mod popular;
 mod renewal;
@@ -47,50 +51,58 @@ pub(super) mod training;
 
 use std::sync::atomic::Ordering;
 
+use super::Store;
 use super::uptime::Uptime;
-use super::{ShardSlot, Store};
-use crate::time::Now;
+
+/// Whether values may be compressed with a dictionary, whose text comes from other values.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum SharedDictionaries {
+    Allowed,
+    Forbidden,
+}
 
 impl Store {
     /// Sets the size of the largest value that is compressed from now on. Zero disables compression. Values that are
     /// already compressed stay compressed.
     pub fn set_packing(&self, size_max: u32) {
+        self.set_compression(size_max, SharedDictionaries::Allowed);
+    }
+
+    /// Like [`Self::set_packing`]. Without dictionaries, only large values are compressed.
+    pub(crate) fn set_compression(&self, size_max: u32, dictionaries: SharedDictionaries) {
+        let (size_max, dictionary_size_max) = match dictionaries {
+            SharedDictionaries::Allowed => (size_max, size_max),
+            SharedDictionaries::Forbidden if size_max as usize > *state::SIZES.end() => {
+                (size_max, 0)
+            }
+            SharedDictionaries::Forbidden => (0, 0),
+        };
         // Wait for the current steps of background compression to finish.
         let _steps = self.compression.steps.write();
         self.compression.size_max.store(size_max, Ordering::Relaxed);
+        self.compression
+            .dictionary_size_max
+            .store(dictionary_size_max, Ordering::Relaxed);
         let mut renewal = self.compression.renewal.lock();
         renewal.next_at = Uptime::MIN;
         if size_max == 0 {
             self.compression
                 .is_memory_short
                 .store(false, Ordering::Relaxed);
+        }
+        if dictionary_size_max == 0 {
             self.retire_dictionaries();
         }
     }
 
     /// Whether compression is enabled. It only takes effect when memory is short.
     pub fn compresses(&self) -> bool {
-        self.compression.size_max.load(Ordering::Relaxed) > 0
+        self.compression.size_max() > 0
     }
 
-    /// Estimates how many items would fit into the same memory with compression, as a percentage of the current count.
-    /// Returns `None` if some values are already compressed, or if there are too few for an estimate.
-    pub fn compression_gain(&self) -> Option<u64> {
-        let is_compressed = |slot: &ShardSlot| slot.inspect().compression.dictionaries.items() > 0;
-        let gain = *self.compression.gain.lock();
-        if gain.is_none() || self.slots.iter().any(is_compressed) {
-            return None;
-        }
-        gain
-    }
-
-    /// Estimates how many items would fit into the same memory if the remaining uncompressed values were compressed, as
-    /// a percentage of the current count. The estimate is based on a random sample of items, which changes once a
-    /// second. Returns `None` if there is no current dictionary.
-    pub(crate) fn compression_potential(&self, now: Now) -> Option<u64> {
-        let current = self.compression.current.load_full()?;
-        let mut random = u64::from(now.uptime_s) << 32;
-        self.estimate_gain(&current.dictionary, &mut random, now)
+    /// Whether compression is enabled for small values too.
+    pub(crate) fn uses_dictionaries(&self) -> bool {
+        self.compression.dictionary_size_max() > 0
     }
 
     /// Does nothing: a restore decides by itself when to compress.

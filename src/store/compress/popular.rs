@@ -1,6 +1,6 @@
 //! Decompresses values that have become popular.
 //!
-//! Each read of a compressed value decompresses it under the shard lock, which takes many times as long as a copy. A
+//! Each read of a compressed value decompresses it, which takes many times as long as a copy. A
 //! shard therefore counts these reads in a small hash table that it clears at least once a second. An item that reaches
 //! [`POPULAR_READS`] is stored uncompressed by the next maintenance step, and marked so that it stays
 //! uncompressed (see `skip.rs`).
@@ -11,7 +11,6 @@ use crate::store::item::{Flag, ItemHeader, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::ChunkClassId;
 use crate::store::memory::slab::Slabs;
-use crate::store::progress::Progress;
 use crate::store::shard::Shard;
 use crate::time::Now;
 
@@ -74,21 +73,28 @@ impl Shard {
     #[inline(never)]
     pub(in crate::store) fn read_for_hit(&self, handle: ItemHandle, out: &mut Vec<u8>) {
         let header = ItemHeader::read(self.memory.at(handle));
+        self.count_read(handle, &header);
+        self.read_value(handle, &header, out);
+    }
+
+    #[inline]
+    pub(in crate::store) fn count_read(&self, handle: ItemHandle, header: &ItemHeader) {
         // A flat LRU does not flag items as active, so none would be decompressed.
         if header.has(State::COMPRESSED) && self.lru.segmented {
             let chunk_class = || Slabs::chunk_class_of(&self.memory, handle);
             let mut reads = self.compression.reads.lock();
             reads.count(handle, chunk_class);
         }
-        self.read_value(handle, &header, out);
     }
 
     pub(in crate::store) fn has_popular_compressed_items(&self) -> bool {
         !self.compression.reads.lock().popular.is_empty()
     }
 
-    /// Decompresses some of the items that have become popular.
-    pub(in crate::store) fn decompress_popular_items(&mut self, now: Now) -> Progress {
+    /// Decompresses some of the items that have become popular. Stops at a large one and returns its key, because the
+    /// caller must decompress that without the lock.
+    #[must_use]
+    pub(in crate::store) fn decompress_popular_items(&mut self, now: Now) -> Option<Vec<u8>> {
         for _ in 0..STEP_ITEMS {
             let Some((handle, chunk_class)) = self.compression.reads.get_mut().popular.pop() else {
                 break;
@@ -101,10 +107,14 @@ impl Shard {
             // Reads that ask for no LRU bump leave an item inactive. They must not change its position in the queue.
             if header.has(State::COMPRESSED) && header.is(Flag::ACTIVE) {
                 let key = header.key(chunk).to_vec();
-                self.skip_compression_of(&header);
+                let is_large = header.block_layout(chunk).is_some();
+                self.skip_compression_of(header.sequence);
+                if is_large {
+                    return Some(key);
+                }
                 self.decompress_item(&key, now);
             }
         }
-        Progress::more_if(self.has_popular_compressed_items())
+        None
     }
 }

@@ -30,7 +30,7 @@ const FIRST_PAUSE_MAX_S: u32 = 8;
 /// Result of trying out a newly trained dictionary.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Trial {
-    /// The dictionary is now the current one. If compression is off, its gain has been estimated instead.
+    /// The dictionary is now the current one. If dictionaries are off, its gain has been estimated instead.
     Succeeded,
     /// The dictionary is not worth its memory, or no slot is free for it yet.
     Rejected,
@@ -145,13 +145,15 @@ impl Store {
             // Drift detection has its own backoff.
             _ if population == Population::Recent => return,
             Trial::Rejected => (renewal.pause_s * 2).clamp(1, TRAINING_BACKOFF_MAX_S),
-            Trial::TooFewValues if !self.compresses() => (renewal.pause_s * 2).clamp(2, RENEWAL_S),
+            Trial::TooFewValues if !self.uses_dictionaries() => {
+                (renewal.pause_s * 2).clamp(2, RENEWAL_S)
+            }
             Trial::TooFewValues => (renewal.pause_s * 2).clamp(1, FIRST_PAUSE_MAX_S),
         };
         renewal.next_at = now.uptime().plus_s(renewal.pause_s);
     }
 
-    /// Makes this the current dictionary if it saves enough. While compression is off, only estimates the gain.
+    /// Makes this the current dictionary if it saves enough. While dictionaries are off, only estimates the gain.
     fn try_dictionary(
         &self,
         dictionary: Dictionary,
@@ -163,9 +165,9 @@ impl Store {
         {
             renewal.trainings += 1;
         }
-        let gain = self.estimate_gain(&dictionary, &mut renewal.random, now);
+        let gain = self.estimate_gain(Some(&dictionary), &mut renewal.random, now);
         *self.compression.gain.lock() = gain;
-        if !self.compresses() {
+        if !self.uses_dictionaries() {
             return match gain {
                 Some(_) => Trial::Succeeded,
                 None => Trial::TooFewValues,

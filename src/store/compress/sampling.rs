@@ -2,8 +2,7 @@
 //!
 //! Sampling only inspects the shards, so it causes no background work.
 
-use super::lz4::Dictionary;
-use super::state::{SIZES, compressed_size};
+use super::state::SIZES;
 use crate::store::item::{ItemHeader, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::shard::Shard;
@@ -17,7 +16,7 @@ pub(super) const SAMPLED_SIZE: usize = 384 << 10;
 const SAMPLED_SIZE_MIN: usize = 64 << 10;
 
 /// Number of values that are compressed on trial to measure how much a dictionary saves.
-const TRIAL_COUNT: usize = 200;
+pub(super) const TRIAL_COUNT: usize = 200;
 
 /// Maximum number of attempts to pick a value for a training or a trial.
 const SAMPLE_STEPS_MAX: usize = 4000;
@@ -111,35 +110,7 @@ impl Store {
         values
     }
 
-    /// Compresses a sample of the items to estimate how many would fit, as a percentage of the current count.
-    pub(super) fn estimate_gain(
-        &self,
-        dictionary: &Dictionary,
-        random: &mut u64,
-        now: Now,
-    ) -> Option<u64> {
-        let mut before = 0;
-        let mut after = 0;
-        for _ in 0..TRIAL_COUNT {
-            let hash = self.random_hash(random);
-            let shard = self.slot(KeyHash(hash)).inspect();
-            let Some((handle, header)) = shard.random_item(hash, now, |_| true) else {
-                continue;
-            };
-            let size = shard.memory_size(handle, &header) as usize;
-            let value = match header.has(State::COMPRESSED) {
-                true => None,
-                false => shard.sampled_value(handle, &header),
-            };
-            drop(shard);
-            let saved = value.map_or(0, |value| value.len() - compressed_size(dictionary, &value));
-            before += size;
-            after += size - saved;
-        }
-        (after > 0).then(|| (100 * before / after) as u64)
-    }
-
-    fn random_hash(&self, random: &mut u64) -> u64 {
+    pub(super) fn random_hash(&self, random: &mut u64) -> u64 {
         *random = random.wrapping_add(1);
         self.common.hash(&random.to_le_bytes())
     }
@@ -148,7 +119,7 @@ impl Store {
 impl Shard {
     /// Picks a random live item whose value size satisfies `is_wanted`. `hash` is a random number that selects the
     /// index bucket to search.
-    fn random_item(
+    pub(super) fn random_item(
         &self,
         hash: u64,
         now: Now,
@@ -204,7 +175,7 @@ impl Shard {
     }
 
     /// The uncompressed value of an item, if it is in memory and its size is eligible for compression.
-    fn sampled_value(&self, handle: ItemHandle, header: &ItemHeader) -> Option<Vec<u8>> {
+    pub(super) fn sampled_value(&self, handle: ItemHandle, header: &ItemHeader) -> Option<Vec<u8>> {
         let size = header.plain_size(self.memory.at(handle)) as usize;
         if header.has(State::ON_FLASH) || !SIZES.contains(&size) {
             return None;

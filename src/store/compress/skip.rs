@@ -1,4 +1,5 @@
-//! Remembers the items that were decompressed for their popularity, so that background compression skips them.
+//! Remembers the items that background compression must skip: those that were decompressed for their popularity, and
+//! large ones that did not shrink.
 //!
 //! If most items of a chunk class are popular, they pass through the COLD queue again and again, however often they are
 //! read. A write to the key removes the mark.
@@ -69,10 +70,10 @@ impl Shard {
         self.compression.skip_marks.contains(header.sequence)
     }
 
-    pub(super) fn skip_compression_of(&mut self, header: &ItemHeader) {
+    pub(super) fn skip_compression_of(&mut self, sequence: u32) {
         let shard_memory = self.common.memory_per_shard();
         let marks = &mut self.compression.skip_marks;
-        marks.insert(header.sequence, shard_memory);
+        marks.insert(sequence, shard_memory);
     }
 }
 

@@ -6,11 +6,10 @@ use std::sync::atomic::Ordering;
 use super::lz4::Dictionary;
 use super::state::{
     ActiveDictionaries, DICTIONARY_COUNT, DictionarySlot, NumberedDictionary, SavedDictionary,
-    number_of,
 };
 use crate::store::Store;
 use crate::store::api::DumpCursor;
-use crate::store::item::{ItemHeader, State};
+use crate::store::item::ItemHeader;
 use crate::store::memory::arena::ItemHandle;
 use crate::store::progress::Progress;
 use crate::store::shard::Shard;
@@ -212,7 +211,7 @@ impl Shard {
         self.for_each_in(cursor.bucket, cursor.bits, |handle| {
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);
-            if header.has(State::COMPRESSED) && number_of(header.inline_value(chunk)) == number {
+            if header.dictionary_number(chunk) == Some(number) {
                 keys.push(header.key(chunk).to_vec());
             }
         });

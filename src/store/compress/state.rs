@@ -1,4 +1,4 @@
-//! The format of compressed values, and the compression state of a store, a shard and a thread.
+//! The format of small compressed values, and the compression state of a store, a shard and a thread.
 //!
 //! A value is usually compressed in the background, and is decompressed straight into the reply. Most of the saving
 //! comes from text that it shares with other values, which is kept in a dictionary (see `training.rs`).
@@ -26,6 +26,8 @@ use serde::{Deserialize, Serialize};
 
 use super::background::ShardShare;
 use super::census::CompressedCensus;
+use super::large::backoff::Backoff;
+use super::large::format::Layout;
 use super::lz4::{Dictionary, Effort};
 use super::popular::CompressedReads;
 use super::renewal::Renewal;
@@ -36,7 +38,7 @@ use crate::store::memory::classes::Classes;
 use crate::store::memory::ids::{ByChunkClass, ChunkClassId};
 use crate::store::shard::LinkChange;
 
-/// Value sizes that are eligible for compression. Smaller values shrink too little.
+/// Value sizes that are compressed with a dictionary. Smaller values shrink too little.
 pub(in crate::store) const SIZES: RangeInclusive<usize> = 48..=COMPRESSED_VALUE_SIZE_MAX;
 
 /// Size of the prefix before the LZ4 block, which holds the dictionary number and the uncompressed size.
@@ -104,7 +106,10 @@ pub(in crate::store) struct Compressed<'v> {
 
 /// The uncompressed size of a compressed value.
 pub(in crate::store) fn size_of(compressed: &[u8]) -> u32 {
-    u32::from(prefix_of(compressed) & 0xfff)
+    match prefix_of(compressed) {
+        0 => Layout::read(compressed).map_or(0, |layout| layout.plain_size),
+        prefix => u32::from(prefix & 0xfff),
+    }
 }
 
 pub(in crate::store) fn number_of(compressed: &[u8]) -> usize {
@@ -138,12 +143,12 @@ pub(super) struct DictionarySlot {
 #[derive(Debug, Default)]
 pub(in crate::store) struct Dictionaries {
     pub(super) slots: [Option<DictionarySlot>; DICTIONARY_COUNT],
-    /// Total bytes saved by compression.
+    /// Total bytes that the dictionaries save.
     pub(super) saves: u64,
 }
 
 impl Dictionaries {
-    /// Total bytes saved by compression.
+    /// Total bytes that the dictionaries save.
     pub(in crate::store) fn saved_bytes(&self) -> u64 {
         self.saves
     }
@@ -215,6 +220,7 @@ pub(in crate::store) struct Compressor {
     failures: Vec<u8>,
     /// Used part of the thread's compression budget: compressed bytes produced, minus [`BUDGET_PER_SET`] for each set.
     debt: usize,
+    pub(super) large_backoff: Backoff,
 }
 
 thread_local! {
@@ -281,6 +287,8 @@ impl Compressor {
 pub(in crate::store) struct CompressionState {
     /// Largest value that is compressed. Zero disables compression.
     pub(super) size_max: AtomicU32,
+    /// The same for values that need a dictionary. Zero if dictionaries are not allowed.
+    pub(super) dictionary_size_max: AtomicU32,
     /// Set while memory is short: a set then compresses its value if no chunk is free for it.
     pub(super) is_memory_short: AtomicBool,
     /// The dictionary that sets and background compression use.
@@ -300,6 +308,15 @@ pub(in crate::store) struct CompressionState {
 }
 
 impl CompressionState {
+    pub(in crate::store) fn size_max(&self) -> u32 {
+        self.size_max.load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    pub(super) fn dictionary_size_max(&self) -> u32 {
+        self.dictionary_size_max.load(Ordering::Relaxed)
+    }
+
     /// Whether free memory is so short that a set compresses its value if no chunk is free for it.
     #[inline(always)]
     pub(in crate::store) fn is_memory_short(&self) -> bool {
@@ -366,6 +383,9 @@ pub(super) fn compressed_size(dictionary: &Dictionary, value: &[u8]) -> usize {
 pub(in crate::store) struct ShardCompression {
     /// The dictionaries of compressed values.
     pub(super) dictionaries: Dictionaries,
+    /// The number of large compressed values, and the bytes that they save.
+    pub(super) large_items: u64,
+    pub(super) large_saves: u64,
     pub(super) census: CompressedCensus,
     pub(super) cold: ColdCursors,
     pub(super) skip_marks: SkipMarks,
@@ -380,6 +400,8 @@ impl ShardCompression {
     pub(in crate::store) fn new(classes: &Classes) -> Self {
         Self {
             dictionaries: Dictionaries::default(),
+            large_items: 0,
+            large_saves: 0,
             census: CompressedCensus::new(classes.max()),
             cold: ColdCursors::new(classes),
             skip_marks: SkipMarks::default(),
@@ -396,6 +418,14 @@ impl ShardCompression {
 
     pub(in crate::store) fn dictionaries(&self) -> &Dictionaries {
         &self.dictionaries
+    }
+
+    pub(in crate::store) fn items(&self) -> u64 {
+        self.dictionaries.items() + self.large_items
+    }
+
+    pub(in crate::store) fn saved_bytes(&self) -> u64 {
+        self.dictionaries.saves + self.large_saves
     }
 
     /// The counts of compressed items per slab class.

@@ -79,7 +79,7 @@ impl Store {
             }
             let mut step = JuggleStep::More;
             for _ in 0..steps_per_shard {
-                step = slot.juggle(now);
+                step = slot.juggle(self, now);
                 steps += usize::from(step != JuggleStep::NothingToDo);
                 if step != JuggleStep::More {
                     break;
@@ -92,7 +92,7 @@ impl Store {
 }
 
 impl ShardSlot {
-    fn juggle(&self, now: Now) -> JuggleStep {
+    fn juggle(&self, store: &Store, now: Now) -> JuggleStep {
         let has_changed = self.is_marked(Job::Queues);
         let mut shard = self.lock_for(Job::Queues, now);
         let mut step = JuggleStep::NothingToDo;
@@ -100,7 +100,12 @@ impl ShardSlot {
             step = shard.tidy(now).into();
         }
         if shard.has_popular_compressed_items() {
-            step = step.max(shard.decompress_popular_items(now).into());
+            if let Some(key) = shard.decompress_popular_items(now) {
+                drop(shard);
+                store.decompress_large(&store.key(&key), now);
+                shard = self.lock_to_continue(now);
+            }
+            step = step.max(Progress::more_if(shard.has_popular_compressed_items()).into());
         }
         if shard.shrink_index().has_more() {
             step = JuggleStep::More;

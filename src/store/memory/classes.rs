@@ -321,7 +321,8 @@ impl Classes {
         Some(range.end.previous())
     }
 
-    /// Whether an item fits in one chunk, even if a later request adds optional fields. Compressed items require this.
+    /// Whether an item fits in one chunk, even if a later request adds optional fields. Small compressed items
+    /// require this.
     pub(in crate::store) fn stays_in_one_chunk(&self, spec: &ItemSpec) -> bool {
         let widest = ItemSpec {
             with_expiry: true,

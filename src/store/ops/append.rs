@@ -2,19 +2,22 @@
 //!
 //! The two parts are joined in a buffer, and the result is stored uncompressed like any other value. An append to a
 //! chunked value instead fills its last continuation chunk and adds new ones, so that only the added bytes are copied.
+//!
+//! A large compressed value stays compressed: the bytes are added to its stored form (see `compress/large/format.rs`).
 
 use super::pins::ReadPosition;
 use super::put::AppendedPart;
 use super::upload_state::PutTail;
 use crate::limits::COPY_SIZE_MAX;
 use crate::store::api::{HashedKey, Put, PutMode, PutReply, PutStatus};
+use crate::store::compress::large::format::LAYOUT_SIZE;
 use crate::store::item;
 use crate::store::item::{CONTINUATION_HEADER_SIZE, Flag, ItemHeader, ItemSpec, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::ChunkClassId;
 use crate::store::memory::slab::Slabs;
 use crate::store::shard::Evict;
-use crate::store::shard::{AllocError, FoundItem, Shard};
+use crate::store::shard::{AllocError, FoundItem, LinkChange, Shard};
 use crate::time::Now;
 
 impl Shard {
@@ -48,10 +51,16 @@ impl Shard {
             // the value is still on flash, there was no memory for it.
             return Ok(reject(PutStatus::NoMemory));
         }
-        let Some(chunk_class) = self.common.classes.chunk_class_for(&spec) else {
+        let Some(mut chunk_class) = self.common.classes.chunk_class_for(&spec) else {
             return Ok(reject(PutStatus::NotStored));
         };
         let class = self.common.classes.chunk_class(chunk_class).class;
+        let stays_compressed = old.header.block_layout(chunk).is_some();
+        if stays_compressed {
+            spec.value_size = old.header.stored_size(chunk) + added_size;
+            let smaller = self.common.classes.chunk_class_for(&spec);
+            chunk_class = smaller.expect("the plain value is within the limit");
+        }
         let can_grow = self.can_grow(put, old, chunk_class);
         // The result and its source exist at the same time. If they cannot, the request would evict everything in vain.
         let source_size = if can_grow {
@@ -68,24 +77,46 @@ impl Shard {
             return Ok(self.stored(old.handle, class));
         }
         let mut joined = Vec::with_capacity(spec.value_size as usize);
-        if put.mode == PutMode::Append {
-            self.read_at(old.handle, &mut joined);
-        }
-        match added {
-            AppendedPart::Bytes(bytes) => joined.extend_from_slice(bytes),
-            AppendedPart::Uploaded(id) => self.read_at(self.upload_head(id), &mut joined),
-        }
-        if put.mode == PutMode::Prepend {
-            self.read_at(old.handle, &mut joined);
-        }
+        self.join(old, put.mode, added, &mut joined);
         if self.fits_in_place(old, &spec, chunk_class, now) {
             self.overwrite(old, &spec, chunk_class, key.bytes, &joined, now);
             return Ok(self.stored(old.handle, class));
         }
         let build = |shard: &mut Self| shard.build(&spec, key.bytes, &joined, Evict::Old, now);
         let handle = self.while_pinned(old, build)?;
+        let header = self.memory.item_header_mut(handle);
+        item::set_state(header, State::COMPRESSED, stays_compressed);
         self.link_over(handle, key.bytes, key.hash.0, now)?;
         Ok(self.stored(handle, class))
+    }
+
+    /// Fills the empty buffer `joined` with the bytes to store.
+    fn join(&self, old: &FoundItem, mode: PutMode, added: AppendedPart<'_>, joined: &mut Vec<u8>) {
+        let chunk = self.memory.at(old.handle);
+        let layout = old.header.block_layout(chunk);
+        let mut position = ReadPosition::at_start(old.handle, &old.header);
+        if let Some(layout) = &layout {
+            self.read_stored(&mut position, LAYOUT_SIZE, joined);
+            match mode {
+                PutMode::Append => layout.after_append(self.added_size(added)).write(joined),
+                _ => layout.after_prepend(self.added_size(added)).write(joined),
+            }
+        }
+        let rest_size = old.header.stored_size(chunk) as usize - joined.len();
+        let mut push_old = |joined: &mut Vec<u8>| match layout {
+            Some(_) => self.read_stored(&mut position, rest_size, joined),
+            None => self.read_at(old.handle, joined),
+        };
+        if mode == PutMode::Append {
+            push_old(joined);
+        }
+        match added {
+            AppendedPart::Bytes(bytes) => joined.extend_from_slice(bytes),
+            AppendedPart::Uploaded(id) => self.read_at(self.upload_head(id), joined),
+        }
+        if mode == PutMode::Prepend {
+            push_old(joined);
+        }
     }
 
     /// Runs a step that allocates memory, with the old item pinned so that the allocation cannot evict it.
@@ -138,11 +169,12 @@ impl Shard {
         let source = self.upload_head(upload);
         let header = ItemHeader::read(self.memory.at(source));
         let mut at = ReadPosition::at_start(source, &header);
-        let mut left = header.stored_size(self.memory.at(source));
+        let mut left = header.stored_size(self.memory.at(source)) as usize;
         let mut bytes = Vec::new();
         while left > 0 {
             bytes.clear();
-            left = self.read_on(&mut at, left, COPY_SIZE_MAX, &mut bytes);
+            self.read_stored(&mut at, left.min(COPY_SIZE_MAX), &mut bytes);
+            left -= bytes.len();
             self.fill(head, tail, &bytes, now).1?;
         }
         Ok(())
@@ -170,12 +202,15 @@ impl Shard {
     fn record_growth(&mut self, old: &FoundItem, spec: &ItemSpec, now: Now) {
         self.restamp(old.handle);
         let chunk_class = Slabs::chunk_class_of(&self.memory, old.handle);
-        let old_size = self.logical_size(&old.header, self.memory.at(old.handle));
-        let new_size = spec.logical_size(self.common.classes.has_cas());
-        let stats = &mut self.stats[chunk_class];
-        stats.mem_requested = stats.mem_requested - old_size + new_size;
-        self.totals.total_items += 1;
         let header = old.header;
+        let chunk = self.memory.at(old.handle);
+        let added_size = spec.value_size - header.stored_size(chunk);
+        let layout = header.block_layout(chunk);
+        self.stats[chunk_class].mem_requested += u64::from(added_size);
+        self.totals.total_items += 1;
+        if layout.is_some() {
+            self.count_compressed(old.handle, LinkChange::Unlinked);
+        }
         let chunk = self.memory.at_mut(old.handle);
         header.set_value_size(chunk, spec.value_size);
         header.set_fields(chunk, spec);
@@ -184,6 +219,11 @@ impl Shard {
         item::set_flag(chunk, Flag::ACTIVE, true);
         for state in [State::STALE, State::TOKEN_SENT] {
             item::set_state(chunk, state, false);
+        }
+        if let Some(layout) = layout {
+            let value = &mut chunk[header.value_at()..];
+            layout.after_append(added_size).write(value);
+            self.count_compressed(old.handle, LinkChange::Linked);
         }
     }
 }

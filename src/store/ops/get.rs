@@ -4,9 +4,10 @@ use std::cell::Cell;
 
 use crate::store::Store;
 use crate::store::api::{Fetch, FlashValue, GraceRole, HashedKey, ItemInfo, Miss, Pin};
+use crate::store::compress::large::read::BlockReader;
 use crate::store::evict::shards::OUT_OF_MEMORY_ATTEMPTS_MAX;
 use crate::store::item;
-use crate::store::item::{CONTINUATION_HEADER_SIZE, Flag, ItemHeader, Queue, State};
+use crate::store::item::{Flag, ItemHeader, Queue, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
 use crate::store::shard::{AllocError, FoundItem, Shard};
@@ -132,7 +133,8 @@ impl Hit<'_> {
     }
 
     /// Pins the value: keeps it unchanged, so that it can be read in parts after the lock is released. The value must
-    /// be longer than [`COPY_ALONE_MAX`](crate::limits::COPY_ALONE_MAX) bytes, because shorter ones may be compressed.
+    /// be longer than [`COPY_ALONE_MAX`](crate::limits::COPY_ALONE_MAX) bytes, because shorter ones may need a
+    /// dictionary.
     ///
     /// Must be called at most once per fetch, and not on a clone. Using any further pin may panic.
     #[inline(always)]
@@ -283,7 +285,7 @@ impl Store {
             if let Ok(mut fetched) = shard.fetch(key, now, fetch, may_create) {
                 let result = visit(&mut fetched);
                 if let Some(handle) = fetched.pinned() {
-                    shard.pin_value(handle);
+                    shard.pin_hit(handle);
                 }
                 let is_access = !fetch.no_bump || fetch.flash_value != FlashValue::Unneeded;
                 if shard.is_sampled(key.hash) && is_access {
@@ -442,33 +444,13 @@ impl Shard {
         header: &ItemHeader,
         out: &mut Vec<u8>,
     ) {
-        let value = header.inline_value(self.memory.at(handle));
-        if header.has(State::COMPRESSED) {
+        if !header.has(State::COMPRESSED) {
+            self.read_all_stored(handle, out);
+        } else if let Some(reader) = BlockReader::new(self, handle, header) {
+            reader.read_all(self, out);
+        } else {
+            let value = header.inline_value(self.memory.at(handle));
             self.compression.dictionaries().decompress(value, out);
-            return;
-        }
-        out.extend_from_slice(value);
-        if header.is_chunked() {
-            self.read_continuations(handle, out);
-        }
-    }
-
-    /// Appends the continuation chunks of a chunked value.
-    fn read_continuations(&self, handle: ItemHandle, out: &mut Vec<u8>) {
-        let chunk = self.memory.at(handle);
-        let header = ItemHeader::read(chunk);
-        let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
-        let room = self.common.classes.continuation_room(chunk_class);
-        let mut left = header.stored_size(chunk) as usize - header.inline_size();
-        let mut continuation = header.first_continuation(chunk);
-        while left > 0 {
-            let chunk = self.memory.at(continuation);
-            let size = left.min(room);
-            out.extend_from_slice(
-                &chunk[CONTINUATION_HEADER_SIZE..CONTINUATION_HEADER_SIZE + size],
-            );
-            left -= size;
-            continuation = item::continuation_next(chunk);
         }
     }
 

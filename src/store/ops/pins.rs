@@ -6,6 +6,9 @@
 //!   lock     the position moves by the number of bytes
 //! ```
 //!
+//! A pin always yields plain bytes. Those of a compressed value cannot be lent, so its blocks are copied under the lock
+//! and decompressed without it, one at a time.
+//!
 //! **Invariant:** a pin is not released while parts of its value are lent. The shard enforces this itself, because safe
 //! code can obtain a second [`Pin`] with the same id, for example from another store.
 
@@ -15,8 +18,11 @@ use std::ops::Range;
 use parking_lot::MutexGuard;
 
 use super::upload::PART_COUNT_MAX;
+use crate::limits::{COPY_SIZE_MAX, OUTPUT_SIZE_HIGH};
 use crate::store::Store;
 use crate::store::api::Pin;
+use crate::store::compress::large::format::CopiedBlock;
+use crate::store::compress::large::read::BlockReader;
 use crate::store::item::{self, CONTINUATION_HEADER_SIZE, ChunkKind, ItemHeader, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
@@ -46,9 +52,11 @@ impl ReadPosition {
 }
 
 /// The shard's side of a [`Pin`].
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct PinState {
     position: ReadPosition,
+    /// Used instead of `position` if the value is compressed.
+    blocks: Option<BlockReader>,
     /// A caller holds references to the value, without the lock.
     is_lent: bool,
 }
@@ -70,11 +78,20 @@ impl Store {
 
     /// Appends up to `max` bytes of a pinned value to `out` and advances the pin.
     pub fn read_pin(&self, pin: &mut Pin, max: usize, out: &mut Vec<u8>) {
-        out.reserve(max.min(pin.remaining as usize));
-        let mut shard = self.lock_shard_of(pin);
-        let mut position = shard.transfers.pins[pin.id as usize].position;
-        pin.remaining = shard.read_on(&mut position, pin.remaining, max, out);
-        shard.transfers.pins[pin.id as usize].position = position;
+        let size = max.min(pin.remaining as usize);
+        out.reserve(size);
+        let end = out.len() + size;
+        while out.len() < end && pin.remaining > 0 {
+            self.read_segment(pin, end - out.len(), out);
+        }
+    }
+
+    /// Like [`Self::read_pin`], but takes the lock only once, and so stops at the end of a compressed block.
+    fn read_segment(&self, pin: &mut Pin, max: usize, out: &mut Vec<u8>) {
+        let block = self.lock_shard_of(pin).read_pinned(pin, max, out);
+        if let Some(block) = block {
+            block.decompress(out);
+        }
     }
 
     pub fn unpin(&self, pin: Pin) {
@@ -83,7 +100,7 @@ impl Store {
 
     /// Calls `send` with `output`, then the next parts of a pinned value, then `tail` if those parts complete the
     /// value. `send` returns how many bytes it sent. Advances the pin, and removes the sent bytes from `output`. Once
-    /// the whole value is sent, `output` holds the unsent part of `tail`.
+    /// nothing remains of the pin, `output` holds whatever is still unsent, including `tail`.
     pub fn send_pinned(
         &self,
         pin: &mut Pin,
@@ -92,9 +109,12 @@ impl Store {
         send: impl FnOnce(&mut [IoSlice<'_>]) -> usize,
     ) {
         let mut parts = [IoSlice::new(&[]); PART_COUNT_MAX + 2];
-        let (count, size) = self
+        let lent = self
             .lock_shard_of(pin)
             .lend_pinned(pin, &mut parts[1..=PART_COUNT_MAX]);
+        let Some((count, size)) = lent else {
+            return self.send_decompressed(pin, output, tail, send);
+        };
         parts[0] = IoSlice::new(output);
         let is_complete = size == pin.remaining as usize;
         if is_complete {
@@ -108,6 +128,25 @@ impl Store {
         }
         let sent_of_value = past_output.unwrap_or(0).min(size);
         self.lock_shard_of(pin).end_loan(pin, sent_of_value);
+    }
+
+    /// Sends a compressed value through `output`, which holds only a few of its blocks however slow the client is.
+    #[inline(never)]
+    fn send_decompressed(
+        &self,
+        pin: &mut Pin,
+        output: &mut Vec<u8>,
+        tail: &[u8],
+        send: impl FnOnce(&mut [IoSlice<'_>]) -> usize,
+    ) {
+        while pin.remaining > 0 && output.len() < OUTPUT_SIZE_HIGH {
+            self.read_segment(pin, COPY_SIZE_MAX, output);
+        }
+        if pin.remaining == 0 {
+            output.extend_from_slice(tail);
+        }
+        let sent = send(&mut [IoSlice::new(output)]);
+        output.drain(..sent);
     }
 }
 
@@ -129,35 +168,70 @@ impl Shard {
         pin
     }
 
+    /// Pins the value of a hit, which counts toward its popularity.
+    pub(super) fn pin_hit(&mut self, handle: ItemHandle) {
+        self.count_read(handle, &ItemHeader::read(self.memory.at(handle)));
+        self.pin_value(handle);
+    }
+
     pub(super) fn pin_value(&mut self, handle: ItemHandle) {
         let header = ItemHeader::read(self.memory.at(handle));
-        assert!(
-            !header.has(State::COMPRESSED),
-            "compressed values are copied"
-        );
+        let blocks = header.has(State::COMPRESSED).then(|| {
+            BlockReader::new(self, handle, &header).expect("small compressed values are copied")
+        });
         item::set_state(self.memory.item_header_mut(handle), State::PINNED, true);
         self.transfers.pins.insert(PinState {
             position: ReadPosition::at_start(handle, &header),
+            blocks,
             is_lent: false,
         });
     }
 
-    /// Appends up to `max` bytes of a value to `out`, and returns the number of bytes left. The value must not change
-    /// between calls.
-    pub(in crate::store) fn read_on(
+    /// Advances a pin by up to `max` bytes, as [`BlockReader::read`] does.
+    fn read_pinned(&mut self, pin: &mut Pin, max: usize, out: &mut Vec<u8>) -> Option<CopiedBlock> {
+        let mut state = self.transfers.pins[pin.id as usize].clone();
+        let mut block = None;
+        if let Some(reader) = &mut state.blocks {
+            block = reader.read(self, max, out);
+            pin.remaining = reader.remaining();
+        } else {
+            let size = pin.remaining.min(u32::try_from(max).unwrap_or(u32::MAX));
+            self.read_stored(&mut state.position, size as usize, out);
+            pin.remaining -= size;
+        }
+        self.transfers.pins[pin.id as usize] = state;
+        block
+    }
+
+    /// Appends the next `size` bytes of a value to `out`, as they are stored. The value must not change between calls.
+    pub(in crate::store) fn read_stored(
         &self,
         position: &mut ReadPosition,
-        mut remaining: u32,
-        max: usize,
+        size: usize,
         out: &mut Vec<u8>,
-    ) -> u32 {
-        let end = remaining.saturating_sub(u32::try_from(max).unwrap_or(u32::MAX));
-        while remaining > end {
-            let (chunk, part) = self.next_part(position, (remaining - end) as usize);
-            remaining -= u32::try_from(part.len()).unwrap_or(remaining);
+    ) {
+        out.reserve(size);
+        let mut left = size;
+        while left > 0 {
+            let (chunk, part) = self.next_part(position, left);
+            left -= part.len();
             out.extend_from_slice(&self.memory.at(chunk)[part]);
         }
-        remaining
+    }
+
+    /// Appends a whole value to `out`, as it is stored.
+    pub(super) fn read_all_stored(&self, handle: ItemHandle, out: &mut Vec<u8>) {
+        let chunk = self.memory.at(handle);
+        let header = ItemHeader::read(chunk);
+        let mut position = ReadPosition::at_start(handle, &header);
+        self.read_stored(&mut position, header.stored_size(chunk) as usize, out);
+    }
+
+    pub(in crate::store) fn skip_stored(&self, position: &mut ReadPosition, size: usize) {
+        let mut left = size;
+        while left > 0 {
+            left -= self.next_part(position, left).1.len();
+        }
     }
 
     /// Returns the next contiguous range of a value, of at most `max` bytes, and advances the position past it.
@@ -190,9 +264,13 @@ impl Shard {
     }
 
     /// Fills `parts` with slices of the unsent part of a pinned value, for a vectored write outside the lock. Returns
-    /// the number of slices and their total size. The slices are valid until [`Self::end_loan`].
-    fn lend_pinned(&mut self, pin: &Pin, parts: &mut [IoSlice<'_>]) -> (usize, usize) {
+    /// the number of slices and their total size, or `None` if the value is compressed. The slices are valid until
+    /// [`Self::end_loan`].
+    fn lend_pinned(&mut self, pin: &Pin, parts: &mut [IoSlice<'_>]) -> Option<(usize, usize)> {
         let state = &mut self.transfers.pins[pin.id as usize];
+        if state.blocks.is_some() {
+            return None;
+        }
         state.assert_not_lent();
         state.is_lent = true;
         let mut position = state.position;
@@ -205,7 +283,7 @@ impl Shard {
             parts[count] = IoSlice::new(self.memory.lend(chunk, part));
             count += 1;
         }
-        (count, size)
+        Some((count, size))
     }
 
     /// Advances a pin past the `sent` bytes that were sent of its lent parts.
@@ -213,14 +291,12 @@ impl Shard {
         pin.remaining -= u32::try_from(sent).expect("at most the rest of the value is lent");
         let mut position = self.transfers.pins[pin.id as usize].position;
         // The position is not needed after the last byte.
-        let mut left = if pin.remaining == 0 { 0 } else { sent };
-        while left > 0 {
-            left -= self.next_part(&mut position, left).1.len();
+        if pin.remaining > 0 {
+            self.skip_stored(&mut position, sent);
         }
-        self.transfers.pins[pin.id as usize] = PinState {
-            position,
-            is_lent: false,
-        };
+        let state = &mut self.transfers.pins[pin.id as usize];
+        state.position = position;
+        state.is_lent = false;
     }
 
     /// Releases a pin. If it was the item's last pin and the item has been replaced or deleted, frees the item.

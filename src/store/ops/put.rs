@@ -304,7 +304,7 @@ impl Shard {
         PutReply {
             status: PutStatus::Stored,
             cas: self.cas_of(&header, chunk),
-            value_size: header.stored_size(chunk),
+            value_size: header.plain_size(chunk),
             class,
         }
     }
@@ -771,13 +771,23 @@ impl Shard {
     fn number_in(&self, item: &FoundItem) -> Option<u64> {
         if item.header.is_plain() {
             parse_number(item.header.inline_value(self.memory.at(item.handle)))
-        } else if item.header.has(State::COMPRESSED) {
+        } else if item.header.has(State::COMPRESSED) && self.would_be_one_chunk(item) {
             let mut value = Vec::new();
             self.read_at(item.handle, &mut value);
             parse_number(&value)
         } else {
             None
         }
+    }
+
+    /// Whether a compressed item would fit into one chunk without compression.
+    fn would_be_one_chunk(&self, item: &FoundItem) -> bool {
+        let chunk = self.memory.at(item.handle);
+        let spec = ItemSpec {
+            value_size: item.header.plain_size(chunk),
+            ..item.header.spec(chunk)
+        };
+        self.common.classes.stays_in_one_chunk(&spec)
     }
 
     /// Overwrites the old value with a number, padded with spaces to the old length as in memcached. On an error,

@@ -15,7 +15,7 @@ use crate::store::item::{ItemHeader, State, ValueForm};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
 use crate::store::shard::Evict;
-use crate::store::shard::{AllocError, Shard};
+use crate::store::shard::{AllocError, FoundItem, Shard};
 use crate::time::{Expiry, Now};
 
 /// What happened to an item that was rewritten. Its old handle is invalid in both cases.
@@ -58,6 +58,18 @@ impl Shard {
             self.free_chunks(handle);
             return Ok(Rewritten::Evicted);
         };
+        self.link_new_form(&current, handle, form, now);
+        Ok(Rewritten::Moved(handle))
+    }
+
+    /// Links a detached item in place of `current`, whose value it has in another form.
+    pub(in crate::store) fn link_new_form(
+        &mut self,
+        current: &FoundItem,
+        handle: ItemHandle,
+        form: ValueForm,
+        now: Now,
+    ) {
         let chunk = self.memory.item_header_mut(handle);
         item::copy_state(chunk, &current.header);
         item::set_state(
@@ -69,9 +81,8 @@ impl Shard {
         if let ValueForm::OnFlash(bucket) = form {
             self.record_eviction_event(current.handle, bucket, now);
         }
-        self.replace(&current, handle, now);
+        self.replace(current, handle, now);
         self.totals.total_items -= 1;
-        Ok(Rewritten::Moved(handle))
     }
 
     /// Like [`Self::replace_value`], but the rewritten item goes to the head of the LRU queue that it was already in.

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::store::Store;
 use crate::store::api::{DumpCursor, ItemInfo};
 use crate::store::item;
 use crate::store::item::{ChunkKind, ItemHeader};
@@ -14,8 +15,6 @@ use crate::store::memory::slab::Slabs;
 use crate::store::progress::Progress;
 use crate::store::replicas::ItemStamp;
 use crate::store::shard::Shard;
-use crate::store::slot::Exempt;
-use crate::store::{ShardSlot, Store};
 use crate::time::{Expiry, Now};
 
 /// Chunks visited per step of a search, which takes tens of microseconds.
@@ -131,9 +130,9 @@ impl SizeWalk {
 pub struct BigKeyScan {
     count_max: usize,
     walk: PageWalk,
-    /// The largest slab class that had compressed items when the search started. Such items are stored in the chunks of
-    /// smaller classes.
-    compressed_class_max: u8,
+    /// For each slab class, the smallest one whose chunks held its items when the search started. They differ if items
+    /// are compressed.
+    smallest_hosts: Vec<u8>,
     chunks: usize,
     found: Vec<LargeItem>,
     /// The size of the smallest item in `found`. Relevant only once `found` is full.
@@ -179,7 +178,7 @@ impl Store {
         BigKeyScan {
             count_max,
             walk: PageWalk::new(self.class_max()),
-            compressed_class_max: self.compressed_class_max(),
+            smallest_hosts: self.smallest_hosts(),
             chunks: 0,
             found: Vec::with_capacity(count_max),
             size_min: 0,
@@ -188,13 +187,15 @@ impl Store {
         }
     }
 
-    fn compressed_class_max(&self) -> u8 {
-        let of_shard = |slot: &ShardSlot| {
-            let shard = slot.lock_without_flush(Exempt::Bookkeeping);
-            (1..=self.class_max())
-                .rfind(|class| shard.compression.census().owned(*class).items() > 0)
-        };
-        self.slots.iter().filter_map(of_shard).max().unwrap_or(0)
+    fn smallest_hosts(&self) -> Vec<u8> {
+        let mut hosts: Vec<u8> = (0..=self.class_max()).collect();
+        for slot in &self.slots {
+            let shard = slot.inspect();
+            for (class, host) in (0..).zip(&mut hosts) {
+                *host = shard.compression.census().smallest_host(class).min(*host);
+            }
+        }
+        hosts
     }
 
     /// Continues a search for tens of microseconds. Returns true when it is finished.
@@ -217,7 +218,9 @@ impl Store {
                 search.walk = PageWalk::new(walk.class - 1);
                 // Items in the chunks of smaller classes are smaller, unless they are compressed.
                 let class_min = self.common.classes.class_of(search.size_min.into());
-                if search.found.len() >= search.count_max && class_min > search.compressed_class_max
+                let hosts = &search.smallest_hosts[usize::from(class_min)..];
+                if search.found.len() >= search.count_max
+                    && hosts.iter().all(|host| *host >= walk.class)
                 {
                     search.complete = true;
                     return true;

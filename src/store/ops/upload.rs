@@ -213,7 +213,7 @@ const UPLOAD_IDLE_TIMEOUT_S: u32 = 2;
 
 /// Whether an upload may receive more bytes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Admission {
+pub(in crate::store) enum Admission {
     Granted,
     /// The upload was dropped as idle.
     Dropped,
@@ -326,7 +326,7 @@ impl Shard {
     }
 
     /// Moves bytes from the front of `rest` into an upload.
-    fn fill_upload(
+    pub(in crate::store) fn fill_upload(
         &mut self,
         id: usize,
         rest: &mut &[u8],
@@ -441,12 +441,14 @@ impl Shard {
         *self.transfers.uploads.get_mut(id) = state;
     }
 
+    /// Ends an upload and returns its detached item, or `NONE` if it was dropped.
+    pub(in crate::store) fn take_upload(&mut self, id: usize) -> ItemHandle {
+        let budget = &self.common.upload_budget;
+        self.transfers.uploads.remove(id, budget).head
+    }
+
     pub(in crate::store) fn abort_upload(&mut self, id: usize) {
-        let head = self
-            .transfers
-            .uploads
-            .remove(id, &self.common.upload_budget)
-            .head;
+        let head = self.take_upload(id);
         if !head.is_none() {
             self.free_chunks(head);
         }
@@ -519,9 +521,7 @@ impl Shard {
                     let token_sent = old.header.has(State::TOKEN_SENT);
                     item::set_state(chunk, State::TOKEN_SENT, token_sent);
                 }
-                self.transfers
-                    .uploads
-                    .remove(id, &self.common.upload_budget);
+                self.take_upload(id);
                 match self.link_over(state.head, key.bytes, key.hash.0, now) {
                     Ok(()) => Ok(self.stored(state.head, class)),
                     Err(_) => {

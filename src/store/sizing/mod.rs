@@ -64,7 +64,7 @@ impl Store {
                     let used = self.slots.iter().map(|slot| slot.inspect().used_size());
                     sizing.density = used.sum::<u64>() as f64 / memory_limit as f64;
                 }
-            } else if self.compresses()
+            } else if self.uses_dictionaries()
                 && let Some(percent) = self.compression_gain()
             {
                 sizing.density = percent as f64 / 100.0;
@@ -95,7 +95,7 @@ impl Shard {
             self.slabs.chunk_class(chunk_class).used * size as u64
         });
         chunks.sum::<u64>()
-            + self.compression.dictionaries().saved_bytes()
+            + self.compression.saved_bytes()
             + self.index.len() as u64 * u64::from(INDEX_SIZE)
     }
 

@@ -275,9 +275,14 @@ impl Shard {
             let mut head = self.head_of(&header, chunk, now);
             let elapsed_s = now.uptime().since_s(gathered.began_at);
             head.idle_s = head.idle_s.saturating_sub(elapsed_s);
-            let is_small = head.value_size as usize <= UNPINNED_VALUE_SIZE_MAX;
-            // A compressed value cannot be pinned, so it is always copied here. Such values are small.
-            if header.has(State::COMPRESSED) || is_small && gathered.contents.len() < FULL_SIZE {
+            // A value that needs a dictionary cannot be pinned, and a large one must not be decompressed here.
+            let is_copied = if header.has(State::COMPRESSED) {
+                header.dictionary_number(chunk).is_some()
+            } else {
+                head.value_size as usize <= UNPINNED_VALUE_SIZE_MAX
+                    && gathered.contents.len() < FULL_SIZE
+            };
+            if is_copied {
                 let contents = &mut gathered.contents;
                 head.push(contents);
                 contents.extend_from_slice(header.key(chunk));

@@ -261,7 +261,7 @@ impl<'s> Restorer<'s> {
                 true => self.store.put_compressed(&key, &put, value, now),
                 false => self.store.put(&key, &put, value, now),
             };
-            self.stored(stored.status, &head, &key);
+            self.stored(stored.status, &head, &key, now);
         }
         Some(())
     }
@@ -346,11 +346,15 @@ impl<'s> Restorer<'s> {
         Some(is_current)
     }
 
-    fn stored(&mut self, status: PutStatus, head: &SnapshotHeader, key: &HashedKey<'_>) {
+    fn stored(&mut self, status: PutStatus, head: &SnapshotHeader, key: &HashedKey<'_>, now: Now) {
         if status != PutStatus::Stored {
             return self.refused(status);
         }
         self.restored.items += 1;
+        if self.shared.load.is_compressing() {
+            self.store
+                .compress_loaded(key, head.value_size as usize, now);
+        }
         let accessed_at = Uptime::at(
             self.shift
                 .started_at
@@ -410,7 +414,7 @@ impl<'s> Restorer<'s> {
             self.large = Some(large);
         } else if let Some(upload) = large.upload {
             let status = self.store.finish_upload(upload, now).status;
-            self.stored(status, &large.head, &self.store.key(&large.key));
+            self.stored(status, &large.head, &self.store.key(&large.key), now);
         }
         Some(())
     }

@@ -360,6 +360,9 @@ fn a_smaller_store_restores_some_items_and_counts_the_others() {
     let store = filled(&testing::config(64), 300);
     let bytes = taken(&store, |_| ());
     let mut config = testing::config(8);
+    let (_, compressing) = restored(&config, &bytes, LATER);
+    assert!(compressing.is_whole(), "{compressing:?}");
+    config.compress = false;
     let (_, evicting) = restored(&config, &bytes, LATER);
     assert_eq!(evicting.items, 300);
     config.evict = false;

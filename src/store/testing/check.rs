@@ -17,6 +17,8 @@ impl Shard {
         let mut flushed = (0, 0);
         let mut replicas = 0;
         let mut flushed_replicas = 0;
+        let mut compressed = 0;
+        let mut saved = 0;
         let mut census = CompressedCensus::new(self.common.classes.max());
         for (chunk_class, queues) in self.chunk_class_ids().zip(self.queues.iter()) {
             let mut requested = 0;
@@ -44,10 +46,13 @@ impl Shard {
                         flushed_replicas += u64::from(header.is_replica());
                     }
                     if header.has(State::COMPRESSED) {
+                        assert!(self.can_decompress(handle, &header));
                         assert!(
-                            !header.is_chunked(),
-                            "a compressed value has continuation chunks"
+                            !header.is_chunked() || header.block_layout(chunk).is_some(),
+                            "a small compressed value has continuation chunks"
                         );
+                        compressed += 1;
+                        saved += u64::from(header.plain_size(chunk) - header.stored_size(chunk));
                         let entry = self.census_entry(handle);
                         assert!(self.compression.census().may_host(entry.host, entry.class));
                         census.add(&entry);
@@ -66,6 +71,8 @@ impl Shard {
         }
         assert_eq!(queued.len(), self.index.len());
         assert_eq!(self.flushes.left(), flushed);
+        assert_eq!(self.compression.items(), compressed);
+        assert_eq!(self.compression.saved_bytes(), saved);
         self.replicas.check(replicas, flushed_replicas);
         for class in 0..=self.common.classes.max() {
             assert_eq!(self.compression.census().owned(class), census.owned(class));

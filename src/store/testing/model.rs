@@ -277,6 +277,7 @@ impl Model {
         }
         let key =
             format!("key{}", (u64::from(a) << 8 | u64::from(b)) % self.key_count).into_bytes();
+        self.convert_large(&key, fill);
         let value = value_of(size, fill, d, self.item_size_max);
         let expiry = match expiry {
             0..160 => Expiry::NEVER,
@@ -323,6 +324,16 @@ impl Model {
                 let limit = u64::from(c % 8) + 2;
                 assert!(self.store.set_memory_limit(limit << 20));
             }
+        }
+    }
+
+    /// Often changes the form of a large value before an operation uses it, whichever queue it is in.
+    fn convert_large(&self, key: &[u8], choice: u8) {
+        let key = self.store.key(key);
+        match choice {
+            0..128 => _ = self.store.compress_large(&key, self.now),
+            128..144 => self.store.decompress_large(&key, self.now),
+            _ => {}
         }
     }
 

@@ -423,7 +423,7 @@ impl Shard {
                 earliest = earliest.min(expiry);
             }
             if header.has(State::COMPRESSED) {
-                if !self.knows_dictionary(handle, &header) {
+                if !self.can_decompress(handle, &header) {
                     return Err(Corruption::Item);
                 }
                 self.count_compressed(handle, LinkChange::Linked);

@@ -1,0 +1,236 @@
+//! Large values are compressed alone, in independent blocks, and without the shard lock.
+//!
+//! ```text
+//!   pin the value -> read and convert it in blocks -> upload the result -> swap it in, unless the key was written
+//! ```
+//!
+//! The result is stored like any other value, in as many chunks as it needs. A pin always yields the plain bytes, so
+//! nothing outside the store knows the format. Start reading at [`Store::compress_large`].
+//!
+//! * `format.rs`: the stored form.
+//! * `read.rs`: reads it.
+//! * `backoff.rs`: avoids most attempts on values that do not shrink.
+
+pub(super) mod backoff;
+pub(in crate::store) mod format;
+pub(in crate::store) mod read;
+#[cfg(test)]
+mod tests;
+
+use super::state::SIZES;
+use crate::store::api::{HashedKey, Pin, Put};
+use crate::store::item::{ItemHeader, State, ValueForm};
+use crate::store::ops::upload::Admission;
+use crate::store::shard::{AllocError, FoundItem, Shard};
+use crate::store::{Store, value_size};
+use crate::time::Now;
+use format::{BLOCK_SIZE, Encoder};
+
+/// Maximum number of times that one step of a conversion takes the lock to get memory.
+const ATTEMPTS_MAX: usize = 256;
+
+/// The result of an attempt to compress a large value.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::store) enum Attempt {
+    /// The value has shrunk. Its item has the result, unless it has changed meanwhile or no memory was available.
+    Shrunk,
+    Incompressible,
+    /// The key has no value that is eligible.
+    Skipped,
+}
+
+/// The write of a key whose value is being converted.
+#[derive(Clone, Copy, Debug)]
+struct Source<'k> {
+    key: &'k HashedKey<'k>,
+    sequence: u32,
+}
+
+/// Whether an item has a large value that is worth an attempt: a plain one, or one whose stored size has doubled
+/// through appends.
+pub(in crate::store) fn is_eligible(header: &ItemHeader, chunk: &[u8], size_max: u32) -> bool {
+    let stored_size = header.stored_size(chunk);
+    stored_size as usize > *SIZES.end()
+        && header.plain_size(chunk) <= size_max
+        && header
+            .block_layout(chunk)
+            .is_none_or(|layout| layout.added_size() > stored_size / 2)
+}
+
+impl Store {
+    /// Compresses the value of a key, if it is large. Takes about two milliseconds per megabyte.
+    pub(in crate::store) fn compress_large(&self, key: &HashedKey<'_>, now: Now) -> Attempt {
+        let size_max = self.compression.size_max();
+        let is_wanted = |header: &ItemHeader, chunk: &[u8]| is_eligible(header, chunk, size_max);
+        let Some((source, mut pin)) = self.pin_source(key, now, is_wanted) else {
+            return Attempt::Skipped;
+        };
+        let compressed = self.encode(&mut pin);
+        self.unpin(pin);
+        let Some(compressed) = compressed else {
+            let mut shard = self.slot(key.hash).lock(now);
+            shard.skip_compression_of(source.sequence);
+            return Attempt::Incompressible;
+        };
+        let parts = compressed.chunks(BLOCK_SIZE);
+        self.convert(
+            source,
+            ValueForm::Compressed,
+            value_size(&compressed),
+            parts,
+            now,
+        );
+        Attempt::Shrunk
+    }
+
+    /// Stores a large compressed value plain, if there is memory for it.
+    pub(in crate::store) fn decompress_large(&self, key: &HashedKey<'_>, now: Now) {
+        let is_wanted = |header: &ItemHeader, chunk: &[u8]| header.block_layout(chunk).is_some();
+        if let Some((source, mut pin)) = self.pin_source(key, now, is_wanted) {
+            let size = pin.remaining;
+            self.convert(
+                source,
+                ValueForm::Plain,
+                size,
+                self.plain_blocks(&mut pin),
+                now,
+            );
+            self.unpin(pin);
+        }
+    }
+
+    fn pin_source<'k>(
+        &self,
+        key: &'k HashedKey<'k>,
+        now: Now,
+        is_wanted: impl FnOnce(&ItemHeader, &[u8]) -> bool,
+    ) -> Option<(Source<'k>, Pin)> {
+        let mut shard = self.slot(key.hash).lock(now);
+        let found = shard.find_convertible(key, now)?;
+        let sequence = found.header.sequence;
+        is_wanted(&found.header, shard.memory.at(found.handle))
+            .then(|| (Source { key, sequence }, shard.pin_at(found.handle)))
+    }
+
+    fn plain_blocks(&self, pin: &mut Pin) -> impl Iterator<Item = Vec<u8>> {
+        std::iter::from_fn(move || {
+            let mut block = Vec::new();
+            self.read_pin(pin, BLOCK_SIZE, &mut block);
+            (!block.is_empty()).then_some(block)
+        })
+    }
+
+    /// Gives up at the first block after which the value has shrunk too little.
+    fn encode(&self, pin: &mut Pin) -> Option<Vec<u8>> {
+        let mut encoder = Encoder::new(pin.remaining);
+        let has_shrunk = self
+            .plain_blocks(pin)
+            .all(|block| encoder.add_block(&block));
+        has_shrunk.then(|| encoder.finish())
+    }
+
+    /// Replaces a value by another form of it, whose `size` bytes come in `parts`. Does nothing if the key has been
+    /// written meanwhile, or if there is no memory.
+    fn convert(
+        &self,
+        source: Source<'_>,
+        form: ValueForm,
+        size: u32,
+        mut parts: impl Iterator<Item = impl AsRef<[u8]>>,
+        now: Now,
+    ) {
+        let begin = |shard: &mut Shard| shard.begin_conversion(source, size, now);
+        let Some(id) = self.with_old_memory(source.key, now, begin).flatten() else {
+            return;
+        };
+        let is_complete = parts.all(|part| {
+            let mut rest = part.as_ref();
+            let fill = |shard: &mut Shard| shard.fill_upload(id, &mut rest, now);
+            self.with_old_memory(source.key, now, fill) == Some(Admission::Granted)
+        });
+        let mut shard = self.slot(source.key.hash).lock(now);
+        if !is_complete || !shard.try_finish_conversion(source, id, form, now) {
+            shard.abort_upload(id);
+        }
+    }
+
+    /// Like [`Self::with_memory`], but fails rather than evict recent items or drop the uploads of clients.
+    fn with_old_memory<R>(
+        &self,
+        key: &HashedKey<'_>,
+        now: Now,
+        mut step: impl FnMut(&mut Shard) -> Result<R, AllocError>,
+    ) -> Option<R> {
+        for _ in 0..ATTEMPTS_MAX {
+            let result = step(&mut self.slot(key.hash).lock(now));
+            match result {
+                Err(AllocError::PagePending) => {}
+                Err(AllocError::OutOfMemory) if self.try_update_horizon(now) => {}
+                result => return result.ok(),
+            }
+        }
+        None
+    }
+}
+
+impl Shard {
+    /// Finds an item whose value is in memory. A dead item must not move: see the invariant in `background.rs`.
+    fn find_convertible(&self, key: &HashedKey<'_>, now: Now) -> Option<FoundItem> {
+        self.find(key.bytes, key.hash.0).filter(|found| {
+            !found.header.has(State::ON_FLASH)
+                && !self.is_dead(&found.header, self.memory.at(found.handle), now)
+        })
+    }
+
+    fn find_source(&self, source: Source<'_>, now: Now) -> Option<FoundItem> {
+        self.find_convertible(source.key, now)
+            .filter(|found| found.header.sequence == source.sequence)
+    }
+
+    /// Begins the upload of the new form. Returns `None` if the source is gone.
+    fn begin_conversion(
+        &mut self,
+        source: Source<'_>,
+        size: u32,
+        now: Now,
+    ) -> Result<Option<usize>, AllocError> {
+        let Some(found) = self.find_source(source, now) else {
+            return Ok(None);
+        };
+        let spec = found.header.spec(self.memory.at(found.handle));
+        let put = Put {
+            client_flags: spec.client_flags,
+            expiry: spec.expiry,
+            assign_cas: spec.assigned_cas,
+            ..Put::SET
+        };
+        let id = self.begin_upload(source.key, &put, size, now)?;
+        Ok(self.try_hold_upload(id).then_some(id))
+    }
+
+    /// Links a complete upload in place of its source, at the head of the same queue.
+    fn try_finish_conversion(
+        &mut self,
+        source: Source<'_>,
+        upload: usize,
+        form: ValueForm,
+        now: Now,
+    ) -> bool {
+        let Some(old) = self.find_source(source, now) else {
+            return false;
+        };
+        // A touch changes the expiry and the cas without being a write.
+        let spec = old.header.spec(self.memory.at(old.handle));
+        let chunk = self.memory.at_mut(self.upload_head(upload));
+        let header = ItemHeader::read(chunk);
+        if !header.has_room_for(&spec) {
+            return false;
+        }
+        header.set_fields(chunk, &spec);
+        let handle = self.take_upload(upload);
+        self.step_back_from(old.handle, &old.header);
+        self.link_new_form(&old, handle, form, now);
+        self.change_queue(handle, old.header.queue());
+        true
+    }
+}
