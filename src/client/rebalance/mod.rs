@@ -364,6 +364,10 @@ fn run(
     nodes.check_settings(&routes)?;
     let rules = &routes.failover.rules;
     match work {
+        // A failover node would take a duplicate for a client's write, and keep it in place of the current replica.
+        Work::Migrate | Work::DryRun if rules.is_enabled() && routes.has_duplicates => {
+            return Err(UNDETECTED);
+        }
         Work::Migrate | Work::Clean if rules.is_enabled() => {
             replication::wait_until_settled(context, old.nodes(), &running)?;
         }

@@ -138,6 +138,11 @@ impl ChangeFeed {
         self.shared.state.lock().failed.contains(&server)
     }
 
+    /// Returns the error of a feed that has failed since changes were last taken.
+    pub(super) fn check(&self) -> ClientResult<()> {
+        self.shared.state.lock().error.take().map_or(Ok(()), Err)
+    }
+
     /// Waits until all changes made so far on a server have been received.
     pub(in crate::client) fn sync(
         &self,

@@ -449,6 +449,8 @@ impl<'c, 's> ClusterDriver<'c, 's> {
                 channel.now.set(now());
             }
             Some(ClusterRequest::Publish(until, reply)) => {
+                // Once the list is published, recovering from a node failure deletes recently written keys.
+                self.feed.check()?;
                 let has_begun = self.publication.is_some() || self.published.is_some();
                 if has_begun || now() < until {
                     self.publish()?;

@@ -296,13 +296,10 @@ impl SimulatedCluster {
 
     fn rebalance(&mut self, target: &[usize]) -> Result<(), String> {
         let certainty = match self.choices.below(8) {
-            // Without the hashing scheme, an item that a client wrote during a failover cannot be told from the
-            // original, with or without replication.
-            0 if !self.has_misplaced_writes() => Certainty::Unknown,
+            // With replication, the real coordinator refuses to start unless it knows the hashing scheme.
+            0 if self.links.is_empty() => Certainty::Unknown,
             // A quiet cluster tends to stay quiet, so that a rebalance finds the duplicates of the last one.
-            2..6 if self.certainty == Certainty::Unknown && !self.has_misplaced_writes() => {
-                Certainty::Unknown
-            }
+            2..6 if self.certainty == Certainty::Unknown => Certainty::Unknown,
             1 => Certainty::Named,
             _ => Certainty::Seen,
         };
@@ -496,13 +493,6 @@ impl SimulatedCluster {
     pub(super) fn publish(&mut self, list: &[usize]) {
         self.list = list.to_vec();
         self.published = self.now;
-        let now = self.now;
-        let mut nodes = (0..NODE_COUNT).filter(|node| self.lost != Some(*node));
-        if nodes.any(|node| self.nodes[node].started(now).is_none()) {
-            for history in &mut self.histories {
-                history.is_unsettled = true;
-            }
-        }
         for client in &mut self.clients {
             let part = u32::try_from(self.choices.below(16)).unwrap();
             client.refreshes = Some(self.now + REFRESH * part / 16);
@@ -824,6 +814,29 @@ fn a_write_to_a_node_that_restarted_empty_is_noticed_whenever_the_coordinator_is
 }
 
 #[test]
+fn a_restart_of_the_new_node_before_the_list_is_published_loses_no_write() {
+    for step_count in 0.. {
+        let mut cluster = SimulatedCluster::new(Choices::new(&[]), None, true);
+        cluster.write(0, 0, Some(b"old".to_vec()));
+        cluster.begin(&[3], Certainty::Seen).unwrap();
+        for _ in 0..step_count {
+            cluster.coordinator_step().unwrap();
+        }
+        if cluster.list == [3] {
+            break;
+        }
+        cluster.stop_node(3, Duration::ZERO, true, |_| false);
+        cluster.write(0, 0, Some(b"new".to_vec()));
+        while cluster.coordinator_step().unwrap().is_none() {}
+
+        cluster.begin(&[3], Certainty::Seen).unwrap();
+        while cluster.coordinator_step().unwrap().is_none() {}
+        assert_eq!(cluster.list, [3]);
+        assert!(cluster.check_all().is_ok(), "{}", cluster.trace());
+    }
+}
+
+#[test]
 fn a_key_that_a_client_deletes_is_not_restored_from_a_duplicate() {
     for step_count in 0..400 {
         let mut cluster = SimulatedCluster::new(Choices::new(&[]), None, true);
@@ -867,4 +880,26 @@ fn stale_duplicates_do_not_replace_the_items_of_a_failed_node() {
     while cluster.coordinator_step().unwrap().is_none() {}
     assert_eq!(cluster.list, [1]);
     assert!(cluster.check_all().is_ok(), "{}", cluster.trace());
+}
+
+/// Random runs rarely depend on this, because a rebalance also deletes the replicas that a node lists.
+#[test]
+fn the_simulation_finds_replicas_that_survive_a_rebalance() {
+    let delete_while_paused = |defect| {
+        let mut cluster =
+            SimulatedCluster::new(Choices::new(&[]), defect, false).with_replication();
+        assert_eq!(cluster.node_for(0, 0), 0);
+        cluster.write(0, 0, Some(b"old".to_vec()));
+        cluster.pass(Duration::from_secs(3));
+        cluster.begin(&[0, 1, 2], Certainty::Seen).unwrap();
+        while cluster.has_replicas(0) || cluster.has_replicas(1) {
+            cluster.coordinator_step().unwrap();
+        }
+        cluster.write(0, 0, None);
+        cluster.pass(2 * DELAY_MAX);
+        cluster.lost = Some(0);
+        cluster.read(0, 0)
+    };
+    assert!(delete_while_paused(None).is_ok());
+    assert!(delete_while_paused(Some(Defect::Without(Safeguard::Ending))).is_err());
 }

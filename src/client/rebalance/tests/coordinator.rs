@@ -273,7 +273,10 @@ impl SimulatedCoordinator {
                 let is_lost =
                     |node_index: &usize| connections[*node_index] != self.connections[*node_index];
                 let has_failed = request.nodes().iter().any(is_lost)
-                    || matches!(*request, ClusterRequest::Changes(..));
+                    || matches!(
+                        *request,
+                        ClusterRequest::Changes(..) | ClusterRequest::Publish(..)
+                    );
                 if !self.channel.is_interruptible.get() || cluster.list != self.new {
                     if has_failed {
                         return Some(Exit::Failed("a node has failed".to_owned()));

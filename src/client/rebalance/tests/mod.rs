@@ -170,11 +170,6 @@ fn the_simulation_finds_replication_that_continues_during_a_rebalance() {
 }
 
 #[test]
-fn the_simulation_finds_replicas_that_survive_a_rebalance() {
-    finds(Defect::Without(Safeguard::Ending));
-}
-
-#[test]
 fn the_simulation_finds_replicas_of_a_failed_node_that_are_not_migrated() {
     finds(Defect::NoStandIns);
 }

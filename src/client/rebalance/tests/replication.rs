@@ -345,16 +345,6 @@ impl SimulatedCluster {
         self.links.is_empty() || self.replication(at).is_some_and(is_confirmed)
     }
 
-    /// Whether a node has a replicated key that it does not own, and whose item is not a replica.
-    pub(super) fn has_misplaced_writes(&self) -> bool {
-        let is_misplaced = |key: usize, at: usize| {
-            let item = self.nodes[at].get(KEYS[key].as_bytes(), self.now);
-            at != self.node_for(0, key) && item.is_some_and(|item| !item.stamp.is_replica)
-        };
-        let mut keys = (0..KEYS.len()).filter(|key| is_replicated(*key));
-        !self.links.is_empty() && keys.any(|key| self.list.iter().any(|at| is_misplaced(key, *at)))
-    }
-
     fn are_replicas_current(&self) -> bool {
         self.list.iter().all(|at| {
             let mut others = self.list.iter().filter(|other| *other != at);

@@ -120,6 +120,23 @@ fn replace_migrates_the_sessions_of_a_failed_node() {
 }
 
 #[test]
+fn join_asks_for_the_hashing_scheme_instead_of_leaving_duplicates() {
+    let cluster = Cluster::start(2, &[DALLI_RULE]);
+    // Too few keys to show the scheme.
+    dalli_keys(0, 10).write(&cluster, "1");
+    cluster.await_current();
+    let first = name(&cluster.servers[0]);
+    let new = cluster.launch_unlisted();
+    let entry = node(&new);
+    let join = ["cluster", "join", &entry, "--refresh=0.1"];
+    larder_fails(&first, &join, 1, "name the clients with --placement");
+    let mut client = cluster.servers[0].connect();
+    let paused = client.find_stat("stats cluster", "copies_paused");
+    assert_eq!(paused.as_deref(), Some("0"));
+    larder_ok(&first, &rebalance(&["join", &entry]));
+}
+
+#[test]
 fn join_of_a_replacement_host_loses_no_session_and_undoes_no_logout() {
     let mut cluster = start_filled(3, &[]);
     cluster.replace_host(2);
