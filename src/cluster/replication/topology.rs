@@ -112,6 +112,8 @@ pub(super) struct Topology<C> {
     /// `None` if the node has no peers.
     pub(super) links: Option<Links<C>>,
     pub(super) pause: Option<Pause>,
+    /// Another list was served during the pause, so the links are outdated even if their list has returned.
+    has_skipped_list: bool,
     /// What the next links inherit.
     pub(super) prior: Prior,
     /// The serial number up to which items were stored before the changes in `prior` were recorded.
@@ -128,6 +130,7 @@ impl<C> Topology<C> {
             own: None,
             links: None,
             pause: None,
+            has_skipped_list: false,
             prior,
             prior_serial,
             orphan_scan: Mutex::new(None),
@@ -188,6 +191,8 @@ impl<C: Clone + Default + Eq> Replication<C> {
             self.adopt_list(topology, nodes, items);
         }
         if is_rebalancing {
+            topology.has_skipped_list |=
+                self.rules.list_hashes(nodes) != self.rules.list_hashes(&topology.nodes);
             if topology.pause.is_none() {
                 self.pause(topology, items);
             }
@@ -260,9 +265,13 @@ impl<C: Clone + Default + Eq> Replication<C> {
         topology.has_read_list = true;
         topology.nodes = nodes.to_vec();
         topology.own = own;
+        let has_skipped_list = std::mem::take(&mut topology.has_skipped_list);
         if let Some(links) = &topology.links {
             let routing = &links.routing;
-            if own == Some(routing.own) && self.rules.list_hashes(nodes) == routing.list_hashes {
+            if !has_skipped_list
+                && own == Some(routing.own)
+                && self.rules.list_hashes(nodes) == routing.list_hashes
+            {
                 return;
             }
             self.drop_replicas_of_live_primaries(links, items);
