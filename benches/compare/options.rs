@@ -16,11 +16,15 @@ usage: make compare [PEER=FILE] [ARGS='OPTION...']
   --memory N      -m of the full servers, in MiB (default 256)
   --large-memory N
                   -m of the two servers in `scale large cache`, in MiB (default 8192)
+  --values-memory N
+                  -m of the servers with real values, in MiB (default 64)
   --only WORDS    only rows whose name contains WORDS. The goals at production size are named
                   `scale` followed by: idle CPU, new keys, expiry, atomics, popular, appends,
-                  reconnect, large cache, incompressible, UDP, prefixes
+                  reconnect, large cache, incompressible, UDP, prefixes, compression mix,
+                  compression large
   --values FILE   values for the rows of a full cache: an archive of `larder dump`, or a folder
-                  of such files (default: those that benches/compare/values.py makes)
+                  of such files (default: those that benches/compare/values.py makes).
+                  `--only 'item counts'` fills the servers with them, and skips the other rows
   --no-cpu        leave out processor time
   --no-replication
                   leave out the rows named `replicated`: CPU time of a pair and of HAProxy
@@ -46,6 +50,7 @@ pub(crate) struct Options {
     pub(crate) keys: u64,
     pub(crate) memory_mib: u32,
     pub(crate) large_memory_mib: u64,
+    pub(crate) values_memory_mib: u64,
     pub(crate) only: String,
     pub(crate) cpu: bool,
     pub(crate) replication: bool,
@@ -71,6 +76,7 @@ impl Options {
             keys: if quick { 50_000 } else { 1_000_000 },
             memory_mib: if quick { 64 } else { 256 },
             large_memory_mib: 8192,
+            values_memory_mib: 64,
             only: String::new(),
             cpu: true,
             replication: true,
@@ -93,6 +99,7 @@ impl Options {
                 "--keys" => options.keys = value(&mut words)?,
                 "--memory" => options.memory_mib = value(&mut words)?,
                 "--large-memory" => options.large_memory_mib = value(&mut words)?,
+                "--values-memory" => options.values_memory_mib = value(&mut words)?,
                 "--only" => options.only = value(&mut words)?,
                 "--no-cpu" => options.cpu = false,
                 "--no-replication" => options.replication = false,

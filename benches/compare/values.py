@@ -3,20 +3,23 @@
 usage: values.py FOLDER
 
 Django makes the models and the HTML. Names and sentences are those of the documentation in Python's own library.
+Values above 3 KiB go to FOLDER/large.
 """
 
 import ast
 import datetime
 import decimal
 import json
+import math
 import pickle
 import random
 import re
 import sys
 import sysconfig
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
+from typing import TypeVar
 
 import django
 from django.conf import settings
@@ -25,8 +28,13 @@ from django.template import Context, Engine
 from django.utils.text import slugify
 
 VALUE_COUNT = 10_000
+LARGE_VALUE_COUNT = 600
+
+# Rows from which the large values of a kind are drawn.
+ROW_COUNT = 4000
 
 Record = dict[str, object]
+Row = TypeVar("Row")
 
 settings.configure(USE_TZ=True)
 django.setup()
@@ -86,9 +94,13 @@ def product() -> Record:
     }
 
 
-def django_model() -> bytes:
+def model() -> object:
     fields = product()
-    return pickle.dumps(Product.from_db("default", list(fields), list(fields.values())), pickle.HIGHEST_PROTOCOL)
+    return Product.from_db("default", list(fields), list(fields.values()))
+
+
+def django_model() -> bytes:
+    return pickle.dumps(model(), pickle.HIGHEST_PROTOCOL)
 
 
 def php_object() -> bytes:
@@ -119,6 +131,11 @@ def html(count: int) -> bytes:
     return str(CARDS.render(Context({"products": [product() for _ in range(count)]}))).encode()
 
 
+def section() -> bytes:
+    """A card and a paragraph, because a whole page has more prose than a fragment."""
+    return html(1) + f"<p>{product()['summary']}. {product()['summary']}.</p>".encode()
+
+
 def json_record() -> bytes:
     return json.dumps(product(), default=str).encode()
 
@@ -138,11 +155,37 @@ KINDS: dict[str, Callable[[], bytes]] = {
 }
 
 
+def large_values(rows: list[Row], serialize: Callable[[list[Row]], bytes]) -> Iterable[bytes]:
+    """Lists of rows. Their sizes are log-normal around 12 KB, without those below 4 KB or above 500 KB."""
+    row_size = len(serialize(rows)) / len(rows)
+    for _ in range(LARGE_VALUE_COUNT):
+        size = 0.0
+        while not 4000 < size < 500_000:
+            size = RANDOM.lognormvariate(math.log(12_000), 1.1)
+        yield serialize(RANDOM.sample(rows, math.ceil(size / row_size)))
+
+
+def write_archive(path: Path, values: Iterable[bytes]) -> None:
+    records = (b"ms %d %d\r\n%s\r\n" % (key, len(value), value) for key, value in enumerate(values))
+    path.write_bytes(b"".join(records) + b"mn\r\n")
+
+
 def main(folder: Path) -> None:
     for name, make in KINDS.items():
-        values = (make() for _ in range(VALUE_COUNT))
-        records = (b"ms %d %d\r\n%s\r\n" % (key, len(value), value) for key, value in enumerate(values))
-        (folder / f"{name}.dump").write_bytes(b"".join(records) + b"mn\r\n")
+        write_archive(folder / f"{name}.dump", (make() for _ in range(VALUE_COUNT)))
+    write_large(folder / "large")
+
+
+def write_large(folder: Path) -> None:
+    folder.mkdir(exist_ok=True)
+    rows = range(ROW_COUNT)
+    kinds = {
+        "pages": large_values([section() for _ in rows], b"\n".join),
+        "API responses": large_values([json_record() for _ in rows], lambda records: b'{"results": [%s]}' % b", ".join(records)),
+        "querysets": large_values([model() for _ in rows], pickle.dumps),
+    }
+    for name, values in kinds.items():
+        write_archive(folder / f"{name}.dump", values)
 
 
 if __name__ == "__main__":

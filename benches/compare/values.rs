@@ -17,8 +17,6 @@ use crate::load::server::Server;
 use crate::options::Options;
 use crate::statistics::median;
 
-const MEMORY_MIB: u64 = 64;
-
 /// Bytes and sets per second that fill the servers.
 const FILL_RATE: u64 = 50 << 20;
 const FILL_SETS_MAX: u64 = 200_000;
@@ -46,6 +44,12 @@ const ROWS: [(Row, &str); 5] = [
     (Row::CacheAside, "get by Zipf 0.9, with a set after a miss"),
 ];
 
+const TABLE_HEAD: &str = "\
+Server CPU us per request, in pipelines of 16:
+
+| request | memcached | larderd | ratio (95 % confidence) | `-o no_compress` | hits of the three |
+|---|---|---|---|---|---|";
+
 /// A full server and its load.
 struct FullServer {
     server: Server,
@@ -61,10 +65,11 @@ impl FullServer {
     fn start(
         program: &Path,
         option: &[&str],
+        memory_mib: u64,
         values: &'static [Vec<u8>],
         cores: &[usize],
     ) -> io::Result<Self> {
-        let memory = MEMORY_MIB.to_string();
+        let memory = memory_mib.to_string();
         let flags = [&["-m", &memory, "-t", "1"], option].concat();
         let server = Server::start(program, &flags, &cores[..1])?;
         let mut load = LoadSpec {
@@ -74,7 +79,7 @@ impl FullServer {
             ..server.load()
         };
         load.keys.sizes = KeySizes::Samples(values);
-        let capacity = (MEMORY_MIB << 20) / (mean_size(values) + ITEM_SIZE);
+        let capacity = (memory_mib << 20) / (mean_size(values) + ITEM_SIZE);
         let rate = FILL_RATE / (mean_size(values) + ITEM_SIZE);
         let fill_arrivals = if server
             .report("sizing")
@@ -177,17 +182,18 @@ pub(crate) fn compare(options: &Options, path: &Path, cores: &[usize]) -> io::Re
         files.retain(|file| file.extension().is_some_and(|it| it == "dump"));
         files.sort();
     }
+    let memory_mib = options.values_memory_mib;
     let mut out = io::stdout();
     for file in files {
         let name = file.file_stem().unwrap_or_default().display();
         let rows = ROWS.iter();
         let rows = rows.filter(|(_, row)| format!("values {name}: {row}").contains(&options.only));
         let rows: Vec<_> = rows.collect();
-        if rows.is_empty() {
+        if rows.is_empty() && !format!("values {name}: item counts").contains(&options.only) {
             continue;
         }
         let values = read_values(&file)?;
-        let start = |program, option| FullServer::start(program, option, values, cores);
+        let start = |program, option| FullServer::start(program, option, memory_mib, values, cores);
         let mut servers = [
             start(&options.peer, &[])?,
             start(&options.larderd, &[])?,
@@ -197,13 +203,15 @@ pub(crate) fn compare(options: &Options, path: &Path, cores: &[usize]) -> io::Re
         let peer = peer?;
         writeln!(
             out,
-            "\n{name}, {} bytes on average, in full servers with `-m {MEMORY_MIB}` and one worker. Items in the same resident memory: \
-             **{:.2}** times memcached's, {:.2} with `-o no_compress`. Server CPU us per request, in pipelines of 16:\n\n\
-             | request | memcached | larderd | ratio (95 % confidence) | `-o no_compress` | hits of the three |\n|---|---|---|---|---|---|",
+            "\n{name}, {} bytes on average, in full servers with `-m {memory_mib}` and one worker. Items in the same resident memory: \
+             **{:.2}** times memcached's, {:.2} with `-o no_compress`.",
             mean_size(values),
             compressing? / peer,
             plain? / peer,
         )?;
+        if !rows.is_empty() {
+            writeln!(out, "{TABLE_HEAD}")?;
+        }
         for (row, name) in rows {
             writeln!(
                 out,

@@ -19,9 +19,13 @@ use hdrhistogram::Histogram;
 use larder::client::loadgen::{self, Arrivals, Limit, LoadSpec};
 use rustix::thread::gettid;
 
+mod compressible;
 #[path = "../load/mod.rs"]
 #[expect(dead_code, reason = "other benches use the rest")]
 mod load_tools;
+#[path = "../hit_ratio/mix_values.rs"]
+#[expect(dead_code, reason = "other benches use the rest")]
+mod mix_values;
 mod scenarios;
 
 use load_tools::report::{self, unknown, value};
@@ -38,7 +42,7 @@ usage: make probe [PEER=FILE] [ARGS='OPTION...']
   --fifo          run servers and probe with real-time priority (chrt --fifo), so that the scheduler
                   causes no waits; needs root and sysctl kernel.sched_rt_runtime_us=-1
 environment:
-  PEER            the memcached to compare with (default memcached, from PATH)
+  PEER            the memcached or earlier larderd to compare with (default memcached, from PATH)
   LARDERD         the larderd to compare (default: this build)";
 
 /// Requests of the probe per second.

@@ -9,7 +9,9 @@ use larder::client::loadgen::{self, Limit, LoadSpec};
 use larder::protocol::client::{ClientDialect, Reply};
 use rustix::net::sockopt::set_socket_linger;
 
+use crate::compressible;
 use crate::load_tools::server::Server;
+use crate::mix_values::noise;
 
 pub(crate) struct Scenario {
     pub(crate) name: &'static str,
@@ -56,7 +58,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "items of 4000 bytes take the memory of small ones: pages move",
         flags: &["-m", "64", "-o", "slab_reassign,slab_automove=1"],
         prepare: |server, _| fill(server, 600_000, KeySizes::Fixed(50)),
-        load: |server, length, _| sets(server, length, KeySizes::Fixed(4000)),
+        load: |server, length, _| sets(server, length, incompressible(4000)),
     },
     Scenario {
         name: "flush_all of 2 million items, and new ones",
@@ -92,12 +94,23 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         load: |server, length, _| large(server, length),
     },
     Scenario {
+        name: "compressible values of 1 MB are read, written and appended to, memory full",
+        flags: compressible::FLAGS,
+        prepare: |server, _| compressible::fill(server),
+        load: |server, length, _| compressible::load(server, length),
+    },
+    Scenario {
         name: "20 clients ask for 20 MB each and read nothing",
         flags: &["-m", "256"],
         prepare: |_, _| Ok(()),
         load: |server, length, _| silent(server, length),
     },
 ];
+
+/// A large value that keeps its size in a full cache, unlike those of the load generator.
+fn incompressible(size: usize) -> KeySizes {
+    KeySizes::Samples(vec![noise(0, size).to_vec()].leak())
+}
 
 fn fill(server: &Server, count: u64, sizes: KeySizes) -> io::Result<()> {
     let mut spec = server.load();

@@ -23,6 +23,7 @@ mod atomics;
 mod backlog;
 mod idle_cpu;
 mod large_cache;
+mod large_values;
 mod mixed_values;
 mod network;
 mod popular;
@@ -33,7 +34,7 @@ use table::{Row, TABLE_HEAD};
 type Measurement = fn(&Setup<'_>) -> io::Result<Vec<Row>>;
 
 /// Measurements with the names by which `--only` selects them.
-const MEASUREMENTS: [(&str, Measurement); 11] = [
+const MEASUREMENTS: [(&str, Measurement); 13] = [
     ("scale idle CPU", idle_cpu::measure),
     ("scale new keys", backlog::measure_new_keys),
     ("scale expiry", backlog::measure_expiry),
@@ -45,12 +46,14 @@ const MEASUREMENTS: [(&str, Measurement); 11] = [
     ("scale incompressible", mixed_values::measure_incompressible),
     ("scale UDP", network::measure_udp),
     ("scale prefixes", mixed_values::measure_prefixes),
+    ("scale compression mix", large_values::measure_mix),
+    ("scale compression large", large_values::measure_only_large),
 ];
 
 /// Longest wait for a server to reach the state that a measurement needs.
 const PREPARATION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A value size that larderd never compresses, for filling memory.
+/// Size of the random values that fill memory. They are too large to affect a dictionary.
 const FILLER_SIZE: usize = 8000;
 
 pub(crate) fn compare(options: &Options, cores: &[usize]) -> io::Result<()> {
