@@ -497,7 +497,8 @@ settings() {
     done
 }
 
-# Units of the previous release, with changed settings, run the new version and have their items. So they do after the way back.
+# Units of the previous release, with changed settings, run the new version and have their items. So they do after the way back,
+# from their snapshots: the release cannot read the memory of this version.
 released() {
     install_release
     echo keep-memory >> /etc/larder/larderd.conf

@@ -11,6 +11,7 @@ use serde_json::Value;
 use crate::support::process::wait_until;
 use crate::support::server::{Server, free_port, run as run_larderd};
 use crate::support::third_party::{in_path, needs, run};
+use crate::support::values::incompressible;
 use crate::support::{Client, path_text, text_file};
 
 pub(crate) struct HttpResponse {
@@ -290,7 +291,7 @@ fn all_metrics_of_memcached_exporter_are_served_with_their_types() {
 fn larder_metrics_cover_workers_memory_and_cluster() {
     let (server, address) = start(&["-t", "2", "-m", "8", "-I", "512k"]);
     let mut client = server.connect();
-    let value = "x".repeat(100_000);
+    let value = incompressible(100_000);
     for index in 0..200 {
         client.ask(
             format!("set k{index} 0 0 100000\r\n{value}\r\n"),

@@ -10,6 +10,7 @@ use crate::support::cli::{larder, larder_fails, larder_json, larder_ok, shell_co
 use crate::support::process::wait_until;
 use crate::support::terminal::Terminal;
 use crate::support::third_party::needs;
+use crate::support::values::incompressible;
 
 /// Runs `larder doctor --json`. Returns findings and exit code.
 #[track_caller]
@@ -72,7 +73,7 @@ fn doctor_warns_about_evictions_and_misses() {
 /// Stores values that do not fit into memory, and requests others.
 fn use_badly(server: &Server, is_done: &AtomicBool) {
     let mut client = server.connect();
-    let value = "v".repeat(50_000);
+    let value = incompressible(50_000);
     for number in 0.. {
         if is_done.load(Ordering::Relaxed) {
             return;

@@ -7,6 +7,7 @@ use crate::admin;
 use crate::support::cli::{larder, larder_fails, larder_json, larder_ok, shell_command};
 use crate::support::terminal::{CTRL_C, Terminal};
 use crate::support::third_party::needs;
+use crate::support::values::incompressible;
 use crate::support::{Server, path_text};
 
 const CTRL_D: &str = "\x04";
@@ -267,7 +268,7 @@ fn info_and_the_web_page_agree_about_memory() {
     let (server, admin) = admin::start(&["-m", "8"]);
     let address = server.address().to_string();
     let mut client = server.connect();
-    let value = "v".repeat(100_000);
+    let value = incompressible(100_000);
     // Two items, then more than fit.
     for count in [2, 200] {
         for number in 0..count {

@@ -1,16 +1,19 @@
 //! Compression: more items fit, and clients notice nothing else.
 
+mod large;
+
 use std::collections::BTreeSet;
 
 use rustix::process::Signal;
 
 use crate::support::cli::{larder_json, larder_ok};
 use crate::support::process::wait_until;
+use crate::support::values::incompressible;
 use crate::support::{Client, Server, path_text, text_file};
 
 const PAGE_COUNT: usize = 1000;
 
-/// Values are compressed while less than a quarter of the memory is free. Large values fill it.
+/// Values are compressed while less than a quarter of the memory is free. Incompressible values fill it.
 const MEMORY: [&str; 2] = ["-m", "6"];
 const FILLER_COUNT: usize = 140;
 
@@ -50,17 +53,22 @@ fn compressed(client: &mut Client) -> u64 {
     items.expect("a number").parse().expect("a number")
 }
 
-/// Stores pages, and fills the memory until most of them are compressed.
-fn store_compressed(client: &mut Client) {
-    store(client);
-    assert_eq!(compressed(client), 0, "memory is free");
-    let filler = "f".repeat(30_000);
+/// Makes memory short, without evicting anything.
+fn fill(client: &mut Client) {
+    let filler = incompressible(30_000);
     for number in 0..FILLER_COUNT {
         client.send(format!(
             "set filler:{number} 0 0 30000 noreply\r\n{filler}\r\n"
         ));
     }
     client.sync();
+}
+
+/// Stores pages, and fills the memory until most of them are compressed.
+fn store_compressed(client: &mut Client) {
+    store(client);
+    assert_eq!(compressed(client), 0, "memory is free");
+    fill(client);
     assert!(wait_until(|| compressed(client) > PAGE_COUNT as u64 / 2));
 }
 
@@ -104,13 +112,10 @@ fn class_ids(client: &mut Client, report: &str) -> BTreeSet<u8> {
     of_classes.filter_map(id).collect()
 }
 
-#[test]
-fn listings_by_slab_class_include_compressed_items() {
-    let server = Server::start(&MEMORY);
-    let mut client = server.connect();
-    store_compressed(&mut client);
-    let classes = class_ids(&mut client, "stats items");
-    assert!(classes.is_subset(&class_ids(&mut client, "stats slabs")));
+/// The items of all slab classes. The listings of each class must agree with its stats.
+fn count_listed(client: &mut Client) -> usize {
+    let classes = class_ids(client, "stats items");
+    assert!(classes.is_subset(&class_ids(client, "stats slabs")));
     let mut items = 0;
     for id in classes {
         let number = client.find_stat("stats items", &format!("items:{id}:number"));
@@ -125,7 +130,15 @@ fn listings_by_slab_class_include_compressed_items() {
         }
         items += number;
     }
-    assert_eq!(items, PAGE_COUNT + FILLER_COUNT);
+    items
+}
+
+#[test]
+fn listings_by_slab_class_include_compressed_items() {
+    let server = Server::start(&MEMORY);
+    let mut client = server.connect();
+    store_compressed(&mut client);
+    assert_eq!(count_listed(&mut client), PAGE_COUNT + FILLER_COUNT);
 }
 
 #[test]
@@ -202,7 +215,7 @@ fn a_reload_raises_the_item_size_limit_and_restarts_keep_all_items() {
 }
 
 #[test]
-fn nothing_is_compressed_while_users_are_limited_to_prefixes() {
+fn no_small_value_is_compressed_while_users_are_limited_to_prefixes() {
     let (all, limited) = (
         "app:secret\n",
         "app:secret\nguest:word\nuser guest +@read ~guest:*\n",

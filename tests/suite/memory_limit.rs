@@ -3,6 +3,7 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use larder::limits::{COPY_SIZE_MAX, OUTPUT_SIZE_HIGH};
@@ -13,6 +14,7 @@ use crate::support::process::{
     anonymous_size, committed_size, descriptor_limit, resident_size, settled_size, skip,
 };
 use crate::support::random::SeededRandom;
+use crate::support::values::incompressible;
 use crate::support::{Client, Server};
 
 /// Maximum resident memory of an idle connection, in bytes.
@@ -30,8 +32,12 @@ fn churn_mib() -> usize {
     given.and_then(|text| text.parse().ok()).unwrap_or(400)
 }
 
-/// A value that repeats its key, so that any part of it identifies the owner.
+/// Any part of a value identifies its key. Even keys have values that shrink, and odd keys fill the cache.
 fn value_of(key: usize, size: usize) -> Vec<u8> {
+    static NOISE: LazyLock<String> = LazyLock::new(|| incompressible(2 << 20));
+    if key % 2 == 1 {
+        return NOISE.as_bytes()[key..][..size].to_vec();
+    }
     let unit = format!("{key:08};");
     unit.bytes().cycle().take(size).collect()
 }
@@ -103,7 +109,7 @@ fn cache_memlimit_releases_and_takes_memory() {
     let server = Server::start(&["-m", "128"]);
     let mut client = server.connect();
     let fill = |client: &mut Client, count: usize| {
-        let value = "v".repeat(100_000);
+        let value = incompressible(100_000);
         for batch in 0..count / 10 {
             let sets: String = (0..10)
                 .map(|n| format!("set k{batch}-{n} 0 0 100000 noreply\r\n{value}\r\n"))
@@ -159,7 +165,7 @@ fn huge_pages_are_used_only_where_they_are_small_beside_the_limit() {
 fn without_evictions_a_full_cache_returns_errors() {
     let server = Server::start(&["-M", "-m", "8"]);
     let mut client = server.connect();
-    let value = "v".repeat(10_000);
+    let value = incompressible(10_000);
     let mut full = 0;
     for n in 0..1500 {
         client.send(format!("set k{n} 0 0 10000\r\n{value}\r\n"));

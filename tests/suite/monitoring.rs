@@ -15,6 +15,7 @@ use crate::cluster::pair::{Pair, Role};
 use crate::support::process::{Running, wait_until};
 use crate::support::server::{Server, free_port};
 use crate::support::third_party::{in_path, needs, run};
+use crate::support::values::incompressible;
 use crate::support::{Authority, Client, text_file};
 
 const RULES: &str = "packaging/prometheus/larder.rules.yml";
@@ -93,7 +94,7 @@ fn start() -> (Server, SocketAddr) {
     ]);
     let address = admin_address(&server);
     let mut client = server.connect();
-    let value = "x".repeat(100_000);
+    let value = incompressible(100_000);
     for index in 0..200 {
         let line = format!("set k{index} 0 0 100000\r\n{value}\r\nget k{index}\r\n");
         client.send(line);

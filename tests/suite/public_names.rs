@@ -22,6 +22,7 @@ use crate::admin::{admin_address, get, json, scrape};
 use crate::support::cli::larder;
 use crate::support::process::{is_root, wait_until};
 use crate::support::server::{Server, free_port, run};
+use crate::support::values::incompressible;
 use crate::support::{Authority, Client, path_text, text_file};
 
 #[derive(Default)]
@@ -286,7 +287,7 @@ fn pair_member(names: &mut Names) {
 
 /// Stores more than fits into memory, then uses each command until larderd has measured its latency.
 fn fill(client: &mut Client) {
-    let value = "x".repeat(100_000);
+    let value = incompressible(100_000);
     for index in 0..200 {
         let line = format!("set a:{index} 0 0 100000\r\n{value}\r\n");
         client.ask(line, "STORED\r\n");

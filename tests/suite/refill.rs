@@ -1,5 +1,5 @@
-//! What fitted must fit again: a full, compressed cache goes through `dump` and `load`, `cluster replace` and a
-//! snapshot restart.
+//! What fitted must fit again: a full, compressed cache goes through `dump` and `load`, `cluster replace`, a
+//! snapshot restart and a rolling restart of a pair.
 //!
 //! `make soak` runs all combinations at larger memory limits, with `LARDER_REFILL_MB=16,1024` and `--include-ignored`.
 
@@ -10,9 +10,11 @@ use std::time::Instant;
 use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::cluster::pair::{Pair, Role};
 use crate::support::cli::{larder_json, larder_ok};
 use crate::support::process::wait_until;
 use crate::support::random::SeededRandom;
+use crate::support::values::document;
 use crate::support::{Client, Server, path_text};
 
 /// Memory limit without `LARDER_REFILL_MB`.
@@ -27,6 +29,8 @@ enum Values {
     Json,
     /// Fragments of 0.6 to 2.5 KB, from twelve templates.
     Html,
+    /// Pages of 4 to 20 KB, and a few of up to 200 KB.
+    Large,
 }
 
 /// Random words, which have little in common.
@@ -49,6 +53,7 @@ impl Values {
         match self {
             Self::Json => 400,
             Self::Html => 1500,
+            Self::Large => 14_000,
         }
     }
 
@@ -89,7 +94,34 @@ impl Values {
                 }
                 html
             }
+            Self::Large => {
+                let size_max = if number.is_multiple_of(50) {
+                    200_000
+                } else {
+                    20_000
+                };
+                document(number, 4000 + random.below(size_max - 4000)).to_owned()
+            }
         }
+    }
+
+    /// The share of a sample of these keys that a server has. Their values must be right.
+    fn found_percent(self, server: &Server, numbers: std::ops::Range<usize>) -> usize {
+        let step = (numbers.len() / CHECKED_COUNT).max(1);
+        let numbers = numbers.step_by(step);
+        let mut client = server.connect();
+        let requests = numbers
+            .clone()
+            .map(|number| format!("mg item:{number} v u\r\n"));
+        client.send(requests.collect::<String>());
+        let is_found = |number: &usize| {
+            let is_found = client.line() != "EN";
+            if is_found {
+                client.expect(self.get(*number) + "\r\n");
+            }
+            is_found
+        };
+        numbers.clone().filter(is_found).count() * 100 / numbers.count()
     }
 }
 
@@ -127,6 +159,37 @@ fn fill_small_chunks(client: &mut Client) {
     }
 }
 
+/// Fills a server with ordinary sets, slowly enough for the compression in the background. Returns their number.
+fn fill(server: &Server, values: Values) -> usize {
+    let mut client = server.connect();
+    let limit = client.stat("limit_maxbytes");
+    let batch_size = (limit / 64).min(1 << 20) as usize;
+    let (mut written, mut refused) = (0, 0);
+    // The first eviction comes while other slab classes still have free chunks.
+    while (refused + client.stat("evictions")) * 10 <= written as u64 {
+        let has_caught_up = || {
+            let free =
+                larder_stat(&mut client, "free_pages") * larder_stat(&mut client, "page_size");
+            let used = larder_stat(&mut client, "malloced_bytes").saturating_sub(free);
+            let compressed = larder_stat(&mut client, "compressed_items");
+            let plain = client.stat("curr_items").saturating_sub(compressed);
+            used < limit / 5 * 4 || plain * values.mean_size() < (limit / 32).max(600 << 10)
+        };
+        // With `-M`, nothing is compressed once the memory is full.
+        assert!(
+            refused > 0 || wait_until(has_caught_up),
+            "compression has stopped"
+        );
+        refused += store_batch(&mut client, values, &mut written, batch_size);
+    }
+    if refused > 0 {
+        fill_small_chunks(&mut client);
+    }
+    let saves = larder_stat(&mut client, "compression_saves");
+    assert!(saves * 2 >= limit, "compression saves only {saves} bytes");
+    written
+}
+
 /// The server whose items are loaded into others.
 struct Source {
     server: Server,
@@ -151,59 +214,14 @@ impl Source {
         }
     }
 
-    /// A server that ordinary sets have filled, slowly enough for the compression in the background.
     fn full(values: Values, flags: &[&str]) -> Self {
         let server = Server::start(flags);
-        let mut client = server.connect();
-        let limit = client.stat("limit_maxbytes");
-        let batch_size = (limit / 64).min(1 << 20) as usize;
-        let (mut written, mut refused) = (0, 0);
-        // The first eviction comes while other slab classes still have free chunks.
-        while (refused + client.stat("evictions")) * 10 <= written as u64 {
-            let has_caught_up = || {
-                let free =
-                    larder_stat(&mut client, "free_pages") * larder_stat(&mut client, "page_size");
-                let used = larder_stat(&mut client, "malloced_bytes").saturating_sub(free);
-                let compressed = larder_stat(&mut client, "compressed_items");
-                let plain = client.stat("curr_items").saturating_sub(compressed);
-                used < limit / 5 * 4 || plain * values.mean_size() < (limit / 32).max(600 << 10)
-            };
-            // With `-M`, nothing is compressed once the memory is full.
-            assert!(
-                refused > 0 || wait_until(has_caught_up),
-                "compression has stopped"
-            );
-            refused += store_batch(&mut client, values, &mut written, batch_size);
-        }
-        if refused > 0 {
-            fill_small_chunks(&mut client);
-        }
-        let saves = larder_stat(&mut client, "compression_saves");
-        assert!(saves * 2 >= limit, "compression saves only {saves} bytes");
+        let written = fill(&server, values);
         Self {
             server,
             values,
             written,
         }
-    }
-
-    /// The share of a sample of these keys that a server has. Their values must be right.
-    fn found_percent(&self, server: &Server, numbers: std::ops::Range<usize>) -> usize {
-        let step = (numbers.len() / CHECKED_COUNT).max(1);
-        let numbers = numbers.step_by(step);
-        let mut client = server.connect();
-        let requests = numbers
-            .clone()
-            .map(|number| format!("mg item:{number} v u\r\n"));
-        client.send(requests.collect::<String>());
-        let is_found = |number: &usize| {
-            let is_found = client.line() != "EN";
-            if is_found {
-                client.expect(self.values.get(*number) + "\r\n");
-            }
-            is_found
-        };
-        numbers.clone().filter(is_found).count() * 100 / numbers.count()
     }
 
     /// Returns the new server and the summary of `larder load`.
@@ -283,17 +301,23 @@ fn check_refills(values: Values, megabytes: usize, more_flags: &[&str]) {
             began.elapsed()
         );
         println!("{row}");
-        if kept < wanted || cache.found_percent(&target, 0..cache.written) < 80 {
+        if kept < wanted || cache.values.found_percent(&target, 0..cache.written) < 80 {
             failures.push(row);
         }
     }
     assert!(failures.is_empty(), "{failures:#?}");
 }
 
-fn check_all_limits(values: Values, flags: &[&str]) {
+/// The memory limits to test, in MiB.
+fn limits() -> Vec<usize> {
     let limits = std::env::var("LARDER_REFILL_MB").unwrap_or_else(|_| SMALL_MB.to_string());
-    for megabytes in limits.split(',') {
-        check_refills(values, megabytes.parse().expect("a number"), flags);
+    let parse = |text: &str| text.parse().expect("a number");
+    limits.split(',').map(parse).collect()
+}
+
+fn check_all_limits(values: Values, flags: &[&str]) {
+    for megabytes in limits() {
+        check_refills(values, megabytes, flags);
     }
 }
 
@@ -320,6 +344,32 @@ fn a_full_cache_of_html_fits_again_without_eviction() {
 }
 
 #[test]
+fn a_full_cache_of_large_values_fits_again() {
+    check_all_limits(Values::Large, &[]);
+}
+
+#[test]
+fn a_full_cache_of_large_values_survives_a_rolling_restart_of_a_pair() {
+    for megabytes in limits() {
+        let mut pair = Pair::start(&[&format!("-m{megabytes}")]);
+        let written = fill(pair.server(Role::Primary), Values::Large);
+        pair.await_current();
+        let items = pair.connect(Role::Primary).stat("curr_items");
+        for role in [Role::Standby, Role::Primary] {
+            pair.stop(role, Signal::TERM);
+            pair.start_node(role, &[]);
+            pair.await_ready(role);
+            pair.await_current();
+            let kept = pair.connect(role).stat("curr_items");
+            let row = format!("-m{megabytes}, {role:?}: {kept} of {items} items");
+            println!("{row}");
+            assert!(kept >= items - items / 100, "{row}\n{}", pair.logs());
+        }
+        assert!(Values::Large.found_percent(pair.server(Role::Primary), 0..written) >= 80);
+    }
+}
+
+#[test]
 fn less_memory_keeps_the_newest_items_and_reports_the_others() {
     let mut cache = Source::with_size(Values::Json, 12 << 20);
     let check = |cache: &Source, target: &Server, reported: u64| {
@@ -328,7 +378,9 @@ fn less_memory_keeps_the_newest_items_and_reports_the_others() {
         assert_eq!(kept + reported, written, "{kept} were kept");
         let kept_percent = kept * 100 / written;
         assert!((30..75).contains(&kept_percent), "{kept} of {written}");
-        let newest = cache.found_percent(target, cache.written / 10 * 9..cache.written);
+        let newest = cache
+            .values
+            .found_percent(target, cache.written / 10 * 9..cache.written);
         assert!(newest >= 90, "{newest}% of the newest: {}", target.log());
     };
 
@@ -359,7 +411,7 @@ fn a_load_that_fits_is_not_compressed() {
         cache.replace(&flags).0,
         cache.restart(&flags),
     ] {
-        assert_eq!(cache.found_percent(&target, 0..cache.written), 100);
+        assert_eq!(cache.values.found_percent(&target, 0..cache.written), 100);
         assert_eq!(larder_stat(&mut target.connect(), "compressed_items"), 0);
     }
 }

@@ -32,14 +32,14 @@ fn tcp(address: SocketAddr) -> TcpStream {
     stream
 }
 
-fn connect(config: &Arc<ClientConfig>, address: SocketAddr) -> Stream {
+pub(crate) fn connect(config: &Arc<ClientConfig>, address: SocketAddr) -> Stream {
     let name = ServerName::try_from("localhost").unwrap();
     let client = ClientConnection::new(Arc::clone(config), name).unwrap();
     Stream::new(client, tcp(address))
 }
 
 /// Sends a request and expects this reply.
-fn ask(stream: &mut Stream, request: &[u8], reply: &[u8]) {
+pub(crate) fn ask(stream: &mut Stream, request: &[u8], reply: &[u8]) {
     stream.write_all(request).unwrap();
     expect(stream, reply);
 }

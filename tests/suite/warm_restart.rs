@@ -12,6 +12,7 @@ use rustix::process::Signal;
 use crate::support::process::{Running, is_root, skip, test_timeout, wait_until};
 use crate::support::random::SeededRandom;
 use crate::support::server::run;
+use crate::support::values::incompressible;
 use crate::support::{Client, Server, path_text, text_file};
 
 /// A temporary folder with a memory file.
@@ -475,7 +476,7 @@ fn released_memory_is_freed_in_the_file() {
     let setup = Setup::new();
     let server = setup.start(&["-m", "64"]);
     let mut client = server.connect();
-    let value = "v".repeat(100_000);
+    let value = incompressible(100_000);
     for number in 0..500 {
         client.ask(
             format!("set k{number} 0 0 100000\r\n{value}\r\n"),
@@ -536,7 +537,7 @@ fn a_full_file_system_causes_evictions_and_no_crash() {
         return;
     }
     let mut client = Client::tcp(address);
-    let value = "v".repeat(50_000);
+    let value = incompressible(50_000);
     for number in 0..1000 {
         client.ask(
             format!("set k{number} 0 0 50000\r\n{value}\r\n"),

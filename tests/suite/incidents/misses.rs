@@ -2,13 +2,14 @@
 
 use super::Site;
 use crate::support::Client;
+use crate::support::values::incompressible;
 
 /// Clients that compute a popular page at the same time.
 const CROWD: usize = 100;
 
 /// Requests these keys, and stores those that are missing with a value of 8 KiB.
 fn request_and_store(client: &mut Client, keys: impl Iterator<Item = String>) {
-    let value = "x".repeat(8192);
+    let value = incompressible(8192);
     for key in keys {
         if client.command(&format!("mg {key}")) == "EN" {
             client.ask(format!("set {key} 0 0 8192\r\n{value}\r\n"), "STORED\r\n");

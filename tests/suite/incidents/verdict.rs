@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::support::cli::{larder, larder_fails, larder_with};
 use crate::support::process::wait_until;
+use crate::support::values::incompressible;
 use crate::support::{Server, path_text, text_file};
 
 /// memcached sends this at its connection limit, and then closes the connection.
@@ -92,7 +93,7 @@ fn a_reload_silences_a_check_and_restores_it() {
     let settings = text_file("");
     let server = Server::start(&["-M", "-m", "2", "--config", path_text(settings.path())]);
     let mut client = server.connect();
-    let value = "v".repeat(400_000);
+    let value = incompressible(400_000);
     for key in 0..10 {
         client.send(format!("set {key} 0 0 {}\r\n{value}\r\n", value.len()));
         client.line();

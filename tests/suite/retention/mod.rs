@@ -30,7 +30,12 @@ const USUAL: [Layout; 6] = [
 
 const LARGE: [Layout; 1] = [Layout::new(1024, 32)];
 
-fn search<C: Cache>(seed_count: u64, layouts: &[Layout], start: impl Fn(&Workload) -> C) {
+fn search<C: Cache>(
+    seed_count: u64,
+    generate: fn(u64, &[Layout]) -> Workload,
+    layouts: &[Layout],
+    start: impl Fn(&Workload) -> C,
+) {
     let variable = |name| {
         std::env::var(name)
             .ok()
@@ -40,7 +45,7 @@ fn search<C: Cache>(seed_count: u64, layouts: &[Layout], start: impl Fn(&Workloa
     let seed_count = variable("LARDER_RETENTION_SEEDS").unwrap_or(seed_count);
     let mut failed = Vec::new();
     for seed in first..first + seed_count {
-        let workload = Workload::random(seed, layouts);
+        let workload = generate(seed, layouts);
         let violations = violations(&workload, &mut start(&workload));
         if !violations.is_empty() {
             println!("{workload:?}\n{}\n", violations.join("\n"));
@@ -52,22 +57,28 @@ fn search<C: Cache>(seed_count: u64, layouts: &[Layout], start: impl Fn(&Workloa
 
 #[test]
 fn the_store_keeps_recent_items() {
-    search(12, &SMALL, SimulatedStore::new);
+    search(12, Workload::random, &SMALL, SimulatedStore::new);
+}
+
+#[test]
+fn the_store_keeps_recent_items_among_large_compressed_ones() {
+    search(2, Workload::with_large_values, &SMALL, SimulatedStore::new);
 }
 
 #[test]
 fn the_daemon_keeps_recent_items() {
-    search(2, &SMALL, Daemon::start);
+    search(2, Workload::random, &SMALL, Daemon::start);
 }
 
 #[test]
 #[ignore = "takes minutes; part of `make soak`"]
 fn the_daemon_keeps_recent_items_in_many_workloads() {
-    search(300, &USUAL, Daemon::start);
+    search(300, Workload::random, &USUAL, Daemon::start);
+    search(100, Workload::with_large_values, &USUAL, Daemon::start);
 }
 
 #[test]
 #[ignore = "takes minutes; part of `make soak`"]
 fn a_large_daemon_keeps_recent_items() {
-    search(10, &LARGE, Daemon::start);
+    search(10, Workload::random, &LARGE, Daemon::start);
 }

@@ -9,6 +9,7 @@ use super::workload::{
     Content, Phase, Usage, VALUE_SIZE_MAX, Workload, fraction, logarithmic, whole,
 };
 use crate::support::random::SeededRandom;
+use crate::support::values::document;
 
 /// What the rule counts for an item besides its value: a key of ten bytes, and 60 bytes of overhead.
 const OVERHEAD: usize = 10 + 60;
@@ -32,7 +33,7 @@ const SIZE_COUNT: usize = 251;
 const OFFSET_MAX: usize = 400_000;
 
 /// The texts that values are cut from, in the order of [`Content`].
-static CONTENTS: LazyLock<[Vec<u8>; 3]> = LazyLock::new(|| {
+static CONTENTS: LazyLock<[Vec<u8>; 4]> = LazyLock::new(|| {
     const SIZE: usize = OFFSET_MAX + VALUE_SIZE_MAX;
     let mut random = SeededRandom::from_seed(1);
     let noise = (0..SIZE).map(|_| random.below(256).to_le_bytes()[0]);
@@ -45,7 +46,12 @@ static CONTENTS: LazyLock<[Vec<u8>; 3]> = LazyLock::new(|| {
         let row = format!(r#""id": {id}, "color": "{color}", "price": {price}, {fields}"#);
         write!(json, "{{{row}}}, ").expect("a string grows");
     }
-    [noise, json.into_bytes(), vec![b'x'; SIZE]]
+    [
+        noise,
+        json.into_bytes(),
+        vec![b'x'; SIZE],
+        document(0, SIZE).into(),
+    ]
 });
 
 /// The cache under test.
@@ -249,6 +255,7 @@ impl<'a, C: Cache> Search<'a, C> {
             Content::Noise => &CONTENTS[0],
             Content::Json => &CONTENTS[1],
             Content::Blank => &CONTENTS[2],
+            Content::Html => &CONTENTS[3],
         };
         let item = |key: &Key| {
             let value = &content[key.number * 7919 % OFFSET_MAX..];

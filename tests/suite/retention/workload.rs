@@ -28,6 +28,8 @@ pub(super) enum Content {
     Json,
     /// One repeated byte, which compresses to almost nothing.
     Blank,
+    /// Large values of this content shrink to about 40%.
+    Html,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -155,10 +157,23 @@ impl Workload {
             phases,
         }
     }
+
+    /// Like [`Self::random`], but every other group has large compressible values, including the one that fills the
+    /// cache.
+    pub(super) fn with_large_values(seed: u64, layouts: &[Layout]) -> Self {
+        let mut workload = Self::random(seed, layouts);
+        let random = &mut SeededRandom::from_seed(seed.rotate_left(32));
+        for group in workload.groups.iter_mut().step_by(2) {
+            group.content = Content::Html;
+            group.size = whole(logarithmic(random, 4000.0, 300_000.0));
+        }
+        workload.phases[0].volume = 3.5;
+        workload
+    }
 }
 
 fn filling_group(random: &mut SeededRandom) -> Group {
-    Group {
+    let mut group = Group {
         usage: one_of(
             random,
             &[Usage::Stream, Usage::ReadLater(1), Usage::ReadLater(3)],
@@ -167,7 +182,12 @@ fn filling_group(random: &mut SeededRandom) -> Group {
         span: logarithmic(random, 0.002, 0.2),
         ttl_s: one_of(random, &[0, 7200]),
         ..random_group(random)
+    };
+    // Large values with the other contents shrink too much to fill the cache.
+    if group.size > 3 << 10 {
+        group.content = Content::Noise;
     }
+    group
 }
 
 fn random_group(random: &mut SeededRandom) -> Group {

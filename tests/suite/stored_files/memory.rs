@@ -20,7 +20,7 @@ fn start(folder: &Path) -> Server {
 
 #[test]
 fn memory_files_of_all_versions_open_whole_and_stay_whole() {
-    for version in ["0.1.0", "0.2.0", "002", "003"] {
+    for version in ["0.1.0", "0.2.0", "002", "003", "004"] {
         let folder = unpacked(&format!("memory-{version}.tar.gz"));
         // The second start opens what this version has saved.
         for _ in 0..2 {
@@ -29,6 +29,16 @@ fn memory_files_of_all_versions_open_whole_and_stay_whole() {
             stop(server);
         }
     }
+}
+
+#[test]
+fn a_stored_large_value_is_still_compressed() {
+    let folder = unpacked("memory-004.tar.gz");
+    let server = start(folder.path());
+    let count = server
+        .connect()
+        .find_stat("stats larder", "compressed_items");
+    assert_eq!(count.as_deref(), Some("1"));
 }
 
 #[test]
@@ -83,7 +93,7 @@ fn the_beginning_of_a_memory_file_changes_only_with_its_number() {
     let server = start(folder.path());
     store_items(&mut server.connect());
     stop(server);
-    let stored = unpacked("memory-003.tar.gz");
+    let stored = unpacked("memory-004.tar.gz");
     assert_eq!(
         beginning(folder.path()),
         beginning(stored.path()),

@@ -15,6 +15,7 @@ pub(crate) mod supervisor;
 pub(crate) mod terminal;
 pub(crate) mod third_party;
 pub(crate) mod transcript;
+pub(crate) mod values;
 
 pub(crate) use authority::Authority;
 pub(crate) use client::Client;

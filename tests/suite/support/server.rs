@@ -15,10 +15,10 @@ use std::time::Instant;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::Client;
 use super::process::{Running, is_root, test_timeout, wait_until};
 use super::supervisor::send_files;
 use super::third_party::in_path;
+use super::{Authority, Client};
 
 pub(crate) struct Server {
     child: Running,
@@ -37,6 +37,15 @@ impl Server {
     #[track_caller]
     pub(crate) fn start_with(flags: &[&str], environment: &[(&str, &str)]) -> Self {
         Self::launch(&larderd(), flags, environment, true)
+    }
+
+    /// [`Self::start`] with a second port that requires TLS. Returns its address too.
+    #[track_caller]
+    pub(crate) fn start_with_tls_port(authority: &Authority, flags: &[&str]) -> (Self, SocketAddr) {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
+        let listen = format!("-lnotls:127.0.0.1,{address}");
+        let tls = [&listen, "-p-1", "-Z", "-o", &authority.words()];
+        (Self::start_bare(&[&tls, flags].concat()), address)
     }
 
     /// [`Self::start`] without `-l` and `-p`. `FOLDER` in the flags is replaced by the folder of this server.

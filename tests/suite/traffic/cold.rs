@@ -15,7 +15,7 @@ use super::expected::{Action, Mode, Operation};
 use super::generate::Generator;
 use super::value::{Content, Key, KeyKind, Part};
 
-/// Largest value that the server compresses, in bytes.
+/// Largest value that the server compresses with a dictionary, in bytes.
 const COMPRESSED_SIZE_MAX: usize = 3 << 10;
 
 /// Number of phases whose keys are in the window at the same time.
@@ -34,15 +34,18 @@ pub(super) struct Profile {
     typical_sizes: &'static [usize],
     /// Random operations for each operation of a sweep.
     random_per_swept: usize,
+    /// Operations in a batch. Clients wait for compression only between batches.
+    batch_count: usize,
 }
 
 impl Profile {
     /// Moves the most pages per command, for short runs.
-    pub(super) const LARGE_VALUES: Self = Self {
+    pub(super) const MEDIUM_VALUES: Self = Self {
         typical_sizes: &[
             1500, 1650, 1800, 1950, 2100, 2250, 2400, 2550, 2700, 2850, 2950,
         ],
         random_per_swept: 1,
+        batch_count: 200,
     };
 
     /// Includes the values up to 1 KiB that a set compresses itself.
@@ -51,6 +54,14 @@ impl Profile {
             60, 100, 150, 220, 300, 400, 550, 750, 1000, 1400, 2000, 2900,
         ],
         random_per_swept: 3,
+        batch_count: 200,
+    };
+
+    /// Values that are compressed without a dictionary, in one to four blocks.
+    pub(super) const LARGE_VALUES: Self = Self {
+        typical_sizes: &[3200, 5000, 9000, 16_000, 32_300, 45_000, 65_000, 100_000],
+        random_per_swept: 2,
+        batch_count: 10,
     };
 }
 
@@ -90,6 +101,10 @@ impl ColdOperations {
             sweep: VecDeque::new(),
             random_left: 0,
         }
+    }
+
+    pub(super) const fn batch_count(&self) -> usize {
+        self.profile.batch_count
     }
 
     /// Until the window is full, every operation creates a key.

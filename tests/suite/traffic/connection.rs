@@ -5,9 +5,11 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustix::net::sockopt;
+use rustls::ClientConfig;
 
 use crate::support::client::show;
 use crate::support::process::test_timeout;
@@ -18,6 +20,7 @@ use super::coverage::Tally;
 use super::expected::{Model, Operation};
 use super::generate::Generator;
 use super::pending::{PendingRequest, Taken};
+use super::tls::TlsStream;
 use super::{Setting, Workload, admin, binary, meta, text};
 
 /// Requests in a failure message.
@@ -25,9 +28,6 @@ const SHOWN_COUNT: usize = 25;
 
 /// Size of a batch of requests before its last value, in bytes.
 const BATCH_SIZE_MAX: usize = 200_000;
-
-/// Operations in a batch of cold traffic.
-const COLD_BATCH_COUNT: usize = 200;
 
 /// Clients per phase. Phases with and without unfinished uploads alternate: with many, most sets fail; without, memory
 /// is never short.
@@ -40,6 +40,8 @@ const DELAYED_SIZE: usize = 40;
 pub(super) struct Address {
     pub(super) tcp: std::net::SocketAddr,
     pub(super) unix: std::path::PathBuf,
+    /// If this is set, all clients connect to `tcp` with TLS.
+    pub(super) tls: Option<Arc<ClientConfig>>,
 }
 
 trait Stream: Read + Write + Send {}
@@ -209,7 +211,7 @@ impl Connection {
         let cold = self.cold.as_mut().expect("a client of cold traffic");
         let (generator, out) = (&mut self.generator, &mut self.out);
         let mut pending = Vec::new();
-        for _ in 0..COLD_BATCH_COUNT {
+        for _ in 0..cold.batch_count() {
             let is_counted = !cold.is_filling();
             let operation = cold.operation(generator);
             let written_size = out.len();
@@ -411,7 +413,7 @@ fn connect(address: &Address, over_unix: bool, small: bool) -> std::io::Result<B
         true => sockopt::set_socket_recv_buffer_size(stream.as_fd(), 4096),
         false => Ok(()),
     };
-    if over_unix {
+    if over_unix && address.tls.is_none() {
         let stream = UnixStream::connect(&address.unix)?;
         shrink(&stream)?;
         stream.set_nonblocking(true)?;
@@ -421,5 +423,8 @@ fn connect(address: &Address, over_unix: bool, small: bool) -> std::io::Result<B
     shrink(&stream)?;
     stream.set_nodelay(true)?;
     stream.set_nonblocking(true)?;
-    Ok(Box::new(stream))
+    match &address.tls {
+        Some(config) => Ok(Box::new(TlsStream::new(config, stream)?)),
+        None => Ok(Box::new(stream)),
+    }
 }

@@ -1,4 +1,4 @@
-//! Text for values that compress like those of a web application: about as well as JSON, and only with a dictionary.
+//! Text for values that compress like those of a web application, about as well as JSON.
 
 use std::sync::LazyLock;
 
@@ -8,7 +8,7 @@ use crate::support::random::SeededRandom;
 const OFFSET_COUNT: usize = 1 << 20;
 
 /// Maximum size of a value, in bytes.
-const SIZE_MAX: usize = 64 << 10;
+const SIZE_MAX: usize = 128 << 10;
 
 /// Size of the incompressible start of the corpus, in bytes.
 const NOISE_SIZE: usize = OFFSET_COUNT / 16;
@@ -56,4 +56,9 @@ static CORPUS: LazyLock<Vec<u8>> = LazyLock::new(|| {
 pub(super) fn text(seed: u64, size: usize) -> &'static [u8] {
     let offset = SeededRandom::from_seed(seed).below(OFFSET_COUNT);
     &CORPUS[offset..CORPUS.len().min(offset + size)]
+}
+
+/// `size` bytes from `position` on in random bytes whose period is longer than the server's compression blocks.
+pub(super) fn noise(position: usize, size: usize) -> &'static [u8] {
+    &CORPUS[position % (NOISE_SIZE - size)..][..size]
 }

@@ -8,6 +8,7 @@
 //! run         starts the server and the threads with clients, and checks its memory
 //! connection  one client: requests, speed, disconnect
 //! datagrams   one client over UDP
+//! tls         the stream of a client with TLS
 //! generate    random requests, independent of the protocol
 //! cold        requests for cold, compressed items
 //! coverage    proof that cold traffic met a full, compressing cache
@@ -35,6 +36,7 @@ mod meta;
 mod pending;
 mod run;
 mod text;
+mod tls;
 mod value;
 
 use std::time::{Duration, Instant};
@@ -50,6 +52,9 @@ const SEED_SECONDS_MAX: u64 = 60;
 
 /// Default number of commands of cold traffic.
 const COLD_COMMANDS: u64 = 300_000;
+
+/// A command on large values counts as this many, because it takes that much longer.
+const LARGE_COMMAND_WEIGHT: u64 = 30;
 
 /// Maximum number of commands for one setting and seed.
 const SEED_COMMANDS_MAX: u64 = 10_000_000;
@@ -70,6 +75,7 @@ struct Setting {
     /// Relative share of the time.
     share: u32,
     seed: u64,
+    has_tls: bool,
 }
 
 const fn setting(share: u32, seed: u64, name: &'static str, flags: &'static str) -> Setting {
@@ -79,6 +85,7 @@ const fn setting(share: u32, seed: u64, name: &'static str, flags: &'static str)
         flags,
         share,
         seed,
+        has_tls: false,
     }
 }
 
@@ -135,15 +142,26 @@ const SETTINGS: &[Setting] = &[
     setting(1, 1, "volatile-ttl", "-m 32 --lru-policy volatile-ttl"),
     setting(1, 1, "flat", "-m 32 -o no_lru_maintainer,no_lru_crawler"),
     setting(1, 1, "no-cas", "-m 32 -C -o temporary_ttl=5"),
+    setting(1, 1, "tls", "-m 24").with_tls(),
     // In ascending order of memory. The fewer pages a cache has, the more often a request needs an item in the page
     // that is being moved.
-    cold_setting(Profile::LARGE_VALUES, "cold", "-m 4"),
+    cold_setting(Profile::MEDIUM_VALUES, "cold", "-m 4"),
     cold_setting(Profile::ALL_VALUES, "cold-8m", "-m 8"),
     cold_setting(Profile::ALL_VALUES, "cold-64m", "-m 64"),
     cold_setting(Profile::ALL_VALUES, "cold-128m", "-m 128"),
+    cold_setting(Profile::LARGE_VALUES, "cold-large", "-m 4"),
+    cold_setting(Profile::LARGE_VALUES, "cold-large-tls", "-m 4").with_tls(),
+    cold_setting(Profile::LARGE_VALUES, "cold-large-64m", "-m 64"),
 ];
 
 impl Setting {
+    const fn with_tls(self) -> Self {
+        Self {
+            has_tls: true,
+            ..self
+        }
+    }
+
     fn flag(&self, name: &str) -> Option<&str> {
         let mut words = self.flags.split(' ').skip_while(|word| *word != name);
         words.nth(1)
@@ -163,6 +181,10 @@ impl Setting {
 
     fn is_cold(&self) -> bool {
         self.workload != Workload::Mixed
+    }
+
+    fn has_large_values(&self) -> bool {
+        self.workload == Workload::Cold(Profile::LARGE_VALUES)
     }
 
     /// Bytes of values that one client of cold traffic addresses. Together they are about what fits when compressed.
@@ -244,8 +266,21 @@ fn random_traffic_gets_correct_replies() {
 
 #[test]
 fn commands_on_cold_compressed_items_get_correct_replies() {
+    run_cold(
+        |setting| setting.is_cold() && !setting.has_large_values(),
+        1,
+    );
+}
+
+#[test]
+fn commands_on_cold_compressed_items_with_large_values_get_correct_replies() {
+    run_cold(Setting::has_large_values, LARGE_COMMAND_WEIGHT);
+}
+
+/// Divides the commands among the matching settings. Each command counts `weight` times.
+fn run_cold(matches: fn(&Setting) -> bool, weight: u64) {
     let total = number_from_environment("LARDER_TRAFFIC_COMMANDS").unwrap_or(COLD_COMMANDS);
-    let (mut settings, seed) = selected(Setting::is_cold);
+    let (mut settings, seed) = selected(matches);
     // A short run leaves out the large caches, because it would do little more than fill them.
     while let [_, .., largest] = settings[..]
         && total / (settings.len() as u64) < largest.commands_min()
@@ -260,7 +295,11 @@ fn commands_on_cold_compressed_items_get_correct_replies() {
             scope.spawn(move || {
                 for round in 0..rounds {
                     let seed = seed.unwrap_or(setting.seed) + round;
-                    run_setting(setting, seed, Limit::Commands(share.div_ceil(rounds)));
+                    run_setting(
+                        setting,
+                        seed,
+                        Limit::Commands(share.div_ceil(rounds * weight)),
+                    );
                 }
             });
         }

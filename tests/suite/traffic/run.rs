@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use crate::connections::port_of;
 use crate::support::process::{resident_size, test_timeout};
 use crate::support::random::SeededRandom;
-use crate::support::{Client, Server};
+use crate::support::{Authority, Client, Server};
 
 use super::connection::{Address, Connection, Turn};
 use super::coverage::{Coverage, Tally};
@@ -41,7 +41,7 @@ struct Run<'a> {
     setting: &'a Setting,
     seed: u64,
     address: Address,
-    udp_port: u16,
+    udp_port: Option<u16>,
     limit: Limit,
     started: Instant,
     over: AtomicBool,
@@ -68,8 +68,10 @@ impl Run<'_> {
         let generator = Generator::new(random, 1, self.setting);
         // A datagram cannot wait for a value on flash, and cold traffic has no shared keys for it to read.
         let has_datagrams = !self.setting.flags.contains("ext_path") && !self.setting.is_cold();
-        let mut datagrams =
-            has_datagrams.then(|| Datagrams::new(self.udp_port, generator).expect("a port"));
+        let mut datagrams = match self.udp_port {
+            Some(port) if has_datagrams => Some(Datagrams::new(port, generator).expect("a port")),
+            _ => None,
+        };
         while !self.over.load(Ordering::Relaxed) && !self.is_at_limit() {
             let mut has_moved = false;
             if let Some(datagrams) = &mut datagrams
@@ -232,22 +234,30 @@ fn run_process(
     first_client: u32,
     limit: Limit,
 ) -> Result<String, String> {
-    let mut all = vec!["-s", "FOLDER/socket", "-U", "-1"];
-    all.extend(flags.split(' '));
-    let mut server = Server::start(&all);
+    let mut flags: Vec<&str> = flags.split(' ').collect();
+    let authority = setting.has_tls.then(Authority::new);
+    let (mut server, tcp) = if let Some(authority) = &authority {
+        Server::start_with_tls_port(authority, &flags)
+    } else {
+        flags.extend(["-s", "FOLDER/socket", "-U", "-1"]);
+        let server = Server::start(&flags);
+        let address = server.address();
+        (server, address)
+    };
     // Clients of cold traffic fill the cache with their own keys.
     let mut coverage = setting.is_cold().then(|| Coverage::new(server.address()));
     if !setting.is_cold() {
-        fill(&mut Client::unix(&server.socket()), setting, seed);
+        fill(&mut server.connect(), setting, seed);
     }
     let run = Run {
         setting,
         seed,
         address: Address {
-            tcp: server.address(),
+            tcp,
             unix: server.socket(),
+            tls: authority.as_ref().map(|authority| authority.client(None)),
         },
-        udp_port: port_of(&server, "UDP INET:"),
+        udp_port: (!setting.has_tls).then(|| port_of(&server, "UDP INET:")),
         limit,
         started: Instant::now(),
         over: AtomicBool::new(false),

@@ -3,6 +3,8 @@
 //! A value repeats its key, version and size, and each block starts with its position. So values of other keys, and
 //! torn or shifted values, are detected without knowing the expected value. A document has the same header once,
 //! followed by text that the header selects from the corpus.
+//!
+//! Repeated text takes almost no memory once it is compressed, so odd versions have noise after their first two blocks.
 
 use super::corpus;
 
@@ -15,7 +17,7 @@ const APPENDED_SIZE_MIN: usize = 48;
 /// The same for documents, whose owners have short numbers.
 const DOCUMENT_SIZE_MIN: usize = 32;
 
-/// Sizes of padded numbers, in bytes: from too short for compression to too long.
+/// Sizes of padded numbers, in bytes: from too short for compression to too long for a dictionary.
 const PADDED_SIZES: [usize; 13] = [
     20, 48, 64, 90, 120, 160, 200, 280, 400, 600, 1000, 3072, 3073,
 ];
@@ -182,6 +184,9 @@ impl Part {
         Text {
             bytes: unit.repeat(BLOCK_SIZE / unit.len() + 2).into_bytes(),
             unit_size: unit.len(),
+            noise_offset: (self.version % 2 == 1).then(|| {
+                self.version as usize + 7919 * key.number as usize + 31 * key.owner as usize
+            }),
         }
     }
 
@@ -228,6 +233,8 @@ fn common_size(left: &[u8], right: &[u8]) -> usize {
 struct Text {
     bytes: Vec<u8>,
     unit_size: usize,
+    /// Selects the noise of a value that does not shrink.
+    noise_offset: Option<usize>,
 }
 
 impl Text {
@@ -235,7 +242,10 @@ impl Text {
     fn write_block(&self, at: usize, size: usize, out: &mut Vec<u8>) {
         let (from, begin) = (out.len(), at % self.unit_size);
         let size = BLOCK_SIZE.min(size - at);
-        out.extend_from_slice(&self.bytes[begin..begin + size]);
+        out.extend_from_slice(match self.noise_offset {
+            Some(offset) if at >= 2 * BLOCK_SIZE => corpus::noise(offset + at, size),
+            _ => &self.bytes[begin..begin + size],
+        });
         let position = (at as u64).to_be_bytes();
         if at > 0 && size > position.len() {
             out[from..from + position.len()].copy_from_slice(&position);

@@ -236,6 +236,25 @@ fn a_snapshot_keeps_all_items() {
     });
 }
 
+/// Releases cannot read the memory of this version.
+#[test]
+#[ignore = "make test-upgrade"]
+fn a_downgrade_falls_back_from_kept_memory_to_the_snapshot() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = directory.path().join("snapshot");
+    let snapshot = format!("--snapshot={}", path_text(&file));
+    let flags = ["-l", "127.0.0.1", "-p", "-1", "--keep-memory", &snapshot];
+    let manager = Supervisor::new();
+    let server = manager.start(&flags, Vec::new());
+    server.connect().ask("ms k 1\r\nv\r\n", "HD\r\n");
+    stop(server);
+
+    use_program(Some(release()));
+    let server = manager.start(&flags, Vec::new());
+    use_program(None);
+    server.connect().ask("mg k v\r\n", "VA 1\r\nv\r\n");
+}
+
 #[test]
 #[ignore = "make test-upgrade"]
 fn the_node_list_keeps_its_version() {

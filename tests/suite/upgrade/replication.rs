@@ -19,8 +19,8 @@ const CHANGED_COUNT: usize = 500;
 /// Two nodes, and what their clients expect to read.
 struct Cluster<'a> {
     directory: &'a Path,
-    /// The option that makes a node keep its items.
-    persistence: &'a str,
+    /// The options that make a node keep its items, each in a file of its own.
+    persistence: &'a [&'a str],
     ports: [u16; 2],
     servers: [Option<Server>; 2],
     placement: Placement,
@@ -31,7 +31,7 @@ struct Cluster<'a> {
 
 impl<'a> Cluster<'a> {
     /// Starts both nodes with the release.
-    fn new(directory: &'a Path, persistence: &'a str) -> Self {
+    fn new(directory: &'a Path, persistence: &'a [&'a str]) -> Self {
         let mut ports = [free_port(), free_port()];
         // Clients get the list in this order.
         ports.sort_unstable();
@@ -65,14 +65,17 @@ impl<'a> Cluster<'a> {
     fn start(&mut self, index: usize, program: Option<PathBuf>) {
         let port = self.ports[index];
         let files = format!("{}/{port}", path_text(self.directory));
+        let mut flags = vec![
+            format!("-l127.0.0.1:{port}"),
+            format!("--cluster-state={files}.nodes"),
+        ];
+        for option in self.persistence {
+            flags.push(format!("--{option}={files}.{option}"));
+        }
+        let mut flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+        flags.extend(["-v", "--copies=session:=gomemcache"]);
         use_program(program);
-        self.servers[index] = Some(Server::start_bare(&[
-            "-v",
-            &format!("-l127.0.0.1:{port}"),
-            "--copies=session:=gomemcache",
-            &format!("--cluster-state={files}.nodes"),
-            &format!("{}={files}.items", self.persistence),
-        ]));
+        self.servers[index] = Some(Server::start_bare(&flags));
         use_program(None);
     }
 
@@ -156,7 +159,8 @@ fn a_rolling_upgrade_loses_no_session_and_undoes_no_logout() {
     if !release_has("--copies") {
         return;
     }
-    for persistence in ["--snapshot", "--memory-file"] {
+    // Releases cannot read the memory file of this version, so the downgrade needs the snapshot.
+    for persistence in [&["snapshot"][..], &["memory-file", "snapshot"]] {
         let directory = tempfile::tempdir().expect("a directory");
         let mut cluster = Cluster::new(directory.path(), persistence);
         cluster.write(0..SESSION_COUNT, Some(0));
