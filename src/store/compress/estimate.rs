@@ -105,7 +105,7 @@ impl Store {
             return None;
         }
         let large_saved = large.saved_bytes();
-        // Large values are compressed even without dictionaries, so they are no part of what a forbidden one would gain.
+        // Large values are compressed anyway, so they are no part of what a forbidden dictionary would gain.
         let is_forbidden = dictionary.is_some() && self.compresses() && !self.uses_dictionaries();
         let before = if is_forbidden {
             size - large_saved

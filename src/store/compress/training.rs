@@ -44,15 +44,17 @@ impl DictionaryTrainer {
     pub(super) fn count_part(&mut self) -> Progress {
         let part = self.counted_parts;
         let mut words = Vec::new();
-        for (value, number) in self.values.iter().zip(0_u32..) {
-            let words_of_part = words_of(value).filter(|word| part_of(*word) == part);
-            words.extend(words_of_part.map(|word| (word, number)));
+        let mut own_words = Vec::new();
+        for value in &self.values {
+            own_words.extend(words_of(value).filter(|word| part_of(*word) == part));
+            own_words.sort_unstable();
+            own_words.dedup();
+            words.append(&mut own_words);
         }
         words.sort_unstable();
-        words.dedup();
-        let same = words.chunk_by(|a, b| a.0 == b.0);
-        let shared = same.filter(|values| values.len() >= SHARED_BY);
-        self.shared.extend(shared.map(|values| values[0].0));
+        let same = words.chunk_by(|a, b| a == b);
+        let shared = same.filter(|occurrences| occurrences.len() >= SHARED_BY);
+        self.shared.extend(shared.map(|occurrences| occurrences[0]));
         self.counted_parts += 1;
         Progress::more_if(self.counted_parts < PARTS)
     }
