@@ -22,7 +22,7 @@
 //! A set can grow to twice its limit to record shortened lives, and to four times to record deletions. Further ones
 //! are lost, as are the touches that extend a life.
 
-use std::collections::BTreeMap;
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +32,7 @@ use serde::{Deserialize, Serialize};
 use twox_hash::XxHash64;
 
 use super::items::Stamp;
+use super::key::Key;
 use super::routing::{LinkId, Routing};
 
 /// Bytes that an entry takes in addition to its key, about.
@@ -48,12 +49,26 @@ pub(crate) enum Change {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct DirtyKey {
+pub(super) struct DirtyKey {
     change: Change,
     /// The key's current state is in a batch.
     is_offered: bool,
     /// For a touch, when the item expires by [`Items::now`](super::Items::now). It may be gone before it is sent.
     expires_at_s: u32,
+}
+
+impl DirtyKey {
+    /// Records that the key's current state is being put into a batch.
+    pub(super) const fn offer(&mut self) -> Change {
+        self.is_offered = true;
+        self.change
+    }
+
+    /// See [`DirtySet::touched_ttl_s`].
+    pub(super) fn touched_ttl_s(self, now: Duration) -> Option<u32> {
+        let now_s = u32::try_from(now.as_secs()).ok()?;
+        (self.expires_at_s != u32::MAX).then(|| self.expires_at_s.saturating_sub(now_s))
+    }
 }
 
 /// Bytes that one stripe of a dirty set may use.
@@ -67,7 +82,7 @@ pub(super) struct Capacity {
 /// One stripe of the dirty set of a link.
 #[derive(Debug, Default)]
 pub(super) struct DirtySet {
-    keys: BTreeMap<Vec<u8>, DirtyKey>,
+    keys: BTreeMap<Key, DirtyKey>,
     size: usize,
     capacity: Capacity,
     /// The serial number at an overflow that no scan covers yet, and at one that the running scan covers.
@@ -119,14 +134,17 @@ impl DirtySet {
             is_offered: false,
             expires_at_s,
         };
-        if let Some(dirty) = self.keys.get_mut(key) {
-            if change == Change::Touched {
-                new.change = dirty.change;
+        match self.keys.entry(Key::new(key)) {
+            Entry::Occupied(mut entry) => {
+                if change == Change::Touched {
+                    new.change = entry.get().change;
+                }
+                entry.insert(new);
             }
-            *dirty = new;
-        } else {
-            self.size += key.len() + ENTRY_OVERHEAD;
-            self.keys.insert(key.to_vec(), new);
+            Entry::Vacant(entry) => {
+                self.size += key.len() + ENTRY_OVERHEAD;
+                entry.insert(new);
+            }
         }
     }
 
@@ -158,9 +176,7 @@ impl DirtySet {
 
     /// The time to live that is left of a touch, even if its item is gone. `None` if it is unlimited or unknown.
     pub(super) fn touched_ttl_s(&self, key: &[u8], now: Duration) -> Option<u32> {
-        let expires_at_s = self.keys.get(key)?.expires_at_s;
-        let now_s = u32::try_from(now.as_secs()).ok()?;
-        (expires_at_s != u32::MAX).then(|| expires_at_s.saturating_sub(now_s))
+        self.keys.get(key)?.touched_ttl_s(now)
     }
 
     /// Declares that every touched item has been loaded, so that a missing one has expired.
@@ -174,27 +190,32 @@ impl DirtySet {
     pub(super) fn range(
         &self,
         range: (Bound<&[u8]>, Bound<&[u8]>),
-    ) -> impl Iterator<Item = (&Vec<u8>, Change)> {
+    ) -> impl Iterator<Item = (&[u8], Change)> {
         let keys = self.keys.range::<[u8], _>(range);
-        keys.map(|(key, dirty)| (key, dirty.change))
+        keys.map(|(key, dirty)| (&**key, dirty.change))
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&Vec<u8>, Change)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], Change)> {
         self.range((Bound::Unbounded, Bound::Unbounded))
     }
 
-    /// Records that the key's current state is being put into a batch.
-    pub(super) fn offer(&mut self, key: &[u8]) -> Option<Change> {
-        let dirty = self.keys.get_mut(key)?;
-        dirty.is_offered = true;
-        Some(dirty.change)
+    /// Like [`Self::range`], for offering the keys.
+    pub(super) fn range_mut(
+        &mut self,
+        range: (Bound<&[u8]>, Bound<&[u8]>),
+    ) -> impl Iterator<Item = (&Key, &mut DirtyKey)> + use<'_> {
+        self.keys.range_mut::<[u8], _>(range)
     }
 
     /// Removes an offered key, unless it has changed again.
-    pub(super) fn confirm(&mut self, key: &[u8]) -> Option<Change> {
-        let dirty = *self.keys.get(key).filter(|dirty| dirty.is_offered)?;
-        self.remove(key);
-        Some(dirty.change)
+    pub(super) fn confirm(&mut self, key: &Key) -> Option<Change> {
+        match self.keys.entry(key.clone()) {
+            Entry::Occupied(entry) if entry.get().is_offered => {
+                self.size -= key.len() + ENTRY_OVERHEAD;
+                Some(entry.remove().change)
+            }
+            Entry::Occupied(_) | Entry::Vacant(_) => None,
+        }
     }
 
     /// Whether changes are missing that the running scan will not send.

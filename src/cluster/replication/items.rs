@@ -72,6 +72,8 @@ pub(crate) trait Items {
     /// A position in a scan of all keys. The default is the beginning.
     type Cursor: Clone + Default + Eq;
 
+    /// Hints that the items of a few keys are about to be used, so that their CPU cache misses overlap.
+    fn prefetch(&self, _keys: &mut dyn Iterator<Item = &[u8]>) {}
     /// Returns `None` if the key does not exist.
     fn stamp(&self, key: &[u8]) -> Option<Stamp>;
     /// Returns `None` if the key does not exist, and `Some(None)` if it never expires.

@@ -14,6 +14,7 @@ use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::items::{DelayedFlush, Value};
+use super::key::Key;
 use super::pair::MemberStatus;
 
 /// The maximum length of each list in a batch.
@@ -199,8 +200,7 @@ pub(crate) struct Flush {
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Entry {
-    #[serde(with = "bytes")]
-    pub(super) key: Vec<u8>,
+    pub(super) key: Key,
     pub(super) content: Content,
 }
 

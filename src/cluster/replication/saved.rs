@@ -87,7 +87,7 @@ impl SavedChanges {
             let set = set_of(&mut stripe);
             changes
                 .keys
-                .extend(set.iter().map(|(key, change)| (key.clone(), change)));
+                .extend(set.iter().map(|(key, change)| (key.to_vec(), change)));
             changes
                 .overflows
                 .extend(set.inferred_above().map(|serial| (index, serial)));

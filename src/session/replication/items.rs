@@ -7,13 +7,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use arrayvec::ArrayVec;
+
 use crate::cluster::own_keys::{
     NODE_CHANGE, NODE_CHANGE_OWNER, NODE_CHANGE_RECORD, is_unfinished_record,
 };
 use crate::cluster::replication::{
     Cause, DelayedFlush, ItemFilter, Items, Mark, ScanStep, Stamp, Value,
 };
-use crate::limits::{COPIED_VALUE_SIZE_MAX, COPY_SIZE_MAX};
+use crate::limits::{BATCH_COUNT_MAX, COPIED_VALUE_SIZE_MAX, COPY_SIZE_MAX};
 use crate::protocol::key::is_size;
 use crate::session::Shared;
 use crate::session::write::{Origin, Writer};
@@ -155,6 +157,17 @@ fn upload(writer: Writer<'_>, put: &Put, data: &[u8], mark: Mark) -> PutStatus {
 
 impl Items for Shared {
     type Cursor = KeyCursor;
+
+    fn prefetch(&self, keys: &mut dyn Iterator<Item = &[u8]>) {
+        let keys = keys.filter_map(|key| self.checked_key(key));
+        let mut keys: ArrayVec<_, BATCH_COUNT_MAX> = keys.take(BATCH_COUNT_MAX).collect();
+        for key in &mut keys {
+            self.store.prefetch_index(key);
+        }
+        for key in &mut keys {
+            self.store.prefetch_item(key);
+        }
+    }
 
     fn stamp(&self, key: &[u8]) -> Option<Stamp> {
         let key = self.checked_key(key)?;

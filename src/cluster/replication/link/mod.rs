@@ -187,7 +187,7 @@ impl<C: Clone + Default + Eq> Context<'_, C> {
                 let keys = set.range((Bound::Included(prefix), Bound::Unbounded));
                 let keys = keys.take_while(|(key, _)| key.starts_with(prefix));
                 let keys = keys.filter(|(_, change)| is_spared(*change));
-                changed.extend(keys.map(|(key, _)| key.clone()));
+                changed.extend(keys.map(|(key, _)| key.to_vec()));
             }
             overflows.push(set.inferred_above());
         }

@@ -4,14 +4,18 @@ use std::collections::VecDeque;
 use std::ops::Bound;
 use std::time::Duration;
 
+use arrayvec::ArrayVec;
+
 use super::Context;
 use super::flushes::Flushes;
-use crate::cluster::replication::dirty::{Change, DirtySet, Stripes};
+use crate::cluster::replication::dirty::{Change, DirtyKey, DirtySet, Stripes};
 use crate::cluster::replication::items::Stamp;
+use crate::cluster::replication::key::Key;
 use crate::cluster::replication::message::{Batch, Content, Entry, Flush, Source};
 use crate::cluster::replication::policy::Safeguard;
 use crate::cluster::replication::routing::LinkId;
 use crate::cluster::replication::status::count;
+use crate::limits::BATCH_COUNT_MAX;
 
 /// A batch is closed once its keys and values reach this many bytes.
 const BATCH_SIZE: usize = 256 << 10;
@@ -47,7 +51,8 @@ impl<C> Scan<C> {
 /// What the last batch contained.
 #[derive(Debug, Default)]
 struct Offered {
-    dirty_keys: Vec<Vec<u8>>,
+    /// Each with the index of its stripe.
+    dirty_keys: Vec<(usize, Key)>,
     scanned_count: usize,
     ends_scan: bool,
     last_flush: u64,
@@ -57,7 +62,7 @@ struct Offered {
 /// What the peer has acknowledged.
 #[derive(Debug, Default)]
 pub(super) struct Delivered {
-    pub(super) changes: Vec<(Vec<u8>, Change)>,
+    pub(super) changes: Vec<(Key, Change)>,
     pub(super) flushes: Vec<Flush>,
     /// The caller must call [`Outbox::finish_scan`].
     pub(super) ends_scan: bool,
@@ -69,7 +74,7 @@ pub(crate) struct Outbox<C> {
     pub(crate) scan: Option<Scan<C>>,
     offered: Option<Offered>,
     /// The stripe and the key after which the next batch continues, so that no key starves.
-    position: (usize, Vec<u8>),
+    position: (usize, Key),
     /// The last batch that the peer has acknowledged left nothing to send.
     was_drained: bool,
 }
@@ -90,9 +95,9 @@ impl Builder {
         self.count_max.saturating_sub(self.batch.entries.len())
     }
 
-    pub(super) fn push(&mut self, key: &[u8], content: Option<Content>) {
+    pub(super) fn push(&mut self, key: &Key, content: Option<Content>) {
         if let Some(content) = content {
-            let key = key.to_vec();
+            let key = key.clone();
             let entry = Entry { key, content };
             self.size += entry.size();
             self.batch.entries.push(entry);
@@ -106,7 +111,7 @@ impl<C: Clone + Default + Eq> Outbox<C> {
             flushes,
             scan: None,
             offered: None,
-            position: (0, Vec::new()),
+            position: (0, Key::EMPTY),
             was_drained: false,
         }
     }
@@ -220,33 +225,39 @@ impl<C: Clone + Default + Eq> Outbox<C> {
         // The first stripe is visited twice: after the last key that was sent, and finally up to it.
         for step in 0..=stripes.count() {
             let index = (first + step) % stripes.count();
-            let range = match step {
-                0 => (Bound::Excluded(&last_key[..]), Bound::Unbounded),
-                _ if index == first => (Bound::Unbounded, Bound::Included(&last_key[..])),
+            let (mut start, end) = match step {
+                0 => (Bound::Excluded(last_key.clone()), Bound::Unbounded),
+                _ if index == first => (Bound::Unbounded, Bound::Included(&*last_key)),
                 _ => (Bound::Unbounded, Bound::Unbounded),
             };
-            let keys: Vec<Vec<u8>> = {
+            // Keys that add no entry count too, which bounds the work.
+            let mut fitting_count = builder.room();
+            // Clients wait for the stripe, so it is unlocked after each group of keys.
+            loop {
                 let mut stripe = stripes.lock(index);
-                let keys = stripe.set(cx.link).range(range).take(builder.room() + 1);
-                keys.map(|(key, _)| key.clone()).collect()
-            };
-            let fitting_count = builder.room();
-            for (number, key) in keys.into_iter().enumerate() {
-                if number == fitting_count || builder.room() == 0 {
-                    return false;
+                let set = stripe.set(cx.link);
+                if set.len() == 0 {
+                    break;
                 }
-                self.position.0 = index;
-                self.position.1.clone_from(&key);
-                if self.flushes.covers_after(builder.batch.flushes.len(), &key) {
-                    continue;
-                }
-                cx.with_key(&key, |set| {
-                    if set.is_touched(&key) {
-                        builder.push(&key, restore(&key));
+                let keys = set.range_mut((start.as_ref().map(|key| &**key), end));
+                let group: ArrayVec<_, BATCH_COUNT_MAX> = keys.take(BATCH_COUNT_MAX).collect();
+                let is_last = !group.is_full();
+                cx.items.prefetch(&mut group.iter().map(|&(key, _)| &**key));
+                for (key, dirty) in group {
+                    if fitting_count == 0 || builder.room() == 0 {
+                        return false;
                     }
-                    builder.push(&key, content_of(&key, set, cx));
-                });
-                offered.dirty_keys.push(key);
+                    fitting_count -= 1;
+                    self.position = (index, key.clone());
+                    if !self.flushes.covers_after(builder.batch.flushes.len(), key) {
+                        offer_key(key, dirty, builder, cx, restore);
+                        offered.dirty_keys.push((index, key.clone()));
+                    }
+                }
+                if is_last {
+                    break;
+                }
+                start = Bound::Excluded(self.position.1.clone());
             }
         }
         true
@@ -278,7 +289,7 @@ impl<C: Clone + Default + Eq> Outbox<C> {
                     fill(key, stamp)
                 }
             });
-            builder.push(key, content);
+            builder.push(&Key::new(key), content);
             offered.scanned_count += 1;
         }
     }
@@ -288,16 +299,16 @@ impl<C: Clone + Default + Eq> Outbox<C> {
         let Some(offered) = self.offered.take() else {
             return Delivered::default();
         };
-        let confirm = |key: Vec<u8>| {
-            let change = cx.with_key(&key, |set| set.confirm(&key))?;
-            Some((key, change))
-        };
         let sent_count = offered.dirty_keys.len() + offered.scanned_count;
         count(&cx.node.counters.rules[cx.rule()].sent, sent_count);
         if let Some(scan) = &mut self.scan {
             scan.found.drain(..offered.scanned_count);
         }
         self.was_drained = offered.is_drained;
+        let confirm = |(index, key)| {
+            let change = cx.node.stripes.lock(index).set(cx.link).confirm(&key)?;
+            Some((key, change))
+        };
         Delivered {
             changes: offered.dirty_keys.into_iter().filter_map(confirm).collect(),
             flushes: self.flushes.confirm(offered.last_flush),
@@ -306,19 +317,25 @@ impl<C: Clone + Default + Eq> Outbox<C> {
     }
 }
 
-/// Offers the current state of a dirty key.
-fn content_of<C: Clone + Default + Eq>(
-    key: &[u8],
-    set: &mut DirtySet,
+/// Adds the current state of a dirty key to a batch.
+fn offer_key<C: Clone + Default + Eq>(
+    key: &Key,
+    dirty: &mut DirtyKey,
+    builder: &mut Builder,
     cx: &Context<'_, C>,
-) -> Option<Content> {
-    match set.offer(key)? {
-        Change::Touched => match cx.items.ttl_s(key) {
-            Some(ttl_s) => Some(Content::Touch(ttl_s)),
-            None if !cx.has(Safeguard::TouchExpires) => None,
-            None => Some(Content::Touch(Some(set.touched_ttl_s(key, cx.now)?))),
-        },
+    restore: &impl Fn(&[u8]) -> Option<Content>,
+) {
+    let content = match dirty.offer() {
+        Change::Touched => {
+            builder.push(key, restore(key));
+            match cx.items.ttl_s(key) {
+                Some(ttl_s) => Some(Content::Touch(ttl_s)),
+                None if !cx.has(Safeguard::TouchExpires) => None,
+                None => dirty.touched_ttl_s(cx.now).map(Some).map(Content::Touch),
+            }
+        }
         Change::Stored => Some(Content::Change(Source::Write, cx.items.read(key))),
         Change::Deleted => Some(Content::Change(Source::Tombstone, None)),
-    }
+    };
+    builder.push(key, content);
 }

@@ -11,6 +11,7 @@ use super::{Context, Verdict};
 use crate::cluster::replication::Pace;
 use crate::cluster::replication::dirty::{DirtySet, Stripes};
 use crate::cluster::replication::items::{Cause, DelayedFlush, Mark, Value};
+use crate::cluster::replication::key::Key;
 use crate::cluster::replication::message::{
     Batch, Content, Entry, FLUSH_COUNT_MAX, Failure, Flush, HelloTail, Obstacle, Phase, Reply,
     Request, RequestTail, Source, Turn,
@@ -307,7 +308,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
                 let is_changed = set.has_changed(&key) || set.inferred_above().is_some();
                 if is_changed { None } else { fill(&key, None) }
             });
-            builder.push(&key, content);
+            builder.push(&Key::new(&key), content);
         }
         for Entry { key, content } in &mut builder.batch.entries {
             if let Content::Change(source @ Source::Write, _) = content

@@ -23,6 +23,7 @@ use crate::cluster::replication::message::{
 use crate::cluster::replication::policy::Safeguard;
 use crate::cluster::replication::routing::LinkId;
 use crate::cluster::replication::status::count;
+use crate::limits::BATCH_COUNT_MAX;
 
 /// A primary that has sent nothing for this long cannot be relied on to report its delayed flushes in time.
 const FLUSH_SILENCE: Duration = Duration::from_millis(500);
@@ -161,7 +162,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
         }
         cx.for_each_set(|set| {
             let touched = set.iter().filter(|(_, change)| *change == Change::Touched);
-            let keys: Vec<_> = touched.map(|(key, _)| key.clone()).collect();
+            let keys: Vec<_> = touched.map(|(key, _)| key.to_vec()).collect();
             for key in keys {
                 // Without its mark, a replica that has arrived since an overflow would look like a client's write.
                 let is_ambiguous = |stamp: Stamp| {
@@ -498,10 +499,14 @@ impl<C: Clone + Default + Eq> Replica<C> {
         let mut wanted = Vec::new();
         let entries = &turn.batch.entries;
         count(&cx.node.counters.rules[cx.rule()].received, entries.len());
-        for entry in entries.iter().filter(|entry| cx.carries(&entry.key)) {
-            cx.with_key(&entry.key, |set| {
-                self.take_entry(set, entry, is_fresh, &mut wanted, cx)
-            });
+        for group in entries.chunks(BATCH_COUNT_MAX) {
+            cx.items
+                .prefetch(&mut group.iter().map(|entry| &*entry.key));
+            for entry in group.iter().filter(|entry| cx.carries(&entry.key)) {
+                cx.with_key(&entry.key, |set| {
+                    self.take_entry(set, entry, is_fresh, &mut wanted, cx)
+                });
+            }
         }
         let is_missing = |key: &Vec<u8>| cx.carries(key) && !cx.items.refresh(key);
         wanted.extend(turn.batch.hints.drain(..).filter(is_missing));
@@ -565,7 +570,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
             }
             Content::Touch(ttl_s) => {
                 if !cx.items.touch(key, *ttl_s) {
-                    wanted.push(key.clone());
+                    wanted.push(key.to_vec());
                 }
             }
             Content::Fill(value) => self.take_fill(set, key, value, cx),
@@ -641,8 +646,8 @@ fn store<C: Clone + Default + Eq>(
 
 /// An item that a client wrote on this node stays unmarked if the primary sends the same value.
 fn mark_for<C: Clone + Default + Eq>(key: &[u8], value: &Value, cx: &Context<'_, C>) -> Mark {
-    let is_unmarked = cx.items.stamp(key).is_some_and(|stamp| !stamp.is_replica);
-    if is_unmarked && !cx.has(Safeguard::PairMirrors) && cx.has_same_value(key, value) {
+    let is_unmarked = || cx.items.stamp(key).is_some_and(|stamp| !stamp.is_replica);
+    if !cx.has(Safeguard::PairMirrors) && is_unmarked() && cx.has_same_value(key, value) {
         Mark::None
     } else {
         Mark::Replica

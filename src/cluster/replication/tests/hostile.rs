@@ -3,6 +3,7 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::super::key::Key;
 use super::super::message::{Batch, Content, ENTRY_COUNT_MAX, Entry, Flush, Phase, Source};
 use super::super::{
     Failure, FileKind, Items, LoadedFile, Mark, Mode, Replication, Reply, Request, SaveKind,
@@ -48,7 +49,7 @@ fn batch_for(keys: &[Vec<u8>]) -> Batch {
             unix_ms: u64::MAX,
         });
         batch.entries.extend(contents.iter().map(|content| Entry {
-            key: key.clone(),
+            key: Key::new(key),
             content: content.clone(),
         }));
     }

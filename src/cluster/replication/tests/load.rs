@@ -37,6 +37,27 @@ fn a_burst_that_overflows_loses_no_item() {
 }
 
 #[test]
+fn a_stripe_with_several_groups_of_keys_is_sent_in_full_batches() {
+    for batch_count in [15, 16, 17, 32, 50] {
+        let limits = Limits {
+            link_dirty_size_min: 1 << 20,
+            batch_count,
+            ..small_limits()
+        };
+        let mut cluster = Cluster::linked(2, 96, limits, None);
+        // The second round wraps around from where the first has ended.
+        for key_count in [40_usize, 96] {
+            let values: Vec<_> = (0..key_count).map(|key| cluster.set(0, key)).collect();
+            for _ in 0..key_count.div_ceil(batch_count) {
+                while cluster.step(0, Fate::Delivered).is_none() {}
+            }
+            (0..key_count).for_each(|key| cluster.expect_on_both(key, Some(values[key])));
+        }
+        cluster.verdict().unwrap();
+    }
+}
+
+#[test]
 fn an_overflow_on_both_nodes_does_not_bring_back_a_deleted_value() {
     let limits = Limits {
         tombstone_factor: 1,

@@ -379,7 +379,7 @@ impl Cluster {
 }
 
 fn describe(batch: &Batch, layout: &Layout) -> String {
-    let number = |name: &Vec<u8>| layout.keys.iter().position(|key| key == name).unwrap();
+    let number = |name: &[u8]| layout.keys.iter().position(|key| key == name).unwrap();
     let time = |data: &[u8]| postcard::from_bytes::<Version>(data).unwrap().time;
     let mut words = Vec::new();
     for flush in &batch.flushes {
