@@ -216,7 +216,8 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// Follows the node list and rebalances, and advances the scans. Must be called every few milliseconds from a
-    /// single thread, and again at once if it returns [`ScanStep::More`]. A pair ignores `nodes`.
+    /// single thread, and again at once if it returns [`ScanStep::More`]. A pair ignores `nodes`, and may wait for
+    /// [`Self::maintenance_slack`].
     pub(crate) fn maintain(&self, nodes: &[Node], items: &dyn Items<Cursor = C>) -> ScanStep {
         let now = items.now();
         self.tick(now);

@@ -1,9 +1,10 @@
 //! The thread that runs the engine's background work, keeps one thread per outgoing link, and logs what happens.
 
 use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError};
+use crossbeam_channel::{Receiver, TryRecvError};
 use parking_lot::Mutex;
 
 use super::credentials::ReplicationCredentials;
@@ -12,10 +13,9 @@ use super::link::{LinkFailure, LinkThread};
 use super::pair_log::PairLog;
 use crate::cluster::Node;
 use crate::cluster::replication::ScanStep;
-use crate::server::threads::pause_and_receive;
 use crate::session::{NodeReplication, Shared};
 
-/// Interval between two rounds of background work, unless a scan is in progress.
+/// Interval between two rounds of background work, unless a scan is in progress or a pair is idle.
 const INTERVAL: Duration = Duration::from_millis(10);
 
 /// A starting node that waits for a peer says so after this time, in which one that is down has been reported.
@@ -61,12 +61,11 @@ impl Maintainer {
         let Some(replication) = shared.replication() else {
             return;
         };
-        let mut pause = Duration::ZERO;
         let mut next_check = Instant::now();
-        while pause_and_receive(stopped, pause) == Err(RecvTimeoutError::Timeout) {
-            pause = match shared.maintain_replication() {
+        while stopped.try_recv() == Err(TryRecvError::Empty) {
+            let pause = match shared.maintain_replication() {
                 ScanStep::More => Duration::ZERO,
-                ScanStep::Done => INTERVAL,
+                ScanStep::Done => INTERVAL.max(shared.replication_slack(replication)),
             };
             // A scan has many short steps, which these checks must not slow down.
             let now = Instant::now();
@@ -79,6 +78,8 @@ impl Maintainer {
                 self.log_readiness(replication);
                 self.pair_log.update(&shared);
             }
+            // The pause is short, and waiting on the channel would yield the core several times first.
+            thread::sleep(pause);
         }
     }
 

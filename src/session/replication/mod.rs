@@ -99,8 +99,8 @@ impl Shared {
         }
     }
 
-    /// Does a short step of background work. Must be called from a single thread every 10 ms, and at once again if it
-    /// returns [`ScanStep::More`].
+    /// Does a short step of background work. Must be called from a single thread every 10 ms, or after
+    /// [`Self::replication_slack`] if that is longer, and at once again if it returns [`ScanStep::More`].
     pub(crate) fn maintain_replication(&self) -> ScanStep {
         let Some(replication) = self.replication() else {
             return ScanStep::Done;
@@ -123,6 +123,14 @@ impl Shared {
             self.replace_old_snapshot(replication);
         }
         step
+    }
+
+    /// How long [`Self::maintain_replication`] can wait because the node is idle.
+    pub(crate) fn replication_slack(&self, replication: &NodeReplication) -> Duration {
+        if !replication.due_flushes.lock().is_empty() {
+            return Duration::ZERO;
+        }
+        replication.engine.maintenance_slack(self.clock.uptime())
     }
 
     /// Fetches the replicas again that a lower memory limit may have evicted. Idle items would otherwise never return.

@@ -302,6 +302,29 @@ impl<C: Clone + Default + Eq> Replication<C> {
             .store(!replica.has_complete_copy(), Ordering::Relaxed);
     }
 
+    /// How long [`Self::maintain`] can wait, which is zero unless this node belongs to a pair, is in sync and has no
+    /// clients. The time ends when the last exchange is no longer recent, because an outage is followed from then on.
+    pub(crate) fn maintenance_slack(&self, now: Duration) -> Duration {
+        let topology = self.topology.read();
+        let (Some(pair), Some(links)) = (&self.pair, &topology.links) else {
+            return Duration::ZERO;
+        };
+        let idle_for = pair.own_status().idle_for;
+        let is_quiet = idle_for.is_none_or(|time| time > CONTACT_GAP)
+            && self.is_serving()
+            && !self.is_holding_requests()
+            && !self.is_settling(now)
+            && !pair.lacks_copy.load(Ordering::Relaxed);
+        let synced_at = match pair.member.role {
+            _ if !is_quiet => None,
+            PairRole::Primary => links.peerings[0].primary.lock().synced_at,
+            PairRole::Standby => links.peerings[0].replica.lock().synced_at,
+        };
+        synced_at.map_or(Duration::ZERO, |time| {
+            (time + self.limits.simultaneous).saturating_sub(now)
+        })
+    }
+
     /// Sets what the next requests tell the peer about this node.
     pub(crate) fn set_member_status(&self, status: MemberStatus) {
         if let Some(pair) = &self.pair {
