@@ -122,6 +122,10 @@ impl Store {
             return Progress::Done;
         };
         let Some(values) = self.training_sample(population, &mut renewal.random, now) else {
+            if self.uses_dictionaries() && !self.compression.is_memory_short() {
+                // Sizing needs an estimate for a store that has only large values, too.
+                *self.compression.gain.lock() = self.estimate_gain(None, &mut renewal.random, now);
+            }
             self.schedule_renewal(renewal, population, Trial::TooFewValues, now);
             return Progress::Done;
         };

@@ -64,6 +64,17 @@ fn compression_starts_when_memory_is_short_and_then_doubles_it() {
 }
 
 #[test]
+fn the_gain_is_estimated_without_any_small_value() {
+    let store = compressing(8);
+    let large = text(0, 20_000);
+    for number in 0..100_u32 {
+        set(&store, &number.to_le_bytes(), &large, NOW);
+    }
+    run_maintenance(&store, NOW);
+    assert!(store.compression_gain() > Some(200));
+}
+
+#[test]
 fn large_values_need_no_dictionary_and_can_be_left_out() {
     let store = compressing(4);
     store.set_compression(u32::MAX, SharedDictionaries::Forbidden);
