@@ -349,6 +349,7 @@ fn a_full_cache_of_large_values_fits_again() {
 }
 
 #[test]
+#[ignore = "part of `make soak`: in 4 MiB, the partly filled pages alone are several percent"]
 fn a_full_cache_of_large_values_survives_a_rolling_restart_of_a_pair() {
     for megabytes in limits() {
         let mut pair = Pair::start(&[&format!("-m{megabytes}")]);
