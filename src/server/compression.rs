@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender};
+use crossbeam_channel::{Receiver, Sender, TryRecvError};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::threads::spawn;
@@ -112,16 +112,19 @@ impl CompressionThread {
                 return ControlFlow::Continue(());
             }
             std::thread::sleep(pause.max(PAUSE_MIN));
+            self.check_for_exit()?;
+            // At shutdown, maintenance exits without finishing, so the store may never stop freeing.
             while store.is_freeing_in_bulk() && began.elapsed() < YIELDING_PERIOD * cost {
                 std::thread::sleep(REST);
+                self.check_for_exit()?;
             }
-            if self
-                .wake_ups
-                .try_recv()
-                .is_err_and(|error| error.is_disconnected())
-            {
-                return ControlFlow::Break(());
-            }
+        }
+    }
+
+    fn check_for_exit(&self) -> ControlFlow<()> {
+        match self.wake_ups.try_recv() {
+            Err(TryRecvError::Disconnected) => ControlFlow::Break(()),
+            Ok(()) | Err(TryRecvError::Empty) => ControlFlow::Continue(()),
         }
     }
 }
