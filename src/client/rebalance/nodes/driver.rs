@@ -439,11 +439,7 @@ impl<'c, 's> ClusterDriver<'c, 's> {
         match request {
             Some(ClusterRequest::Changes(wait, reply)) => {
                 if wait.is_none() {
-                    for (index, node) in self.nodes.each() {
-                        let address = &node.address;
-                        let own = &mut node.connection;
-                        self.feed.sync(index, address, own)?;
-                    }
+                    self.sync_feed()?;
                 }
                 reply.set(self.feed.take(wait.unwrap_or_default())?);
                 channel.now.set(now());
@@ -487,6 +483,14 @@ impl<'c, 's> ClusterDriver<'c, 's> {
         Ok(())
     }
 
+    /// Waits until the nodes have reported all writes so far.
+    fn sync_feed(&mut self) -> ClientResult<()> {
+        for (index, node) in self.nodes.each() {
+            self.feed.sync(index, &node.address, &mut node.connection)?;
+        }
+        Ok(())
+    }
+
     /// Starts publishing the new list in a thread, or collects the result if that thread has finished.
     fn publish(&mut self) -> ClientResult<()> {
         let operation = self.operation;
@@ -523,6 +527,9 @@ impl<'c, 's> ClusterDriver<'c, 's> {
     /// Checks that all clients have the new list. Also detects the hashing schemes again, because that list may tell
     /// apart schemes that were indistinguishable under the old one.
     fn detect_schemes(&mut self) -> ClientResult<Option<Routes>> {
+        // A new watcher also gets the events that are still queued, and the last forwarded writes would look like those
+        // of a client with the old list.
+        self.sync_feed()?;
         let context = self.nodes.context;
         let [old, new] = [self.operation.old, self.operation.new].map(NodeList::nodes);
         let all = &self.routes.nodes;
