@@ -11,6 +11,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// With its length and the enum's tag, an inline key fills five words.
 const INLINE_SIZE_MAX: usize = 38;
 
+const WORD_SIZE: usize = size_of::<u128>();
+
 /// A byte string that is cloned without an allocation. A short one needs none at all, which matters because a worker
 /// creates the key and the link's thread frees it.
 #[derive(Clone)]
@@ -57,8 +59,21 @@ impl Borrow<[u8]> for Key {
 impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
+        // Three words cover an inline key, whose padding of zeros keeps the order. This saves a call of `memcmp`.
+        if let (Self::Inline(size, bytes), Self::Inline(other_size, other_bytes)) = (self, other) {
+            let compare_at = |at| word_at(bytes, at).cmp(&word_at(other_bytes, at));
+            return compare_at(0)
+                .then_with(|| compare_at(WORD_SIZE))
+                .then_with(|| compare_at(INLINE_SIZE_MAX - WORD_SIZE))
+                .then(size.cmp(other_size));
+        }
         (**self).cmp(other)
     }
+}
+
+#[inline]
+fn word_at(bytes: &[u8; INLINE_SIZE_MAX], at: usize) -> u128 {
+    u128::from_be_bytes(*bytes[at..].first_chunk().expect("a word within the key"))
 }
 
 impl PartialOrd for Key {
@@ -105,6 +120,12 @@ mod tests {
             assert_eq!(*key, *bytes);
             assert!(key < Key::new(&[&bytes[..], b"\0"].concat()));
             assert!(key < Key::new(b"l"));
+            for at in 0..size {
+                let mut lower = vec![b'z'; size];
+                lower[..at].fill(b'k');
+                lower[at] = b'j';
+                assert!(Key::new(&lower) < key);
+            }
             let encoded = postcard::to_allocvec(&bytes).unwrap();
             assert_eq!(postcard::to_allocvec(&key).unwrap(), encoded);
             assert_eq!(postcard::from_bytes(&encoded), Ok(key));
