@@ -272,6 +272,10 @@ fn watchers_that_disconnect_unread_do_not_affect_writers() {
             for watcher in &mut watchers[..5] {
                 assert_eq!(watcher.line(), "OK");
             }
+            // The server admits only so many watchers, and must first notice that these have gone.
+            drop(watchers);
+            let mut observer = target.server.connect();
+            observer.await_stat("log_watchers", |count| count == 0);
         }
     });
     target.assert_recovered(16 * MIB, 0);
