@@ -10,7 +10,7 @@
 //! Threads and sockets:
 //! * `admin`: the HTTP listener: Prometheus metrics, health checks, JSON API, web page.
 //! * `server`: worker threads, listeners, connections, persistence, replication, sources of the node list.
-//! * `net`: sockets and TLS for `server` and `admin`.
+//! * `net`: sockets and TLS.
 //!
 //! Logic, without sockets and threads:
 //! * `session`: the state of a client connection; executes requests and writes replies.
@@ -22,18 +22,15 @@
 //! * `compat`: superseded code that a release has made public.
 //! * `stats`: counters, histograms, hot keys, slow log.
 //! * `report`: human-readable lists and units, shared by the terminal and the admin page.
-//! * `advice`: health checks that diagnose a daemon and suggest fixes.
+//! * `diagnosis`: the measurements and checks behind `larder doctor`.
 //!
 //! Shared by several layers:
 //! * `limits`: limits, each with its unit and reason.
-//! * `miss_cause`: the causes of a miss.
-//! * `named_enum`: a macro for enums whose variants have string names.
 //! * `process_facts`: CPU time, memory and resource limits of a process, read from `/proc`.
 //! * `retired`: options and commands that are no longer accepted, and what to use instead.
 //! * `scram`: the cryptographic functions of SCRAM-SHA-256.
 //! * `start_error`: errors that abort startup.
 //! * `time`: the cache clock, and expiry times.
-//! * `trusted_certificates`: TLS certificate verification.
 //! * `util`: small helpers for files, host memory, `HOST:PORT` parsing, printable keys and the terminal.
 //!
 //! # Changes to the public API
@@ -57,7 +54,6 @@
 )]
 
 pub mod admin;
-mod advice;
 pub mod auth;
 #[cfg(feature = "client")]
 pub mod client;
@@ -65,14 +61,11 @@ pub mod cluster;
 mod compat;
 pub mod config;
 pub mod daemon;
-#[cfg(test)]
-mod fuzz_tests;
+mod diagnosis;
 #[cfg(feature = "internal")]
 #[doc(hidden)]
 pub mod internal;
 pub mod limits;
-mod miss_cause;
-mod named_enum;
 pub mod net;
 pub mod process_facts;
 pub mod protocol;
@@ -85,7 +78,6 @@ pub mod start_error;
 pub mod stats;
 pub mod store;
 pub mod time;
-mod trusted_certificates;
 mod util;
 
 /// Version of both programs. Pre-release packages override it with a lower version; see the Makefile.

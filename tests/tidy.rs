@@ -11,7 +11,10 @@ use std::sync::LazyLock;
 /// The folders of `src`, and the folders that each may import.
 const LAYERS: &[(&str, &[&str])] = &[
     ("report", &[]),
-    ("advice", &["cluster", "config", "report", "stats"]),
+    (
+        "diagnosis",
+        &["cluster", "config", "report", "stats", "store"],
+    ),
     ("auth", &[]),
     ("cluster", &[]),
     ("compat", &["cluster"]),
@@ -23,26 +26,51 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "session",
         &[
-            "advice", "auth", "cluster", "compat", "config", "protocol", "report", "stats", "store",
+            "auth",
+            "cluster",
+            "compat",
+            "config",
+            "diagnosis",
+            "protocol",
+            "report",
+            "stats",
+            "store",
         ],
     ),
     (
         "server",
         &[
-            "cluster", "config", "net", "protocol", "session", "stats", "store",
+            "cluster",
+            "config",
+            "diagnosis",
+            "net",
+            "protocol",
+            "session",
+            "stats",
+            "store",
         ],
     ),
     (
         "admin",
         &[
-            "advice", "cluster", "config", "net", "report", "session", "stats", "store",
+            "cluster",
+            "config",
+            "diagnosis",
+            "net",
+            "report",
+            "session",
+            "stats",
+            "store",
         ],
     ),
     (
         "daemon",
         &["admin", "auth", "config", "net", "server", "session"],
     ),
-    ("client", &["advice", "cluster", "protocol", "report"]),
+    (
+        "client",
+        &["cluster", "diagnosis", "net", "protocol", "report"],
+    ),
 ];
 
 /// The one file that may import from a higher layer: it re-exports `compat` under the path that was released.
@@ -50,7 +78,15 @@ const RELEASED_PATHS: &str = "src/cluster/compat.rs";
 
 /// Folders whose code has no socket, thread or clock.
 const PURE: &[&str] = &[
-    "advice", "auth", "cluster", "compat", "protocol", "report", "session", "stats", "store",
+    "auth",
+    "cluster",
+    "compat",
+    "diagnosis",
+    "protocol",
+    "report",
+    "session",
+    "stats",
+    "store",
 ];
 
 const IMPURE_WORDS: &[&str] = &[
@@ -336,7 +372,7 @@ fn rustls_is_named_only_where_connections_are_encrypted() {
         "src/client/connection/tls.rs",
         "src/net/outgoing.rs",
         "src/net/tls.rs",
-        "src/trusted_certificates.rs",
+        "src/net/trusted_certificates.rs",
     ]
     .map(str::to_owned);
     assert_eq!(homes, BTreeSet::from(expected), "rustls is named elsewhere");

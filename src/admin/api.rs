@@ -52,7 +52,9 @@ fn object(lists: &[(&str, &str, &str)], write: impl FnOnce(&mut StatsWriter<'_>)
             rows.push(value(stat));
             return;
         }
-        if last.replace(row) != Some(row) {
+        let current = Some((*array, row.id.to_string()));
+        if last != current {
+            last = current;
             rows.push(match *id_name {
                 "" => json!({}),
                 id_name => json!({ id_name: value(row.id) }),
@@ -247,10 +249,14 @@ pub(super) fn cluster(state: &AdminState) -> Value {
     all["source_error"] = json!(cluster.source_error.as_deref());
     all["version"] = cluster.version.into();
     if let Some(replication) = &cluster.replication {
-        all["replication"] = object(&[("rule", "rules", "")], |out| replication.write(out));
+        all["replication"] = object(&[("rule", "rules", "")], |out| {
+            out.table(&replication.table())
+        });
     }
     if let Some(pair) = &cluster.pair {
-        all["pair"] = object(&[("member", "members", "role")], |out| pair.write(out));
+        all["pair"] = object(&[("member", "members", "role")], |out| {
+            out.table(&pair.table())
+        });
     }
     all
 }

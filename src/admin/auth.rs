@@ -19,8 +19,8 @@ use zeroize::Zeroizing;
 use super::http::{HttpRequest, HttpStatus, Response};
 use crate::config::admin::AdminListen;
 use crate::limits::ADMIN_TOKEN_SIZE;
-use crate::named_enum::named_enum;
 use crate::scram::sha256;
+use crate::util::named_enum::named_enum;
 use crate::util::text_file;
 
 /// Maximum size of the token file, in bytes. Only its first line is used.

@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use crate::cluster::replication::Report;
 use crate::limits::{ADMIN_HEAD_SIZE_MAX, ADMIN_HEADER_COUNT_MAX};
-use crate::named_enum::named_enum;
+use crate::util::named_enum::named_enum;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Method {

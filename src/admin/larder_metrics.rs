@@ -92,7 +92,7 @@ fn workers(page: &mut Page, daemon: &DaemonReport) {
 }
 
 fn stalls(page: &mut Page, shared: &Shared) {
-    let totals = shared.pressure.lock().stalls.since_startup;
+    let totals = shared.collector.lock().stalls.since_startup;
     series! { page;
         Counter "larder_stalled_seconds_total" "Time in which the process was paused, its most delayed worker waited for a CPU, or its cgroup was throttled. The causes can overlap." {
             cause = "pause" => StatValue::Micros(totals.paused_us),

@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 
 use super::client_rates::ClientRates;
 use super::page::CheckupCache;
-use crate::named_enum::named_enum;
 use crate::session::Shared;
 use crate::stats::Counter;
+use crate::util::named_enum::named_enum;
 
 named_enum! {
     /// Phase of the daemon, reported by `/readyz`.

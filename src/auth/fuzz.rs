@@ -1,4 +1,4 @@
-//! Fuzz target `auth`; `src/fuzz_tests.rs` runs it too.
+//! Fuzz target `auth`; `src/session/fuzz_tests.rs` runs it too.
 
 use std::sync::LazyLock;
 

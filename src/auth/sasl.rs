@@ -9,8 +9,8 @@ use super::identity::NAME_SIZE_MAX;
 use super::scram::{ClientFirst, ServerFirst};
 use super::users_file::PASSWORD_SIZE_MAX;
 use super::{Identity, LoginResult, LoginSuccess, Users};
-use crate::named_enum::named_enum;
 use crate::scram::MECHANISM;
+use crate::util::named_enum::named_enum;
 
 named_enum! {
     pub enum Mechanism {

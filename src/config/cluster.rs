@@ -7,7 +7,7 @@ use super::defaults::with_defaults;
 use crate::cluster::Pair;
 use crate::cluster::dns::DnsSubject;
 use crate::cluster::replication::CopyRule;
-use crate::named_enum::named_enum;
+use crate::util::named_enum::named_enum;
 
 named_enum! {
     /// Source of the node list.

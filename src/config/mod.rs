@@ -44,10 +44,10 @@ use self::flash::FlashConfig;
 use self::tls::{ListenTls, TlsConfig, verify};
 use crate::cluster::Advertise;
 use crate::limits::{COMPRESS_SIZE_MAX_DEFAULT, PORT_DEFAULT};
-use crate::named_enum::named_enum;
 use crate::stats::sampler::Sampling;
 use crate::store::{PrefixTimes, StoreConfig};
 use crate::util::host_port;
+use crate::util::named_enum::named_enum;
 
 /// Smallest and largest `-I`, in bytes.
 pub const ITEM_SIZE_MAX_LOW: u32 = 1 << 10;

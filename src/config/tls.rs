@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::defaults::with_defaults;
-use crate::named_enum::named_enum;
+use crate::util::named_enum::named_enum;
 
 named_enum! {
     /// Minimum TLS version, with its name in `stats settings`.

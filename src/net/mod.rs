@@ -1,7 +1,8 @@
 //! Sockets and TLS: the low-level networking that the server and the admin listener share.
 //!
 //! * Client connections: `stream.rs` is a non-blocking byte stream, on top of the system calls in `socket.rs` and
-//!   optionally the encryption in `tls.rs`. `x509.rs` reads certificate fields.
+//!   optionally the encryption in `tls.rs`. `x509.rs` reads certificate fields, and `trusted_certificates.rs`
+//!   verifies certificates.
 //! * UDP: `datagram.rs` receives and sends datagrams in batches.
 //! * Listeners: `unix_socket.rs` manages socket files, `fd_store.rs` keeps sockets open across a restart with systemd,
 //!   and `keepalive.rs` configures TCP keepalive.
@@ -19,5 +20,6 @@ pub(crate) mod outgoing;
 pub mod socket;
 pub mod stream;
 pub mod tls;
+pub(crate) mod trusted_certificates;
 pub mod unix_socket;
 mod x509;

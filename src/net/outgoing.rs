@@ -10,7 +10,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{CertificateError, ClientConfig, ClientConnection, Stream};
 
 use super::lookup::resolve;
-use crate::trusted_certificates::{Certificates, client_config, explain};
+use crate::net::trusted_certificates::{Certificates, client_config, explain};
 
 /// See [`tls_config`].
 pub(crate) type OutgoingTls = Arc<ClientConfig>;

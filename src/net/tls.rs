@@ -29,8 +29,8 @@ use crate::auth::CertificateSubject;
 use crate::config::Config;
 use crate::config::tls::{TlsConfig, TlsVersion, verify};
 use crate::limits::{CERTIFICATE_FILE_SIZE_MAX, SECURED_OUTPUT_SIZE_MAX, TLS_SESSION_COUNT_MAX};
+use crate::net::trusted_certificates::{Certificates, TrustedClients, explain, explain_skipped};
 use crate::time::FIRST_UPTIME_S;
-use crate::trusted_certificates::{Certificates, TrustedClients, explain, explain_skipped};
 use crate::util::atomic_file;
 use crate::util::text_file;
 

@@ -1,4 +1,4 @@
-//! Fuzz targets `text` and `binary`; `src/fuzz_tests.rs` runs them too.
+//! Fuzz targets `text` and `binary`; `src/session/fuzz_tests.rs` runs them too.
 
 use super::key::{DecodedKey, push_base64};
 use super::request::{AfterRefusal, KeyRequest, OtherCommand, ReplyProtocol, Request, Undecoded};

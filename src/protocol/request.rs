@@ -10,9 +10,9 @@ use super::admin::AdminCommand;
 use super::binary::{ReplyHeader, Status};
 use super::error::ProtocolError;
 use super::key::DecodedKey;
-use crate::named_enum::named_enum;
 use crate::store::{Arithmetic, Delete, Fetch, Put};
 use crate::time::Expiry;
+use crate::util::named_enum::named_enum;
 
 named_enum! {
     /// Command names in lists and logs.

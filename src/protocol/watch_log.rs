@@ -2,7 +2,7 @@
 
 use super::key;
 use super::number;
-use crate::named_enum::named_enum;
+use crate::util::named_enum::named_enum;
 
 /// Longest line, in bytes. It fits a fully percent-encoded key with all other fields at their maximum width.
 pub const LINE_SIZE_MAX: usize = 1024;

@@ -87,8 +87,6 @@ fn run(
         if now.uptime_s > counted_s {
             let totals = shared.record_history();
             shared.record_clients();
-            let latency = &totals.latency;
-            shared.pressure.lock().latency.record(latency, now.uptime_s);
             let seconds = f64::from(now.uptime_s - counted_s);
             let gets = totals.cmd_get;
             let hits = totals.get_hits;

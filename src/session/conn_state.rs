@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use crate::auth::CertificateSubject;
 use crate::config::BindingProtocol;
-use crate::named_enum::named_enum;
 use crate::protocol::binary::{HEADER_SIZE, MAGIC_REQUEST, packet};
 use crate::protocol::request::{CommandName, ConfigRequest, OtherCommand, Request, Undecoded};
 use crate::protocol::text;
 use crate::protocol::tokens::Tokens;
 use crate::time::Now;
+use crate::util::named_enum::named_enum;
 
 /// The client end of a connection.
 #[derive(Clone, Debug)]

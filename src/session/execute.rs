@@ -24,7 +24,7 @@ use crate::protocol::watch_log::{self, GetStatus};
 use crate::stats::Counters;
 use crate::stats::failures::FailedKey;
 use crate::stats::hot_keys::KeyAccess;
-use crate::stats::traffic::samples::SampledRequest;
+use crate::stats::samples::SampledRequest;
 use crate::store::{
     Arithmetic, ArithmeticError, Delete, DeleteStatus, Fetch, Fetched, FlashValue, GraceRole,
     HashedKey, Hit, LruQueue, Miss, Pin, Put, PutMode, PutReply, PutStatus, Store,
@@ -450,11 +450,15 @@ fn sample_ahead(ctx: &RequestContext<'_>, key: &HashedKey<'_>) {
         Some((expiry, value_size)) => {
             sampler.note_hit(expiry.ttl_s(now));
             sampler.note(key.bytes, KeyAccess::Hit, value_size, now.uptime_s);
-            sampler.note_traffic(key.bytes, SampledRequest::Hit { value_size }, ctx.fd);
+            sampler.note_traffic(
+                key.bytes,
+                key.hash.bits(),
+                SampledRequest::Hit { value_size },
+            );
         }
         None => {
             sampler.note(key.bytes, KeyAccess::Miss, 0, now.uptime_s);
-            sampler.note_traffic(key.bytes, SampledRequest::Miss, ctx.fd);
+            sampler.note_traffic(key.bytes, key.hash.bits(), SampledRequest::Miss);
         }
     }
 }
@@ -727,7 +731,8 @@ fn sample(ctx: &RequestContext<'_>, key: &[u8], access: KeyAccess) {
     let sampler = &ctx.counters().sampler;
     sampler.note(key, access, 0, now_s);
     if access == KeyAccess::Delete {
-        sampler.note_traffic(key, SampledRequest::Delete, ctx.fd);
+        let hash = ctx.store().hash(key).bits();
+        sampler.note_traffic(key, hash, SampledRequest::Delete);
     }
 }
 
@@ -739,7 +744,8 @@ fn sample_store(ctx: &RequestContext<'_>, key: &[u8], put: &Put, stored: &PutRep
         let ttl_s = put.expiry.ttl_s(now);
         let value_size = stored.value_size;
         sampler.note_store(ttl_s);
-        sampler.note_traffic(key, SampledRequest::Store { value_size, ttl_s }, ctx.fd);
+        let hash = ctx.store().hash(key).bits();
+        sampler.note_traffic(key, hash, SampledRequest::Store { value_size, ttl_s });
     }
     sampler.note(key, KeyAccess::Write, stored.value_size, now.uptime_s);
 }

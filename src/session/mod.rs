@@ -38,6 +38,8 @@ mod drive;
 mod execute;
 mod failures;
 pub(crate) mod flash;
+#[cfg(test)]
+mod fuzz_tests;
 mod multiget;
 mod prefetch;
 mod replication;

@@ -15,19 +15,16 @@ use super::runtime_config::RuntimeConfig;
 use super::stampede::table::MissWait;
 use super::stats::clients::ClientReport;
 use super::stats::keys::prefix_stats::Prefixes;
-use super::stats::shortfall::Shortfall;
 use super::watch::{DETAIL, Hub};
 use crate::cluster::ConfigEndpoint;
 use crate::config::Config;
+use crate::diagnosis::Collector;
+use crate::diagnosis::metrics::traffic::flushes::PrefixFlushLog;
 use crate::protocol::admin::streams;
 use crate::protocol::watch_log;
 use crate::start_error::StartError;
-use crate::stats::contention::Contention;
 use crate::stats::history::History;
-use crate::stats::pressure::Pressure;
 use crate::stats::recent::{ClientLoad, RecentCounts};
-use crate::stats::traffic::Traffic;
-use crate::stats::traffic::flushes::PrefixFlushLog;
 use crate::stats::{Counters, Registry};
 use crate::store::{SharedDictionaries, Store};
 use crate::time::{Clock, Now};
@@ -40,15 +37,12 @@ pub struct Shared {
     /// Advanced by the maintenance thread.
     pub clock: Clock,
     pub registry: Registry,
-    /// `history` and `recent` are updated once a second by the maintenance thread.
+    /// The maintenance thread updates `history`, `recent` and `collector` once a second. `history` is locked last.
     pub history: Mutex<History>,
     pub recent: Mutex<RecentCounts>,
     pub measuring_clients: Mutex<()>,
-    pub(crate) pressure: Mutex<Pressure>,
-    pub(crate) traffic: Mutex<Traffic>,
-    pub(crate) contention: Mutex<Contention>,
+    pub(crate) collector: Mutex<Collector>,
     pub(crate) prefix_flushes: Mutex<PrefixFlushLog>,
-    pub(crate) standby_shortfall: Mutex<Shortfall>,
     pub hub: Hub,
     pub runtime_config: RuntimeConfig,
     /// Whether the host has public addresses. The maintenance thread updates it once a minute.
@@ -93,11 +87,8 @@ impl Shared {
             clock,
             registry,
             measuring_clients: Mutex::default(),
-            pressure: Mutex::default(),
-            traffic: Mutex::default(),
-            contention: Mutex::default(),
+            collector: Mutex::default(),
             prefix_flushes: Mutex::default(),
-            standby_shortfall: Mutex::default(),
             hub,
             runtime_config: RuntimeConfig::new(&config),
             host_network: Mutex::new(HostNetwork::UNKNOWN),

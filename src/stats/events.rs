@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use crate::named_enum::named_enum;
+use crate::util::named_enum::named_enum;
 
 /// Maximum number of events kept. Their texts are short: the longest variable part is a user name.
 const EVENT_COUNT_MAX: usize = 64;

@@ -13,8 +13,7 @@ use std::collections::VecDeque;
 
 use super::events::EventLog;
 use super::latency::{LatencyCommand, LatencyTotals};
-use super::startup::Startup;
-use crate::named_enum::named_enum;
+use crate::util::named_enum::named_enum;
 
 /// For each of the three ring buffers: its number of points, and the seconds per point.
 const RINGS: [(usize, i64); 3] = [(900, 1), (360, 10), (1440, 60)];
@@ -185,7 +184,6 @@ pub struct History {
     /// The previous reading, and the uptime in milliseconds at which it was taken.
     last: Option<(HistoryReading, u64)>,
     pub events: EventLog,
-    pub(crate) startup: Startup,
 }
 
 impl Default for History {
@@ -194,7 +192,6 @@ impl Default for History {
             rings: RINGS.map(PointRing::new),
             last: None,
             events: EventLog::default(),
-            startup: Startup::default(),
         }
     }
 }
@@ -252,30 +249,6 @@ impl History {
         self.find_fall(FALL_MIN, 1, hit_ratio)
     }
 
-    /// The hit ratio of the last minute, from 0 to 1. Returns `None` if there were too few gets.
-    pub(crate) fn minute_hit_ratio(&self) -> Option<f64> {
-        let sum = |metric| {
-            self.points(Span::Minute, 0)
-                .map(|point| point.of(metric))
-                .sum::<f64>()
-        };
-        let gets = sum(HistoryFigure::Gets);
-        (gets >= GROUP_GETS_MIN).then(|| sum(HistoryFigure::Hits) / gets)
-    }
-
-    /// The median of the misses per second in the last minute, which a single burst does not raise.
-    pub(crate) fn minute_misses_per_s(&self) -> Option<f64> {
-        let misses = |point: &Point| point.of(HistoryFigure::Gets) - point.of(HistoryFigure::Hits);
-        median(self.points(Span::Minute, 0).map(misses)).map(|misses| misses.max(0.0))
-    }
-
-    /// The mean gets per second of the last minute.
-    pub(crate) fn minute_gets(&self) -> f64 {
-        let points = || self.points(Span::Minute, 0);
-        let sum: f64 = points().map(|point| point.of(HistoryFigure::Gets)).sum();
-        sum / points().count().max(1) as f64
-    }
-
     /// The median of the misses per second while the hit ratio was still as high as before `fall`.
     pub(crate) fn misses_before(&self, fall: &Change) -> Option<f64> {
         [Span::Quarter, Span::Hour, Span::Day]
@@ -327,7 +300,7 @@ const FALL_MIN: f64 = 0.1;
 const RISE_MIN: f64 = 4.0;
 
 /// Minimum number of gets and seconds in a [`PointGroup`]. With fewer, the hit ratio is mostly noise.
-const GROUP_GETS_MIN: f64 = 200.0;
+pub(crate) const GROUP_GETS_MIN: f64 = 200.0;
 const GROUP_S_MIN: i64 = 10;
 
 /// An ongoing change in the level of a metric.
@@ -430,7 +403,7 @@ fn find_fall(groups: &[PointGroup], now: f64, quarters: usize) -> Option<Change>
     })
 }
 
-pub(super) fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
+pub(crate) fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied()

@@ -23,7 +23,7 @@ use ahash::RandomState;
 
 use super::key_prefix::GroupTotal;
 use crate::limits::KEY_SIZE_MAX;
-use crate::named_enum::named_enum;
+use crate::util::named_enum::named_enum;
 
 /// Length of the window that one sketch covers, in seconds.
 pub const WINDOW_S: u32 = 30;

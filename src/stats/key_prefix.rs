@@ -38,7 +38,7 @@ pub fn count_prefixes(key: &[u8], delimiter: u8, total: u64, mut count: impl FnM
     }
 }
 
-pub(super) fn prefix_sizes(key: &[u8], delimiter: u8) -> impl Iterator<Item = usize> {
+pub(crate) fn prefix_sizes(key: &[u8], delimiter: u8) -> impl Iterator<Item = usize> {
     let first = memchr(delimiter, key).unwrap_or(key.len());
     let is_end = move |byte: u8| byte == delimiter || matches!(byte, b':' | b'.' | b'/');
     (first..key.len()).filter(move |&at| is_end(key[at]))

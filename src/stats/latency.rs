@@ -9,7 +9,7 @@
 //! event loop iterations are measured (`latency_sampler`); nothing here reads a clock.
 
 use super::{Counter, Counters};
-use crate::named_enum::named_enum;
+use crate::util::named_enum::named_enum;
 
 pub const BUCKET_COUNT: usize = 100;
 
@@ -154,7 +154,7 @@ impl LatencyTotals {
 
 impl Histogram<u64> {
     /// The histogram of the commands since `before`. Saturates, because `stats reset` may have cleared the counts.
-    pub(super) fn since(&self, before: &Self) -> Self {
+    pub(crate) fn since(&self, before: &Self) -> Self {
         let buckets = |index: usize| self.buckets[index].saturating_sub(before.buckets[index]);
         Self {
             buckets: std::array::from_fn(buckets),

@@ -8,13 +8,13 @@
 //! * `latency.rs`: latency histograms per command.
 //! * `sampler.rs`: samples requests for the TTL stats and for `hot_keys.rs`, which finds the most requested keys.
 //! * `key_prefix.rs`: groups keys by prefix for reports.
-//! * `traffic/`: gets, stores and causes of misses by key prefix, now and before.
+//! * `samples.rs`: the sampled requests that wait to be collected for diagnosis.
 //! * `slowlog.rs`: the most recent slow request batches.
 //! * `worker_load.rs`: CPU time and requests of each worker over the last minute.
 //! * `recent.rs`: counts over the last five minutes, for health checks.
 //! * `failures/`: failed requests and closed connections, and who caused them.
-//! * `contention/`: `cas` conflicts, cache stampedes and stuck locks.
-//! * `pressure/`: stalls, saturation, high latency and the holders of connections, for health checks.
+//! * `contention.rs`: the misses, deletions and lost races that wait to be collected.
+//! * `window.rs` and `top_k.rs`: the sliding window and the table of frequent names that diagnosis uses throughout.
 //! * `history.rs` and `events.rs`: time series of the last day, and the events that annotate their charts.
 //! * `compat.rs`: deprecated names.
 
@@ -26,21 +26,19 @@ pub mod history;
 pub mod hot_keys;
 pub mod key_prefix;
 pub mod latency;
-pub(crate) mod pressure;
 pub mod recent;
 pub mod sampler;
+pub(crate) mod samples;
 pub mod slowlog;
-pub(crate) mod startup;
-pub(crate) mod traffic;
+pub(crate) mod top_k;
+pub(crate) mod window;
 pub mod worker_load;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::Mutex;
-
-use self::contention::log::ContentionLog;
-use self::failures::{ByKind, FailureLog, FailureWindow, RequestReadings};
+use self::contention::ContentionLog;
+use self::failures::{ByKind, FailureLog};
 use self::latency::{Latency, LatencyTotals};
 use self::sampler::{HotKeyReport, Sampler, Sampling, TtlTotals};
 use self::slowlog::SlowLog;
@@ -265,7 +263,6 @@ impl std::ops::Index<u8> for ByClass {
 pub struct Registry {
     workers: Vec<Arc<Counters>>,
     slow: SlowLog,
-    requests: Mutex<RequestReadings>,
 }
 
 impl Registry {
@@ -280,7 +277,6 @@ impl Registry {
         Self {
             workers: numbers.map(counters).collect(),
             slow: SlowLog::new(workers),
-            requests: Mutex::default(),
         }
     }
 
@@ -309,20 +305,6 @@ impl Registry {
     pub fn hottest(&self, now_s: u32, count_max: usize) -> HotKeyReport {
         let samplers = self.workers.iter().map(|counters| &counters.sampler);
         sampler::hottest(samplers, now_s, count_max)
-    }
-
-    /// Records the number of requests, for the share of failures. Must be called once a second.
-    pub(crate) fn record_requests(&self, now_s: u32) {
-        // Read the counters under the lock, because an older reading after a newer one would look like a reset.
-        let mut readings = self.requests.lock();
-        let requests = self.workers.iter().map(|worker| worker.requests.get());
-        readings.record(requests.sum(), now_s);
-    }
-
-    /// The failures of the last `length_s` seconds.
-    pub(crate) fn failures(&self, length_s: u32, now_s: u32) -> FailureWindow {
-        let logs = self.workers.iter().map(|worker| &worker.failures);
-        FailureWindow::merge(logs, &self.requests.lock(), length_s, now_s)
     }
 
     /// Implements `stats reset`: clears counters, but not gauges. A counter that a worker is updating at the same

@@ -1,13 +1,11 @@
 //! Counts over the last few minutes, so that health checks report current problems and not last week's.
 //!
-//! One reading is kept per minute. [`RecentCounts::report`] subtracts the newest reading that is at least five minutes
-//! old from the current counters. `stats reset` does not affect these counts. The caller passes in the counters and the
-//! uptime.
-
-use std::collections::VecDeque;
+//! One reading is kept every ten seconds. [`RecentCounts::report`] subtracts the reading of five minutes ago from the
+//! latest one. `stats reset` does not affect these counts. The caller passes in the counters and the uptime.
 
 use super::latency::Histogram;
-use crate::named_enum::named_enum;
+use super::window::Window;
+use crate::util::named_enum::named_enum;
 
 named_enum! {
     /// A counter with its name in `stats`.
@@ -41,9 +39,9 @@ named_enum! {
 /// In the order of [`RecentCounter::ALL`].
 pub type ByCounter<T> = [T; RecentCounter::ALL.len()];
 
-/// Minimum period that a report covers, and the interval between readings, in seconds.
-const PERIOD_S: u32 = 300;
-const INTERVAL_S: u32 = 60;
+/// The period that a report covers, and the interval between the readings that are kept, in seconds.
+pub(crate) const PERIOD_S: u32 = 300;
+pub(crate) const INTERVAL_S: u32 = 10;
 
 /// Minimum number of measured gets for reporting a latency quantile.
 const LATENCY_SAMPLES_MIN: u64 = 100;
@@ -69,13 +67,12 @@ struct RecentReading {
     gets: Histogram<u64>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct RecentCounts {
     /// The most recent reading.
     now: RecentReading,
-    /// Oldest first, at least one.
-    readings: VecDeque<RecentReading>,
-    /// The server's raw counters at the last reading, to detect a `stats reset`.
+    readings: Window<RecentReading, INTERVAL_S, PERIOD_S>,
+    /// The server's raw counters at the last reading.
     last: ByCounter<u64>,
     /// Uptime at which each counter last increased.
     grew_s: ByCounter<Option<u32>>,
@@ -104,9 +101,11 @@ impl RecentCounts {
             uptime_s,
             ..RecentReading::default()
         };
+        let mut readings = Window::default();
+        readings.entry_with(uptime_s, || first.clone());
         Self {
-            now: first.clone(),
-            readings: [first].into(),
+            now: first,
+            readings,
             last: ByCounter::default(),
             grew_s: ByCounter::default(),
             clients: ClientLoad::default(),
@@ -143,7 +142,8 @@ impl RecentCounts {
         self.now.counts[RecentCounter::ConnectionsRefused as usize]
     }
 
-    /// Takes a reading. Call it once a second, and before a report. `gets` is the latency histogram of `get`.
+    /// Takes a reading. Call it once a second, with readings in the order in which they were taken: a counter that
+    /// has decreased counts as reset. `gets` is the latency histogram of `get`.
     pub fn record(&mut self, counts: ByCounter<u64>, gets: &Histogram<u64>, uptime_s: u32) {
         for (index, count) in counts.into_iter().enumerate() {
             let grown = count.checked_sub(self.last[index]).unwrap_or(count);
@@ -155,27 +155,26 @@ impl RecentCounts {
         self.last = counts;
         self.now.gets.clone_from(gets);
         self.now.uptime_s = uptime_s;
-        let age_s = |reading: &RecentReading| uptime_s.saturating_sub(reading.uptime_s);
-        if self
-            .readings
-            .back()
-            .is_none_or(|last| age_s(last) >= INTERVAL_S)
-        {
-            self.readings.push_back(self.now.clone());
-        }
-        while self
-            .readings
-            .get(1)
-            .is_some_and(|next| age_s(next) >= PERIOD_S)
-        {
-            self.readings.pop_front();
-        }
+        self.readings.entry_with(uptime_s, || self.now.clone());
     }
 
-    /// Reports the last five to six minutes, or the time since startup if that is shorter.
+    /// Continues from the values that the counters have after a `stats reset`.
+    pub(crate) const fn restart_from(&mut self, counts: ByCounter<u64>) {
+        self.last = counts;
+    }
+
+    /// Reports the last five minutes, or the time since startup if that is shorter.
     pub fn report(&self) -> RecentReport {
+        self.report_last(PERIOD_S)
+    }
+
+    /// Reports the intervals that cover the last `length_s` seconds.
+    pub(crate) fn report_last(&self, length_s: u32) -> RecentReport {
         let now = &self.now;
-        let first = self.readings.front().unwrap_or(now);
+        let first = self
+            .readings
+            .baseline(now.uptime_s.saturating_sub(length_s));
+        let first = first.map_or(now, |(_, reading)| reading);
         let gets = now.gets.since(&first.gets);
         let get_p99_ns = if gets.count() >= LATENCY_SAMPLES_MIN {
             gets.quantile_ns(990)
@@ -252,6 +251,5 @@ mod tests {
         // `stats reset`.
         record(&mut recent, 1004, 5, 0);
         assert_eq!(seen(&recent).1, hits + 5);
-        assert!(recent.readings.len() <= 7);
     }
 }

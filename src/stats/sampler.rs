@@ -5,6 +5,7 @@
 //! fixed-size tables ([`super::hot_keys`]). A report locks those briefly, and a sample that arrives at that moment is
 //! dropped, so workers never wait.
 
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
@@ -12,8 +13,8 @@ use parking_lot::Mutex;
 use super::Counter;
 use super::hot_keys::{HotKey, HotKeyTracker, KeyAccess, WINDOW_S, merge};
 use super::key_prefix::{count_prefixes, split_with_subtotal};
-use super::traffic::samples::{SampledRequest, TrafficSamples};
-use crate::named_enum::named_enum;
+use super::samples::{Sample, SampledRequest, Samples};
+use crate::util::named_enum::named_enum;
 
 /// Sizes of the hot key tables, in sets of 16 slots: room for 256 keys and 128 prefixes. With two time windows and 250
 /// bytes per slot, the tables take 220 KiB per worker.
@@ -78,7 +79,9 @@ pub struct Sampler {
     stores: ByBand<Counter>,
     /// Allocated by the first sample.
     tables: Mutex<Option<Box<Tables>>>,
-    traffic: Mutex<TrafficSamples>,
+    traffic: Mutex<Samples>,
+    /// The two halves of the address of the client that is being served, or zero.
+    client: [Counter; 2],
 }
 
 #[derive(Debug)]
@@ -112,6 +115,7 @@ impl Sampler {
             stores: counters(),
             tables: Mutex::default(),
             traffic: Mutex::default(),
+            client: Default::default(),
         };
         if sampling.one_in > 0 {
             sampler.draw_gap();
@@ -195,15 +199,41 @@ impl Sampler {
         });
     }
 
-    /// Buffers a sampled request for [`super::traffic`]. `connection` is the client's file descriptor.
-    pub(crate) fn note_traffic(&self, key: &[u8], request: SampledRequest, connection: u64) {
+    /// Names the client of the following requests. Only the owning thread may call this.
+    #[inline]
+    #[expect(clippy::cast_possible_truncation, reason = "the lower half")]
+    pub(crate) fn set_client(&self, address: Option<IpAddr>) {
+        let bits = match address {
+            Some(IpAddr::V4(address)) => address.to_ipv6_mapped().to_bits(),
+            Some(IpAddr::V6(address)) => address.to_bits(),
+            None => 0,
+        };
+        self.client[0].set((bits >> u64::BITS) as u64);
+        self.client[1].set(bits as u64);
+    }
+
+    fn client(&self) -> Option<IpAddr> {
+        let bits = u128::from(self.client[0].get()) << u64::BITS | u128::from(self.client[1].get());
+        (bits != 0).then(|| Ipv6Addr::from_bits(bits).to_canonical())
+    }
+
+    /// Buffers a sampled request until [`Self::take_traffic`] collects it.
+    pub(crate) fn note_traffic(&self, key: &[u8], hash: u64, request: SampledRequest) {
         if let Some(mut traffic) = self.traffic.try_lock() {
-            traffic.push(key, request, connection, self.random.get());
+            let sample = || Sample {
+                key: key.into(),
+                hash,
+                request,
+                client: self.client(),
+            };
+            traffic.push(sample, self.random.get());
         }
     }
 
-    pub(crate) fn take_traffic(&self) -> TrafficSamples {
-        std::mem::take(&mut self.traffic.lock())
+    /// Returns the buffered samples, each with the number of requests that it stands for.
+    pub(crate) fn take_traffic(&self) -> impl Iterator<Item = (Sample, u64)> {
+        let samples = std::mem::take(&mut *self.traffic.lock());
+        samples.weighted(self.sampling.one_in)
     }
 
     /// Only the owning thread may call this.

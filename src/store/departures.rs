@@ -8,7 +8,7 @@ use super::Store;
 use super::api::{HashedKey, KeyHash};
 use super::shard::{FoundItem, Shard};
 use super::slot::Exempt;
-use crate::miss_cause::MissCause;
+use crate::store::miss_cause::MissCause;
 use crate::time::Now;
 
 /// Number of table entries, and of buffered misses, of all shards together. The tables take 384 KiB.

@@ -34,7 +34,7 @@
 //!
 //! `api.rs` has the request and reply types, `config.rs` the settings, `uptime.rs` the type for points in time,
 //! `maintenance/` the background work, `events.rs` the events for `watch`, `stats.rs` the stats and item listings,
-//! `departures.rs` the causes of misses, and `compat.rs` the deprecated names.
+//! `departures.rs` and `miss_cause.rs` the causes of misses, and `compat.rs` the deprecated names.
 
 mod api;
 mod bulk_load;
@@ -50,6 +50,7 @@ mod index;
 mod item;
 mod maintenance;
 mod memory;
+pub(crate) mod miss_cause;
 mod ops;
 mod progress;
 mod replicas;

@@ -6,7 +6,7 @@
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use crate::named_enum::named_enum;
+use crate::util::named_enum::named_enum;
 
 named_enum! {
     /// From where an address can be reached. The variants are ordered by risk.

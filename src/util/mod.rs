@@ -5,6 +5,7 @@
 //! * `host_network`: whether an address, or any address of the host, is public.
 //! * `host_port`: parsing and formatting of `HOST:PORT`.
 //! * `key_text`: printable forms of binary keys and values.
+//! * `named_enum`: a macro for enums whose variants have string names.
 //! * `terminal`: unblocking signals, and reading a password without echo.
 //! * `text_file`: reading text files with any editor's encoding and line endings.
 
@@ -13,5 +14,6 @@ pub(crate) mod host_memory;
 pub(crate) mod host_network;
 pub(crate) mod host_port;
 pub(crate) mod key_text;
+pub(crate) mod named_enum;
 pub(crate) mod terminal;
 pub(crate) mod text_file;

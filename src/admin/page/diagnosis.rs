@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use super::html::Section;
 use super::tiles::Tile;
 use crate::admin::state::Phase;
-use crate::advice::{self, Diagnosis, Severity, VerdictState};
+use crate::diagnosis::{self, Diagnosis, Severity, VerdictState};
 use crate::process_facts::ProcessInfo;
 use crate::report::units::counted;
 use crate::report::{List, lists};
@@ -29,8 +29,8 @@ impl CheckupCache {
     /// Runs the checks.
     pub(super) fn refresh(&self, shared: &Shared, now: Now) -> Arc<Checkup> {
         let mut metrics = health::metrics(shared, now);
-        metrics.process = ProcessInfo::of_daemon(metrics.pid);
-        let checkup = Arc::new(Checkup(advice::examine(&metrics)));
+        metrics.process = ProcessInfo::of_daemon(metrics.general.pid);
+        let checkup = Arc::new(Checkup(diagnosis::examine(&metrics)));
         *self.0.lock() = Some((Instant::now(), Arc::clone(&checkup)));
         checkup
     }
@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn every_check_is_mapped_to_its_tiles() {
-        for (check, _) in advice::CHECKS {
+        for (check, _) in diagnosis::CHECKS {
             assert!(
                 affected_tiles(check).is_some(),
                 "add `{check}` to `affected_tiles`"

@@ -7,8 +7,7 @@ use super::PagePart;
 use super::diagnosis::{Checkup, symbol};
 use super::drawings::sparkline;
 use super::html::with_micro_sign;
-use crate::advice::Severity;
-use crate::named_enum::named_enum;
+use crate::diagnosis::Severity;
 use crate::report::units::{self, counted, short};
 use crate::session::Shared;
 use crate::stats::history::HistoryFigure::{
@@ -16,6 +15,7 @@ use crate::stats::history::HistoryFigure::{
     Refused, Sent, Sets, Used,
 };
 use crate::stats::history::{History, Point, Span};
+use crate::util::named_enum::named_enum;
 
 named_enum! {
     /// The names are also the keys of `CHARTS` in the script.

@@ -32,7 +32,7 @@ use crate::VERSION;
 use crate::protocol::client::StorageCommand;
 use crate::report::lists;
 use backup::{dump, load, snapshot};
-use inspect::{clients, doctor, info, latency, monitor, size, stats, top};
+use inspect::{clients, diagnosis, info, latency, monitor, size, stats, top};
 
 /// Command-line client for larderd and memcached
 #[derive(clap::Parser)]
@@ -354,7 +354,7 @@ Examples:
   larder doctor
   larder doctor --silence access
   larder doctor --json")]
-    Doctor(doctor::DoctorArgs),
+    Doctor(diagnosis::DoctorArgs),
     /// Print all statistics, or a group of them
     #[command(after_help = "Examples:\n  larder stats\n  larder stats settings --json")]
     Stats(stats::StatsArgs),
@@ -444,7 +444,7 @@ impl CliCommand {
             Self::Ping => info::ping(context),
             Self::Info => info::info(context),
             Self::Top(top) => top::run(context, &top),
-            Self::Doctor(options) => doctor::run(context, &options),
+            Self::Doctor(options) => diagnosis::run(context, &options),
             Self::Hotkeys(hotkeys) => stats::hotkeys(context, &hotkeys),
             Self::Bigkeys => stats::bigkeys(context),
             Self::Size(options) => size::run(context, &options),

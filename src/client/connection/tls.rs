@@ -15,7 +15,7 @@ use socket2::Socket;
 use crate::client::{ClientError, ClientResult};
 use crate::cluster::Node;
 use crate::limits::CERTIFICATE_FILE_SIZE_MAX;
-use crate::trusted_certificates::{
+use crate::net::trusted_certificates::{
     Certificates, HostNames, client_config, explain, explain_skipped,
 };
 use crate::util::text_file;

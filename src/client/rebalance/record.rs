@@ -8,7 +8,7 @@ use super::super::connection::text;
 use super::rules::cas_range::MigrationCasRange;
 use super::rules::channel::{NodeIndex, RequestChannel, StoreIf};
 use crate::cluster::own_keys::{NODE_CHANGE, NODE_CHANGE_RECORD};
-use crate::named_enum::named_enum;
+use crate::util::named_enum::named_enum;
 
 const AGE_MAX_US: u64 = 24 * 60 * 60 * 1_000_000;
 

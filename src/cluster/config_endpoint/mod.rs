@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use super::misrouting::{MisroutingClient, ReadSamples};
 use super::node_list::{DocumentError, Node, NodeList, VERSION_MAX, parse_version};
 use crate::limits::{CONFIG_COUNT_MAX, CONFIG_SIZE_MAX, KEY_SIZE_MAX};
-use crate::named_enum::named_enum;
+use crate::util::named_enum::named_enum;
 
 /// Key of the node list.
 pub const CLUSTER_KEY: &[u8] = b"cluster";

@@ -9,7 +9,7 @@ use super::rule::CopyRule;
 use super::topology::Links;
 use super::{OutgoingLink, Replication};
 use crate::cluster::Node;
-use crate::named_enum::named_enum;
+use crate::util::named_enum::named_enum;
 
 /// A link that lags by more than this is not reported as current. It allows for a few slow round trips.
 const CURRENT_LAG_MAX: Duration = Duration::from_secs(2);
@@ -40,14 +40,15 @@ pub struct CopyStatus {
     pub waiting_count: usize,
 }
 
-/// Whether a node has peers to replicate with.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Membership {
-    Member,
-    /// The node list has no other node.
-    Alone,
-    /// The node does not find itself in the list.
-    NotListed,
+named_enum! {
+    /// Whether a node has peers to replicate with.
+    pub(crate) enum Membership {
+        Member = "member",
+        /// The node list has no other node.
+        Alone = "alone",
+        /// The node does not find itself in the list.
+        NotListed = "not-listed",
+    }
 }
 
 #[derive(Clone, Debug)]

@@ -2,7 +2,7 @@
 
 use crate::config::value::{Result, or_expected};
 
-/// The names of the health checks, in alphabetical order. The checks themselves are in `advice`, which this layer
+/// The names of the health checks, in alphabetical order. The checks themselves are in `diagnosis`, which this layer
 /// cannot import; a test there compares the two lists.
 pub(crate) const CHECK_NAMES: &[&str] = &[
     "access",

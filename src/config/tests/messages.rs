@@ -1,11 +1,11 @@
 //! Tests: errors, warnings and help for users of other servers.
 
 use super::{load, load_file, load_with, printed};
-use crate::advice::{self, ServerMetrics};
 use crate::config::flags;
 use crate::config::flags::SettingKind;
 use crate::config::parse::{StartAction, parse};
 use crate::config::{Config, render};
+use crate::diagnosis::{self, ServerMetrics};
 use crate::process_facts::ProcessInfo;
 
 #[test]
@@ -132,15 +132,14 @@ fn a_limit_above_the_memory_of_the_host_is_warned_of_as_by_larder_doctor() {
         crate::config::validate::memory_warning(&config, usable)
     };
     let warned = |limit_mib: u64| memory_warning(limit_mib << 20, 1000 << 20);
-    let facts = ServerMetrics {
-        memory_limit: 901 << 20,
-        process: Some(ProcessInfo {
+    let facts = ServerMetrics::default().with(|it| {
+        it.general.memory_limit = 901 << 20;
+        it.process = Some(ProcessInfo {
             host_memory: 1000 << 20,
             ..ProcessInfo::default()
-        }),
-        ..ServerMetrics::default()
-    };
-    let findings = advice::examine(&facts);
+        });
+    });
+    let findings = diagnosis::examine(&facts);
     let finding = findings.iter().find(|finding| finding.subject == "memory");
     let finding = finding.unwrap();
     let expected = format!("{}: {}; {}", finding.seen, finding.meaning, finding.advice);

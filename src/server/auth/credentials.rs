@@ -6,8 +6,8 @@ use zeroize::Zeroizing;
 
 use crate::config::cluster::ClientCredentials;
 use crate::net::outgoing::{self, OutgoingTls};
+use crate::net::trusted_certificates::{Certificates, explain_skipped};
 use crate::start_error::StartError;
-use crate::trusted_certificates::{Certificates, explain_skipped};
 use crate::util::{atomic_file, text_file};
 
 /// Maximum size of a credential file, in bytes.

@@ -6,8 +6,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::diagnosis::metrics::pressure::stalls::ThreadTime;
 use crate::server::WORKER;
-use crate::stats::pressure::stalls::ThreadTime;
 use crate::util::host_memory::kib;
 
 pub(super) struct KernelFiles {

@@ -1,4 +1,4 @@
-//! Measures the pressure on the daemon for `stats/pressure`, as a part of the maintenance thread's loop.
+//! Measures the pressure on the daemon for diagnosis, as a part of the maintenance thread's loop.
 //!
 //! A pause of the process is detected as a late tick of that loop, so it needs no thread or timer of its own. The
 //! kernel's accounting, which `kernel.rs` reads once a second unless the server is idle, explains the delay.
@@ -15,10 +15,10 @@ use nix::sys::resource::{UsageWho, getrusage};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::control::RunningServer;
+use crate::diagnosis::metrics::pressure::connections::Census;
+use crate::diagnosis::metrics::pressure::stalls::{StallMetrics, ThreadTime};
 use crate::session::Shared;
 use crate::session::stats::workers::workers;
-use crate::stats::pressure::connections::Census;
-use crate::stats::pressure::stalls::{StallSample, ThreadTime};
 use kernel::KernelFiles;
 
 /// A tick that is late by less than this is ordinary timer and scheduling jitter, in microseconds.
@@ -103,7 +103,7 @@ pub(super) struct PressureSampler<'a> {
     sampled_us: u64,
     sampled_s: u32,
     /// The sample in progress, which so far has only the late ticks.
-    sample: StallSample,
+    sample: StallMetrics,
     baselines: Baselines,
     samples_since_reading: u32,
     /// Overflows of an accept queue in the previous sample that were not attributed to this server.
@@ -126,13 +126,13 @@ impl<'a> PressureSampler<'a> {
             last_tick: tick,
             sampled_us: tick.real_us,
             sampled_s: shared.clock.now().uptime_s,
-            sample: StallSample::default(),
+            sample: StallMetrics::default(),
             baselines: Baselines::default(),
             samples_since_reading: 0,
             unattributed_overflows: 0,
         };
         // The first readings only set the baselines.
-        sampler.read_scheduling(&mut StallSample::default());
+        sampler.read_scheduling(&mut StallMetrics::default());
         sampler.read_accept_failures(sampler.sampled_s);
         Some(sampler)
     }
@@ -143,7 +143,7 @@ impl<'a> PressureSampler<'a> {
         let late_us = tick.lateness_us(self.last_tick, slept);
         self.last_tick = tick;
         self.sample.paused_us += late_us;
-        self.sample.longest_pause_us = self.sample.longest_pause_us.max(late_us);
+        self.sample.longest_pause_us = self.sample.longest_pause_us.max(Some(late_us));
         let elapsed_us = tick.real_us.saturating_sub(self.sampled_us);
         if now_s != self.sampled_s || elapsed_us >= SAMPLE_INTERVAL_US {
             self.sampled_us = tick.real_us;
@@ -167,28 +167,30 @@ impl<'a> PressureSampler<'a> {
             self.read_scheduling(&mut sample);
             self.read_accept_failures(now_s);
         }
-        self.shared.pressure.lock().stalls.record(sample, now_s);
+        self.shared.collector.lock().stalls.record(&sample, now_s);
     }
 
-    fn read_scheduling(&mut self, sample: &mut StallSample) {
+    fn read_scheduling(&mut self, sample: &mut StallMetrics) {
         let worker_times = self.worker_times();
         let last = &mut self.baselines;
         // Time in the run queue is not a pause of the process. It matters only if the workers have to wait too.
         let own_waiting_us = self.files.own_time().map(|time| time.waiting_us);
         let waited_us = last.own_waiting_us.advance(own_waiting_us);
         sample.paused_us = sample.paused_us.saturating_sub(waited_us);
-        sample.longest_pause_us = sample.longest_pause_us.min(sample.paused_us);
+        sample.longest_pause_us = sample.longest_pause_us.min(Some(sample.paused_us));
         sample.throttled_us = last.throttled_us.advance(self.files.throttled_us());
         sample.major_faults = last.major_faults.advance(major_faults());
         // After a failed read, the next one only sets the baseline, so that a sample never covers a longer time.
         let times = worker_times.unwrap_or_default();
         let pairs = times.iter().zip(&last.workers);
-        sample.workers = pairs.map(|(now, last)| now.since(*last)).collect();
+        sample.set_workers(
+            &pairs
+                .map(|(now, last)| now.since(*last))
+                .collect::<Vec<_>>(),
+        );
         last.workers = times;
-        if sample.major_faults > 0
-            && let Some(bytes) = self.files.swapped_bytes()
-        {
-            self.shared.pressure.lock().stalls.swapped_bytes = bytes;
+        if sample.major_faults > 0 {
+            sample.swapped_bytes = self.files.swapped_bytes().unwrap_or(0);
         }
     }
 
@@ -210,8 +212,7 @@ impl<'a> PressureSampler<'a> {
         let accepted = self.server.connection_table.accepted_count();
         let accepted = last.accepted.advance(Some(accepted));
         let overflows = last.listen_overflows.advance(self.files.listen_overflows());
-        let mut pressure = self.shared.pressure.lock();
-        let connections = &mut pressure.connections;
+        let connections = &mut self.shared.collector.lock().connections;
         connections.descriptor_shortages.add(shortages, now_s);
         // The kernel's counter includes other programs. It is attributed to this server only if the server has also
         // accepted enough connections to fill a queue, in the same sample or in the next one.
@@ -225,8 +226,8 @@ impl<'a> PressureSampler<'a> {
 
     fn count_connections(&self, now_s: u32) {
         let open = self.server.connection_limit.open() as u64;
-        let pressure = &self.shared.pressure;
-        if !pressure.lock().connections.needs_census(open, now_s) {
+        let collector = &self.shared.collector;
+        if !collector.lock().connections.needs_census(open, now_s) {
             return;
         }
         let table = &self.server.connection_table;
@@ -241,7 +242,10 @@ impl<'a> PressureSampler<'a> {
             census.add(host, age_s, now_s.saturating_sub(client.active_s()));
         });
         let openers = table.take_sampled_hosts();
-        pressure.lock().connections.record(&census, &openers, now_s);
+        collector
+            .lock()
+            .connections
+            .record(&census, &openers, now_s);
     }
 }
 

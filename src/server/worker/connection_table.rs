@@ -14,12 +14,12 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use super::balance::Assignment;
+use crate::diagnosis::metrics::pressure::connections::Host;
 use crate::session::{
     CURSOR_START, Choice, Chosen, ClientReport, CommandName, ConnState, Dialect, Killed, Peer,
     SocketKind,
 };
 use crate::stats::Counter;
-use crate::stats::pressure::connections::Host;
 use crate::stats::recent::ClientLoad;
 
 /// Number of sockets that one call to [`ConnectionTable::sockets`] reports, which takes a few dozen microseconds.

@@ -199,6 +199,8 @@ impl RequestBatch<'_> {
         let sent_before = connection.info.bytes_written.get();
         connection.end_wait(self.context.now.uptime_s);
         self.output.clear();
+        let client = connection.info.accepted.peer.map(|(address, _)| address);
+        self.context.counters.sampler.set_client(client);
         loop {
             let session = &mut connection.session;
             let driven = session.drive(

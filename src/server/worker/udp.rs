@@ -90,6 +90,7 @@ impl UdpServer {
             return 0;
         };
         let mut size = 0;
+        context.counters.sampler.set_client(None);
         self.session.datagram(context, request, &mut |message| {
             frame(id, message, &mut self.framed, |datagrams| {
                 size += datagrams.len();

@@ -60,7 +60,7 @@ impl Shared {
             Some(prefix) => {
                 // The log is only a sample, so a worker does not wait for it.
                 if let Some(mut log) = self.prefix_flushes.try_lock() {
-                    log.push(prefix, client, now.uptime_s);
+                    log.push(prefix, client.trim_start_matches("client="), now.uptime_s);
                 }
                 let flushes = &self.command_log.prefix_flushes;
                 flushes.fetch_add(1, Ordering::Relaxed);

@@ -6,12 +6,13 @@ use std::task::Waker;
 use proptest::prelude::*;
 use proptest::test_runner::{RngAlgorithm, TestRng, TestRunner};
 
-use crate::advice::{self, Diagnosis, Severity};
 use crate::config::Config;
+use crate::diagnosis::{self, Diagnosis, Severity};
 use crate::session::stats::diagnosis::health;
 use crate::session::testing::{TestClient, TestServer, packet, replies};
 use crate::session::{ServerControl, ServerStats};
-use crate::stats::failures::{FailureKind, LONG_WINDOW_S};
+use crate::stats::failures::FailureKind;
+use crate::stats::recent::PERIOD_S;
 
 const USERS: &str = "op:secret\nshop:secret\nslow:secret\nadmin:secret\n\
     user shop +@read +@write ~shop:*\nuser slow +@read +@write rate=2\nuser admin +@admin\n";
@@ -59,8 +60,7 @@ fn locked_server() -> TestServer {
 /// Lets time pass, and takes the reading that maintenance would take.
 fn pass(server: &TestServer, seconds: u32) {
     server.advance(seconds);
-    let now_s = server.context().now.uptime_s;
-    server.shared.registry.record_requests(now_s);
+    server.shared.record_at(server.context().now);
 }
 
 /// Counts successful requests without the time that it takes to send them.
@@ -69,7 +69,7 @@ fn succeed(server: &TestServer, requests: u64) {
 }
 
 fn diagnoses(server: &TestServer) -> Vec<Diagnosis> {
-    advice::examine(&health::metrics(&server.shared, server.context().now))
+    diagnosis::examine(&health::metrics(&server.shared, server.context().now))
 }
 
 fn diagnosis(server: &TestServer) -> Diagnosis {
@@ -179,7 +179,7 @@ fn an_outage_is_critical_within_a_minute_and_ends_after_a_few() {
         "permission denied by an ACL: 5,000 of 6,000 requests (83.3 %) in the last 60 seconds; \
          user shop, client 10.0.0.1"
     );
-    pass(&server, LONG_WINDOW_S);
+    pass(&server, PERIOD_S);
     assert_eq!(diagnosis(&server).severity, Severity::Fine);
 }
 

@@ -6,10 +6,13 @@ use std::sync::Arc;
 use crate::cluster::config_endpoint::{ConfigView, NodeHealth, NodeState};
 use crate::cluster::misrouting::MisroutingClient;
 use crate::cluster::{Node, NodeLoad};
+use crate::diagnosis::metrics::cluster::{
+    ClusterMetrics, LinkMetrics, MisroutingHost, NodeMetrics,
+};
 use crate::session::Shared;
 use crate::session::stats::pair::PairReport;
 use crate::session::stats::replication::{PeerReport, ReplicationReport};
-use crate::session::stats::writer::{StatValue, StatsWriter};
+use crate::session::stats::writer::StatsWriter;
 use crate::stats::history::HistoryFigure::{Gets, Hits, Limit, Others, Sets, Used};
 use crate::stats::history::{Point, Span};
 
@@ -111,33 +114,26 @@ impl ClusterReport {
 
     /// `stats cluster` without its nodes.
     pub(crate) fn totals(&self, out: &mut StatsWriter<'_>) {
-        out.add("cmd_config_get", self.gets);
-        out.add("cmd_config_set", self.sets);
-        out.add("curr_config", self.view.count());
-        out.add("config_version", self.version);
-        out.add("config_bytes", self.view.cluster().bytes.len());
-        out.add("source", self.source);
-        if let Some(error) = &self.source_error {
-            out.add("source_error", error.as_str());
-        }
-        out.add("nodes", self.view.nodes().len());
-        if let Some(replication) = &self.replication {
-            replication.write(out);
-        }
-        if let Some(pair) = &self.pair {
-            pair.write(out);
-        }
-        for (index, client) in self
-            .misrouting
-            .iter()
-            .take(MISROUTING_COUNT_MAX)
-            .enumerate()
-        {
-            let mut out = out.row("misrouting", index);
-            out.add("address", client.host.as_str());
-            out.add("percent", client.percent);
-            out.add("expected_scheme", client.scheme.name());
-        }
+        let clients = self.misrouting.iter().take(MISROUTING_COUNT_MAX);
+        let misrouting = clients.map(|client| MisroutingHost {
+            address: client.host.clone(),
+            percent: client.percent.into(),
+            scheme: client.scheme.name().to_owned(),
+        });
+        out.table(&ClusterMetrics {
+            cmd_config_get: self.gets,
+            cmd_config_set: self.sets,
+            curr_config: self.view.count() as u64,
+            config_version: self.version.into(),
+            config_bytes: self.view.cluster().bytes.len() as u64,
+            source: self.source.to_owned(),
+            source_error: self.source_error.as_deref().cloned(),
+            node_count: self.view.nodes().len() as u64,
+            replication: self.replication.as_ref().map(ReplicationReport::table),
+            pair: self.pair.as_ref().map(PairReport::table),
+            misrouting: misrouting.collect(),
+            ..ClusterMetrics::default()
+        });
     }
 }
 
@@ -164,26 +160,24 @@ impl Shared {
 impl NodeReport {
     /// One node of `stats cluster`.
     pub(crate) fn write(&self, out: &mut StatsWriter<'_>) {
-        let mut out = out.row("node", self.index);
-        out.add("name", self.node.name());
-        let ip = self.node.ip().map(|ip| ip.to_string());
-        out.add("ip", ip.unwrap_or_default().as_str());
-        out.add("port", self.node.port());
-        out.add("state", self.reach.name());
-        if let Some(error) = &self.error {
-            out.add("error", error.as_str());
-        }
-        if let Some(load) = self.load {
-            out.add("requests_per_s", load.requests_per_s);
-            if let Some(tenths) = load.hit_tenths {
-                out.add("hit_percent", StatValue::Tenths(tenths));
-            }
-            out.add("memory_percent", StatValue::Tenths(load.memory_tenths));
-        }
-        if let Some(state) = &self.state {
-            out.add("since", state.since_unix_s);
-            out.add("admin", state.admin_url.as_str());
-        }
-        self.replication.write(&mut out);
+        let percent = |tenths: u64| tenths as f64 / 10.0;
+        out.row("node", self.index).table(&NodeMetrics {
+            name: self.node.name().to_owned(),
+            ip: self.node.ip().map(|ip| ip.to_string()).unwrap_or_default(),
+            port: self.node.port(),
+            state: Some(self.reach),
+            error: self.error.clone(),
+            requests_per_s: self.load.map(|load| load.requests_per_s),
+            hit_percent: self.load.and_then(|load| load.hit_tenths).map(percent),
+            memory_percent: self.load.map(|load| percent(load.memory_tenths)),
+            since: self.state.as_ref().map(|state| state.since_unix_s),
+            admin: self.state.as_ref().map(|state| state.admin_url.clone()),
+            link: self.replication.status.map(|status| LinkMetrics {
+                state: Some(status.state),
+                lag: status.behind,
+                pending_changes: status.waiting_count as u64,
+            }),
+            link_error: self.replication.error.clone(),
+        });
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::VERSION;
 use crate::config::Config;
 use crate::config::render::stats_settings;
+use crate::diagnosis::metrics::setup::CertificateValidity;
 use crate::session::stats::flash::FlashReport;
 use crate::session::stats::workers::workers;
 use crate::session::stats::writer::{StatValue, StatsWriter, add_fields, yes_no};
@@ -225,8 +226,10 @@ impl DaemonReport {
         if let Some(tls) = &self.server.tls {
             // Negative after the certificate has expired.
             let days_left = (tls.not_after_unix_s - self.now.unix_s).div_euclid(DAY_S);
-            out.add("tls_certificate_starts", tls.not_before_unix_s);
-            out.add("tls_certificate_ends", tls.not_after_unix_s);
+            out.table(&CertificateValidity {
+                starts: Some(tls.not_before_unix_s),
+                ends: tls.not_after_unix_s,
+            });
             out.add("tls_certificate_days_left", days_left);
             out.add("tls_refresh_failures", tls.refresh_failures);
         }

@@ -13,7 +13,6 @@ pub(crate) mod keys;
 pub(crate) mod pair;
 pub(crate) mod replication;
 pub(crate) mod report;
-pub(crate) mod shortfall;
 pub(crate) mod sizing;
 pub(crate) mod slabs;
 pub(crate) mod workers;

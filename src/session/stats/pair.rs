@@ -3,14 +3,12 @@
 //! The `pair_` fields are this node's view. The `member` list has a row for each node, with the status that the nodes
 //! exchange, so that `larder doctor` can diagnose the pair from either of them.
 
-use std::time::Duration;
-
 use crate::cluster::Node;
-use crate::cluster::replication::{AdminReach, Counters, MemberStatus, PairRole, PairStatus};
+use crate::cluster::replication::{Counters, PairRole, PairStatus};
 use crate::config::Config;
+use crate::diagnosis::metrics::pair::{MemberMetrics, MemberNode, PairMetrics};
 use crate::session::Shared;
 use crate::session::stats::replication::error_of;
-use crate::session::stats::writer::{StatsWriter, yes_no};
 use crate::store::ReplicaStats;
 
 pub(crate) struct PairReport {
@@ -32,8 +30,9 @@ impl PairReport {
         let replication = shared.replication()?;
         let error = error_of(&replication.errors.lock(), status.member.peer());
         let now_s = shared.clock.now().uptime_s;
+        let shortfall_s = shared.collector.lock().shortfall.duration_s(&status, now_s);
         Some(Self {
-            shortfall_s: shared.standby_shortfall.lock().update(&status, now_s),
+            shortfall_s,
             status,
             error,
             replicas: shared.store.replica_stats(),
@@ -43,89 +42,63 @@ impl PairReport {
         })
     }
 
-    pub(crate) fn write(&self, out: &mut StatsWriter<'_>) {
-        let PairStatus { member, link, .. } = &self.status;
-        let nodes = [&member.primary, &member.standby].map(address);
-        out.add("pair", nodes.join(",").as_str());
-        out.add("pair_role", member.role.name());
-        out.add("pair_peer", address(member.peer()).as_str());
-        out.add("pair_state", link.state.name());
-        out.add("pair_lag_us", micros(link.behind));
-        out.add("pair_waiting", link.waiting_count);
-        let serving = self.status.serving();
-        out.add("pair_serving", serving.map_or("none", PairRole::name));
-        if let Some(error) = &self.error {
-            out.add("pair_error", error.as_str());
-        }
-        out.add(
-            "pair_peer_reported_up",
-            yes_no(self.status.is_peer_reported_up),
-        );
-        if let Some(time) = self.status.contact_for {
-            out.add("pair_contact_s", time.as_secs());
-        }
-        if let Some(time) = self.status.primary_ready_for {
-            out.add("pair_primary_ready_s", time.as_secs());
-        }
-        if let Some(seconds) = self.shortfall_s {
-            out.add("pair_shortfall_s", seconds);
-        }
-        out.add("pair_persistence", self.persistence);
-        out.add("pair_replicas", self.replicas.count);
-        out.add("pair_replicas_evicted", self.replicas.evicted);
-        out.add("pair_sent", self.status.sent);
-        out.add("pair_received", self.status.received);
-        out.add("pair_overflows", self.counters.overflows);
-        out.add("pair_conflicts", self.counters.conflicts);
-        out.add("pair_resyncs", self.counters.resyncs);
-        for role in PairRole::ALL {
-            self.write_member(role, &mut out.row("member", role.name()));
+    pub(crate) fn table(&self) -> PairMetrics {
+        let status = &self.status;
+        let PairStatus { member, link, .. } = status;
+        PairMetrics {
+            nodes: [&member.primary, &member.standby].map(address).join(","),
+            role: member.role,
+            peer: address(member.peer()),
+            state: Some(link.state),
+            lag: link.behind,
+            pending_changes: link.waiting_count as u64,
+            serving: status.serving().map_or("none", PairRole::name).to_owned(),
+            error: self.error.clone(),
+            is_peer_reported_up: status.is_peer_reported_up,
+            contact_s: status.contact_for.map(|time| time.as_secs()),
+            primary_ready_s: status.primary_ready_for.map(|time| time.as_secs()),
+            shortfall_s: self.shortfall_s.map(u64::from),
+            persistence: self.persistence.to_owned(),
+            replicas: self.replicas.count,
+            replicas_evicted: self.replicas.evicted,
+            sent: status.sent,
+            received: status.received,
+            overflows: self.counters.overflows,
+            conflicts: self.counters.conflicts,
+            resyncs: self.counters.resyncs,
+            primary_node: self.node(&member.primary, PairRole::Primary),
+            primary: self.member(PairRole::Primary),
+            standby_node: self.node(&member.standby, PairRole::Standby),
+            standby: self.member(PairRole::Standby),
         }
     }
 
-    fn write_member(&self, role: PairRole, out: &mut StatsWriter<'_>) {
-        let PairStatus { member, link, .. } = &self.status;
-        let node = match role {
-            PairRole::Primary => &member.primary,
-            PairRole::Standby => &member.standby,
-        };
-        out.add("name", node.name());
-        out.add("port", node.port());
-        if role == member.role {
-            out.add("state", "self");
-        } else {
-            out.add("state", link.state.name());
-            out.add("lag_us", micros(link.behind));
-            out.add("waiting", link.waiting_count);
-        }
-        if let Some(status) = self.status.status_of(role) {
-            out.add("serving", yes_no(self.status.serving() == Some(role)));
-            write_member_status(&status, out);
+    fn node(&self, node: &Node, role: PairRole) -> MemberNode {
+        let link = (role != self.status.member.role).then_some(self.status.link);
+        MemberNode {
+            name: node.name().to_owned(),
+            port: node.port(),
+            state: link.map_or("self", |link| link.state.name()).to_owned(),
+            lag: link.map(|link| link.behind),
+            waiting: link.map(|link| link.waiting_count as u64),
         }
     }
-}
 
-fn write_member_status(status: &MemberStatus, out: &mut StatsWriter<'_>) {
-    if let Some(time) = status.idle_for {
-        out.add("idle_s", time.as_secs());
+    fn member(&self, role: PairRole) -> Option<MemberMetrics> {
+        let status = self.status.status_of(role)?;
+        Some(MemberMetrics {
+            serving: self.status.serving() == Some(role),
+            idle_s: status.idle_for.map(|time| time.as_secs()),
+            unchecked_s: status.unchecked_for.as_secs(),
+            unreported_s: status.unreported_for.map(|time| time.as_secs()),
+            admin: status.admin,
+            item_count: status.item_count,
+            memory_limit: status.memory_limit,
+            item_size_max: status.item_size_max.into(),
+            skipped: status.skipped,
+            lost_tombstones: status.lost_tombstones,
+        })
     }
-    out.add("unchecked_s", status.unchecked_for.as_secs());
-    if let Some(time) = status.unreported_for {
-        out.add("unreported_s", time.as_secs());
-    }
-    let reach = match status.admin {
-        AdminReach::None => "none",
-        AdminReach::Loopback => "loopback",
-        AdminReach::Network => "network",
-    };
-    out.add("admin_reach", reach);
-    if let Some(count) = status.item_count {
-        out.add("curr_items", count);
-    }
-    out.add("limit_maxbytes", status.memory_limit);
-    out.add("item_size_max", status.item_size_max);
-    out.add("skipped", status.skipped);
-    out.add("lost_tombstones", status.lost_tombstones);
 }
 
 /// Names the option that keeps this node's items across a restart.
@@ -143,8 +116,4 @@ fn persistence(config: &Config) -> &'static str {
 
 fn address(node: &Node) -> String {
     format!("{}:{}", node.name(), node.port())
-}
-
-fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }

@@ -6,8 +6,8 @@ use crate::cluster::Node;
 use crate::cluster::replication::{
     CopyRule, CopyState, CopyStatus, Counters, Membership, RuleStatus,
 };
+use crate::diagnosis::metrics::cluster::{EngineMetrics, ReplicationMetrics, RuleMetrics};
 use crate::session::Shared;
-use crate::session::stats::writer::{StatsWriter, yes_no};
 use crate::store::ReplicaStats;
 
 /// Minimum number of client writes to this node before a rule that none of them matched counts as wrong.
@@ -41,7 +41,7 @@ pub(crate) struct ReplicationDetails {
 pub(crate) struct PeerReport {
     /// `None` without `--copies`, and for the local node.
     pub(crate) status: Option<CopyStatus>,
-    error: Option<String>,
+    pub(super) error: Option<String>,
 }
 
 impl ReplicationReport {
@@ -98,49 +98,37 @@ impl ReplicationReport {
         })
     }
 
-    pub(crate) fn write(&self, out: &mut StatsWriter<'_>) {
-        out.add("copies", joined(&self.rules).as_str());
-        if !self.misplaced.is_empty() {
-            out.add("copies_misplaced", joined(&self.misplaced).as_str());
-        }
-        out.add("copies_paused", self.is_paused);
-        out.add("copies_skipped", self.skipped);
-        if let Some(details) = &self.details {
-            details.write(out);
-        }
-    }
-}
-
-impl ReplicationDetails {
-    fn write(&self, out: &mut StatsWriter<'_>) {
-        if !self.unmatched.is_empty() {
-            out.add("copies_unmatched", joined(&self.unmatched).as_str());
-        }
-        out.add("copies_unhashed_prefixes", self.unhashed_prefixes.as_str());
-        let membership = match self.membership {
-            Membership::Member => "member",
-            Membership::Alone => "alone",
-            Membership::NotListed => "not-listed",
-        };
-        out.add("copies_membership", membership);
-        out.add("copies_recovering", yes_no(self.is_recovering));
-        out.add("copies_replicas", self.replicas.count);
-        out.add("copies_replicas_evicted", self.replicas.evicted);
-        out.add("copies_strays", self.counters.strays);
-        out.add("copies_lost_tombstones", self.counters.lost_tombstones);
-        out.add("copies_overflows", self.counters.overflows);
-        out.add("copies_conflicts", self.counters.conflicts);
-        out.add("copies_resyncs", self.counters.resyncs);
-        for (index, status) in self.rules.iter().enumerate() {
-            let mut out = out.row("rule", index);
-            out.add("prefix", status.rule.prefix.as_str());
-            out.add("client", status.rule.client.name());
-            out.add("writes", status.writes);
-            out.add("sent", status.sent);
-            out.add("received", status.received);
-            if let Some(percent) = status.misplaced_percent {
-                out.add("misplaced_percent", percent);
-            }
+    pub(crate) fn table(&self) -> ReplicationMetrics {
+        let details = self.details.as_ref();
+        let rules = details.into_iter().flat_map(|details| &details.rules);
+        let by_rule = rules.map(|status| RuleMetrics {
+            prefix: status.rule.prefix.clone(),
+            client: status.rule.client.name().to_owned(),
+            writes: status.writes,
+            sent: status.sent,
+            received: status.received,
+            misplaced_percent: status.misplaced_percent.map(u64::from),
+        });
+        let if_any = |rules: &[CopyRule]| (!rules.is_empty()).then(|| joined(rules));
+        ReplicationMetrics {
+            rules: joined(&self.rules),
+            misplaced: if_any(&self.misplaced),
+            paused: self.is_paused.into(),
+            skipped: self.skipped,
+            unmatched: details.and_then(|details| if_any(&details.unmatched)),
+            engine: details.map(|details| EngineMetrics {
+                unhashed_prefixes: details.unhashed_prefixes.clone(),
+                membership: Some(details.membership),
+                recovering: details.is_recovering,
+                replicas: details.replicas.count,
+                replicas_evicted: details.replicas.evicted,
+                strays: details.counters.strays,
+                lost_tombstones: details.counters.lost_tombstones,
+                overflows: details.counters.overflows,
+                conflicts: details.counters.conflicts,
+                resyncs: details.counters.resyncs,
+            }),
+            by_rule: by_rule.collect(),
         }
     }
 }
@@ -163,18 +151,6 @@ impl PeerReport {
             status: copies.links.status(peer, shared.clock.uptime()),
             error: error_of(&copies.errors.lock(), peer),
         })
-    }
-
-    pub(crate) fn write(&self, out: &mut StatsWriter<'_>) {
-        if let Some(status) = self.status {
-            out.add("copies", status.state.name());
-            let lag_us = u64::try_from(status.behind.as_micros()).unwrap_or(u64::MAX);
-            out.add("copies_behind_us", lag_us);
-            out.add("copies_waiting", status.waiting_count);
-        }
-        if let Some(error) = &self.error {
-            out.add("copies_error", error.as_str());
-        }
     }
 }
 

@@ -1,8 +1,7 @@
 //! Dispatches the `stats` subcommands. Each report is implemented in the file for its subject.
 
-use super::diagnosis::failures::{Disclosure, failures};
 use super::diagnosis::health;
-use super::diagnosis::recent::recent;
+use super::diagnosis::recent::{Disclosure, failures, recent, traffic};
 use super::diagnosis::setup::setup;
 use super::flash;
 use super::keys;
@@ -23,7 +22,7 @@ use crate::session::stats::clients::{ClientReport, SocketKind};
 use crate::session::stats::cluster::ClusterReport;
 use crate::session::stats::daemon::DaemonReport;
 use crate::session::stats::incremental;
-use crate::session::stats::sizing::{prefix_user, sizing};
+use crate::session::stats::sizing::{sizing, sizing_with_user};
 use crate::session::stats::slabs::SlabsReport;
 use crate::session::stats::workers::{self, Keys};
 use crate::session::stats::writer::{StatsWriter, report};
@@ -50,15 +49,12 @@ pub(in crate::session) fn stats(
             let shared = ctx.shared();
             let now = ctx.now();
             let disclosure = Disclosure::to_client(ctx);
-            format.list(ctx.out, |out| failures(shared, now, disclosure, out));
+            format.list(ctx.out, |out| out.table(&failures(shared, now, disclosure)));
         }
         // Only administrators may learn the names of other users.
         Stats::Sizing if is_administrator(ctx) => {
             let shared = ctx.shared();
-            format.list(ctx.out, |out| {
-                sizing(shared, out);
-                prefix_user(shared, out);
-            });
+            format.list(ctx.out, |out| out.table(&sizing_with_user(shared)));
         }
         Stats::Cluster => incremental::cluster(session, ctx, format),
         Stats::Clients => {
@@ -67,14 +63,7 @@ pub(in crate::session) fn stats(
         }
         Stats::Conns => incremental::sockets(session, format, |_| true, ClientReport::socket),
         Stats::Reset => {
-            let shared = ctx.shared();
-            shared.registry.reset();
-            shared.store.reset_stats();
-            shared.hub.reset_counts();
-            if let Some(tier) = &shared.flash {
-                tier.counts.reset();
-            }
-            shared.prefix_stats.clear();
+            ctx.shared().reset_stats(ctx.now());
             format.done(ctx.out, reply::RESET);
         }
         Stats::Cachedump { class, limit } => match format {
@@ -129,22 +118,20 @@ fn write(shared: &Shared, now: Now, group: Stats<'_>, out: &mut StatsWriter<'_>)
         Stats::Larder => {
             let daemon = DaemonReport::take(shared, now);
             daemon.larder(out);
-            setup(shared, &daemon.config, out);
+            out.table(&setup(shared, &daemon.config));
         }
         Stats::Settings => DaemonReport::take(shared, now).settings(out),
         Stats::Items => SlabsReport::take(shared, now).items(out),
         Stats::Slabs => SlabsReport::take(shared, now).slabs(out),
         Stats::Waste => health::waste(shared, now, out),
         Stats::Sizes => out.add("sizes_status", "disabled"),
-        Stats::Recent => recent(shared, now, out),
-        Stats::Failures => failures(
-            shared,
-            now,
-            Disclosure::to_admin_page(&shared.start_config),
-            out,
-        ),
-        Stats::Sizing => sizing(shared, out),
-        Stats::Traffic => super::diagnosis::traffic::traffic(shared, now, out),
+        Stats::Recent => out.table(&recent(shared, now)),
+        Stats::Failures => {
+            let disclosure = Disclosure::to_admin_page(&shared.start_config);
+            out.table(&failures(shared, now, disclosure));
+        }
+        Stats::Sizing => out.table(&sizing(shared)),
+        Stats::Traffic => out.table(&traffic(shared, now)),
         Stats::Ttl => ttl(shared, now, out),
         Stats::HotKeys => {
             let hottest = shared.registry.hottest(now.uptime_s, HOT_KEY_COUNT);

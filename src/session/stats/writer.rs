@@ -5,6 +5,7 @@
 
 use std::fmt::{self, Write};
 
+use crate::diagnosis::metrics::table::{Field, Value};
 use crate::protocol::ReplyFormat;
 use crate::protocol::key::push_uri;
 use crate::protocol::text::reply;
@@ -98,25 +99,49 @@ from_unsigned! { bool u8 u16 u32 u64 }
 
 /// A row of a list.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct StatsRow {
+pub(crate) struct StatsRow<'a> {
     /// Name of the list. Empty if the report has only one.
-    pub(crate) list: &'static str,
-    pub(crate) id: StatValue<'static>,
+    pub(crate) list: &'a str,
+    pub(crate) id: StatValue<'a>,
 }
 
 /// Receives the fields of a report.
 pub(crate) struct StatsWriter<'o> {
-    row: Option<StatsRow>,
-    receive: &'o mut dyn FnMut(Option<StatsRow>, &str, StatValue<'_>),
+    row: Option<StatsRow<'static>>,
+    receive: &'o mut dyn FnMut(Option<StatsRow<'_>>, &str, StatValue<'_>),
 }
 
 impl<'o> StatsWriter<'o> {
-    pub(crate) fn new(receive: &'o mut dyn FnMut(Option<StatsRow>, &str, StatValue<'_>)) -> Self {
+    pub(crate) fn new(
+        receive: &'o mut dyn FnMut(Option<StatsRow<'_>>, &str, StatValue<'_>),
+    ) -> Self {
         Self { row: None, receive }
     }
 
     pub(crate) fn add<'v>(&mut self, name: &str, value: impl Into<StatValue<'v>>) {
         (self.receive)(self.row, name, value.into());
+    }
+
+    /// Adds all fields of a table.
+    pub(crate) fn table(&mut self, table: &impl Field) {
+        table.write("", &mut |path, value| self.add_path(path, value));
+    }
+
+    /// Adds a field whose path has the form `[[LIST:]ID:]NAME`.
+    fn add_path(&mut self, path: &str, value: Value<'_>) {
+        let value = match value {
+            Value::Count(number) => StatValue::Count(number),
+            Value::Signed(number) => StatValue::Signed(number),
+            Value::Decimal(number) => StatValue::tenths(number),
+            Value::Text(text) => StatValue::Text(text),
+            Value::Key(key) => StatValue::Key(key),
+        };
+        let Some((row, name)) = path.rsplit_once(':') else {
+            return self.add(path, value);
+        };
+        let (list, id) = row.split_once(':').unwrap_or(("", row));
+        let id = id.parse().map_or(StatValue::Text(id), StatValue::Count);
+        (self.receive)(Some(StatsRow { list, id }), name, value);
     }
 
     /// Returns a writer for the fields of one row.

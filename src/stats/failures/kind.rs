@@ -1,9 +1,10 @@
 //! The kinds of failures, with their names in `stats failures` and in the metrics.
 
-use crate::named_enum::named_enum;
+use crate::util::named_enum::named_enum;
 
 named_enum! {
     /// Why a request failed, or why the server closed a connection. Failures that have the same fix share a kind.
+    #[derive(Default, Ord, PartialOrd)]
     pub(crate) enum FailureKind {
         /// Denied by an ACL.
         Denied = "denied",
@@ -27,6 +28,7 @@ named_enum! {
         /// Too many prefix flushes are pending.
         FlushLimit = "flush_limit",
         /// An administrative command that is not possible in the server's current state.
+        #[default]
         Rejected = "rejected",
         /// The client disconnected while its request was waiting.
         Abandoned = "abandoned",

@@ -4,81 +4,74 @@
 //! of ten seconds, and each interval has tables of a fixed size. Successful requests never come here, and `stats reset`
 //! changes nothing.
 //!
-//! * `kind.rs`: the kinds of failures.
-//! * `tally.rs`: the table of users, hosts or keys.
-//! * `window.rs`: merges the logs of all workers, and relates them to the number of requests.
+//! `kind.rs` has the kinds of failures. Start reading at [`FailureLog`].
 
 mod kind;
-mod tally;
-mod window;
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use super::recent::{INTERVAL_S, PERIOD_S};
+use super::top_k::TopK;
+use super::window::Window;
 pub(crate) use kind::{ByKind, FailureKind, FailureUnit, failed_requests};
-use tally::Tally;
-pub(crate) use window::{Culprit, FailureWindow, RequestReadings};
 
-const INTERVAL_S: u32 = 10;
-
-/// Lengths of the two windows, in seconds. Each also includes the current, incomplete interval.
-pub(crate) const LONG_WINDOW_S: u32 = 300;
-pub(crate) const SHORT_WINDOW_S: u32 = 60;
-
-/// The failures of one kind in one interval.
-#[derive(Debug)]
-struct KindRecord {
-    kind: FailureKind,
-    count: u64,
-    last_s: u32,
-    users: Tally,
-    hosts: Tally,
-    keys: Tally,
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Culprit {
+    /// For a user or host: all requests on its failing connections.
+    pub(crate) requests: u64,
+    /// For a key: the size of its value, in bytes.
+    pub(crate) value_size: u32,
+    /// After a merge: one bit for each interval in which it had failures.
+    intervals: u64,
 }
 
-#[derive(Debug)]
-struct Interval {
-    /// The uptime, divided by [`INTERVAL_S`].
-    number: u32,
-    records: Vec<KindRecord>,
+impl Culprit {
+    /// For how many seconds it had failures, in whole intervals.
+    pub(crate) const fn active_s(&self) -> u32 {
+        self.intervals.count_ones() * INTERVAL_S
+    }
 }
 
+/// The failures of one kind, with up to `SIZE` of the users, hosts and keys that caused them.
 #[derive(Debug, Default)]
-struct Intervals(VecDeque<Interval>);
+pub(crate) struct Failures<const SIZE: usize> {
+    pub(crate) count: u64,
+    /// Uptime of the last failure.
+    pub(crate) last_s: u32,
+    pub(crate) users: TopK<Vec<u8>, Culprit, SIZE>,
+    pub(crate) hosts: TopK<Vec<u8>, Culprit, SIZE>,
+    pub(crate) keys: TopK<Vec<u8>, Culprit, SIZE>,
+}
 
-impl Intervals {
-    fn record(&mut self, kind: FailureKind, now_s: u32) -> &mut KindRecord {
-        let number = now_s / INTERVAL_S;
-        if self.0.back().is_none_or(|last| last.number != number) {
-            if self.0.len() > (LONG_WINDOW_S / INTERVAL_S) as usize {
-                self.0.pop_front();
+type IntervalFailures = Failures<6>;
+pub(crate) type MergedFailures = Failures<32>;
+
+impl MergedFailures {
+    fn merge(&mut self, part: &IntervalFailures, at_s: u32) {
+        self.count += part.count;
+        self.last_s = self.last_s.max(part.last_s);
+        for (merged, part) in [
+            (&mut self.users, &part.users),
+            (&mut self.hosts, &part.hosts),
+            (&mut self.keys, &part.keys),
+        ] {
+            for entry in part.entries() {
+                let culprit = merged.add(&entry.name, entry.count);
+                culprit.requests += entry.details.requests;
+                culprit.value_size = culprit.value_size.max(entry.details.value_size);
+                culprit.intervals |= 1 << (at_s / INTERVAL_S % u64::BITS);
             }
-            let records = Vec::new();
-            self.0.push_back(Interval { number, records });
         }
-        let records = &mut self.0.back_mut().expect("an interval was added").records;
-        let index = records.iter().position(|record| record.kind == kind);
-        let index = index.unwrap_or_else(|| {
-            records.push(KindRecord {
-                kind,
-                count: 0,
-                last_s: now_s,
-                users: Tally::default(),
-                hosts: Tally::default(),
-                keys: Tally::default(),
-            });
-            records.len() - 1
-        });
-        &mut records[index]
     }
 }
 
 #[derive(Debug, Default)]
 struct LogState {
     totals: ByKind<u64>,
-    intervals: Intervals,
+    intervals: Window<BTreeMap<FailureKind, IntervalFailures>, INTERVAL_S, PERIOD_S>,
     /// Failures since the last call of [`FailureLog::attribute`].
     unattributed: ByKind<u64>,
     /// See [`FailureLog::name_user`].
@@ -117,13 +110,11 @@ impl FailureLog {
         let mut state = self.0.lock();
         state.totals[kind as usize] += 1;
         state.unattributed[kind as usize] += 1;
-        let record = state.intervals.record(kind, now_s);
+        let record = state.intervals.entry(now_s).entry(kind).or_default();
         record.count += 1;
         record.last_s = now_s;
         if let Some(FailedKey { key, value_size }) = key {
-            let entry = record.keys.entry(key);
-            entry.count += 1;
-            entry.value_size = value_size;
+            record.keys.add(key, 1).value_size = value_size;
         }
     }
 
@@ -143,12 +134,10 @@ impl FailureLog {
             if count == 0 {
                 continue;
             }
-            let record = state.intervals.record(kind, now_s);
-            for (tally, name) in [(&mut record.users, user), (&mut record.hosts, client.host)] {
+            let record = state.intervals.entry(now_s).entry(kind).or_default();
+            for (names, name) in [(&mut record.users, user), (&mut record.hosts, client.host)] {
                 if !name.is_empty() {
-                    let entry = tally.entry(name.as_bytes());
-                    entry.count += count;
-                    entry.requests += client.requests;
+                    names.add(name.as_bytes(), count).requests += client.requests;
                 }
             }
         }
@@ -164,6 +153,15 @@ impl FailureLog {
             requests: 0,
         };
         self.attribute(client, now_s);
+    }
+
+    /// Adds the failures from the interval of `first_s` on to `merged`.
+    pub(crate) fn merge_into(&self, merged: &mut ByKind<MergedFailures>, first_s: u32) {
+        for (at_s, kinds) in self.0.lock().intervals.since(first_s) {
+            for (kind, failures) in kinds {
+                merged[*kind as usize].merge(failures, at_s);
+            }
+        }
     }
 
     /// Adds the counts since startup to `totals`.

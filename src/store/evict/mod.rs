@@ -31,7 +31,7 @@ use super::memory::ids::{ByChunkClass, ChunkClassId, PageId};
 use super::memory::page_mover::{EvacuationPurpose, EvacuationStep};
 use super::memory::slab::Slabs;
 use super::shard::{AllocError, Evict, Shard};
-use crate::miss_cause::MissCause;
+use crate::store::miss_cause::MissCause;
 use crate::time::{Expiry, Now};
 use donors::StalenessBounds;
 use horizon::Horizon;

@@ -28,8 +28,8 @@ pub use super::compat::{FlashPolicy, FlashRef, FlashUse};
 use super::memory::arena::word;
 use super::memory::ids::PageId;
 use super::shard::LinkChange;
-use crate::named_enum::named_enum;
 use crate::time::Now;
+use crate::util::named_enum::named_enum;
 
 /// Sets stop waiting for memory once the flash writer has made no progress for this many seconds.
 const MEMORY_WAIT_MAX_S: u32 = 1;

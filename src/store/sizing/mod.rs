@@ -27,7 +27,7 @@ use super::memory::arena::ItemHandle;
 use super::progress::Progress;
 use super::shard::Shard;
 use super::slot::Job;
-use crate::miss_cause::MissCause;
+use crate::store::miss_cause::MissCause;
 use crate::time::{Expiry, Now};
 use simulation::{AccessKind, AccessSample, SampledAccess, SizingReport};
 

@@ -150,3 +150,19 @@ fn a_wrong_password() {
         site.pass_ten_seconds();
     });
 }
+
+#[test]
+fn the_host_of_a_request_is_known_after_its_connection_has_closed() {
+    let mut site = Site::start(&[]);
+    site.pass_ten_seconds();
+    let mut writer = site.server.connect();
+    writer.ask("set export:1 0 0 1\r\nx\r\n", "STORED\r\n");
+    let open = site.client.stat("curr_connections");
+    drop(writer);
+    site.client.await_stat("curr_connections", |now| now < open);
+    site.pass_ten_seconds();
+    let host = site
+        .client
+        .find_stat("stats recent", "traffic:all:set_client");
+    assert_eq!(host.as_deref(), Some("127.0.0.1"));
+}

@@ -1,11 +1,11 @@
 //! Commands that report on a running server.
 //!
 //! Most of them read a `stats` group and print it as a list defined in `src/report`. Each file is named after its
-//! command, except that `info.rs` also has `ping`, and `stats.rs` also has `version`, `hotkeys`, `bigkeys`, `slow` and
-//! `threads`. Start reading at `stats.rs`.
+//! command, except that `diagnosis/` has `doctor`, `info.rs` also has `ping`, and `stats.rs` also has `version`,
+//! `hotkeys`, `bigkeys`, `slow` and `threads`. Start reading at `stats.rs`.
 
 pub(super) mod clients;
-pub(in crate::client) mod doctor;
+pub(in crate::client) mod diagnosis;
 pub(in crate::client) mod info;
 pub(super) mod latency;
 pub(in crate::client) mod monitor;

@@ -6,9 +6,10 @@ use clap::Args;
 use serde_json::json;
 
 use super::stats::larderd_report;
-use crate::advice::CompressionBlock;
 use crate::client::output::report::{list_output, with_subtotal};
 use crate::client::{CliContext, ClientResult};
+use crate::diagnosis::metrics::sizing::SizingStats;
+use crate::diagnosis::metrics::table::parse;
 use crate::report::figures::Report;
 use crate::report::lists;
 
@@ -49,18 +50,17 @@ pub(in crate::client) fn run(context: &CliContext, options: &SizeArgs) -> Client
     for node in &nodes {
         let mut connection = context.connect_to(node)?;
         let report = larderd_report(&mut connection, "sizing").map_err(|error| error.at(node))?;
-        gets_per_s += report.word("gets_per_s").parse().unwrap_or(0.0);
-        all_compress &= report.word("compresses") == "yes";
-        if report.get("compressed_items_percent").is_some() {
-            compressed.push(report.number("compressed_items_percent"));
-        }
-        if let Some(block) = CompressionBlock::read(&report) {
+        let stats: SizingStats = parse(&report);
+        gets_per_s += stats.gets_per_s.unwrap_or(0.0);
+        all_compress &= stats.compresses;
+        compressed.extend(stats.compressed_items_percent);
+        if let Some(block) = stats.block {
             notes.push(format!("On {node}, {}.", block.describe()));
         }
-        for row in report.rows("") {
-            let estimate = sizes.entry(row.id.parse().unwrap_or(0)).or_default();
-            estimate.memory_bytes += row.number("memory_bytes");
-            estimate.misses_per_s += row.number("misses_per_s");
+        for size in stats.sizes {
+            let estimate = sizes.entry(size.percent).or_default();
+            estimate.memory_bytes += size.memory as f64;
+            estimate.misses_per_s += size.misses_per_s;
         }
     }
     // The table is rendered from a `stats sizing` reply, so write the sums in that format.

@@ -29,7 +29,7 @@ use super::routing::Role;
 use super::status::{CopyState, CopyStatus, count};
 use super::topology::Links;
 use crate::cluster::Node;
-use crate::named_enum::named_enum;
+use crate::util::named_enum::named_enum;
 use reports::{Reports, Stale};
 
 /// The position of the primary in the node list of a pair.
@@ -43,7 +43,9 @@ const FAILBACK_DELAY: Duration = Duration::from_secs(4);
 pub(super) const CONTACT_GAP: Duration = Duration::from_secs(1);
 
 named_enum! {
+    #[derive(Default)]
     pub(crate) enum PairRole {
+        #[default]
         Primary = "primary",
         Standby = "standby",
     }
@@ -73,13 +75,15 @@ impl PairMember {
     }
 }
 
-/// From where a node's admin listener, and so its health check, can be reached.
-#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) enum AdminReach {
-    #[default]
-    None,
-    Loopback,
-    Network,
+named_enum! {
+    /// From where a node's admin listener, and so its health check, can be reached.
+    #[derive(Default, Deserialize, Serialize)]
+    pub(crate) enum AdminReach {
+        #[default]
+        None = "none",
+        Loopback = "loopback",
+        Network = "network",
+    }
 }
 
 /// What a node of a pair tells its peer, so that either node can diagnose both.

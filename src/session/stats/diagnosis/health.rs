@@ -1,21 +1,19 @@
-//! Collects the stats that the health checks in `src/advice` examine. Also answers `stats waste`, which shows the
+//! Collects the stats that the health checks in `src/diagnosis` examine. Also answers `stats waste`, which shows the
 //! memory not occupied by items for each slab class, along with the related diagnoses.
 
 use std::convert::Infallible;
 
-use super::failures::{Disclosure, failures};
-use super::recent::recent;
+use super::recent::{Disclosure, failures, recent, traffic};
 use super::setup::setup;
-use super::traffic::traffic;
-use crate::advice::{self, ServerMetrics, SlabClassMetrics};
+use crate::diagnosis::{self, ServerMetrics, SlabClassMetrics};
 use crate::limits::{HOT_KEY_COUNT, ITEM_SAMPLE_COUNT, SLAB_CLASS_COUNT_MAX};
 use crate::session::Shared;
 use crate::session::stats::cluster::ClusterReport;
 use crate::session::stats::daemon::DaemonReport;
 use crate::session::stats::keys::hot_keys;
-use crate::session::stats::sizing::{prefix_user, sizing};
+use crate::session::stats::sizing::sizing_with_user;
 use crate::session::stats::slabs::SlabsReport;
-use crate::session::stats::writer::{StatsWriter, add_fields, report};
+use crate::session::stats::writer::{StatsWriter, report};
 use crate::time::Now;
 
 /// Size of the expiry field, in bytes, in an item that has one.
@@ -23,6 +21,10 @@ const EXPIRY_SIZE: u64 = 4;
 
 /// Collects all input for the checks except the process information, which requires `/proc`.
 pub(crate) fn metrics(shared: &Shared, now: Now) -> ServerMetrics {
+    metrics_for(shared, now, Disclosure::to_admin_page(&shared.start_config))
+}
+
+pub(super) fn metrics_for(shared: &Shared, now: Now, disclosure: Disclosure) -> ServerMetrics {
     let daemon = DaemonReport::take(shared, now);
     let stats = |group: &str| {
         Ok::<_, Infallible>(report(|out| match group {
@@ -30,24 +32,16 @@ pub(crate) fn metrics(shared: &Shared, now: Now) -> ServerMetrics {
             "settings" => daemon.settings(out),
             "larder" => {
                 daemon.larder(out);
-                setup(shared, &daemon.config, out);
+                out.table(&setup(shared, &daemon.config));
             }
-            "recent" => recent(shared, now, out),
-            "hotkeys" if shared.start_config.admin_shows_keys() => {
+            "recent" => out.table(&recent(shared, now)),
+            "hotkeys" if disclosure.keys => {
                 let hottest = shared.registry.hottest(now.uptime_s, HOT_KEY_COUNT);
                 hot_keys(&hottest, out);
             }
-            "failures" => failures(
-                shared,
-                now,
-                Disclosure::to_admin_page(&shared.start_config),
-                out,
-            ),
-            "traffic" if shared.start_config.admin_shows_keys() => traffic(shared, now, out),
-            "sizing" => {
-                sizing(shared, out);
-                prefix_user(shared, out);
-            }
+            "failures" => out.table(&failures(shared, now, disclosure)),
+            "traffic" if disclosure.keys => out.table(&traffic(shared, now)),
+            "sizing" => out.table(&sizing_with_user(shared)),
             "cluster" => ClusterReport::take(shared).write(out),
             // Slab class memory is filled in below.
             _ => {}
@@ -116,7 +110,7 @@ pub(crate) fn total(classes: &[SlabClassMetrics]) -> SlabClassMetrics {
 /// `stats waste`.
 pub(crate) fn waste(shared: &Shared, now: Now, out: &mut StatsWriter<'_>) {
     fn memory(class: &SlabClassMetrics, out: &mut StatsWriter<'_>) {
-        add_fields! { out, class; items memory_bytes item_bytes rounding_bytes free_bytes }
+        out.table(class);
         out.add("page_end_bytes", page_end_bytes(class));
     }
     let metrics = metrics(shared, now);
@@ -128,7 +122,7 @@ pub(crate) fn waste(shared: &Shared, now: Now, out: &mut StatsWriter<'_>) {
     memory(&total(&metrics.classes), out);
     let store = shared.store.totals();
     out.add("free_page_bytes", store.free_pages * store.page_size);
-    let diagnoses = advice::examine(&metrics).into_iter();
+    let diagnoses = diagnosis::examine(&metrics).into_iter();
     for (index, diagnosis) in diagnoses
         .filter(|diagnosis| diagnosis.subject == "slabs")
         .enumerate()

@@ -1,7 +1,8 @@
 //! Logs critical diagnoses of the health checks, once when they appear and once when they clear.
 
 use super::health;
-use crate::advice::{self, Diagnosis, Severity};
+use super::recent::Disclosure;
+use crate::diagnosis::{self, Diagnosis, Severity};
 use crate::process_facts::ProcessInfo;
 use crate::session::Shared;
 use crate::time::Now;
@@ -14,20 +15,9 @@ impl HealthLog {
     /// Runs the health checks, and logs each critical diagnosis that has appeared or cleared since the previous run.
     /// This reads all stats, so it should be called only once a minute.
     pub(crate) fn update(&mut self, shared: &Shared, process: Option<ProcessInfo>, now: Now) {
-        let mut metrics = health::metrics(shared, now);
+        let mut metrics = health::metrics_for(shared, now, Disclosure::TO_LOG);
         metrics.process = process;
-        // Keys and key prefixes must never appear in the log.
-        metrics.missing_prefix = None;
-        metrics.stampede = None;
-        metrics.hottest_key = None;
-        metrics.contention.hide_keys();
-        if let Some(failures) = &mut metrics.failures {
-            failures.forget_keys();
-        }
-        if let Some(traffic) = &mut metrics.traffic {
-            traffic.hide_keys();
-        }
-        let mut diagnoses = advice::examine(&metrics);
+        let mut diagnoses = diagnosis::examine(&metrics);
         let silenced = diagnoses.iter().filter(|it| it.silenced.is_some());
         let silenced: Vec<Diagnosis> = silenced.cloned().collect();
         diagnoses.retain(|diagnosis| diagnosis.severity == Severity::Critical);

@@ -1,14 +1,13 @@
 //! What the health checks need to know about the daemon's setup: who can reach it, which checks are silenced, and
 //! which settings cancel each other. These fields are part of `stats larder`.
 
-use crate::advice::SettingConflict;
 use crate::auth::{Permission, Users};
 use crate::config::tls::verify;
 use crate::config::{Config, Listen};
+use crate::diagnosis::metrics::setup::{Exposure, SettingConflict, SetupStats};
 use crate::session::Shared;
-use crate::session::stats::writer::{StatsWriter, yes_no};
 use crate::store::{LruPolicy, StoreConfig};
-use crate::util::host_network::{AddressScope, HostNetwork};
+use crate::util::host_network::HostNetwork;
 use crate::util::host_port;
 
 /// Smallest value that the store compresses, in bytes.
@@ -17,29 +16,30 @@ const COMPRESSED_VALUE_SIZE_MIN: u32 = 48;
 /// The value of a field that has nothing to list.
 const NONE: &str = "none";
 
-pub(crate) fn setup(shared: &Shared, config: &Config, out: &mut StatsWriter<'_>) {
+pub(crate) fn setup(shared: &Shared, config: &Config) -> SetupStats {
     let checks: Vec<&str> = config.silenced_checks.iter().map(String::as_str).collect();
-    out.add("silenced_checks", list(&checks).as_str());
     let conflicts = SettingConflict::ALL.into_iter();
     let conflicts = conflicts.filter(|conflict| has_conflict(config, *conflict));
     let conflicts: Vec<&str> = conflicts.map(SettingConflict::name).collect();
-    out.add("setting_conflicts", list(&conflicts).as_str());
 
     let network = *shared.host_network.lock();
     let users = shared.authenticator.users();
     let users = users.as_ref().map(|users| &***users);
     let listeners = config.tcp_listen();
     let listeners = listeners.iter().filter(|listen| !listen.is_local());
-    let exposures = listeners.map(|listen| Exposure::of(listen, config, users, network));
-    match exposures.max_by_key(Exposure::risk) {
-        Some(exposure) => exposure.write(out),
-        None => out.add("exposed_address", NONE),
-    }
+    let exposures =
+        listeners.map(|listen| (&*listen.host, exposure(listen, config, users, network)));
+    let (host, exposure) = exposures.max_by_key(|(_, it)| risk(*it)).unzip();
     let sockets = config.udp_listen();
     let sockets = sockets.iter().filter(|listen| !listen.is_local());
-    if let Some(udp) = sockets.max_by_key(|listen| network.scope_of(&listen.host)) {
-        out.add("exposed_udp_port", udp.port.unwrap_or(0));
-        out.add("exposed_udp_scope", network.scope_of(&udp.host).name());
+    let udp = sockets.max_by_key(|listen| network.scope_of(&listen.host));
+    SetupStats {
+        silenced_checks: list(&checks),
+        setting_conflicts: list(&conflicts),
+        exposed_address: host.unwrap_or(NONE).to_owned(),
+        exposure,
+        exposed_udp_port: udp.map(|udp| udp.port.unwrap_or(0)),
+        exposed_udp_scope: udp.map(|udp| network.scope_of(&udp.host)),
     }
 }
 
@@ -75,63 +75,43 @@ fn has_conflict(config: &Config, conflict: SettingConflict) -> bool {
 }
 
 /// How well a TCP listener that other hosts can reach is protected.
-struct Exposure<'a> {
-    host: &'a str,
-    scope: AddressScope,
-    /// A client needs a password or a certificate before it can read every key.
-    is_authenticated: bool,
-    is_encrypted: bool,
-    /// No ACL keeps the clients of this listener from flushing the whole cache.
-    is_flush_open: bool,
+fn exposure(
+    listen: &Listen,
+    config: &Config,
+    users: Option<&Users>,
+    network: HostNetwork,
+) -> Exposure {
+    let certificates = config.tls_of(listen);
+    let address = host_port::join(&listen.host, listen.port.unwrap_or(0));
+    let anonymous = users.and_then(|users| users.guest(&address));
+    let anonymous = anonymous.map(|identity| identity.permissions());
+    // The users file never lets anonymous clients write every key.
+    let is_open =
+        anonymous.is_some_and(|acl| acl.allows(Permission::Read) && acl.prefixes().is_empty());
+    Exposure {
+        scope: network.scope_of(&listen.host),
+        is_authenticated: users.is_some() && !is_open || certificates >= Some(verify::REQUIRE),
+        is_encrypted: certificates.is_some(),
+        is_flush_open: match anonymous {
+            Some(acl) => acl.may_flush_everything(),
+            None => users.is_none_or(|users| users.acl_summary().may_all_flush),
+        },
+    }
 }
 
-impl<'a> Exposure<'a> {
-    fn of(
-        listen: &'a Listen,
-        config: &Config,
-        users: Option<&Users>,
-        network: HostNetwork,
-    ) -> Self {
-        let certificates = config.tls_of(listen);
-        let address = host_port::join(&listen.host, listen.port.unwrap_or(0));
-        let anonymous = users.and_then(|users| users.guest(&address));
-        let anonymous = anonymous.map(|identity| identity.permissions());
-        // The users file never lets anonymous clients write every key.
-        let is_open =
-            anonymous.is_some_and(|acl| acl.allows(Permission::Read) && acl.prefixes().is_empty());
-        Self {
-            host: &listen.host,
-            scope: network.scope_of(&listen.host),
-            is_authenticated: users.is_some() && !is_open || certificates >= Some(verify::REQUIRE),
-            is_encrypted: certificates.is_some(),
-            is_flush_open: match anonymous {
-                Some(acl) => acl.may_flush_everything(),
-                None => users.is_none_or(|users| users.acl_summary().may_all_flush),
-            },
-        }
-    }
-
-    /// Orders listeners as the `access` check rates them: any weakness on a public address outweighs a private one.
-    fn risk(&self) -> impl Ord + use<> {
-        let is_weak = !self.is_authenticated || !self.is_encrypted;
-        (is_weak, self.scope, !self.is_authenticated)
-    }
-
-    fn write(&self, out: &mut StatsWriter<'_>) {
-        out.add("exposed_address", self.host);
-        out.add("exposed_scope", self.scope.name());
-        out.add("exposed_auth", yes_no(self.is_authenticated));
-        out.add("exposed_tls", yes_no(self.is_encrypted));
-        out.add("exposed_flush_all", yes_no(self.is_flush_open));
-    }
+/// Orders listeners as the `access` check rates them: any weakness on a public address outweighs a private one.
+fn risk(exposure: Exposure) -> impl Ord {
+    let is_weak = !exposure.is_authenticated || !exposure.is_encrypted;
+    (is_weak, exposure.scope, !exposure.is_authenticated)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::advice::{Diagnosis, Severity, examine};
     use crate::config::flags;
+    use crate::diagnosis::{Diagnosis, Severity, examine};
     use crate::session::stats::diagnosis::health;
+    use crate::util::host_network::AddressScope;
 
     /// Diagnoses a daemon with these settings and this users file, on a host whose addresses have this scope.
     fn diagnose(settings: &[(&str, &str)], users: &str, scope: AddressScope) -> Vec<Diagnosis> {

@@ -9,9 +9,10 @@ pub(in crate::session) mod prefix_stats;
 #[cfg(test)]
 mod tests;
 
+use crate::diagnosis::metrics::hot_keys::{HotKeyStats, HotPrefix, HotRates, KeyTraffic};
+use crate::diagnosis::metrics::table::KeyName;
 use crate::limits::{BIG_KEY_COUNT, ITEM_SAMPLE_COUNT};
 use crate::protocol::ReplyFormat;
-use crate::report::figures::SUBTOTAL;
 use crate::session::request_context::RequestContext;
 use crate::session::stats::writer::{StatValue, StatsWriter, add_fields, yes_no};
 use crate::session::{DatagramReply, ReplyProgress, Session, Shared};
@@ -22,36 +23,38 @@ use crate::time::Now;
 
 /// `stats hotkeys`.
 pub(crate) fn hot_keys(hottest: &HotKeyReport, out: &mut StatsWriter<'_>) {
-    out.add("sampled_one_in", hottest.one_in);
-    add_fields! { out, hottest; window_s samples }
-    for (index, hot) in hottest.keys.iter().enumerate() {
-        hot_row("key", hot, hottest, &mut out.row("key", index + 1));
-    }
-    for (index, hot) in hottest.prefixes.iter().enumerate() {
-        hot_row("prefix", hot, hottest, &mut out.row("prefix", index + 1));
-    }
-    if let Some(hot) = &hottest.prefix_subtotal {
-        let mut out = out.row("", SUBTOTAL);
-        hot_row("prefix", hot, hottest, &mut out);
-        out.add(SUBTOTAL, "yes");
-    }
+    let key = |hot: &HotKey| KeyTraffic {
+        key: KeyName::new(&hot.name),
+        rates: hot_rates(hot, hottest),
+    };
+    let prefix = |hot: &HotKey| HotPrefix {
+        prefix: KeyName::new(&hot.name),
+        rates: hot_rates(hot, hottest),
+    };
+    out.table(&HotKeyStats {
+        sampled_one_in: hottest.one_in.into(),
+        window_s: hottest.window_s.into(),
+        samples: hottest.samples,
+        keys: hottest.keys.iter().map(key).collect(),
+        prefixes: hottest.prefixes.iter().map(prefix).collect(),
+        subtotal: hottest.prefix_subtotal.as_ref().map(prefix),
+        is_subtotal: hottest.prefix_subtotal.is_some().then_some(true),
+    });
 }
 
-/// Writes the row for a key or prefix. `name_field` is the field under which its name is written.
-fn hot_row(name_field: &str, hot: &HotKey, hottest: &HotKeyReport, out: &mut StatsWriter<'_>) {
-    out.add(name_field, StatValue::Key(&hot.name));
-    let total = hot.total();
-    let rate = |samples| StatValue::Tenths(hottest.rate_tenths(samples));
-    out.add("requests_per_s", rate(total));
-    out.add(
-        "share_percent",
-        StatValue::Tenths(hottest.share_thousandths(total)),
-    );
-    for (access, samples) in KeyAccess::ALL.into_iter().zip(hot.samples) {
-        out.add(access.name(), rate(samples.into()));
+fn hot_rates(hot: &HotKey, hottest: &HotKeyReport) -> HotRates {
+    let rate = |samples| hottest.rate_tenths(samples) as f64 / 10.0;
+    let rate_of = |access: KeyAccess| rate(hot.samples[access as usize].into());
+    HotRates {
+        requests_per_s: rate(hot.total()),
+        share_percent: hottest.share_thousandths(hot.total()) as f64 / 10.0,
+        hits_per_s: rate_of(KeyAccess::Hit),
+        misses_per_s: rate_of(KeyAccess::Miss),
+        writes_per_s: rate_of(KeyAccess::Write),
+        deletes_per_s: rate_of(KeyAccess::Delete),
+        value_size_max: hot.value_size.into(),
+        samples: hot.total(),
     }
-    out.add("value_size_max", hot.value_size);
-    out.add("samples", total);
 }
 
 /// `stats ttl`: the distribution of TTLs, estimated from samples of requests and items.

@@ -1,0 +1,78 @@
+//! Checks of background work: TLS certificates, snapshots and flash.
+
+use super::events;
+use crate::diagnosis::Severity::{Critical, Warning};
+use crate::diagnosis::metrics::setup::CertificateValidity;
+use crate::diagnosis::{Diagnoses, ServerMetrics};
+use crate::report::units::duration_words;
+use crate::stats::recent::RecentCounter::{
+    FlashBadReads, FlashWriteErrors, SnapshotFailures, Snapshots, TlsRefreshFailures,
+};
+
+const DAY_S: u64 = 86_400;
+
+fn expiry(certificate: &CertificateValidity, now_unix_s: i64, out: &mut Diagnoses<'_>) {
+    let meaning = "clients reject an expired certificate";
+    let advice = "replace the certificate file, then send SIGHUP";
+    let left_s = certificate.ends.abs_diff(now_unix_s);
+    let left = duration_words(left_s);
+    if certificate.ends <= now_unix_s {
+        return report! { out, Critical; "the TLS certificate expired {left} ago"; meaning; advice };
+    }
+    // A short-lived certificate is renewed automatically, and always expires soon. It is overdue only near the end of
+    // its lifetime, because some issuers wait for nine tenths of it.
+    let lifetime_s = certificate
+        .starts
+        .map_or(u64::MAX, |starts| certificate.ends.abs_diff(starts));
+    let warning_s = (30 * DAY_S).min(lifetime_s / 10);
+    let critical_s = (7 * DAY_S).min(lifetime_s / 20);
+    let mut seen = format!("the TLS certificate expires in {left}");
+    if warning_s < 30 * DAY_S {
+        seen += &format!("; its lifetime is {}", duration_words(lifetime_s));
+    }
+    if left_s < critical_s {
+        out.add(Critical, seen, meaning, advice);
+    } else if left_s < warning_s {
+        out.add(Warning, seen, meaning, advice);
+    } else {
+        out.fine(seen);
+    }
+}
+
+pub(super) fn certificate(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    if let Some(certificate) = &metrics.larder.certificate {
+        expiry(certificate, metrics.general.time, out);
+    }
+    if metrics.events[TlsRefreshFailures].is_unresolved(metrics.general.tls_refreshed_s) {
+        let failures = metrics.events[TlsRefreshFailures].describe(metrics.period_s);
+        report! { out, Warning; "failed reloads of the TLS certificate: {failures}"; "the previous certificate is still in use";
+        "see the log for the file name and the error" }
+    }
+}
+
+pub(super) fn snapshot(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    if metrics.events[SnapshotFailures].is_unresolved(metrics.events[Snapshots].last_s) {
+        let failures = metrics.events[SnapshotFailures].describe(metrics.period_s);
+        report! { out, Warning; "failed snapshots: {failures}"; "after a crash, only the items in the last successful snapshot are restored";
+        "see the log for the error, and check the free disk space" }
+    }
+}
+
+pub(super) fn flash(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    if let Some((severity, writes)) = events(metrics, &metrics.events[FlashWriteErrors], Warning) {
+        out.add(
+            severity,
+            format!("failed writes to flash: {writes}"),
+            "values that cannot be written remain in memory, which causes evictions",
+            "see the log for the error, and check the free space on the ext_path disk",
+        );
+    }
+    if let Some((severity, reads)) = events(metrics, &metrics.events[FlashBadReads], Warning) {
+        out.add(
+            severity,
+            format!("failed reads from flash: {reads}"),
+            "clients got misses for these values; corrupted data is a sign of a failing disk",
+            "see the log for the error, and check the health of the ext_path disk",
+        );
+    }
+}

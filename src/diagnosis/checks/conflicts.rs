@@ -1,0 +1,76 @@
+//! Checks for settings that another setting cancels.
+
+use super::memory::{self, MemoryNeed, memory_need};
+use crate::diagnosis::Severity::{Note, Warning};
+use crate::diagnosis::metrics::setup::{SettingConflict, SetupStats};
+use crate::diagnosis::{Diagnoses, ServerMetrics};
+use crate::stats::recent::RecentCounter::Evictions;
+
+/// Compression must make room for this many more items, in percent, before its absence counts as harm.
+const HARMFUL_LOSS_PERCENT: u64 = 30;
+
+/// Reports an ACL that disables the compression of small values. Without one, advises compression where it would help.
+pub(super) fn compression(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let Some(block) = &metrics.sizing.block else {
+        return memory::compression(metrics, out);
+    };
+    let lost = block
+        .compressed_items
+        .unwrap_or(0)
+        .saturating_sub(block.items);
+    let is_harmful = metrics.events[Evictions].recent > 0
+        && memory_need(metrics) == MemoryNeed::More
+        && super::percent(lost, block.items) >= HARMFUL_LOSS_PERCENT;
+    let (severity, meaning) = if is_harmful {
+        (
+            Warning,
+            "the cache evicts items that clients still need, and that would fit if they were compressed",
+        )
+    } else {
+        (
+            Note,
+            "small values share a dictionary, so their compressed size could reveal what other users have stored",
+        )
+    };
+    let fix = "if the applications may see each other's data, remove the ~PREFIX* patterns from the users file and \
+               reload larderd; otherwise give each application its own larderd";
+    out.add(severity, block.describe(), meaning, fix);
+}
+
+pub(super) fn conflicts(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    for conflict in metrics.larder.setup.iter().flat_map(SetupStats::conflicts) {
+        let (seen, meaning, fix) = explain(conflict);
+        out.add(Note, seen, meaning, fix);
+    }
+}
+
+/// Returns the observation, why it matters, and the fix.
+const fn explain(conflict: SettingConflict) -> (&'static str, &'static str, &'static str) {
+    match conflict {
+        SettingConflict::PolicyWithoutEviction => (
+            "--lru-policy evicts nothing, because -M disables evictions",
+            "once the cache is full, writes fail instead of evicting by that policy",
+            "remove -M if the policy should apply",
+        ),
+        SettingConflict::S3FifoWithoutQueues => (
+            "--lru-policy s3fifo has no effect, because the segmented LRU is disabled",
+            "S3-FIFO needs the HOT and WARM queues, so items are evicted in plain LRU order",
+            "remove -o no_lru_maintainer, or undo `lru mode flat`",
+        ),
+        SettingConflict::TemporaryTtlWithVolatileTtl => (
+            "-o temporary_ttl has no effect with --lru-policy volatile-ttl",
+            "items with a short TTL are evicted first instead of being protected",
+            "remove -o temporary_ttl, or choose another --lru-policy",
+        ),
+        SettingConflict::GrowthFactorWithSlabSizes => (
+            "-f has no effect, because -o slab_sizes replaces it",
+            "the slab classes are not those that the growth factor would give",
+            "remove -f or -o slab_sizes",
+        ),
+        SettingConflict::CompressionWithFlash => (
+            "nothing is compressed, because -o ext_item_size is below the smallest compressible value of 48 bytes",
+            "with a flash tier, only values of up to ext_item_size bytes are compressed",
+            "raise -o ext_item_size to keep small values in memory, compressed",
+        ),
+    }
+}

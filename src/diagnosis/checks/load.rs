@@ -1,0 +1,213 @@
+//! Checks of the load: saturated workers, a single client or key that dominates the traffic, clients that do not reuse
+//! connections, and workers that contend for too few shards. Traffic alone is never a warning.
+
+use super::clients::{QUEUE_OVERFLOWS_MIN, top_opener};
+use super::latency;
+use crate::diagnosis::Severity::{Note, Warning};
+use crate::diagnosis::metrics::hot_keys::KeyTraffic;
+use crate::diagnosis::metrics::trends::LoadSurge;
+use crate::diagnosis::{Diagnoses, ServerMetrics};
+use crate::report::units::{count, duration_us, duration_words, rounded, size};
+use crate::stats::recent::RecentCounter::{ConnectionsOpened, GetHits, GetMisses, Requests};
+
+/// Minimum requests per second at which a dominant client or key is worth reporting.
+const RATE_MIN: f64 = 1000.0;
+
+/// Share of all requests, in percent, at which a client or key counts as dominant.
+const CLIENT_PERCENT_MIN: f64 = 80.0;
+const KEY_PERCENT_MIN: f64 = 50.0;
+
+/// Outgoing bytes per second at which a single key risks saturating the network.
+const KEY_BYTES_MIN: f64 = 50e6;
+
+/// Saturation for less than this in a minute is a burst, in microseconds.
+const SATURATED_MIN_US: u64 = 15_000_000;
+
+/// The origin of a load or a delay, and what to do about it.
+pub(super) struct Source {
+    pub(super) seen: String,
+    pub(super) fix: String,
+}
+
+/// Describes the dominant client and key, if there is either. The client may well be the only application, so the fix
+/// never suggests disconnecting it.
+pub(super) fn source(metrics: &ServerMetrics) -> Option<Source> {
+    let mut seen = Vec::new();
+    let mut fixes = Vec::new();
+    if let Some(client) = &metrics.events[Requests].client
+        && let Some(percent @ CLIENT_PERCENT_MIN..) = metrics.events[Requests].client_percent
+    {
+        let percent = rounded(percent.floor());
+        seen.push(format!("{percent} % are from {client}"));
+        fixes.push("check with `larder clients` that this traffic is intended".to_owned());
+    }
+    let is_large = |key: &&KeyTraffic| key.bytes_per_s() >= KEY_BYTES_MIN;
+    let is_hot = |key: &&KeyTraffic| key.rates.share_percent >= KEY_PERCENT_MIN || is_large(key);
+    if let Some(hot) = metrics.hottest_key.as_ref().filter(is_hot) {
+        let key = &hot.key;
+        let percent = rounded(hot.rates.share_percent.floor());
+        let bytes = size(hot.bytes_per_s());
+        let bytes = if is_large(&hot) {
+            format!(", {bytes} per second")
+        } else {
+            String::new()
+        };
+        seen.push(format!("{percent} % are for the key `{key}`{bytes}"));
+        fixes.push(
+            "cache this key in the application for a few seconds; see `larder hotkeys`".to_owned(),
+        );
+    }
+    (!seen.is_empty()).then(|| Source {
+        seen: seen.join(", "),
+        fix: fixes.join("; "),
+    })
+}
+
+/// Like [`source`], but only if the traffic is unusual: it has surged, or one key takes much of the bandwidth.
+pub(super) fn excess(metrics: &ServerMetrics) -> Option<Source> {
+    let Source { seen, fix } = source(metrics)?;
+    let hottest = metrics.hottest_key.as_ref();
+    let lead = match metrics
+        .trends
+        .load_surge
+        .filter(|rise| rise.now >= RATE_MIN)
+    {
+        Some(rise) => describe_surge(rise),
+        None if hottest?.bytes_per_s() >= KEY_BYTES_MIN => "of the requests".to_owned(),
+        None => return None,
+    };
+    let seen = format!("{lead}, {seen}");
+    Some(Source { seen, fix })
+}
+
+fn describe_surge(rise: LoadSurge) -> String {
+    let before = rounded(rise.before);
+    let now = rounded(rise.now);
+    let since = duration_words(rise.since_s);
+    format!("requests rose from {before} to {now} per second {since} ago")
+}
+
+/// Describes the saturation of the workers, if it is sustained.
+fn saturation(metrics: &ServerMetrics) -> Option<String> {
+    let stalls = metrics.pressure.as_ref()?.stalls;
+    (stalls.saturated_us >= SATURATED_MIN_US).then(|| {
+        let workers = match (stalls.saturated_workers, metrics.general.threads) {
+            (_, 1) => "the only worker was".to_owned(),
+            (1, threads) => format!("1 of {threads} workers was"),
+            (saturated, threads) => format!("{saturated} of {threads} workers were"),
+        };
+        let time = duration_us(stalls.saturated_us as f64);
+        format!("{workers} saturated for {time} in the last minute")
+    })
+}
+
+fn report_saturation(metrics: &ServerMetrics, seen: &str, out: &mut Diagnoses<'_>) {
+    let saturated = metrics
+        .pressure
+        .as_ref()
+        .map(|it| it.stalls.saturated_workers);
+    let capacity = if saturated < Some(metrics.general.threads) {
+        "spread the requests over more connections, so that all workers share them"
+    } else {
+        "add workers with -t if the host has idle cores, or add a node"
+    };
+    let meaning = "requests queue up on a saturated worker, which delays all of its clients";
+    let source = latency::slow_requests(metrics).or_else(|| source(metrics));
+    match (source, &metrics.events[Requests].client) {
+        (Some(Source { seen: source, fix }), _) => {
+            report! { out, Warning; "{seen}: {source}"; meaning; format!("{fix}; or {capacity}") }
+        }
+        (None, Some(client)) => {
+            let percent = metrics.events[Requests].client_percent.unwrap_or(0.0);
+            let percent = rounded(percent.floor());
+            report! { out, Warning; "{seen}: the top client, {client}, sends {percent} % of the requests";
+            meaning; capacity }
+        }
+        (None, None) => out.add(Warning, seen, meaning, capacity),
+    }
+}
+
+pub(super) fn load(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let surge = metrics
+        .trends
+        .load_surge
+        .filter(|rise| rise.now >= RATE_MIN);
+    let rate = metrics.events[Requests].recent as f64 / metrics.period_s.max(1) as f64;
+    let traffic = match surge {
+        Some(rise) => describe_surge(rise),
+        None => format!("{} requests per second", rounded(rate)),
+    };
+    if let Some(saturation) = saturation(metrics) {
+        return report_saturation(metrics, &format!("{saturation}; {traffic}"), out);
+    }
+    let meaning = "a single client or hot key could slow down the others if its load keeps growing";
+    match source(metrics) {
+        Some(Source { seen, fix }) if surge.is_some() || rate >= RATE_MIN => {
+            report! { out, Note; "{traffic}: {seen}"; meaning; fix }
+        }
+        None if surge.is_some() => report! { out, Fine; "{traffic}" },
+        _ => {}
+    }
+}
+
+/// With fewer requests per connection than this, clients are not reusing their connections.
+const REUSE_MIN: u64 = 2;
+
+/// Describes the harm that clients which connect for each request may be doing.
+fn storm_harm(metrics: &ServerMetrics) -> Option<String> {
+    let overflows = metrics.pressure.as_ref()?.connections.queue_overflows;
+    if overflows >= QUEUE_OVERFLOWS_MIN {
+        return Some("the accept queue overflows".to_owned());
+    }
+    saturation(metrics)
+}
+
+pub(super) fn reuse(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let opened = metrics.events[ConnectionsOpened].recent;
+    let requests = metrics.events[Requests].recent;
+    // Up to one connection per second may just be a health check.
+    if opened > metrics.period_s.max(100) && requests > 0 && requests < opened * REUSE_MIN {
+        let opened = count(opened);
+        let requests = count(requests);
+        let period = duration_words(metrics.period_s);
+        let opener = top_opener(metrics);
+        let (severity, harm) = match storm_harm(metrics) {
+            Some(harm) => (Warning, format!("; {harm}")),
+            None => (Note, String::new()),
+        };
+        report! { out, severity;
+        "{opened} connections were opened for {requests} requests in the last {period}{opener}{harm}";
+        "opening a connection takes longer than a request"; "configure clients to use persistent connections" }
+    }
+}
+
+/// With fewer shards per worker than this, busy workers often need the same lock.
+const SHARDS_PER_WORKER_MIN: u64 = 4;
+
+/// Operations per second and shard from which contention matters. An operation holds the lock for up to a microsecond
+/// or two, so a shard is then locked for up to a tenth of the time.
+const SHARD_RATE_MIN: u64 = 50_000;
+
+/// The store creates one shard per this many MiB of the memory limit, rounded down to a power of two.
+const SHARD_MIB: u64 = 32;
+
+pub(super) fn shards(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let shards = metrics.larder.shards;
+    let threads = metrics.general.threads;
+    let wanted = threads.saturating_mul(SHARDS_PER_WORKER_MIN);
+    if shards == 0 || threads < 2 || shards >= wanted {
+        return;
+    }
+    // A multiget is one request, but takes a lock for each key.
+    let gets = metrics.events[GetHits].recent + metrics.events[GetMisses].recent;
+    let rate = metrics.events[Requests].recent.max(gets) / metrics.period_s.max(1);
+    if rate / shards >= SHARD_RATE_MIN {
+        let rate = count(rate);
+        let noun = if shards == 1 { "shard" } else { "shards" };
+        let wanted = wanted.checked_next_power_of_two().unwrap_or(wanted);
+        let memory_mib = count(wanted.saturating_mul(SHARD_MIB));
+        report! { out, Note; "{threads} workers share {shards} {noun} at {rate} operations per second";
+        "each shard has one lock, so workers wait for each other with fewer than four shards per worker";
+        format!("start larderd with at least {memory_mib} MiB, which gives {wanted} shards, or lower -t") }
+    }
+}

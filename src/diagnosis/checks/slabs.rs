@@ -1,0 +1,108 @@
+//! Checks for wasted slab memory: free chunks, and padding at the end of used chunks.
+
+use super::memory::SETTLED_AFTER_S;
+use super::miss_causes::fix_for_frozen_pages;
+use super::misses::HISTORY_S_MIN;
+use super::{mib, percent};
+use crate::diagnosis::Severity::{Note, Warning};
+use crate::diagnosis::{Diagnoses, ServerMetrics, ServerSettings, SlabClassMetrics};
+use crate::report::units::count;
+use crate::stats::recent::RecentCounter::{Evictions, StoreNoMemory};
+
+/// Wasted memory is only reported if it is at least the memory limit divided by this number.
+const MEMORY_WORTH_ONE_IN: u64 = 50;
+
+/// The smallest growth factor (`-f`) to recommend. A smaller one reduces the padding in each chunk, but creates so many
+/// slab classes that their pages cost more memory than it saves.
+const GROWTH_FACTOR_MIN: f64 = 1.08;
+
+/// Reports slab classes that waste memory while the cache is short of it.
+pub(super) fn slabs(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let sum = |of: fn(&SlabClassMetrics) -> u64| metrics.classes.iter().map(of).sum::<u64>();
+    let items = sum(|class| class.item_bytes);
+    let memory = sum(|class| class.memory_bytes);
+    let in_use = percent(items, memory);
+    let is_short_of_memory = sum(|class| class.evicted + class.out_of_memory) > 0;
+    // Free chunks do harm only while other classes evict. memcached cannot tell whether they still do.
+    let is_still_short = metrics.period_s < HISTORY_S_MIN
+        || metrics.events[Evictions].recent + metrics.events[StoreNoMemory].recent > 0;
+    let worth = metrics.general.memory_limit / MEMORY_WORTH_ONE_IN;
+    let diagnoses_before = out.diagnoses.len();
+    // Waste only matters if the cache is short of memory.
+    let examined = if is_short_of_memory {
+        &metrics.classes[..]
+    } else {
+        &[]
+    };
+    for class in examined {
+        let id = class.id;
+        let free = class.free_bytes;
+        let memory = class.memory_bytes;
+        if is_still_short && free >= worth && free * 4 >= memory {
+            idle_memory(id, &mib(free), &mib(memory), metrics.settings.as_ref(), out);
+        }
+        let rounding = class.rounding_bytes;
+        let used = class.item_bytes + class.rounding_bytes;
+        if rounding >= worth && rounding * 10 >= used {
+            let share = percent(rounding, used);
+            let size = mib(rounding);
+            report! { out, Note; "class {id} wastes {share} % of its used chunks on padding ({size})";
+            "this memory cannot hold other items"; better_sizes(class, metrics.settings.as_ref()) }
+        }
+    }
+    if !is_short_of_memory {
+        report! { out, Fine; "nothing has been evicted or refused: memory is not short, and items fill {in_use} % of the pages in use" }
+    } else if out.diagnoses.len() == diagnoses_before && fix_for_frozen_pages(metrics).is_none() {
+        report! { out, Fine; "nothing to gain: items fill {in_use} % of the pages in use" }
+    }
+    let moved = metrics.general.slabs_moved;
+    // Many slab pages move between classes while a new cache fills up, so report this only after the warm-up.
+    if moved > metrics.general.uptime_s && metrics.general.uptime_s >= SETTLED_AFTER_S {
+        let moved = count(moved);
+        report! { out, Note; "{moved} pages moved between classes, more than one per second"; "the distribution of value sizes keeps changing";
+        "keep values of very different sizes on separate servers" }
+    }
+}
+
+fn idle_memory(
+    id: u64,
+    free: &str,
+    memory: &str,
+    settings: Option<&ServerSettings>,
+    out: &mut Diagnoses<'_>,
+) {
+    let meaning = "other classes evict items while this memory is unused";
+    match settings {
+        Some(settings) if !settings.slab_reassign => {
+            report! { out, Warning; "class {id} holds {free} of its {memory} in free chunks"; meaning;
+            "set -o slab_reassign,slab_automove=1 so that pages can move between classes" }
+        }
+        Some(settings) if !settings.slab_automove => {
+            report! { out, Warning; "class {id} holds {free} of its {memory} in free chunks"; meaning;
+            format!("send `slabs automove 1`, or `slabs reassign {id} 0` to move one page") }
+        }
+        _ => {
+            report! { out, Note; "class {id} holds {free} of its {memory} in free chunks"; meaning;
+            "nothing: its pages move to other classes automatically" }
+        }
+    }
+}
+
+/// Suggests slab class sizes that would fit this class's items better.
+fn better_sizes(class: &SlabClassMetrics, settings: Option<&ServerSettings>) -> String {
+    let mean = (class.requested_bytes / class.items.max(1)).next_multiple_of(8);
+    let room = class.chunk_size;
+    let items = format!("the items average {mean} bytes in chunks of {room}");
+    match settings {
+        Some(settings) if settings.slab_sizes => {
+            format!("{items}; add {mean} to -o slab_sizes")
+        }
+        Some(settings) if settings.growth_factor > GROWTH_FACTOR_MIN => {
+            let factor = (1.0 + (settings.growth_factor - 1.0) / 2.0).max(GROWTH_FACTOR_MIN);
+            format!(
+                "{items}; use -f {factor:.2} for finer classes, or -o slab_sizes with a class of {mean}"
+            )
+        }
+        _ => format!("{items}; use -o slab_sizes with a class of {mean}"),
+    }
+}

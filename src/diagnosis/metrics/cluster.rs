@@ -1,0 +1,110 @@
+//! `stats cluster`: the nodes, their replication (`--copies`), and the clients that send keys to the wrong one.
+//!
+//! The statistics reference describes the fields.
+
+use std::time::Duration;
+
+use super::pair::PairMetrics;
+use super::table::{Row, named_fields, stats_table};
+use crate::cluster::config_endpoint::NodeHealth;
+use crate::cluster::replication::{CopyState, Membership};
+
+stats_table! {
+    struct ClusterMetrics {
+        cmd_config_get: u64,
+        cmd_config_set: u64,
+        curr_config: u64,
+        config_version: u64,
+        config_bytes: u64,
+        source: String,
+        source_error: Option<String>,
+        node_count: u64 = "nodes",
+        replication: Option<ReplicationMetrics> = "",
+        pair: Option<PairMetrics> = "",
+        /// The worst comes first.
+        misrouting: Vec<MisroutingHost> = "misrouting:",
+        nodes: Vec<NodeMetrics> = "node:",
+    } + local {
+        /// Nodes that did not answer `larder doctor` itself.
+        silent: Vec<String>,
+        /// The version of each distinct list of nodes that the nodes serve. Only `larder doctor` asks for them.
+        versions: Vec<u32>,
+    }
+
+    struct MisroutingHost {
+        address: String,
+        percent: u64,
+        scheme: String = "expected_scheme",
+    }
+
+    struct NodeMetrics {
+        name: String,
+        ip: String,
+        port: u16,
+        state: Option<NodeHealth>,
+        error: Option<String>,
+        requests_per_s: Option<u64>,
+        hit_percent: Option<f64>,
+        memory_percent: Option<f64>,
+        since: Option<i64>,
+        admin: Option<String>,
+        link: Option<LinkMetrics> = "",
+        link_error: Option<String> = "copies_error",
+    }
+
+    /// The state of replication with a peer.
+    #[derive(Copy)]
+    struct LinkMetrics {
+        /// `None` for a state that this release does not know.
+        state: Option<CopyState> = "copies",
+        lag: Duration = "copies_behind_us",
+        pending_changes: u64 = "copies_waiting",
+    }
+
+    struct ReplicationMetrics {
+        rules: String = "copies",
+        misplaced: Option<String> = "copies_misplaced",
+        paused: u64 = "copies_paused",
+        skipped: u64 = "copies_skipped",
+        unmatched: Option<String> = "copies_unmatched",
+        /// The engine of release 0.5.0 has neither these nor the counts by rule.
+        engine: Option<EngineMetrics> = "copies_",
+        by_rule: Vec<RuleMetrics> = "rule:",
+    }
+
+    struct EngineMetrics {
+        unhashed_prefixes: String,
+        membership: Option<Membership>,
+        recovering: bool,
+        replicas: u64,
+        replicas_evicted: u64,
+        strays: u64,
+        lost_tombstones: u64,
+        overflows: u64,
+        conflicts: u64,
+        resyncs: u64,
+    }
+
+    struct RuleMetrics {
+        prefix: String,
+        client: String,
+        writes: u64,
+        sent: u64,
+        received: u64,
+        misplaced_percent: Option<u64>,
+    }
+}
+
+named_fields!(CopyState, Membership, NodeHealth);
+
+impl Row for MisroutingHost {
+    const FIRST: usize = 0;
+}
+
+impl Row for NodeMetrics {
+    const FIRST: usize = 0;
+}
+
+impl Row for RuleMetrics {
+    const FIRST: usize = 0;
+}

@@ -1,0 +1,59 @@
+//! The part of `stats larder` that describes the daemon's setup: silenced checks, conflicting settings and exposure.
+
+use super::table::{named_fields, stats_table};
+use crate::util::host_network::AddressScope;
+use crate::util::named_enum::named_enum;
+
+stats_table! {
+    /// Lists are separated by commas. An empty list and a missing address are `none`.
+    struct SetupStats {
+        silenced_checks: String,
+        setting_conflicts: String,
+        /// The least protected TCP listener that other hosts can reach.
+        exposed_address: String,
+        exposure: Option<Exposure> = "exposed_",
+        exposed_udp_port: Option<u16>,
+        exposed_udp_scope: Option<AddressScope>,
+    }
+
+    #[derive(Copy)]
+    struct Exposure {
+        scope: AddressScope,
+        /// A client needs a password or a certificate before it can read every key.
+        is_authenticated: bool = "auth",
+        is_encrypted: bool = "tls",
+        /// No ACL keeps the clients of this listener from flushing the whole cache.
+        is_flush_open: bool = "flush_all",
+    }
+
+    struct CertificateValidity {
+        /// Unix times. Older servers do not report the start.
+        starts: Option<i64> = "tls_certificate_starts",
+        ends: i64 = "tls_certificate_ends",
+    }
+}
+
+named_fields!(AddressScope);
+
+named_enum! {
+    /// A setting that has no effect, although larderd accepts it.
+    pub(crate) enum SettingConflict {
+        PolicyWithoutEviction = "policy_without_eviction",
+        S3FifoWithoutQueues = "s3fifo_without_queues",
+        TemporaryTtlWithVolatileTtl = "temporary_ttl_with_volatile_ttl",
+        GrowthFactorWithSlabSizes = "growth_factor_with_slab_sizes",
+        CompressionWithFlash = "compression_with_flash",
+    }
+}
+
+impl SetupStats {
+    /// Skips the names that a later release has added.
+    pub(crate) fn conflicts(&self) -> impl Iterator<Item = SettingConflict> {
+        let known = |name| {
+            SettingConflict::ALL
+                .into_iter()
+                .find(|it| it.name() == name)
+        };
+        self.setting_conflicts.split(',').filter_map(known)
+    }
+}

@@ -1,0 +1,509 @@
+//! Incidents and healthy workloads for the checks of misses and evictions, from sampled traffic.
+
+use super::{find, recent, settled, sizes};
+use crate::diagnosis::Severity::{Critical, Fine, Note, Warning};
+use crate::diagnosis::metrics::failures::{FailedShare, FailureMetrics, KindMetrics};
+use crate::diagnosis::metrics::table::KeyName;
+use crate::diagnosis::metrics::traffic::flushes::PrefixFlushes;
+use crate::diagnosis::metrics::traffic::{KeyGroup, Rates, TrafficMetrics};
+use crate::diagnosis::metrics::trends::HitRatioDrop;
+use crate::diagnosis::{ServerMetrics, ServerSettings, Severity, SlabClassMetrics};
+use crate::stats::failures::FailureKind;
+use crate::stats::recent::RecentCounter::{
+    Evictions, GetHits, GetMisses, StoreExpired, StoreNoMemory,
+};
+use crate::store::miss_cause::MissCause;
+
+/// The rates of a cache-aside application with 1,000 gets per second.
+fn rates(hit_percent: u32) -> Rates {
+    let hits = f64::from(10 * hit_percent);
+    Rates {
+        get_samples: 500,
+        hits,
+        misses: 1000.0 - hits,
+        sets: 1000.0 - hits,
+        value_size: 500.0,
+        ttl_s: 3600.0,
+        ..Rates::default()
+    }
+}
+
+/// A server whose only prefix is `shop`, with its earlier and its current hit ratio.
+fn server(before: u32, now: u32, cause: MissCause) -> ServerMetrics {
+    let mut total = KeyGroup {
+        now: rates(now),
+        before: Some(rates(before)),
+        ..KeyGroup::default()
+    };
+    total.causes[cause as usize] = 50;
+    let shop = KeyGroup {
+        prefix: Some(KeyName::new("shop")),
+        ..total.clone()
+    };
+    settled().with(|it| {
+        it.events[GetHits] = recent(u64::from(now) * 3000);
+        it.events[GetMisses] = recent(u64::from(100 - now) * 3000);
+        it.trends.hit_ratio_drop = (before >= now + 10).then_some(HitRatioDrop {
+            before: before.into(),
+            now: now.into(),
+            since_s: 40,
+            gets_before: 1000.0,
+            gets: 1000.0,
+        });
+        it.traffic = Some(TrafficMetrics {
+            total,
+            prefixes: vec![shop],
+            ..TrafficMetrics::default()
+        });
+        it.trends.minute_hit_percent = Some(now.into());
+        it.trends.misses_before_drop = Some(rates(before).misses);
+    })
+}
+
+fn traffic(metrics: &mut ServerMetrics) -> &mut TrafficMetrics {
+    metrics.traffic.as_mut().unwrap()
+}
+
+fn hide_keys(metrics: &mut ServerMetrics) {
+    traffic(metrics).prefixes.clear();
+    traffic(metrics).flushes.clear();
+}
+
+#[track_caller]
+fn expect(metrics: &ServerMetrics, check: &str, severity: Severity, words: &[&str]) {
+    let found = find(metrics, check).expect("a diagnosis");
+    let text = format!("{}: {}", found.seen, found.advice);
+    assert_eq!(found.severity, severity, "{text}");
+    assert!(words.iter().all(|word| text.contains(word)), "{text}");
+}
+
+#[test]
+fn repeated_prefix_flushes_are_an_incident_and_a_single_one_is_not() {
+    for (count, severity, words) in [
+        (41, Critical, "for `shop:` is sent 60 times a minute"),
+        (1, Note, "the hit ratio is recovering"),
+    ] {
+        let mut metrics = server(99, 30, MissCause::FlushPrefix);
+        let flushes = PrefixFlushes {
+            prefix: Some(KeyName::new("shop:")),
+            count,
+            first_s: 40,
+            last_s: 0,
+            client: "192.0.2.7:5".to_owned(),
+        };
+        traffic(&mut metrics).flush_total = Some(flushes.clone());
+        traffic(&mut metrics).flushes = vec![flushes];
+        expect(&metrics, "hits", severity, &[words, "from 192.0.2.7:5"]);
+        hide_keys(&mut metrics);
+        assert!(!find(&metrics, "hits").unwrap().seen.contains("shop"));
+    }
+}
+
+#[test]
+fn evictions_name_the_writer_as_soon_as_they_do_harm() {
+    for (now, check) in [(94, "evictions"), (85, "hits")] {
+        let mut metrics = server(99, now, MissCause::Evicted);
+        metrics.events[Evictions] = recent(5000);
+        let export = KeyGroup {
+            prefix: Some(KeyName::new("export")),
+            now: Rates {
+                sets: 150.0,
+                value_size: 20_000.0,
+                no_ttl_percent: 100.0,
+                ..Rates::default()
+            },
+            before: Some(Rates::default()),
+            set_client: Some("192.0.2.7".to_owned()),
+            ..KeyGroup::default()
+        };
+        traffic(&mut metrics).prefixes.push(export);
+        let words = [
+            "`export`",
+            "192.0.2.7",
+            "never read",
+            "is new",
+            "no TTL",
+            "stop storing",
+        ];
+        expect(&metrics, check, Warning, &words);
+    }
+    let mut metrics = server(99, 60, MissCause::Evicted);
+    traffic(&mut metrics).prefixes[0].now.value_size = 5000.0;
+    expect(
+        &metrics,
+        "hits",
+        Warning,
+        &["`shop`", "grew from 500 B", "shrink"],
+    );
+}
+
+#[test]
+fn evictions_with_a_steady_hit_ratio_are_no_warning() {
+    let mut metrics = server(85, 85, MissCause::Evicted);
+    metrics.events[Evictions] = recent(45_000);
+    metrics.events[GetHits].total = 1_000_000;
+    metrics.sizing.sizes = sizes([70.0, 85.0, 95.0]);
+    metrics.classes = vec![SlabClassMetrics {
+        evicted: 45_000,
+        evicted_age_s: 10,
+        ..SlabClassMetrics::default()
+    }];
+    expect(&metrics, "evictions", Note, &["`shop`", "raise -m"]);
+    expect(&metrics, "hits", Fine, &[]);
+}
+
+#[test]
+fn a_drop_of_one_prefix_names_its_shorter_ttl() {
+    let mut metrics = server(99, 95, MissCause::Expired);
+    let shop = &mut traffic(&mut metrics).prefixes[0];
+    shop.now = Rates {
+        get_samples: 25,
+        hits: 10.0,
+        misses: 40.0,
+        sets: 40.0,
+        ttl_s: 2.0,
+        ..Rates::default()
+    };
+    expect(
+        &metrics,
+        "hits",
+        Warning,
+        &["of `shop` fell", "TTL of 2 s instead of 3,600 s"],
+    );
+    traffic(&mut metrics).prefixes[0].causes = Default::default();
+    expect(
+        &metrics,
+        "hits",
+        Warning,
+        &["of `shop` fell", "unexplained"],
+    );
+}
+
+#[test]
+fn a_small_drop_of_one_prefix_needs_a_shorter_ttl_as_evidence() {
+    for (ttl_s, severity) in [(3600.0, Fine), (2.0, Warning)] {
+        let mut metrics = server(99, 97, MissCause::Expired);
+        traffic(&mut metrics).prefixes[0].now = Rates {
+            get_samples: 50,
+            hits: 80.0,
+            misses: 20.0,
+            sets: 20.0,
+            ttl_s,
+            ..Rates::default()
+        };
+        expect(&metrics, "hits", severity, &[]);
+    }
+}
+
+#[test]
+fn a_steady_low_hit_ratio_is_judged_by_its_cause() {
+    for (percent, cause, severity) in [
+        (40, MissCause::Expired, Note),
+        (5, MissCause::Expired, Warning),
+        (40, MissCause::Deleted, Note),
+        (5, MissCause::Deleted, Warning),
+        (60, MissCause::Evicted, Note),
+        (20, MissCause::Evicted, Warning),
+        (40, MissCause::NewKey, Note),
+        (0, MissCause::NewKey, Warning),
+    ] {
+        expect(
+            &server(percent, percent, cause),
+            "hits",
+            severity,
+            &["`shop`"],
+        );
+    }
+    let mut absent = server(0, 0, MissCause::Unwritten);
+    traffic(&mut absent).prefixes[0].now.sets = 0.0;
+    expect(&absent, "hits", Note, &["`shop` that nobody stores"]);
+    let mut cold = server(5, 5, MissCause::NewKey);
+    cold.general.uptime_s = 60;
+    expect(&cold, "hits", Note, &["the server started"]);
+    let mut stuck = server(0, 0, MissCause::NewKey);
+    stuck.general.uptime_s = 120;
+    expect(&stuck, "hits", Warning, &["had never been stored"]);
+}
+
+#[test]
+fn fewer_hits_beside_the_same_misses_are_no_warning() {
+    let mut metrics = server(90, 40, MissCause::Expired);
+    metrics.trends.hit_ratio_drop.as_mut().unwrap().gets = 150.0;
+    traffic(&mut metrics).prefixes.clear();
+    expect(&metrics, "hits", Note, &["have not risen"]);
+}
+
+/// `shop` hits as before, and a new prefix adds 800 misses per second.
+fn with_new_prefix(sets: f64) -> ServerMetrics {
+    let mut metrics = server(99, 55, MissCause::NewKey);
+    metrics.trends.hit_ratio_drop.as_mut().unwrap().gets = 1800.0;
+    let traffic = traffic(&mut metrics);
+    traffic.prefixes[0].now = rates(99);
+    traffic.total.now = Rates {
+        misses: 810.0,
+        sets: 10.0 + sets,
+        ..rates(99)
+    };
+    traffic.prefixes.push(KeyGroup {
+        prefix: Some(KeyName::new("revoked")),
+        now: Rates {
+            misses: 800.0,
+            sets,
+            ..rates(0)
+        },
+        before: Some(Rates::default()),
+        ..traffic.total.clone()
+    });
+    metrics
+}
+
+#[test]
+fn lookups_of_absent_keys_are_a_note_unless_other_keys_suffer() {
+    let mut hidden = with_new_prefix(0.0);
+    expect(
+        &hidden,
+        "hits",
+        Note,
+        &["`revoked` keys that nobody stores"],
+    );
+    hide_keys(&mut hidden);
+    expect(&hidden, "hits", Note, &["keys that nobody stores"]);
+    let changes: [fn(&mut TrafficMetrics); 3] = [
+        |used_to_hit| used_to_hit.prefixes[1].before = Some(rates(99)),
+        |replaced| replaced.prefixes[0].now.hits = 100.0,
+        |others_miss| others_miss.total.now.misses += 200.0,
+    ];
+    for change in changes {
+        let mut metrics = with_new_prefix(0.0);
+        change(traffic(&mut metrics));
+        expect(&metrics, "hits", Warning, &[]);
+    }
+}
+
+#[test]
+fn new_keys_that_are_stored_after_a_miss_are_a_note_while_the_other_keys_hit_as_before() {
+    let added = || with_new_prefix(800.0);
+    let words = ["additional gets for `revoked` keys", "hits as before"];
+    expect(&added(), "hits", Note, &words);
+
+    let mut full = added();
+    full.events[Evictions] = recent(5000);
+    expect(&full, "hits", Note, &words);
+
+    let mut short_lived = added();
+    traffic(&mut short_lived).prefixes[1].causes[MissCause::Expired as usize] = 500;
+    expect(&short_lived, "hits", Note, &words);
+
+    let mut hidden = added();
+    hide_keys(&mut hidden);
+    expect(&hidden, "hits", Note, &["additional gets for keys"]);
+
+    let mut nested = added();
+    let all = traffic(&mut nested);
+    all.prefixes[0].now = all.total.now;
+    all.prefixes[1].prefix = Some(KeyName::new("shop:nonce"));
+    expect(&nested, "hits", Note, &["`shop:nonce` keys"]);
+    nested.trends.hit_ratio_drop = None;
+    assert!(find(&nested, "hits").unwrap().severity <= Note);
+}
+
+#[test]
+fn new_keys_within_an_existing_prefix_are_a_note_unless_they_evict() {
+    let mut metrics = with_new_prefix(800.0);
+    let all = traffic(&mut metrics);
+    all.prefixes.truncate(1);
+    all.prefixes[0].now = all.total.now;
+    expect(&metrics, "hits", Note, &["`shop` keys", "crawler"]);
+    metrics.events[Evictions] = recent(5000);
+    expect(&metrics, "hits", Warning, &["crawler"]);
+}
+
+#[test]
+fn new_keys_that_take_the_place_of_hits_are_a_warning() {
+    let changes: [fn(&mut TrafficMetrics); 4] = [
+        |replaced| replaced.prefixes[0].now.hits = 100.0,
+        |timestamp| timestamp.prefixes[1].before = Some(rates(99)),
+        |evicted| evicted.prefixes[1].causes[MissCause::Evicted as usize] = 500,
+        |others_evicted| {
+            others_evicted.total.now.misses += 900.0;
+            others_evicted.prefixes[0].now.misses += 900.0;
+            others_evicted.prefixes[0].causes[MissCause::Evicted as usize] = 500;
+        },
+    ];
+    for change in changes {
+        let mut metrics = with_new_prefix(800.0);
+        change(traffic(&mut metrics));
+        expect(&metrics, "hits", Warning, &[]);
+    }
+}
+
+#[test]
+fn the_exact_get_rate_tells_a_partial_deploy_from_added_traffic() {
+    // The samples show no loss, and the last ten seconds had no more gets than before the drop.
+    for (minute_gets, severity) in [(1000.0, Warning), (1800.0, Note)] {
+        let mut metrics = with_new_prefix(800.0);
+        metrics.trends.hit_ratio_drop.as_mut().unwrap().gets = 1000.0;
+        metrics.trends.minute_gets = Some(minute_gets);
+        expect(&metrics, "hits", severity, &["`revoked`"]);
+    }
+}
+
+#[test]
+fn a_loss_of_hits_within_the_sampling_error_is_no_replacement() {
+    for (get_samples, severity) in [(30, Note), (3000, Warning)] {
+        let mut metrics = with_new_prefix(800.0);
+        traffic(&mut metrics).total.now.get_samples = get_samples;
+        traffic(&mut metrics).prefixes[0].now.hits = 550.0;
+        expect(&metrics, "hits", severity, &["`revoked`"]);
+    }
+}
+
+#[test]
+fn a_cache_that_evicts_is_not_warming_up() {
+    for sets in [0.0, 20.0, 1000.0] {
+        let mut metrics = server(0, 0, MissCause::NewKey);
+        metrics.general.uptime_s = 5;
+        traffic(&mut metrics).prefixes[0].now.sets = sets;
+        expect(&metrics, "hits", Note, &["the server started"]);
+        metrics.events[Evictions] = recent(100);
+        expect(&metrics, "hits", Warning, &[]);
+        assert!(!find(&metrics, "hits").unwrap().advice.contains("node list"));
+    }
+}
+
+#[test]
+fn an_outgrown_cache_is_told_how_much_memory_it_needs() {
+    let mut metrics = server(99, 60, MissCause::Evicted);
+    metrics.sizing.sizes = sizes([40.0, 60.0, 99.0]);
+    metrics.sizing.sizes[2].memory = 128 << 20;
+    expect(
+        &metrics,
+        "hits",
+        Warning,
+        &["working set no longer fits", "raise -m", "128 MiB"],
+    );
+}
+
+#[test]
+fn writes_that_fail_or_expire_at_once_give_one_warning() {
+    let mut expired = server(99, 60, MissCause::Expired);
+    expired.events[StoreExpired] = recent(1000);
+    traffic(&mut expired).prefixes[0].now.ttl_s = 0.0;
+    expect(&expired, "hits", Warning, &["`shop`", "Unix time"]);
+    expect(&expired, "stores", Note, &[]);
+
+    let mut malformed = with_new_prefix(0.0);
+    let share = FailedShare {
+        period_s: 60,
+        requests: 120_000,
+        failed: 18_000,
+    };
+    let kind = KindMetrics {
+        kind: FailureKind::Malformed,
+        count: share.failed,
+        short_count: share.failed,
+        ..KindMetrics::default()
+    };
+    malformed.failures = Some(FailureMetrics {
+        long: share,
+        short: share,
+        kinds: vec![kind],
+    });
+    expect(&malformed, "failures", Warning, &[]);
+    expect(&malformed, "hits", Note, &["writes are rejected"]);
+}
+
+#[test]
+fn less_memory_is_advised_only_after_an_hour_and_without_growth() {
+    for (uptime_s, sets, severity) in [(3599, 1.0, Fine), (3600, 1.0, Note), (3600, 100.0, Fine)] {
+        let mut metrics = server(99, 99, MissCause::NewKey);
+        metrics.general.uptime_s = uptime_s;
+        metrics.general.memory_limit = 64 << 20;
+        metrics.sizing.sizes = sizes([99.0, 99.0, 99.0]);
+        traffic(&mut metrics).total.now.sets = sets;
+        expect(&metrics, "size", severity, &[]);
+    }
+}
+
+#[test]
+fn evictions_are_blamed_on_disabled_page_moves_if_another_class_holds_the_memory() {
+    let mut metrics = server(99, 10, MissCause::Evicted);
+    metrics.events[Evictions] = recent(5000);
+    let class = |id, memory_bytes, evicted| SlabClassMetrics {
+        id,
+        memory_bytes,
+        item_bytes: memory_bytes,
+        evicted,
+        ..SlabClassMetrics::default()
+    };
+    metrics.classes = vec![class(9, 60 << 20, 0), class(17, 1 << 20, 5000)];
+    for slab_automove in [false, true] {
+        metrics.settings = Some(ServerSettings {
+            eviction: true,
+            slab_reassign: true,
+            slab_automove,
+            ..ServerSettings::default()
+        });
+        if !slab_automove {
+            let words = ["MiB are stuck in slab class 9", "while slab class 17"];
+            expect(&metrics, "hits", Critical, &words);
+        }
+        let advice = find(&metrics, "hits").unwrap().advice;
+        assert_eq!(
+            advice.contains("slabs automove 1"),
+            !slab_automove,
+            "{advice}"
+        );
+    }
+}
+
+#[test]
+fn expired_keys_that_nobody_stores_any_more_point_to_their_writer() {
+    let mut metrics = server(99, 60, MissCause::Expired);
+    expect(&metrics, "hits", Warning, &["use longer TTLs"]);
+    traffic(&mut metrics).prefixes[0].now.sets = 0.0;
+    expect(&metrics, "hits", Warning, &["`shop`", "is still running"]);
+
+    // The misses count as unwritten after 30 seconds, and a small prefix may have no attributed misses at all.
+    for unwritten in [50, 0] {
+        let mut causes = [0; MissCause::ALL.len()];
+        causes[MissCause::Unwritten as usize] = unwritten;
+        let all = traffic(&mut metrics);
+        all.total.causes = causes;
+        all.prefixes[0].causes = causes;
+        all.prefixes[0].before_set_client = Some("192.0.2.7".to_owned());
+        let words = [
+            "probably expired",
+            "TTL of 3,600 s",
+            "192.0.2.7",
+            "is still running",
+        ];
+        expect(&metrics, "hits", Warning, &words);
+    }
+}
+
+#[test]
+fn out_of_memory_errors_name_the_values_that_never_expire() {
+    let mut metrics = server(99, 99, MissCause::NewKey);
+    metrics.events[StoreNoMemory] = recent(500);
+    metrics.settings = Some(ServerSettings {
+        eviction: false,
+        ..ServerSettings::default()
+    });
+    assert!(!find(&metrics, "stores").unwrap().seen.contains("TTL"));
+    traffic(&mut metrics).prefixes[0].now.no_ttl_percent = 100.0;
+    expect(
+        &metrics,
+        "stores",
+        Critical,
+        &["`shop` values", "without a TTL"],
+    );
+
+    // Once the cache is full, no write succeeds.
+    let all = traffic(&mut metrics);
+    all.prefixes[0].before = Some(all.prefixes[0].now);
+    all.prefixes[0].now = Rates::default();
+    all.total.now = Rates::default();
+    let words = ["(-M)", "without a TTL", "give the `shop` values a TTL"];
+    expect(&metrics, "stores", Critical, &words);
+}
