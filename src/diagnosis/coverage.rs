@@ -3,7 +3,7 @@
 //! This is not one of the checks, because it must not be silenced. Only the client needs it: the daemon can always
 //! read its own stats.
 
-use super::{Diagnoses, Diagnosis, Severity, UNCHECKED};
+use super::{Diagnoses, Diagnosis, Severity, Topic};
 
 /// Why some of the input of the checks is missing.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -30,7 +30,8 @@ impl CoverageGap {
 
 pub(super) fn report(gaps: &[CoverageGap], diagnoses: &mut Vec<Diagnosis>) {
     let mut out = Diagnoses {
-        subject: UNCHECKED,
+        subject: "unchecked",
+        topic: Topic::Unchecked,
         diagnoses,
     };
     let meaning = "such a problem can exist without being reported";

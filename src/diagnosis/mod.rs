@@ -5,28 +5,30 @@
 //! doctor` and the admin page always agree. The checks are pure functions that use no socket, file or clock, and a
 //! check whose inputs are unknown reports nothing.
 //!
-//! `metrics/` parses the stats, `checks/` has the checks, and `cost.rs` adds to each fix whether
-//! it needs a restart. `coverage.rs` reports what could not be checked, and `verdict.rs` sums up the diagnoses.
-//! The alerts in `packaging/prometheus` name the check that they mirror, and `tests/alerts.rs`
-//! compares their thresholds. Start reading at [`CHECKS`].
+//! ```text
+//! workers -> collector.rs -> metrics/ -> `stats` -> metrics/ -> checks/ -> fix.rs, coverage.rs, verdict.rs
+//! ```
+//!
+//! The alerts in `packaging/prometheus` name the check that they mirror, and `tests/alerts.rs` compares their
+//! thresholds. Start reading at [`CHECKS`].
 
 mod checks;
 mod collector;
-mod cost;
 #[cfg(feature = "client")]
 mod coverage;
+pub(crate) mod fix;
 pub(crate) mod metrics;
 #[cfg(test)]
 mod tests;
 mod verdict;
 
-#[cfg(feature = "client")]
-pub(crate) use crate::config::flags::silence::CHECK_NAMES;
+pub(crate) use crate::config::flags::silence::CheckName;
 use crate::util::named_enum::named_enum;
 pub(crate) use checks::CHECKS;
 pub(crate) use collector::Collector;
 #[cfg(feature = "client")]
 pub(crate) use coverage::CoverageGap;
+use fix::{Fix, Goal};
 pub(crate) use metrics::ServerMetrics;
 pub(crate) use metrics::classes::SlabClassMetrics;
 pub(crate) use metrics::settings::ServerSettings;
@@ -47,39 +49,55 @@ named_enum! {
     }
 }
 
+named_enum! {
+    /// A tile of the dashboard. The names are also the keys of `CHARTS` in its script.
+    pub(crate) enum Tile {
+        Requests = "requests",
+        Hits = "hits",
+        Latency = "latency",
+        Errors = "errors",
+        Memory = "memory",
+        Items = "items",
+        Evictions = "evictions",
+        Connections = "connections",
+        Traffic = "traffic",
+        Cpu = "cpu",
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Diagnosis {
     pub(crate) severity: Severity,
     /// The name of the check that produced this diagnosis.
     pub(crate) subject: &'static str,
+    pub(crate) topic: Topic,
     /// What was observed, including the measured values.
     pub(crate) seen: String,
     /// Why it matters. Empty for [`Severity::Fine`].
     pub(crate) meaning: &'static str,
     /// The suggested fix. Empty for [`Severity::Fine`].
-    pub(crate) advice: String,
+    pub(crate) fix: Fix,
     /// The severity of a problem whose check is silenced. `severity` is then [`Severity::Note`].
     pub(crate) silenced: Option<Severity>,
 }
 
-/// The subject of the diagnoses that say which symptoms could not be checked.
-const UNCHECKED: &str = "unchecked";
-
-/// Checks that examine the configuration, and so never indicate an ongoing incident.
-const SETTING_CHECKS: [&str; 6] = [
-    "access",
-    "udp",
-    "files",
-    "settings",
-    "conflicts",
-    "compression",
-];
-
-/// Checks whose notes suggest an optimization, rather than report something that has happened.
-const TUNING_CHECKS: [&str; 4] = ["size", "slabs", "shards", "threads"];
-
-/// Checks that see only the requests that were served. A perfect hit ratio means nothing while the others fail.
-const TRAFFIC_CHECKS: [&str; 4] = ["hits", "load", "latency", "size"];
+/// What a check examines, which decides the [`Rank`] of its diagnoses.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Topic {
+    Symptom,
+    /// A symptom in the requests that were served. A perfect hit ratio means nothing while the others fail.
+    Traffic,
+    /// Its notes suggest an optimization, rather than report something that has happened.
+    Tuning,
+    /// Tuning that is based on the requests that were served.
+    Sizing,
+    /// The configuration, which never indicates an ongoing incident.
+    Setting,
+    /// A setting whose critical diagnosis means that it has been reached, which is an incident.
+    Limit,
+    /// Something that cannot be checked from here.
+    Unchecked,
+}
 
 /// The groups in which diagnoses are listed, in their order.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -96,38 +114,34 @@ enum Rank {
 impl Diagnosis {
     /// The diagnosis of a server whose stats could not be read at all.
     #[cfg(feature = "client")]
-    pub(crate) fn of_unreadable_server(seen: String, meaning: &'static str, advice: &str) -> Self {
+    pub(crate) fn of_unreadable_server(seen: String, meaning: &'static str, fix: &str) -> Self {
         Self {
             severity: Severity::Critical,
             subject: "server",
+            topic: Topic::Symptom,
             seen,
             meaning,
-            advice: advice.to_owned(),
+            fix: fix.into(),
             silenced: None,
         }
     }
 
-    fn rank(&self) -> Rank {
-        let is_setting = SETTING_CHECKS.contains(&self.subject);
-        match self.severity {
-            // The limit on open files is a setting, but reaching it is an incident.
-            Severity::Critical if self.subject == "files" => Rank::Incident,
-            Severity::Warning | Severity::Critical if is_setting => Rank::RiskySetting,
-            Severity::Warning | Severity::Critical => Rank::Incident,
-            Severity::Note if self.silenced.is_some() => Rank::Silenced,
-            Severity::Note if self.subject == UNCHECKED => Rank::Unchecked,
-            Severity::Note if is_setting || TUNING_CHECKS.contains(&self.subject) => {
-                Rank::Suggestion
-            }
-            Severity::Note => Rank::Event,
-            Severity::Fine => Rank::Fine,
+    const fn rank(&self) -> Rank {
+        match (self.severity, self.topic) {
+            (Severity::Fine, _) => Rank::Fine,
+            _ if self.silenced.is_some() => Rank::Silenced,
+            (Severity::Note, Topic::Unchecked) => Rank::Unchecked,
+            (Severity::Note, Topic::Symptom | Topic::Traffic) => Rank::Event,
+            (Severity::Note, _) => Rank::Suggestion,
+            (_, Topic::Setting) | (Severity::Warning, Topic::Limit) => Rank::RiskySetting,
+            _ => Rank::Incident,
         }
     }
 
     /// Whether this says that the traffic is healthy, or even that the cache has memory to spare.
     fn is_reassurance(&self) -> bool {
-        let is_spare_memory = self.subject == "size" && self.advice.starts_with("lower -m");
-        is_spare_memory || self.severity == Severity::Fine && TRAFFIC_CHECKS.contains(&self.subject)
+        matches!(self.topic, Topic::Traffic | Topic::Sizing)
+            && (self.severity == Severity::Fine || self.fix.goal == Some(Goal::ReleaseMemory))
     }
 }
 
@@ -135,7 +149,9 @@ impl Diagnosis {
 pub(crate) fn examine(metrics: &ServerMetrics) -> Vec<Diagnosis> {
     let mut diagnoses = run_checks(metrics);
     // This comes before silencing, because a silenced incident distorts the traffic too.
-    let has_incident = diagnoses.iter().any(|it| it.rank() == Rank::Incident);
+    let has_incident = diagnoses
+        .iter()
+        .any(|it| matches!(it.rank(), Rank::Incident | Rank::Unchecked));
     #[cfg(feature = "client")]
     let has_incident = has_incident || metrics.gaps.iter().any(CoverageGap::may_hide_incident);
     if has_incident {
@@ -143,7 +159,7 @@ pub(crate) fn examine(metrics: &ServerMetrics) -> Vec<Diagnosis> {
     }
     for diagnosis in &mut diagnoses {
         let is_silenced = metrics.silenced.iter().any(|it| it == diagnosis.subject);
-        if is_silenced && diagnosis.severity > Severity::Note {
+        if is_silenced && diagnosis.rank() <= Rank::Unchecked {
             diagnosis.silenced = Some(diagnosis.severity);
             diagnosis.severity = Severity::Note;
         }
@@ -156,19 +172,19 @@ pub(crate) fn examine(metrics: &ServerMetrics) -> Vec<Diagnosis> {
 
 fn run_checks(metrics: &ServerMetrics) -> Vec<Diagnosis> {
     let mut diagnoses = Vec::new();
-    for &(subject, check) in CHECKS {
-        let diagnoses = &mut diagnoses;
-        check(metrics, &mut Diagnoses { subject, diagnoses });
+    for check in CHECKS {
+        let mut out = Diagnoses {
+            subject: check.name.name(),
+            topic: check.topic,
+            diagnoses: &mut diagnoses,
+        };
+        (check.run)(metrics, &mut out);
     }
     // Append to each fix whether it needs a reload or a restart. These hints apply only to larderd, so they are omitted
     // for memcached. The Prometheus alerts do not include them either.
     if metrics.is_larderd {
-        let topology = match metrics.cluster.pair {
-            Some(_) => cost::Topology::Pair,
-            None => cost::Topology::Other,
-        };
         for diagnosis in &mut diagnoses {
-            diagnosis.advice += &cost::cost(&diagnosis.advice, topology);
+            diagnosis.fix.append_cost(metrics.cluster.pair.is_some());
         }
     }
     diagnoses
@@ -177,10 +193,26 @@ fn run_checks(metrics: &ServerMetrics) -> Vec<Diagnosis> {
 /// Collects the diagnoses of one check.
 pub(crate) struct Diagnoses<'a> {
     subject: &'static str,
+    topic: Topic,
     diagnoses: &'a mut Vec<Diagnosis>,
 }
 
 impl Diagnoses<'_> {
+    /// The warnings and critical diagnoses of all checks so far.
+    fn problems(&self) -> impl Iterator<Item = &Diagnosis> {
+        self.diagnoses
+            .iter()
+            .filter(|it| it.severity > Severity::Note)
+    }
+
+    fn has_warning_of(&self, check: CheckName) -> bool {
+        self.problems().any(|it| it.subject == check.name())
+    }
+
+    fn has_warning_to(&self, goal: Goal) -> bool {
+        self.problems().any(|it| it.fix.goal == Some(goal))
+    }
+
     fn fine(&mut self, seen: impl Into<String>) {
         self.add(Severity::Fine, seen, "", "");
     }
@@ -190,14 +222,15 @@ impl Diagnoses<'_> {
         severity: Severity,
         seen: impl Into<String>,
         meaning: &'static str,
-        advice: impl Into<String>,
+        fix: impl Into<Fix>,
     ) {
         self.diagnoses.push(Diagnosis {
             severity,
             subject: self.subject,
+            topic: self.topic,
             seen: seen.into(),
             meaning,
-            advice: advice.into(),
+            fix: fix.into(),
             silenced: None,
         });
     }

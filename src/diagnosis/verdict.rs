@@ -1,6 +1,6 @@
 //! The verdict: one line that sums up a server's diagnoses.
 
-use super::{Diagnosis, Severity, UNCHECKED};
+use super::{Diagnosis, Rank, Severity};
 
 /// The variants are ordered by urgency.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -40,7 +40,7 @@ impl VerdictState {
 }
 
 fn is_incomplete(diagnoses: &[Diagnosis]) -> bool {
-    diagnoses.iter().any(|it| it.subject == UNCHECKED)
+    diagnoses.iter().any(|it| it.rank() == Rank::Unchecked)
 }
 
 #[cfg(feature = "client")]

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::html::Section;
-use super::tiles::Tile;
 use crate::admin::state::Phase;
-use crate::diagnosis::{self, Diagnosis, Severity, VerdictState};
+use crate::diagnosis::fix::FixSetting;
+use crate::diagnosis::{self, CHECKS, Diagnosis, Severity, Tile, VerdictState};
 use crate::process_facts::ProcessInfo;
 use crate::report::units::counted;
 use crate::report::{List, lists};
@@ -90,7 +90,9 @@ impl Checkup {
     /// The severity of the worst problem that affects a tile.
     pub(super) fn severity_of(&self, tile: Tile) -> Severity {
         let affects = |problem: &&Diagnosis| {
-            affected_tiles(problem.subject).is_some_and(|tiles| tiles.contains(&tile))
+            CHECKS
+                .iter()
+                .any(|check| check.name.name() == problem.subject && check.tiles.contains(&tile))
         };
         let severities = self.problems().filter(affects).map(|it| it.severity);
         severities.max().unwrap_or(Severity::Fine)
@@ -144,30 +146,13 @@ pub(super) const fn symbol(severity: Severity) -> &'static str {
     }
 }
 
-/// The tiles that show the harm that a check reports. Returns `None` for an unknown check; a test ensures that every
-/// check is listed.
-fn affected_tiles(check: &str) -> Option<&'static [Tile]> {
-    use Tile::{Connections, Cpu, Errors, Evictions, Hits, Latency, Memory, Requests};
-    Some(match check {
-        "failures" | "logins" | "stores" => &[Errors],
-        "hits" | "restart" => &[Hits],
-        "latency" | "waiting" => &[Latency],
-        "stalls" | "threads" | "shards" => &[Latency, Cpu],
-        "bandwidth" | "load" | "contention" => &[Requests],
-        "connections" | "reuse" | "files" => &[Connections],
-        "evictions" => &[Evictions, Memory],
-        "memory" | "size" | "compression" | "conflicts" | "slabs" => &[Memory],
-        // No tile measures what these checks examine.
-        "access" | "udp" | "settings" | "watchers" | "certificate" | "snapshot" | "flash" => &[],
-        // The header has its own summary of the nodes or the pair.
-        "cluster" | "copies" | "pair" => &[],
-        _ => return None,
-    })
-}
-
 fn section<'d>(list: &'static List, diagnoses: impl Iterator<Item = &'d Diagnosis>) -> Section {
+    let mut memory_rows = Vec::new();
     let report = report(|out| {
         for (index, diagnosis) in diagnoses.enumerate() {
+            if diagnosis.fix.settings.contains(&FixSetting::Memory) {
+                memory_rows.push(index.to_string());
+            }
             let mut out = out.row("", index);
             let severity = match diagnosis.silenced {
                 Some(_) => "silenced",
@@ -176,12 +161,15 @@ fn section<'d>(list: &'static List, diagnoses: impl Iterator<Item = &'d Diagnosi
             out.add("severity", severity);
             out.add("finding", diagnosis.seen.as_str());
             out.add("effect", diagnosis.meaning);
-            out.add("advice", diagnosis.advice.as_str());
+            out.add("advice", diagnosis.fix.text.as_str());
             out.add("check", diagnosis.subject);
         }
     });
     // No column is a time, so the current time is irrelevant.
-    Section::new(list, &report, &report.rows(""), 0)
+    Section {
+        memory_rows,
+        ..Section::new(list, &report, &report.rows(""), 0)
+    }
 }
 
 #[cfg(test)]
@@ -196,19 +184,19 @@ mod tests {
             subject,
             seen: format!("seen by {subject}"),
             meaning: "it matters",
-            advice: "fix it".to_owned(),
+            fix: "fix it".into(),
+            topic: diagnosis::Topic::Symptom,
         });
         Checkup(diagnoses.collect())
     }
 
     #[test]
-    fn every_check_is_mapped_to_its_tiles() {
-        for (check, _) in diagnosis::CHECKS {
-            assert!(
-                affected_tiles(check).is_some(),
-                "add `{check}` to `affected_tiles`"
-            );
-        }
+    fn a_fix_that_changes_the_memory_limit_links_to_its_form() {
+        let mut checkup = checkup(&[("hits", Warning), ("memory", Warning)]);
+        checkup.0[1].fix = FixSetting::Memory.into();
+        let html = checkup.problem_section().to_string();
+        assert_eq!(html.matches("#changes").count(), 1);
+        assert!(html.contains(r##"-m. <a href="#changes">"##), "{html}");
     }
 
     #[test]

@@ -53,13 +53,6 @@ fn prose(text: &str) -> String {
     parts.collect()
 }
 
-/// Converts a suggested fix to HTML, with links to the form that changes the memory limit.
-fn advice(text: &str) -> String {
-    let link =
-        |html: String, words| html.replace(words, &format!(r##"<a href="#changes">{words}</a>"##));
-    ["raise -m", "lower -m"].into_iter().fold(prose(text), link)
-}
-
 /// One section of the admin page: a heading and a table.
 pub(super) struct Section {
     pub(super) list: &'static List,
@@ -70,6 +63,8 @@ pub(super) struct Section {
     pub(super) drawing: String,
     /// The rows are clients, and each gets a button that closes its connection.
     pub(super) can_close: bool,
+    /// The IDs of the rows whose fix gets a link to the form that changes the memory limit.
+    pub(super) memory_rows: Vec<String>,
     pub(super) table: Table,
 }
 
@@ -86,6 +81,7 @@ impl Section {
             empty: list.empty,
             drawing: String::new(),
             can_close: false,
+            memory_rows: Vec::new(),
             table: list.table(rows, now_unix_s),
         }
     }
@@ -139,6 +135,9 @@ impl Display for Section {
                 };
                 write!(out, r#"<{begin} class="{}""#, class(column))?;
                 write_content(out, column, cell)?;
+                if column.definition.figure == "advice" && self.memory_rows.contains(&row.id) {
+                    out.write_str(r##". <a href="#changes">Change the limit now</a>"##)?;
+                }
                 write!(out, "</{end}>")?;
             }
             if self.can_close {
@@ -192,8 +191,9 @@ fn write_content(out: &mut Formatter<'_>, column: &TableColumn, cell: &Cell) -> 
         write!(out, " data-verbatim")?;
     }
     match (column.kind, cell.number) {
-        _ if column.definition.figure == "advice" => write!(out, ">{}", advice(cell.text())),
-        _ if column.definition.figure == "finding" => write!(out, ">{}", prose(cell.text())),
+        _ if matches!(column.definition.figure, "advice" | "finding") => {
+            write!(out, ">{}", prose(cell.text()))
+        }
         _ if matches!(column.definition.figure, "state" | "copies") => {
             let (tone, state) = node_state(cell.text());
             write!(out, r#"><span class="{tone}">{}</span>"#, Escaped(state))
@@ -240,13 +240,9 @@ mod tests {
     }
 
     #[test]
-    fn advice_has_code_and_links_to_the_setting() {
-        let html = advice("raise -m; then `systemctl reload <larderd>`");
-        let link = r##"<a href="#changes">raise -m</a>"##;
-        assert_eq!(
-            html,
-            format!("{link}; then <code>systemctl reload &lt;larderd&gt;</code>")
-        );
+    fn text_in_backticks_is_code() {
+        let html = prose("then `systemctl reload <larderd>`");
+        assert_eq!(html, "then <code>systemctl reload &lt;larderd&gt;</code>");
     }
 
     #[test]

@@ -232,7 +232,7 @@ mod tests {
 
     #[test]
     fn every_tile_has_a_chart() {
-        for tile in tiles::Tile::ALL {
+        for tile in crate::diagnosis::Tile::ALL {
             assert!(
                 SCRIPT.contains(&format!("\n    {}: [", tile.name())),
                 "{tile:?}"

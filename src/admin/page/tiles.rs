@@ -7,7 +7,7 @@ use super::PagePart;
 use super::diagnosis::{Checkup, symbol};
 use super::drawings::sparkline;
 use super::html::with_micro_sign;
-use crate::diagnosis::Severity;
+use crate::diagnosis::{Severity, Tile};
 use crate::report::units::{self, counted, short};
 use crate::session::Shared;
 use crate::stats::history::HistoryFigure::{
@@ -15,23 +15,6 @@ use crate::stats::history::HistoryFigure::{
     Refused, Sent, Sets, Used,
 };
 use crate::stats::history::{History, Point, Span};
-use crate::util::named_enum::named_enum;
-
-named_enum! {
-    /// The names are also the keys of `CHARTS` in the script.
-    pub(super) enum Tile {
-        Requests = "requests",
-        Hits = "hits",
-        Latency = "latency",
-        Errors = "errors",
-        Memory = "memory",
-        Items = "items",
-        Evictions = "evictions",
-        Connections = "connections",
-        Traffic = "traffic",
-        Cpu = "cpu",
-    }
-}
 
 /// The content of a tile.
 struct Reading {

@@ -3,7 +3,7 @@
 //! The parsers for command line, environment and configuration file are generated from these rows, as are the help, the
 //! man page, `--print-config` and `stats settings`. Start reading at `Setting`, which describes a row. The other files
 //! in this directory hold the rows by topic; `compatibility.rs` has the memcached options that are accepted but
-//! ignored.
+//! ignored, and `cost.rs` says what changing a setting costs.
 
 /// Builds the row for one field of [`Config`] from the value's placeholder in the help, a parser and a formatter.
 macro_rules! field {
@@ -99,6 +99,7 @@ macro_rules! stat_raw {
 
 mod cluster;
 mod compatibility;
+pub(crate) mod cost;
 mod flash;
 mod memory;
 mod network;

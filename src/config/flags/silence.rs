@@ -1,49 +1,52 @@
 //! The names that `--silence` accepts, in larderd and in `larder doctor`.
 
 use crate::config::value::{Result, or_expected};
+use crate::util::named_enum::named_enum;
 
-/// The names of the health checks, in alphabetical order. The checks themselves are in `diagnosis`, which this layer
-/// cannot import; a test there compares the two lists.
-pub(crate) const CHECK_NAMES: &[&str] = &[
-    "access",
-    "bandwidth",
-    "certificate",
-    "cluster",
-    "compression",
-    "conflicts",
-    "connections",
-    "contention",
-    "copies",
-    "evictions",
-    "failures",
-    "files",
-    "flash",
-    "hits",
-    "latency",
-    "load",
-    "logins",
-    "memory",
-    "pair",
-    "restart",
-    "reuse",
-    "settings",
-    "shards",
-    "size",
-    "slabs",
-    "snapshot",
-    "stalls",
-    "stores",
-    "threads",
-    "udp",
-    "waiting",
-    "watchers",
-];
+named_enum! {
+    /// The names of the checks, in alphabetical order. The compiler demands a row for each in `diagnosis/checks`.
+    pub(crate) enum CheckName {
+        Access = "access",
+        Bandwidth = "bandwidth",
+        Certificate = "certificate",
+        Cluster = "cluster",
+        Compression = "compression",
+        Conflicts = "conflicts",
+        Connections = "connections",
+        Contention = "contention",
+        Copies = "copies",
+        Evictions = "evictions",
+        Failures = "failures",
+        Files = "files",
+        Flash = "flash",
+        Hits = "hits",
+        Latency = "latency",
+        Load = "load",
+        Logins = "logins",
+        Memory = "memory",
+        Pair = "pair",
+        Restart = "restart",
+        Reuse = "reuse",
+        Settings = "settings",
+        Shards = "shards",
+        Size = "size",
+        Slabs = "slabs",
+        Snapshot = "snapshot",
+        Stalls = "stalls",
+        Stores = "stores",
+        Threads = "threads",
+        Udp = "udp",
+        Waiting = "waiting",
+        Watchers = "watchers",
+    }
+}
 
 /// Adds the checks in a comma-separated list to `silenced`, which stays sorted and free of duplicates.
 pub(super) fn add_checks(silenced: &mut Vec<String>, list: &str) -> Result<()> {
+    let all = CheckName::ALL.map(CheckName::name);
     for name in list.split(',').map(str::trim) {
-        let known = CHECK_NAMES.iter().find(|known| **known == name);
-        let names = CHECK_NAMES.join(", ");
+        let known = all.iter().find(|known| **known == name);
+        let names = all.join(", ");
         let name = or_expected(known, format!("the name of a check: {names}"))?;
         silenced.push((*name).to_owned());
     }

@@ -142,7 +142,10 @@ fn a_limit_above_the_memory_of_the_host_is_warned_of_as_by_larder_doctor() {
     let findings = diagnosis::examine(&facts);
     let finding = findings.iter().find(|finding| finding.subject == "memory");
     let finding = finding.unwrap();
-    let expected = format!("{}: {}; {}", finding.seen, finding.meaning, finding.advice);
+    let expected = format!(
+        "{}: {}; {}",
+        finding.seen, finding.meaning, finding.fix.text
+    );
     assert_eq!(warned(901), Some(expected));
     assert_eq!(warned(900), None);
     assert_eq!(memory_warning(1 << 40, 0), None);

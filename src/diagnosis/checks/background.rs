@@ -13,11 +13,11 @@ const DAY_S: u64 = 86_400;
 
 fn expiry(certificate: &CertificateValidity, now_unix_s: i64, out: &mut Diagnoses<'_>) {
     let meaning = "clients reject an expired certificate";
-    let advice = "replace the certificate file, then send SIGHUP";
+    let fix = "replace the certificate file, then send SIGHUP";
     let left_s = certificate.ends.abs_diff(now_unix_s);
     let left = duration_words(left_s);
     if certificate.ends <= now_unix_s {
-        return report! { out, Critical; "the TLS certificate expired {left} ago"; meaning; advice };
+        return report! { out, Critical; "the TLS certificate expired {left} ago"; meaning; fix };
     }
     // A short-lived certificate is renewed automatically, and always expires soon. It is overdue only near the end of
     // its lifetime, because some issuers wait for nine tenths of it.
@@ -31,9 +31,9 @@ fn expiry(certificate: &CertificateValidity, now_unix_s: i64, out: &mut Diagnose
         seen += &format!("; its lifetime is {}", duration_words(lifetime_s));
     }
     if left_s < critical_s {
-        out.add(Critical, seen, meaning, advice);
+        out.add(Critical, seen, meaning, fix);
     } else if left_s < warning_s {
-        out.add(Warning, seen, meaning, advice);
+        out.add(Warning, seen, meaning, fix);
     } else {
         out.fine(seen);
     }

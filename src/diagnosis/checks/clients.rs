@@ -3,22 +3,30 @@
 use super::miss_causes::sender;
 use super::{events, percent};
 use crate::diagnosis::Severity::{Critical, Note, Warning};
+use crate::diagnosis::fix::FixSetting::{
+    Backlog, ConnLimit, IdleTimeout, OpenFiles, WatcherBuffer,
+};
+use crate::diagnosis::fix::{Fix, fix};
 use crate::diagnosis::metrics::pressure::connections::TopHost;
 use crate::diagnosis::{Diagnoses, ServerMetrics};
 use crate::report::units::count;
 use crate::stats::recent::RecentCounter::{ConnectionsRefused, Logins, LoginsFailed};
 
 /// Suggests raising the open file limit, if it is below the connection limit.
-fn more_files(metrics: &ServerMetrics) -> Option<String> {
+fn more_files(metrics: &ServerMetrics) -> Option<Fix> {
     let files_max = metrics.process.as_ref()?.files_max?;
     // Leave headroom for listeners, epoll instances and the log.
     let wanted = (metrics.general.connections_max + 100).next_power_of_two();
-    (files_max < metrics.general.connections_max)
-        .then(|| format!("set LimitNOFILE={wanted} in the systemd unit, or use ulimit -n {wanted}"))
+    (files_max < metrics.general.connections_max).then(|| {
+        fix!(
+            "set {}={wanted} in the systemd unit, or use ulimit -n {wanted}",
+            OpenFiles
+        )
+    })
 }
 
-fn more_connections(metrics: &ServerMetrics) -> String {
-    more_files(metrics).unwrap_or_else(|| "raise -c".to_owned())
+fn more_connections(metrics: &ServerMetrics) -> Fix {
+    more_files(metrics).unwrap_or_else(|| fix!("raise {}", ConnLimit))
 }
 
 fn top_host(metrics: &ServerMetrics) -> Option<&TopHost> {
@@ -28,22 +36,23 @@ fn top_host(metrics: &ServerMetrics) -> Option<&TopHost> {
 /// An idle timeout is suggested if it would close this share of the connections, in percent.
 const IDLE_PERCENT_MIN: u64 = 20;
 
-/// Suggests how to get by with fewer connections, as a clause to append to a fix. Returns an empty string if the server
+/// Suggests how to get by with fewer connections, as a clause to append to a fix. Returns an empty one if the server
 /// does not count its idle connections.
-fn fewer_connections(metrics: &ServerMetrics) -> String {
+fn fewer_connections(metrics: &ServerMetrics) -> Fix {
     let Some(host) = top_host(metrics) else {
-        return String::new();
+        return Fix::default();
     };
     let idle = host.all_idle;
     let settings = metrics.settings.as_ref();
     let lacks_timeout = settings.is_some_and(|settings| settings.idle_timeout_s == 0);
     if lacks_timeout && percent(idle, host.all_open) >= IDLE_PERCENT_MIN {
-        format!(
-            ", or close the {} idle connections with -o idle_timeout=SECONDS",
-            count(idle)
+        let idle = count(idle);
+        fix!(
+            ", or close the {idle} idle connections with {}=SECONDS",
+            IdleTimeout
         )
     } else {
-        ", or make the clients' connection pools smaller".to_owned()
+        ", or make the clients' connection pools smaller".into()
     }
 }
 
@@ -125,9 +134,9 @@ impl Holder {
     }
 
     /// Combines the fix for the host, if there is one, with the fix that raises the limit.
-    fn fix_or(&self, raise: String) -> String {
+    fn fix_or(&self, raise: Fix) -> Fix {
         match &self.fix {
-            Some(fix) => format!("{fix}; or {raise}"),
+            Some(fix) => fix!("{fix}; or {}", raise),
             None => raise,
         }
     }
@@ -138,7 +147,9 @@ fn is_growing(metrics: &ServerMetrics) -> bool {
     top_host(metrics).is_some_and(|host| percent(host.growth, metrics.general.connections_max) >= 2)
 }
 
-const MORE_FILES: &str = "raise LimitNOFILE in the systemd unit, or use ulimit -n";
+fn raise_file_limit() -> Fix {
+    fix!("raise {} in the systemd unit, or use ulimit -n", OpenFiles)
+}
 
 /// Fewer dropped connection attempts than this are a single burst, which the clients' kernels have retried.
 pub(super) const QUEUE_OVERFLOWS_MIN: u64 = 10;
@@ -149,7 +160,7 @@ pub(super) fn connections(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         let now = metrics.general.connections;
         let holder = Holder::of_open_connections(metrics);
         let Holder { source, detail, .. } = &holder;
-        let fix = holder.fix_or(more_files(metrics).unwrap_or_else(|| MORE_FILES.to_owned()));
+        let fix = holder.fix_or(more_files(metrics).unwrap_or_else(raise_file_limit));
         report! { out, Critical; "file descriptors ran out recently; {now} connections are open{source}{detail}";
         "without a free file descriptor, new connections are rejected or have to wait"; fix }
     } else {
@@ -160,7 +171,7 @@ pub(super) fn connections(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         let opener = top_opener(metrics);
         report! { out, Warning; "the accept queue overflowed {overflows} times in the last few minutes{opener}";
         "the kernel drops these connection attempts, and clients retry after a second or more";
-        "raise -b and net.core.somaxconn, and make clients reuse their connections" }
+        fix!("raise {} and net.core.somaxconn, and make clients reuse their connections", Backlog) }
     }
 }
 
@@ -199,7 +210,11 @@ fn connection_limit(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         } else {
             "many clients reconnecting at once could exceed the limit"
         };
-        let fix = holder.fix_or(more_connections(metrics) + &fewer_connections(metrics));
+        let fix = holder.fix_or(fix!(
+            "{}{}",
+            more_connections(metrics),
+            fewer_connections(metrics)
+        ));
         out.add(severity, seen, meaning, fix);
     } else if let Some((severity, refused)) = refused {
         let Holder { source, detail, .. } = Holder::at_refusal(metrics);
@@ -220,17 +235,17 @@ pub(super) fn files(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let open = process.files;
     let connections = metrics.general.connections_max;
     match (process.files_max, more_files(metrics)) {
-        (Some(limit), advice) if open * 10 > limit * 9 => {
-            let advice = advice.unwrap_or_else(|| MORE_FILES.to_owned());
+        (Some(limit), fix) if open * 10 > limit * 9 => {
+            let fix = fix.unwrap_or_else(raise_file_limit);
             let Holder { detail, .. } = Holder::of_open_connections(metrics);
             report! { out, Critical; "{open} of {limit} file descriptors are in use{detail}";
-            "once file descriptors run out, no client can connect"; advice }
+            "once file descriptors run out, no client can connect"; fix }
         }
-        (Some(limit), Some(advice)) => {
+        (Some(limit), Some(fix)) => {
             let is_near = percent(open.max(metrics.general.connections), limit) >= 50;
             let severity = if is_near { Warning } else { Note };
             report! { out, severity; "the open file limit is {limit}, but -c allows {connections} connections";
-            "file descriptors will run out before the connection limit is reached"; advice }
+            "file descriptors will run out before the connection limit is reached"; fix }
         }
         (Some(limit), None) => {
             report! { out, Fine; "{open} of {limit} file descriptors are in use" }
@@ -283,6 +298,6 @@ pub(super) fn watchers(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let lost = metrics.general.log_worker_dropped + metrics.general.log_watcher_skipped;
     if lost > 0 {
         report! { out, Note; "{lost} log lines for watchers were dropped"; "`larder monitor` and other watchers miss events";
-        "raise -o watcher_logbuf_size and worker_logbuf_size" }
+        fix!("raise {} and worker_logbuf_size", WatcherBuffer) }
     }
 }

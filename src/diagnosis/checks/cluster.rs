@@ -2,6 +2,8 @@
 
 use crate::cluster::config_endpoint::NodeHealth;
 use crate::diagnosis::Severity::{Critical, Note, Warning};
+use crate::diagnosis::fix::FixSetting::Etcd;
+use crate::diagnosis::fix::fix;
 use crate::diagnosis::metrics::cluster::{ClusterMetrics, NodeMetrics};
 use crate::diagnosis::{Diagnoses, ServerMetrics};
 use crate::util::host_port;
@@ -92,19 +94,22 @@ fn describe(node: &NodeMetrics) -> String {
 
 fn report_node_list(cluster: &ClusterMetrics, out: &mut Diagnoses<'_>) {
     if let Some(error) = &cluster.source_error {
-        let advice = match cluster.source.as_str() {
-            "file" => "correct the node list file; larderd reads it again by itself",
-            "dns" => "check the name server, and the DNS records of the nodes",
+        let fix = match cluster.source.as_str() {
+            "file" => "correct the node list file; larderd reads it again by itself".into(),
+            "dns" => "check the name server, and the DNS records of the nodes".into(),
             _ => {
-                "make sure that the source is available, and check --cluster-etcd and its credentials"
+                fix!(
+                    "make sure that the source is available, and check {} and its credentials",
+                    Etcd
+                )
             }
         };
-        report! { out, Warning; "cannot update the node list from its source: {error}"; "clients do not learn about added or removed nodes"; advice }
+        report! { out, Warning; "cannot update the node list from its source: {error}"; "clients do not learn about added or removed nodes"; fix }
     }
     if cluster.versions.len() > 1 {
         let versions: Vec<String> = cluster.versions.iter().map(ToString::to_string).collect();
         let versions = versions.join(", ");
-        let advice = match cluster.source.as_str() {
+        let fix = match cluster.source.as_str() {
             "file" => "give all nodes the same node list file",
             "dns" => {
                 "if this lasts longer than a minute, check that all nodes get the same DNS records"
@@ -114,7 +119,7 @@ fn report_node_list(cluster: &ClusterMetrics, out: &mut Diagnoses<'_>) {
             }
         };
         report! { out, Warning; "nodes serve different versions of the node list: {versions}";
-        "clients disagree about which node owns a key"; advice }
+        "clients disagree about which node owns a key"; fix }
     }
 }
 
@@ -185,7 +190,7 @@ mod tests {
                 found.seen,
                 "1 of 2 nodes is unreachable: b at 192.0.2.2:11211 (connection refused)"
             );
-            assert!(found.advice.contains("node list file"), "{found:?}");
+            assert!(found.fix.text.contains("node list file"), "{found:?}");
         }
         assert_eq!(
             diagnose(stats, |cluster| cluster.versions = vec![1]).severity,

@@ -2,6 +2,10 @@
 
 use super::memory::{self, MemoryNeed, memory_need};
 use crate::diagnosis::Severity::{Note, Warning};
+use crate::diagnosis::fix::FixSetting::{
+    FlashItemSize, GrowthFactor, LruPolicy, NoEvictions, NoMaintainer, SlabSizes, TemporaryTtl,
+};
+use crate::diagnosis::fix::{Fix, fix};
 use crate::diagnosis::metrics::setup::{SettingConflict, SetupStats};
 use crate::diagnosis::{Diagnoses, ServerMetrics};
 use crate::stats::recent::RecentCounter::Evictions;
@@ -45,32 +49,35 @@ pub(super) fn conflicts(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
 }
 
 /// Returns the observation, why it matters, and the fix.
-const fn explain(conflict: SettingConflict) -> (&'static str, &'static str, &'static str) {
+fn explain(conflict: SettingConflict) -> (&'static str, &'static str, Fix) {
     match conflict {
         SettingConflict::PolicyWithoutEviction => (
             "--lru-policy evicts nothing, because -M disables evictions",
             "once the cache is full, writes fail instead of evicting by that policy",
-            "remove -M if the policy should apply",
+            fix!("remove {} if the policy should apply", NoEvictions),
         ),
         SettingConflict::S3FifoWithoutQueues => (
             "--lru-policy s3fifo has no effect, because the segmented LRU is disabled",
             "S3-FIFO needs the HOT and WARM queues, so items are evicted in plain LRU order",
-            "remove -o no_lru_maintainer, or undo `lru mode flat`",
+            fix!("remove {}, or undo `lru mode flat`", NoMaintainer),
         ),
         SettingConflict::TemporaryTtlWithVolatileTtl => (
             "-o temporary_ttl has no effect with --lru-policy volatile-ttl",
             "items with a short TTL are evicted first instead of being protected",
-            "remove -o temporary_ttl, or choose another --lru-policy",
+            fix!("remove {}, or choose another {}", TemporaryTtl, LruPolicy),
         ),
         SettingConflict::GrowthFactorWithSlabSizes => (
             "-f has no effect, because -o slab_sizes replaces it",
             "the slab classes are not those that the growth factor would give",
-            "remove -f or -o slab_sizes",
+            fix!("remove {} or {}", GrowthFactor, SlabSizes),
         ),
         SettingConflict::CompressionWithFlash => (
             "nothing is compressed, because -o ext_item_size is below the smallest compressible value of 48 bytes",
             "with a flash tier, only values of up to ext_item_size bytes are compressed",
-            "raise -o ext_item_size to keep small values in memory, compressed",
+            fix!(
+                "raise {} to keep small values in memory, compressed",
+                FlashItemSize
+            ),
         ),
     }
 }

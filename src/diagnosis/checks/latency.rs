@@ -87,14 +87,14 @@ pub(super) fn slow_requests(metrics: &ServerMetrics) -> Option<Source> {
     };
     Some(Source {
         seen: format!("{share} % of the time in slow batches is for {what} from {client}{detail}"),
-        fix: format!("{fix}; `larder slow` lists the requests"),
+        fix: format!("{fix}; `larder slow` lists the requests").into(),
     })
 }
 
 fn cause(metrics: &ServerMetrics) -> Option<Source> {
     let of_stall = |stall: Stall| Source {
         seen: format!("the likely cause is {}", stall.name()),
-        fix: stall.fix().to_owned(),
+        fix: stall.fix(),
     };
     let stalls = &metrics.pressure.as_ref()?.stalls;
     Stall::find(stalls)
@@ -115,7 +115,7 @@ pub(super) fn latency(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         Source {
             seen: format!("the cause is unexplained{lead}"),
             fix: "check the host for CPU contention and swapping, and look for clients that send long pipelines"
-                .to_owned(),
+                .into(),
         }
     });
     report! { out, Warning; "{symptom}; {seen}"; "this is time spent in the server, excluding the network"; fix }

@@ -4,6 +4,8 @@
 use super::clients::{QUEUE_OVERFLOWS_MIN, top_opener};
 use super::latency;
 use crate::diagnosis::Severity::{Note, Warning};
+use crate::diagnosis::fix::FixSetting::Threads;
+use crate::diagnosis::fix::{Fix, fix};
 use crate::diagnosis::metrics::hot_keys::KeyTraffic;
 use crate::diagnosis::metrics::trends::LoadSurge;
 use crate::diagnosis::{Diagnoses, ServerMetrics};
@@ -26,7 +28,7 @@ const SATURATED_MIN_US: u64 = 15_000_000;
 /// The origin of a load or a delay, and what to do about it.
 pub(super) struct Source {
     pub(super) seen: String,
-    pub(super) fix: String,
+    pub(super) fix: Fix,
 }
 
 /// Describes the dominant client and key, if there is either. The client may well be the only application, so the fix
@@ -59,7 +61,7 @@ pub(super) fn source(metrics: &ServerMetrics) -> Option<Source> {
     }
     (!seen.is_empty()).then(|| Source {
         seen: seen.join(", "),
-        fix: fixes.join("; "),
+        fix: fixes.join("; ").into(),
     })
 }
 
@@ -107,15 +109,18 @@ fn report_saturation(metrics: &ServerMetrics, seen: &str, out: &mut Diagnoses<'_
         .as_ref()
         .map(|it| it.stalls.saturated_workers);
     let capacity = if saturated < Some(metrics.general.threads) {
-        "spread the requests over more connections, so that all workers share them"
+        "spread the requests over more connections, so that all workers share them".into()
     } else {
-        "add workers with -t if the host has idle cores, or add a node"
+        fix!(
+            "add workers with {} if the host has idle cores, or add a node",
+            Threads
+        )
     };
     let meaning = "requests queue up on a saturated worker, which delays all of its clients";
     let source = latency::slow_requests(metrics).or_else(|| source(metrics));
     match (source, &metrics.events[Requests].client) {
         (Some(Source { seen: source, fix }), _) => {
-            report! { out, Warning; "{seen}: {source}"; meaning; format!("{fix}; or {capacity}") }
+            report! { out, Warning; "{seen}: {source}"; meaning; fix!("{}; or {}", fix, capacity) }
         }
         (None, Some(client)) => {
             let percent = metrics.events[Requests].client_percent.unwrap_or(0.0);
@@ -208,6 +213,6 @@ pub(super) fn shards(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         let memory_mib = count(wanted.saturating_mul(SHARD_MIB));
         report! { out, Note; "{threads} workers share {shards} {noun} at {rate} operations per second";
         "each shard has one lock, so workers wait for each other with fewer than four shards per worker";
-        format!("start larderd with at least {memory_mib} MiB, which gives {wanted} shards, or lower -t") }
+        fix!("start larderd with at least {memory_mib} MiB, which gives {wanted} shards, or lower {}", Threads) }
     }
 }

@@ -1,9 +1,13 @@
 //! Checks of item memory: evictions, refused values, and the size of the cache.
 
-use super::miss_causes::{PAST_EXPIRY_FIX, eviction, mostly_from};
+use super::miss_causes::{eviction, mostly_from};
 use super::{events, mib, percent};
 use crate::config::container::useful_limit;
 use crate::diagnosis::Severity::{Critical, Note, Warning};
+use crate::diagnosis::fix::FixSetting::{
+    Compress, ItemSize, LockMemory, Memory, NoEvictions, SizeBias,
+};
+use crate::diagnosis::fix::{Fix, Goal, fix};
 use crate::diagnosis::metrics::sizing::SizingMetrics;
 use crate::diagnosis::metrics::traffic::KeyGroup;
 use crate::diagnosis::{Diagnoses, ServerMetrics, SlabClassMetrics};
@@ -45,26 +49,26 @@ fn memory_limit_max(metrics: &ServerMetrics) -> Option<u64> {
 const RELOADABLE_LIMIT: u64 = 4 << 30;
 
 /// Suggests how to get more memory for items: raise `-m` if the host has room, otherwise add hardware.
-pub(super) fn more_memory(metrics: &ServerMetrics) -> String {
+pub(super) fn more_memory(metrics: &ServerMetrics) -> Fix {
     let process = metrics.process.clone().unwrap_or_default();
     // Leave a tenth of the available memory free.
     let with_free = metrics.general.memory_limit + process.host_available / 10 * 9;
     // Both nodes of a pair hold every item, so a pair cannot grow by adding nodes.
     let (raise, hardware, either) = match metrics.cluster.pair {
         Some(_) => (
-            "raise -m on both nodes",
+            fix!("raise {} on both nodes", Memory),
             "add memory to both hosts",
-            "raise -m on both nodes",
+            fix!("raise {} on both nodes", Memory),
         ),
         None => (
-            "raise -m",
+            fix!("raise {}", Memory),
             "add nodes, or add memory to this host",
-            "raise -m, or add nodes",
+            fix!("raise {}, or add nodes", Memory),
         ),
     };
     match memory_limit_max(metrics).map(|most| most.min(with_free)) {
-        _ if process.swapped > 0 => hardware.to_owned(),
-        None => either.to_owned(),
+        _ if process.swapped > 0 => hardware.into(),
+        None => either,
         Some(most) if metrics.general.memory_limit / 10 * 11 < most => {
             let caveat =
                 if most >= RELOADABLE_LIMIT.max(metrics.general.memory_limit.saturating_mul(2)) {
@@ -72,17 +76,15 @@ pub(super) fn more_memory(metrics: &ServerMetrics) -> String {
                 } else {
                     ""
                 };
-            format!(
-                "{raise}: this host has room for {} MiB{caveat}",
-                count(most >> 20)
-            )
+            let room = count(most >> 20);
+            fix!("{}: this host has room for {room} MiB{caveat}", raise)
         }
-        Some(_) => hardware.to_owned(),
+        Some(_) => hardware.into(),
     }
 }
 
 /// Like [`more_memory`], and adds the smallest estimated size that comes close to the best hit ratio.
-pub(super) fn memory_for_working_set(metrics: &ServerMetrics) -> String {
+pub(super) fn memory_for_working_set(metrics: &ServerMetrics) -> Fix {
     let more = more_memory(metrics);
     let Some(now) = metrics.sizing.sizes.iter().find(|size| size.percent == 100) else {
         return more;
@@ -102,7 +104,10 @@ pub(super) fn memory_for_working_set(metrics: &ServerMetrics) -> String {
     match enough.min_by_key(|size| size.percent) {
         Some(size) => {
             let needed = rounded(size.memory as f64 / f64::from(1 << 20));
-            format!("{more}; the working set needs an estimated {needed} MiB or more")
+            fix!(
+                "{}; the working set needs an estimated {needed} MiB or more",
+                more
+            )
         }
         None => more,
     }
@@ -114,20 +119,21 @@ pub(super) fn memory(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         let swapped = mib(process.swapped);
         let is_locked = process.locked > 0;
         let lock = if is_locked {
-            ""
+            Fix::default()
         } else {
-            "; -k prevents swapping"
+            fix!("; {} prevents swapping", LockMemory)
         };
         report! { out, Warning; "{swapped} of the server's memory is swapped out"; "requests for swapped-out items have to wait for the disk";
-        format!("lower -m, or add memory to this host{lock}") }
+        fix!("lower {}, or add memory to this host{}", Memory, lock) }
     }
     if let Some(most) =
         memory_limit_max(metrics).filter(|most| metrics.general.memory_limit > *most)
     {
         let limit = metrics.general.memory_limit >> 20;
+        let most = most >> 20;
         let host = process.host_memory >> 20;
         report! { out, Warning; "-m is {limit} MiB, and this host or container has {host} MiB";
-        "connections and the system need memory too"; format!("lower -m to {} or less", most >> 20) }
+        "connections and the system need memory too"; fix!("lower {} to {most} or less", Memory) }
     }
 }
 
@@ -307,11 +313,7 @@ pub(super) fn evictions(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     if is_displaced(metrics) {
         let cause = eviction(metrics);
         // The `hits` check may already have reported the same incident.
-        if !out
-            .diagnoses
-            .iter()
-            .any(|it| it.severity > Note && it.advice == cause.fix)
-        {
+        if !out.has_warning_to(Goal::StopEvictions) {
             let meaning = "items are evicted before clients can use them again";
             out.add(Warning, cause.seen, meaning, cause.fix);
         }
@@ -379,7 +381,7 @@ fn large_items_evicted_early(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let small_size = count(small.chunk_size);
     report! { out, Note; "items of up to {size} bytes (class {id}) are evicted after {age_s} s, those of {small_size} bytes after {small_age_s} s";
     "larderd evicts sooner from classes of large items that are often never read, which also affects sessions of that size";
-    "if large items are costly to lose, set `-o slab_automove_bias=0`" }
+    fix!("if large items are costly to lose, set `{}=0`", SizeBias) }
 }
 
 /// Whether a cache that is not full yet could outgrow half of its memory. This errs towards growth, because it counts
@@ -416,7 +418,8 @@ pub(super) fn size(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
             format!("fall from {before} to {smaller} %")
         };
         report! { out, Note; "with {half} MiB instead of {now} MiB, the hit ratio would {change}";
-        "the rest of the memory is unused, or holds items that are rarely read again"; "lower -m if this host needs the memory for something else" }
+        "the rest of the memory is unused, or holds items that are rarely read again";
+        fix!("lower {} if this host needs the memory for something else", Memory).with_goal(Goal::ReleaseMemory) }
     } else if need == MemoryNeed::More && twice.hit_percent >= now.hit_percent + SIZE_GAIN {
         report! { out, Note; "doubling the memory would save {saved} misses per second: the hit ratio would rise from {before} to {larger} %";
         "every miss adds load to the database behind the cache"; more_memory(metrics) }
@@ -440,7 +443,7 @@ pub(super) fn compression(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let whole = percent / 100;
     let tenths = percent / 10 % 10;
     report! { out, Note; "with compression, {whole}.{tenths} times as many items would fit into the same memory";
-    "the cache is short of memory, and compression would make room for more items"; "set `-o compress`" }
+    "the cache is short of memory, and compression would make room for more items"; fix!("set `{}`", Compress) }
 }
 
 /// Names the values that make up most of the written data if they never expire, in which case more memory only delays
@@ -473,32 +476,29 @@ pub(super) fn stores(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         let more = more_memory(metrics);
         let culprits = super::failures::culprits(metrics, FailureKind::OutOfMemory);
         let mut seen = format!("writes rejected as out of memory: {refused}{culprits}");
-        let mut advice = format!("{more}; large values need many pages at once");
+        let mut fix = fix!("{}; large values need many pages at once", more.clone());
         // With evictions, values without a TTL make room like any others.
         if settings.is_some_and(|settings| !settings.eviction) {
             seen += "; evictions are disabled (-M)";
-            advice = format!("allow evictions (remove -M), or {more}");
+            fix = fix!("allow evictions (remove {}), or {}", NoEvictions, more);
             if let Some(values) = permanent_values(metrics) {
                 seen += &format!(
                     ", and most {values} are stored without a TTL, so they fill any amount of memory"
                 );
-                advice = format!("give the {values} a TTL; to make room now, {advice}");
+                fix = fix!("give the {values} a TTL; to make room now, {}", fix);
             }
         }
-        out.add(severity, seen, meaning, advice);
+        out.add(severity, seen, meaning, fix);
     }
     // The check `failures` reports these too, but scripts select them by either subject.
     if let Some((_, too_large)) = events(metrics, &metrics.events[StoreTooLarge], Note) {
         let most = settings.map_or(0, |settings| settings.item_size_max >> 10);
         report! { out, Note; "writes rejected as larger than -I ({most} KiB): {too_large}"; meaning;
-        "raise -I, or have clients compress or split large values" }
+        fix!("raise {}, or have clients compress or split large values", ItemSize) }
     }
     if let Some((severity, expired)) = events(metrics, &metrics.events[StoreExpired], Warning) {
         // The `hits` check may already have warned about the same writes, and it names their prefix.
-        let is_reported = out
-            .diagnoses
-            .iter()
-            .any(|it| it.severity > Note && it.advice == PAST_EXPIRY_FIX);
+        let is_reported = out.has_warning_to(Goal::CorrectExpiry);
         out.add(
             if is_reported { Note } else { severity },
             format!("values that were already expired when stored: {expired}"),

@@ -5,6 +5,8 @@
 
 use super::memory::{MemoryNeed, SETTLED_AFTER_S, memory_for_working_set, memory_need, top_writer};
 use super::percent;
+use crate::diagnosis::fix::FixSetting::{Grace, NoFlushAll, SlabReassign, Wait};
+use crate::diagnosis::fix::{Fix, Goal, fix};
 use crate::diagnosis::metrics::hot_keys::KeyTraffic;
 use crate::diagnosis::metrics::traffic::{KeyGroup, TrafficMetrics};
 use crate::diagnosis::{ServerMetrics, SlabClassMetrics};
@@ -39,8 +41,10 @@ const WRITE_FAILURES: [FailureKind; 6] = [
 ];
 
 /// The fix for items that are already expired when they are stored.
-pub(super) const PAST_EXPIRY_FIX: &str =
-    "check the client's TTL and clock: a TTL of more than 2592000 seconds is read as a Unix time";
+pub(super) fn past_expiry_fix() -> Fix {
+    let text = "check the client's TTL and clock: a TTL of more than 2592000 seconds is read as a Unix time";
+    Fix::from(text).with_goal(Goal::CorrectExpiry)
+}
 
 /// The kind of cause, which decides how much harm a low hit ratio indicates.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -64,11 +68,11 @@ pub(super) enum CauseKind {
 pub(super) struct Explanation {
     pub(super) kind: CauseKind,
     pub(super) seen: String,
-    pub(super) fix: String,
+    pub(super) fix: Fix,
 }
 
 impl CauseKind {
-    fn with(self, seen: impl Into<String>, fix: impl Into<String>) -> Explanation {
+    fn with(self, seen: impl Into<String>, fix: impl Into<Fix>) -> Explanation {
         Explanation {
             kind: self,
             seen: seen.into(),
@@ -298,7 +302,7 @@ fn infer(metrics: &ServerMetrics, group: Option<&KeyGroup>) -> Explanation {
         let share = percent(metrics.events[GetExpired].recent, misses);
         let ttl = group.map(ttl).unwrap_or_default();
         let seen = format!("{share} % of the misses are for expired items{ttl}");
-        return CauseKind::Invalidation.with(seen, EXPIRY_FIX);
+        return CauseKind::Invalidation.with(seen, expiry_fix());
     }
     let prefix = prefix.map(|prefix| prefix.prefix.as_str());
     let mut explanation = crawler.unwrap_or_else(|| unexplained(prefix));
@@ -372,14 +376,20 @@ fn flush_all(metrics: &ServerMetrics) -> Explanation {
         }
     };
     if flushes.recent >= REPEATED_FLUSHES_MIN {
-        let fix = "stop the client that sends flush_all; -F disables the command";
+        let fix = fix!(
+            "stop the client that sends flush_all; {} disables the command",
+            NoFlushAll
+        );
         return CauseKind::Loss.with(seen, fix);
     }
     let group = metrics.traffic.as_ref().map(|traffic| &traffic.total);
     single_flush(
         group,
         &seen,
-        "wait for the cache to warm up; -F disables flush_all",
+        fix!(
+            "wait for the cache to warm up; {} disables flush_all",
+            NoFlushAll
+        ),
     )
 }
 
@@ -420,7 +430,7 @@ fn flush_prefix(traffic: &TrafficMetrics, group: &KeyGroup) -> Explanation {
 }
 
 /// A single flush needs no action as long as clients store the items again.
-fn single_flush(group: Option<&KeyGroup>, seen: &str, fix: &str) -> Explanation {
+fn single_flush(group: Option<&KeyGroup>, seen: &str, fix: impl Into<Fix>) -> Explanation {
     if group.is_some_and(|group| 10.0 * group.now.sets > group.now.misses) {
         let seen = format!("{seen}; the hit ratio is recovering as clients store the items again");
         return CauseKind::Refill.with(seen, fix);
@@ -431,16 +441,17 @@ fn single_flush(group: Option<&KeyGroup>, seen: &str, fix: &str) -> Explanation 
 pub(super) fn eviction(metrics: &ServerMetrics) -> Explanation {
     let evicted = metrics.events[Evictions].describe(metrics.period_s);
     let memory = memory_for_working_set(metrics);
+    let loss = |seen, fix: Fix| CauseKind::Loss.with(seen, fix.with_goal(Goal::StopEvictions));
     if let Some(fix) = fix_for_frozen_pages(metrics) {
         let classes = stuck_memory(metrics).unwrap_or_default();
         let seen = format!("evicted items: {evicted}; page moves are disabled{classes}");
-        return CauseKind::Loss.with(seen, format!("{fix}; otherwise {memory}"));
+        return loss(seen, fix!("{}; otherwise {}", fix, memory));
     }
     if let Some(writer) = top_writer(metrics)
         && let Some(fix) = writer.fix
     {
         let seen = format!("evicted items: {evicted}; {}", writer.seen);
-        return CauseKind::Loss.with(seen, format!("{fix}; otherwise {memory}"));
+        return loss(seen, fix!("{}; otherwise {}", fix, memory));
     }
     let limit = count(metrics.general.memory_limit >> 20);
     let mut seen =
@@ -450,7 +461,7 @@ pub(super) fn eviction(metrics: &ServerMetrics) -> Explanation {
     {
         seen += &format!("; most of the written data has the prefix `{prefix}`");
     }
-    CauseKind::Loss.with(seen, memory)
+    loss(seen, memory)
 }
 
 /// Contrasts the slab class that holds the most memory with the one that evicts most.
@@ -473,22 +484,30 @@ fn stuck_memory(metrics: &ServerMetrics) -> Option<String> {
 }
 
 /// Returns a fix if page moves are disabled, and the class that evicts most holds less than half of the memory.
-pub(super) fn fix_for_frozen_pages(metrics: &ServerMetrics) -> Option<&'static str> {
+pub(super) fn fix_for_frozen_pages(metrics: &ServerMetrics) -> Option<Fix> {
     let settings = metrics.settings.as_ref()?;
     let most_evicting = metrics.classes.iter().max_by_key(|class| class.evicted)?;
     let memory: u64 = metrics.classes.iter().map(|class| class.memory_bytes).sum();
     if most_evicting.evicted == 0 || 2 * most_evicting.memory_bytes >= memory {
         None
     } else if !settings.slab_reassign {
-        Some("set -o slab_reassign,slab_automove=1 so that pages can move between classes")
+        Some(fix!(
+            "set {},slab_automove=1 so that pages can move between classes",
+            SlabReassign
+        ))
     } else if !settings.slab_automove {
-        Some("send `slabs automove 1`, and remove slab_automove=0 from the configuration")
+        Some("send `slabs automove 1`, and remove slab_automove=0 from the configuration".into())
     } else {
         None
     }
 }
 
-const EXPIRY_FIX: &str = "use longer TTLs, or set --grace PREFIX=SECONDS to serve stale values while two clients recompute them";
+fn expiry_fix() -> Fix {
+    fix!(
+        "use longer TTLs, or set {} PREFIX=SECONDS to serve stale values while two clients recompute them",
+        Grace
+    )
+}
 
 fn expiry(metrics: &ServerMetrics, group: &KeyGroup) -> Explanation {
     let keys = keys(group);
@@ -497,7 +516,7 @@ fn expiry(metrics: &ServerMetrics, group: &KeyGroup) -> Explanation {
         let client = mostly_from(group.set_client.as_deref());
         return CauseKind::Loss.with(
             format!("{keys} are already expired when they are stored{client}"),
-            PAST_EXPIRY_FIX,
+            past_expiry_fix(),
         );
     }
     if let Some(explanation) = stopped_writer(group) {
@@ -507,7 +526,7 @@ fn expiry(metrics: &ServerMetrics, group: &KeyGroup) -> Explanation {
     if let Some(key) = &metrics.stampede {
         seen = format!("{seen}; {}", stampede(key).seen);
     }
-    CauseKind::Invalidation.with(seen, EXPIRY_FIX)
+    CauseKind::Invalidation.with(seen, expiry_fix())
 }
 
 /// Describes the TTL that the keys are stored with, and the earlier one if that was much longer.
@@ -571,7 +590,7 @@ pub(super) fn stampede(key: &KeyTraffic) -> Explanation {
     let misses = rounded(key.rates.misses_per_s);
     CauseKind::Uncertain.with(
         format!("cache stampede on `{name}`, with {misses} misses per second: when it expires, many clients recompute it at once"),
-        "serve the stale value with --grace PREFIX=SECONDS, or coalesce requests with --wait PREFIX=MILLISECONDS",
+        fix!("serve the stale value with {} PREFIX=SECONDS, or coalesce requests with {} PREFIX=MILLISECONDS", Grace, Wait),
     )
 }
 

@@ -6,7 +6,7 @@
 
 use super::Severity::Note;
 use super::metrics::recent::EventCounts;
-use super::{Diagnoses, ServerMetrics, Severity};
+use super::{CheckName, Diagnoses, ServerMetrics, Severity, Tile, Topic};
 use crate::report::units::count;
 
 /// Adds a diagnosis. The arguments are the severity, the observation, why it matters, and the fix. `Fine` takes only
@@ -15,8 +15,8 @@ macro_rules! report {
     ($out:ident, Fine; $seen:literal) => {
         $out.fine(format!($seen))
     };
-    ($out:ident, $severity:ident; $seen:literal; $meaning:expr; $advice:expr) => {
-        $out.add($severity, format!($seen), $meaning, $advice)
+    ($out:ident, $severity:ident; $seen:literal; $meaning:expr; $fix:expr) => {
+        $out.add($severity, format!($seen), $meaning, $fix)
     };
 }
 
@@ -39,44 +39,56 @@ mod settings;
 mod slabs;
 mod stalls;
 
-type Check = fn(&ServerMetrics, &mut Diagnoses<'_>);
+pub(crate) struct Check {
+    /// The `subject` of the check's diagnoses, and the `rule` label of its alerts.
+    pub(crate) name: CheckName,
+    pub(super) run: fn(&ServerMetrics, &mut Diagnoses<'_>),
+    pub(super) topic: Topic,
+    /// The tiles of the dashboard that show the harm.
+    pub(crate) tiles: &'static [Tile],
+}
 
-/// All checks by name. The name is the `subject` of the check's diagnoses, and the `rule` label of its alerts.
-pub(crate) const CHECKS: &[(&str, Check)] = &[
-    // This order breaks ties between equally severe diagnoses, so checks for incidents come first.
-    ("failures", failures::failures),
-    ("cluster", cluster::cluster),
-    ("stalls", stalls::stalls),
-    ("restart", restart::restart),
-    ("hits", misses::hits),
-    ("contention", contention::contention),
-    ("reuse", load::reuse),
-    ("connections", clients::connections),
-    ("bandwidth", bandwidth::bandwidth),
-    ("load", load::load),
-    ("access", settings::access),
-    ("udp", settings::udp),
-    ("files", clients::files),
-    ("memory", memory::memory),
-    ("threads", settings::threads),
-    ("shards", load::shards),
-    ("latency", latency::latency),
-    ("evictions", memory::evictions),
-    ("size", memory::size),
-    ("compression", conflicts::compression),
-    ("stores", memory::stores),
-    ("slabs", slabs::slabs),
-    ("settings", settings::settings),
-    ("conflicts", conflicts::conflicts),
-    ("logins", clients::authentication),
-    ("watchers", clients::watchers),
-    ("waiting", misses::request_coalescing),
-    ("certificate", background::certificate),
-    ("snapshot", background::snapshot),
-    ("flash", background::flash),
-    ("copies", replication::replication),
-    ("pair", pair::pair),
-];
+macro_rules! checks {
+    ($($name:ident: $run:path, $topic:ident, [$($tile:ident),*];)*) => {
+        [$(Check { name: CheckName::$name, run: $run, topic: Topic::$topic, tiles: &[$(Tile::$tile),*] }),*]
+    };
+}
+
+/// The order breaks ties between equally severe diagnoses, so checks for incidents come first.
+pub(crate) const CHECKS: [Check; CheckName::ALL.len()] = checks! {
+    Failures:     failures::failures,          Symptom, [Errors];
+    Cluster:      cluster::cluster,            Symptom, [];
+    Stalls:       stalls::stalls,              Symptom, [Latency, Cpu];
+    Restart:      restart::restart,            Symptom, [Hits];
+    Hits:         misses::hits,                Traffic, [Hits];
+    Contention:   contention::contention,      Symptom, [Requests];
+    Reuse:        load::reuse,                 Symptom, [Connections];
+    Connections:  clients::connections,        Symptom, [Connections];
+    Bandwidth:    bandwidth::bandwidth,        Symptom, [Requests];
+    Load:         load::load,                  Traffic, [Requests];
+    Access:       settings::access,            Setting, [];
+    Udp:          settings::udp,               Setting, [];
+    Files:        clients::files,              Limit,   [Connections];
+    Memory:       memory::memory,              Symptom, [Memory];
+    Threads:      settings::threads,           Tuning,  [Latency, Cpu];
+    Shards:       load::shards,                Tuning,  [Latency, Cpu];
+    Latency:      latency::latency,            Traffic, [Latency];
+    Evictions:    memory::evictions,           Symptom, [Evictions, Memory];
+    Size:         memory::size,                Sizing,  [Memory];
+    Compression:  conflicts::compression,      Setting, [Memory];
+    Stores:       memory::stores,              Symptom, [Errors];
+    Slabs:        slabs::slabs,                Tuning,  [Memory];
+    Settings:     settings::settings,          Setting, [];
+    Conflicts:    conflicts::conflicts,        Setting, [Memory];
+    Logins:       clients::authentication,     Symptom, [Errors];
+    Watchers:     clients::watchers,           Symptom, [];
+    Waiting:      misses::request_coalescing,  Symptom, [Latency];
+    Certificate:  background::certificate,     Symptom, [];
+    Snapshot:     background::snapshot,        Symptom, [];
+    Flash:        background::flash,           Symptom, [];
+    Copies:       replication::replication,    Symptom, [];
+    Pair:         pair::pair,                  Symptom, [];
+};
 
 fn percent(part: u64, whole: u64) -> u64 {
     part.saturating_mul(100).checked_div(whole).unwrap_or(0)

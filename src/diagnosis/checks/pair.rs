@@ -9,6 +9,8 @@ use std::time::Duration;
 use super::replication::names_credential;
 use crate::cluster::replication::{AdminReach, CopyState, PairRole};
 use crate::diagnosis::Severity::{Note, Warning};
+use crate::diagnosis::fix::FixSetting::{ItemSize, Memory};
+use crate::diagnosis::fix::fix;
 use crate::diagnosis::metrics::pair::{MemberMetrics, PairMetrics};
 use crate::diagnosis::{Diagnoses, ServerMetrics};
 use crate::report::units::{count, duration_words, size};
@@ -275,12 +277,12 @@ fn report_limits(primary: &MemberMetrics, standby: &MemberMetrics, out: &mut Dia
     if primary.memory_limit != standby.memory_limit {
         let sizes = sizes(|node| node.memory_limit);
         report! { out, Warning; "-m is {sizes}"; "the smaller node cannot hold all items of the larger one, so a failover or a restart loses some";
-        "give both nodes the same -m" }
+        fix!("give both nodes the same {}", Memory) }
     }
     if primary.item_size_max != standby.item_size_max {
         let sizes = sizes(|node| node.item_size_max);
         report! { out, Warning; "-I is {sizes}"; "values that only one node accepts are lost in a failover or a restart";
-        "raise -I on the node with the smaller limit" }
+        fix!("raise {} on the node with the smaller limit", ItemSize) }
     }
 }
 

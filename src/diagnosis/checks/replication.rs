@@ -3,6 +3,8 @@
 
 use crate::cluster::replication::{CopyState, Membership};
 use crate::diagnosis::Severity::{Note, Warning};
+use crate::diagnosis::fix::FixSetting::{Advertise, Copies};
+use crate::diagnosis::fix::fix;
 use crate::diagnosis::metrics::cluster::{LinkMetrics, NodeMetrics, ReplicationMetrics};
 use crate::diagnosis::{Diagnoses, ServerMetrics};
 use crate::report::units::{count, duration_words};
@@ -50,7 +52,7 @@ pub(super) fn replication(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
 fn report_setup(replication: &ReplicationMetrics, peers: &[Peer<'_>], out: &mut Diagnoses<'_>) {
     if replication.engine.as_ref().and_then(|it| it.membership) == Some(Membership::NotListed) {
         report! { out, Warning; "this node is missing from its own node list"; "it replicates nothing, and holds no replicas for other nodes";
-        "set --advertise to this node's name and port as `larder cluster nodes` prints them, or add the node with `larder cluster join`" }
+        fix!("set {} to this node's name and port as `larder cluster nodes` prints them, or add the node with `larder cluster join`", Advertise) }
         return;
     }
     if peers.is_empty() {
@@ -66,12 +68,12 @@ fn report_setup(replication: &ReplicationMetrics, peers: &[Peer<'_>], out: &mut 
         });
         report! { out, Warning; "clients do not use the hashing scheme that --copies {misplaced} names{share}";
         "replicas are not on the nodes that clients fail over to, so a node failure would cause misses";
-        "give clients the node names of `larder cluster nodes`, without weights. If they have those, run `larder cluster clean --dry-run` to detect their hashing scheme, and set it in --copies on all nodes" }
+        fix!("give clients the node names of `larder cluster nodes`, without weights. If they have those, run `larder cluster clean --dry-run` to detect their hashing scheme, and set it in {} on all nodes", Copies) }
     }
     if let Some(unmatched) = &replication.unmatched {
         report! { out, Warning; "no key matches --copies {unmatched}, although clients are writing other keys";
         "keys that no rule covers are lost when their node fails";
-        "compare the prefix with the output of `larder keys`; it must include the namespace that the client adds. Correct --copies on all nodes" }
+        fix!("compare the prefix with the output of `larder keys`; it must include the namespace that the client adds. Correct {} on all nodes", Copies) }
     } else if let Some(unused) = unused_rules(replication, peers) {
         report! { out, Note; "no key has matched --copies {unused} yet"; "there is nothing to replicate so far";
         "if your application has stored such keys, compare the prefix with the output of `larder keys`" }
@@ -119,7 +121,7 @@ fn report_lag(node: &NodeMetrics, link: &LinkMetrics, out: &mut Diagnoses<'_>) {
         }
         (Some(CopyState::OtherSettings), _) => {
             report! { out, Warning; "the replication settings of {name} have differed from this node's for {time}"; "keys are not replicated between the two nodes";
-            "give all nodes the same --copies and the same node list. A new host that has no list yet gets it from `larder cluster join`" }
+            fix!("give all nodes the same {} and the same node list. A new host that has no list yet gets it from `larder cluster join`", Copies) }
         }
         (Some(CopyState::Filling), None) => {
             report! { out, Warning; "replication lag with {name} is {time}, and a resync is in progress"; meaning;

@@ -1,6 +1,10 @@
 //! Checks for risky settings.
 
 use crate::diagnosis::Severity::{Critical, Note, Warning};
+use crate::diagnosis::fix::FixSetting::{
+    Certificate, Listen, NoCrawler, NoEvictions, NoFlushAll, Threads, Tls, UdpPort, UsersFile,
+};
+use crate::diagnosis::fix::{Fix, fix};
 use crate::diagnosis::{Diagnoses, ServerMetrics};
 use crate::stats::recent::RecentCounter::StoreNoMemory;
 use crate::util::host_network::AddressScope;
@@ -13,23 +17,23 @@ pub(super) fn access(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         return out.fine("reachable from this host only");
     };
     let tls = if settings.tls {
-        ""
+        Fix::default()
     } else {
-        ", with -Z for TLS"
+        fix!(", with {} for TLS", Tls)
     };
-    let enable_tls = "enable TLS: -Z -o ssl_chain_cert=FILE,ssl_key=FILE";
+    let enable_tls = fix!("enable TLS: {} {}=FILE,ssl_key=FILE", Tls, Certificate);
     let network = network(settings.scope);
     match (settings.login, settings.tls, settings.scope) {
         (true, true, _) => report! { out, Fine; "{address} requires authentication and TLS" },
         (false, _, AddressScope::Public) => {
             report! { out, Critical; "{address} is accessible without authentication";
             "anyone who can reach the port can read all items, and change or delete them unless an ACL prevents it";
-            format!("listen on a private address (-l), or require authentication (-Y FILE{tls}); if a firewall already restricts access, silence the check `access`") }
+            fix!("listen on a private address ({}), or require authentication ({} FILE{}); if a firewall already restricts access, silence the check `access`", Listen, UsersFile, tls) }
         }
         (false, _, AddressScope::Private | AddressScope::Unknown) => {
             report! { out, Note; "{address} is accessible without authentication, {network}";
             "every host that can reach the port can read all items, and change or delete them unless an ACL prevents it";
-            format!("nothing, if only trusted hosts can reach it and no public address is forwarded to it; otherwise require authentication (-Y FILE{tls})") }
+            fix!("nothing, if only trusted hosts can reach it and no public address is forwarded to it; otherwise require authentication ({} FILE{})", UsersFile, tls) }
         }
         (true, false, AddressScope::Public) => {
             report! { out, Warning; "{address} requires authentication but not TLS";
@@ -37,7 +41,7 @@ pub(super) fn access(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         }
         (true, false, AddressScope::Private | AddressScope::Unknown) => {
             report! { out, Note; "{address} requires authentication but not TLS, {network}";
-            "passwords and items cross the network unencrypted"; format!("nothing, if you trust the network; otherwise {enable_tls}") }
+            "passwords and items cross the network unencrypted"; fix!("nothing, if you trust the network; otherwise {}", enable_tls) }
         }
     }
 }
@@ -60,7 +64,7 @@ pub(super) fn udp(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     };
     if port > 0 {
         report! { out, severity; "UDP port {port} is open to other hosts, {network}";
-        "UDP source addresses can be spoofed, so the port can be abused for amplification attacks"; "disable UDP: -U 0" }
+        "UDP source addresses can be spoofed, so the port can be abused for amplification attacks"; fix!("disable UDP: {} 0", UdpPort) }
     }
 }
 
@@ -69,7 +73,7 @@ pub(super) fn threads(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let process = metrics.process.clone().unwrap_or_default();
     let cores = process.host_cores;
     if cores > 0 && threads > 2 * cores {
-        report! { out, Note; "{threads} threads on {cores} cores"; "having more threads than cores does not increase throughput"; format!("set -t {cores}") }
+        report! { out, Note; "{threads} threads on {cores} cores"; "having more threads than cores does not increase throughput"; fix!("set {} {cores}", Threads) }
     }
 }
 
@@ -79,13 +83,13 @@ pub(super) fn settings(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     };
     // If values are being refused, the `stores` check already reports this.
     if !settings.eviction && metrics.events[StoreNoMemory].recent == 0 {
-        report! { out, Note; "evictions are disabled (-M)"; "once the cache is full, writes fail with an out-of-memory error"; "remove -M unless clients expect such errors" }
+        report! { out, Note; "evictions are disabled (-M)"; "once the cache is full, writes fail with an out-of-memory error"; fix!("remove {} unless clients expect such errors", NoEvictions) }
     }
     if !settings.lru_threads {
         report! { out, Note; "the LRU crawler or the LRU maintainer is disabled";
-        "expired items use memory until they are next requested"; "remove -o no_lru_crawler,no_lru_maintainer" }
+        "expired items use memory until they are next requested"; fix!("remove {},no_lru_maintainer", NoCrawler) }
     }
     if settings.flush_all && settings.public_address.is_some() {
-        report! { out, Note; "any client can delete all items with flush_all"; "one mistake empties the cache"; "disable the command: -F" }
+        report! { out, Note; "any client can delete all items with flush_all"; "one mistake empties the cache"; fix!("disable the command: {}", NoFlushAll) }
     }
 }

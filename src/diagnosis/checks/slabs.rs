@@ -5,6 +5,8 @@ use super::miss_causes::fix_for_frozen_pages;
 use super::misses::HISTORY_S_MIN;
 use super::{mib, percent};
 use crate::diagnosis::Severity::{Note, Warning};
+use crate::diagnosis::fix::FixSetting::{GrowthFactor, SlabReassign, SlabSizes};
+use crate::diagnosis::fix::{Fix, fix};
 use crate::diagnosis::{Diagnoses, ServerMetrics, ServerSettings, SlabClassMetrics};
 use crate::report::units::count;
 use crate::stats::recent::RecentCounter::{Evictions, StoreNoMemory};
@@ -75,7 +77,7 @@ fn idle_memory(
     match settings {
         Some(settings) if !settings.slab_reassign => {
             report! { out, Warning; "class {id} holds {free} of its {memory} in free chunks"; meaning;
-            "set -o slab_reassign,slab_automove=1 so that pages can move between classes" }
+            fix!("set {},slab_automove=1 so that pages can move between classes", SlabReassign) }
         }
         Some(settings) if !settings.slab_automove => {
             report! { out, Warning; "class {id} holds {free} of its {memory} in free chunks"; meaning;
@@ -89,20 +91,22 @@ fn idle_memory(
 }
 
 /// Suggests slab class sizes that would fit this class's items better.
-fn better_sizes(class: &SlabClassMetrics, settings: Option<&ServerSettings>) -> String {
+fn better_sizes(class: &SlabClassMetrics, settings: Option<&ServerSettings>) -> Fix {
     let mean = (class.requested_bytes / class.items.max(1)).next_multiple_of(8);
     let room = class.chunk_size;
     let items = format!("the items average {mean} bytes in chunks of {room}");
     match settings {
         Some(settings) if settings.slab_sizes => {
-            format!("{items}; add {mean} to -o slab_sizes")
+            fix!("{items}; add {mean} to {}", SlabSizes)
         }
         Some(settings) if settings.growth_factor > GROWTH_FACTOR_MIN => {
             let factor = (1.0 + (settings.growth_factor - 1.0) / 2.0).max(GROWTH_FACTOR_MIN);
-            format!(
-                "{items}; use -f {factor:.2} for finer classes, or -o slab_sizes with a class of {mean}"
+            fix!(
+                "{items}; use {} {factor:.2} for finer classes, or {} with a class of {mean}",
+                GrowthFactor,
+                SlabSizes
             )
         }
-        _ => format!("{items}; use -o slab_sizes with a class of {mean}"),
+        _ => fix!("{items}; use {} with a class of {mean}", SlabSizes),
     }
 }

@@ -2,6 +2,8 @@
 
 use super::{mib, percent};
 use crate::diagnosis::Severity::{Critical, Warning};
+use crate::diagnosis::fix::FixSetting::LockMemory;
+use crate::diagnosis::fix::{Fix, fix};
 use crate::diagnosis::metrics::pressure::stalls::StallMetrics;
 use crate::diagnosis::{Diagnoses, ServerMetrics};
 use crate::report::units::{count, duration_us, duration_words};
@@ -85,19 +87,19 @@ impl Stall {
         }
     }
 
-    pub(super) const fn fix(self) -> &'static str {
+    pub(super) fn fix(self) -> Fix {
         match self {
             Self::Throttling => {
-                "raise or remove the CPU limit of the container, or CPUQuota in the systemd unit"
+                "raise or remove the CPU limit of the container, or CPUQuota in the systemd unit".into()
             }
             Self::Swapping => {
-                "free memory on this host or raise the container's memory limit; -k prevents swapping"
+                fix!("free memory on this host or raise the container's memory limit; {} prevents swapping", LockMemory)
             }
             Self::Pause => {
-                "look for SIGSTOP or a debugger, a frozen container, and a virtual machine that was paused or migrated"
+                "look for SIGSTOP or a debugger, a frozen container, and a virtual machine that was paused or migrated".into()
             }
             Self::Contention => {
-                "find the competing processes with `top` and move them, or give larderd cores of its own"
+                "find the competing processes with `top` and move them, or give larderd cores of its own".into()
             }
         }
     }

@@ -147,7 +147,7 @@ fn replication_metrics(alert: &str, value: u64) -> ServerMetrics {
 
 /// Why it matters and what to do, as two sentences.
 fn description(diagnosis: &Diagnosis) -> String {
-    let sentences = [diagnosis.meaning, &diagnosis.advice].map(|text| {
+    let sentences = [diagnosis.meaning, &diagnosis.fix.text].map(|text| {
         let (first, rest) = text.split_at(1);
         format!("{}{rest}.", first.to_uppercase())
     });

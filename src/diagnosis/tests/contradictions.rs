@@ -167,7 +167,7 @@ proptest! {
     ) {
         let metrics = metrics(&numbers);
         let diagnoses = examine(&metrics);
-        let finds = |words: &str| diagnoses.iter().any(|diagnosis| diagnosis.advice.contains(words));
+        let finds = |words: &str| diagnoses.iter().any(|diagnosis| diagnosis.fix.text.contains(words));
         for setting in SETTINGS {
             let both = finds(&format!("raise {setting}")) && finds(&format!("lower {setting}"));
             prop_assert!(!both, "{}: {:#?}", setting, diagnoses);

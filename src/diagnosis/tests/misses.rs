@@ -72,7 +72,7 @@ fn hide_keys(metrics: &mut ServerMetrics) {
 #[track_caller]
 fn expect(metrics: &ServerMetrics, check: &str, severity: Severity, words: &[&str]) {
     let found = find(metrics, check).expect("a diagnosis");
-    let text = format!("{}: {}", found.seen, found.advice);
+    let text = format!("{}: {}", found.seen, found.fix.text);
     assert_eq!(found.severity, severity, "{text}");
     assert!(words.iter().all(|word| text.contains(word)), "{text}");
 }
@@ -367,7 +367,13 @@ fn a_cache_that_evicts_is_not_warming_up() {
         expect(&metrics, "hits", Note, &["the server started"]);
         metrics.events[Evictions] = recent(100);
         expect(&metrics, "hits", Warning, &[]);
-        assert!(!find(&metrics, "hits").unwrap().advice.contains("node list"));
+        assert!(
+            !find(&metrics, "hits")
+                .unwrap()
+                .fix
+                .text
+                .contains("node list")
+        );
     }
 }
 
@@ -448,7 +454,7 @@ fn evictions_are_blamed_on_disabled_page_moves_if_another_class_holds_the_memory
             let words = ["MiB are stuck in slab class 9", "while slab class 17"];
             expect(&metrics, "hits", Critical, &words);
         }
-        let advice = find(&metrics, "hits").unwrap().advice;
+        let advice = find(&metrics, "hits").unwrap().fix.text;
         assert_eq!(
             advice.contains("slabs automove 1"),
             !slab_automove,

@@ -53,7 +53,10 @@ fn worst(metrics: &ServerMetrics, check: &str) -> Option<Severity> {
 
 /// Returns the most severe diagnosis of a check.
 pub(super) fn find(metrics: &ServerMetrics, check: &str) -> Option<Diagnosis> {
-    assert!(CHECKS.iter().any(|(known, _)| *known == check), "{check}");
+    assert!(
+        CHECKS.iter().any(|known| known.name.name() == check),
+        "{check}"
+    );
     let mut diagnoses = run_checks(metrics);
     diagnoses.retain(|diagnosis| diagnosis.subject == check);
     diagnoses
@@ -62,7 +65,7 @@ pub(super) fn find(metrics: &ServerMetrics, check: &str) -> Option<Diagnosis> {
 }
 
 fn advice(metrics: &ServerMetrics, check: &str) -> String {
-    find(metrics, check).expect("a diagnosis").advice
+    find(metrics, check).expect("a diagnosis").fix.text
 }
 
 /// Metrics of a new larderd that listens on all addresses, with `change` applied to its settings.
@@ -238,7 +241,7 @@ fn the_estimate_decides_about_memory_and_not_the_evictions() {
         let diagnoses = examine(metrics);
         diagnoses
             .iter()
-            .any(|diagnosis| diagnosis.advice.contains("-m"))
+            .any(|diagnosis| diagnosis.fix.text.contains("-m"))
     };
     assert!(is_about_memory(&metrics));
     for (uptime_s, gets) in [(599, 1_000_000), (86_400, 4999)] {
@@ -262,14 +265,18 @@ fn large_items_that_are_evicted_much_younger_point_to_the_size_bias() {
             it.events[Evictions] = recent(100_000);
             it.classes = vec![class(9, 600, 100_000, small_age_s), large];
         }));
-        diagnoses.retain(|diagnosis| diagnosis.advice.contains("-o slab_automove_bias=0"));
+        diagnoses.retain(|diagnosis| diagnosis.fix.text.contains("-o slab_automove_bias=0"));
         diagnoses.pop()
     };
     let diagnosis = bias_diagnosis(true, 160, class(25, 20_000, 1000, 2)).expect("a diagnosis");
     assert_eq!((diagnosis.subject, diagnosis.severity), ("evictions", Note));
     let seen = "items of up to 20,000 bytes (class 25) are evicted after 2 s, those of 600 bytes after 160 s";
     assert_eq!(diagnosis.seen, seen);
-    assert!(diagnosis.advice.contains("reload"), "{}", diagnosis.advice);
+    assert!(
+        diagnosis.fix.text.contains("reload"),
+        "{}",
+        diagnosis.fix.text
+    );
     // memcached has no `slab_automove_bias`, so it gets no such diagnosis.
     assert!(bias_diagnosis(false, 160, class(25, 20_000, 1000, 2)).is_none());
     // Each pair of rows tests both sides of one threshold. In order: the ratio of the eviction ages, the absolute age,
@@ -297,7 +304,7 @@ fn misses_have_the_cause_that_left_a_trace() {
     let expect = |metrics: &ServerMetrics, cause: &str, fix: &str| {
         let found = find(metrics, "hits").expect("a diagnosis");
         assert!(found.seen.contains(cause), "{cause}: {}", found.seen);
-        assert!(found.advice.contains(fix), "{fix}: {}", found.advice);
+        assert!(found.fix.text.contains(fix), "{fix}: {}", found.fix.text);
     };
     // Add the causes in order of increasing priority, so that each one overrides the previous ones.
     expect(&metrics, "the misses are unexplained", "check that TTLs");
@@ -482,7 +489,7 @@ fn a_source_of_most_requests_is_a_warning_only_when_workers_are_saturated() {
                 pressure::minute(|it| it.stalls.saturated_us = saturated_us).pressure;
             let found = find(&metrics, "load").filter(|diagnosis| diagnosis.severity > Fine);
             assert_eq!(found.as_ref().map(|it| it.severity), severity);
-            let advice = found.map(|it| it.advice).unwrap_or_default();
+            let advice = found.map(|it| it.fix.text).unwrap_or_default();
             assert!(advice.contains(fix.unwrap_or_default()) && !advice.contains("kill"));
         }
     }
@@ -613,7 +620,11 @@ fn finer_classes_are_advised_by_the_option_in_use() {
     let expected = "class 8 wastes 16 % of its used chunks on padding (10.0 MiB)";
     assert_eq!(diagnosis.seen, expected);
     for expected in ["-f 1.12", "-o slab_sizes with a class of 408"] {
-        assert!(diagnosis.advice.contains(expected), "{}", diagnosis.advice);
+        assert!(
+            diagnosis.fix.text.contains(expected),
+            "{}",
+            diagnosis.fix.text
+        );
     }
     change_settings(&mut loose, |all| all.growth_factor = 1.08);
     assert!(!advice(&loose, "slabs").contains("-f"));

@@ -82,7 +82,7 @@ fn diagnose_on_both(changes: &[&str], severity: Severity) -> Diagnosis {
     let primary = diagnose(changes, severity);
     let standby = diagnose(&[changes, &ON_STANDBY].concat(), severity);
     assert_eq!(primary.seen, standby.seen);
-    assert_eq!(primary.advice, standby.advice);
+    assert_eq!(primary.fix.text, standby.fix.text);
     primary
 }
 
@@ -110,7 +110,7 @@ fn clients_on_the_standby_are_explained_by_the_health_checks_of_the_primary() {
         let diagnosis = diagnose_on_both(lines, Warning);
         assert!(diagnosis.seen.contains("no failover"), "{diagnosis:?}");
         assert!(diagnosis.seen.contains(cause), "{diagnosis:?}");
-        assert!(diagnosis.advice.contains(fix), "{diagnosis:?}");
+        assert!(diagnosis.fix.text.contains(fix), "{diagnosis:?}");
     }
 }
 
@@ -184,7 +184,7 @@ fn missing_reports_are_explained_by_the_node_that_lacks_them() {
     ] {
         let diagnosis = diagnose_on_both(lines, Warning);
         assert!(diagnosis.seen.starts_with(node), "{diagnosis:?}");
-        assert!(diagnosis.advice.contains(fix), "{diagnosis:?}");
+        assert!(diagnosis.fix.text.contains(fix), "{diagnosis:?}");
     }
     diagnose_on_both(&[primary_has, "member:standby:unreported_s 60"], Note);
     diagnose_on_both(&[primary_has, standby_has], Fine);
@@ -209,14 +209,17 @@ fn an_unreachable_peer_is_a_warning_once_a_restart_should_have_ended() {
     ] {
         let primary = diagnose(&[&apart[..], &[lag, "member:standby:"]].concat(), severity);
         assert!(primary.seen.contains("the standby b:11211"), "{primary:?}");
-        assert!(!primary.advice.contains("promote"), "{primary:?}");
+        assert!(!primary.fix.text.contains("promote"), "{primary:?}");
         let lines = [&apart[..], &ON_STANDBY, &[lag, "member:primary:"]].concat();
         let standby = diagnose(&lines, severity);
         assert!(standby.seen.contains("the primary a:11211"), "{standby:?}");
-        assert!(standby.advice.contains("`larder dump FILE`"), "{standby:?}");
-        assert!(!standby.advice.contains("promote"), "{standby:?}");
+        assert!(
+            standby.fix.text.contains("`larder dump FILE`"),
+            "{standby:?}"
+        );
+        assert!(!standby.fix.text.contains("promote"), "{standby:?}");
         let persistent = [&lines[..], &["pair_persistence snapshot"]].concat();
-        let advice = diagnose(&persistent, severity).advice;
+        let advice = diagnose(&persistent, severity).fix.text;
         assert!(advice.contains("`larder cluster promote`"), "{advice}");
     }
 }
@@ -238,7 +241,7 @@ fn a_peer_that_haproxy_reports_up_is_not_mistaken_for_a_dead_one() {
             diagnosis.seen.contains("HAProxy reports it up"),
             "{diagnosis:?}"
         );
-        assert!(!diagnosis.advice.contains("promote"), "{diagnosis:?}");
+        assert!(!diagnosis.fix.text.contains("promote"), "{diagnosis:?}");
     }
 }
 
@@ -254,7 +257,7 @@ fn the_fix_for_lag_depends_on_its_cause() {
         // This node reaches the standby, but the standby does not reach this node.
         (&[lag, filling, "member:standby:"], "start the standby"),
     ] {
-        let advice = diagnose(lines, Warning).advice;
+        let advice = diagnose(lines, Warning).fix.text;
         assert!(advice.starts_with(fix), "{lines:?}: {advice}");
     }
 }
@@ -308,7 +311,7 @@ fn a_standby_that_lacks_items_is_not_in_sync() {
         "{diagnosis:?}"
     );
     assert!(
-        diagnosis.advice.contains("restart the standby"),
+        diagnosis.fix.text.contains("restart the standby"),
         "{diagnosis:?}"
     );
     let smaller = with(&[
@@ -350,11 +353,11 @@ fn a_pair_is_not_told_to_add_nodes_or_that_a_restart_empties_it() {
     let mut metrics = metrics(&["member:primary:item_size_max 2097152"]);
     metrics.is_larderd = true;
     metrics.events[StoreNoMemory].recent = 1;
-    let memory = find(&metrics, "stores").unwrap().advice;
+    let memory = find(&metrics, "stores").unwrap().fix.text;
     assert!(memory.starts_with("raise -m on both nodes;"), "{memory}");
-    let reload = find(&metrics, "pair").unwrap().advice;
+    let reload = find(&metrics, "pair").unwrap().fix.text;
     assert!(reload.ends_with("which keeps all items"), "{reload}");
     metrics.settings.get_or_insert_default().public_udp_port = 11211;
-    let restart = find(&metrics, "udp").unwrap().advice;
+    let restart = find(&metrics, "udp").unwrap().fix.text;
     assert!(restart.ends_with("one node at a time"), "{restart}");
 }

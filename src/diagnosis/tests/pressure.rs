@@ -136,7 +136,7 @@ fn a_leak_is_a_warning_and_a_stable_pool_is_a_note() {
         assert_eq!(found.severity, severity, "{found:?}");
         assert!(found.seen.contains("the top host, 192.0.2.7, holds"));
         assert_eq!(found.seen.contains("leak"), is_leak, "{found:?}");
-        assert_eq!(found.advice.contains("kill"), idle == 790, "{found:?}");
+        assert_eq!(found.fix.text.contains("kill"), idle == 790, "{found:?}");
     }
 }
 

@@ -77,7 +77,7 @@ fn a_node_that_is_missing_from_its_list_is_told_to_advertise_its_name() {
         &["copies_membership not-listed", "rule:1:writes 0"],
         Warning,
     );
-    assert!(diagnosis.advice.starts_with("set --advertise"));
+    assert!(diagnosis.fix.text.starts_with("set --advertise"));
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn misplaced_writes_are_reported_with_their_share() {
 fn lost_tombstones_are_a_warning() {
     let diagnosis = diagnose(&["copies_lost_tombstones 1200"], Warning);
     assert!(diagnosis.seen.starts_with("1,200 deletions"));
-    assert!(diagnosis.advice.starts_with("start the peer empty"));
+    assert!(diagnosis.fix.text.starts_with("start the peer empty"));
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn the_fix_for_lag_depends_on_its_cause() {
         (&[lag, "node:1:copies other-settings"], "give all nodes"),
         (&[lag, "node:1:copies paused"], "if `larder cluster join`"),
     ] {
-        let advice = diagnose(lines, Warning).advice;
+        let advice = diagnose(lines, Warning).fix.text;
         assert!(advice.starts_with(fix), "{lines:?}: {advice}");
     }
 }

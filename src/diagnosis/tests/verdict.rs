@@ -1,7 +1,7 @@
 //! Tests of what `examine` does with the results of the checks: order, silencing, and the verdict.
 
 use super::{recent, settled, sizes, with_settings};
-use crate::config::flags::silence::CHECK_NAMES;
+use crate::config::flags::silence::CheckName;
 use crate::diagnosis::Severity::{Critical, Fine, Note, Warning};
 use crate::diagnosis::metrics::sizing::CompressionBlock;
 use crate::diagnosis::{CHECKS, CoverageGap, ServerMetrics, VerdictState, examine, verdict};
@@ -28,10 +28,10 @@ fn subjects(metrics: &ServerMetrics) -> Vec<&'static str> {
 
 #[test]
 fn every_check_can_be_silenced() {
-    let mut names: Vec<&str> = CHECKS.iter().map(|(name, _)| *name).collect();
+    let mut names: Vec<&str> = CHECKS.iter().map(|check| check.name.name()).collect();
     names.sort_unstable();
     names.dedup();
-    assert_eq!(names, CHECK_NAMES, "see src/config/flags/silence.rs");
+    assert_eq!(names, CheckName::ALL.map(CheckName::name));
 }
 
 #[test]
@@ -138,5 +138,5 @@ fn the_reference_page_lists_exactly_the_checks() {
         .filter_map(|row| row.strip_prefix("| `")?.split('`').next())
         .collect();
     names.sort_unstable();
-    assert_eq!(names, CHECK_NAMES);
+    assert_eq!(names, CheckName::ALL.map(CheckName::name));
 }

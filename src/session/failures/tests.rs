@@ -205,7 +205,7 @@ fn a_small_share_is_a_warning_only_if_one_client_or_key_keeps_failing() {
     assert_eq!(large.severity, Severity::Warning);
     let culprits = "client 10.0.0.1, key catalog, a value of 1,048,577 bytes";
     assert!(large.seen.ends_with(culprits), "{large:?}");
-    assert!(large.advice.starts_with("raise -I"), "{large:?}");
+    assert!(large.fix.text.starts_with("raise -I"), "{large:?}");
 }
 
 #[test]

@@ -72,7 +72,7 @@ fn source(growth: &ReplyGrowth, keys: &ReplyKeys) -> Source {
     if !is_explained(growth) {
         return Source {
             seen: "the cause is unexplained".to_owned(),
-            fix: "find the client that receives the traffic with `larder clients`".to_owned(),
+            fix: "find the client that receives the traffic with `larder clients`".into(),
         };
     }
     let mean = size(growth.value_size.round());
@@ -98,7 +98,7 @@ fn source(growth: &ReplyGrowth, keys: &ReplyKeys) -> Source {
                need; `larder bigkeys` lists the largest";
     Source {
         seen,
-        fix: fix.to_owned(),
+        fix: fix.into(),
     }
 }
 
@@ -123,6 +123,6 @@ fn key_source(growth: &ReplyGrowth, keys: &ReplyKeys, mean: &str) -> Source {
         seen: format!(
             "{percent} % of the bytes are for {key}, whose value has {value_size}{change}"
         ),
-        fix: fix.to_owned(),
+        fix: fix.into(),
     }
 }

@@ -6,6 +6,8 @@ mod tests;
 
 use super::percent;
 use crate::diagnosis::Severity::{Note, Warning};
+use crate::diagnosis::fix::FixSetting::{Grace, Wait};
+use crate::diagnosis::fix::fix;
 use crate::diagnosis::metrics::contention::locks::StuckLock;
 use crate::diagnosis::metrics::contention::{CasConflicts, Stampede};
 use crate::diagnosis::{Diagnoses, ServerMetrics};
@@ -96,5 +98,5 @@ fn stampede(stampede: Stampede, key: &str, out: &mut Diagnoses<'_>) {
     report! { out, Warning;
     "cache stampede on {key}: {misses} duplicate misses in {bursts} bursts in the last 3 minutes";
     "until the key is stored again, every client that misses it may recompute the same value";
-    "coalesce requests with --wait PREFIX=MILLISECONDS, or serve the stale value with --grace PREFIX=SECONDS" }
+    fix!("coalesce requests with {} PREFIX=MILLISECONDS, or serve the stale value with {} PREFIX=SECONDS", Wait, Grace) }
 }

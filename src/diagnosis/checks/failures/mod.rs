@@ -11,7 +11,7 @@ use crate::diagnosis::Severity::{self, Critical, Note, Warning};
 use crate::diagnosis::metrics::failures::{
     CulpritMetrics, FailedShare, FailureMetrics, KindMetrics,
 };
-use crate::diagnosis::{Diagnoses, ServerMetrics};
+use crate::diagnosis::{CheckName, Diagnoses, ServerMetrics};
 use crate::report::units::{self, count, duration_words};
 use crate::stats::failures::{FailureKind, FailureUnit};
 use crate::stats::recent::RecentCounter::{ConnectionsOpened, StoreNoMemory};
@@ -133,11 +133,6 @@ fn has_other_warning(metrics: &ServerMetrics, kind: FailureKind) -> bool {
         || (kind == FailureKind::LoginFailed && super::clients::are_logins_failing(metrics))
 }
 
-fn has_warned(out: &Diagnoses<'_>) -> bool {
-    let mut own = out.diagnoses.iter().filter(|it| it.subject == out.subject);
-    own.any(|it| it.severity > Note)
-}
-
 pub(super) fn failures(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let Some(failures) = &metrics.failures else {
         return;
@@ -193,7 +188,7 @@ pub(super) fn failures(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     if overall > Note && !is_explained {
         report! { out, overall; "{failed} of {requests} requests failed in the last {period}, cause unexplained";
         "clients get errors instead of results"; "look up the kind of error and the client in `larder stats failures`" }
-    } else if window.failed == 0 && !has_warned(out) {
+    } else if window.failed == 0 && !out.has_warning_of(CheckName::Failures) {
         report! { out, Fine; "the server returned no errors in the last {period}" }
     }
 }

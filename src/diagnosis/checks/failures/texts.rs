@@ -1,152 +1,154 @@
 //! The description and the fix for each kind of failure.
 
+use crate::diagnosis::fix::FixSetting::{BufferLimit, IdleTimeout, ItemSize, Memory, Wait};
+use crate::diagnosis::fix::{Fix, fix};
 use crate::stats::failures::FailureKind;
 
 pub(super) struct KindTexts {
     /// Begins the observation.
     pub(super) what: &'static str,
     pub(super) meaning: &'static str,
-    pub(super) fix: &'static str,
+    pub(super) fix: Fix,
 }
 
 #[expect(
     clippy::too_many_lines,
     reason = "a table with one entry for each kind"
 )]
-pub(super) const fn texts(kind: FailureKind) -> KindTexts {
+pub(super) fn texts(kind: FailureKind) -> KindTexts {
     match kind {
         FailureKind::Denied => KindTexts {
             what: "permission denied by an ACL",
             meaning: "the user may not use this command or key, so the client gets an error",
             fix: "grant the user the command or key prefix in the users file and reload, or correct the \
-                client's keys",
+                client's keys".into(),
         },
         FailureKind::Disabled => KindTexts {
             what: "commands that an option has disabled",
             meaning: "the client gets an error, and the command has no effect",
             fix: "stop the client from sending the command, or enable it; `larder stats settings` shows what \
-                is disabled",
+                is disabled".into(),
         },
         FailureKind::RateLimited => KindTexts {
             what: "refused by a user's rate limit",
             meaning: "requests above the limit get an error",
-            fix: "raise the user's rate= in the users file and reload, or reduce the client's request rate",
+            fix: "raise the user's rate= in the users file and reload, or reduce the client's request rate".into(),
         },
         FailureKind::Unauthenticated => KindTexts {
             what: "requests without authentication",
             meaning: "the server requires authentication, so the client can neither read nor write",
             fix: "configure the client with a user and password, and check that it authenticates after \
-                reconnecting",
+                reconnecting".into(),
         },
         FailureKind::LoginFailed => KindTexts {
             what: "authentication failures",
             meaning: "a client has the wrong password, or someone is guessing passwords",
-            fix: "correct the client's password, or block its address",
+            fix: "correct the client's password, or block its address".into(),
         },
         FailureKind::UserConnectionLimit => KindTexts {
             what: "refused at a user's connection limit",
             meaning: "the user cannot open more connections",
-            fix: "raise the user's conns= in the users file and reload, or shrink the client's connection pool",
+            fix: "raise the user's conns= in the users file and reload, or shrink the client's connection pool".into(),
         },
         FailureKind::TooLarge => KindTexts {
             what: "values larger than -I",
             meaning: "the value is not cached and the key's previous value is deleted, so every read of the key \
                 misses",
-            fix: "raise -I, or have the client compress or split the value",
+            fix: fix!("raise {}, or have the client compress or split the value", ItemSize),
         },
         FailureKind::OutOfMemory => KindTexts {
             what: "out of memory",
             meaning: "no memory could be freed, so the write was not applied",
-            fix: "raise -m; `larder size` shows what fills the memory",
+            fix: fix!("raise {}; `larder size` shows what fills the memory", Memory),
         },
         FailureKind::BufferLimit => KindTexts {
             what: "refused at the memory limit for connection buffers",
             meaning: "the client gets an error or is disconnected",
-            fix: "raise -o read_buf_mem_limit, or have the client send shorter pipelines and multigets",
+            fix: fix!("raise {}, or have the client send shorter pipelines and multigets", BufferLimit),
         },
         FailureKind::Malformed => KindTexts {
             what: "malformed requests",
             meaning: "the client gets an error instead of a result",
             fix: "fix the client; common causes are keys with spaces or more than 250 bytes, a wrong value \
-                length, and a TTL that is not an integer",
+                length, and a TTL that is not an integer".into(),
         },
         FailureKind::UnknownCommand => KindTexts {
             what: "unknown commands",
             meaning: "the client gets an error instead of a result",
             fix: "check that the client speaks the memcached protocol, sends correct value lengths, and has no \
-                line breaks in its keys",
+                line breaks in its keys".into(),
         },
         FailureKind::ProtocolError => KindTexts {
             what: "protocol errors that closed the connection",
             meaning: "the client sent something that this port does not accept, such as HTTP, TLS, or a disabled \
                 protocol",
-            fix: "check the client's port, its TLS setting, and its protocol (text or binary)",
+            fix: "check the client's port, its TLS setting, and its protocol (text or binary)".into(),
         },
         FailureKind::NonNumeric => KindTexts {
             what: "incr or decr of a non-numeric value",
             meaning: "the counter does not change, and the client gets an error",
             fix: "store counters as plain decimal digits, without serialization or compression, and use their \
-                keys for nothing else",
+                keys for nothing else".into(),
         },
         FailureKind::FlushLimit => KindTexts {
             what: "flush_prefix refused because too many flushes are pending",
             meaning: "the items are not invalidated, so clients may read stale values",
-            fix: "flush fewer, shorter prefixes, or delete single keys",
+            fix: "flush fewer, shorter prefixes, or delete single keys".into(),
         },
         FailureKind::Rejected => KindTexts {
             what: "administrative commands that were rejected",
             meaning: "the command had no effect",
-            fix: "run the command by hand to see the reason in its reply",
+            fix: "run the command by hand to see the reason in its reply".into(),
         },
         FailureKind::Abandoned => KindTexts {
             what: "clients disconnected while their request was waiting",
             meaning: "the request waited for another client's value, for flash or for a resync, and the client \
                 gave up",
-            fix: "raise the client's timeout, or shorten the wait (--wait)",
+            fix: fix!("raise the client's timeout, or shorten the wait ({})", Wait),
         },
         FailureKind::Datagram => KindTexts {
             what: "UDP requests that were dropped or had too large a reply",
             meaning: "UDP supports no authentication, no requests of several datagrams, and no large replies",
-            fix: "switch the client to TCP",
+            fix: "switch the client to TCP".into(),
         },
         FailureKind::Tls => KindTexts {
             what: "TLS errors",
             meaning: "the client cannot connect, or loses its connection",
             fix: "check that the client uses TLS, trusts the server's certificate, and presents a valid \
-                certificate if one is required",
+                certificate if one is required".into(),
         },
         FailureKind::SlowReader => KindTexts {
             what: "slow clients that did not read their replies",
             meaning: "the server closed the connection, and the replies were lost",
             fix: "check whether the client is stalled or overloaded, and whether it reads the replies to its \
-                pipelines",
+                pipelines".into(),
         },
         FailureKind::LoginTimeout => KindTexts {
             what: "clients that did not authenticate in time",
             meaning: "the server closed the connection",
-            fix: "check the client's credentials, and that it authenticates as soon as it connects",
+            fix: "check the client's credentials, and that it authenticates as soon as it connects".into(),
         },
         FailureKind::Revoked => KindTexts {
             what: "closed because the users file changed",
             meaning: "the client's password or permissions are no longer valid",
-            fix: "give the client its new credentials, or restore the user",
+            fix: "give the client its new credentials, or restore the user".into(),
         },
         FailureKind::Killed => KindTexts {
             what: "closed by `client kill`",
             meaning: "requests in progress were lost, and the client has to reconnect",
-            fix: "if this was not intended, find the sender of the command in the log",
+            fix: "if this was not intended, find the sender of the command in the log".into(),
         },
         FailureKind::Idle => KindTexts {
             what: "closed by the idle timeout",
             meaning: "the client keeps reconnecting, and a request on a closed connection fails unless the client \
                 retries it",
-            fix: "raise -o idle_timeout above the idle time of the client's connection pool, or have the client \
-                close idle connections sooner",
+            fix: fix!("raise {} above the idle time of the client's connection pool, or have the client \
+                close idle connections sooner", IdleTimeout),
         },
         FailureKind::Unused => KindTexts {
             what: "unused connections that timed out",
             meaning: "a client, such as a health check, connects without sending a request",
-            fix: "have the client close its connections",
+            fix: "have the client close its connections".into(),
         },
     }
 }

@@ -6,7 +6,10 @@ mod added;
 use self::added::{absent_lookups, added_traffic, has_only_gained_misses, includes};
 use super::miss_causes::{CauseKind, explain, explain_prefix, mostly_from, stampede};
 use super::percent;
+use crate::diagnosis::CheckName;
 use crate::diagnosis::Severity::{Critical, Note, Warning};
+use crate::diagnosis::fix::FixSetting::Wait;
+use crate::diagnosis::fix::{Fix, fix};
 use crate::diagnosis::metrics::traffic::KeyGroup;
 use crate::diagnosis::metrics::trends::HitRatioDrop;
 use crate::diagnosis::{Diagnoses, ServerMetrics, Severity};
@@ -185,18 +188,12 @@ fn steady_severity(metrics: &ServerMetrics, cause: CauseKind, hit_percent: f64) 
 
 /// Whether the misses follow from failed writes that the check `failures` or `stores` warns about.
 fn is_consequence(metrics: &ServerMetrics, cause: CauseKind, out: &Diagnoses<'_>) -> bool {
-    let has_warning = out
-        .diagnoses
-        .iter()
-        .any(|it| it.subject == "failures" && it.severity > Note);
+    let has_warning = out.has_warning_of(CheckName::Failures);
     cause == CauseKind::FailedWrites && (has_warning || metrics.events[StoreNoMemory].recent > 0)
 }
 
 /// Finds trouble with one prefix that the overall hit ratio hides. Returns the severity, the observation and the fix.
-fn worst_prefix(
-    metrics: &ServerMetrics,
-    out: &Diagnoses<'_>,
-) -> Option<(Severity, String, String)> {
+fn worst_prefix(metrics: &ServerMetrics, out: &Diagnoses<'_>) -> Option<(Severity, String, Fix)> {
     let traffic = metrics.traffic.as_ref()?;
     let top = |is_affected: &dyn Fn(&KeyGroup) -> bool| {
         traffic.top_prefix(|group| {
@@ -278,6 +275,6 @@ pub(super) fn request_coalescing(metrics: &ServerMetrics, out: &mut Diagnoses<'_
     let prefixes = metrics.larder.wait_futile_prefixes;
     if prefixes > 0 {
         report! { out, Note; "--wait has no effect for {prefixes} of its prefixes"; "most waits time out before the value is stored, so \
-        every client computes it anyway"; "set the --wait timeout longer than it takes to compute a value, or remove prefixes for which misses are normal" }
+        every client computes it anyway"; fix!("set the {} timeout longer than it takes to compute a value, or remove prefixes for which misses are normal", Wait) }
     }
 }

@@ -53,7 +53,7 @@ fn warns(change: Change) -> bool {
 fn an_empty_start_under_load_is_the_first_diagnosis() {
     let first = &examine(&after_a_crash())[0];
     assert_eq!((first.subject, first.severity), ("restart", Warning));
-    let text = format!("{}: {}", first.seen, first.advice);
+    let text = format!("{}: {}", first.seen, first.fix.text);
     for words in [
         "started 60 seconds ago with an empty cache",
         "56 % of the gets",

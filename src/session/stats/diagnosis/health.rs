@@ -5,7 +5,7 @@ use std::convert::Infallible;
 
 use super::recent::{Disclosure, failures, recent, traffic};
 use super::setup::setup;
-use crate::diagnosis::{self, ServerMetrics, SlabClassMetrics};
+use crate::diagnosis::{self, CheckName, ServerMetrics, SlabClassMetrics};
 use crate::limits::{HOT_KEY_COUNT, ITEM_SAMPLE_COUNT, SLAB_CLASS_COUNT_MAX};
 use crate::session::Shared;
 use crate::session::stats::cluster::ClusterReport;
@@ -124,15 +124,15 @@ pub(crate) fn waste(shared: &Shared, now: Now, out: &mut StatsWriter<'_>) {
     out.add("free_page_bytes", store.free_pages * store.page_size);
     let diagnoses = diagnosis::examine(&metrics).into_iter();
     for (index, diagnosis) in diagnoses
-        .filter(|diagnosis| diagnosis.subject == "slabs")
+        .filter(|diagnosis| diagnosis.subject == CheckName::Slabs.name())
         .enumerate()
     {
-        let separator = if diagnosis.advice.is_empty() {
+        let separator = if diagnosis.fix.text.is_empty() {
             ""
         } else {
             ": "
         };
-        let line = [diagnosis.seen.as_str(), separator, &diagnosis.advice].concat();
+        let line = [diagnosis.seen.as_str(), separator, &diagnosis.fix.text].concat();
         out.row("advice", index + 1).add("", line.as_str());
     }
 }

@@ -26,10 +26,10 @@ impl HealthLog {
                 subject,
                 seen,
                 meaning,
-                advice,
+                fix,
                 ..
             } = new;
-            log::error!("{subject}: {seen}: {meaning}; fix: {advice}");
+            log::error!("{subject}: {seen}: {meaning}; fix: {}", fix.text);
         }
         for old in self.0.iter().filter(|old| !has(&diagnoses, old)) {
             let change = if has(&silenced, old) {

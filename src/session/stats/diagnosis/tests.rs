@@ -41,7 +41,7 @@ impl Site {
     #[track_caller]
     fn expect(&self, severity: Severity, words: &[&str]) {
         let diagnosis = self.diagnose(Keys::Shown).unwrap();
-        let text = format!("{} {}", diagnosis.seen, diagnosis.advice);
+        let text = format!("{} {}", diagnosis.seen, diagnosis.fix.text);
         assert_eq!(diagnosis.severity, severity, "{text}");
         assert!(words.iter().all(|word| text.contains(word)), "{text}");
     }

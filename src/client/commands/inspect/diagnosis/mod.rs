@@ -13,13 +13,13 @@ use clap::builder::PossibleValuesParser;
 
 use crate::client::error::is_timeout;
 use crate::client::{Address, CliContext, ClientError, ClientResult};
-use crate::diagnosis::{self, CHECK_NAMES, Diagnosis, Severity};
+use crate::diagnosis::{self, CheckName, Diagnosis, Severity};
 
 #[derive(Args)]
 pub(in crate::client) struct DoctorArgs {
     /// Show this check's problems, but ignore them in the exit code; can be repeated
     #[arg(long, value_name = "CHECK", value_delimiter = ',')]
-    #[arg(value_parser = PossibleValuesParser::new(CHECK_NAMES.iter().copied()))]
+    #[arg(value_parser = PossibleValuesParser::new(CheckName::ALL.map(CheckName::name)))]
     silence: Vec<String>,
 }
 

@@ -80,7 +80,7 @@ fn text(context: &CliContext, examination: &Examination) -> String {
         let gap = " ".repeat(LABEL_WIDTH - label.len());
         let label = context.paint(colour, label);
         let _ = writeln!(out, "{label}{gap}{}: {}", diagnosis.subject, diagnosis.seen);
-        for (lead, words) in [("", diagnosis.meaning), ("fix: ", &diagnosis.advice)] {
+        for (lead, words) in [("", diagnosis.meaning), ("fix: ", &diagnosis.fix.text)] {
             if !words.is_empty() {
                 let _ = writeln!(out, "{:LABEL_WIDTH$}{lead}{words}", "");
             }
@@ -96,7 +96,7 @@ fn json(examination: &Examination) -> Value {
             "subject": diagnosis.subject,
             "seen": diagnosis.seen,
             "meaning": diagnosis.meaning,
-            "advice": diagnosis.advice,
+            "advice": diagnosis.fix.text,
             "silenced": diagnosis.silenced.is_some(),
         })
     };
