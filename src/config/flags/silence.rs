@@ -35,6 +35,7 @@ named_enum! {
         Stalls = "stalls",
         Stores = "stores",
         Threads = "threads",
+        Traffic = "traffic",
         Udp = "udp",
         Waiting = "waiting",
         Watchers = "watchers",

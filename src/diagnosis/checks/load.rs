@@ -155,6 +155,21 @@ pub(super) fn load(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     }
 }
 
+/// A planned drain looks the same as an outage in front of the server, so this is never a warning.
+pub(super) fn traffic(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    // Clients leave a standby at every failback.
+    if let Some(collapse) = metrics.trends.collapse
+        && !metrics.is_standby()
+    {
+        let before = rounded(collapse.before);
+        let now = rounded(collapse.now);
+        let since = duration_words(collapse.since_s);
+        report! { out, Note; "requests fell from {before} to {now} per second {since} ago";
+        "clients may be unable to reach the server, which sees only the requests that arrive";
+        "unless this was planned or another diagnosis explains it, check the proxy, DNS and firewall in front of the server" }
+    }
+}
+
 /// With fewer requests per connection than this, clients are not reusing their connections.
 const REUSE_MIN: u64 = 2;
 

@@ -66,6 +66,7 @@ pub(crate) const CHECKS: [Check; CheckName::ALL.len()] = checks! {
     Connections:  clients::connections,        Symptom, [Connections];
     Bandwidth:    bandwidth::bandwidth,        Symptom, [Requests];
     Load:         load::load,                  Traffic, [Requests];
+    Traffic:      load::traffic,               Unchecked, [Requests];
     Access:       settings::access,            Setting, [];
     Udp:          settings::udp,               Setting, [];
     Files:        clients::files,              Limit,   [Connections];

@@ -1,8 +1,16 @@
 //! Changes in the hit ratio and the load, from the exact counters in the history.
 
 use super::table::stats_table;
-use crate::stats::history::HistoryFigure::{Gets, Hits};
+use crate::stats::history::HistoryFigure::{Errors, Gets, Hits, Others, Sets};
 use crate::stats::history::{GROUP_GETS_MIN, History, Point, Span, median};
+
+/// Traffic is steady if it has this many requests per second in each of this many ten-second points.
+const STEADY_RATE_MIN: f64 = 10.0;
+const STEADY_POINTS: usize = 6;
+
+/// It has collapsed if it has been lower by this factor ever since, for at least this many points.
+const COLLAPSE_FACTOR: f64 = 10.0;
+const COLLAPSED_POINTS_MIN: usize = 2;
 
 stats_table! {
     /// Rates are per second.
@@ -15,6 +23,15 @@ stats_table! {
         /// The median of the last minute, which a single burst does not raise.
         minute_misses: Option<f64> = "misses_per_s_1m",
         load_surge: Option<LoadSurge> = "",
+        collapse: Option<Collapse> = "collapse:",
+    }
+
+    /// Steady traffic has stopped or collapsed within the last hour.
+    #[derive(Copy)]
+    struct Collapse {
+        before: f64 = "before_requests_per_s",
+        now: f64 = "requests_per_s",
+        since_s: u64,
     }
 
     #[derive(Copy)]
@@ -57,7 +74,36 @@ impl Trends {
                 now: rise.now,
                 since_s: age_s(rise.began_unix_s, now_unix_s),
             }),
+            collapse: Collapse::find(history, now_unix_s),
         }
+    }
+}
+
+impl Collapse {
+    fn find(history: &History, now_unix_s: i64) -> Option<Self> {
+        // A request that fails has arrived too.
+        let rate = |point: &&Point| {
+            [Gets, Sets, Others, Errors]
+                .map(|it| point.of(it))
+                .iter()
+                .sum()
+        };
+        let newest_first: Vec<&Point> = history.points(Span::Hour, 0).rev().collect();
+        let mut highest: f64 = 0.0;
+        for (count, points) in (1..).zip(newest_first.windows(STEADY_POINTS + 2)) {
+            highest = highest.max(rate(&points[0]));
+            // The point in between has some of both rates.
+            let earlier = points[2..].iter().map(rate);
+            let least = STEADY_RATE_MIN.max(COLLAPSE_FACTOR * highest);
+            if count >= COLLAPSED_POINTS_MIN && earlier.clone().all(|rate| rate >= least) {
+                return Some(Self {
+                    before: median(earlier)?,
+                    now: rate(&newest_first[0]),
+                    since_s: age_s(points[1].unix_s, now_unix_s),
+                });
+            }
+        }
+        None
     }
 }
 
@@ -79,4 +125,48 @@ impl GetCounts {
 
 pub(super) fn age_s(then_unix_s: i64, now_unix_s: i64) -> u64 {
     u64::try_from(now_unix_s - then_unix_s).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stats::history::HistoryReading;
+    use crate::stats::latency::LatencyTotals;
+
+    /// Each phase is a duration in seconds, and the gets and the hits per second.
+    fn trends(phases: &[(u32, u64, u64)]) -> Trends {
+        let mut history = History::default();
+        let mut reading = HistoryReading::default();
+        let latency = LatencyTotals::default();
+        let mut second = 0_u32;
+        history.record(reading, &latency, 0, 0);
+        for &(seconds, gets, hits) in phases {
+            for _ in 0..seconds {
+                second += 1;
+                reading[Gets as usize] += gets;
+                reading[Hits as usize] += hits;
+                history.record(reading, &latency, second.into(), u64::from(second) * 1000);
+            }
+        }
+        Trends::find(&history, second.into())
+    }
+
+    #[test]
+    fn only_a_sudden_and_lasting_end_of_steady_traffic_is_a_collapse() {
+        let steady = (95, 160, 0);
+        let evening: Vec<_> = (0..100).map(|step| (30, 1000 - 10 * step, 0)).collect();
+        for (phases, is_collapse) in [
+            (&[steady, (30, 0, 0)][..], true),
+            (&[steady, (3000, 16, 0)], true),
+            (&[steady, (70, 17, 0)], false),
+            (&[steady, (15, 0, 0)], false),
+            (&[steady, (70, 0, 0), (10, 160, 0)], false),
+            (&[steady, (3600, 0, 0)], false),
+            (&[(600, 0, 0), (30, 9000, 0), (70, 0, 0)], false),
+            (&[(600, 9, 0), (70, 0, 0)], false),
+            (&evening, false),
+        ] {
+            assert_eq!(trends(phases).collapse.is_some(), is_collapse, "{phases:?}");
+        }
+    }
 }

@@ -166,3 +166,17 @@ fn the_host_of_a_request_is_known_after_its_connection_has_closed() {
         .find_stat("stats recent", "traffic:all:set_client");
     assert_eq!(host.as_deref(), Some("127.0.0.1"));
 }
+
+#[test]
+fn clients_that_no_longer_reach_the_server() {
+    let mut site = Site::start_with_good_past(&[]);
+    let words = [
+        "requests fell from",
+        "to 0 per second",
+        "proxy, DNS and firewall",
+    ];
+    site.expect_cause(&words, Site::pass_ten_seconds);
+    site.expect_verdict("INCOMPLETE: no problems found");
+    site.request_pages("page");
+    site.expect_verdict("FINE: no problems found");
+}

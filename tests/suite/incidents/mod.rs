@@ -12,12 +12,13 @@ mod verdict;
 
 use std::net::SocketAddr;
 use std::process::Output;
+use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::admin::{admin_address, get, table};
 use crate::support::cli::larder_with;
-use crate::support::process::wait_until;
+use crate::support::process::{run_queue_time, wait_until};
 use crate::support::{Client, Server};
 
 /// Pages of the application, each requested ten times in ten seconds.
@@ -28,6 +29,9 @@ const PAST_ROUNDS: usize = 100;
 
 /// An incident lasts less than a minute before its cause is named.
 const INCIDENT_ROUNDS: usize = 5;
+
+/// The check `latency` needs three delays of 10 ms, so less waiting for a CPU cannot explain its warning.
+const OVERLOAD_MIN: Duration = Duration::from_millis(30);
 
 /// The part of the web page with the findings.
 const PAGE: &str = "/api/v1/page?part=insight";
@@ -70,7 +74,7 @@ impl Site {
             self.request_pages("page");
         }
         let mut warnings = rows(&get(self.admin, PAGE).body, "warnings");
-        warnings.retain(|warning| !is_latency(warning));
+        warnings.retain(|warning| !self.is_due_to_overload(warning));
         assert_eq!(warnings, Vec::<String>::new());
     }
 
@@ -104,6 +108,35 @@ impl Site {
         larder_with(&address, &[&["doctor"], flags].concat(), b"", self.login)
     }
 
+    /// Fails unless `larder doctor` succeeds with this verdict.
+    #[track_caller]
+    fn expect_verdict(&self, verdict: &str) {
+        let output = self.doctor(&[]);
+        let text = String::from_utf8_lossy(&output.stdout).replace("\n ", " ");
+        let (excused, problems): (Vec<_>, Vec<_>) = text
+            .lines()
+            .filter(|line| line.starts_with("warning") || line.starts_with("critical"))
+            .partition(|line| self.is_due_to_overload(line));
+        assert!(problems.is_empty(), "{text}");
+        if excused.is_empty() {
+            assert!(
+                output.status.success() && text.starts_with(verdict),
+                "{text}"
+            );
+        }
+    }
+
+    /// Whether a finding is about latency, on a machine that has measurably kept the server from running.
+    fn is_due_to_overload(&self, finding: &str) -> bool {
+        let symptoms = [
+            "p99 latency is",
+            "had a mean latency of",
+            "CPU contention on the host",
+        ];
+        symptoms.iter().any(|words| finding.contains(words))
+            && run_queue_time(self.server.pid()) >= OVERLOAD_MIN
+    }
+
     /// The first finding of `larder doctor`, of its JSON, and of the web page.
     fn first_findings(&self) -> [String; 3] {
         let text = String::from_utf8(self.doctor(&[]).stdout).expect("text");
@@ -119,7 +152,9 @@ impl Site {
             [rows(&page, "warnings"), rows(&page, "advice")].concat(),
         ]
         .map(|findings: Vec<String>| {
-            let mut findings = findings.into_iter().filter(|finding| !is_latency(finding));
+            let mut findings = findings
+                .into_iter()
+                .filter(|finding| !self.is_due_to_overload(finding));
             findings.next().unwrap_or_default()
         })
     }
@@ -143,17 +178,6 @@ impl Site {
         let [text, ..] = seen.pop().expect("findings");
         text
     }
-}
-
-/// The machine of the tests may be slow.
-fn is_latency(finding: &str) -> bool {
-    [
-        "p99 latency is",
-        "had a mean latency of",
-        "CPU contention on the host",
-    ]
-    .iter()
-    .any(|words| finding.contains(words))
 }
 
 /// Rows of a table of the page, each as one text.

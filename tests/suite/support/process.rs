@@ -94,6 +94,22 @@ pub(crate) fn wait_until(mut done: impl FnMut() -> bool) -> bool {
     false
 }
 
+/// How long the threads of a process have waited for a CPU. Without the kernel's accounting, any time is possible.
+pub(crate) fn run_queue_time(pid: u32) -> Duration {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("threads");
+    let times = threads.filter_map(|thread| {
+        let text = std::fs::read_to_string(thread.ok()?.path().join("schedstat")).ok()?;
+        text.split(' ')
+            .nth(1)?
+            .parse()
+            .ok()
+            .map(Duration::from_nanos)
+    });
+    times
+        .reduce(Duration::saturating_add)
+        .unwrap_or(Duration::MAX)
+}
+
 /// Resident memory of a process, in bytes.
 pub(crate) fn resident_size(pid: u32) -> u64 {
     field_kib(pid, "VmRSS:") * 1024
