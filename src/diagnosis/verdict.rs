@@ -5,7 +5,7 @@ use super::{Diagnosis, Rank, Severity};
 /// The variants are ordered by urgency.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum VerdictState {
-    /// Every symptom was checked, and is absent.
+    /// Every symptom that a server can see was checked, and is absent.
     Fine,
     /// No problem was found, but some symptoms could not be checked.
     Incomplete,
@@ -50,6 +50,11 @@ pub(crate) struct Verdict {
     pub(crate) summary: String,
 }
 
+#[cfg(feature = "client")]
+impl Verdict {
+    pub(crate) const NETWORK_CAVEAT: &str = "the network path from the clients was not checked";
+}
+
 /// Sums up the result of [`examine`](super::examine).
 #[cfg(feature = "client")]
 pub(crate) fn verdict(diagnoses: &[Diagnosis]) -> Verdict {
@@ -68,8 +73,12 @@ pub(crate) fn verdict(diagnoses: &[Diagnosis]) -> Verdict {
     if is_incomplete(diagnoses) {
         parts.push("some symptoms could not be checked".to_owned());
     }
+    let state = VerdictState::of(diagnoses);
+    if state == VerdictState::Fine {
+        parts.push(Verdict::NETWORK_CAVEAT.to_owned());
+    }
     Verdict {
-        state: VerdictState::of(diagnoses),
+        state,
         summary: parts.join("; "),
     }
 }

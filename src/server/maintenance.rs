@@ -17,8 +17,9 @@ use crate::start_error::StartError;
 use crate::stats::Counter;
 use crate::util::host_network::HostNetwork;
 
-/// Longest sleep, so that the store is checked for work at least ten times a second.
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// The longest sleeps, which take turns, so that the store is checked for work ten times a second. Stalls are measured
+/// by waking up late, and a constant sleep would fall into step with pauses that have the same period.
+const PAUSES_MAX_MS: [u64; 5] = [100, 61, 117, 83, 139];
 
 /// Initial sleep when the store has no work. It doubles until there is work again.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
@@ -66,7 +67,7 @@ fn run(
     let mut health_log = HealthLog::default();
     let mut sampler = None;
     let mut wait = Duration::ZERO;
-    loop {
+    for pause_max in PAUSES_MAX_MS.map(Duration::from_millis).into_iter().cycle() {
         heartbeat.add(1);
         shared.clock.tick();
         let now = shared.clock.now();
@@ -106,7 +107,7 @@ fn run(
         pause = if more {
             step.clamp(STEP_PAUSE_MIN, STEP_PAUSE_MAX)
         } else {
-            (pause * 2).clamp(PAUSE_MIN, PAUSE_MAX)
+            (pause * 2).clamp(PAUSE_MIN, pause_max)
         };
         if shared
             .hub

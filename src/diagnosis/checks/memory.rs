@@ -174,7 +174,7 @@ pub(super) fn memory_need(metrics: &ServerMetrics) -> MemoryNeed {
     let is_evicted = |group: &KeyGroup| group.main_cause() == Some(MissCause::Evicted);
     let traffic = metrics.traffic.as_ref();
     if metrics.trends.hit_ratio_drop.is_some() && traffic.is_some_and(|it| is_evicted(&it.total))
-        || is_displaced(metrics)
+        || displacement(metrics).is_some()
     {
         return MemoryNeed::More;
     }
@@ -281,22 +281,19 @@ pub(super) fn top_writer(metrics: &ServerMetrics) -> Option<TopWriter> {
     Some(TopWriter { seen, fix })
 }
 
-/// Whether a changed writer has begun to evict items that clients need. This notices harm before the hit ratio has
-/// dropped far enough for the `hits` check.
-fn is_displaced(metrics: &ServerMetrics) -> bool {
-    let Some(traffic) = &metrics.traffic else {
-        return false;
-    };
-    let total = &traffic.total;
-    let (Some(before), Some(hit_percent)) = (total.before, metrics.trends.minute_hit_percent)
-    else {
-        return false;
-    };
-    before.get_samples > 0
-        && total.main_cause() == Some(MissCause::Evicted)
-        && 100.0 - hit_percent >= 2.0 * (100.0 - before.hit_percent()) + 3.0
-        && total.now.stored_bytes() >= WRITER_GROWTH_MIN * before.stored_bytes()
-        && top_writer(metrics).is_some_and(|writer| writer.fix.is_some())
+/// Describes the fall of the hit ratio if evictions have more than doubled the share of misses. This notices harm
+/// before the ratio has dropped far enough for the `hits` check.
+fn displacement(metrics: &ServerMetrics) -> Option<String> {
+    let usual = metrics.trends.usual_hit_percent?;
+    let now = metrics.trends.minute_hit_percent?;
+    let cause = metrics.traffic.as_ref()?.total.main_cause()?;
+    (cause == MissCause::Evicted && 100.0 - now >= 2.0 * (100.0 - usual) + 3.0).then(|| {
+        format!(
+            "the hit ratio fell from {} % to {} %",
+            rounded(usual),
+            rounded(now)
+        )
+    })
 }
 
 pub(super) fn evictions(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
@@ -310,12 +307,17 @@ pub(super) fn evictions(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     if metrics.is_standby() {
         return report! { out, Fine; "evicted items: {evicted}; only the primary can tell whether the pair needs more memory" };
     }
-    if is_displaced(metrics) {
+    if let Some(fall) = displacement(metrics) {
         let cause = eviction(metrics);
         // The `hits` check may already have reported the same incident.
         if !out.has_warning_to(Goal::StopEvictions) {
             let meaning = "items are evicted before clients can use them again";
-            out.add(Warning, cause.seen, meaning, cause.fix);
+            out.add(
+                Warning,
+                format!("{fall}: {}", cause.seen),
+                meaning,
+                cause.fix,
+            );
         }
         return;
     }

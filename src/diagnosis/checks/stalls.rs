@@ -124,7 +124,7 @@ fn describe_pauses(stalls: &StallMetrics) -> String {
     let age = duration_words(stalls.longest_pause_age_s.unwrap_or(0));
     let pauses = if stalls.paused_us > longest_us.saturating_mul(3) / 2 {
         let paused = share(stalls.paused_us, stalls);
-        format!("{paused}, for up to {longest} at a time")
+        format!("at least {paused}, for up to {longest} at a time")
     } else {
         format!("{longest}, {age} ago")
     };

@@ -20,6 +20,8 @@ stats_table! {
         /// The hit ratio and the get rate of the last minute, if it had enough gets.
         minute_hit_percent: Option<f64> = "hit_percent_1m",
         minute_gets: Option<f64> = "gets_per_s_1m",
+        /// The upper quartile of the hit ratio in the last hour, as far as it had gets.
+        usual_hit_percent: Option<f64>,
         /// The median of the last minute, which a single burst does not raise.
         minute_misses: Option<f64> = "misses_per_s_1m",
         load_surge: Option<LoadSurge> = "",
@@ -68,6 +70,7 @@ impl Trends {
             misses_before_drop: fall.and_then(|fall| history.misses_before(&fall)),
             minute_hit_percent: gets.map(|gets| gets.hit_percent),
             minute_gets: gets.map(|gets| gets.count / minute.len() as f64),
+            usual_hit_percent: usual_hit_percent(history),
             minute_misses: median(minute.iter().map(|it| (it.of(Gets) - it.of(Hits)).max(0.0))),
             load_surge: history.load_rise().map(|rise| LoadSurge {
                 before: rise.before,
@@ -105,6 +108,14 @@ impl Collapse {
         }
         None
     }
+}
+
+fn usual_hit_percent(history: &History) -> Option<f64> {
+    let points = history.points(Span::Hour, 0);
+    let busy = points.filter(|point| point.of(Gets) >= STEADY_RATE_MIN);
+    let mut percents: Vec<f64> = busy.map(|it| 100.0 * it.of(Hits) / it.of(Gets)).collect();
+    percents.sort_by(f64::total_cmp);
+    percents.get(percents.len() * 3 / 4).copied()
 }
 
 #[derive(Clone, Copy)]

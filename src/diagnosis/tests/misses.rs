@@ -55,6 +55,7 @@ fn server(before: u32, now: u32, cause: MissCause) -> ServerMetrics {
             prefixes: vec![shop],
             ..TrafficMetrics::default()
         });
+        it.trends.usual_hit_percent = Some(before.into());
         it.trends.minute_hit_percent = Some(now.into());
         it.trends.misses_before_drop = Some(rates(before).misses);
     })

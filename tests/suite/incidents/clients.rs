@@ -178,5 +178,26 @@ fn clients_that_no_longer_reach_the_server() {
     site.expect_cause(&words, Site::pass_ten_seconds);
     site.expect_verdict("INCOMPLETE: no problems found");
     site.request_pages("page");
-    site.expect_verdict("FINE: no problems found");
+    site.expect_verdict(
+        "FINE: no problems found; the network path from the clients was not checked",
+    );
+}
+
+#[test]
+fn short_pauses_with_a_period_of_100_ms() {
+    let mut site = Site::start(&[]);
+    let mut measured_us = |name| {
+        let text = site.client.find_stat("stats recent", name);
+        text.expect("a field").parse::<u64>().expect("a number")
+    };
+    assert!(wait_until(|| {
+        for _ in 0..10 {
+            site.server.signal(Signal::STOP);
+            std::thread::sleep(Duration::from_millis(85));
+            site.server.signal(Signal::CONT);
+            std::thread::sleep(Duration::from_millis(15));
+        }
+        measured_us("stalls:paused_us") >= 2_500_000
+    }));
+    site.expect_cause(&["the process was paused", "at a time"], |_| ());
 }

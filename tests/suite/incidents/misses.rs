@@ -140,3 +140,21 @@ fn a_client_that_sends_flush_prefix_again_and_again() {
         site.request_pages("page");
     });
 }
+
+#[test]
+fn evictions_that_lower_the_hit_ratio_by_a_few_points() {
+    let mut site = Site::start_with_good_past(&["-m", "8"]);
+    let mut client = site.server.connect();
+    let keys = || (0..2000).map(|number| format!("page:n{number}"));
+    request_and_store(&mut client, keys());
+    for _ in 0..7 {
+        site.store_pages();
+        site.request_pages("page");
+    }
+    let words = ["the hit ratio fell from 100 % to 9", "evicted", "raise -m"];
+    site.expect_cause(&words, |site| {
+        let is_evicted = |key: &String| site.client.command(&format!("me {key}")) == "EN";
+        request_and_store(&mut client, keys().filter(is_evicted).take(87));
+        site.request_pages("page");
+    });
+}

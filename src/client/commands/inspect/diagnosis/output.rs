@@ -42,7 +42,10 @@ fn overall_verdict(examinations: &[Examination]) -> Verdict {
     let affected: Vec<String> = affected.map(|it| it.server.to_string()).collect();
     let all = examinations.len();
     let summary = match state {
-        VerdictState::Fine => format!("no problems found on {all} servers"),
+        VerdictState::Fine => format!(
+            "no problems found on {all} servers; {}",
+            Verdict::NETWORK_CAVEAT
+        ),
         _ => format!(
             "{} of {all} servers: {}",
             affected.len(),
