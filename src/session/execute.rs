@@ -22,13 +22,14 @@ use crate::protocol::key::DecodedKey;
 use crate::protocol::request::{CommandName, KeyRequest, Operation, ReplyProtocol};
 use crate::protocol::watch_log::{self, GetStatus};
 use crate::stats::Counters;
-use crate::stats::failures::FailedKey;
+use crate::stats::failures::{FailedKey, FailureKind};
 use crate::stats::hot_keys::KeyAccess;
 use crate::stats::samples::SampledRequest;
 use crate::store::{
     Arithmetic, ArithmeticError, Delete, DeleteStatus, Fetch, Fetched, FlashValue, GraceRole,
     HashedKey, Hit, LruQueue, Miss, Pin, Put, PutMode, PutReply, PutStatus, Store,
 };
+use crate::time::Expiry;
 use crate::time::Now;
 
 /// Identifies the caller of [`fetch`]: a single-key request in a batch, or one key of a multiget.
@@ -634,7 +635,10 @@ pub(super) fn count_put(ctx: &RequestContext<'_>, key: &[u8], put: &Put, stored:
     if counters.sampler.is_due() {
         sample_store(ctx, key, put, stored);
     }
-    if stored.status == PutStatus::Stored && put.compare.is_none() {
+    if stored.status == PutStatus::Stored
+        && put.compare.is_none()
+        && put.expiry != Expiry::PAST_DATE
+    {
         counters.cmd_set.add(1);
         counters.classes[stored.class].cmd_set.add(1);
     } else {
@@ -660,8 +664,18 @@ fn log_put(ctx: &RequestContext<'_>, key: &[u8], put: &Put, stored: &PutReply) {
 
 #[inline(never)]
 fn count_put_result(ctx: &RequestContext<'_>, key: &[u8], put: &Put, stored: &PutReply) {
-    if let Some(kind) = classify::of_put(stored.status) {
-        let value_size = stored.value_size;
+    let value_size = stored.value_size;
+    if stored.status == PutStatus::Stored && put.expiry == Expiry::PAST_DATE && value_size > 0 {
+        ctx.counters()
+            .sampler
+            .note_expired_store(ctx.now().uptime_s);
+    }
+    let failure = if stored.status == PutStatus::NotStored && put.mode.appends() {
+        would_outgrow_limit(ctx, key, value_size).then_some(FailureKind::TooLarge)
+    } else {
+        classify::of_put(stored.status)
+    };
+    if let Some(kind) = failure {
         ctx.count_failure(Some(kind), Some(FailedKey { key, value_size }));
     }
     let counters = ctx.counters();
@@ -690,6 +704,18 @@ fn count_put_result(ctx: &RequestContext<'_>, key: &[u8], put: &Put, stored: &Pu
     }
     counters.cmd_set.add(1);
     class.cmd_set.add(1);
+}
+
+/// An append gets `NOT_STORED` both if its key is missing, which is normal, and if the result would exceed `-I`.
+#[cold]
+fn would_outgrow_limit(ctx: &RequestContext<'_>, key: &[u8], added_size: u32) -> bool {
+    // The longest key and an item's header take less than this.
+    const OVERHEAD_MAX: u32 = 512;
+    let store = ctx.store();
+    let size = store.peek(&store.key(key), ctx.now(), |item| Some(item?.value_size));
+    size.is_some_and(|size| {
+        size.saturating_add(added_size) > store.item_size_max().saturating_sub(OVERHEAD_MAX)
+    })
 }
 
 /// True if the request is counted as a `cas`.
@@ -740,7 +766,9 @@ fn sample(ctx: &RequestContext<'_>, key: &[u8], access: KeyAccess) {
 fn sample_store(ctx: &RequestContext<'_>, key: &[u8], put: &Put, stored: &PutReply) {
     let now = ctx.now();
     let sampler = &ctx.counters().sampler;
-    if stored.status == PutStatus::Stored && !put.mode.appends() {
+    // libmemcached stores such an item to test whether its key exists.
+    let is_probe = put.expiry == Expiry::PAST_DATE && stored.value_size == 0;
+    if stored.status == PutStatus::Stored && !put.mode.appends() && !is_probe {
         let ttl_s = put.expiry.ttl_s(now);
         let value_size = stored.value_size;
         sampler.note_store(ttl_s);

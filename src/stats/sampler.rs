@@ -82,6 +82,8 @@ pub struct Sampler {
     traffic: Mutex<Samples>,
     /// The two halves of the address of the client that is being served, or zero.
     client: [Counter; 2],
+    /// The uptime and the client of the latest value that had already expired when it was stored.
+    pub(crate) expired_store: Mutex<Option<(u32, IpAddr)>>,
 }
 
 #[derive(Debug)]
@@ -116,6 +118,7 @@ impl Sampler {
             tables: Mutex::default(),
             traffic: Mutex::default(),
             client: Default::default(),
+            expired_store: Mutex::default(),
         };
         if sampling.one_in > 0 {
             sampler.draw_gap();
@@ -215,6 +218,12 @@ impl Sampler {
     fn client(&self) -> Option<IpAddr> {
         let bits = u128::from(self.client[0].get()) << u64::BITS | u128::from(self.client[1].get());
         (bits != 0).then(|| Ipv6Addr::from_bits(bits).to_canonical())
+    }
+
+    pub(crate) fn note_expired_store(&self, now_s: u32) {
+        if let Some(mut latest) = self.expired_store.try_lock() {
+            *latest = self.client().map(|client| (now_s, client));
+        }
     }
 
     /// Buffers a sampled request until [`Self::take_traffic`] collects it.

@@ -265,9 +265,11 @@ impl Shard {
             self.record_invalid_item(KeyHash(hash), &found);
         }
         // `store_expired` counts items that had already expired when they were stored. They are counted here, when they
-        // are freed, so that a set needs no extra check.
-        let expiry = self.expiry_at(found.handle, &found.header);
-        self.totals.store_expired += u64::from(expiry == Expiry::PAST_DATE);
+        // are freed, so that a set needs no extra check. libmemcached adds an empty one to test whether a key exists.
+        if self.expiry_at(found.handle, &found.header) == Expiry::PAST_DATE {
+            let value_size = found.header.value_size(self.memory.at(found.handle));
+            self.totals.store_expired += u64::from(value_size > 0);
+        }
         let stats = self.counters_of(found.handle, &found.header);
         stats.reclaimed += 1;
         if !found.header.is(Flag::FETCHED) {

@@ -1,7 +1,6 @@
 //! Checks that concern clients: connections, open files, authentication and watchers.
 
-use super::miss_causes::sender;
-use super::{events, percent};
+use super::{events, latest_sender, percent};
 use crate::diagnosis::Severity::{Critical, Note, Warning};
 use crate::diagnosis::fix::FixSetting::{
     Backlog, ConnLimit, IdleTimeout, OpenFiles, WatcherBuffer,
@@ -280,10 +279,7 @@ pub(super) fn authentication(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         } else {
             Note
         };
-        let client = match &failed.client {
-            Some(client) => format!("; the latest{}", sender(client)),
-            None => String::new(),
-        };
+        let client = latest_sender(failed);
         let failed = failed.describe(metrics.period_s);
         out.add(
             severity,

@@ -1,7 +1,7 @@
 //! Checks of item memory: evictions, refused values, and the size of the cache.
 
-use super::miss_causes::{eviction, mostly_from};
-use super::{events, mib, percent};
+use super::miss_causes::{eviction, mostly_from, past_expiry_fix};
+use super::{events, latest_sender, mib, percent};
 use crate::config::container::useful_limit;
 use crate::diagnosis::Severity::{Critical, Note, Warning};
 use crate::diagnosis::fix::FixSetting::{
@@ -501,11 +501,12 @@ pub(super) fn stores(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     if let Some((severity, expired)) = events(metrics, &metrics.events[StoreExpired], Warning) {
         // The `hits` check may already have warned about the same writes, and it names their prefix.
         let is_reported = out.has_warning_to(Goal::CorrectExpiry);
+        let client = latest_sender(&metrics.events[StoreExpired]);
         out.add(
             if is_reported { Note } else { severity },
-            format!("values that were already expired when stored: {expired}"),
-            "their TTL was probably longer than 30 days, which the protocol reads as a Unix time in 1970",
-            "send a TTL of at most 2592000 seconds, or the expiry as a Unix time",
+            format!("values that were already expired when stored: {expired}{client}"),
+            "their expiry was a Unix time in the past, so no client can read them",
+            past_expiry_fix(),
         );
     }
 }

@@ -111,3 +111,9 @@ fn events(
     let is_any = events.recent + events.total > 0;
     is_any.then(|| (severity, events.describe(metrics.period_s)))
 }
+
+/// Names the client behind the latest event, as text to append to an observation.
+fn latest_sender(events: &EventCounts) -> String {
+    let sender = events.client.as_deref().map(miss_causes::sender);
+    sender.map_or_else(String::new, |sender| format!("; the latest{sender}"))
+}

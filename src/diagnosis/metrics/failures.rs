@@ -1,7 +1,8 @@
 //! `stats failures`: failed requests and closed connections of the last few minutes, and who caused them.
 //!
-//! An error counts even if `noreply` suppresses it. Misses, `NOT_STORED` and `EXISTS` are not failures. Neither is a
-//! refused `stats`, `config get` or SASL negotiation, because clients use those to detect features.
+//! An error counts even if `noreply` suppresses it. Misses, `NOT_STORED` and `EXISTS` are not failures, except for an
+//! append that exceeds `-I`. Neither is a refused `stats`, `config get` or SASL negotiation, because clients use those
+//! to detect features.
 
 use super::table::{KeyName, Row, stats_table};
 use crate::stats::Registry;

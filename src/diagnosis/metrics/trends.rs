@@ -24,6 +24,8 @@ stats_table! {
         usual_hit_percent: Option<f64>,
         /// The median of the last minute, which a single burst does not raise.
         minute_misses: Option<f64> = "misses_per_s_1m",
+        /// Whether the hit ratio has been rising, as it does in a cache that warms up.
+        is_warming: Option<bool> = "hit_ratio_rising",
         load_surge: Option<LoadSurge> = "",
         collapse: Option<Collapse> = "collapse:",
     }
@@ -72,6 +74,7 @@ impl Trends {
             minute_gets: gets.map(|gets| gets.count / minute.len() as f64),
             usual_hit_percent: usual_hit_percent(history),
             minute_misses: median(minute.iter().map(|it| (it.of(Gets) - it.of(Hits)).max(0.0))),
+            is_warming: is_hit_ratio_rising(history),
             load_surge: history.load_rise().map(|rise| LoadSurge {
                 before: rise.before,
                 now: rise.now,
@@ -108,6 +111,19 @@ impl Collapse {
         }
         None
     }
+}
+
+/// Compares the last two thirds of the seconds with gets. In the first third, even clients that miss by design may not
+/// have had their first hits.
+fn is_hit_ratio_rising(history: &History) -> Option<bool> {
+    let points = history.points(Span::Quarter, 0);
+    let busy: Vec<&Point> = points.filter(|point| point.of(Gets) > 0.0).collect();
+    let mut thirds = busy.rchunks(busy.len().div_ceil(3).max(1));
+    let last = GetCounts::of(thirds.next()?)?;
+    let middle = GetCounts::of(thirds.next()?)?;
+    let variance = |gets: GetCounts| gets.hit_percent * (100.0 - gets.hit_percent) / gets.count;
+    let standard_error = (variance(last) + variance(middle)).sqrt();
+    Some(last.hit_percent - middle.hit_percent > 3.0 * standard_error)
 }
 
 fn usual_hit_percent(history: &History) -> Option<f64> {
@@ -160,6 +176,14 @@ mod tests {
             }
         }
         Trends::find(&history, second.into())
+    }
+
+    #[test]
+    fn a_cache_that_fills_is_warming_and_clients_that_poll_are_not() {
+        let filling = [(20, 200, 40), (20, 200, 85), (20, 200, 100)];
+        assert_eq!(trends(&filling).is_warming, Some(true));
+        let polling = [(5, 200, 0), (35, 200, 40), (20, 200, 42)];
+        assert_eq!(trends(&polling).is_warming, Some(false));
     }
 
     #[test]

@@ -29,3 +29,36 @@ fn a_killed_client_is_counted_but_is_no_warning() {
     });
     assert!(is_noted, "{output}");
 }
+
+#[test]
+fn appends_to_a_full_item_are_failures_and_those_to_a_missing_key_are_not() {
+    let mut site = Site::start(&["-I", "512k"]);
+    let store = |command: &str, size| format!("{command} 0 0 {size}\r\n{}\r\n", "x".repeat(size));
+    site.client
+        .ask(store("set timeline", 524_000), "STORED\r\n");
+    let requests =
+        ["prepend timeline", "append timeline", "append missing"].map(|it| store(it, 500));
+    site.expect_cause(&["100 of", "key timeline,", "raise -I"], |site| {
+        site.client
+            .ask(requests.concat().repeat(10), "NOT_STORED\r\n".repeat(30));
+        site.pass_ten_seconds();
+    });
+}
+
+#[test]
+fn a_slow_clock_is_named_with_its_host_and_an_existence_check_is_healthy() {
+    let mut site = Site::start(&[]);
+    // This is how libmemcached tests for a key.
+    for _ in 0..30 {
+        site.client
+            .ask("add session 0 2678400 0\r\n\r\n", "STORED\r\n");
+    }
+    site.pass_ten_seconds();
+    site.expect_verdict("FINE");
+    let yesterday = site.client.stat("time") - 86_400;
+    site.expect_cause(&["already expired", "from 127.0.0.1", "clock"], |site| {
+        site.client
+            .ask(format!("set token 0 {yesterday} 1\r\nx\r\n"), "STORED\r\n");
+        site.pass_ten_seconds();
+    });
+}

@@ -52,8 +52,7 @@ pub(super) fn texts(kind: FailureKind) -> KindTexts {
         },
         FailureKind::TooLarge => KindTexts {
             what: "values larger than -I",
-            meaning: "the value is not cached and the key's previous value is deleted, so every read of the key \
-                misses",
+            meaning: "a set deletes the key's previous value, so every read misses, and an append or prepend is dropped",
             fix: fix!("raise {}, or have the client compress or split the value", ItemSize),
         },
         FailureKind::OutOfMemory => KindTexts {

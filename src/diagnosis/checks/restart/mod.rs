@@ -7,7 +7,7 @@
 mod tests;
 
 use super::miss_causes::{CauseKind, explain};
-use crate::diagnosis::Severity::Warning;
+use crate::diagnosis::Severity::{Note, Warning};
 use crate::diagnosis::metrics::startup::StartupMetrics;
 use crate::diagnosis::{Diagnoses, ServerMetrics};
 use crate::report::units::{count, duration_words, rounded};
@@ -26,6 +26,9 @@ const MISSES_PER_S_MIN: f64 = 20.0;
 /// The warning ends at this hit ratio in percent, or at this uptime, because many applications never reach that ratio.
 const RECOVERED_PERCENT: f64 = 80.0;
 const UPTIME_S_MAX: u64 = 300;
+
+/// Items with at most this TTL, such as the counters of a rate limiter, would soon have been gone anyway.
+const SHORT_TTL_S: f64 = 120.0;
 
 pub(super) fn restart(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let Some(startup) = metrics.startup else {
@@ -62,7 +65,7 @@ pub(super) fn restart(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         "keep-memory keeps the items over a planned restart, and a high-availability pair also over a crash"
     };
     out.add(
-        Warning,
+        if is_refilling(metrics) { Warning } else { Note },
         format!(
             "the server started {uptime} ago with an empty cache, under load: {miss_percent} % of the gets in the last \
              minute missed (about {rate} per second, {total} since startup)"
@@ -73,6 +76,15 @@ pub(super) fn restart(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
              in `dmesg`; wait for the cache to warm up; {prevention}"
         ),
     );
+}
+
+/// Pollers and rate limiters miss by design, and do so just as often without a restart.
+fn is_refilling(metrics: &ServerMetrics) -> bool {
+    let is_short_lived = metrics.traffic.as_ref().is_some_and(|traffic| {
+        let stored = traffic.total.now;
+        stored.sets > 0.0 && stored.no_ttl_percent < 50.0 && stored.ttl_s <= SHORT_TTL_S
+    });
+    metrics.trends.is_warming == Some(true) && !is_short_lived
 }
 
 const fn started_empty_under_load(metrics: &ServerMetrics, startup: StartupMetrics) -> bool {

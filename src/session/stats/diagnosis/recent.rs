@@ -97,6 +97,13 @@ fn client_of(counter: RecentCounter, shared: &Shared, counts: &RecentCounts) -> 
         RecentCounter::LoginsFailed => {
             Some(shared.authenticator.failed_logins.last()).filter(|client| !client.is_empty())
         }
+        RecentCounter::StoreExpired => {
+            let workers = shared.registry.workers().iter();
+            let latest = workers
+                .filter_map(|it| *it.sampler.expired_store.lock())
+                .max();
+            latest.map(|(_, client)| client.to_string())
+        }
         RecentCounter::Requests if load.busiest_requests > 0 => {
             event.client_percent =
                 Some(100.0 * load.busiest_requests as f64 / load.requests as f64);
