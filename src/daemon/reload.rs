@@ -76,7 +76,23 @@ impl Reload {
             let _ = self.shared.server.refresh_certificates(now);
         }
         self.config = loaded.config;
+        self.log_kept_values();
         log::info!("settings reloaded  changed={}", applied.join(","));
+    }
+
+    /// An operator may have reloaded in order to undo a command such as `cache_memlimit`.
+    fn log_kept_values(&self) {
+        let running = self.shared.current_config();
+        for setting in flags::all().filter(|setting| setting.reload) {
+            let [kept, configured] = [&running, &self.config].map(setting.show);
+            // The connection limit and the verbosity are adjusted without any command.
+            if kept != configured && !matches!(setting.name, "conn-limit" | "verbose") {
+                let name = setting.name;
+                log::warn!(
+                    "a reload keeps what a command has changed  name={name} value={kept} configured={configured}"
+                );
+            }
+        }
     }
 
     /// Must run first, so that an error in other settings cannot leave a deleted user with access.
@@ -129,6 +145,8 @@ impl Reload {
                 let cause = store.explain_refused_limit(new.store.memory_limit);
                 log::error!("cannot apply the new memory limit: {cause}  memory_mb={memory_mb}");
                 new.store.memory_limit = old.memory_limit;
+            } else {
+                *self.shared.runtime_config.replaced_memory_limit.lock() = None;
             }
         }
         if new.store.item_size_max != old.item_size_max {

@@ -51,6 +51,10 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
             ("index_bytes", "memory of the index"),
             ("shards", "partitions of the store, each with its own lock"),
             (
+                "configured_maxbytes",
+                "the memory limit without the effect of `cache_memlimit`",
+            ),
+            (
                 "silenced_checks",
                 "the checks named by `--silence`, or `none`",
             ),

@@ -15,6 +15,8 @@ pub struct RuntimeConfig {
     crawler_sleep_us: AtomicU32,
     crawler_tocrawl: AtomicU32,
     silenced_checks: Mutex<Vec<String>>,
+    /// The configured memory limit, once `cache_memlimit` has replaced it.
+    pub(crate) replaced_memory_limit: Mutex<Option<u64>>,
     replication_credentials: Mutex<Arc<ClientCredentials>>,
 }
 
@@ -29,6 +31,7 @@ impl RuntimeConfig {
             conn_limit: AtomicU32::new(config.conn_limit),
             crawler_sleep_us: AtomicU32::new(config.lru_crawler_sleep_us),
             crawler_tocrawl: AtomicU32::new(config.lru_crawler_tocrawl),
+            replaced_memory_limit: Mutex::default(),
             silenced_checks: Mutex::new(config.silenced_checks.clone()),
             replication_credentials: Mutex::new(Arc::new(
                 config.cluster.copies_credentials.clone(),

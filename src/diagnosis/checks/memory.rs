@@ -50,6 +50,11 @@ const RELOADABLE_LIMIT: u64 = 4 << 30;
 
 /// Suggests how to get more memory for items: raise `-m` if the host has room, otherwise add hardware.
 pub(super) fn more_memory(metrics: &ServerMetrics) -> Fix {
+    let setup = metrics.larder.setup.as_ref();
+    let configured = setup.map_or(0, |setup| setup.configured_maxbytes >> 20);
+    if configured > metrics.general.memory_limit >> 20 {
+        return format!("send `cache_memlimit {configured}`, because that command has lowered the limit and a reload does not undo it").into();
+    }
     let process = metrics.process.clone().unwrap_or_default();
     // Leave a tenth of the available memory free.
     let with_free = metrics.general.memory_limit + process.host_available / 10 * 9;

@@ -87,7 +87,8 @@ pub(super) fn settings(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     }
     if !settings.lru_threads {
         report! { out, Note; "the LRU crawler or the LRU maintainer is disabled";
-        "expired items use memory until they are next requested"; fix!("remove {},no_lru_maintainer", NoCrawler) }
+        "expired items use memory until they are next requested";
+        fix!("send `lru_crawler enable`, and remove {},no_lru_maintainer", NoCrawler) }
     }
     if settings.flush_all && settings.public_address.is_some() {
         report! { out, Note; "any client can delete all items with flush_all"; "one mistake empties the cache"; fix!("disable the command: {}", NoFlushAll) }

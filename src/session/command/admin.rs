@@ -322,6 +322,8 @@ impl Shared {
         if megabytes > MEMLIMIT_MB_MAX {
             return Err(LimitError::TooLarge);
         }
+        let mut replaced = self.runtime_config.replaced_memory_limit.lock();
+        replaced.get_or_insert_with(|| self.store.totals().memory_limit);
         let config = &self.start_config;
         if config.store.preallocate
             || !self

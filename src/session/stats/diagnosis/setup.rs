@@ -33,9 +33,11 @@ pub(crate) fn setup(shared: &Shared, config: &Config) -> SetupStats {
     let sockets = config.udp_listen();
     let sockets = sockets.iter().filter(|listen| !listen.is_local());
     let udp = sockets.max_by_key(|listen| network.scope_of(&listen.host));
+    let replaced_limit = *shared.runtime_config.replaced_memory_limit.lock();
     SetupStats {
         silenced_checks: list(&checks),
         setting_conflicts: list(&conflicts),
+        configured_maxbytes: replaced_limit.unwrap_or(config.store.memory_limit),
         exposed_address: host.unwrap_or(NONE).to_owned(),
         exposure,
         exposed_udp_port: udp.map(|udp| udp.port.unwrap_or(0)),
