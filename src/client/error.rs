@@ -199,6 +199,10 @@ impl ClientError {
             let advice = "the server uses TLS: add --tls, and --tls-ca FILE if its CA is your own";
             return Self::Broken(io::Error::other(advice));
         }
+        if line.starts_with(b"HTTP/") {
+            let advice = "this port speaks HTTP, as the dashboard does; use the cache port, which is 11211 by default";
+            return Self::Broken(io::Error::other(advice));
+        }
         let shown = String::from_utf8_lossy(&line[..line.len().min(80)]).into_owned();
         Self::Broken(io::Error::other(format!("unexpected reply: {shown:?}")))
     }

@@ -862,6 +862,11 @@ fn unknown_option(error: &clap::Error, source: &SettingSource) -> Option<ConfigE
 
 fn unknown(written: &str, prefix: &str, near: Option<&str>, source: &SettingSource) -> ConfigError {
     let name = written.strip_prefix(prefix).unwrap_or(written);
+    if let Some(near) = near.filter(|near| name.strip_suffix(':') == Some(near)) {
+        return ConfigError::new(format!(
+            "{prefix}{near} ({source}): write the value after a space, without a colon"
+        ));
+    }
     let hint = hint(name, prefix, near);
     ConfigError::new(format!("{written} ({source}): unknown option{hint}"))
 }

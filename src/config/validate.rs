@@ -238,8 +238,8 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
             "MEMCACHED_SASL_PWDB: ignored, the users are those of -Y",
         ),
         (
-            config.cluster.pair.is_some() && config.cluster.standby,
-            "--standby: no effect; the standby of a pair is the second node in --pair",
+            config.cluster.standby && config.cluster.etcd.urls.is_empty(),
+            "--standby: no effect without --cluster-etcd; the standby of a pair is the second node in --pair",
         ),
         (
             config.store.workers > 64,

@@ -65,6 +65,22 @@ impl Report {
         rows
     }
 
+    /// Removes the keys of `stats hotkeys` that were sampled only once. That is chance, and says nothing about a rate.
+    pub(crate) fn without_chance_samples(&self) -> Self {
+        let is_sampled = self.number("sampled_one_in") > 1;
+        let is_chance = |name: &str| {
+            let (row, _) = name.rsplit_once(':').unwrap_or_default();
+            is_sampled && row.starts_with("key:") && self.number(&format!("{row}:samples")) == 1
+        };
+        Self(
+            self.0
+                .iter()
+                .filter(|(name, _)| !is_chance(name))
+                .cloned()
+                .collect(),
+        )
+    }
+
     /// Returns the subtotal of a report by key prefix, if a prefix was split.
     pub(crate) fn subtotal(&self) -> Option<ReportRow<'_>> {
         let mut rows = self.rows("").into_iter().chain(self.rows("prefix"));
@@ -214,6 +230,17 @@ impl FigureKind {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_key_that_was_sampled_once_is_hot_only_if_every_request_is_sampled() {
+        for (one_in, count) in [(100, 1), (1, 2)] {
+            let mut report = Report::default();
+            report.add("sampled_one_in", one_in);
+            report.add("key:1:samples", 2);
+            report.add("key:2:samples", 1);
+            assert_eq!(report.without_chance_samples().rows("key").len(), count);
+        }
+    }
 
     #[test]
     fn lines_of_a_report_are_grouped_by_id() {

@@ -379,7 +379,13 @@ pub(crate) const PAIR: List = List {
     summary: |report, _| {
         let serving = match report.word("pair_serving") {
             "none" => "No client has sent a request yet.".to_owned(),
-            role => format!("The {role} is serving clients."),
+            role => match report.number(&format!("member:{role}:idle_s")) {
+                0..3 => format!("The {role} is serving clients."),
+                idle_s => format!(
+                    "The last client request went to the {role}, {} ago.",
+                    duration_s(idle_s)
+                ),
+            },
         };
         match report.get("pair_error") {
             Some(error) => {

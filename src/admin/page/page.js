@@ -440,7 +440,7 @@
     const answer = await fetch(new URL(path, location.origin), {
       cache: 'no-store', credentials: 'same-origin', signal: AbortSignal.timeout(PATIENCE_MS),
     }).catch(fail);
-    return checked(answer.status, () => answer.json());
+    return checked(answer.status, () => answer.json().catch(fail));
   }
 
   // Errors of the network and timeouts have no text for people.
@@ -528,7 +528,7 @@
         method: 'POST', cache: 'no-store', credentials: 'same-origin',
         signal: AbortSignal.timeout(PATIENCE_MS),
       }).catch(fail);
-      const words = (await answer.text()).trim();
+      const words = (await answer.text().catch(fail)).trim();
       showResult(answer.ok ? `Done: ${words}.` : `Failed: ${words}.`);
     } catch (error) {
       showResult(`Failed: ${error.message}.`);

@@ -58,7 +58,7 @@ pub(super) fn details(state: &AdminState, now: Now, can_change: bool) -> Vec<Sec
     let are_keys_shown = shared.start_config.admin_shows_keys();
     let group = |name| group_report(shared, now, name);
     let keys = |name| are_keys_shown.then(|| group(name));
-    let hot = keys(Stats::HotKeys);
+    let hot = keys(Stats::HotKeys).map(|report| report.without_chance_samples());
     let big = keys(Stats::BigKeys);
     let prefixes = keys(Stats::Prefixes);
     let [settings, all_settings] = settings(state, now);

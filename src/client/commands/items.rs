@@ -157,7 +157,14 @@ fn whole_seconds(text: &str) -> Result<u32, String> {
 /// Parses a TTL into the protocol's `exptime`. A plain number is passed through, so above 30 days it means a Unix time.
 /// A duration with a unit is always relative to now.
 fn ttl(text: &str) -> Result<i64, String> {
+    // Nobody means a date before 2001.
+    const UNIX_TIME_MIN: i64 = 1_000_000_000;
     if let Ok(number) = text.parse() {
+        if RELATIVE_EXPIRY_MAX_S < number && number < UNIX_TIME_MIN {
+            return Err(format!(
+                "a number above 30 days is a Unix time, so the item would expire at once; write {number}s for a duration"
+            ));
+        }
         return Ok(number);
     }
     let ttl_s = i64::from(whole_seconds(text)?);

@@ -48,6 +48,9 @@ impl FromStr for Address {
 
     /// Parses `HOST`, `HOST:PORT`, `[IPV6]:PORT`, `PORT` on this host, or a path, which contains a slash.
     fn from_str(text: &str) -> Result<Self, String> {
+        if text.contains("://") {
+            return Err("expected HOST:PORT or the path of a socket, not a URL".to_owned());
+        }
         if text.contains('/') {
             return Ok(Self::Unix(text.into()));
         }

@@ -100,12 +100,14 @@ pub(in crate::client) fn moved(
 ) -> CommandOutput {
     let count = units::count;
     let is_certain = known.certainty != Certainty::Unknown;
-    let mut text = format!(
-        "{} of {} moved in {}\n",
-        count(counts.migrated),
-        units::counted(counts.items, "item"),
-        units::duration_us(took.as_secs_f64() * 1e6)
-    );
+    let migrated = count(counts.migrated);
+    let items = units::counted(counts.items, "item");
+    let time = units::duration_us(took.as_secs_f64() * 1e6);
+    let mut text = if counts.migrated > counts.items {
+        format!("{items} stored in {migrated} new places, for several hashing schemes, in {time}\n")
+    } else {
+        format!("{migrated} of {items} moved in {time}\n")
+    };
     let mut add = |number: u64, what: &str| {
         if number > 0 {
             text += &format!("{} {what}\n", count(number));

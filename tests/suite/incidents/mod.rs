@@ -8,6 +8,7 @@ mod cluster;
 mod failures;
 mod key_migration;
 mod misses;
+mod mistakes;
 mod verdict;
 
 use std::net::SocketAddr;

@@ -104,13 +104,14 @@ pub(in crate::client) struct HotKeysArgs {
 pub(in crate::client) fn hotkeys(context: &CliContext, options: &HotKeysArgs) -> ClientResult<()> {
     context.each(|_, connection| {
         let report = larderd_report(connection, "hotkeys")?;
-        let output = |list, name| {
+        let output = |report: &Report, list, name| {
             let mut rows = report.rows_without_subtotals(name);
             rows.truncate(options.limit.map_or(usize::MAX, usize::from));
-            list_output(list, &report, &rows)
+            list_output(list, report, &rows)
         };
-        let (keys_text, keys) = output(&lists::HOT_KEYS, "key");
-        let (prefixes_text, prefixes) = output(&lists::HOT_PREFIXES, "prefix");
+        let (_, keys) = output(&report, &lists::HOT_KEYS, "key");
+        let (keys_text, _) = output(&report.without_chance_samples(), &lists::HOT_KEYS, "key");
+        let (prefixes_text, prefixes) = output(&report, &lists::HOT_PREFIXES, "prefix");
         let json = json!({
             "samples": report.number("samples"), "window_s": report.number("window_s"),
             "keys": keys, "prefixes": prefixes,
