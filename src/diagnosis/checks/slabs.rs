@@ -45,7 +45,8 @@ pub(super) fn slabs(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         }
         let rounding = class.rounding_bytes;
         let used = class.item_bytes + class.rounding_bytes;
-        if rounding >= worth && rounding * 10 >= used {
+        // larderd divides each class into finer chunk sizes by itself, so other classes would not reduce its padding.
+        if !metrics.is_larderd && rounding >= worth && rounding * 10 >= used {
             let share = percent(rounding, used);
             let size = mib(rounding);
             report! { out, Note; "class {id} wastes {share} % of its used chunks on padding ({size})";
@@ -96,9 +97,6 @@ fn better_sizes(class: &SlabClassMetrics, settings: Option<&ServerSettings>) -> 
     let room = class.chunk_size;
     let items = format!("the items average {mean} bytes in chunks of {room}");
     match settings {
-        Some(settings) if settings.slab_sizes => {
-            fix!("{items}; add {mean} to {}", SlabSizes)
-        }
         Some(settings) if settings.growth_factor > GROWTH_FACTOR_MIN => {
             let factor = (1.0 + (settings.growth_factor - 1.0) / 2.0).max(GROWTH_FACTOR_MIN);
             fix!(

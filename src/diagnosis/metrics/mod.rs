@@ -67,7 +67,6 @@ stats_table! {
         version: String,
         shards: u64,
         wait_futile_prefixes: u64,
-        slab_sizes: bool,
         snapshot_restored_items: u64,
         certificate: Option<CertificateValidity> = "",
         setup: Option<SetupStats> = "",
