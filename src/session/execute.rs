@@ -29,8 +29,7 @@ use crate::store::{
     Arithmetic, ArithmeticError, Delete, DeleteStatus, Fetch, Fetched, FlashValue, GraceRole,
     HashedKey, Hit, LruQueue, Miss, Pin, Put, PutMode, PutReply, PutStatus, Store,
 };
-use crate::time::Expiry;
-use crate::time::Now;
+use crate::time::{Expiry, Now};
 
 /// Identifies the caller of [`fetch`]: a single-key request in a batch, or one key of a multiget.
 const BATCHED: u8 = 0;

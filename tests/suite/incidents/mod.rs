@@ -6,6 +6,7 @@ mod bandwidth;
 mod clients;
 mod cluster;
 mod failures;
+mod fixes;
 mod key_migration;
 mod misses;
 mod mistakes;

@@ -10,7 +10,7 @@ use crate::support::cli::{larder, larder_fails, larder_json, larder_ok};
 use crate::support::process::wait_until;
 use crate::support::server::free_port;
 use crate::support::third_party::needs;
-use crate::support::{Server, path_text};
+use crate::support::{Server, path_text, text_file};
 
 /// The diagnoses of the `pair` check, one per line, with their severity and fix.
 fn diagnoses(server: &str) -> String {
@@ -60,6 +60,29 @@ fn doctor_notices_a_blocked_health_check_on_both_nodes_and_through_haproxy() {
     for server in servers(&pair) {
         await_diagnosis(&server, "fine: the standby is in sync");
     }
+}
+
+#[test]
+fn a_reload_with_equal_limits_keeps_the_items_and_ends_the_warnings() {
+    let settings = text_file("-m 16\n");
+    let mut pair = Pair::prepare(&[]);
+    pair.start_node(Role::Standby, &["--config", path_text(settings.path())]);
+    pair.start_node(Role::Primary, &["-m32", "-I2m"]);
+    pair.await_current();
+    let primary = pair.address(Role::Primary).to_string();
+    larder_ok(&primary, &["set", "session", "1"]);
+    pair.await_stat(Role::Standby, "pair_replicas", "1");
+    let fixes = ["give both nodes the same -m", "raise -I on the node"];
+    for fix in fixes {
+        assert!(await_diagnosis(&primary, fix).ends_with("reload larderd`, which keeps all items"));
+    }
+    std::fs::write(settings.path(), "-m 32\n-I 2m\n").expect("a file");
+    pair.server(Role::Standby).signal(Signal::HUP);
+    for fix in fixes {
+        assert!(wait_until(|| !diagnoses(&primary).contains(fix)), "{fix}");
+    }
+    pair.await_current();
+    assert_eq!(pair.stat(Role::Standby, "pair_replicas"), "1");
 }
 
 #[test]

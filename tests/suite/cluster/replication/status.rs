@@ -79,3 +79,39 @@ fn a_wrong_client_name_is_reported_and_deletes_nothing() {
         assert_eq!(value(first, &key).as_deref(), Some("1"));
     }
 }
+
+#[test]
+fn warm_restarts_with_the_corrected_rule_keep_the_items_and_end_the_warning() {
+    for (rule, fix) in [
+        (
+            "--copies=s:=libmemcached",
+            "set it in --copies on all nodes",
+        ),
+        ("--copies=t:=gomemcache", "Correct --copies on all nodes"),
+    ] {
+        let mut cluster = Cluster::start(2, &[rule, "-m16", "-eFILES.memory"]);
+        cluster.fill("1");
+        let await_words = |server: &Server, words: &str| {
+            let doctor = || {
+                String::from_utf8_lossy(&larder(&name(server), &["doctor"], b"").stdout)
+                    .into_owned()
+            };
+            assert!(wait_until(|| doctor().contains(words)), "{}", doctor());
+        };
+        let cost = "--copies needs a restart, which empties the cache unless keep-memory is set";
+        await_words(&cluster.servers[0], &format!("{fix}; {cost}"));
+        cluster.flags[0] = RULE.to_owned();
+        for index in 0..2 {
+            cluster.stop(index, Signal::TERM);
+            cluster.resume(index);
+        }
+        cluster.await_current();
+        for (index, server) in cluster.servers.iter().enumerate() {
+            for key in cluster.keys_of(index) {
+                assert_eq!(value(server, &key).as_deref(), Some("1"), "{rule} {key}");
+            }
+        }
+        cluster.fill("2");
+        await_words(&cluster.servers[0], "replication is healthy");
+    }
+}
