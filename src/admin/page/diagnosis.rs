@@ -23,7 +23,7 @@ const REUSE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The most recent run of the checks.
 #[derive(Debug, Default)]
-pub(in crate::admin) struct CheckupCache(Mutex<Option<(Instant, Arc<Checkup>)>>);
+pub(crate) struct CheckupCache(Mutex<Option<(Instant, Arc<Checkup>)>>);
 
 impl CheckupCache {
     /// Runs the checks.

@@ -15,7 +15,7 @@ use crate::protocol::client::ClientDialect;
 use crate::report::units;
 
 #[derive(Args)]
-pub(in crate::client) struct BenchArgs {
+pub(crate) struct BenchArgs {
     /// Number of connections, over all threads
     #[arg(long, value_name = "COUNT", default_value_t = 50, value_parser = value_parser!(u32).range(1..))]
     connections: u32,
@@ -108,7 +108,7 @@ fn range(text: &str) -> Result<(u32, u32), String> {
     }
 }
 
-pub(in crate::client) fn run(context: &CliContext, options: &BenchArgs) -> ClientResult<()> {
+pub(crate) fn run(context: &CliContext, options: &BenchArgs) -> ClientResult<()> {
     let spec = spec(context, options)?;
     spec.check()?;
     if options.preload {

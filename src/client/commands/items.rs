@@ -19,14 +19,14 @@ use crate::report::units::parse_duration;
 use crate::time::RELATIVE_EXPIRY_MAX_S;
 
 #[derive(Args)]
-pub(in crate::client) struct ItemKeys {
+pub(crate) struct ItemKeys {
     /// 1 to 250 bytes without spaces, or base64:TEXT for any bytes
     #[arg(required = true, value_name = "KEY")]
     keys: Vec<Key>,
 }
 
 #[derive(Args)]
-pub(in crate::client) struct NewValue {
+pub(crate) struct NewValue {
     /// 1 to 250 bytes without spaces, or base64:TEXT for any bytes
     key: Key,
     /// The value; - reads it from standard input
@@ -35,7 +35,7 @@ pub(in crate::client) struct NewValue {
 }
 
 #[derive(Args)]
-pub(in crate::client) struct NewItem {
+pub(crate) struct NewItem {
     #[command(flatten)]
     value: NewValue,
     /// Time to live, such as 60 or 1h, or an absolute Unix time; 0 for no expiry
@@ -63,15 +63,15 @@ impl From<NewValue> for NewItem {
 }
 
 #[derive(Args)]
-pub(in crate::client) struct Cas {
+pub(crate) struct Cas {
     #[command(flatten)]
-    pub(in crate::client) item: NewItem,
+    pub(crate) item: NewItem,
     /// Version of the item when it was read, from `larder inspect` or `larder get --json`
-    pub(in crate::client) cas: u64,
+    pub(crate) cas: u64,
 }
 
 #[derive(Args)]
-pub(in crate::client) struct Touch {
+pub(crate) struct Touch {
     /// 1 to 250 bytes without spaces, or base64:TEXT for any bytes
     key: Key,
     /// Time to live from now on, such as 60 or 1h, or an absolute Unix time; 0 for no expiry
@@ -80,7 +80,7 @@ pub(in crate::client) struct Touch {
 }
 
 #[derive(Args)]
-pub(in crate::client) struct Count {
+pub(crate) struct Count {
     /// 1 to 250 bytes without spaces, or base64:TEXT for any bytes
     key: Key,
     /// Amount
@@ -89,7 +89,7 @@ pub(in crate::client) struct Count {
 }
 
 #[derive(Args)]
-pub(in crate::client) struct Flush {
+pub(crate) struct Flush {
     /// Only items whose key begins with this text, without asking for confirmation
     #[arg(long, value_name = "TEXT", value_parser = key_prefix)]
     prefix: Option<String>,
@@ -117,12 +117,12 @@ enum Whitespace {
 
 /// Whether a counter is incremented or decremented.
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub(in crate::client) enum Direction {
+pub(crate) enum Direction {
     Up,
     Down,
 }
 
-pub(in crate::client) fn get(context: &CliContext, options: &ItemKeys) -> ClientResult<()> {
+pub(crate) fn get(context: &CliContext, options: &ItemKeys) -> ClientResult<()> {
     let lengths = options.keys.iter().map(|key| shown(key).chars().count());
     let width = lengths.max().unwrap_or(0);
     for_each_key(context, &options.keys, |connection, key| {
@@ -200,7 +200,7 @@ fn for_each_key(
     }
 }
 
-pub(in crate::client) fn gat(context: &CliContext, options: &Touch) -> ClientResult<()> {
+pub(crate) fn gat(context: &CliContext, options: &Touch) -> ClientResult<()> {
     let key = &options.key;
     let item = context.connect_for(key)?.get_and_touch(key, options.ttl)?;
     print(context, key, item)
@@ -245,11 +245,7 @@ fn escaped(value: &[u8], whitespace: Whitespace) -> String {
     text
 }
 
-pub(in crate::client) fn store(
-    context: &CliContext,
-    how: StorageCommand,
-    item: &NewItem,
-) -> ClientResult<()> {
+pub(crate) fn store(context: &CliContext, how: StorageCommand, item: &NewItem) -> ClientResult<()> {
     let key = &item.value.key;
     let input;
     let value = match item.value.value.as_bytes() {
@@ -272,7 +268,7 @@ fn show_changed(context: &CliContext, key: &Key, word: &str) -> ClientResult<()>
     context.show_done(word, with_bytes("key", key, json!({ word: true })))
 }
 
-pub(in crate::client) fn delete(context: &CliContext, options: &ItemKeys) -> ClientResult<()> {
+pub(crate) fn delete(context: &CliContext, options: &ItemKeys) -> ClientResult<()> {
     for_each_key(context, &options.keys, |connection, key| {
         if !connection.delete(key)? {
             return Ok(Lookup::Miss);
@@ -282,7 +278,7 @@ pub(in crate::client) fn delete(context: &CliContext, options: &ItemKeys) -> Cli
     })
 }
 
-pub(in crate::client) fn touch(context: &CliContext, options: &Touch) -> ClientResult<()> {
+pub(crate) fn touch(context: &CliContext, options: &Touch) -> ClientResult<()> {
     let key = &options.key;
     if !context.connect_for(key)?.touch(key, options.ttl)? {
         return Err(ClientError::NotFound);
@@ -290,7 +286,7 @@ pub(in crate::client) fn touch(context: &CliContext, options: &Touch) -> ClientR
     show_changed(context, key, "touched")
 }
 
-pub(in crate::client) fn count(
+pub(crate) fn count(
     context: &CliContext,
     options: &Count,
     direction: Direction,
@@ -303,7 +299,7 @@ pub(in crate::client) fn count(
     context.show((format!("{value}\n"), json))
 }
 
-pub(in crate::client) fn flush(context: &CliContext, options: &Flush) -> ClientResult<()> {
+pub(crate) fn flush(context: &CliContext, options: &Flush) -> ClientResult<()> {
     let nodes = context.nodes()?;
     let names: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     let prefix = options.prefix.as_deref();

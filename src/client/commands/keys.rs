@@ -26,7 +26,7 @@ const PROGRESS_STEP: u64 = 1000;
 const OUTPUT_SIZE: usize = 32 << 10;
 
 /// A running `lru_crawler metadump`: reads one item at a time, so memory does not grow with the cache.
-pub(in crate::client) struct KeyListing {
+pub(crate) struct KeyListing {
     connection: ClientConnection,
     /// The first item's line, if it has already been read. Older memcached releases send it without a preceding `OK`.
     first: Option<Vec<u8>>,
@@ -37,7 +37,7 @@ impl KeyListing {
     ///
     /// Uses `metadump all`, which iterates over the LRU queues. With `metadump hash`, memcached would hold a hash table
     /// lock while it waits for this client, and so block other requests.
-    pub(in crate::client) fn begin(context: &CliContext, server: &Address) -> ClientResult<Self> {
+    pub(crate) fn begin(context: &CliContext, server: &Address) -> ClientResult<Self> {
         let mut connection = context.connect_to(server)?;
         let until = Instant::now() + context.access.timeout;
         loop {
@@ -58,7 +58,7 @@ impl KeyListing {
     }
 
     /// The next item; `None` at the end.
-    pub(in crate::client) fn next(&mut self) -> ClientResult<Option<ListedItem>> {
+    pub(crate) fn next(&mut self) -> ClientResult<Option<ListedItem>> {
         let line = match self.first.take() {
             Some(line) => line,
             None => self.connection.line()?,
@@ -72,7 +72,7 @@ impl KeyListing {
 }
 
 #[derive(Args)]
-pub(in crate::client) struct KeysArgs {
+pub(crate) struct KeysArgs {
     /// Only keys with this prefix
     #[arg(long, value_name = "TEXT", value_parser = key_prefix)]
     prefix: Option<String>,
@@ -85,7 +85,7 @@ pub(in crate::client) struct KeysArgs {
     long: bool,
 }
 
-pub(in crate::client) fn keys(context: &CliContext, options: &KeysArgs) -> ClientResult<()> {
+pub(crate) fn keys(context: &CliContext, options: &KeysArgs) -> ClientResult<()> {
     let limit = options.limit.unwrap_or(u64::MAX);
     let mut left = limit;
     let mut examined = 0_u64;
@@ -179,7 +179,7 @@ const FIELDS: [(&str, &str); 9] = [
 ];
 
 #[derive(Args)]
-pub(in crate::client) struct Inspect {
+pub(crate) struct Inspect {
     /// 1 to 250 bytes without spaces, or base64:TEXT for any bytes
     key: Key,
     /// Print only the value of this field
@@ -187,7 +187,7 @@ pub(in crate::client) struct Inspect {
     only: Option<String>,
 }
 
-pub(in crate::client) fn inspect(context: &CliContext, options: &Inspect) -> ClientResult<()> {
+pub(crate) fn inspect(context: &CliContext, options: &Inspect) -> ClientResult<()> {
     let key = &options.key;
     let mut connection = context.connect_for(key)?;
     let found = metadata(&mut connection, key)?;

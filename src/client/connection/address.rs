@@ -38,7 +38,7 @@ impl Address {
     }
 }
 
-pub(in crate::client) fn port(text: &str) -> Result<u16, String> {
+pub(crate) fn port(text: &str) -> Result<u16, String> {
     let port = text.parse::<u16>().ok().filter(|port| *port != 0);
     port.ok_or_else(|| "expected a port from 1 to 65535".to_owned())
 }

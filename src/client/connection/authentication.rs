@@ -26,7 +26,7 @@ const NONCE_SIZE: usize = 18;
 
 /// The result of an attempt to authenticate that the server did not reject.
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub(in crate::client) enum AuthOutcome {
+pub(crate) enum AuthOutcome {
     Authenticated,
     /// The server did not ask for authentication, so no credentials were sent.
     Skipped,

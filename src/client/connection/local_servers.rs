@@ -9,7 +9,7 @@ const ADMIN_PORT: u16 = 9150;
 
 /// Returns one description per listening port, such as `larderd at 127.0.0.1:11311`. Only root can see the sockets of
 /// other users' processes.
-pub(in crate::client) fn local_servers() -> Vec<String> {
+pub(crate) fn local_servers() -> Vec<String> {
     let tables = ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/net/{name}")));
     let tables = tables.map(Result::unwrap_or_default).concat();
     let listeners: Vec<(SocketAddr, String)> = tables.lines().filter_map(listener).collect();

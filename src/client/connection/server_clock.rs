@@ -6,7 +6,7 @@ use crate::client::ClientConnection;
 use crate::time::unix_us;
 
 /// The clock of a server, on which the expiries of its items depend.
-pub(in crate::client) struct ServerClock {
+pub(crate) struct ServerClock {
     /// The server's Unix time at the instant `read`.
     unix_s: u64,
     read: Instant,
@@ -14,7 +14,7 @@ pub(in crate::client) struct ServerClock {
 
 impl ServerClock {
     /// Reads the server's time, falling back to the local clock if the server does not report it.
-    pub(in crate::client) fn read(connection: &mut ClientConnection) -> Self {
+    pub(crate) fn read(connection: &mut ClientConnection) -> Self {
         let time_s = connection.stats(&[]).unwrap_or_default().number("time");
         Self {
             unix_s: if time_s > 0 { time_s } else { unix_now() },
@@ -23,12 +23,12 @@ impl ServerClock {
     }
 
     /// Seconds since 1970.
-    pub(in crate::client) fn now(&self) -> u64 {
+    pub(crate) fn now(&self) -> u64 {
         self.unix_s + self.read.elapsed().as_secs()
     }
 }
 
 /// Seconds since 1970.
-pub(in crate::client) fn unix_now() -> u64 {
+pub(crate) fn unix_now() -> u64 {
     unix_us() / 1_000_000
 }

@@ -13,13 +13,13 @@ use crate::client::{ClientError, ClientResult};
 
 pub(in crate::client) struct ClientStream {
     /// Only for socket options and polling. Data must go through `read` and `write`, which apply TLS.
-    pub(in crate::client) socket: Socket,
+    pub(crate) socket: Socket,
     tls: Option<Box<ClientTlsStream>>,
 }
 
 impl ClientStream {
     /// Connects to the first address of the host that answers. The timeout also limits every later read and write.
-    pub(in crate::client) fn open(
+    pub(crate) fn open(
         address: &Address,
         timeout: Duration,
         tls: Option<&ClientTls>,
@@ -60,12 +60,12 @@ impl ClientStream {
         })
     }
 
-    pub(in crate::client) fn is_encrypted(&self) -> bool {
+    pub(crate) fn is_encrypted(&self) -> bool {
         self.tls.is_some()
     }
 
     /// Returns true if the connection is neither encrypted nor local.
-    pub(in crate::client) fn is_exposed(&self) -> bool {
+    pub(crate) fn is_exposed(&self) -> bool {
         let peer = self.socket.peer_addr().ok();
         let address = peer.and_then(|peer| peer.as_socket());
         self.tls.is_none() && address.is_some_and(|address| !address.ip().is_loopback())

@@ -163,11 +163,7 @@ pub(in crate::client) struct ClientTlsStream(ClientConnection);
 impl ClientTlsStream {
     /// Reads decrypted bytes; 0 means end of stream. Keeps reading even if pending output would block, because the
     /// server may not accept more requests until its replies have been read.
-    pub(in crate::client) fn read(
-        &mut self,
-        socket: &mut Socket,
-        into: &mut [u8],
-    ) -> io::Result<usize> {
+    pub(crate) fn read(&mut self, socket: &mut Socket, into: &mut [u8]) -> io::Result<usize> {
         loop {
             match self.0.reader().read(into) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -186,11 +182,7 @@ impl ClientTlsStream {
 
     /// Encrypts bytes and sends what the socket accepts; returns how many bytes were encrypted. Earlier bytes are sent
     /// first.
-    pub(in crate::client) fn write(
-        &mut self,
-        socket: &mut Socket,
-        bytes: &[u8],
-    ) -> io::Result<usize> {
+    pub(crate) fn write(&mut self, socket: &mut Socket, bytes: &[u8]) -> io::Result<usize> {
         self.flush(socket)?;
         let taken = self.0.writer().write(bytes)?;
         // The bytes are buffered and count as written. If the flush fails, the next call reports the error.
@@ -199,7 +191,7 @@ impl ClientTlsStream {
     }
 
     /// Writes the buffered TLS records to the socket.
-    pub(in crate::client) fn flush(&mut self, socket: &mut Socket) -> io::Result<()> {
+    pub(crate) fn flush(&mut self, socket: &mut Socket) -> io::Result<()> {
         while self.0.wants_write() {
             if self.0.write_tls(socket)? == 0 {
                 return Err(io::ErrorKind::WriteZero.into());

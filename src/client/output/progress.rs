@@ -23,7 +23,7 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 const ERASE: &str = "\r\x1b[K";
 
 #[derive(Clone, Default)]
-pub(in crate::client) struct ProgressLine {
+pub(crate) struct ProgressLine {
     state: Arc<Mutex<ProgressState>>,
 }
 
@@ -38,7 +38,7 @@ struct ProgressState {
 
 impl ProgressLine {
     /// Sets the text. The first call after [`Self::clear`] starts the timer.
-    pub(in crate::client) fn show(&self, text: impl Into<String>) {
+    pub(crate) fn show(&self, text: impl Into<String>) {
         let mut state = self.state.lock();
         state.text = text.into();
         state.begun.get_or_insert_with(Instant::now);
@@ -50,14 +50,14 @@ impl ProgressLine {
     }
 
     /// Removes the line. Needed before any other output to the terminal.
-    pub(in crate::client) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         let mut state = self.state.lock();
         state.begun = None;
         state.erase();
     }
 
     /// Hides the line during a write: the reader of a pipe, such as `less`, may use the same terminal.
-    pub(in crate::client) fn hide_during<T>(&self, write: impl FnOnce() -> T) -> T {
+    pub(crate) fn hide_during<T>(&self, write: impl FnOnce() -> T) -> T {
         let mut state = self.state.lock();
         state.erase();
         write()
@@ -105,7 +105,7 @@ fn write(text: &str) {
 }
 
 /// Progress of a command that transfers items.
-pub(in crate::client) struct TransferProgress<'a> {
+pub(crate) struct TransferProgress<'a> {
     line: &'a ProgressLine,
     begun: Instant,
     /// The value of `done` that means 100%; 0 if unknown.
@@ -113,7 +113,7 @@ pub(in crate::client) struct TransferProgress<'a> {
 }
 
 impl<'a> TransferProgress<'a> {
-    pub(in crate::client) fn new(line: &'a ProgressLine, total: u64) -> Self {
+    pub(crate) fn new(line: &'a ProgressLine, total: u64) -> Self {
         Self {
             line,
             begun: Instant::now(),
@@ -121,7 +121,7 @@ impl<'a> TransferProgress<'a> {
         }
     }
 
-    pub(in crate::client) fn update(&self, items: u64, size: u64, done: u64) {
+    pub(crate) fn update(&self, items: u64, size: u64, done: u64) {
         let rate = items as f64 / self.elapsed_s().max(0.001);
         let mut text = format!(
             "{}, {}, {} items/s",
@@ -135,7 +135,7 @@ impl<'a> TransferProgress<'a> {
         self.line.show(text);
     }
 
-    pub(in crate::client) fn elapsed_s(&self) -> f64 {
+    pub(crate) fn elapsed_s(&self) -> f64 {
         self.begun.elapsed().as_secs_f64()
     }
 }

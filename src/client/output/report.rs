@@ -17,11 +17,7 @@ const KEY_WIDTH: usize = 20;
 
 /// Renders a list both as text and as a JSON array of objects. Each object includes its row ID if the list defines a
 /// name for it.
-pub(in crate::client) fn list_output(
-    list: &List,
-    report: &Report,
-    rows: &[ReportRow<'_>],
-) -> CommandOutput {
+pub(crate) fn list_output(list: &List, report: &Report, rows: &[ReportRow<'_>]) -> CommandOutput {
     let objects = rows.iter().map(|row| {
         let mut object = row_object(row);
         if !list.row.is_empty() {
@@ -33,7 +29,7 @@ pub(in crate::client) fn list_output(
 }
 
 /// Appends the subtotal of a report by key prefix, if there is one. The text shows only the field named `share`.
-pub(in crate::client) fn with_subtotal(
+pub(crate) fn with_subtotal(
     (mut text, mut json): CommandOutput,
     report: &Report,
     share: &str,
@@ -49,7 +45,7 @@ pub(in crate::client) fn with_subtotal(
 }
 
 /// Renders a list as its summary line followed by its table.
-pub(in crate::client) fn list_text(list: &List, report: &Report, rows: &[ReportRow<'_>]) -> String {
+pub(crate) fn list_text(list: &List, report: &Report, rows: &[ReportRow<'_>]) -> String {
     let summary = (list.summary)(report, rows.len());
     match (summary.is_empty(), rows.is_empty()) {
         (true, true) => format!("{}\n", list.empty),
@@ -60,7 +56,7 @@ pub(in crate::client) fn list_text(list: &List, report: &Report, rows: &[ReportR
 }
 
 /// Renders rows as a table with a header line.
-pub(in crate::client) fn table(list: &List, rows: &[ReportRow<'_>]) -> String {
+pub(crate) fn table(list: &List, rows: &[ReportRow<'_>]) -> String {
     let table = list.table(rows, i64::try_from(unix_now()).unwrap_or(i64::MAX));
     text(&table, terminal_width(io::stdout()))
 }
@@ -109,7 +105,7 @@ fn text(table: &Table, width_max: usize) -> String {
 }
 
 /// Builds the help text for a list: its description, a table explaining its columns, and then `more`.
-pub(in crate::client) fn help(list: &List, more: &str) -> String {
+pub(crate) fn help(list: &List, more: &str) -> String {
     let about = match list.about {
         "" => String::new(),
         about => format!("{about}\n\n"),
@@ -127,14 +123,14 @@ pub(in crate::client) fn help(list: &List, more: &str) -> String {
 }
 
 /// All statistics as JSON.
-pub(in crate::client) fn object(report: &Report) -> Value {
+pub(crate) fn object(report: &Report) -> Value {
     let lines = report.0.iter();
     let object = lines.map(|(name, value)| (name.clone(), number_or_text(value)));
     Value::Object(object.collect())
 }
 
 /// Converts all fields of a row to a JSON object.
-pub(in crate::client) fn row_object(row: &ReportRow<'_>) -> Value {
+pub(crate) fn row_object(row: &ReportRow<'_>) -> Value {
     let mut object = json!({});
     for &(name, value) in &row.figures {
         let decoded = || decoded(value.as_bytes()).unwrap_or_default();
@@ -157,7 +153,7 @@ pub(in crate::client) fn row_object(row: &ReportRow<'_>) -> Value {
 
 /// Converts an integer to a JSON number. Anything else remains a string, because versions and decimals would lose
 /// digits.
-pub(in crate::client) fn number_or_text(value: &str) -> Value {
+pub(crate) fn number_or_text(value: &str) -> Value {
     let positive = value.parse::<u64>().map(|number| json!(number));
     let number = positive.or_else(|_| value.parse::<i64>().map(|number| json!(number)));
     number.unwrap_or_else(|_| json!(value))
@@ -170,7 +166,7 @@ fn column_width(lines: &[Vec<String>], column: usize) -> usize {
 
 /// Aligns rows of cells into columns. `is_right` marks the right-aligned columns; those beyond its length are
 /// left-aligned.
-pub(in crate::client) fn align(lines: &[Vec<String>], is_right: &[bool]) -> String {
+pub(crate) fn align(lines: &[Vec<String>], is_right: &[bool]) -> String {
     let columns = 0..lines.first().map_or(0, Vec::len);
     let widths: Vec<usize> = columns.map(|column| column_width(lines, column)).collect();
     let mut text = String::new();

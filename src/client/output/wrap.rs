@@ -6,19 +6,19 @@ use std::os::fd::AsFd;
 use rustix::termios::tcgetwinsize;
 
 /// Returns the width of the terminal, or `usize::MAX` if `output` is not a terminal or reports no width.
-pub(in crate::client) fn terminal_width(output: impl AsFd) -> usize {
+pub(crate) fn terminal_width(output: impl AsFd) -> usize {
     let width = tcgetwinsize(output).map_or(0, |size| usize::from(size.ws_col));
     if width == 0 { usize::MAX } else { width }
 }
 
 /// Wraps text at spaces to fit the terminal.
-pub(in crate::client) fn wrap(text: &str, output: impl AsFd) -> String {
+pub(crate) fn wrap(text: &str, output: impl AsFd) -> String {
     wrap_at(text, terminal_width(output))
 }
 
 /// Wraps text at `width_max`. A line with double spaces is treated as a table row: its continuation lines are indented
 /// to align with the text after the last double space.
-pub(in crate::client) fn wrap_at(text: &str, width_max: usize) -> String {
+pub(crate) fn wrap_at(text: &str, width_max: usize) -> String {
     let mut wrapped = String::with_capacity(text.len());
     for line in text.split_inclusive('\n') {
         let column = line.trim_end().rfind("  ");

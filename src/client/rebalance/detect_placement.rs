@@ -46,7 +46,7 @@ pub(super) const UNDETECTED: ClientError = ClientError::ConditionFailed(
 
 /// How certain it is that the hashing schemes are the right ones.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::client) enum Certainty {
+pub(crate) enum Certainty {
     /// Any known scheme may be in use, so orphaned keys cannot be identified.
     Unknown,
     /// The operator has named the schemes or the stored keys show them, and there are too few requests to verify them.
@@ -57,9 +57,9 @@ pub(in crate::client) enum Certainty {
 
 /// The hashing schemes of the clients, and how certain they are.
 #[derive(Clone)]
-pub(in crate::client) struct KnownClients {
-    pub(in crate::client) rules: PlacementRules,
-    pub(in crate::client) certainty: Certainty,
+pub(crate) struct KnownClients {
+    pub(crate) rules: PlacementRules,
+    pub(crate) certainty: Certainty,
 }
 
 impl KnownClients {
@@ -69,7 +69,7 @@ impl KnownClients {
 
     /// Samples the requests to `nodes`, which must be in list order. Schemes named by the operator are accepted unless
     /// the requests contradict them.
-    pub(in crate::client) fn find(context: &CliContext, nodes: &[Node]) -> ClientResult<Self> {
+    pub(crate) fn find(context: &CliContext, nodes: &[Node]) -> ClientResult<Self> {
         Self::from_requests(context, nodes, &sample_requests(context, nodes)?)
     }
 
@@ -161,7 +161,7 @@ impl KnownClients {
     }
 
     /// The names of the clients, as far as they are known, and the prefixes that they do not hash.
-    pub(in crate::client) fn names(&self) -> String {
+    pub(crate) fn names(&self) -> String {
         let clients = self.rules.clients.iter();
         let mut names: Vec<_> = clients.map(|client| client.name().to_owned()).collect();
         let unhashed = self.rules.unhashed.iter();
@@ -169,7 +169,7 @@ impl KnownClients {
         names.join(", ")
     }
 
-    pub(in crate::client) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         if self.certainty != Certainty::Unknown {
             return format!("clients place keys as: {}\n", self.names());
         }
@@ -181,7 +181,7 @@ impl KnownClients {
     /// Keeps only the hashing schemes that were also found by `later`, a later detection, and returns how certain they
     /// are. The result is `Unknown` if none remain. It is also `Unknown` if `later` found an additional prefix that
     /// clients do not hash, because the keys with that prefix have been migrated to the wrong nodes.
-    pub(in crate::client) fn restrict(&mut self, later: &Self) -> Certainty {
+    pub(crate) fn restrict(&mut self, later: &Self) -> Certainty {
         let rules = &mut self.rules;
         rules
             .clients
@@ -195,7 +195,7 @@ impl KnownClients {
     }
 
     /// Parses the output of [`Self::names`]. If any name is not recognized, the schemes are treated as unknown.
-    pub(in crate::client) fn parse(names: &str) -> Self {
+    pub(crate) fn parse(names: &str) -> Self {
         let mut rules = PlacementRules {
             clients: Vec::new(),
             unhashed: Vec::new(),

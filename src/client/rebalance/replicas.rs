@@ -17,19 +17,19 @@ const UNHASHED_FIELD: &str = "copies_unhashed_prefixes";
 
 /// The replication settings of a node. The default has no rules, like a node without replication.
 #[derive(Clone, Debug, Default)]
-pub(in crate::client) struct ReplicationRules {
-    pub(in crate::client) rules: Vec<CopyRule>,
+pub(crate) struct ReplicationRules {
+    pub(crate) rules: Vec<CopyRule>,
     /// The key prefixes that clients do not hash; `None` if the node does not report them.
-    pub(in crate::client) unhashed: Option<Vec<Vec<u8>>>,
+    pub(crate) unhashed: Option<Vec<Vec<u8>>>,
 }
 
 impl ReplicationRules {
-    pub(in crate::client) fn read(connection: &mut ClientConnection) -> ClientResult<Self> {
+    pub(crate) fn read(connection: &mut ClientConnection) -> ClientResult<Self> {
         Ok(Self::parse(&connection.stats_if_any(&[b"cluster"])?))
     }
 
     /// Takes the settings from the reply to `stats cluster`.
-    pub(in crate::client) fn parse(report: &Report) -> Self {
+    pub(crate) fn parse(report: &Report) -> Self {
         let unhashed = report.get(UNHASHED_FIELD).map(|prefixes| {
             let prefixes = prefixes.split(',').filter(|prefix| !prefix.is_empty());
             prefixes.map(Vec::from).collect()
@@ -40,21 +40,17 @@ impl ReplicationRules {
         }
     }
 
-    pub(in crate::client) fn is_enabled(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         !self.rules.is_empty()
     }
 
     /// Whether the node lists its replicas like any other item, as release 0.5.0 does.
-    pub(in crate::client) fn lists_all_replicas(&self) -> bool {
+    pub(crate) fn lists_all_replicas(&self) -> bool {
         self.is_enabled() && self.unhashed.is_none()
     }
 
     /// Applies the rules to a node list. `assumed_unhashed` is used if the node does not report its own prefixes.
-    pub(in crate::client) fn map(
-        &self,
-        nodes: &[Node],
-        assumed_unhashed: &[Vec<u8>],
-    ) -> ReplicaMap {
+    pub(crate) fn map(&self, nodes: &[Node], assumed_unhashed: &[Vec<u8>]) -> ReplicaMap {
         let unhashed = self.unhashed.as_deref().unwrap_or(assumed_unhashed);
         let with_placement =
             |rule: &CopyRule| (rule.clone(), Placement::new(rule.client, nodes, unhashed));
@@ -72,21 +68,21 @@ fn parse_rules(text: &str) -> Vec<CopyRule> {
 
 /// The replication rules, applied to one node list.
 #[derive(Default)]
-pub(in crate::client) struct ReplicaMap {
+pub(crate) struct ReplicaMap {
     /// Sorted by prefix length, longest first.
     rules: Vec<(CopyRule, Placement)>,
 }
 
 /// The rule that covers a key, and the two nodes that hold it, as indices into the node list.
-pub(in crate::client) struct ReplicatedKey<'m> {
+pub(crate) struct ReplicatedKey<'m> {
     rule: &'m CopyRule,
-    pub(in crate::client) primary: usize,
-    pub(in crate::client) replica: usize,
+    pub(crate) primary: usize,
+    pub(crate) replica: usize,
 }
 
 impl ReplicaMap {
     /// Returns `None` if the key is not replicated.
-    pub(in crate::client) fn find(&self, key: &[u8]) -> Option<ReplicatedKey<'_>> {
+    pub(crate) fn find(&self, key: &[u8]) -> Option<ReplicatedKey<'_>> {
         let mut rules = self.rules.iter();
         let (rule, placement) = rules.find(|(rule, _)| key.starts_with(rule.prefix.as_bytes()))?;
         let primary = placement.owner(key)?;
@@ -100,7 +96,7 @@ impl ReplicaMap {
 
 /// The keys of which one node holds the replicas.
 #[derive(Default)]
-pub(in crate::client) struct HeldKeys {
+pub(crate) struct HeldKeys {
     map: ReplicaMap,
     /// The node's index in its own list.
     node: usize,
@@ -109,7 +105,7 @@ pub(in crate::client) struct HeldKeys {
 }
 
 impl HeldKeys {
-    pub(in crate::client) fn read(connection: &mut ClientConnection) -> ClientResult<Self> {
+    pub(crate) fn read(connection: &mut ClientConnection) -> ClientResult<Self> {
         let report = connection.stats_if_any(&[b"cluster"])?;
         let rules = ReplicationRules::parse(&report);
         let rows = report.rows("node");
@@ -134,7 +130,7 @@ impl HeldKeys {
         })
     }
 
-    pub(in crate::client) fn contains(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
         let found = self.map.find(key);
         found.is_some_and(|found| found.replica == self.node && !self.doubtful.contains(found.rule))
     }

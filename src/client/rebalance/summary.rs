@@ -12,34 +12,34 @@ use crate::cluster::{Node, NodeList};
 use crate::report::units;
 
 #[derive(Clone, Debug, Default)]
-pub(in crate::client) struct MigrationCounts {
-    pub(in crate::client) items: u64,
+pub(crate) struct MigrationCounts {
+    pub(crate) items: u64,
     /// The number of items that have to be migrated, and their total size in bytes.
-    pub(in crate::client) to_migrate: u64,
-    pub(in crate::client) size: u64,
+    pub(crate) to_migrate: u64,
+    pub(crate) size: u64,
     /// Orphaned keys: items on nodes where no client looks for them.
-    pub(in crate::client) orphaned: u64,
+    pub(crate) orphaned: u64,
     /// Items migrated by the initial scan, and items migrated again because clients changed them.
-    pub(in crate::client) migrated: u64,
-    pub(in crate::client) migrated_again: u64,
+    pub(crate) migrated: u64,
+    pub(crate) migrated_again: u64,
     /// Keys that were changed on several nodes, in an unknown order.
-    pub(in crate::client) conflicts: u64,
+    pub(crate) conflicts: u64,
     /// Keys that were deleted as a precaution, because a client may have deleted them on one node after writing them on
     /// another.
-    pub(in crate::client) unsure: u64,
+    pub(crate) unsure: u64,
     /// Orphaned keys that were deleted.
-    pub(in crate::client) removed: u64,
+    pub(crate) removed: u64,
     /// Items that were not migrated because their new node is full.
-    pub(in crate::client) cold: u64,
+    pub(crate) cold: u64,
     /// Items that the target nodes evicted during the migration.
-    pub(in crate::client) evicted: u64,
+    pub(crate) evicted: u64,
     /// Items that cannot be migrated.
-    pub(in crate::client) skipped: u64,
+    pub(crate) skipped: u64,
     /// The first key that was skipped, and the reason.
-    pub(in crate::client) first_skipped: Option<(Vec<u8>, String)>,
+    pub(crate) first_skipped: Option<(Vec<u8>, String)>,
 }
 
-pub(in crate::client) fn plan(known: &KnownClients, counts: &MigrationCounts) -> CommandOutput {
+pub(crate) fn plan(known: &KnownClients, counts: &MigrationCounts) -> CommandOutput {
     let count = units::count;
     let mut text = format!(
         "{}{} of {} would move, {}\n",
@@ -66,12 +66,12 @@ pub(in crate::client) fn plan(known: &KnownClients, counts: &MigrationCounts) ->
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub(in crate::client) enum Cleanup {
+pub(crate) enum Cleanup {
     DryRun,
     Done,
 }
 
-pub(in crate::client) fn cleaned(
+pub(crate) fn cleaned(
     known: &KnownClients,
     counts: &MigrationCounts,
     cleanup: Cleanup,
@@ -90,7 +90,7 @@ pub(in crate::client) fn cleaned(
 }
 
 /// `is_safe` says whether the nodes that have left can be stopped.
-pub(in crate::client) fn moved(
+pub(crate) fn moved(
     known: &KnownClients,
     counts: &MigrationCounts,
     old: &NodeList,
@@ -160,7 +160,7 @@ pub(in crate::client) fn moved(
 }
 
 /// Describes the state of the cluster after an error has aborted a rebalance. `listed` is the current node list.
-pub(in crate::client) fn stopped(listed: ClientResult<Vec<Node>>, old: &NodeList) -> String {
+pub(crate) fn stopped(listed: ClientResult<Vec<Node>>, old: &NodeList) -> String {
     let state = match listed {
         Ok(nodes) if nodes == old.nodes() => {
             "the node list is unchanged, and clients notice nothing. Repeat the command to start again"

@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 /// The history is trimmed to this many lines when the prompt opens.
-pub(in crate::client) const HISTORY_COUNT_MAX: usize = 1000;
+pub(crate) const HISTORY_COUNT_MAX: usize = 1000;
 
 /// Lines longer than this many bytes are not stored, because they contain large values.
 const LINE_SIZE_MAX: usize = 1024;
@@ -14,14 +14,14 @@ const LINE_SIZE_MAX: usize = 1024;
 /// Lines that contain this word are not stored.
 const PRIVATE_WORD: &str = "passw";
 
-pub(in crate::client) struct PromptHistory {
+pub(crate) struct PromptHistory {
     path: PathBuf,
 }
 
 impl PromptHistory {
     /// Locates the history at `$XDG_STATE_HOME/larder/history`, by default under `~/.local/state`. Returns `None` if
     /// there is no home directory.
-    pub(in crate::client) fn of_user() -> Option<Self> {
+    pub(crate) fn of_user() -> Option<Self> {
         let directory = |name: &str| {
             let directory = PathBuf::from(std::env::var_os(name)?);
             directory.is_absolute().then_some(directory)
@@ -34,7 +34,7 @@ impl PromptHistory {
     }
 
     /// Returns the last lines, and removes older ones from the file.
-    pub(in crate::client) fn load(&self) -> io::Result<Vec<String>> {
+    pub(crate) fn load(&self) -> io::Result<Vec<String>> {
         let text = match fs::read(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             other => String::from_utf8_lossy(&other?).into_owned(),
@@ -49,7 +49,7 @@ impl PromptHistory {
     }
 
     /// Appends a line, unless it is too long, starts with a space, or may contain a password.
-    pub(in crate::client) fn add(&self, line: &str) -> io::Result<()> {
+    pub(crate) fn add(&self, line: &str) -> io::Result<()> {
         let is_private = line.to_ascii_lowercase().contains(PRIVATE_WORD);
         if is_private || line.starts_with(' ') || line.len() > LINE_SIZE_MAX {
             return Ok(());

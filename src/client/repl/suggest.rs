@@ -55,7 +55,7 @@ fn foreign_words() -> impl Iterator<Item = (&'static str, &'static str)> {
 }
 
 /// Parses a command line. Commands may be in upper case, as Redis users tend to write them.
-pub(in crate::client) fn matches(
+pub(crate) fn matches(
     command: &mut clap::Command,
     mut words: Vec<OsString>,
 ) -> ClientResult<clap::ArgMatches> {

@@ -27,16 +27,16 @@ fn requires_client_certificates(config: &Config) -> bool {
 }
 
 #[derive(Clone, Debug)]
-pub(in crate::config) struct DiscardedOptions {
+pub(crate) struct DiscardedOptions {
     /// Names this line and the one that replaces it.
-    pub(in crate::config) description: String,
+    pub(crate) description: String,
     /// The defaults, with only this line applied.
-    pub(in crate::config) config: Config,
+    pub(crate) config: Config,
 }
 
 impl DiscardedOptions {
     /// Returns an error message if this line enables a protection that the effective settings lack.
-    pub(in crate::config) fn error(&self, effective: &Config) -> Option<String> {
+    pub(crate) fn error(&self, effective: &Config) -> Option<String> {
         let (lost, _) = PROTECTIONS
             .iter()
             .find(|(_, is_enabled)| is_enabled(&self.config) && !is_enabled(effective))?;

@@ -14,9 +14,9 @@ const RESERVATION_WAIT: Duration = Duration::from_micros(100);
 const RESERVATION_WAITS_MAX: usize = 200;
 
 /// A thread calls [`Self::reserve`] before it accepts a connection, and [`Self::release`] after it has closed one.
-pub(in crate::server) struct ConnectionLimit {
+pub(crate) struct ConnectionLimit {
     limit: AtomicU32,
-    pub(in crate::server) acceptor: Arc<Mailbox>,
+    pub(crate) acceptor: Arc<Mailbox>,
     open: AtomicUsize,
     /// Open connections plus reservations. It is separate from `open` because a reservation may find no connection, and
     /// must then neither appear in `stats` nor cause another client to be rejected.
@@ -29,15 +29,15 @@ pub(in crate::server) struct ConnectionLimit {
     paused_us: AtomicU64,
     paused_since: Mutex<Option<Instant>>,
     /// Rate-limits warnings about misconfigured clients, which could otherwise flood the log.
-    pub(in crate::server) client_warnings: LogLimit,
+    pub(crate) client_warnings: LogLimit,
 }
 
 /// A slot under the connection limit, for a connection that is about to be accepted. Dropping it frees the slot.
-pub(in crate::server) struct Reservation<'a>(&'a ConnectionLimit);
+pub(crate) struct Reservation<'a>(&'a ConnectionLimit);
 
 impl Reservation<'_> {
     /// Counts the connection as open. The slot stays taken until [`ConnectionLimit::release`].
-    pub(in crate::server) fn admit(self) {
+    pub(crate) fn admit(self) {
         self.0.open.fetch_add(1, Ordering::SeqCst);
         std::mem::forget(self);
     }
@@ -50,23 +50,23 @@ impl Drop for Reservation<'_> {
 }
 
 /// How often and for how long the acceptor has stopped accepting since startup.
-pub(in crate::server) struct PauseStats {
-    pub(in crate::server) count: u64,
+pub(crate) struct PauseStats {
+    pub(crate) count: u64,
     /// Includes the current pause.
-    pub(in crate::server) total_us: u64,
-    pub(in crate::server) is_paused: bool,
+    pub(crate) total_us: u64,
+    pub(crate) is_paused: bool,
 }
 
 /// Allows one log line a minute.
 #[derive(Default)]
-pub(in crate::server) struct LogLimit {
+pub(crate) struct LogLimit {
     /// Time at which the last line was logged, in seconds of uptime. 0 if none has been logged yet.
     last_s: AtomicU32,
 }
 
 impl LogLimit {
     /// Calls `log`, unless the previous line was logged less than a minute ago.
-    pub(in crate::server) fn run(&self, now_s: u32, log: impl FnOnce()) {
+    pub(crate) fn run(&self, now_s: u32, log: impl FnOnce()) {
         let last_s = self.last_s.load(Ordering::Relaxed);
         if last_s == 0 || now_s.saturating_sub(last_s) >= 60 {
             self.last_s.store(now_s.max(1), Ordering::Relaxed);
@@ -76,7 +76,7 @@ impl LogLimit {
 }
 
 impl ConnectionLimit {
-    pub(in crate::server) fn new(limit: u32, acceptor: Arc<Mailbox>) -> Self {
+    pub(crate) fn new(limit: u32, acceptor: Arc<Mailbox>) -> Self {
         Self {
             limit: AtomicU32::new(limit),
             acceptor,
@@ -93,11 +93,11 @@ impl ConnectionLimit {
     }
 
     /// Whether another connection fits under the limit. Another thread may have reserved the free slot.
-    pub(in crate::server) fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         self.open.load(Ordering::SeqCst) < self.limit() as usize
     }
 
-    pub(in crate::server) fn limit(&self) -> u32 {
+    pub(crate) fn limit(&self) -> u32 {
         self.limit.load(Ordering::SeqCst)
     }
 
@@ -106,18 +106,18 @@ impl ConnectionLimit {
         self.descriptor_shortages.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(in crate::server) fn descriptor_shortages(&self) -> u64 {
+    pub(crate) fn descriptor_shortages(&self) -> u64 {
         self.descriptor_shortages.load(Ordering::Relaxed)
     }
 
     /// Changes the limit. Lowering it does not disconnect existing clients.
-    pub(in crate::server) fn set(&self, limit: u32) {
+    pub(crate) fn set(&self, limit: u32) {
         self.limit.store(limit, Ordering::SeqCst);
         self.acceptor.wake();
     }
 
     /// Reserves a slot for a connection. `None` if all slots are in use or reserved.
-    pub(in crate::server) fn reserve(&self) -> Option<Reservation<'_>> {
+    pub(crate) fn reserve(&self) -> Option<Reservation<'_>> {
         let limit = self.limit() as usize;
         let take = |taken| (taken < limit).then_some(taken + 1);
         let taken = self
@@ -128,7 +128,7 @@ impl ConnectionLimit {
 
     /// Like [`Self::reserve`], for a client that is already accepted and would otherwise be rejected. If a free slot is
     /// only reserved, waits briefly for the outcome: a worker may have reserved it for this very client.
-    pub(in crate::server) fn reserve_for_accepted(&self) -> Option<Reservation<'_>> {
+    pub(crate) fn reserve_for_accepted(&self) -> Option<Reservation<'_>> {
         for _ in 0..RESERVATION_WAITS_MAX {
             if let Some(slot) = self.reserve() {
                 return Some(slot);
@@ -143,7 +143,7 @@ impl ConnectionLimit {
 
     /// Counts a closed connection, and wakes the acceptor if it is waiting for a free slot. Does nothing for a
     /// connection that was accepted above the limit (`above_limit`), because such a connection was never counted.
-    pub(in crate::server) fn release(&self, above_limit: bool) {
+    pub(crate) fn release(&self, above_limit: bool) {
         if above_limit {
             return;
         }
@@ -154,12 +154,12 @@ impl ConnectionLimit {
         }
     }
 
-    pub(in crate::server) fn reject(&self) {
+    pub(crate) fn reject(&self) {
         self.rejected.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Records that the acceptor has stopped accepting.
-    pub(in crate::server) fn pause(&self) {
+    pub(crate) fn pause(&self) {
         let mut since = self.paused_since.lock();
         if since.is_none() {
             *since = Some(Instant::now());
@@ -169,26 +169,26 @@ impl ConnectionLimit {
 
     /// Like [`Self::pause`], and makes the next [`Self::release`] wake the acceptor. The caller must then check
     /// [`Self::has_room`] again, because a connection that closed just before this call has not woken the acceptor.
-    pub(in crate::server) fn pause_until_release(&self) {
+    pub(crate) fn pause_until_release(&self) {
         self.pause();
         self.waiting.store(true, Ordering::SeqCst);
     }
 
-    pub(in crate::server) fn resume(&self) {
+    pub(crate) fn resume(&self) {
         if let Some(since) = self.paused_since.lock().take() {
             self.paused_us.fetch_add(us_since(since), Ordering::Relaxed);
         }
     }
 
-    pub(in crate::server) fn open(&self) -> usize {
+    pub(crate) fn open(&self) -> usize {
         self.open.load(Ordering::Relaxed)
     }
 
-    pub(in crate::server) fn rejected(&self) -> u64 {
+    pub(crate) fn rejected(&self) -> u64 {
         self.rejected.load(Ordering::Relaxed)
     }
 
-    pub(in crate::server) fn pauses(&self) -> PauseStats {
+    pub(crate) fn pauses(&self) -> PauseStats {
         let since = self.paused_since.lock();
         let paused_us = self.paused_us.load(Ordering::Relaxed);
         PauseStats {

@@ -23,25 +23,22 @@ use crate::util::atomic_file;
 /// Send buffer size of UDP sockets, in bytes. It is large enough for a reply with a large value.
 const DATAGRAM_SEND_BUFFER_SIZE: usize = 4 << 20;
 
-pub(in crate::server) struct Listener {
+pub(crate) struct Listener {
     /// Non-blocking.
-    pub(in crate::server) socket: OwnedFd,
-    pub(in crate::server) info: Arc<ListenerInfo>,
+    pub(crate) socket: OwnedFd,
+    pub(crate) info: Arc<ListenerInfo>,
 }
 
-pub(in crate::server) struct Sockets {
+pub(crate) struct Sockets {
     /// Includes the UDP sockets.
-    pub(in crate::server) listeners: Vec<Listener>,
+    pub(crate) listeners: Vec<Listener>,
     /// Removes the file of the unix socket when it is dropped.
-    pub(in crate::server) unix_file: Option<SocketFile>,
+    pub(crate) unix_file: Option<SocketFile>,
 }
 
 impl Sockets {
     /// Binds all configured sockets, reusing those that `fd_store` already has.
-    pub(in crate::server) fn bind(
-        config: &Config,
-        fd_store: &mut FdStore,
-    ) -> Result<Self, StartError> {
+    pub(crate) fn bind(config: &Config, fd_store: &mut FdStore) -> Result<Self, StartError> {
         let mut listeners = Vec::new();
         let explicit = config.listen_is_explicit();
         let mut bind = |kind, address, listen: &Listen| {
@@ -83,7 +80,7 @@ impl Sockets {
     }
 
     /// Writes the port file (`MEMCACHED_PORT_FILENAME`), if one is configured.
-    pub(in crate::server) fn write_port_file(&self, config: &Config) -> Result<(), StartError> {
+    pub(crate) fn write_port_file(&self, config: &Config) -> Result<(), StartError> {
         let Some(path) = &config.port_file else {
             return Ok(());
         };
@@ -100,7 +97,7 @@ impl Sockets {
     }
 
     /// The bound TCP addresses, in configuration order.
-    pub(in crate::server) fn tcp_addresses(&self) -> Vec<SocketAddr> {
+    pub(crate) fn tcp_addresses(&self) -> Vec<SocketAddr> {
         let bound_addresses = self
             .listeners
             .iter()
@@ -113,7 +110,7 @@ impl Sockets {
     }
 
     /// The bound UDP addresses, in configuration order.
-    pub(in crate::server) fn udp_addresses(&self) -> Vec<SocketAddr> {
+    pub(crate) fn udp_addresses(&self) -> Vec<SocketAddr> {
         let bound_addresses = self
             .listeners
             .iter()
@@ -270,7 +267,7 @@ fn is_absent(error: &io::Error) -> bool {
         || error.raw_os_error() == Some(Errno::AFNOSUPPORT.raw_os_error())
 }
 
-pub(in crate::server) fn dialect(protocol: Option<BindingProtocol>) -> Dialect {
+pub(crate) fn dialect(protocol: Option<BindingProtocol>) -> Dialect {
     match protocol {
         None | Some(BindingProtocol::Auto) => Dialect::Auto,
         Some(BindingProtocol::Ascii) => Dialect::Text,
@@ -279,7 +276,7 @@ pub(in crate::server) fn dialect(protocol: Option<BindingProtocol>) -> Dialect {
 }
 
 /// Returns all addresses of an entry of `-l`.
-pub(in crate::server) fn resolve(listen: &Listen) -> Result<Vec<SocketAddr>, StartError> {
+pub(crate) fn resolve(listen: &Listen) -> Result<Vec<SocketAddr>, StartError> {
     let port = listen.port.unwrap_or(0);
     if listen.host == "*" {
         return Ok(vec![
@@ -358,7 +355,7 @@ fn open(kind: Type, address: SocketAddr) -> io::Result<Socket> {
 }
 
 impl Listener {
-    pub(in crate::server) fn descriptor(&self) -> i32 {
+    pub(crate) fn descriptor(&self) -> i32 {
         self.socket.as_raw_fd()
     }
 }

@@ -16,7 +16,7 @@ use crate::server::worker::connection_table::{
 };
 
 /// A connection that has just been accepted.
-pub(in crate::server) struct NewClient<'a> {
+pub(crate) struct NewClient<'a> {
     /// Non-blocking.
     pub(super) socket: OwnedFd,
     peer: Option<SocketAddr>,
@@ -26,7 +26,7 @@ pub(in crate::server) struct NewClient<'a> {
 }
 
 impl Listener {
-    pub(in crate::server) fn accept(&self) -> Result<NewClient<'_>, Errno> {
+    pub(crate) fn accept(&self) -> Result<NewClient<'_>, Errno> {
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
         let (socket, peer) = rustix::net::acceptfrom_with(&self.socket, flags)?;
         Ok(NewClient {
@@ -39,7 +39,7 @@ impl Listener {
 
     /// Whether the accept queue is empty. This is cheaper than an `accept` that fails, for which the kernel allocates a
     /// socket and frees it again.
-    pub(in crate::server) fn is_queue_empty(&self) -> bool {
+    pub(crate) fn is_queue_empty(&self) -> bool {
         poll_now(&self.socket, PollFlags::IN) == Ok(0)
     }
 }
@@ -51,7 +51,7 @@ impl NewClient<'_> {
     }
 
     /// Enters the connection in the table. `now_s` is the time in seconds of uptime.
-    pub(in crate::server) fn register(
+    pub(crate) fn register(
         self,
         table: &ConnectionTable,
         assignment: Assignment,
@@ -88,7 +88,7 @@ fn poll_now(socket: &OwnedFd, events: PollFlags) -> Result<usize, Errno> {
 }
 
 /// Whether the error concerns only one connection, which is already gone. See accept(2), "Error handling".
-pub(in crate::server) fn is_connection_error(error: Errno) -> bool {
+pub(crate) fn is_connection_error(error: Errno) -> bool {
     matches!(
         error,
         Errno::CONNABORTED

@@ -37,9 +37,9 @@ const FIRST_COMMAND_TIMEOUT_S: u32 = 2;
 const IDLE_TIMEOUT_S: u32 = 10;
 
 /// Interval at which the timeouts are checked.
-pub(in crate::server) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(in crate::server) struct OperatorAccess {
+pub(crate) struct OperatorAccess {
     /// Oldest first.
     clients: Vec<Arc<ConnectionInfo>>,
     kept_count: usize,
@@ -49,7 +49,7 @@ pub(in crate::server) struct OperatorAccess {
 }
 
 impl OperatorAccess {
-    pub(in crate::server) fn new(cluster: &ClusterConfig) -> Self {
+    pub(crate) fn new(cluster: &ClusterConfig) -> Self {
         Self {
             clients: Vec::new(),
             kept_count: match cluster.replicates() {
@@ -65,12 +65,12 @@ impl OperatorAccess {
     }
 
     /// The file descriptors that replication adds to those of the operators.
-    pub(in crate::server) const fn replication_descriptors(&self) -> u64 {
+    pub(crate) const fn replication_descriptors(&self) -> u64 {
         (2 * (self.kept_count - KEPT_COUNT) + self.link_count_max) as u64
     }
 
     /// Evicts a client that has sent no command, if `kept_count` is reached.
-    pub(in crate::server) fn make_room(&mut self, server: &RunningServer) {
+    pub(crate) fn make_room(&mut self, server: &RunningServer) {
         self.update(server);
         if self.clients.len() >= self.kept_count {
             let mut silent = self.clients.iter().filter(|client| is_silent(client));
@@ -82,20 +82,20 @@ impl OperatorAccess {
 
     /// Whether one more client above the connection limit can stay connected. The hard limit includes evicted clients
     /// that are not closed yet.
-    pub(in crate::server) fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         self.clients.len() < 2 * self.kept_count
     }
 
-    pub(in crate::server) fn has_clients(&self) -> bool {
+    pub(crate) fn has_clients(&self) -> bool {
         !self.clients.is_empty()
     }
 
-    pub(in crate::server) fn add(&mut self, client: Arc<ConnectionInfo>) {
+    pub(crate) fn add(&mut self, client: Arc<ConnectionInfo>) {
         self.clients.push(client);
     }
 
     /// Closes clients that have timed out.
-    pub(in crate::server) fn close_idle(&mut self, server: &RunningServer, now_s: u32) {
+    pub(crate) fn close_idle(&mut self, server: &RunningServer, now_s: u32) {
         self.update(server);
         for client in &self.clients {
             let (since_s, timeout_s) = if is_silent(client) {

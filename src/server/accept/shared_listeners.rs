@@ -8,7 +8,7 @@ use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 use super::listener::Listener;
 use crate::server::worker::mailbox::Mailbox;
 
-pub(in crate::server) struct SharedListeners {
+pub(crate) struct SharedListeners {
     /// `None` while workers must not accept: until startup is complete, while descriptors have run out, and from the
     /// beginning of shutdown.
     listeners: RwLock<Option<Arc<[Listener]>>>,
@@ -18,7 +18,7 @@ pub(in crate::server) struct SharedListeners {
 }
 
 impl SharedListeners {
-    pub(in crate::server) fn new(acceptor: Arc<Mailbox>) -> Self {
+    pub(crate) fn new(acceptor: Arc<Mailbox>) -> Self {
         Self {
             listeners: RwLock::new(None),
             has_deferred: AtomicBool::new(false),
@@ -27,12 +27,12 @@ impl SharedListeners {
     }
 
     /// Returns the listeners if workers may accept from them. Never blocks.
-    pub(in crate::server) fn get(&self) -> Option<MappedRwLockReadGuard<'_, [Listener]>> {
+    pub(crate) fn get(&self) -> Option<MappedRwLockReadGuard<'_, [Listener]>> {
         RwLockReadGuard::try_map(self.listeners.try_read()?, Option::as_deref).ok()
     }
 
     /// Asks the acceptor thread to empty the accept queues, because the calling worker cannot.
-    pub(in crate::server) fn defer(&self) {
+    pub(crate) fn defer(&self) {
         self.has_deferred.store(true, Ordering::SeqCst);
         self.acceptor.wake();
     }

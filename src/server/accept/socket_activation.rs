@@ -16,7 +16,7 @@ use crate::net::keepalive;
 use crate::server::worker::connection_table::{BoundAddress, ListenerInfo};
 use crate::start_error::StartError;
 
-pub(in crate::server) fn into_listeners(
+pub(crate) fn into_listeners(
     config: &Config,
     given: Vec<StoredSocket>,
 ) -> Result<Sockets, StartError> {

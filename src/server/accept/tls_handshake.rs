@@ -34,7 +34,7 @@ const NICENESS: i32 = 10;
 /// Buffer for input that is discarded, in bytes.
 const SCRATCH_SIZE: usize = 1 << 10;
 
-pub(in crate::server) struct HandshakeThread {
+pub(crate) struct HandshakeThread {
     thread: ThreadContext,
     tls: Arc<ServerTls>,
     inbox: Inbox,
@@ -64,7 +64,7 @@ enum HandshakeProgress {
 }
 
 impl HandshakeThread {
-    pub(in crate::server) fn new(thread: ThreadContext, tls: Arc<ServerTls>, inbox: Inbox) -> Self {
+    pub(crate) fn new(thread: ThreadContext, tls: Arc<ServerTls>, inbox: Inbox) -> Self {
         let now = thread.shared.clock.now();
         Self {
             thread,
@@ -79,7 +79,7 @@ impl HandshakeThread {
     }
 
     /// Returns after [`WorkerMessage::Stop`], with all connections closed.
-    pub(in crate::server) fn run(mut self) {
+    pub(crate) fn run(mut self) {
         // Ignore a failure to lower the priority, because handshakes work at any priority.
         let _ = rustix::process::nice(NICENESS);
         let mut events = Events::with_capacity(EVENT_COUNT);

@@ -13,15 +13,15 @@ use crate::util::{atomic_file, text_file};
 /// Maximum size of a credential file, in bytes.
 const FILE_SIZE_MAX: u64 = 1 << 20;
 
-pub(in crate::server) struct CredentialFiles<'c> {
-    pub(in crate::server) settings: &'c ClientCredentials,
+pub(crate) struct CredentialFiles<'c> {
+    pub(crate) settings: &'c ClientCredentials,
     /// Common prefix of the option names, such as `--cluster-etcd`, for error messages.
-    pub(in crate::server) option: &'static str,
+    pub(crate) option: &'static str,
 }
 
 impl CredentialFiles<'_> {
     /// Reads the password. It is empty if no password file is configured.
-    pub(in crate::server) fn password(&self) -> Result<Zeroizing<String>, StartError> {
+    pub(crate) fn password(&self) -> Result<Zeroizing<String>, StartError> {
         let Some(path) = &self.settings.password_file else {
             return Ok(Zeroizing::default());
         };
@@ -33,7 +33,7 @@ impl CredentialFiles<'_> {
         Ok(Zeroizing::new(text.to_owned()))
     }
 
-    pub(in crate::server) fn tls(&self) -> Result<OutgoingTls, StartError> {
+    pub(crate) fn tls(&self) -> Result<OutgoingTls, StartError> {
         let authorities = match &self.settings.ca_file {
             Some(path) => self.certificates("ca", path)?,
             None => Vec::new(),
@@ -63,7 +63,7 @@ impl CredentialFiles<'_> {
     }
 
     /// Warns if the password file or the private key is world-readable.
-    pub(in crate::server) fn check_modes(&self, service: &str) {
+    pub(crate) fn check_modes(&self, service: &str) {
         let ClientCredentials {
             password_file,
             key_file,

@@ -18,9 +18,9 @@ use crossbeam_channel::{Receiver, TryRecvError, select};
 use crate::server::worker::connection_table::ConnectionInfo;
 use crate::session::HashJob;
 
-pub(in crate::server) struct HashRequest {
-    pub(in crate::server) info: Arc<ConnectionInfo>,
-    pub(in crate::server) job: Weak<HashJob>,
+pub(crate) struct HashRequest {
+    pub(crate) info: Arc<ConnectionInfo>,
+    pub(crate) job: Weak<HashJob>,
 }
 
 impl HashRequest {
@@ -58,7 +58,7 @@ fn take_next(requests: &mut Vec<HashRequest>) -> Option<HashRequest> {
 }
 
 /// Runs until `stopped` is disconnected.
-pub(in crate::server) fn run(incoming: &Receiver<HashRequest>, stopped: &Receiver<()>) {
+pub(crate) fn run(incoming: &Receiver<HashRequest>, stopped: &Receiver<()>) {
     // The connection limit bounds this queue, because each connection has at most one request.
     let mut requests = Vec::new();
     while stopped.try_recv() != Err(TryRecvError::Disconnected) {

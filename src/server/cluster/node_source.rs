@@ -10,7 +10,7 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// This node could not be removed from the node list.
 #[derive(Debug)]
-pub(in crate::server) struct StillListed;
+pub(crate) struct StillListed;
 
 pub(super) trait NodeSource: Send {
     /// Publishes the source's current list. On error, logs it and keeps the last list. Returns the longest time to wait

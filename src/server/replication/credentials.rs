@@ -9,7 +9,7 @@ use crate::server::auth::credentials::CredentialFiles;
 use crate::start_error::StartError;
 
 #[derive(Clone)]
-pub(in crate::server) struct ReplicationCredentials {
+pub(crate) struct ReplicationCredentials {
     pub(super) settings: ClientCredentials,
     /// `NAME PASSWORD`.
     pub(super) login: Option<Zeroizing<String>>,
@@ -18,7 +18,7 @@ pub(in crate::server) struct ReplicationCredentials {
 
 impl ReplicationCredentials {
     /// Must first be called before privileges are dropped.
-    pub(in crate::server) fn load(config: &Config) -> Result<Self, StartError> {
+    pub(crate) fn load(config: &Config) -> Result<Self, StartError> {
         let settings = &config.cluster.copies_credentials;
         credential_files(settings).check_modes("other nodes");
         Self::read(settings)

@@ -11,7 +11,7 @@ use crate::protocol::ProtocolError;
 pub(super) const TLS_ALERT: &[u8] = b"\x15\x03";
 
 /// Whether `message` is that of a peer which has not answered in time.
-pub(in crate::server) fn is_timeout_message(message: &str) -> bool {
+pub(crate) fn is_timeout_message(message: &str) -> bool {
     let timeouts = [PeerError::TimedOut, PeerError::TlsTimedOut];
     timeouts.iter().any(|error| error.to_string() == message)
 }

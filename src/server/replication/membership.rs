@@ -14,9 +14,9 @@ use crate::start_error::StartError;
 /// the peer or the name server is down.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(in crate::server) struct PairMembership {
-    pub(in crate::server) member: PairMember,
-    pub(in crate::server) warnings: Vec<String>,
+pub(crate) struct PairMembership {
+    pub(crate) member: PairMember,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl PairMembership {
@@ -24,7 +24,7 @@ impl PairMembership {
     ///
     /// An error is not a usage error: names and addresses can be missing shortly after boot, so a service manager
     /// should try again.
-    pub(in crate::server) fn find(
+    pub(crate) fn find(
         config: &Config,
         listeners: &[SocketAddr],
     ) -> Result<Option<Self>, StartError> {

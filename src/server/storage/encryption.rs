@@ -35,9 +35,9 @@ const SECRET_SIZE_MAX: u64 = 4096;
 const OTHER_KEY: &str = "it is encrypted; set -o ext_key_file to the key that it was written \
     with, or remove the file";
 
-pub(in crate::server) const TAG_SIZE: usize = 16;
+pub(crate) const TAG_SIZE: usize = 16;
 
-pub(in crate::server) const NONCE_SIZE: usize = 12;
+pub(crate) const NONCE_SIZE: usize = 12;
 
 const MAGIC: &[u8; 16] = b"larder aes 0001\n";
 
@@ -50,24 +50,24 @@ const PART_SIZE: usize = 64 << 10;
 const SEALED_PART_SIZE: u64 = (PART_SIZE + TAG_SIZE) as u64;
 
 /// The secret in `ext_key_file`.
-pub(in crate::server) struct StorageSecret(Zeroizing<Vec<u8>>);
+pub(crate) struct StorageSecret(Zeroizing<Vec<u8>>);
 
 /// Identifies an encryption key without revealing it.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(in crate::server) struct KeyId {
+pub(crate) struct KeyId {
     salt: [u8; 32],
     id: [u8; 16],
 }
 
 /// The key derived for one salt.
-pub(in crate::server) struct Cipher {
+pub(crate) struct Cipher {
     key: LessSafeKey,
-    pub(in crate::server) id: KeyId,
+    pub(crate) id: KeyId,
 }
 
 impl StorageSecret {
     /// Reads the key file. `None` if none is configured.
-    pub(in crate::server) fn load(config: &Config) -> Result<Option<Arc<Self>>, StartError> {
+    pub(crate) fn load(config: &Config) -> Result<Option<Arc<Self>>, StartError> {
         let Some(path) = &config.storage_key_file else {
             return Ok(None);
         };
@@ -110,14 +110,14 @@ impl StorageSecret {
         })
     }
 
-    pub(in crate::server) fn new_cipher(&self) -> io::Result<Cipher> {
+    pub(crate) fn new_cipher(&self) -> io::Result<Cipher> {
         let mut salt = [0; 32];
         getrandom::fill(&mut salt).map_err(io::Error::other)?;
         self.cipher(salt)
     }
 
     /// Derives the key with this id. Fails if there is no secret, or if the key came from a different one.
-    pub(in crate::server) fn find_cipher(secret: Option<&Self>, id: &KeyId) -> io::Result<Cipher> {
+    pub(crate) fn find_cipher(secret: Option<&Self>, id: &KeyId) -> io::Result<Cipher> {
         let cipher = secret.map(|secret| secret.cipher(id.salt)).transpose()?;
         let cipher = cipher.filter(|cipher| cipher.id == *id);
         cipher.ok_or_else(|| io::Error::other(OTHER_KEY))
@@ -127,7 +127,7 @@ impl StorageSecret {
 impl Cipher {
     /// Encrypts `content[begin..]` in place and appends the tag. `head` is authenticated but not encrypted. A nonce
     /// must never be used twice.
-    pub(in crate::server) fn seal(
+    pub(crate) fn seal(
         &self,
         nonce: [u8; NONCE_SIZE],
         head: &[u8],
@@ -148,7 +148,7 @@ impl Cipher {
 
     /// Decrypts `content`, which ends with the tag, in place. Returns the plaintext size, or `None` if
     /// the data was modified.
-    pub(in crate::server) fn open(
+    pub(crate) fn open(
         &self,
         nonce: [u8; NONCE_SIZE],
         head: &[u8],
@@ -167,7 +167,7 @@ fn part_nonce(part: u64) -> [u8; NONCE_SIZE] {
 }
 
 /// Encrypts a file that is written sequentially.
-pub(in crate::server) struct PartWriter {
+pub(crate) struct PartWriter {
     cipher: Cipher,
     /// Plaintext of the part that is not complete yet.
     rest: Vec<u8>,
@@ -175,7 +175,7 @@ pub(in crate::server) struct PartWriter {
 }
 
 impl PartWriter {
-    pub(in crate::server) fn new(secret: &StorageSecret) -> io::Result<Self> {
+    pub(crate) fn new(secret: &StorageSecret) -> io::Result<Self> {
         Ok(Self {
             cipher: secret.new_cipher()?,
             rest: Vec::with_capacity(PART_SIZE + TAG_SIZE),
@@ -184,13 +184,13 @@ impl PartWriter {
     }
 
     /// The file header, which must be written first.
-    pub(in crate::server) fn head(&self) -> Vec<u8> {
+    pub(crate) fn head(&self) -> Vec<u8> {
         let KeyId { salt, id } = self.cipher.id;
         [&MAGIC[..], &salt, &id].concat()
     }
 
     /// Adds plaintext, and returns the encrypted parts that it has completed, if any.
-    pub(in crate::server) fn add(&mut self, mut content: &[u8]) -> Vec<u8> {
+    pub(crate) fn add(&mut self, mut content: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
         while self.rest.len() + content.len() >= PART_SIZE {
             let (now, later) = content.split_at(PART_SIZE - self.rest.len());
@@ -203,7 +203,7 @@ impl PartWriter {
     }
 
     /// Encrypts and returns the last part.
-    pub(in crate::server) fn finish(mut self) -> Vec<u8> {
+    pub(crate) fn finish(mut self) -> Vec<u8> {
         let mut out = Vec::new();
         self.end_part(&mut out);
         out
@@ -218,7 +218,7 @@ impl PartWriter {
 }
 
 /// Reads the plaintext of an encrypted file.
-pub(in crate::server) struct PartReader {
+pub(crate) struct PartReader {
     file: File,
     cipher: Cipher,
     /// Number of encrypted bytes after the file header.
@@ -230,10 +230,7 @@ pub(in crate::server) struct PartReader {
 
 /// Derives the key of an encrypted file. `None` if the file is not encrypted. Fails if there is no secret, or if the
 /// file was written with a different one.
-pub(in crate::server) fn cipher_of(
-    file: &File,
-    secret: Option<&StorageSecret>,
-) -> io::Result<Option<Cipher>> {
+pub(crate) fn cipher_of(file: &File, secret: Option<&StorageSecret>) -> io::Result<Option<Cipher>> {
     let mut head = [0; HEAD_SIZE];
     match file.read_exact_at(&mut head, 0) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
@@ -253,7 +250,7 @@ pub(in crate::server) fn cipher_of(
 }
 
 impl PartReader {
-    pub(in crate::server) fn new(file: File, cipher: Cipher) -> io::Result<Self> {
+    pub(crate) fn new(file: File, cipher: Cipher) -> io::Result<Self> {
         Ok(Self {
             sealed_size: file.metadata()?.len().saturating_sub(HEAD_SIZE as u64),
             file,

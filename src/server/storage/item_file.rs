@@ -14,7 +14,7 @@ use crate::time::Clock;
 
 /// A file that holds items: the memory file, the flash tier or the snapshot. One that has no background thread needs to
 /// implement only [`Self::load`] and [`Self::save`].
-pub(in crate::server) trait ItemFile: Send + Sync {
+pub(crate) trait ItemFile: Send + Sync {
     /// Loads the file's items into the store before clients are served. `kept_unix_s` is set if the store already has
     /// items from a warm restart, and says when they were saved. `may_continue` can abort the load.
     fn load(

@@ -94,7 +94,7 @@ fn read_array<const SIZE: usize>(file: &File, at: u64) -> io::Result<[u8; SIZE]>
 }
 
 /// Logs that larderd is about to replace one of these files.
-pub(in crate::server) fn warn_replaced(path: &Path) {
+pub(crate) fn warn_replaced(path: &Path) {
     log::warn!(
         "replacing the file that memcached left; larderd cannot read its items and starts empty  file={}",
         path.display()
@@ -104,7 +104,7 @@ pub(in crate::server) fn warn_replaced(path: &Path) {
 /// Checks whether this is an extstore file with at least one item.
 ///
 /// memcached fills the pages of the file in any order, and each write buffer begins with a complete item.
-pub(in crate::server) fn is_extstore_file(file: &File) -> io::Result<bool> {
+pub(crate) fn is_extstore_file(file: &File) -> io::Result<bool> {
     let Some(data) = first_data(file, 0)? else {
         return Ok(false);
     };
@@ -124,7 +124,7 @@ pub(in crate::server) fn is_extstore_file(file: &File) -> io::Result<bool> {
 /// Fails if a running memcached uses this extstore file. It holds a POSIX record lock, which `flock` ignores.
 ///
 /// Must be called before larderd locks the file, because NFS turns that lock into a record lock.
-pub(in crate::server) fn check_extstore_unused(path: &Path) -> io::Result<()> {
+pub(crate) fn check_extstore_unused(path: &Path) -> io::Result<()> {
     let is_locked = |file: File| {
         let conflicting_lock = fcntl_getlk(file, &Flock::from(FlockType::WriteLock));
         matches!(conflicting_lock, Ok(Some(_)))
@@ -141,7 +141,7 @@ pub(in crate::server) fn check_extstore_unused(path: &Path) -> io::Result<()> {
 ///
 /// memcached does not lock the file, so this looks for its mapping in `/proc`. That misses a process in another PID
 /// namespace, and one that larderd's user may not inspect.
-pub(in crate::server) fn check_memory_file_unused(file: &File) -> io::Result<()> {
+pub(crate) fn check_memory_file_unused(file: &File) -> io::Result<()> {
     let file = file.metadata()?;
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     let mut pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
@@ -178,7 +178,7 @@ fn is_mapped_by(pid: u32, file: &Metadata) -> bool {
 ///
 /// memcached writes FILE.meta only when it is stopped with SIGUSR1. Without it, FILE has to be recognized by its slab
 /// pages.
-pub(in crate::server) fn is_memory_file(file: &File, meta: &Path) -> io::Result<bool> {
+pub(crate) fn is_memory_file(file: &File, meta: &Path) -> io::Result<bool> {
     let size = file.metadata()?.len();
     if !size.is_multiple_of(PAGE_SIZE) {
         return Ok(false);

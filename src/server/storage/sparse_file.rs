@@ -8,7 +8,7 @@ use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
 
 /// Returns the offset of the first non-zero byte at or after `at`.
-pub(in crate::server) fn first_data(file: &File, mut at: u64) -> io::Result<Option<u64>> {
+pub(crate) fn first_data(file: &File, mut at: u64) -> io::Result<Option<u64>> {
     let mut bytes = vec![0; 1 << 20];
     loop {
         match seek(file, SeekFrom::Data(at)) {

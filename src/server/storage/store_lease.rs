@@ -13,7 +13,7 @@ use crate::server::threads::{POLL_INTERVAL, log_hang, name_of};
 
 /// Permission for one background thread to use the store. Shutdown can revoke it while the thread hangs in I/O.
 #[derive(Debug)]
-pub(in crate::server) struct StoreLease {
+pub(crate) struct StoreLease {
     /// How long shutdown waits for the thread's I/O.
     io_timeout: Duration,
     state: Mutex<LeaseState>,
@@ -30,7 +30,7 @@ enum LeaseState {
 
 /// The outcome of [`StoreLease::end`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::server) enum LeaseEnd {
+pub(crate) enum LeaseEnd {
     /// The thread has finished using the store.
     Released,
     /// The thread hangs in I/O, and must not be joined.
@@ -38,7 +38,7 @@ pub(in crate::server) enum LeaseEnd {
 }
 
 impl StoreLease {
-    pub(in crate::server) fn new(io_timeout: Duration) -> Self {
+    pub(crate) fn new(io_timeout: Duration) -> Self {
         Self {
             io_timeout,
             state: Mutex::new(LeaseState::Idle(Instant::now())),
@@ -46,7 +46,7 @@ impl StoreLease {
     }
 
     /// Runs the part of the thread that uses the store.
-    pub(in crate::server) fn hold(&self, work: impl FnOnce()) {
+    pub(crate) fn hold(&self, work: impl FnOnce()) {
         self.resume();
         work();
         *self.state.lock() = LeaseState::Ended;
@@ -54,7 +54,7 @@ impl StoreLease {
 
     /// Runs a file operation from within [`Self::hold`]. If shutdown revokes the lease during the operation, this parks
     /// the thread forever instead of returning.
-    pub(in crate::server) fn during_io<R>(&self, io: impl FnOnce() -> R) -> R {
+    pub(crate) fn during_io<R>(&self, io: impl FnOnce() -> R) -> R {
         *self.state.lock() = LeaseState::Idle(Instant::now());
         let result = io();
         self.resume();
@@ -75,11 +75,7 @@ impl StoreLease {
 
     /// Waits until the thread has finished using the store, calling `progress` meanwhile. If its I/O hangs, revokes the
     /// lease.
-    pub(in crate::server) fn end(
-        &self,
-        thread: &JoinHandle<()>,
-        progress: &mut dyn FnMut(),
-    ) -> LeaseEnd {
+    pub(crate) fn end(&self, thread: &JoinHandle<()>, progress: &mut dyn FnMut()) -> LeaseEnd {
         let begun = Instant::now();
         loop {
             let mut state = self.state.lock();
@@ -99,7 +95,7 @@ impl StoreLease {
         }
     }
 
-    pub(in crate::server) fn is_revoked(&self) -> bool {
+    pub(crate) fn is_revoked(&self) -> bool {
         *self.state.lock() == LeaseState::Revoked
     }
 }

@@ -121,13 +121,13 @@ impl MetaLocation {
 
 /// A memory file that only this process uses.
 #[derive(Debug)]
-pub(in crate::server) struct MemoryFile {
+pub(crate) struct MemoryFile {
     location: MetaLocation,
     file: File,
     /// `None` for a new file.
     header: Option<MemoryFileHeader>,
     /// Time at which the previous process saved its items. `None` if the store started empty.
-    pub(in crate::server) kept_unix_s: Option<i64>,
+    pub(crate) kept_unix_s: Option<i64>,
 }
 
 /// Why the cache starts empty.
@@ -144,7 +144,7 @@ fn lost(cause: impl ToString) -> ColdStart {
 
 impl MemoryFile {
     /// Opens or creates the file, and locks it.
-    pub(in crate::server) fn open(path: &Path) -> Result<Self, StartError> {
+    pub(crate) fn open(path: &Path) -> Result<Self, StartError> {
         let meta = meta_path(path);
         let location = MetaLocation::Beside {
             path: path.to_owned(),
@@ -158,7 +158,7 @@ impl MemoryFile {
     }
 
     /// Wraps an anonymous file: either a new one, or the one passed in by the service manager.
-    pub(in crate::server) fn unnamed(file: File) -> Self {
+    pub(crate) fn unnamed(file: File) -> Self {
         Self {
             header: read_header(&file),
             location: MetaLocation::Within,
@@ -169,7 +169,7 @@ impl MemoryFile {
 
     /// Opens the store and its clock, with the previous process's items if they can be restored. Afterwards, the only
     /// valid operation on the file is [`ItemFile::save`].
-    pub(in crate::server) fn store(
+    pub(crate) fn store(
         mut self,
         config: &StoreConfig,
     ) -> Result<(Store, Clock, Self), StartError> {
@@ -385,7 +385,7 @@ fn meta_path(path: &Path) -> PathBuf {
 
 /// Checks the contents of FILE for `--check-config`, without locking it. A file that cannot be opened is left to the
 /// caller, which knows the user that the daemon runs as.
-pub(in crate::server) fn check(path: &Path) -> Result<(), StartError> {
+pub(crate) fn check(path: &Path) -> Result<(), StartError> {
     let meta = meta_path(path);
     if path.is_file()
         && let Ok(file) = File::open(path)
@@ -440,7 +440,7 @@ fn check_contents(file: &File, meta: &Path) -> io::Result<()> {
     Ok(())
 }
 
-pub(in crate::server) fn no_memory(error: io::Error) -> StartError {
+pub(crate) fn no_memory(error: io::Error) -> StartError {
     StartError::new(format!("cannot reserve memory (-m): {error}"))
 }
 

@@ -28,14 +28,14 @@ const PROVISIONAL_AGE_MAX_S: u32 = 2;
 
 /// The worker of a connection. Only the thread that has the connection changes it.
 #[derive(Debug)]
-pub(in crate::server) struct Assignment {
+pub(crate) struct Assignment {
     worker: AtomicU16,
     /// The connection counts towards the load of its worker, and stays there.
     is_final: AtomicBool,
 }
 
 impl Assignment {
-    pub(in crate::server) fn provisional(worker: usize) -> Self {
+    pub(crate) fn provisional(worker: usize) -> Self {
         Self {
             worker: AtomicU16::new(worker_number(worker)),
             is_final: AtomicBool::new(false),
@@ -43,17 +43,17 @@ impl Assignment {
     }
 
     /// A final assignment to the worker with the fewest connections. `preferred` wins a tie.
-    pub(in crate::server) fn least_loaded(workers: &[Arc<Mailbox>], preferred: usize) -> Self {
+    pub(crate) fn least_loaded(workers: &[Arc<Mailbox>], preferred: usize) -> Self {
         let assignment = Self::provisional(preferred);
         assignment.finalize(add_to_least_loaded(workers, preferred));
         assignment
     }
 
-    pub(in crate::server) fn worker(&self) -> u16 {
+    pub(crate) fn worker(&self) -> u16 {
         self.worker.load(Ordering::Relaxed)
     }
 
-    pub(in crate::server) fn is_final(&self) -> bool {
+    pub(crate) fn is_final(&self) -> bool {
         self.is_final.load(Ordering::Relaxed)
     }
 

@@ -25,16 +25,16 @@ use crate::stats::Counters;
 /// next large set.
 const SHORT_READ_COUNT: u8 = 8;
 
-pub(in crate::server) struct Connection {
-    pub(in crate::server) stream: Stream,
-    pub(in crate::server) session: Session,
-    pub(in crate::server) info: Arc<ConnectionInfo>,
+pub(crate) struct Connection {
+    pub(crate) stream: Stream,
+    pub(crate) session: Session,
+    pub(crate) info: Arc<ConnectionInfo>,
 
     /// Unread input begins at `input_start`.
     input: Vec<u8>,
     input_start: usize,
     /// Bytes of input that the session needs before it can continue.
-    pub(in crate::server) at_least: usize,
+    pub(crate) at_least: usize,
     /// Unsent output begins at `output_start`.
     output: Vec<u8>,
     output_start: usize,
@@ -45,20 +45,20 @@ pub(in crate::server) struct Connection {
     progress_s: u32,
     /// Start of the authentication timeout, in seconds of uptime. `None` if the client need not
     /// authenticate (any more).
-    pub(in crate::server) login_since_s: Option<NonZeroU32>,
+    pub(crate) login_since_s: Option<NonZeroU32>,
     /// The buffer bytes and the number of buffers that this connection currently contributes to the gauges.
     counted_bytes: u32,
     counted_buffers: u8,
     /// The value of `Session::user_version` when the user name was last written to the connection table. A different
     /// value means that the client has since authenticated as another user.
-    pub(in crate::server) user_version: u8,
+    pub(crate) user_version: u8,
     published_state: Option<PackedState>,
 
     /// The socket may have input.
-    pub(in crate::server) readable: bool,
-    pub(in crate::server) first_read_done: bool,
+    pub(crate) readable: bool,
+    pub(crate) first_read_done: bool,
     /// The client has closed its side. There may be input left to read.
-    pub(in crate::server) ended: bool,
+    pub(crate) ended: bool,
     /// Number of upcoming reads that are limited to the size of a command line. It is set after the client has sent a
     /// large value. A short read leaves most of the next large value in the socket, from where it can be received
     /// directly into the store.
@@ -66,22 +66,22 @@ pub(in crate::server) struct Connection {
     /// Sending a large value is stalled because the socket buffer is full.
     is_value_stalled: bool,
     /// The socket is registered for writable events.
-    pub(in crate::server) wants_writable: bool,
+    pub(crate) wants_writable: bool,
     /// The connection is in the worker's `ready` or `backlog` queue.
-    pub(in crate::server) queued: bool,
+    pub(crate) queued: bool,
     /// The session has work to do without new input.
-    pub(in crate::server) resume: bool,
+    pub(crate) resume: bool,
     /// Receives log lines after `watch`.
-    pub(in crate::server) watching: bool,
+    pub(crate) watching: bool,
     /// Set while the session is suspended until a wake-up.
-    pub(in crate::server) wait: Option<WaitLimit>,
+    pub(crate) wait: Option<WaitLimit>,
     /// Close when all output is sent.
-    pub(in crate::server) closing: Option<CloseReason>,
+    pub(crate) closing: Option<CloseReason>,
 }
 
 /// The timeouts that can expire on a connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::server) enum TimeoutKind {
+pub(crate) enum TimeoutKind {
     Login,
     /// The client does not read its replies.
     Output,
@@ -93,14 +93,14 @@ pub(in crate::server) enum TimeoutKind {
 
 /// A snapshot of a connection's counters.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::server) struct IoCounts {
-    pub(in crate::server) requests: u64,
-    pub(in crate::server) bytes_read: u64,
-    pub(in crate::server) bytes_written: u64,
+pub(crate) struct IoCounts {
+    pub(crate) requests: u64,
+    pub(crate) bytes_read: u64,
+    pub(crate) bytes_written: u64,
 }
 
 impl IoCounts {
-    pub(in crate::server) fn by(connection: &Connection) -> Self {
+    pub(crate) fn by(connection: &Connection) -> Self {
         let info = &connection.info;
         Self {
             requests: info.requests.get(),
@@ -111,7 +111,7 @@ impl IoCounts {
 }
 
 impl Connection {
-    pub(in crate::server) fn new(
+    pub(crate) fn new(
         stream: Stream,
         session: Session,
         info: Arc<ConnectionInfo>,
@@ -147,21 +147,21 @@ impl Connection {
         }
     }
 
-    pub(in crate::server) fn descriptor(&self) -> i32 {
+    pub(crate) fn descriptor(&self) -> i32 {
         self.stream.descriptor()
     }
 
-    pub(in crate::server) fn input(&self) -> &[u8] {
+    pub(crate) fn input(&self) -> &[u8] {
         &self.input[self.input_start..]
     }
 
     /// Has unsent output.
-    pub(in crate::server) fn is_blocked(&self) -> bool {
+    pub(crate) fn is_blocked(&self) -> bool {
         self.is_value_stalled || self.output_start < self.output.len() || self.stream.is_blocked()
     }
 
     /// Has no request in progress and no unsent output.
-    pub(in crate::server) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         // The delay after a wrong password does not count as a request in progress.
         let is_paused = self.session.must_log_in() && !self.session.awaits_hash();
         let waits = self.wait.is_some() && !is_paused;
@@ -170,12 +170,12 @@ impl Connection {
     }
 
     /// Has not been given its final worker yet, see `balance.rs`.
-    pub(in crate::server) fn is_provisional(&self) -> bool {
+    pub(crate) fn is_provisional(&self) -> bool {
         !self.info.accepted.assignment.is_final()
     }
 
     /// Whether another worker can take over. The session must not wait for a wake-up, which would go to this worker.
-    pub(in crate::server) fn can_move(&self) -> bool {
+    pub(crate) fn can_move(&self) -> bool {
         let may_be_woken = self.wait.is_some() || self.session.has_flash_reads();
         !may_be_woken && !self.resume && !self.is_blocked()
     }
@@ -183,25 +183,25 @@ impl Connection {
     /// Whether reading from the socket is paused because the session is suspended.
     /// Some kinds of suspension (`WaitLimit::reads`) allow further reads, but only while the client keeps its side of
     /// the connection open. Reading the end of the stream would close the connection before the reply is sent.
-    pub(in crate::server) fn is_held(&self) -> bool {
+    pub(crate) fn is_held(&self) -> bool {
         self.wait.is_some_and(|wait| !wait.reads || self.ended)
     }
 
     /// Whether the client has closed the connection while its request was held for a replication recovery. That client
     /// has probably failed over, so executing the request could overwrite a newer value.
-    pub(in crate::server) fn is_abandoned(&self) -> bool {
+    pub(crate) fn is_abandoned(&self) -> bool {
         self.ended && self.wait == Some(WaitLimit::FOR_RECOVERY)
     }
 
     /// Ends the session's suspension, because the session is about to run again. Time spent waiting does not count as
     /// idle time.
-    pub(in crate::server) fn end_wait(&mut self, now_s: u32) {
+    pub(crate) fn end_wait(&mut self, now_s: u32) {
         if self.wait.take().is_some() {
             self.active_s = now_s;
         }
     }
 
-    pub(in crate::server) fn begins_with_reading(&self) -> bool {
+    pub(crate) fn begins_with_reading(&self) -> bool {
         let has_other_work =
             self.closing.is_some() || self.watching || self.is_held() || self.resume;
         let sends_large_values = self.short_reads > 0 || self.session.receives_value();
@@ -209,13 +209,13 @@ impl Connection {
     }
 
     /// Returns the input buffer and the position of the unread input in it.
-    pub(in crate::server) fn take_input(&mut self) -> (Vec<u8>, usize) {
+    pub(crate) fn take_input(&mut self) -> (Vec<u8>, usize) {
         let start = std::mem::take(&mut self.input_start);
         (std::mem::take(&mut self.input), start)
     }
 
     /// Puts back the buffer from [`Self::take_input`]. The input before `start` has been consumed.
-    pub(in crate::server) fn put_back_input(&mut self, input: Vec<u8>, start: usize) {
+    pub(crate) fn put_back_input(&mut self, input: Vec<u8>, start: usize) {
         let left = input.len() - start;
         if left == 0 {
             return;
@@ -230,7 +230,7 @@ impl Connection {
     }
 
     /// Saves unconsumed input for the next request batch. The connection must not hold any input yet.
-    pub(in crate::server) fn keep_input(&mut self, bytes: &[u8]) {
+    pub(crate) fn keep_input(&mut self, bytes: &[u8]) {
         debug_assert!(self.input.is_empty());
         self.input_start = 0;
         if !bytes.is_empty() {
@@ -238,12 +238,12 @@ impl Connection {
         }
     }
 
-    pub(in crate::server) fn extend_input(&mut self, bytes: &[u8]) {
+    pub(crate) fn extend_input(&mut self, bytes: &[u8]) {
         self.input.extend_from_slice(bytes);
     }
 
     /// Receives once and updates `readable`.
-    pub(in crate::server) fn receive(&mut self, mut room: &mut [u8]) -> Received {
+    pub(crate) fn receive(&mut self, mut room: &mut [u8]) -> Received {
         if self.short_reads > 0 {
             self.short_reads -= 1;
             let size = room.len().min(LINE_SIZE_MAX);
@@ -265,7 +265,7 @@ impl Connection {
 
     /// Like [`Self::receive`], but receives the next part of a large value directly into the store. Also returns how
     /// many bytes of other input were written to `scratch`. `None` if the data must be read as ordinary input instead.
-    pub(in crate::server) fn receive_value(
+    pub(crate) fn receive_value(
         &mut self,
         scratch: &mut [u8],
         context: &Context<'_>,
@@ -291,7 +291,7 @@ impl Connection {
     }
 
     /// Sends `bytes` after any pending output, and buffers whatever the socket does not accept.
-    pub(in crate::server) fn send(&mut self, bytes: &[u8], context: &Context<'_>) -> Sent {
+    pub(crate) fn send(&mut self, bytes: &[u8], context: &Context<'_>) -> Sent {
         if self.is_blocked() {
             self.output.extend_from_slice(bytes);
             return Sent::Part;
@@ -307,11 +307,7 @@ impl Connection {
     }
 
     /// Sends `output` and the next part of a large value. Clears `output`.
-    pub(in crate::server) fn send_value(
-        &mut self,
-        output: &mut Vec<u8>,
-        context: &Context<'_>,
-    ) -> Sent {
+    pub(crate) fn send_value(&mut self, output: &mut Vec<u8>, context: &Context<'_>) -> Sent {
         let mut sending = Sending {
             result: Sent::All,
             count: 0,
@@ -336,7 +332,7 @@ impl Connection {
         sending.result
     }
 
-    pub(in crate::server) fn send_pending(&mut self, context: &Context<'_>) -> Sent {
+    pub(crate) fn send_pending(&mut self, context: &Context<'_>) -> Sent {
         let sending = self.stream.send(&self.output[self.output_start..]);
         self.count_sent(sending.count, context);
         self.output_start += sending.count;
@@ -356,7 +352,7 @@ impl Connection {
         self.info.bytes_written.add(size as u64);
     }
 
-    pub(in crate::server) fn count_received(&mut self, size: usize, context: &Context<'_>) {
+    pub(crate) fn count_received(&mut self, size: usize, context: &Context<'_>) {
         context.counters.bytes_read.add(size as u64);
         self.info.bytes_read.add(size as u64);
         let now_s = context.now.uptime_s;
@@ -367,7 +363,7 @@ impl Connection {
     }
 
     /// Starts or clears the authentication timeout, depending on whether the client still has to authenticate.
-    pub(in crate::server) fn update_login(&mut self, now_s: u32) {
+    pub(crate) fn update_login(&mut self, now_s: u32) {
         let must_log_in = self.session.must_log_in();
         if self.login_since_s.is_some() != must_log_in {
             self.login_since_s =
@@ -376,11 +372,7 @@ impl Connection {
     }
 
     /// The timeout that has expired on this connection, if any.
-    pub(in crate::server) fn timeout(
-        &self,
-        now_s: u32,
-        idle_timeout_s: u32,
-    ) -> Option<TimeoutKind> {
+    pub(crate) fn timeout(&self, now_s: u32, idle_timeout_s: u32) -> Option<TimeoutKind> {
         let elapsed_s = |since_s: u32| now_s.saturating_sub(since_s);
         let login_max_s = if self.session.awaits_hash() && !self.ended {
             LOGIN_HASH_MAX_S
@@ -404,17 +396,17 @@ impl Connection {
         is_idle.then_some(TimeoutKind::Input)
     }
 
-    pub(in crate::server) fn holds_input(&self) -> bool {
+    pub(crate) fn holds_input(&self) -> bool {
         self.input.capacity() != 0
     }
 
     /// Holds a partial request.
-    pub(in crate::server) fn holds_partial(&self) -> bool {
+    pub(crate) fn holds_partial(&self) -> bool {
         self.holds_input() && self.wait.is_none()
     }
 
     /// Updates the gauges of buffer memory.
-    pub(in crate::server) fn count_buffers(&mut self, counters: &Counters) {
+    pub(crate) fn count_buffers(&mut self, counters: &Counters) {
         let bytes = self.input.capacity() + self.output.capacity();
         if bytes == self.counted_bytes as usize {
             return;
@@ -431,7 +423,7 @@ impl Connection {
     }
 
     /// Removes this connection from the gauges of buffer memory.
-    pub(in crate::server) fn uncount_buffers(&mut self, counters: &Counters) {
+    pub(crate) fn uncount_buffers(&mut self, counters: &Counters) {
         let bytes = std::mem::take(&mut self.counted_bytes);
         let buffers = std::mem::take(&mut self.counted_buffers);
         counters.buffer_bytes.sub(bytes.into());
@@ -439,7 +431,7 @@ impl Connection {
     }
 
     /// Updates the state that `stats conns` shows, if it has changed.
-    pub(in crate::server) fn publish_state(&mut self) {
+    pub(crate) fn publish_state(&mut self) {
         let conn_state = if self.closing.is_some() {
             ConnState::Closing
         } else if self.is_blocked() {
@@ -461,11 +453,7 @@ impl Connection {
 }
 
 /// Adds a connection to a queue of its worker, unless it is already in one.
-pub(in crate::server) fn enqueue(
-    queue: &mut VecDeque<usize>,
-    connection: &mut Connection,
-    key: usize,
-) {
+pub(crate) fn enqueue(queue: &mut VecDeque<usize>, connection: &mut Connection, key: usize) {
     if !connection.queued {
         connection.queued = true;
         queue.push_back(key);

@@ -35,7 +35,7 @@ const HOST_SAMPLE_COUNT_MAX: usize = 64;
 
 /// The address that a socket is bound to.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(in crate::server) enum BoundAddress {
+pub(crate) enum BoundAddress {
     Tcp(SocketAddr),
     Udp(SocketAddr),
     Unix(PathBuf),
@@ -51,7 +51,7 @@ impl BoundAddress {
     }
 
     /// Formats the address as memcached does, such as `tcp6:[::1]:11211`.
-    pub(in crate::server) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let (name, address) = match self {
             Self::Tcp(address) => ("tcp", address),
             Self::Udp(address) => ("udp", address),
@@ -66,20 +66,16 @@ impl BoundAddress {
 
 /// The settings of a listener, which apply to its connections.
 #[derive(Debug)]
-pub(in crate::server) struct ListenerInfo {
-    pub(in crate::server) bound_address: BoundAddress,
-    pub(in crate::server) dialect: Dialect,
+pub(crate) struct ListenerInfo {
+    pub(crate) bound_address: BoundAddress,
+    pub(crate) dialect: Dialect,
     /// Client certificate mode (`config::tls::verify`). `None` without TLS.
-    pub(in crate::server) tls: Option<u8>,
+    pub(crate) tls: Option<u8>,
     name: Arc<str>,
 }
 
 impl ListenerInfo {
-    pub(in crate::server) fn new(
-        bound_address: BoundAddress,
-        dialect: Dialect,
-        tls: Option<u8>,
-    ) -> Arc<Self> {
+    pub(crate) fn new(bound_address: BoundAddress, dialect: Dialect, tls: Option<u8>) -> Arc<Self> {
         Arc::new(Self {
             name: bound_address.name(),
             bound_address,
@@ -91,10 +87,10 @@ impl ListenerInfo {
 
 /// The state, last command and protocol of a connection in one word, which a worker publishes only when it changes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::server) struct PackedState(u32);
+pub(crate) struct PackedState(u32);
 
 impl PackedState {
-    pub(in crate::server) fn new(state: ConnState, command: CommandName, dialect: Dialect) -> Self {
+    pub(crate) fn new(state: ConnState, command: CommandName, dialect: Dialect) -> Self {
         let bytes = [state as u8, command as u8, dialect as u8, 0];
         Self(u32::from_le_bytes(bytes))
     }
@@ -118,43 +114,43 @@ fn name_of<N: Copy>(all: &[N], number: u8) -> N {
 
 /// What is known about a connection when it is accepted.
 #[derive(Debug)]
-pub(in crate::server) struct AcceptInfo {
+pub(crate) struct AcceptInfo {
     /// Address and port, which take 12 bytes less than a `SocketAddr`. `None` for unix sockets.
-    pub(in crate::server) peer: Option<(IpAddr, u16)>,
+    pub(crate) peer: Option<(IpAddr, u16)>,
     /// The local address, if the listener accepts on all addresses.
-    pub(in crate::server) local: Option<IpAddr>,
-    pub(in crate::server) listener: Arc<ListenerInfo>,
-    pub(in crate::server) assignment: Assignment,
+    pub(crate) local: Option<IpAddr>,
+    pub(crate) listener: Arc<ListenerInfo>,
+    pub(crate) assignment: Assignment,
     /// Accepted above the connection limit, for operators and peers only, see `server/accept/operator_access.rs`.
-    pub(in crate::server) above_limit: bool,
+    pub(crate) above_limit: bool,
     /// Time of the accept, in seconds of uptime.
-    pub(in crate::server) now_s: u32,
+    pub(crate) now_s: u32,
 }
 
 #[derive(Debug)]
-pub(in crate::server) struct ConnectionInfo {
+pub(crate) struct ConnectionInfo {
     /// Unique among all clients since startup; 0 for listeners.
-    pub(in crate::server) id: u64,
+    pub(crate) id: u64,
     /// Identifies the connection in logs and in `stats conns`.
-    pub(in crate::server) descriptor: i32,
-    pub(in crate::server) accepted: AcceptInfo,
+    pub(crate) descriptor: i32,
+    pub(crate) accepted: AcceptInfo,
     kind: SocketKind,
     /// A [`PackedState`].
     state: AtomicU32,
     /// Time of the last input, in seconds of uptime.
-    pub(in crate::server) active_s: AtomicU32,
+    pub(crate) active_s: AtomicU32,
     buffer_bytes: AtomicU32,
     /// The connection's index in its thread's `Slab`, with the [`IN_HANDSHAKE`] flag if that is a TLS handshake thread.
     /// [`NO_SLOT`] while the connection is being handed over.
     slot: AtomicU32,
     close_requested: AtomicBool,
     /// The client has closed its side.
-    pub(in crate::server) ended: AtomicBool,
-    pub(in crate::server) requests: Counter,
+    pub(crate) ended: AtomicBool,
+    pub(crate) requests: Counter,
     /// The request count at the last [`ConnectionTable::measure_load`].
     measured_requests: Counter,
-    pub(in crate::server) bytes_read: Counter,
-    pub(in crate::server) bytes_written: Counter,
+    pub(crate) bytes_read: Counter,
+    pub(crate) bytes_written: Counter,
 }
 
 /// Slot value of a connection that is being handed over to a thread.
@@ -165,7 +161,7 @@ const IN_HANDSHAKE: u32 = 1 << 31;
 
 /// The two kinds of thread that can have a connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::server) enum ThreadKind {
+pub(crate) enum ThreadKind {
     Worker,
     /// The TLS handshake thread of the connection's worker.
     Handshake,
@@ -173,16 +169,16 @@ pub(in crate::server) enum ThreadKind {
 
 /// Identifies the thread that has a connection, and the connection within that thread.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::server) struct ConnectionSlot {
-    pub(in crate::server) worker: usize,
-    pub(in crate::server) thread: ThreadKind,
+pub(crate) struct ConnectionSlot {
+    pub(crate) worker: usize,
+    pub(crate) thread: ThreadKind,
     /// Slab key within that thread.
-    pub(in crate::server) key: usize,
+    pub(crate) key: usize,
 }
 
 impl ConnectionInfo {
     /// The client as a session sees it.
-    pub(in crate::server) fn as_peer(&self) -> Peer {
+    pub(crate) fn as_peer(&self) -> Peer {
         let (address, port) = ip_and_port(self.accepted.peer);
         Peer {
             id: self.id,
@@ -196,11 +192,7 @@ impl ConnectionInfo {
         }
     }
 
-    pub(in crate::server) fn of_listener(
-        descriptor: i32,
-        listener: Arc<ListenerInfo>,
-        now_s: u32,
-    ) -> Self {
+    pub(crate) fn of_listener(descriptor: i32, listener: Arc<ListenerInfo>, now_s: u32) -> Self {
         let (kind, state) = match &listener.bound_address {
             BoundAddress::Udp(_) => (SocketKind::Udp, ConnState::Read),
             BoundAddress::Tcp(_) | BoundAddress::Unix(_) => {
@@ -244,36 +236,36 @@ impl ConnectionInfo {
     }
 
     /// The worker that serves the connection, also during its TLS handshake.
-    pub(in crate::server) fn worker(&self) -> usize {
+    pub(crate) fn worker(&self) -> usize {
         self.accepted.assignment.worker().into()
     }
 
     /// Time of the last input, in seconds of uptime.
-    pub(in crate::server) fn active_s(&self) -> u32 {
+    pub(crate) fn active_s(&self) -> u32 {
         self.active_s.load(Ordering::Relaxed)
     }
 
-    pub(in crate::server) const fn is_remote(&self) -> bool {
+    pub(crate) const fn is_remote(&self) -> bool {
         self.accepted.peer.is_some()
     }
 
-    pub(in crate::server) fn set_state(&self, state: PackedState) {
+    pub(crate) fn set_state(&self, state: PackedState) {
         self.state.store(state.0, Ordering::Relaxed);
     }
 
-    pub(in crate::server) fn last_command(&self) -> CommandName {
+    pub(crate) fn last_command(&self) -> CommandName {
         let (_, command, _) = PackedState(self.state.load(Ordering::Relaxed)).parts();
         command
     }
 
-    pub(in crate::server) fn set_buffers(&self, size: usize) {
+    pub(crate) fn set_buffers(&self, size: usize) {
         let size = u32::try_from(size).unwrap_or(u32::MAX);
         self.buffer_bytes.store(size, Ordering::Relaxed);
     }
 
     /// Records the connection's slot. The caller must then check [`Self::close_requested`], and close the connection if
     /// that was requested during the handover.
-    pub(in crate::server) fn set_slot(&self, key: usize, thread: ThreadKind) {
+    pub(crate) fn set_slot(&self, key: usize, thread: ThreadKind) {
         let key = u32::try_from(key).map_or(NO_SLOT, |key| key & !IN_HANDSHAKE);
         let flag = match thread {
             ThreadKind::Handshake => IN_HANDSHAKE,
@@ -285,23 +277,23 @@ impl ConnectionInfo {
     }
 
     /// Marks the connection as being handed over to another thread.
-    pub(in crate::server) fn clear_slot(&self) {
+    pub(crate) fn clear_slot(&self) {
         self.slot.store(NO_SLOT, Ordering::SeqCst);
     }
 
-    pub(in crate::server) fn close_requested(&self) -> bool {
+    pub(crate) fn close_requested(&self) -> bool {
         self.close_requested.load(Ordering::SeqCst)
     }
 
     /// Flags the connection for closing and returns its slot. `None` during a handover, in which case the receiving
     /// thread sees the flag and closes it.
-    pub(in crate::server) fn request_close(&self) -> Option<ConnectionSlot> {
+    pub(crate) fn request_close(&self) -> Option<ConnectionSlot> {
         self.close_requested.store(true, Ordering::SeqCst);
         self.slot()
     }
 
     /// The connection's slot. `None` while it is being handed over to a thread.
-    pub(in crate::server) fn slot(&self) -> Option<ConnectionSlot> {
+    pub(crate) fn slot(&self) -> Option<ConnectionSlot> {
         let slot = self.slot.load(Ordering::SeqCst);
         (slot != NO_SLOT).then_some(ConnectionSlot {
             worker: self.worker(),
@@ -313,7 +305,7 @@ impl ConnectionInfo {
         })
     }
 
-    pub(in crate::server) fn address(&self) -> String {
+    pub(crate) fn address(&self) -> String {
         match (self.kind, self.accepted.peer.map(SocketAddr::from)) {
             (SocketKind::Client, Some(peer)) => BoundAddress::Tcp(peer).text(),
             // The client side of a unix socket has no address.
@@ -405,7 +397,7 @@ impl CloseTarget {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::server) struct ConnectionTable {
+pub(crate) struct ConnectionTable {
     rows: Mutex<TableRows>,
     /// Number of clients accepted since startup.
     count: AtomicU64,
@@ -421,12 +413,12 @@ struct TableRows {
 }
 
 impl ConnectionTable {
-    pub(in crate::server) fn insert(&self, info: Arc<ConnectionInfo>) {
+    pub(crate) fn insert(&self, info: Arc<ConnectionInfo>) {
         let descriptor = info.descriptor;
         self.rows.lock().sockets.insert(descriptor, info);
     }
 
-    pub(in crate::server) fn insert_client(
+    pub(crate) fn insert_client(
         &self,
         descriptor: i32,
         accepted: AcceptInfo,
@@ -451,17 +443,17 @@ impl ConnectionTable {
     }
 
     /// Returns the hosts of a sample of the clients that were accepted since the previous call.
-    pub(in crate::server) fn take_sampled_hosts(&self) -> Vec<Host> {
+    pub(crate) fn take_sampled_hosts(&self) -> Vec<Host> {
         std::mem::take(&mut self.rows.lock().sampled_hosts)
     }
 
     /// Number of clients accepted since startup.
-    pub(in crate::server) fn accepted_count(&self) -> u64 {
+    pub(crate) fn accepted_count(&self) -> u64 {
         self.count.load(Ordering::Relaxed)
     }
 
     /// Visits all clients, locking the table for a few rows at a time.
-    pub(in crate::server) fn for_each_client(&self, mut visit: impl FnMut(&ConnectionInfo)) {
+    pub(crate) fn for_each_client(&self, mut visit: impl FnMut(&ConnectionInfo)) {
         let mut next = Some(CURSOR_START);
         while let Some(after) = next {
             let (some, following) = self.clone_rows(after, SEARCHED_PER_LOCK);
@@ -475,18 +467,18 @@ impl ConnectionTable {
     }
 
     /// Must be called before the descriptor is closed, because another connection may then reuse its number.
-    pub(in crate::server) fn remove(&self, descriptor: i32) {
+    pub(crate) fn remove(&self, descriptor: i32) {
         let mut rows = self.rows.lock();
         rows.sockets.remove(&descriptor);
         rows.users.remove(&descriptor);
     }
 
-    pub(in crate::server) fn find(&self, descriptor: i32) -> Option<Arc<ConnectionInfo>> {
+    pub(crate) fn find(&self, descriptor: i32) -> Option<Arc<ConnectionInfo>> {
         self.rows.lock().sockets.get(&descriptor).cloned()
     }
 
     /// Address and user of a client, for the log.
-    pub(in crate::server) fn client_text(&self, descriptor: u64) -> String {
+    pub(crate) fn client_text(&self, descriptor: u64) -> String {
         let rows = self.rows.lock();
         let descriptor = i32::try_from(descriptor).unwrap_or(0);
         let address = rows.sockets.get(&descriptor).map(|info| info.address());
@@ -497,7 +489,7 @@ impl ConnectionTable {
         }
     }
 
-    pub(in crate::server) fn set_user(&self, descriptor: i32, user: Option<Arc<str>>) {
+    pub(crate) fn set_user(&self, descriptor: i32, user: Option<Arc<str>>) {
         let users = &mut self.rows.lock().users;
         match user {
             Some(user) => users.insert(descriptor, user),
@@ -527,7 +519,7 @@ impl ConnectionTable {
     }
 
     /// Reports the next few sockets whose descriptors follow `after`, and returns the cursor for the next call.
-    pub(in crate::server) fn sockets(
+    pub(crate) fn sockets(
         &self,
         now_s: u32,
         current: &[i32],
@@ -540,7 +532,7 @@ impl ConnectionTable {
     }
 
     /// Reports up to `count` clients selected by `choice`. Scans the whole table, locking it for a few rows at a time.
-    pub(in crate::server) fn choose(
+    pub(crate) fn choose(
         &self,
         now_s: u32,
         current: &[i32],
@@ -579,7 +571,7 @@ impl ConnectionTable {
 
     /// Measures the requests per client since the previous call. Scans the whole table, locking it for a few rows at a
     /// time. Only one thread may call this.
-    pub(in crate::server) fn measure_load(&self) -> ClientLoad {
+    pub(crate) fn measure_load(&self) -> ClientLoad {
         let mut load = ClientLoad::default();
         // Requests and connections by host, and the busiest connection.
         let mut hosts: HashMap<Option<IpAddr>, (u64, u64)> = HashMap::new();
@@ -623,7 +615,7 @@ impl ConnectionTable {
 
     /// Scans the next rows after the cursor `after`, flags the clients that match `target` for closing, and calls
     /// `notify` with their slots. `None` if `target` is neither an id nor an address.
-    pub(in crate::server) fn kill(
+    pub(crate) fn kill(
         &self,
         target: &str,
         after: i32,
@@ -648,7 +640,7 @@ impl ConnectionTable {
 }
 
 /// Address and port for logs. Clients of unix sockets have none.
-pub(in crate::server) fn ip_and_port(address: Option<(IpAddr, u16)>) -> (String, u16) {
+pub(crate) fn ip_and_port(address: Option<(IpAddr, u16)>) -> (String, u16) {
     match address {
         Some((ip, port)) => (ip.to_string(), port),
         None => ("unix".to_owned(), 0),

@@ -19,7 +19,7 @@ use crate::stats::latency::Served;
 /// machines where reading the clock is a system call.
 const ITERATIONS_PER_SAMPLE: u32 = 32;
 
-pub(in crate::server) struct LatencySampler {
+pub(crate) struct LatencySampler {
     /// Iterations left until the next sampled one.
     left: u32,
     /// State of the random generator that varies the sampling interval. A fixed interval could coincide with a client's
@@ -43,10 +43,10 @@ struct SlowWatch {
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::server) struct SlowBatchTime {
-    pub(in crate::server) duration_us: u64,
+pub(crate) struct SlowBatchTime {
+    pub(crate) duration_us: u64,
     /// Time from the start of the event loop iteration to the start of the request batch.
-    pub(in crate::server) waited_us: u64,
+    pub(crate) waited_us: u64,
 }
 
 impl SlowWatch {
@@ -84,7 +84,7 @@ impl SlowWatch {
 
 impl LatencySampler {
     /// `slow_us` is the threshold of the slow log; 0 disables it.
-    pub(in crate::server) fn new(slow_us: u32) -> Self {
+    pub(crate) fn new(slow_us: u32) -> Self {
         Self {
             left: 0,
             random: 0x9e37_79b9,
@@ -93,7 +93,7 @@ impl LatencySampler {
         }
     }
 
-    pub(in crate::server) fn begin(&mut self, counters: &Counters) {
+    pub(crate) fn begin(&mut self, counters: &Counters) {
         if let Some(slow) = &mut self.slow {
             slow.begun_ns = slow.now_ns();
             slow.lap_ns = slow.begun_ns;
@@ -112,7 +112,7 @@ impl LatencySampler {
     }
 
     /// Must be called after each request batch. Returns its timing if it was slow.
-    pub(in crate::server) fn lap(&mut self, counters: &Counters) -> Option<SlowBatchTime> {
+    pub(crate) fn lap(&mut self, counters: &Counters) -> Option<SlowBatchTime> {
         if let Some((began, served)) = &mut self.running {
             let ns = u64::try_from(began.elapsed().as_nanos()).unwrap_or(u64::MAX);
             *served = counters.latency.record(counters, *served, ns);

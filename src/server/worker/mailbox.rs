@@ -21,9 +21,9 @@ use crate::session::CloseReason;
 use crate::stats::Counter;
 
 /// Poll token of the mailbox's waker. Sockets use their index or slab key as their token.
-pub(in crate::server) const WAKE: Token = Token(usize::MAX);
+pub(crate) const WAKE: Token = Token(usize::MAX);
 
-pub(in crate::server) enum WorkerMessage {
+pub(crate) enum WorkerMessage {
     /// Serve this connection, or perform its TLS handshake. The socket is non-blocking.
     Add(Stream, Arc<ConnectionInfo>),
     /// Take over this connection from another worker.
@@ -39,14 +39,14 @@ pub(in crate::server) enum WorkerMessage {
 }
 
 /// The receiving end of a mailbox, on which its thread waits for messages and socket events.
-pub(in crate::server) struct Inbox {
-    pub(in crate::server) poll: Poll,
-    pub(in crate::server) messages: Receiver<WorkerMessage>,
+pub(crate) struct Inbox {
+    pub(crate) poll: Poll,
+    pub(crate) messages: Receiver<WorkerMessage>,
 }
 
 impl Inbox {
     /// Waits for socket events or messages. An interruption by a signal is not an error.
-    pub(in crate::server) fn wait(
+    pub(crate) fn wait(
         &mut self,
         events: &mut Events,
         timeout: Option<Duration>,
@@ -59,7 +59,7 @@ impl Inbox {
 
     /// Subscribes to the input of a socket that all workers poll. Events are edge-triggered. Of the workers that are
     /// asleep, the kernel wakes only one (`EPOLLEXCLUSIVE`). Busy workers may get the event too.
-    pub(in crate::server) fn poll_shared(&self, socket: impl AsFd, token: usize) -> io::Result<()> {
+    pub(crate) fn poll_shared(&self, socket: impl AsFd, token: usize) -> io::Result<()> {
         let flags = EventFlags::IN | EventFlags::ET | EventFlags::EXCLUSIVE;
         let token = EventData::new_u64(token as u64);
         Ok(epoll::add(self.poll.registry(), socket, token, flags)?)
@@ -67,7 +67,7 @@ impl Inbox {
 
     /// Makes this thread responsible for the connection with this slab key: subscribes to its events, and tells other
     /// threads where to send close requests. On error, the caller must close the connection for the returned reason.
-    pub(in crate::server) fn adopt(
+    pub(crate) fn adopt(
         &self,
         info: &ConnectionInfo,
         key: usize,
@@ -87,7 +87,7 @@ impl Inbox {
 
     /// Reverses [`Self::adopt`] before a connection is sent to another thread. No event is lost, because that thread's
     /// poll reports pending ones when it registers the socket. On error, the caller must close the connection.
-    pub(in crate::server) fn disown(&self, info: &ConnectionInfo) -> Result<(), CloseReason> {
+    pub(crate) fn disown(&self, info: &ConnectionInfo) -> Result<(), CloseReason> {
         info.clear_slot();
         let registry = self.poll.registry();
         registry
@@ -96,7 +96,7 @@ impl Inbox {
     }
 
     /// Changes the poll events of a connection. On error, the caller must close the connection for the returned reason.
-    pub(in crate::server) fn set_interest(
+    pub(crate) fn set_interest(
         &self,
         descriptor: i32,
         key: usize,
@@ -117,11 +117,11 @@ fn poll_failure(error: &io::Error, descriptor: i32) -> CloseReason {
 
 /// A message was not delivered, because the receiving thread has exited during shutdown.
 #[derive(Debug)]
-pub(in crate::server) struct ThreadExited;
+pub(crate) struct ThreadExited;
 
-pub(in crate::server) struct Mailbox {
+pub(crate) struct Mailbox {
     /// Name of the thread.
-    pub(in crate::server) name: String,
+    pub(crate) name: String,
     sender: Sender<WorkerMessage>,
     waker: Waker,
     /// Set when the thread is woken, and cleared when it reads its messages. While it is set, further wake-ups are
@@ -130,16 +130,16 @@ pub(in crate::server) struct Mailbox {
     /// Number of connections whose final worker this is, including those not yet handed over.
     load: AtomicUsize,
     /// Connections of this worker in `watch` mode.
-    pub(in crate::server) watchers: Counter,
+    pub(crate) watchers: Counter,
     /// Descriptor of the connection that is being served; -1 for none.
     current: AtomicI32,
-    pub(in crate::server) heartbeat: Counter,
+    pub(crate) heartbeat: Counter,
 }
 
 /// A waker that makes a worker resume a waiting session.
-pub(in crate::server) struct WakeConnection {
-    pub(in crate::server) worker: Arc<Mailbox>,
-    pub(in crate::server) key: usize,
+pub(crate) struct WakeConnection {
+    pub(crate) worker: Arc<Mailbox>,
+    pub(crate) key: usize,
 }
 
 impl Wake for WakeConnection {
@@ -150,7 +150,7 @@ impl Wake for WakeConnection {
 }
 
 impl Mailbox {
-    pub(in crate::server) fn new(name: String) -> io::Result<(Arc<Self>, Inbox)> {
+    pub(crate) fn new(name: String) -> io::Result<(Arc<Self>, Inbox)> {
         let poll = Poll::new()?;
         // The connection limit bounds this channel: there is one message per new or moved connection, per connection
         // closed by another thread and per wake-up of a waiting connection, plus one for shutdown.
@@ -169,14 +169,14 @@ impl Mailbox {
     }
 
     /// Sends a message and wakes the thread.
-    pub(in crate::server) fn post(&self, message: WorkerMessage) -> Result<(), ThreadExited> {
+    pub(crate) fn post(&self, message: WorkerMessage) -> Result<(), ThreadExited> {
         let posted = self.sender.send(message).map_err(|_| ThreadExited);
         self.wake();
         posted
     }
 
     /// Wakes the thread, even without a message.
-    pub(in crate::server) fn wake(&self) {
+    pub(crate) fn wake(&self) {
         if !self.signalled.swap(true, Ordering::AcqRel)
             && let Err(error) = self.waker.wake()
         {
@@ -185,31 +185,31 @@ impl Mailbox {
     }
 
     /// Called by the thread before it reads its messages. Later messages wake it again.
-    pub(in crate::server) fn begin_reading(&self) {
+    pub(crate) fn begin_reading(&self) {
         self.signalled.swap(false, Ordering::AcqRel);
         self.heartbeat.add(1);
     }
 
-    pub(in crate::server) fn load(&self) -> usize {
+    pub(crate) fn load(&self) -> usize {
         self.load.load(Ordering::Relaxed)
     }
 
     /// Adds a connection to the load, provided that the load is still `seen`. Returns whether it was.
-    pub(in crate::server) fn load_up_from(&self, seen: usize) -> bool {
+    pub(crate) fn load_up_from(&self, seen: usize) -> bool {
         self.load
             .compare_exchange(seen, seen + 1, Ordering::Relaxed, Ordering::Relaxed)
             .is_ok()
     }
 
-    pub(in crate::server) fn load_down(&self) {
+    pub(crate) fn load_down(&self) {
         self.load.fetch_sub(1, Ordering::Relaxed);
     }
 
-    pub(in crate::server) fn current(&self) -> i32 {
+    pub(crate) fn current(&self) -> i32 {
         self.current.load(Ordering::Relaxed)
     }
 
-    pub(in crate::server) fn set_current(&self, descriptor: i32) {
+    pub(crate) fn set_current(&self, descriptor: i32) {
         self.current.store(descriptor, Ordering::Relaxed);
     }
 }

@@ -13,7 +13,7 @@ use crate::stats::failures::FailureKind;
 
 /// What to do with a connection after its request batch.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::server) enum AfterBatch {
+pub(crate) enum AfterBatch {
     /// Wait for an event.
     Wait,
     /// Run another request batch after the other connections have been served.
@@ -23,7 +23,7 @@ pub(in crate::server) enum AfterBatch {
 
 /// Result of reading a connection ahead of its request batch.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::server) enum ReadOutcome {
+pub(crate) enum ReadOutcome {
     /// The socket has not been read yet, because the connection may have other work first, such as unsent output.
     Unread,
     /// The input is at `start..end` of the scratch buffer. The newly read bytes are at the end of that range. The space
@@ -34,7 +34,7 @@ pub(in crate::server) enum ReadOutcome {
 }
 
 /// Reads a socket once into the scratch buffer, from `start` on. Leaves room for the input that the connection holds.
-pub(in crate::server) fn read_into_scratch(
+pub(crate) fn read_into_scratch(
     connection: &mut Connection,
     scratch: &mut [u8],
     start: usize,
@@ -64,23 +64,23 @@ fn after_reading(received: Received) -> AfterBatch {
 }
 
 /// The parts of the worker that a request batch borrows.
-pub(in crate::server) struct RequestBatch<'a> {
-    pub(in crate::server) context: &'a Context<'a>,
-    pub(in crate::server) thread: &'a ThreadContext,
+pub(crate) struct RequestBatch<'a> {
+    pub(crate) context: &'a Context<'a>,
+    pub(crate) thread: &'a ThreadContext,
     /// No other connection is waiting for this worker, so this one may keep running instead of yielding.
-    pub(in crate::server) alone: bool,
-    pub(in crate::server) scratch: &'a mut [u8],
-    pub(in crate::server) output: &'a mut Vec<u8>,
+    pub(crate) alone: bool,
+    pub(crate) scratch: &'a mut [u8],
+    pub(crate) output: &'a mut Vec<u8>,
     /// For the slow log: the position of the input in the scratch buffer. `None` unless the input starts with a new
     /// request.
-    pub(in crate::server) request: Option<Range<usize>>,
+    pub(crate) request: Option<Range<usize>>,
     /// The first request in the scratch buffer, if it is decoded already.
-    pub(in crate::server) first: Option<&'a FirstRequest>,
+    pub(crate) first: Option<&'a FirstRequest>,
 }
 
 impl RequestBatch<'_> {
     /// Runs a request batch for a connection whose socket has not been read yet.
-    pub(in crate::server) fn serve(&mut self, connection: &mut Connection) -> AfterBatch {
+    pub(crate) fn serve(&mut self, connection: &mut Connection) -> AfterBatch {
         if connection.is_blocked() {
             match connection.send_pending(self.context) {
                 Sent::All => {}
@@ -125,7 +125,7 @@ impl RequestBatch<'_> {
     }
 
     /// Answers the requests at `start..end` of the scratch buffer, see [`ReadOutcome::Bytes`].
-    pub(in crate::server) fn answer(
+    pub(crate) fn answer(
         &mut self,
         connection: &mut Connection,
         start: usize,

@@ -18,26 +18,26 @@ use crate::time::Now;
 
 /// Whether the socket of a connection that is being closed may still have input.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::server) enum UnreadInput {
+pub(crate) enum UnreadInput {
     Possible,
     None,
     /// The client has closed its side, and all its input has been read.
     Ended,
 }
 
-pub(in crate::server) struct ThreadContext {
-    pub(in crate::server) index: usize,
-    pub(in crate::server) shared: Arc<Shared>,
-    pub(in crate::server) counters: Arc<Counters>,
-    pub(in crate::server) mailbox: Arc<Mailbox>,
-    pub(in crate::server) connection_table: Arc<ConnectionTable>,
-    pub(in crate::server) server: Arc<RunningServer>,
+pub(crate) struct ThreadContext {
+    pub(crate) index: usize,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) counters: Arc<Counters>,
+    pub(crate) mailbox: Arc<Mailbox>,
+    pub(crate) connection_table: Arc<ConnectionTable>,
+    pub(crate) server: Arc<RunningServer>,
 }
 
 impl ThreadContext {
     /// Builds the context for calls into a session. Its `connection` field is a placeholder, so a session that is
     /// called with this context must not suspend: it could not be woken.
-    pub(in crate::server) fn context(&self, now: Now) -> Context<'_> {
+    pub(crate) fn context(&self, now: Now) -> Context<'_> {
         Context {
             shared: &self.shared,
             counters: &self.counters,
@@ -49,7 +49,7 @@ impl ThreadContext {
 
     /// Counts an event loop iteration, and records the thread's load once a second. `recorded_s` is the second in which
     /// it was last recorded.
-    pub(in crate::server) fn begin_iteration(&self, recorded_s: &mut u32, now: Now) {
+    pub(crate) fn begin_iteration(&self, recorded_s: &mut u32, now: Now) {
         self.counters.passes.add(1);
         if *recorded_s != now.uptime_s {
             *recorded_s = now.uptime_s;
@@ -64,7 +64,7 @@ impl ThreadContext {
     /// Adds a request batch to the slow log. `before` holds the connection's counters before the batch. `input` is the
     /// data that was read, and is given only if it starts with a new request rather than in the middle of one.
     #[cold]
-    pub(in crate::server) fn record_slow_batch(
+    pub(crate) fn record_slow_batch(
         &self,
         context: &Context<'_>,
         time: SlowBatchTime,
@@ -102,14 +102,14 @@ impl ThreadContext {
     }
 
     /// Counts and logs a new connection.
-    pub(in crate::server) fn report_opened(&self, peer: &Peer, now: Now) {
+    pub(crate) fn report_opened(&self, peer: &Peer, now: Now) {
         self.counters.total_connections.add(1);
         self.context(now).log_opened(peer);
         log::debug!("connection opened  fd={} client={}", peer.fd, peer.address);
     }
 
     /// Logs and closes a connection.
-    pub(in crate::server) fn close(
+    pub(crate) fn close(
         &self,
         context: &Context<'_>,
         mut stream: Stream,
@@ -136,7 +136,7 @@ impl ThreadContext {
     }
 
     /// Closes connections that were sent to this thread and never served.
-    pub(in crate::server) fn close_unserved(&self, inbox: &Inbox) {
+    pub(crate) fn close_unserved(&self, inbox: &Inbox) {
         while let Ok(message) = inbox.messages.try_recv() {
             match message {
                 WorkerMessage::Add(stream, info) => self.server.release(stream, &info),
@@ -147,12 +147,7 @@ impl ThreadContext {
     }
 
     /// Counts a failure of a client that may not have a session yet.
-    pub(in crate::server) fn count_failure(
-        &self,
-        kind: FailureKind,
-        info: &ConnectionInfo,
-        now: Now,
-    ) {
+    pub(crate) fn count_failure(&self, kind: FailureKind, info: &ConnectionInfo, now: Now) {
         let (host, _) = ip_and_port(info.accepted.peer);
         self.counters
             .failures
@@ -185,12 +180,7 @@ impl ThreadContext {
     }
 
     /// Warns about a misconfigured client, at most once a minute across all clients.
-    pub(in crate::server) fn warn_misconfigured_client(
-        &self,
-        now: Now,
-        warning: &str,
-        info: &ConnectionInfo,
-    ) {
+    pub(crate) fn warn_misconfigured_client(&self, now: Now, warning: &str, info: &ConnectionInfo) {
         let warnings = &self.server.connection_limit.client_warnings;
         warnings.run(now.uptime_s, || {
             let (address, _) = ip_and_port(info.accepted.peer);

@@ -17,7 +17,7 @@ use crate::stats::failures::FailureKind;
 const HEADER_SIZE: usize = 8;
 
 /// One worker's state for one UDP socket.
-pub(in crate::server) struct UdpServer {
+pub(crate) struct UdpServer {
     pub(super) socket: Arc<UdpSocket>,
     pub(super) input: SocketInput,
     session: Session,
@@ -28,7 +28,7 @@ pub(in crate::server) struct UdpServer {
 }
 
 impl UdpServer {
-    pub(in crate::server) fn new(socket: Arc<UdpSocket>, dialect: Dialect) -> Self {
+    pub(crate) fn new(socket: Arc<UdpSocket>, dialect: Dialect) -> Self {
         let session = Session::new(&Peer {
             id: 0,
             fd: u64::try_from(socket.as_raw_fd()).expect("an open descriptor is not negative"),

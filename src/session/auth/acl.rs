@@ -247,7 +247,7 @@ fn of_stats(group: &Stats<'_>) -> AccessRule {
 
 /// Whether a permission check also counts the request toward the user's rate limit.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::session) enum RateLimit {
+pub(crate) enum RateLimit {
     Charge,
     /// The request is incomplete. It is checked again, and charged, once it has arrived.
     Later,
@@ -289,7 +289,7 @@ impl RequestContext<'_> {
 
     /// Checks a single-key request against the ACL and the rate limit.
     #[inline]
-    pub(in crate::session) fn permits_key(
+    pub(crate) fn permits_key(
         &self,
         operation: &Operation,
         key: &[u8],

@@ -22,7 +22,7 @@ use crate::session::{Next, Session, SessionState, SessionStep, WaitLimit};
 use crate::stats::failures::FailureKind;
 
 /// A reload of the users file has taken away access that a connection was using.
-pub(in crate::session) struct Revoked;
+pub(crate) struct Revoked;
 
 impl Session {
     /// Handles input before authentication. Returns `None` if the client has an identity or does not need one.

@@ -174,7 +174,7 @@ impl LongCommand for ConfigChange {
 }
 
 /// Answers a `config` command. `block` is the received part of its data block.
-pub(in crate::session) fn answer(
+pub(crate) fn answer(
     session: &mut Session,
     ctx: &mut RequestContext<'_>,
     request: &OtherRequest<'_>,

@@ -13,7 +13,7 @@ use crate::session::request_context::RequestContext;
 use crate::store::HashedKey;
 
 /// Appends an entry as the value of a binary reply.
-pub(in crate::session) fn push_packet(
+pub(crate) fn push_packet(
     out: &mut Vec<u8>,
     reply_header: ReplyHeader,
     entry: &ConfigEntry,
@@ -26,7 +26,7 @@ pub(in crate::session) fn push_packet(
 }
 
 /// The node list for a get of its reserved key, `None` for any other key.
-pub(in crate::session) fn legacy_cluster_item(
+pub(crate) fn legacy_cluster_item(
     ctx: &RequestContext<'_>,
     key: &[u8],
 ) -> Option<LegacyClusterItem> {
@@ -40,7 +40,7 @@ pub(in crate::session) fn legacy_cluster_item(
     })
 }
 
-pub(in crate::session) enum LegacyClusterItem {
+pub(crate) enum LegacyClusterItem {
     List(ListItem),
     /// This node belongs to a pair.
     Refused,
@@ -48,12 +48,7 @@ pub(in crate::session) enum LegacyClusterItem {
 
 impl LegacyClusterItem {
     /// Appends the reply to a get.
-    pub(in crate::session) fn push(
-        &self,
-        out: &mut Vec<u8>,
-        style: &ReplyStyle<'_>,
-        key: &HashedKey<'_>,
-    ) {
+    pub(crate) fn push(&self, out: &mut Vec<u8>, style: &ReplyStyle<'_>, key: &HashedKey<'_>) {
         match self {
             Self::List(item) => item.push(out, style, key),
             // An error line in the middle of a multiget would put the client out of step with its replies.
@@ -64,7 +59,7 @@ impl LegacyClusterItem {
 }
 
 /// The node list as an item.
-pub(in crate::session) struct ListItem(arc_swap::Guard<Arc<ConfigView>>);
+pub(crate) struct ListItem(arc_swap::Guard<Arc<ConfigView>>);
 
 impl ListItem {
     /// Text and binary replies contain the reserved key, while meta replies echo the key of the request.

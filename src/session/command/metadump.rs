@@ -40,7 +40,7 @@ fn start(
 }
 
 /// `lru_crawler metadump` and `mgdump`: lists all items of the slab classes in the bit set `classes`.
-pub(in crate::session) fn all(session: &mut Session, classes: u64, as_commands: bool) {
+pub(crate) fn all(session: &mut Session, classes: u64, as_commands: bool) {
     let mut cursor = DumpCursor::default();
     start(session, move |ctx| {
         let shared = ctx.shared();
@@ -71,7 +71,7 @@ pub(in crate::session) fn all(session: &mut Session, classes: u64, as_commands: 
 }
 
 /// `stats cachedump`: lists up to `limit` items of a class, or all of them if `limit` is 0.
-pub(in crate::session) fn class(session: &mut Session, class: u8, limit: u32) {
+pub(crate) fn class(session: &mut Session, class: u8, limit: u32) {
     let mut walk = ClassWalk::new(class);
     let mut count_left = if limit == 0 { u32::MAX } else { limit };
     let mut size_left = CACHEDUMP_SIZE_MAX - reply::END.len();
@@ -108,7 +108,7 @@ pub(in crate::session) fn class(session: &mut Session, class: u8, limit: u32) {
 }
 
 /// `stats sizes`.
-pub(in crate::session) fn sizes(session: &mut Session, format: ReplyFormat) {
+pub(crate) fn sizes(session: &mut Session, format: ReplyFormat) {
     let mut walk = SizeWalk::default();
     let mut is_counted = false;
     start(session, move |ctx| {

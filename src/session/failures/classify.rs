@@ -10,7 +10,7 @@ use crate::protocol::tokens::Tokens;
 use crate::stats::failures::FailureKind;
 use crate::store::{ArithmeticError, DeleteStatus, PutStatus};
 
-pub(in crate::session) const fn of_error(error: ProtocolError) -> Option<FailureKind> {
+pub(crate) const fn of_error(error: ProtocolError) -> Option<FailureKind> {
     use ProtocolError as E;
     Some(match error {
         E::PermissionDenied => FailureKind::Denied,
@@ -93,7 +93,7 @@ pub(in crate::session) const fn of_error(error: ProtocolError) -> Option<Failure
 }
 
 /// Classifies a binary status that has no [`ProtocolError`] beside it.
-pub(in crate::session) const fn of_status(status: Status) -> Option<FailureKind> {
+pub(crate) const fn of_status(status: Status) -> Option<FailureKind> {
     match status {
         Status::Done | Status::Continue | Status::NotFound | Status::Exists | Status::NotStored => {
             None
@@ -109,7 +109,7 @@ pub(in crate::session) const fn of_status(status: Status) -> Option<FailureKind>
 }
 
 /// Classifies a packet that the decoder has rejected.
-pub(in crate::session) fn of_packet(refusal: &Refusal) -> Option<FailureKind> {
+pub(crate) fn of_packet(refusal: &Refusal) -> Option<FailureKind> {
     match refusal.error {
         None => Some(FailureKind::ProtocolError),
         Some(RefusalError::Line(error)) => of_error(error),
@@ -124,7 +124,7 @@ pub(in crate::session) fn of_packet(refusal: &Refusal) -> Option<FailureKind> {
     }
 }
 
-pub(in crate::session) const fn of_put(status: PutStatus) -> Option<FailureKind> {
+pub(crate) const fn of_put(status: PutStatus) -> Option<FailureKind> {
     match status {
         PutStatus::Stored | PutStatus::NotStored | PutStatus::Exists | PutStatus::NotFound => None,
         PutStatus::TooLarge => Some(FailureKind::TooLarge),
@@ -132,7 +132,7 @@ pub(in crate::session) const fn of_put(status: PutStatus) -> Option<FailureKind>
     }
 }
 
-pub(in crate::session) const fn of_delete(status: DeleteStatus) -> Option<FailureKind> {
+pub(crate) const fn of_delete(status: DeleteStatus) -> Option<FailureKind> {
     match status {
         DeleteStatus::Deleted { .. }
         | DeleteStatus::Kept { .. }
@@ -142,7 +142,7 @@ pub(in crate::session) const fn of_delete(status: DeleteStatus) -> Option<Failur
     }
 }
 
-pub(in crate::session) const fn of_arithmetic(error: ArithmeticError) -> Option<FailureKind> {
+pub(crate) const fn of_arithmetic(error: ArithmeticError) -> Option<FailureKind> {
     match error {
         ArithmeticError::NotFound | ArithmeticError::Exists => None,
         ArithmeticError::NotANumber => Some(FailureKind::NonNumeric),
@@ -151,7 +151,7 @@ pub(in crate::session) const fn of_arithmetic(error: ArithmeticError) -> Option<
 }
 
 /// Whether clients send this command to find out what the server offers, and carry on if it is refused.
-pub(in crate::session) const fn is_probe(command: &OtherCommand<'_>) -> bool {
+pub(crate) const fn is_probe(command: &OtherCommand<'_>) -> bool {
     matches!(
         command,
         OtherCommand::Admin(AdminCommand::Stats(_))
@@ -162,7 +162,7 @@ pub(in crate::session) const fn is_probe(command: &OtherCommand<'_>) -> bool {
 }
 
 /// Like [`is_probe`], for a line from an unauthenticated client. Health checks send these commands without credentials.
-pub(in crate::session) fn is_probe_line(line: &[u8]) -> bool {
+pub(crate) fn is_probe_line(line: &[u8]) -> bool {
     let command = Tokens::new(line.trim_ascii_end()).next();
     matches!(command, Some(b"version" | b"stats" | b"mn"))
 }

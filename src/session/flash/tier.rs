@@ -158,23 +158,23 @@ impl FlashRead {
 /// Values that a session is waiting for, or has received.
 #[derive(Debug, Default)]
 pub(in crate::session) struct SessionReads {
-    pub(in crate::session) reads: Vec<Arc<FlashRead>>,
-    pub(in crate::session) unfinished: Arc<AtomicUsize>,
+    pub(crate) reads: Vec<Arc<FlashRead>>,
+    pub(crate) unfinished: Arc<AtomicUsize>,
 }
 
 /// The part of `RequestContext` for the flash tier.
 pub(in crate::session) struct FlashContext<'a> {
-    pub(in crate::session) tier: &'a FlashTier,
-    pub(in crate::session) reads: Option<Box<SessionReads>>,
+    pub(crate) tier: &'a FlashTier,
+    pub(crate) reads: Option<Box<SessionReads>>,
     /// Set if the value moved to flash after `RequestContext::await_flash`. The reply must then be discarded and the
     /// request retried.
-    pub(in crate::session) must_repeat: bool,
+    pub(crate) must_repeat: bool,
     /// Number of times that the current request has been retried.
-    pub(in crate::session) repeated: u32,
+    pub(crate) repeated: u32,
 }
 
 impl<'a> FlashContext<'a> {
-    pub(in crate::session) fn new(tier: &'a FlashTier, reads: Option<Box<SessionReads>>) -> Self {
+    pub(crate) fn new(tier: &'a FlashTier, reads: Option<Box<SessionReads>>) -> Self {
         Self {
             tier,
             reads,
@@ -187,7 +187,7 @@ impl<'a> FlashContext<'a> {
 impl SessionReads {
     /// The value of a key, if it has arrived.
     #[cold]
-    pub(in crate::session) fn find(&self, hash: KeyHash) -> Option<&FlashRead> {
+    pub(crate) fn find(&self, hash: KeyHash) -> Option<&FlashRead> {
         let mut reads = self.reads.iter();
         let found = reads.find(|read| read.hash == hash && read.value().is_some());
         found.map(|read| &**read)

@@ -17,10 +17,10 @@ use crate::session::{
 use crate::store::RoomStep;
 
 /// Maximum number of large messages that can be received concurrently.
-pub(in crate::session) const UPLOAD_COUNT_MAX: usize = 128;
+pub(crate) const UPLOAD_COUNT_MAX: usize = 128;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::session) enum PeerCommand {
+pub(crate) enum PeerCommand {
     Replicate,
     Copies,
 }

@@ -12,7 +12,7 @@ use crate::session::request_context::RequestContext;
 
 /// Whether an operation waits for the recovery of its key. An unconditional delete does not: its tombstone keeps the
 /// recovery from restoring the item, whereas a held delete would be lost if its client closed the connection.
-pub(in crate::session) const fn needs_item(operation: &Operation) -> bool {
+pub(crate) const fn needs_item(operation: &Operation) -> bool {
     match operation {
         Operation::Delete(how) => how.compare.is_some() || how.invalidate || how.drop_value,
         _ => true,
@@ -23,7 +23,7 @@ impl RequestContext<'_> {
     /// Returns the position of the first key that must wait, if there is one. If that is the very first key, the
     /// session is woken once the key can be served. `None` stands for a request that never waits.
     #[cold]
-    pub(in crate::session) fn first_held<K: AsRef<[u8]>>(
+    pub(crate) fn first_held<K: AsRef<[u8]>>(
         &self,
         mut keys: impl Iterator<Item = Option<K>>,
     ) -> Option<usize> {

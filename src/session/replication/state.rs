@@ -15,7 +15,7 @@ use crate::session::write::prefix_filter::PrefixFilter;
 use crate::store::{ActiveItems, BulkLoad, KeyCursor};
 
 /// The Unix time at which each delayed flush is due, by prefix. The store limits the number of delayed flushes.
-pub(in crate::session) type DueFlushes = HashMap<Vec<u8>, i64>;
+pub(crate) type DueFlushes = HashMap<Vec<u8>, i64>;
 
 /// The part of the state that exists with and without replication.
 #[derive(Default)]

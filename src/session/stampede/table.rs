@@ -45,24 +45,24 @@ const FUTILITY_SAMPLE_MAX: u32 = 1024;
 const UNSTORED_COUNT_MAX: usize = 1 << 12;
 
 /// Unique connection ID, never reused.
-pub(in crate::session) type ClientNumber = u64;
+pub(crate) type ClientNumber = u64;
 
 /// A get of one or more keys.
 #[derive(Clone, Copy)]
-pub(in crate::session) struct MissedGet<'a> {
-    pub(in crate::session) client: ClientNumber,
-    pub(in crate::session) waker: &'a dyn Fn() -> Waker,
+pub(crate) struct MissedGet<'a> {
+    pub(crate) client: ClientNumber,
+    pub(crate) waker: &'a dyn Fn() -> Waker,
     /// The missing keys, each with the index of its rule.
-    pub(in crate::session) missing: &'a [(KeyHash, usize)],
-    pub(in crate::session) may_compute: bool,
-    pub(in crate::session) may_wait: bool,
+    pub(crate) missing: &'a [(KeyHash, usize)],
+    pub(crate) may_compute: bool,
+    pub(crate) may_wait: bool,
     /// How many times this get has already waited.
-    pub(in crate::session) waits: u8,
+    pub(crate) waits: u8,
 }
 
 /// What happens to a get.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::session) enum Decision {
+pub(crate) enum Decision {
     /// The get is answered now, with hits or misses.
     Answer,
     Wait,
@@ -132,7 +132,7 @@ pub struct MissWait {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::session) struct MissLocks {
+pub(crate) struct MissLocks {
     rules: PrefixTimes,
     waiter_count_max: usize,
     /// Indexed by rule.
@@ -150,7 +150,7 @@ pub(in crate::session) struct MissLocks {
 
 impl MissLocks {
     /// Replaces the rules, which releases all locks and wakes all waiters.
-    pub(in crate::session) fn set_rules(&mut self, rules: PrefixTimes, conn_limit: u32) {
+    pub(crate) fn set_rules(&mut self, rules: PrefixTimes, conn_limit: u32) {
         let waiters = std::mem::take(&mut self.waiters);
         *self = Self {
             waiter_count_max: WAITER_COUNT_MAX.min(conn_limit as usize / 2),
@@ -162,14 +162,14 @@ impl MissLocks {
         };
     }
 
-    pub(in crate::session) fn rules(&self) -> &PrefixTimes {
+    pub(crate) fn rules(&self) -> &PrefixTimes {
         &self.rules
     }
 
     /// Decides whether a get must wait for its missing keys. A waiting client retries once
     /// [`Self::take_woken`] has returned its waker, or earlier. Every retry must call this function, even if no key is
     /// missing any more, because the call also removes the client from the waiters.
-    pub(in crate::session) fn get(&mut self, get: &MissedGet<'_>, now_ms: u64) -> Decision {
+    pub(crate) fn get(&mut self, get: &MissedGet<'_>, now_ms: u64) -> Decision {
         self.expire_locks(now_ms);
         self.leave(get.client);
         let locks = || {
@@ -255,7 +255,7 @@ impl MissLocks {
     }
 
     /// Releases the lock after a client has stored the value, or the server has rejected it.
-    pub(in crate::session) fn computed(&mut self, key: KeyHash, is_stored: bool) {
+    pub(crate) fn computed(&mut self, key: KeyHash, is_stored: bool) {
         match is_stored {
             true => _ = self.unstored.remove(&key),
             false => self.record_unstored(key, WAIT_COUNT_MAX),
@@ -267,7 +267,7 @@ impl MissLocks {
     }
 
     /// Releases the locks that have expired.
-    pub(in crate::session) fn expire_locks(&mut self, now_ms: u64) {
+    pub(crate) fn expire_locks(&mut self, now_ms: u64) {
         while let Some(&(expires_ms, key)) = self.ends.first()
             && expires_ms <= now_ms
         {
@@ -311,7 +311,7 @@ impl MissLocks {
 
     /// Removes the client from the waiters. The locks that it holds remain, even if it has disconnected, because many
     /// clients open a new connection for each request.
-    pub(in crate::session) fn leave(&mut self, client: ClientNumber) -> Option<Waker> {
+    pub(crate) fn leave(&mut self, client: ClientNumber) -> Option<Waker> {
         let waiter = self.waiters.remove(&client)?;
         for key in &waiter.awaited {
             if let Some(lock) = self.locks.get_mut(key) {
@@ -321,15 +321,15 @@ impl MissLocks {
         Some(waiter.waker)
     }
 
-    pub(in crate::session) fn take_woken(&mut self) -> Vec<Waker> {
+    pub(crate) fn take_woken(&mut self) -> Vec<Waker> {
         std::mem::take(&mut self.woken)
     }
 
-    pub(in crate::session) fn has_waiters(&self) -> bool {
+    pub(crate) fn has_waiters(&self) -> bool {
         !self.waiters.is_empty()
     }
 
-    pub(in crate::session) fn counts(&self) -> MissLockCounts {
+    pub(crate) fn counts(&self) -> MissLockCounts {
         let futile = self.prefixes.iter().filter(|prefix| prefix.is_futile());
         MissLockCounts {
             waiting_clients: self.waiters.len() as u64,

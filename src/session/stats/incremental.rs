@@ -21,7 +21,7 @@ use crate::session::{DatagramReply, ReplyProgress, Session};
 const NODE_COUNT_MAX: usize = 64;
 
 /// `stats clients` and `stats conns`.
-pub(in crate::session) fn sockets(
+pub(crate) fn sockets(
     session: &mut Session,
     format: ReplyFormat,
     is_listed: fn(SocketKind) -> bool,
@@ -41,11 +41,7 @@ pub(in crate::session) fn sockets(
 }
 
 /// `stats cluster`.
-pub(in crate::session) fn cluster(
-    session: &mut Session,
-    ctx: &RequestContext<'_>,
-    format: ReplyFormat,
-) {
+pub(crate) fn cluster(session: &mut Session, ctx: &RequestContext<'_>, format: ReplyFormat) {
     let view = Arc::clone(&ctx.shared().endpoint.view());
     let mut shown = 0;
     start(session, format, move |ctx| {
@@ -67,7 +63,7 @@ pub(in crate::session) fn cluster(
 }
 
 /// `stats detail dump`.
-pub(in crate::session) fn prefixes(session: &mut Session, format: ReplyFormat) {
+pub(crate) fn prefixes(session: &mut Session, format: ReplyFormat) {
     let mut last = Box::default();
     start(session, format, move |ctx| {
         let mut lines = Vec::new();

@@ -8,7 +8,7 @@ pub(crate) mod cluster;
 pub(crate) mod daemon;
 pub(crate) mod diagnosis;
 pub(crate) mod flash;
-pub(in crate::session) mod incremental;
+pub(super) mod incremental;
 pub(crate) mod keys;
 pub(crate) mod pair;
 pub(crate) mod replication;

@@ -26,7 +26,7 @@ const WAIT_SIZE_MAX: usize = 4 << 10;
 
 /// True if the data block is incomplete and small enough to buffer, rather than stream into the store. Both sizes
 /// include the line terminator.
-pub(in crate::session) const fn is_block_buffered(block_size: usize, received: usize) -> bool {
+pub(crate) const fn is_block_buffered(block_size: usize, received: usize) -> bool {
     received < block_size && block_size <= WAIT_SIZE_MAX
 }
 

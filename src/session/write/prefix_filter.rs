@@ -13,10 +13,10 @@ const SIZE_BITS: u32 = u8::BITS;
 
 /// A filter without prefixes matches no key.
 #[derive(Debug, Default)]
-pub(in crate::session) struct PrefixFilter(AtomicU64);
+pub(crate) struct PrefixFilter(AtomicU64);
 
 impl PrefixFilter {
-    pub(in crate::session) fn set<'a>(&self, prefixes: impl Iterator<Item = &'a [u8]> + Clone) {
+    pub(crate) fn set<'a>(&self, prefixes: impl Iterator<Item = &'a [u8]> + Clone) {
         let shortest = prefixes.clone().map(<[u8]>::len).min().unwrap_or(0);
         let size = u8::try_from(shortest).unwrap_or(u8::MAX);
         let bits = prefixes.fold(0, |bits, prefix| bits | bit_of(&prefix[..size.into()]));
@@ -25,14 +25,14 @@ impl PrefixFilter {
 
     /// Whether the key may start with one of the prefixes. There are false positives, but no false negatives.
     #[inline(always)]
-    pub(in crate::session) fn may_match(&self, key: &[u8]) -> bool {
+    pub(crate) fn may_match(&self, key: &[u8]) -> bool {
         let filter = self.0.load(Ordering::Relaxed);
         matches(filter, key)
     }
 
     /// Like [`Self::may_match`], but takes a single comparison if the filter has no prefixes.
     #[inline(always)]
-    pub(in crate::session) fn is_set_and_may_match(&self, key: &[u8]) -> bool {
+    pub(crate) fn is_set_and_may_match(&self, key: &[u8]) -> bool {
         let filter = self.0.load(Ordering::Relaxed);
         filter != 0 && matches(filter, key)
     }

@@ -299,7 +299,7 @@ impl Shard {
 
     /// Resets the position of background compression if it is at this item. Must be called before an item is evicted:
     /// otherwise a new item in the same chunk would be mistaken for the last one that background compression visited.
-    pub(in crate::store) fn forget_visit(&mut self, chunk_class: ChunkClassId, handle: ItemHandle) {
+    pub(crate) fn forget_visit(&mut self, chunk_class: ChunkClassId, handle: ItemHandle) {
         let checked = &mut self.compression.cold.checked[chunk_class];
         if *checked == handle {
             *checked = ItemHandle::NONE;

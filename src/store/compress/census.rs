@@ -12,33 +12,33 @@ use crate::store::api::{ClassStats, LruQueue};
 
 /// The properties of a compressed item that the slab class stats need.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct CensusEntry {
+pub(crate) struct CensusEntry {
     /// The slab class that the item would have uncompressed. Clients see this one.
-    pub(in crate::store) class: u8,
+    pub(crate) class: u8,
     /// The slab class of the chunk that actually stores the compressed item.
-    pub(in crate::store) host: u8,
-    pub(in crate::store) queue: LruQueue,
-    pub(in crate::store) logical_size: u64,
-    pub(in crate::store) chunks: u64,
-    pub(in crate::store) chunk_size: u64,
+    pub(crate) host: u8,
+    pub(crate) queue: LruQueue,
+    pub(crate) logical_size: u64,
+    pub(crate) chunks: u64,
+    pub(crate) chunk_size: u64,
 }
 
 /// Totals over a set of compressed items.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(in crate::store) struct CompressedSums {
+pub(crate) struct CompressedSums {
     /// Number of items in each LRU queue.
-    pub(in crate::store) queued: [u64; 4],
-    pub(in crate::store) logical_bytes: u64,
-    pub(in crate::store) chunks: u64,
-    pub(in crate::store) chunk_bytes: u64,
+    pub(crate) queued: [u64; 4],
+    pub(crate) logical_bytes: u64,
+    pub(crate) chunks: u64,
+    pub(crate) chunk_bytes: u64,
 }
 
 impl CompressedSums {
-    pub(in crate::store) fn items(&self) -> u64 {
+    pub(crate) fn items(&self) -> u64 {
         self.queued.iter().sum()
     }
 
-    pub(in crate::store) fn merge(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         for (sum, count) in self.queued.iter_mut().zip(other.queued) {
             *sum += count;
         }
@@ -75,26 +75,26 @@ struct ClassCensus {
 
 /// The compressed items of one shard.
 #[derive(Debug)]
-pub(in crate::store) struct CompressedCensus {
+pub(crate) struct CompressedCensus {
     /// Indexed by slab class.
     classes: Box<[ClassCensus]>,
 }
 
 impl CompressedCensus {
-    pub(in crate::store) fn new(class_max: u8) -> Self {
+    pub(crate) fn new(class_max: u8) -> Self {
         Self {
             classes: vec![ClassCensus::default(); usize::from(class_max) + 1].into(),
         }
     }
 
-    pub(in crate::store) fn add(&mut self, entry: &CensusEntry) {
+    pub(crate) fn add(&mut self, entry: &CensusEntry) {
         self.classes[usize::from(entry.host)].hosted.add(entry);
         let class = &mut self.classes[usize::from(entry.class)];
         class.owned.add(entry);
         class.hosts |= 1 << entry.host;
     }
 
-    pub(in crate::store) fn remove(&mut self, entry: &CensusEntry) {
+    pub(crate) fn remove(&mut self, entry: &CensusEntry) {
         self.classes[usize::from(entry.host)].hosted.remove(entry);
         let class = &mut self.classes[usize::from(entry.class)];
         class.owned.remove(entry);
@@ -103,22 +103,22 @@ impl CompressedCensus {
         }
     }
 
-    pub(in crate::store) fn owned(&self, class: u8) -> &CompressedSums {
+    pub(crate) fn owned(&self, class: u8) -> &CompressedSums {
         &self.classes[usize::from(class)].owned
     }
 
-    pub(in crate::store) fn hosted(&self, class: u8) -> &CompressedSums {
+    pub(crate) fn hosted(&self, class: u8) -> &CompressedSums {
         &self.classes[usize::from(class)].hosted
     }
 
     /// The smallest slab class whose chunks may store items that are reported in `class`.
-    pub(in crate::store) fn smallest_host(&self, class: u8) -> u8 {
+    pub(crate) fn smallest_host(&self, class: u8) -> u8 {
         let hosts = self.classes[usize::from(class)].hosts | 1 << class;
         u8::try_from(hosts.trailing_zeros()).expect("there are fewer than 64 slab classes")
     }
 
     /// Whether compressed items that are reported in slab class `class` may be stored in chunks of slab class `host`.
-    pub(in crate::store) fn may_host(&self, host: u8, class: u8) -> bool {
+    pub(crate) fn may_host(&self, host: u8, class: u8) -> bool {
         self.classes[usize::from(class)].hosts & (1 << host) != 0
     }
 }

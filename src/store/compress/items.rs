@@ -54,7 +54,7 @@ impl Store {
 impl Shard {
     /// Like [`Self::put`], but compresses the value if it would otherwise evict an item. That happens under the lock,
     /// so that a set takes the lock only once. The thread's budget limits it to a fraction of a microsecond per set.
-    pub(in crate::store) fn put_or_compress(
+    pub(crate) fn put_or_compress(
         &mut self,
         key: &HashedKey<'_>,
         put: &Put,
@@ -93,7 +93,7 @@ impl Shard {
     }
 
     #[inline(never)]
-    pub(in crate::store) fn put_precompressed(
+    pub(crate) fn put_precompressed(
         &mut self,
         key: &HashedKey<'_>,
         put: &Put,
@@ -106,11 +106,7 @@ impl Shard {
 
     /// Whether this shard can store the compressed value: its dictionary must still be installed, and the item must fit
     /// into one chunk. `spec` describes the item without compression.
-    pub(in crate::store) fn accepts_compressed(
-        &self,
-        spec: &ItemSpec,
-        compressed: &Compressed<'_>,
-    ) -> bool {
+    pub(crate) fn accepts_compressed(&self, spec: &ItemSpec, compressed: &Compressed<'_>) -> bool {
         let spec = ItemSpec {
             value_size: value_size(compressed.bytes),
             ..*spec
@@ -120,7 +116,7 @@ impl Shard {
     }
 
     /// Stores a compressed value. `spec` describes the item without compression.
-    pub(in crate::store) fn store_compressed(
+    pub(crate) fn store_compressed(
         &mut self,
         spec: &ItemSpec,
         key: &HashedKey<'_>,
@@ -162,7 +158,7 @@ impl Shard {
 
     /// Updates the counters when a compressed item is linked or unlinked.
     #[cold]
-    pub(in crate::store) fn count_compressed(&mut self, handle: ItemHandle, change: LinkChange) {
+    pub(crate) fn count_compressed(&mut self, handle: ItemHandle, change: LinkChange) {
         let entry = self.census_entry(handle);
         if change == LinkChange::Linked {
             self.compression.census.add(&entry);
@@ -189,7 +185,7 @@ impl Shard {
 
     /// Describes a compressed item for the per-class stats of compression.
     #[inline(never)]
-    pub(in crate::store) fn census_entry(&self, handle: ItemHandle) -> CensusEntry {
+    pub(crate) fn census_entry(&self, handle: ItemHandle) -> CensusEntry {
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
         let classes = &self.common.classes;
@@ -207,7 +203,7 @@ impl Shard {
 
     /// Updates the counters when a compressed item is about to move to the queue `to`.
     #[inline]
-    pub(in crate::store) fn count_compressed_move(&mut self, handle: ItemHandle, to: Queue) {
+    pub(crate) fn count_compressed_move(&mut self, handle: ItemHandle, to: Queue) {
         let entry = self.census_entry(handle);
         self.compression.census.remove(&entry);
         self.compression
@@ -235,7 +231,7 @@ impl Shard {
     }
 
     /// Whether a restored compressed item has a valid prefix, and any dictionary that it needs is installed.
-    pub(in crate::store) fn can_decompress(&self, handle: ItemHandle, header: &ItemHeader) -> bool {
+    pub(crate) fn can_decompress(&self, handle: ItemHandle, header: &ItemHeader) -> bool {
         let chunk = self.memory.at(handle);
         if let Some(layout) = header.block_layout(chunk) {
             return layout.is_valid(header.stored_size(chunk));

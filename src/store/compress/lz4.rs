@@ -16,7 +16,7 @@ use std::ops::Range;
 use std::sync::OnceLock;
 
 /// Upper bound of match offsets. Fixed by the LZ4 block format, like the next two constants.
-pub(in crate::store) const WINDOW_SIZE: usize = 1 << 16;
+pub(crate) const WINDOW_SIZE: usize = 1 << 16;
 const MATCH_SIZE_MIN: usize = 4;
 /// The LZ4 format requires a block to end with `END_SIZE` literal bytes, and its last match to start at least 12 bytes
 /// before the end. `MARGIN` satisfies both rules, and leaves room to compare 8 bytes at once.
@@ -51,7 +51,7 @@ const DICTIONARY_BITS: u32 = 15;
 const VALUE_BITS: u32 = 10;
 
 /// Text that compressed values can refer to, prepared once for all threads.
-pub(in crate::store) struct Dictionary {
+pub(crate) struct Dictionary {
     /// The dictionary text, aligned to the end of the window so that every position fits into 16 bits. Followed by 8
     /// bytes of padding, so that a word can be read at any position.
     text: Box<[u8; WINDOW_SIZE + 8]>,
@@ -66,7 +66,7 @@ pub(in crate::store) struct Dictionary {
 
 /// Selects the encoder. Both write the same format.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::store) enum Effort {
+pub(crate) enum Effort {
     Fast,
     /// For bulk loads: slower, with smaller blocks.
     Thorough,
@@ -82,7 +82,7 @@ struct Match {
 
 impl Dictionary {
     /// Uses only the last 64 KiB of `bytes`.
-    pub(in crate::store) fn new(bytes: Vec<u8>) -> Self {
+    pub(crate) fn new(bytes: Vec<u8>) -> Self {
         let bytes = &bytes[bytes.len().saturating_sub(WINDOW_SIZE)..];
         let start = WINDOW_SIZE - bytes.len();
         let mut text = Box::new([0; WINDOW_SIZE + 8]);
@@ -117,13 +117,13 @@ impl Dictionary {
         }
     }
 
-    pub(in crate::store) fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         &self.text[self.start..WINDOW_SIZE]
     }
 
     /// Appends `value` to `out` as an LZ4 block. Returns false and leaves `out` unchanged if the block would exceed
     /// `limit` bytes.
-    pub(in crate::store) fn compress(
+    pub(crate) fn compress(
         &self,
         value: &[u8],
         effort: Effort,
@@ -143,12 +143,7 @@ impl Dictionary {
 
     /// Decompresses a block and appends the value to `out`. Returns false and leaves `out` unchanged if the block is
     /// corrupt or the value is not exactly `size` bytes long.
-    pub(in crate::store) fn decompress(
-        &self,
-        block: &[u8],
-        size: usize,
-        out: &mut Vec<u8>,
-    ) -> bool {
+    pub(crate) fn decompress(&self, block: &[u8], size: usize, out: &mut Vec<u8>) -> bool {
         // One byte of a block expands to at most 255 bytes.
         if size > block.len().saturating_mul(255) {
             return false;

@@ -71,14 +71,14 @@ impl CompressedReads {
 impl Shard {
     /// Appends a value to `out` for a client, and counts the read if the value is compressed.
     #[inline(never)]
-    pub(in crate::store) fn read_for_hit(&self, handle: ItemHandle, out: &mut Vec<u8>) {
+    pub(crate) fn read_for_hit(&self, handle: ItemHandle, out: &mut Vec<u8>) {
         let header = ItemHeader::read(self.memory.at(handle));
         self.count_read(handle, &header);
         self.read_value(handle, &header, out);
     }
 
     #[inline]
-    pub(in crate::store) fn count_read(&self, handle: ItemHandle, header: &ItemHeader) {
+    pub(crate) fn count_read(&self, handle: ItemHandle, header: &ItemHeader) {
         // A flat LRU does not flag items as active, so none would be decompressed.
         if header.has(State::COMPRESSED) && self.lru.segmented {
             let chunk_class = || Slabs::chunk_class_of(&self.memory, handle);
@@ -87,14 +87,14 @@ impl Shard {
         }
     }
 
-    pub(in crate::store) fn has_popular_compressed_items(&self) -> bool {
+    pub(crate) fn has_popular_compressed_items(&self) -> bool {
         !self.compression.reads.lock().popular.is_empty()
     }
 
     /// Decompresses some of the items that have become popular. Stops at a large one and returns its key, because the
     /// caller must decompress that without the lock.
     #[must_use]
-    pub(in crate::store) fn decompress_popular_items(&mut self, now: Now) -> Option<Vec<u8>> {
+    pub(crate) fn decompress_popular_items(&mut self, now: Now) -> Option<Vec<u8>> {
         for _ in 0..STEP_ITEMS {
             let Some((handle, chunk_class)) = self.compression.reads.get_mut().popular.pop() else {
                 break;

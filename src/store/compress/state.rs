@@ -39,13 +39,13 @@ use crate::store::memory::ids::{ByChunkClass, ChunkClassId};
 use crate::store::shard::LinkChange;
 
 /// Value sizes that are compressed with a dictionary. Smaller values shrink too little.
-pub(in crate::store) const SIZES: RangeInclusive<usize> = 48..=COMPRESSED_VALUE_SIZE_MAX;
+pub(crate) const SIZES: RangeInclusive<usize> = 48..=COMPRESSED_VALUE_SIZE_MAX;
 
 /// Size of the prefix before the LZ4 block, which holds the dictionary number and the uncompressed size.
-pub(in crate::store) const PREFIX_SIZE: usize = 2;
+pub(crate) const PREFIX_SIZE: usize = 2;
 
 /// Maximum number of dictionaries in use at the same time.
-pub(in crate::store) const DICTIONARY_COUNT: usize = 16;
+pub(crate) const DICTIONARY_COUNT: usize = 16;
 
 /// Backoff for incompressible values. After this many similar values in a row have failed to shrink, only one in this
 /// many is still tried. `Compressor::failures` defines which values count as similar.
@@ -60,7 +60,7 @@ const DEBT_MAX: usize = 1 << 20;
 const _: () = assert!(*SIZES.end() < 1 << 12, "sizes have 12 bits");
 
 /// A dictionary with the number of its slot.
-pub(in crate::store) struct NumberedDictionary {
+pub(crate) struct NumberedDictionary {
     pub(super) number: usize,
     pub(super) dictionary: Dictionary,
 }
@@ -75,10 +75,10 @@ impl fmt::Debug for NumberedDictionary {
 /// The dictionaries that values may be compressed with: the current one, and during a bulk load also those that were
 /// current before it or were trained for the load. Every shard keeps them installed.
 #[derive(Debug, Default)]
-pub(in crate::store) struct ActiveDictionaries(pub(super) Vec<Arc<NumberedDictionary>>);
+pub(crate) struct ActiveDictionaries(pub(super) Vec<Arc<NumberedDictionary>>);
 
 impl ActiveDictionaries {
-    pub(in crate::store) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
@@ -87,7 +87,7 @@ impl ActiveDictionaries {
     }
 
     /// The dictionary with which the fast encoder makes this value smallest.
-    pub(in crate::store) fn best_for(&self, value: &[u8]) -> Option<&Arc<NumberedDictionary>> {
+    pub(crate) fn best_for(&self, value: &[u8]) -> Option<&Arc<NumberedDictionary>> {
         match self.0.as_slice() {
             [only] => Some(only),
             all => all
@@ -99,20 +99,20 @@ impl ActiveDictionaries {
 
 /// A compressed value and its dictionary.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct Compressed<'v> {
-    pub(in crate::store) bytes: &'v [u8],
+pub(crate) struct Compressed<'v> {
+    pub(crate) bytes: &'v [u8],
     pub(super) dictionary: &'v Arc<NumberedDictionary>,
 }
 
 /// The uncompressed size of a compressed value.
-pub(in crate::store) fn size_of(compressed: &[u8]) -> u32 {
+pub(crate) fn size_of(compressed: &[u8]) -> u32 {
     match prefix_of(compressed) {
         0 => Layout::read(compressed).map_or(0, |layout| layout.plain_size),
         prefix => u32::from(prefix & 0xfff),
     }
 }
 
-pub(in crate::store) fn number_of(compressed: &[u8]) -> usize {
+pub(crate) fn number_of(compressed: &[u8]) -> usize {
     usize::from(prefix_of(compressed) >> 12)
 }
 
@@ -141,7 +141,7 @@ pub(super) struct DictionarySlot {
 
 /// The dictionaries of a shard.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Dictionaries {
+pub(crate) struct Dictionaries {
     pub(super) slots: [Option<DictionarySlot>; DICTIONARY_COUNT],
     /// Total bytes that the dictionaries save.
     pub(super) saves: u64,
@@ -149,23 +149,23 @@ pub(in crate::store) struct Dictionaries {
 
 impl Dictionaries {
     /// Total bytes that the dictionaries save.
-    pub(in crate::store) fn saved_bytes(&self) -> u64 {
+    pub(crate) fn saved_bytes(&self) -> u64 {
         self.saves
     }
 
     #[cfg(any(test, fuzzing))]
-    pub(in crate::store) fn get(&self, number: usize) -> Option<&Arc<NumberedDictionary>> {
+    pub(crate) fn get(&self, number: usize) -> Option<&Arc<NumberedDictionary>> {
         self.slots[number].as_ref().map(|slot| &slot.dictionary)
     }
 
-    pub(in crate::store) fn has(&self, dictionary: &Arc<NumberedDictionary>) -> bool {
+    pub(crate) fn has(&self, dictionary: &Arc<NumberedDictionary>) -> bool {
         let slot = self.slots[dictionary.number].as_ref();
         slot.is_some_and(|slot| Arc::ptr_eq(&slot.dictionary, dictionary))
     }
 
     /// Updates the counters when a compressed item is linked or unlinked.
     #[cold]
-    pub(in crate::store) fn count(&mut self, compressed: &[u8], change: LinkChange) {
+    pub(crate) fn count(&mut self, compressed: &[u8], change: LinkChange) {
         let saves = u64::from(size_of(compressed)) - compressed.len() as u64;
         let slot = self.slots[number_of(compressed)].as_mut();
         debug_assert!(slot.is_some(), "the slot of an item has a dictionary");
@@ -180,18 +180,18 @@ impl Dictionaries {
         }
     }
 
-    pub(in crate::store) fn items_of(&self, number: usize) -> u64 {
+    pub(crate) fn items_of(&self, number: usize) -> u64 {
         self.slots[number].as_ref().map_or(0, |slot| slot.items)
     }
 
-    pub(in crate::store) fn items(&self) -> u64 {
+    pub(crate) fn items(&self) -> u64 {
         self.slots.iter().flatten().map(|slot| slot.items).sum()
     }
 
     /// Decompresses a value and appends it to `out`. Panics if the value is corrupt, so that a client never receives
     /// wrong bytes.
     #[inline(never)]
-    pub(in crate::store) fn decompress(&self, compressed: &[u8], out: &mut Vec<u8>) {
+    pub(crate) fn decompress(&self, compressed: &[u8], out: &mut Vec<u8>) {
         let slot = self.slots[number_of(compressed)].as_ref();
         let block = &compressed[PREFIX_SIZE..];
         let size = size_of(compressed) as usize;
@@ -212,7 +212,7 @@ impl Dictionaries {
 
 /// Per-thread compressor.
 #[derive(Default)]
-pub(in crate::store) struct Compressor {
+pub(crate) struct Compressor {
     compressed: Vec<u8>,
     /// Number of consecutive values that failed to shrink, per kind of value. The kind is a hash of the client flags
     /// and the first two bytes of the value, because that is where clients mark values that they have compressed
@@ -229,7 +229,7 @@ thread_local! {
 
 impl Compressor {
     /// Adds the allowance of one set to this thread's compression budget. Must be called once per set.
-    pub(in crate::store) fn refill_budget(&mut self) {
+    pub(crate) fn refill_budget(&mut self) {
         self.debt = self.debt.saturating_sub(BUDGET_PER_SET);
     }
 
@@ -240,7 +240,7 @@ impl Compressor {
 
     /// Compresses a value. Returns `None` if that saves too little, or if the value is skipped because similar ones did
     /// not shrink.
-    pub(in crate::store) fn compress<'v>(
+    pub(crate) fn compress<'v>(
         &'v mut self,
         value: &[u8],
         client_flags: u32,
@@ -284,7 +284,7 @@ impl Compressor {
 
 /// Store-wide compression settings and maintenance state.
 #[derive(Debug, Default)]
-pub(in crate::store) struct CompressionState {
+pub(crate) struct CompressionState {
     /// Largest value that is compressed. Zero disables compression.
     pub(super) size_max: AtomicU32,
     /// The same for values that need a dictionary. Zero if dictionaries are not allowed.
@@ -308,7 +308,7 @@ pub(in crate::store) struct CompressionState {
 }
 
 impl CompressionState {
-    pub(in crate::store) fn size_max(&self) -> u32 {
+    pub(crate) fn size_max(&self) -> u32 {
         self.size_max.load(Ordering::Relaxed)
     }
 
@@ -319,21 +319,21 @@ impl CompressionState {
 
     /// Whether free memory is so short that a set compresses its value if no chunk is free for it.
     #[inline(always)]
-    pub(in crate::store) fn is_memory_short(&self) -> bool {
+    pub(crate) fn is_memory_short(&self) -> bool {
         self.is_memory_short.load(Ordering::Relaxed)
     }
 
     #[cfg(any(test, fuzzing))]
-    pub(in crate::store) fn set_memory_short(&self, is_short: bool) {
+    pub(crate) fn set_memory_short(&self, is_short: bool) {
         self.is_memory_short.store(is_short, Ordering::Relaxed);
     }
 
     /// The current dictionary, if one has been trained.
-    pub(in crate::store) fn dictionary(&self) -> Option<Arc<NumberedDictionary>> {
+    pub(crate) fn dictionary(&self) -> Option<Arc<NumberedDictionary>> {
         self.current.load_full()
     }
 
-    pub(in crate::store) fn active(&self) -> Arc<ActiveDictionaries> {
+    pub(crate) fn active(&self) -> Arc<ActiveDictionaries> {
         self.active.load_full()
     }
 }
@@ -380,7 +380,7 @@ pub(super) fn compressed_size(dictionary: &Dictionary, value: &[u8]) -> usize {
 
 /// The compression state of one shard.
 #[derive(Debug)]
-pub(in crate::store) struct ShardCompression {
+pub(crate) struct ShardCompression {
     /// The dictionaries of compressed values.
     pub(super) dictionaries: Dictionaries,
     /// The number of large compressed values, and the bytes that they save.
@@ -397,7 +397,7 @@ pub(in crate::store) struct ShardCompression {
 }
 
 impl ShardCompression {
-    pub(in crate::store) fn new(classes: &Classes) -> Self {
+    pub(crate) fn new(classes: &Classes) -> Self {
         Self {
             dictionaries: Dictionaries::default(),
             large_items: 0,
@@ -411,25 +411,25 @@ impl ShardCompression {
     }
 
     /// Must be called once a second while the shard is in use.
-    pub(in crate::store) fn begin_second(&mut self) {
+    pub(crate) fn begin_second(&mut self) {
         self.dictionaries.free_unused();
         self.reads.get_mut().end_period();
     }
 
-    pub(in crate::store) fn dictionaries(&self) -> &Dictionaries {
+    pub(crate) fn dictionaries(&self) -> &Dictionaries {
         &self.dictionaries
     }
 
-    pub(in crate::store) fn items(&self) -> u64 {
+    pub(crate) fn items(&self) -> u64 {
         self.dictionaries.items() + self.large_items
     }
 
-    pub(in crate::store) fn saved_bytes(&self) -> u64 {
+    pub(crate) fn saved_bytes(&self) -> u64 {
         self.dictionaries.saves + self.large_saves
     }
 
     /// The counts of compressed items per slab class.
-    pub(in crate::store) fn census(&self) -> &CompressedCensus {
+    pub(crate) fn census(&self) -> &CompressedCensus {
         &self.census
     }
 }

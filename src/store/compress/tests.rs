@@ -83,12 +83,12 @@ fn no_size_shows_if_a_guess_is_the_text_of_another_value() {
     assert_eq!(store.totals().compression_saves % (1 << 20), 0);
 }
 
-pub(in crate::store) fn compressing(megabytes: u64) -> Store {
+pub(crate) fn compressing(megabytes: u64) -> Store {
     store(&testing::config(megabytes))
 }
 
 /// An HTML fragment to use as a value. Each one is unique, but has much in common with the others.
-pub(in crate::store) fn page(number: usize) -> Vec<u8> {
+pub(crate) fn page(number: usize) -> Vec<u8> {
     let link = number * number % 9973;
     let page = format!(
         r#"<article class="card" id="card-{number}"><a href="/articles/{link}/"><h3>Article {link}</h3></a>
@@ -106,7 +106,7 @@ fn noise(store: &Store, number: usize, size: usize) -> Vec<u8> {
 }
 
 /// Stores the HTML fragments with these numbers, and runs maintenance in between.
-pub(in crate::store) fn fill(store: &Store, numbers: std::ops::Range<usize>) {
+pub(crate) fn fill(store: &Store, numbers: std::ops::Range<usize>) {
     for number in numbers {
         let now = later(u32::try_from(number / 1000).unwrap());
         set(

@@ -152,7 +152,7 @@ impl Shard {
     }
 
     /// Starts to empty a page of the best donor. `spared` is the class that needs the page.
-    pub(in crate::store) fn try_evacuate_stalest(
+    pub(crate) fn try_evacuate_stalest(
         &mut self,
         spared: Option<ChunkClassId>,
         purpose: EvacuationPurpose,
@@ -209,7 +209,7 @@ impl Shard {
     }
 
     /// The weighted idle time of the next victims of a chunk class. `None` if no old item is near a tail.
-    pub(in crate::store) fn staleness(&self, chunk_class: ChunkClassId, now: Now) -> Option<f64> {
+    pub(crate) fn staleness(&self, chunk_class: ChunkClassId, now: Now) -> Option<f64> {
         #[cfg(test)]
         self.eviction.examined_classes.update(|count| count + 1);
         let order = match self.is_s3_fifo() {
@@ -275,13 +275,13 @@ impl Shard {
     }
 
     /// Whether sweeps have shown that the shard has next to no old items. This holds until the horizon moves.
-    pub(in crate::store) fn has_only_recent_items(&self) -> bool {
+    pub(crate) fn has_only_recent_items(&self) -> bool {
         self.eviction.fruitless_sweeps >= FRUITLESS_SWEEPS_MAX
     }
 
     /// Evicts the old items in a part of a random page.
     #[cold]
-    pub(in crate::store) fn sweep(&mut self, now: Now) {
+    pub(crate) fn sweep(&mut self, now: Now) {
         self.eviction.fruitless_sweeps += 1;
         self.eviction.sweeps += 1;
         let seed = (self.number, self.eviction.sweeps);

@@ -77,7 +77,7 @@ struct Sample {
 
 /// What all shards share to decide when the horizon is measured.
 #[derive(Debug, Default)]
-pub(in crate::store) struct HorizonSchedule {
+pub(crate) struct HorizonSchedule {
     /// Each shard adds one whenever it has evicted its part of [`REFRESH_SHARE`]. The horizon is due when there are as
     /// many reports as shards.
     reports: AtomicU64,
@@ -285,7 +285,7 @@ impl Shard {
 
     /// Must be called when the shard has found no old item to evict. Clients may have used all old items since the
     /// horizon was measured, so this requests a measurement, at most once a second.
-    pub(in crate::store) fn report_lack_of_old_items(&self, now: Now) {
+    pub(crate) fn report_lack_of_old_items(&self, now: Now) {
         if self.eviction.horizon.measured_at < now.uptime() {
             let reports = &self.common.horizon_schedule.reports;
             reports.fetch_max(self.common.shard_count.into(), Ordering::Relaxed);

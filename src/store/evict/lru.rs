@@ -33,14 +33,14 @@ use crate::time::Expiry;
 
 /// The queue that an item enters.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct EntryQueue {
+pub(crate) struct EntryQueue {
     /// A TTL limit in seconds, and the queue for items that expire within it.
     expiring: Option<(u32, Queue)>,
     other: Queue,
 }
 
 impl EntryQueue {
-    pub(in crate::store) fn new(lru: &LruConfig) -> Self {
+    pub(crate) fn new(lru: &LruConfig) -> Self {
         let (expiring, other) = match lru.policy {
             LruPolicy::VolatileTtl => (Some((u32::MAX, Queue::Cold)), Queue::Warm),
             _ if !lru.segmented => (None, Queue::Cold),
@@ -54,12 +54,12 @@ impl EntryQueue {
 
     /// Whether all items enter the same queue.
     #[inline]
-    pub(in crate::store) fn is_fixed(&self) -> bool {
+    pub(crate) fn is_fixed(&self) -> bool {
         self.expiring.is_none()
     }
 
     #[inline]
-    pub(in crate::store) fn of(&self, expiry: Expiry, now: Uptime) -> Queue {
+    pub(crate) fn of(&self, expiry: Expiry, now: Uptime) -> Queue {
         match self.expiring {
             Some((limit_s, queue))
                 if Uptime::of_expiry(expiry).is_some_and(|at| at.since_s(now) <= limit_s) =>
@@ -72,7 +72,7 @@ impl EntryQueue {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct QueueLinks {
+pub(crate) struct QueueLinks {
     head: ItemHandle,
     tail: ItemHandle,
     count: u32,
@@ -88,50 +88,39 @@ impl QueueLinks {
 
 /// The queues of one chunk class.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct Queues {
+pub(crate) struct Queues {
     lists: [QueueLinks; 4],
 }
 
 impl Queues {
-    pub(in crate::store) const EMPTY: Self = Self {
+    pub(crate) const EMPTY: Self = Self {
         lists: [QueueLinks::EMPTY; 4],
     };
 
-    pub(in crate::store) fn count(&self, queue: Queue) -> u32 {
+    pub(crate) fn count(&self, queue: Queue) -> u32 {
         self.lists[queue as usize].count
     }
 
-    pub(in crate::store) fn total(&self) -> u32 {
+    pub(crate) fn total(&self) -> u32 {
         self.lists.iter().map(|list| list.count).sum()
     }
 
     /// The oldest item.
-    pub(in crate::store) fn tail(&self, queue: Queue) -> ItemHandle {
+    pub(crate) fn tail(&self, queue: Queue) -> ItemHandle {
         self.lists[queue as usize].tail
     }
 
     /// The newest item.
-    pub(in crate::store) fn head(&self, queue: Queue) -> ItemHandle {
+    pub(crate) fn head(&self, queue: Queue) -> ItemHandle {
         self.lists[queue as usize].head
     }
 
     /// Restores a queue whose links the caller has validated.
-    pub(in crate::store) fn adopt(
-        &mut self,
-        queue: Queue,
-        head: ItemHandle,
-        tail: ItemHandle,
-        count: u32,
-    ) {
+    pub(crate) fn adopt(&mut self, queue: Queue, head: ItemHandle, tail: ItemHandle, count: u32) {
         self.lists[queue as usize] = QueueLinks { head, tail, count };
     }
 
-    pub(in crate::store) fn push(
-        &mut self,
-        memory: &mut ShardMemory,
-        queue: Queue,
-        handle: ItemHandle,
-    ) {
+    pub(crate) fn push(&mut self, memory: &mut ShardMemory, queue: Queue, handle: ItemHandle) {
         let list = &mut self.lists[queue as usize];
         let chunk = memory.item_header_mut(handle);
         item::set_queue(chunk, queue);
@@ -147,11 +136,7 @@ impl Queues {
     }
 
     /// Removes an item from its queue, and returns which queue that was.
-    pub(in crate::store) fn unlink(
-        &mut self,
-        memory: &mut ShardMemory,
-        handle: ItemHandle,
-    ) -> Queue {
+    pub(crate) fn unlink(&mut self, memory: &mut ShardMemory, handle: ItemHandle) -> Queue {
         let header = ItemHeader::read(memory.at(handle));
         let list = &mut self.lists[header.queue() as usize];
         if header.prev.is_none() {
@@ -169,12 +154,7 @@ impl Queues {
     }
 
     /// Updates the neighbours of an item that was copied from `from` to `to`.
-    pub(in crate::store) fn moved(
-        &mut self,
-        memory: &mut ShardMemory,
-        from: ItemHandle,
-        to: ItemHandle,
-    ) {
+    pub(crate) fn moved(&mut self, memory: &mut ShardMemory, from: ItemHandle, to: ItemHandle) {
         let header = ItemHeader::read(memory.at(to));
         let list = &mut self.lists[header.queue() as usize];
         if header.prev.is_none() {

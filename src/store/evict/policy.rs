@@ -20,7 +20,7 @@ const VOLATILE_ITEMS_MAX: usize = 16;
 impl Shard {
     /// Evicts one item of a chunk class according to the policy. Recently hit items at the tail move to another queue
     /// instead.
-    pub(in crate::store) fn try_evict_one(
+    pub(crate) fn try_evict_one(
         &mut self,
         chunk_class: ChunkClassId,
         evict: Evict,

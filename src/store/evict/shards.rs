@@ -17,7 +17,7 @@ use crate::store::{Store, flush};
 use crate::time::Now;
 
 /// Maximum number of times that a request frees pages and retries before it fails.
-pub(in crate::store) const OUT_OF_MEMORY_ATTEMPTS_MAX: usize = 32;
+pub(crate) const OUT_OF_MEMORY_ATTEMPTS_MAX: usize = 32;
 
 /// The first attempts of a request free one page each. Every further one frees twice as many as the last, because a
 /// large value may need all its pages at once.
@@ -42,7 +42,7 @@ impl Shard {
 
     /// Whether the next write must go through [`Store::with_memory`], for work that involves other shards.
     #[inline(always)]
-    pub(in crate::store) fn wants_rebalancing(&self) -> bool {
+    pub(crate) fn wants_rebalancing(&self) -> bool {
         self.eviction.wants_rebalancing
     }
 

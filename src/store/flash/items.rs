@@ -211,17 +211,13 @@ impl Shard {
         self.common.flash.get().map(AsRef::as_ref)
     }
 
-    pub(in crate::store) fn flash_place_at(
-        &self,
-        handle: ItemHandle,
-        header: &ItemHeader,
-    ) -> FlashPlace {
+    pub(crate) fn flash_place_at(&self, handle: ItemHandle, header: &ItemHeader) -> FlashPlace {
         FlashPlace::read(header.inline_value(self.memory.at(handle)))
     }
 
     /// Updates the flash page's counters when a flash stub is linked or unlinked.
     #[cold]
-    pub(in crate::store) fn count_on_flash(
+    pub(crate) fn count_on_flash(
         &self,
         handle: ItemHandle,
         header: &ItemHeader,
@@ -233,7 +229,7 @@ impl Shard {
     }
 
     /// Counts a restored item whose value is on flash, or removes it if the value is gone.
-    pub(in crate::store) fn adopt_on_flash(&mut self, handle: ItemHandle) {
+    pub(crate) fn adopt_on_flash(&mut self, handle: ItemHandle) {
         let header = ItemHeader::read(self.memory.at(handle));
         if !self.is_lost(handle, &header) {
             self.count_on_flash(handle, &header, LinkChange::Linked);
@@ -244,19 +240,19 @@ impl Shard {
 
     /// Number of flash pages that were dropped while items still referred to them. Those items remain in memory for a
     /// while.
-    pub(in crate::store) fn flash_drops(&self) -> u64 {
+    pub(crate) fn flash_drops(&self) -> u64 {
         self.flash_pages().map_or(0, FlashPages::drops)
     }
 
     /// Whether the item's value was on a flash page that has been dropped.
-    pub(in crate::store) fn is_lost(&self, handle: ItemHandle, header: &ItemHeader) -> bool {
+    pub(crate) fn is_lost(&self, handle: ItemHandle, header: &ItemHeader) -> bool {
         let is_current =
             |pages: &FlashPages| pages.is_current(&self.flash_place_at(handle, header));
         header.has(State::ON_FLASH) && !self.flash_pages().is_some_and(is_current)
     }
 
     /// Page and offset of a value on flash.
-    pub(in crate::store) fn flash_position(
+    pub(crate) fn flash_position(
         &self,
         handle: ItemHandle,
         header: &ItemHeader,
@@ -269,7 +265,7 @@ impl Shard {
     }
 
     /// [`Self::adopt_on_flash`] for all items, after a warm restart.
-    pub(in crate::store) fn adopt_all_on_flash(&mut self) {
+    pub(crate) fn adopt_all_on_flash(&mut self) {
         if !self.flash.has_restored_items {
             return;
         }
@@ -305,7 +301,7 @@ impl Shard {
 
     /// Removes an item whose value is lost, see [`Self::is_lost`].
     #[cold]
-    pub(in crate::store) fn remove_lost(&mut self, hash: u64, found: FoundItem) {
+    pub(crate) fn remove_lost(&mut self, hash: u64, found: FoundItem) {
         self.totals.flash_misses += 1;
         self.remove(hash, found);
     }
@@ -500,7 +496,7 @@ impl Shard {
     }
 
     /// Whether this chunk class is small enough to be one that stores flash stubs.
-    pub(in crate::store) fn has_stubs(&self, chunk_class: ChunkClassId) -> bool {
+    pub(crate) fn has_stubs(&self, chunk_class: ChunkClassId) -> bool {
         let chunk_size = self.common.classes.chunk_class(chunk_class).chunk_size;
         self.common.flash.get().is_some() && chunk_size <= STUB_ITEM_SIZE_MAX
     }
@@ -517,7 +513,7 @@ impl Shard {
     }
 
     /// Frees a memory page by evicting the oldest items whose value is on flash. Each call runs one step of that work.
-    pub(in crate::store) fn evict_stubs(&mut self, now: Now) -> EvacuationStep {
+    pub(crate) fn evict_stubs(&mut self, now: Now) -> EvacuationStep {
         if !self.is_evacuating() {
             if !self.is_full_of_stubs() || !self.evicts() {
                 return EvacuationStep::Idle;
@@ -546,7 +542,7 @@ impl Shard {
     /// Reserves a chunk of `chunk_class` for a flash stub. Evicting another stub for it would gain
     /// nothing. So if no chunk is free, this takes a memory page from `values`, the chunk class of the value being
     /// replaced. Returns [`AllocError::PagePending`] until that page has been emptied.
-    pub(in crate::store) fn reserve_chunk(
+    pub(crate) fn reserve_chunk(
         &mut self,
         chunk_class: ChunkClassId,
         values: ChunkClassId,

@@ -124,7 +124,7 @@ impl PrefixReader {
 
 /// Prefixes, with the write sequence number up to which their items are flushed.
 #[derive(Debug, Default)]
-pub(in crate::store) struct PrefixSet {
+pub(crate) struct PrefixSet {
     reader: PrefixReader,
     count: usize,
     newest: u64,
@@ -142,7 +142,7 @@ impl Clone for PrefixSet {
 }
 
 impl PrefixSet {
-    pub(in crate::store) fn add(&mut self, prefix: &[u8], sequence: u64) {
+    pub(crate) fn add(&mut self, prefix: &[u8], sequence: u64) {
         self.newest = self.newest.max(sequence);
         let table = self.table_with_room();
         let entry = table.entry(prefix);
@@ -168,7 +168,7 @@ impl PrefixSet {
         })
     }
 
-    pub(in crate::store) fn has_flushed(&self, key: &[u8], sequence: u64) -> bool {
+    pub(crate) fn has_flushed(&self, key: &[u8], sequence: u64) -> bool {
         self.reader.has_flushed(key, sequence)
     }
 

@@ -18,7 +18,7 @@ use crate::store::uptime::Uptime;
 ///
 /// Lock order: the table, then a shard.
 #[derive(Debug, Default)]
-pub(in crate::store) struct PrefixFlushes {
+pub(crate) struct PrefixFlushes {
     pending: Mutex<PendingFlushes>,
     table: RwLock<PrefixTable>,
 }
@@ -118,7 +118,7 @@ impl PrefixFlushGuard<'_> {
     }
 
     /// Flushes the prefix up to this write sequence number, which must be higher than that of the previous flush.
-    pub(in crate::store) fn add(&mut self, prefix: &[u8], sequence: u64) {
+    pub(crate) fn add(&mut self, prefix: &[u8], sequence: u64) {
         self.table.write().current.add(prefix, sequence);
     }
 
@@ -161,7 +161,7 @@ impl PrefixFlushes {
         }
     }
 
-    pub(in crate::store) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         let table = self.table.read();
         table.count() == 0 && table.filtered.is_empty()
     }
@@ -175,23 +175,23 @@ impl PrefixFlushes {
     }
 
     /// Number of flushed and scheduled prefixes. Both count towards the limit.
-    pub(in crate::store) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.pending.lock().due_at.len() + self.table.read().count()
     }
 
     /// Keeps all prefixes in the table until [`Self::end_snapshot`].
-    pub(in crate::store) fn begin_snapshot(&self) {
+    pub(crate) fn begin_snapshot(&self) {
         self.table.write().snapshots += 1;
     }
 
-    pub(in crate::store) fn end_snapshot(&self) {
+    pub(crate) fn end_snapshot(&self) {
         let mut table = self.table.write();
         table.snapshots = table.snapshots.saturating_sub(1);
     }
 
     /// Lists all prefix flushes for a snapshot. The format cannot store the due time of a delayed flush, so such a
     /// flush is listed as having already invalidated every item with its prefix.
-    pub(in crate::store) fn listed(&self) -> Vec<(Box<[u8]>, u64)> {
+    pub(crate) fn listed(&self) -> Vec<(Box<[u8]>, u64)> {
         let pending = self.pending.lock();
         let table = self.table.read();
         let flushed = [&table.current, &table.previous];

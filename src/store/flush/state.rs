@@ -19,7 +19,7 @@ struct FlushedUpTo {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::store) struct FlushState {
+pub(crate) struct FlushState {
     flushed: FlushedUpTo,
     /// Set while flushed items may still be in memory.
     is_pending: bool,
@@ -41,7 +41,7 @@ pub(in crate::store) struct FlushState {
 
 impl FlushState {
     /// Restores the state from a memory file. The caller then adds the flushed items with [`Self::count`].
-    pub(in crate::store) fn restored(all: u64, due_at: Uptime) -> Self {
+    pub(crate) fn restored(all: u64, due_at: Uptime) -> Self {
         Self {
             flushed: FlushedUpTo { all, prefixes: 0 },
             is_pending: all != 0,
@@ -51,33 +51,33 @@ impl FlushState {
     }
 
     /// Write sequence number up to which all items are flushed.
-    pub(in crate::store) fn all(&self) -> u64 {
+    pub(crate) fn all(&self) -> u64 {
         self.flushed.all
     }
 
     /// The time of a delayed flush, if one is scheduled.
-    pub(in crate::store) fn scheduled(&self) -> Option<Uptime> {
+    pub(crate) fn scheduled(&self) -> Option<Uptime> {
         (self.due_at != Uptime::MIN).then_some(self.due_at)
     }
 
     /// Number and size of the items that a full flush has invalidated but not yet freed.
-    pub(in crate::store) fn left(&self) -> (u64, u64) {
+    pub(crate) fn left(&self) -> (u64, u64) {
         (self.items, self.bytes)
     }
 
     /// Whether no flushed items remain and no delayed flush is scheduled.
     #[inline(always)]
-    pub(in crate::store) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.due_at == Uptime::MIN && !self.is_pending
     }
 
     #[inline(always)]
-    pub(in crate::store) fn is_pending(&self) -> bool {
+    pub(crate) fn is_pending(&self) -> bool {
         self.is_pending
     }
 
     #[inline(always)]
-    pub(in crate::store) fn is_due(&self, now: Now) -> bool {
+    pub(crate) fn is_due(&self, now: Now) -> bool {
         self.due_at != Uptime::MIN && self.due_at <= now.uptime()
     }
 
@@ -109,37 +109,37 @@ impl FlushState {
 
     /// Whether any prefix was flushed after the item with this write sequence number was stored.
     #[inline]
-    pub(in crate::store) fn may_cover_prefix(&self, sequence: u64) -> bool {
+    pub(crate) fn may_cover_prefix(&self, sequence: u64) -> bool {
         self.is_pending && sequence <= self.flushed.prefixes
     }
 
     /// Counts an item that a full flush has invalidated but not yet freed.
-    pub(in crate::store) fn count(&mut self, size: u64) {
+    pub(crate) fn count(&mut self, size: u64) {
         self.items += 1;
         self.bytes += size;
     }
 
     /// Records that an item invalidated by a full flush was freed.
-    pub(in crate::store) fn count_freed(&mut self, size: u64) {
+    pub(crate) fn count_freed(&mut self, size: u64) {
         self.items -= 1;
         self.bytes -= size;
     }
 
     /// Called when the background expiry scan starts a pass. Decides whether the pass must visit all items in order to
     /// free flushed ones.
-    pub(in crate::store) fn begin_pass(&mut self, now: Now) {
+    pub(crate) fn begin_pass(&mut self, now: Now) {
         let is_prefix_due = now.uptime() >= self.prefixes_due_at;
         self.ends_flushes = self.is_pending && (self.items > 0 || is_prefix_due);
         self.flushed_at_start = self.flushed;
     }
 
-    pub(in crate::store) fn is_ending(&self) -> bool {
+    pub(crate) fn is_ending(&self) -> bool {
         self.ends_flushes
     }
 
     /// Called when the background expiry scan finishes a pass. If the pass visited all items, everything that was
     /// flushed before it started has been freed.
-    pub(in crate::store) fn end_pass(&mut self, now: Now) {
+    pub(crate) fn end_pass(&mut self, now: Now) {
         if !self.ends_flushes {
             return;
         }

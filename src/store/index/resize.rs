@@ -26,7 +26,7 @@ const STEP_LINES: usize = 128;
 
 impl Shard {
     /// Adds an item to the index, and grows the index if necessary.
-    pub(in crate::store) fn insert(
+    pub(crate) fn insert(
         &mut self,
         hash: u64,
         handle: ItemHandle,
@@ -56,7 +56,7 @@ impl Shard {
     }
 
     /// Ensures that the next insertion finds an overflow line.
-    pub(in crate::store) fn reserve_index(&mut self, now: Now) -> Result<(), AllocError> {
+    pub(crate) fn reserve_index(&mut self, now: Now) -> Result<(), AllocError> {
         #[cfg(any(test, fuzzing))]
         self.interfere(now);
         if self.index.wants_page() {
@@ -75,12 +75,7 @@ impl Shard {
 
     /// Visits the items whose lowest `bits` hash bits equal `low`. The answer does not depend on the size of the index,
     /// so a scan that keeps its `bits` visits every item once.
-    pub(in crate::store) fn for_each_in(
-        &self,
-        low: u32,
-        bits: u32,
-        mut visit: impl FnMut(ItemHandle),
-    ) {
+    pub(crate) fn for_each_in(&self, low: u32, bits: u32, mut visit: impl FnMut(ItemHandle)) {
         let buckets = self.index.buckets;
         if bits <= buckets.ilog2() {
             for bucket in (low..buckets).step_by(1 << bits) {
@@ -127,7 +122,7 @@ impl Shard {
 impl Shard {
     /// Runs one step of shrinking an index that is much larger than its items need, if memory is short. That happens
     /// when the memory limit is lowered, or when large items replace small ones.
-    pub(in crate::store) fn shrink_index(&mut self) -> Progress {
+    pub(crate) fn shrink_index(&mut self) -> Progress {
         let pool = &self.common.pool;
         let surplus = self.index.surplus_pages();
         self.index.is_shrinking = match self.index.is_shrinking {

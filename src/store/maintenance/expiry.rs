@@ -53,7 +53,7 @@ impl ScanEffort {
 
 /// Progress of the expiry scan within one shard.
 #[derive(Debug, Default)]
-pub(in crate::store) struct ExpiryScan {
+pub(crate) struct ExpiryScan {
     chunk_class: ChunkClassId,
     /// The next page to scan. [`PageId::NONE`] means the first page of the chunk class.
     page: PageId,
@@ -236,7 +236,7 @@ impl Shard {
 
     /// Frees expired items in the next few pages. The result is [`Progress::Done`] when a pass over all pages of the
     /// shard is complete.
-    pub(in crate::store) fn scan_for_expired(&mut self, now: Now) -> Progress {
+    pub(crate) fn scan_for_expired(&mut self, now: Now) -> Progress {
         let mut work = 0;
         if !self.expiry_scan.is_in_pass {
             self.expiry_scan.is_in_pass = true;
@@ -282,7 +282,7 @@ impl Shard {
     }
 
     /// Restarts the expiry scan of this shard from the beginning, so that it finds all flushed items.
-    pub(in crate::store) fn restart_expiry_scan(&mut self) {
+    pub(crate) fn restart_expiry_scan(&mut self) {
         if let Some(partial) = self.expiry_scan.partial.take()
             && self.owns(partial.chunks.page(), self.expiry_scan.chunk_class)
         {
@@ -372,12 +372,12 @@ impl Shard {
         Progress::More
     }
 
-    pub(in crate::store) fn owns(&self, page: PageId, chunk_class: ChunkClassId) -> bool {
+    pub(crate) fn owns(&self, page: PageId, chunk_class: ChunkClassId) -> bool {
         self.memory.owns(page) && self.memory.chunk_class(page) == chunk_class
     }
 
     /// Makes the next pass of the expiry scan visit every item of these slab classes, without skipping pages.
-    pub(in crate::store) fn force_full_scan(&mut self, classes: u64) {
+    pub(crate) fn force_full_scan(&mut self, classes: u64) {
         self.expiry_scan.forced = Some(classes);
         self.expiry_scan.forced_checked = 0;
         self.expiry_scan.forced_reclaimed = 0;
@@ -387,7 +387,7 @@ impl Shard {
     /// Panics if the shard's earliest expiry is later than that of one of its pages, which would hide expired items
     /// from the scan.
     #[cfg(any(test, fuzzing))]
-    pub(in crate::store) fn check_shard_expiry(&self) {
+    pub(crate) fn check_shard_expiry(&self) {
         if self.expiry_scan.is_in_pass {
             return;
         }

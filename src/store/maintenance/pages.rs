@@ -151,7 +151,7 @@ impl Store {
 }
 
 impl Shard {
-    pub(in crate::store) fn begin_second(&mut self) {
+    pub(crate) fn begin_second(&mut self) {
         let remembered = if self.is_s3_fifo() {
             self.queues.iter().map(Queues::total).sum()
         } else {
@@ -165,7 +165,7 @@ impl Shard {
 
     /// Returns a page to the pool if a chunk class has more free chunks than it needs. Each call runs one step of
     /// emptying that page.
-    pub(in crate::store) fn spare_page(&mut self, now: Now) -> EvacuationStep {
+    pub(crate) fn spare_page(&mut self, now: Now) -> EvacuationStep {
         if !self.balance.is_automatic() {
             return EvacuationStep::Idle;
         }
@@ -183,7 +183,7 @@ impl Shard {
     }
 
     /// Whether the chunk class has more free chunks than it needs for new items.
-    pub(in crate::store) fn has_surplus_page(&self, chunk_class: ChunkClassId) -> bool {
+    pub(crate) fn has_surplus_page(&self, chunk_class: ChunkClassId) -> bool {
         let pages = self.slabs.chunk_class(chunk_class);
         let spare = u64::from(pages.capacity) * SPARE_PAGES + u64::from(pages.capacity) / 2;
         pages.pages > 2 && self.slabs.free_chunks(chunk_class) > spare
@@ -201,7 +201,7 @@ impl Shard {
         each.max().unwrap_or_default()
     }
 
-    pub(in crate::store) fn data_pages(&self) -> u32 {
+    pub(crate) fn data_pages(&self) -> u32 {
         self.chunk_class_ids()
             .map(|chunk_class| self.slabs.chunk_class(chunk_class).pages)
             .sum()
@@ -209,7 +209,7 @@ impl Shard {
 
     /// Starts moving a page between slab classes, or to the pool if `to` is zero. Returns false if no page is
     /// available.
-    pub(in crate::store) fn try_begin_move(&mut self, from: Option<u8>, to: u8, now: Now) -> bool {
+    pub(crate) fn try_begin_move(&mut self, from: Option<u8>, to: u8, now: Now) -> bool {
         let purpose = EvacuationPurpose {
             to: match to {
                 0 => PageTarget::Pool,
@@ -230,7 +230,7 @@ impl Shard {
     }
 
     /// Chooses which chunk class of a slab class receives a reassigned page: the one with the most chunks in use.
-    pub(in crate::store) fn target_chunk_class(&self, class: u8) -> ChunkClassId {
+    pub(crate) fn target_chunk_class(&self, class: u8) -> ChunkClassId {
         let chunk_classes = self.common.classes.chunk_classes_of(class);
         chunk_classes
             .max_by_key(|chunk_class| self.slabs.chunk_class(*chunk_class).used)

@@ -28,7 +28,7 @@ const CLASS_STEPS_MAX: u32 = 16;
 
 /// Progress of LRU balancing within one shard.
 #[derive(Debug, Default)]
-pub(in crate::store) struct QueueBalancing {
+pub(crate) struct QueueBalancing {
     /// The chunk class whose queues will be balanced next.
     next: ChunkClassId,
     /// The number of chunk classes that are still to be balanced in this round.
@@ -41,7 +41,7 @@ pub(in crate::store) struct QueueBalancing {
 
 /// The result of one step in one shard, from the least work to the most.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(in crate::store) enum JuggleStep {
+pub(crate) enum JuggleStep {
     NothingToDo,
     Finished,
     More,
@@ -131,7 +131,7 @@ impl ShardSlot {
 impl Shard {
     /// Moves items off the tails of HOT and WARM if those queues exceed their limits, and moves active items off the
     /// tail of COLD.
-    pub(in crate::store) fn juggle(&mut self, now: Now) -> JuggleStep {
+    pub(crate) fn juggle(&mut self, now: Now) -> JuggleStep {
         if !self.lru.segmented || !self.lru.maintainer {
             return JuggleStep::NothingToDo;
         }
@@ -253,7 +253,7 @@ impl Shard {
         !handle.is_none() && ItemHeader::read(self.memory.at(handle)).is(Flag::ACTIVE)
     }
 
-    pub(in crate::store) fn idle_at(&self, handle: ItemHandle, now: Now) -> u32 {
+    pub(crate) fn idle_at(&self, handle: ItemHandle, now: Now) -> u32 {
         if handle.is_none() {
             0
         } else {

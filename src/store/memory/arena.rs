@@ -54,12 +54,12 @@ use super::ids::{ChunkClassId, PageId};
 
 /// An offset in the arena, in units of the chunk alignment (the "grain", 4 bytes or more). Zero means no item.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
-pub(in crate::store) struct ItemHandle(pub(in crate::store) u32);
+pub(crate) struct ItemHandle(pub(crate) u32);
 
 impl ItemHandle {
-    pub(in crate::store) const NONE: Self = Self(0);
+    pub(crate) const NONE: Self = Self(0);
 
-    pub(in crate::store) const fn is_none(self) -> bool {
+    pub(crate) const fn is_none(self) -> bool {
         self.0 == 0
     }
 }
@@ -80,19 +80,19 @@ const TMPFS_MAGIC: i64 = 0x0102_1994;
 const COMMIT_STEP_SIZE: usize = 2 << 20;
 
 /// Words in an index line of 64 bytes.
-pub(in crate::store) const LINE_WORDS: usize = 16;
+pub(crate) const LINE_WORDS: usize = 16;
 
 /// Bytes before the first chunk of a page.
-pub(in crate::store) const PAGE_HEADER_SIZE: usize = 64;
+pub(crate) const PAGE_HEADER_SIZE: usize = 64;
 
 /// Size of an item's fixed header, the part of the item that an access may modify.
-pub(in crate::store) const ITEM_HEADER_SIZE: usize = 20;
+pub(crate) const ITEM_HEADER_SIZE: usize = 20;
 
 /// Size of the header at the start of every chunk. These bytes are never passed to a system call, so they can be
 /// accessed while the rest of the chunk is being sent or received.
-pub(in crate::store) const CHUNK_HEADER_SIZE: usize = 16;
+pub(crate) const CHUNK_HEADER_SIZE: usize = 16;
 
-pub(in crate::store) struct Arena {
+pub(crate) struct Arena {
     memory: MmapRaw,
     /// `None` if the mapping is anonymous.
     file: Option<File>,
@@ -155,7 +155,7 @@ impl fmt::Debug for Arena {
 
 impl Arena {
     /// Reserves address space only. Memory is allocated when a page is first touched.
-    pub(in crate::store) fn reserve(geometry: Geometry, huge_pages: bool) -> io::Result<Self> {
+    pub(crate) fn reserve(geometry: Geometry, huge_pages: bool) -> io::Result<Self> {
         let size = (geometry.page_count as usize) << geometry.page_shift;
         let memory = MmapOptions::new().len(size).no_reserve_swap().map_anon()?;
         let memory = MmapRaw::from(memory);
@@ -169,11 +169,7 @@ impl Arena {
 
     /// Maps a file and extends it to the size of the arena. Disk space is allocated page by page.
     /// The caller must ensure that no other process writes to the file while the arena lives.
-    pub(in crate::store) fn on_file(
-        file: File,
-        geometry: Geometry,
-        huge_pages: bool,
-    ) -> io::Result<Self> {
+    pub(crate) fn on_file(file: File, geometry: Geometry, huge_pages: bool) -> io::Result<Self> {
         let size = (geometry.page_count as usize) << geometry.page_shift;
         if file.metadata()?.len() < size as u64 {
             file.set_len(size as u64)?;
@@ -217,15 +213,15 @@ impl Arena {
         })
     }
 
-    pub(in crate::store) fn geometry(&self) -> Geometry {
+    pub(crate) fn geometry(&self) -> Geometry {
         self.geometry
     }
 
-    pub(in crate::store) fn page_size(&self) -> usize {
+    pub(crate) fn page_size(&self) -> usize {
         1 << self.geometry.page_shift
     }
 
-    pub(in crate::store) fn page_of(&self, handle: ItemHandle) -> PageId {
+    pub(crate) fn page_of(&self, handle: ItemHandle) -> PageId {
         PageId::new(handle.0 >> self.handle_shift)
     }
 
@@ -234,7 +230,7 @@ impl Arena {
         clippy::cast_possible_truncation,
         reason = "pages hold fewer than 2^32 bytes"
     )]
-    pub(in crate::store) fn handle_at(&self, page: PageId, offset: usize) -> ItemHandle {
+    pub(crate) fn handle_at(&self, page: PageId, offset: usize) -> ItemHandle {
         let grain_shift = self.geometry.grain_shift;
         ItemHandle(
             (page.number() << (self.geometry.page_shift - grain_shift))
@@ -242,18 +238,18 @@ impl Arena {
         )
     }
 
-    pub(in crate::store) fn offset_of(&self, handle: ItemHandle) -> usize {
+    pub(crate) fn offset_of(&self, handle: ItemHandle) -> usize {
         ((handle.0 as usize) << self.geometry.grain_shift) & self.page_mask
     }
 
-    pub(in crate::store) fn lines_per_page(&self) -> u32 {
+    pub(crate) fn lines_per_page(&self) -> u32 {
         1 << (self.geometry.page_shift - 6)
     }
 
     /// The words of an index line. Lines are numbered from the start of the arena. Panics if the line is not in an
     /// index page.
     #[inline]
-    pub(in crate::store) fn line(&self, line: u32) -> &[AtomicU32; LINE_WORDS] {
+    pub(crate) fn line(&self, line: u32) -> &[AtomicU32; LINE_WORDS] {
         let page = PageId::new(line >> (self.geometry.page_shift - 6));
         let owner = self.entry(page, Ordering::Acquire).owner;
         assert!(owner & OWNER_INDEX != 0, "line {line} is in no index page");
@@ -269,7 +265,7 @@ impl Arena {
     }
 
     #[inline]
-    pub(in crate::store) fn prefetch_line(&self, line: u32) {
+    pub(crate) fn prefetch_line(&self, line: u32) {
         self.prefetch_address((line as usize) << 6);
     }
 
@@ -277,7 +273,7 @@ impl Arena {
     /// 128 bytes, a batch of gets for 100-byte values took 1.75 times as long when the items were not in the CPU cache
     /// (benches/store.rs).
     #[inline]
-    pub(in crate::store) fn prefetch(&self, handle: ItemHandle) {
+    pub(crate) fn prefetch(&self, handle: ItemHandle) {
         let address = (handle.0 as usize) << self.geometry.grain_shift;
         for line in 0..4 {
             self.prefetch_address(address + line * 64);
@@ -286,7 +282,7 @@ impl Arena {
 
     /// Like [`Self::prefetch`], but covers only the header and a key of typical length.
     #[inline]
-    pub(in crate::store) fn prefetch_key(&self, handle: ItemHandle) {
+    pub(crate) fn prefetch_key(&self, handle: ItemHandle) {
         let address = (handle.0 as usize) << self.geometry.grain_shift;
         self.prefetch_address(address);
         self.prefetch_address(address + 64);
@@ -298,7 +294,7 @@ impl Arena {
     ///
     /// The caller need not hold a lock. A stale handle only prefetches the wrong bytes.
     #[inline(always)]
-    pub(in crate::store) fn prefetch_chunk(&self, handle: ItemHandle) {
+    pub(crate) fn prefetch_chunk(&self, handle: ItemHandle) {
         self.prefetch(handle);
         let Some(entry) = self.pages.get(self.page_of(handle).index()) else {
             return;
@@ -320,7 +316,7 @@ impl Arena {
 
     /// Prefetches 64 bytes at an offset in a page.
     #[inline]
-    pub(in crate::store) fn prefetch_in_page(&self, page: PageId, offset: usize) {
+    pub(crate) fn prefetch_in_page(&self, page: PageId, offset: usize) {
         self.prefetch_address((page.index() << self.geometry.page_shift) + offset);
     }
 
@@ -340,14 +336,14 @@ impl Arena {
     }
 
     /// Returns the memory of a page to the system, if the geometry allows it. Panics if the page is not in the pool.
-    pub(in crate::store) fn discard(&self, page: PageId) {
+    pub(crate) fn discard(&self, page: PageId) {
         self.change_owner(page, OWNER_POOL, OWNER_DISCARD);
         self.release_memory(page);
         self.change_owner(page, OWNER_DISCARD, OWNER_POOL);
     }
 
     /// Returns the memory of an index page to the system, if the geometry allows it. It remains an index page.
-    pub(in crate::store) fn discard_index_page(&self, page: PageId) {
+    pub(crate) fn discard_index_page(&self, page: PageId) {
         let owner = self.entry(page, Ordering::Relaxed).owner;
         assert!(owner & OWNER_INDEX != 0, "page {page} is no index page");
         self.release_memory(page);
@@ -381,7 +377,7 @@ impl Arena {
     }
 
     /// Makes the first `page_count` pages accessible. Fails if the host's commit limit is reached.
-    pub(in crate::store) fn commit(&self, page_count: u32) -> io::Result<()> {
+    pub(crate) fn commit(&self, page_count: u32) -> io::Result<()> {
         let size = (page_count as usize) << self.geometry.page_shift;
         let size = size
             .next_multiple_of(COMMIT_STEP_SIZE)
@@ -397,7 +393,7 @@ impl Arena {
 
     /// Commits a page, or allocates disk space for it, before it is written. A write to a page that has no backing
     /// space would crash the process. Returns false if the page must not be used.
-    pub(in crate::store) fn try_claim(&self, page: PageId) -> bool {
+    pub(crate) fn try_claim(&self, page: PageId) -> bool {
         let Some(file) = &self.file else {
             return self.commit(page.number() + 1).is_ok();
         };
@@ -412,7 +408,7 @@ impl Arena {
     }
 
     /// Prefaults a page, so that a worker does not take the page fault later.
-    pub(in crate::store) fn populate(&self, page: PageId) {
+    pub(crate) fn populate(&self, page: PageId) {
         let start = page.index() << self.geometry.page_shift;
         // Prefaulting does not change the page's content. Errors are ignored: an older kernel rejects this advice, and
         // then allocates the page on first use.
@@ -424,7 +420,7 @@ impl Arena {
     /// The number of the shard that has split this page into chunks, if any. Without the lock of that shard, the answer
     /// may be outdated.
     #[inline]
-    pub(in crate::store) fn shard_of_data_page(&self, page: PageId) -> Option<usize> {
+    pub(crate) fn shard_of_data_page(&self, page: PageId) -> Option<usize> {
         let entry = self.entry(page, Ordering::Relaxed);
         (entry.chunk_size != 0).then(|| usize::from(entry.owner) - 1)
     }
@@ -449,13 +445,13 @@ impl Arena {
 
 /// A shard's access to its pages. There is exactly one for each shard id.
 #[derive(Debug)]
-pub(in crate::store) struct ShardMemory {
+pub(crate) struct ShardMemory {
     arena: Arc<Arena>,
     id: u16,
 }
 
 /// Creates the [`ShardMemory`] of each shard. Panics if there are too many shards, or if it is called twice.
-pub(in crate::store) fn shard_memories(arena: &Arc<Arena>, count: u16) -> Vec<ShardMemory> {
+pub(crate) fn shard_memories(arena: &Arc<Arena>, count: u16) -> Vec<ShardMemory> {
     assert!(count < OWNER_DISCARD, "too many shards");
     let is_divided = arena.is_divided.swap(true, Ordering::Relaxed);
     assert!(!is_divided, "two shards would own the same pages");
@@ -468,17 +464,17 @@ pub(in crate::store) fn shard_memories(arena: &Arc<Arena>, count: u16) -> Vec<Sh
 }
 
 impl ShardMemory {
-    pub(in crate::store) fn arena(&self) -> &Arc<Arena> {
+    pub(crate) fn arena(&self) -> &Arc<Arena> {
         &self.arena
     }
 
-    pub(in crate::store) fn shard_number(&self) -> usize {
+    pub(crate) fn shard_number(&self) -> usize {
         usize::from(self.id) - 1
     }
 
     /// The bytes of a chunk. Panics if another shard owns the page.
     #[inline]
-    pub(in crate::store) fn at(&self, handle: ItemHandle) -> &[u8] {
+    pub(crate) fn at(&self, handle: ItemHandle) -> &[u8] {
         let (start, len) = self.chunk(handle);
         // SAFETY: `chunk` checked that the bytes are inside the mapping and that this shard owns their page. They are
         // reachable only through `self`, which is borrowed for the lifetime of the result.
@@ -487,7 +483,7 @@ impl ShardMemory {
 
     /// Mutable version of [`Self::at`]. No part of the chunk may be lent.
     #[inline]
-    pub(in crate::store) fn at_mut(&mut self, handle: ItemHandle) -> &mut [u8] {
+    pub(crate) fn at_mut(&mut self, handle: ItemHandle) -> &mut [u8] {
         let (start, len) = self.chunk(handle);
         // SAFETY: as in `at`, and `self` is borrowed mutably for the lifetime of the result.
         unsafe { std::slice::from_raw_parts_mut(start, len) }
@@ -495,13 +491,13 @@ impl ShardMemory {
 
     /// The fixed header of an item. It may be written even while a system call is sending the item's value.
     #[inline]
-    pub(in crate::store) fn item_header_mut(&mut self, handle: ItemHandle) -> &mut [u8] {
+    pub(crate) fn item_header_mut(&mut self, handle: ItemHandle) -> &mut [u8] {
         self.start_mut(handle, ITEM_HEADER_SIZE)
     }
 
     /// The first bytes of a chunk. They may be written even while a system call is using the rest of the chunk.
     #[inline]
-    pub(in crate::store) fn start_mut(&mut self, handle: ItemHandle, size: usize) -> &mut [u8] {
+    pub(crate) fn start_mut(&mut self, handle: ItemHandle, size: usize) -> &mut [u8] {
         let (start, len) = self.chunk(handle);
         assert!(size <= len, "{handle:?} is not an item");
         // SAFETY: as in `at_mut`; the length was checked.
@@ -510,7 +506,7 @@ impl ShardMemory {
 
     /// The first bytes of a chunk. They may be read even while a system call is using the rest of the chunk.
     #[inline]
-    pub(in crate::store) fn chunk_header(&self, handle: ItemHandle) -> &[u8; CHUNK_HEADER_SIZE] {
+    pub(crate) fn chunk_header(&self, handle: ItemHandle) -> &[u8; CHUNK_HEADER_SIZE] {
         let (start, len) = self.chunk(handle);
         assert!(len >= CHUNK_HEADER_SIZE, "{handle:?} is not a chunk");
         // SAFETY: as in `at`; the length was checked.
@@ -521,7 +517,7 @@ impl ShardMemory {
     ///
     /// The bytes must not change while the result exists. A pinned item is not changed, moved or freed, and the only
     /// caller, in `ops/pins.rs`, keeps the pin from being released until the result is gone.
-    pub(in crate::store) fn lend<'a>(&self, handle: ItemHandle, part: Range<usize>) -> &'a [u8] {
+    pub(crate) fn lend<'a>(&self, handle: ItemHandle, part: Range<usize>) -> &'a [u8] {
         let start = self.part(handle, &part);
         // JUSTIFICATION: without this, each byte of a large value is copied twice, see the values of
         // 20 KB and more in `make compare`.
@@ -534,11 +530,7 @@ impl ShardMemory {
     ///
     /// Nothing else may access these bytes while the result exists. The chunk belongs to an upload that is marked as
     /// lent, so it cannot be used or dropped, and other threads read only its [`Self::chunk_header`].
-    pub(in crate::store) fn lend_mut<'a>(
-        &mut self,
-        handle: ItemHandle,
-        part: Range<usize>,
-    ) -> &'a mut [u8] {
+    pub(crate) fn lend_mut<'a>(&mut self, handle: ItemHandle, part: Range<usize>) -> &'a mut [u8] {
         let start = self.part(handle, &part);
         // JUSTIFICATION: as in `lend`.
         // SAFETY: as in `lend`, and nothing else reads these bytes.
@@ -556,31 +548,28 @@ impl ShardMemory {
 
     /// The bytes before the first chunk of a page.
     #[inline]
-    pub(in crate::store) fn page_header(&self, page: PageId) -> &[u8; PAGE_HEADER_SIZE] {
+    pub(crate) fn page_header(&self, page: PageId) -> &[u8; PAGE_HEADER_SIZE] {
         let start = self.page_start(page).cast::<[u8; PAGE_HEADER_SIZE]>();
         // SAFETY: as in `at`. No chunk begins in these bytes.
         unsafe { &*start }
     }
 
     #[inline]
-    pub(in crate::store) fn page_header_mut(
-        &mut self,
-        page: PageId,
-    ) -> &mut [u8; PAGE_HEADER_SIZE] {
+    pub(crate) fn page_header_mut(&mut self, page: PageId) -> &mut [u8; PAGE_HEADER_SIZE] {
         let start = self.page_start(page).cast::<[u8; PAGE_HEADER_SIZE]>();
         // SAFETY: as in `page_header`, and `self` is borrowed mutably for the lifetime of the result.
         unsafe { &mut *start }
     }
 
     /// A whole page. No part of it may be lent for writing.
-    pub(in crate::store) fn page(&self, page: PageId) -> &[u8] {
+    pub(crate) fn page(&self, page: PageId) -> &[u8] {
         let start = self.page_start(page);
         // SAFETY: as in `at`.
         unsafe { std::slice::from_raw_parts(start, self.arena.page_size()) }
     }
 
     /// Copies `size` bytes. Source and target may overlap. Panics if either range extends beyond its chunk.
-    pub(in crate::store) fn copy(
+    pub(crate) fn copy(
         &mut self,
         from: ItemHandle,
         from_at: usize,
@@ -619,18 +608,18 @@ impl ShardMemory {
     }
 
     #[inline]
-    pub(in crate::store) fn chunk_class(&self, page: PageId) -> ChunkClassId {
+    pub(crate) fn chunk_class(&self, page: PageId) -> ChunkClassId {
         self.arena.entry(page, Ordering::Relaxed).chunk_class
     }
 
     /// The chunk class of a page, if this shard owns it and has split it into chunks.
-    pub(in crate::store) fn class_of_data_page(&self, page: PageId) -> Option<ChunkClassId> {
+    pub(crate) fn class_of_data_page(&self, page: PageId) -> Option<ChunkClassId> {
         let entry = self.arena.entry(page, Ordering::Relaxed);
         (entry.owner == self.id && entry.chunk_size != 0).then_some(entry.chunk_class)
     }
 
     /// Sets the size of the chunks that [`Self::at`] returns.
-    pub(in crate::store) fn split_page(
+    pub(crate) fn split_page(
         &mut self,
         page: PageId,
         chunk_class: ChunkClassId,
@@ -646,24 +635,24 @@ impl ShardMemory {
     }
 
     #[inline]
-    pub(in crate::store) fn owns(&self, page: PageId) -> bool {
+    pub(crate) fn owns(&self, page: PageId) -> bool {
         self.arena.entry(page, Ordering::Relaxed).owner == self.id
     }
 
     /// Makes this shard the owner of a free page. Called by the pool, under its lock.
-    pub(in crate::store) fn take(&mut self, page: PageId) {
+    pub(crate) fn take(&mut self, page: PageId) {
         let committed = self.arena.commit(page.number() + 1);
         committed.expect("the pool claims a page before it lends it");
         self.arena.change_owner(page, OWNER_POOL, self.id);
     }
 
     /// Hands the ownership of a page back to the pool. Called by the pool, under its lock.
-    pub(in crate::store) fn give(&mut self, page: PageId) {
+    pub(crate) fn give(&mut self, page: PageId) {
         self.arena.change_owner(page, self.id, OWNER_POOL);
     }
 
     /// Turns a page into an index page, permanently, unless it is one already. Its lines keep their old content.
-    pub(in crate::store) fn make_index(&mut self, page: PageId) {
+    pub(crate) fn make_index(&mut self, page: PageId) {
         let owner = self.id | OWNER_INDEX;
         if self.arena.entry(page, Ordering::Relaxed).owner != owner {
             self.arena.change_owner(page, self.id, owner);
@@ -672,12 +661,12 @@ impl ShardMemory {
 }
 
 #[inline]
-pub(in crate::store) fn word(bytes: &[u8], at: usize) -> u32 {
+pub(crate) fn word(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
 #[inline]
-pub(in crate::store) fn set_word(bytes: &mut [u8], at: usize, value: u32) {
+pub(crate) fn set_word(bytes: &mut [u8], at: usize, value: u32) {
     bytes[at..at + 4].copy_from_slice(&value.to_le_bytes());
 }
 

@@ -42,15 +42,15 @@ const CONTINUATION_SIZE_MIN: usize = 2048;
 /// The parameters that determine the chunk sizes. A warm restart reuses those of the memory file, so new parameters
 /// take effect only when the store starts empty.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
-pub(in crate::store) struct ChunkSizes {
+pub(crate) struct ChunkSizes {
     /// Ratio between neighbouring sizes.
-    pub(in crate::store) growth: f64,
-    pub(in crate::store) continuations: ContinuationSize,
+    pub(crate) growth: f64,
+    pub(crate) continuations: ContinuationSize,
 }
 
 /// Size of the chunks that large values are split into.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
-pub(in crate::store) enum ContinuationSize {
+pub(crate) enum ContinuationSize {
     /// An eighth of the largest value of the slab class.
     Eighth,
     /// A sixteenth of the largest value of the slab class, but small enough that a page holds eight chunks. Used only
@@ -60,7 +60,7 @@ pub(in crate::store) enum ContinuationSize {
 
 impl ChunkSizes {
     /// Chooses finer chunk sizes for shards with more pages.
-    pub(in crate::store) fn for_pages(pages_per_shard: u64) -> Self {
+    pub(crate) fn for_pages(pages_per_shard: u64) -> Self {
         let growth = match pages_per_shard {
             0..128 => 4.0,
             128..256 => 1.12,
@@ -76,11 +76,11 @@ impl ChunkSizes {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct ChunkClass {
-    pub(in crate::store) class: u8,
-    pub(in crate::store) chunk_size: usize,
+pub(crate) struct ChunkClass {
+    pub(crate) class: u8,
+    pub(crate) chunk_size: usize,
     /// Items may consist of several chunks.
-    pub(in crate::store) chunked: bool,
+    pub(crate) chunked: bool,
 }
 
 /// The chunk classes of one slab class.
@@ -96,7 +96,7 @@ struct Range {
 }
 
 #[derive(Debug)]
-pub(in crate::store) struct Classes {
+pub(crate) struct Classes {
     /// Largest logical size of each slab class; index 0 is unused.
     wire_sizes: Vec<u32>,
     chunk_classes: ByChunkClass<ChunkClass>,
@@ -155,7 +155,7 @@ fn grown(size: u32, factor: f64) -> u32 {
 }
 
 impl Classes {
-    pub(in crate::store) fn new(
+    pub(crate) fn new(
         config: &StoreConfig,
         page_size: usize,
         grain: usize,
@@ -249,11 +249,11 @@ impl Classes {
         u8::try_from(above + 1).unwrap_or(u8::MAX).min(self.max())
     }
 
-    pub(in crate::store) fn max(&self) -> u8 {
+    pub(crate) fn max(&self) -> u8 {
         u8::try_from(self.wire_sizes.len() - 1).unwrap_or(u8::MAX)
     }
 
-    pub(in crate::store) fn wire_size(&self, class: u8) -> u32 {
+    pub(crate) fn wire_size(&self, class: u8) -> u32 {
         self.wire_sizes
             .get(usize::from(class))
             .copied()
@@ -262,7 +262,7 @@ impl Classes {
 
     /// The slab class of a logical size that is within the limit.
     #[inline]
-    pub(in crate::store) fn class_of(&self, logical_size: u64) -> u8 {
+    pub(crate) fn class_of(&self, logical_size: u64) -> u8 {
         let step = usize::try_from(logical_size.div_ceil(8)).unwrap_or(usize::MAX);
         match self.small.get(step) {
             Some(class) => *class,
@@ -270,12 +270,7 @@ impl Classes {
         }
     }
 
-    pub(in crate::store) fn class_of_item(
-        &self,
-        key_size: usize,
-        value_size: u32,
-        client_flags: u32,
-    ) -> u8 {
+    pub(crate) fn class_of_item(&self, key_size: usize, value_size: u32, client_flags: u32) -> u8 {
         self.class_of(item::logical_size(
             key_size,
             value_size,
@@ -284,26 +279,26 @@ impl Classes {
         ))
     }
 
-    pub(in crate::store) fn has_cas(&self) -> bool {
+    pub(crate) fn has_cas(&self) -> bool {
         self.cas
     }
 
-    pub(in crate::store) fn saved(&self) -> u64 {
+    pub(crate) fn saved(&self) -> u64 {
         saved(self.cas) as u64
     }
 
     #[inline(always)]
-    pub(in crate::store) fn item_size_max(&self) -> u32 {
+    pub(crate) fn item_size_max(&self) -> u32 {
         self.item_size_max.load(Ordering::Relaxed)
     }
 
-    pub(in crate::store) fn raise_item_size_max(&self, size: u32) {
+    pub(crate) fn raise_item_size_max(&self, size: u32) {
         self.item_size_max.fetch_max(size, Ordering::Relaxed);
     }
 
     /// `None` if the item is too large for this store.
     #[inline(always)]
-    pub(in crate::store) fn chunk_class_for(&self, spec: &ItemSpec) -> Option<ChunkClassId> {
+    pub(crate) fn chunk_class_for(&self, spec: &ItemSpec) -> Option<ChunkClassId> {
         let logical_size = spec.logical_size(self.cas);
         if logical_size > u64::from(self.item_size_max()) {
             return None;
@@ -323,7 +318,7 @@ impl Classes {
 
     /// Whether an item fits in one chunk, even if a later request adds optional fields. Small compressed items
     /// require this.
-    pub(in crate::store) fn stays_in_one_chunk(&self, spec: &ItemSpec) -> bool {
+    pub(crate) fn stays_in_one_chunk(&self, spec: &ItemSpec) -> bool {
         let widest = ItemSpec {
             with_expiry: true,
             assigned_cas: Some(u64::MAX),
@@ -334,7 +329,7 @@ impl Classes {
     }
 
     /// CRC-32 of everything that determines where an item lies in its page. It is saved with a memory file.
-    pub(in crate::store) fn fingerprint(&self) -> u32 {
+    pub(crate) fn fingerprint(&self) -> u32 {
         let mut numbers = vec![PAGE_HEADER_SIZE, usize::from(self.cas)];
         numbers.extend(self.wire_sizes.iter().map(|size| *size as usize));
         for chunk_class in self.chunk_classes.iter() {
@@ -352,12 +347,12 @@ impl Classes {
         checksum.finalize()
     }
 
-    pub(in crate::store) fn wire_sizes(&self) -> &[u32] {
+    pub(crate) fn wire_sizes(&self) -> &[u32] {
         &self.wire_sizes
     }
 
     /// The size of the largest items of a chunk class, in bytes.
-    pub(in crate::store) fn item_size(&self, chunk_class: &ChunkClass) -> f64 {
+    pub(crate) fn item_size(&self, chunk_class: &ChunkClass) -> f64 {
         if chunk_class.chunked {
             f64::from(self.wire_size(chunk_class.class))
         } else {
@@ -365,17 +360,17 @@ impl Classes {
         }
     }
 
-    pub(in crate::store) fn chunk_classes(&self) -> &ByChunkClass<ChunkClass> {
+    pub(crate) fn chunk_classes(&self) -> &ByChunkClass<ChunkClass> {
         &self.chunk_classes
     }
 
     #[inline]
-    pub(in crate::store) fn chunk_class(&self, id: ChunkClassId) -> &ChunkClass {
+    pub(crate) fn chunk_class(&self, id: ChunkClassId) -> &ChunkClass {
         &self.chunk_classes[id]
     }
 
     /// The chunk classes of a slab class.
-    pub(in crate::store) fn chunk_classes_of(&self, class: u8) -> ChunkClassIds {
+    pub(crate) fn chunk_classes_of(&self, class: u8) -> ChunkClassIds {
         self.ranges
             .get(usize::from(class))
             .map_or_else(ChunkClassIds::default, |range| ChunkClassIds {
@@ -385,7 +380,7 @@ impl Classes {
     }
 
     /// Size of the chunks that the values of this slab class are split into. `None` if its values fit into one chunk.
-    pub(in crate::store) fn continuation_size(&self, class: u8) -> Option<usize> {
+    pub(crate) fn continuation_size(&self, class: u8) -> Option<usize> {
         let mut chunk_classes = self.chunk_classes_of(class);
         let last = chunk_classes.next_back()?;
         let last = self.chunk_classes[last];
@@ -393,7 +388,7 @@ impl Classes {
     }
 
     /// Bytes of value in one continuation chunk.
-    pub(in crate::store) fn continuation_room(&self, chunk_class: ChunkClassId) -> usize {
+    pub(crate) fn continuation_room(&self, chunk_class: ChunkClassId) -> usize {
         self.chunk_classes[chunk_class].chunk_size - CONTINUATION_HEADER_SIZE
     }
 }

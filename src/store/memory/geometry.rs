@@ -22,16 +22,16 @@ const PAGE_SHIFT_MAX: u32 = 20;
 const RESERVE_MIN: u64 = 4 << 30;
 
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct Geometry {
+pub(crate) struct Geometry {
     /// Log2 of the page size in bytes.
-    pub(in crate::store) page_shift: u32,
+    pub(crate) page_shift: u32,
     /// Log2 of the grain size in bytes. A grain is the alignment of chunks: an item handle is an offset in grains.
-    pub(in crate::store) grain_shift: u32,
-    pub(in crate::store) page_count: u32,
+    pub(crate) grain_shift: u32,
+    pub(crate) page_count: u32,
 }
 
 impl Geometry {
-    pub(in crate::store) fn new(memory_limit: u64, shards: usize) -> Self {
+    pub(crate) fn new(memory_limit: u64, shards: usize) -> Self {
         let largest = match memory_limit >> 30 {
             0..=4 => 16,
             5..=31 => 18,
@@ -50,11 +50,7 @@ impl Geometry {
 
     /// The geometry of a saved memory file. Returns `None` if its sizes are invalid, or its handles cannot address the
     /// memory limit.
-    pub(in crate::store) fn saved(
-        memory_limit: u64,
-        page_shift: u32,
-        grain_shift: u32,
-    ) -> Option<Self> {
+    pub(crate) fn saved(memory_limit: u64, page_shift: u32, grain_shift: u32) -> Option<Self> {
         let is_valid = (PAGE_SHIFT_MIN..=PAGE_SHIFT_MAX).contains(&page_shift)
             && (2..=page_shift).contains(&grain_shift)
             && (memory_limit >> grain_shift) < 1 << 32;
@@ -73,17 +69,17 @@ impl Geometry {
 
     /// Whether the memory of a single page can be returned to the system. False for a memory file whose pages are
     /// smaller than those of the running kernel.
-    pub(in crate::store) fn can_discard(&self) -> bool {
+    pub(crate) fn can_discard(&self) -> bool {
         1 << self.page_shift >= kernel_page_size()
     }
 
     /// Converts a count of 64 KiB pages into a count of actual pages that covers at least as many bytes.
-    pub(in crate::store) fn scaled(&self, count: u32) -> u32 {
+    pub(crate) fn scaled(&self, count: u32) -> u32 {
         count << 16_u32.saturating_sub(self.page_shift)
     }
 }
 
-pub(in crate::store) fn shard_count(memory_limit: u64, workers: usize) -> usize {
+pub(crate) fn shard_count(memory_limit: u64, workers: usize) -> usize {
     let by_memory = usize::try_from(memory_limit / SHARD_MEMORY_MIN).unwrap_or(usize::MAX);
     let wanted = by_memory.clamp(1, workers.max(1) * SHARDS_PER_WORKER);
     // Round down to a power of two, so that no shard has less than its minimum.

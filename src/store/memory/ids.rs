@@ -10,20 +10,20 @@ use serde::{Deserialize, Serialize};
     Clone, Copy, Debug, Default, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize,
 )]
 #[serde(transparent)]
-pub(in crate::store) struct PageId(u32);
+pub(crate) struct PageId(u32);
 
 impl PageId {
     /// Page 0 is never lent to a shard, so its number can stand for "no page", as at the end of a list.
-    pub(in crate::store) const NONE: Self = Self(0);
+    pub(crate) const NONE: Self = Self(0);
 
     #[inline(always)]
-    pub(in crate::store) const fn new(number: u32) -> Self {
+    pub(crate) const fn new(number: u32) -> Self {
         Self(number)
     }
 
     /// The page number, for computing an address or for storing it in a page header.
     #[inline(always)]
-    pub(in crate::store) const fn number(self) -> u32 {
+    pub(crate) const fn number(self) -> u32 {
         self.0
     }
 
@@ -33,7 +33,7 @@ impl PageId {
     }
 
     #[inline(always)]
-    pub(in crate::store) const fn is_none(self) -> bool {
+    pub(crate) const fn is_none(self) -> bool {
         self.0 == 0
     }
 
@@ -53,13 +53,13 @@ impl fmt::Display for PageId {
 /// memcached's slab classes, which are coarser and have a `u8` as their id.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(transparent)]
-pub(in crate::store) struct ChunkClassId(u16);
+pub(crate) struct ChunkClassId(u16);
 
 impl ChunkClassId {
-    pub(in crate::store) const FIRST: Self = Self(0);
+    pub(crate) const FIRST: Self = Self(0);
 
     #[inline(always)]
-    pub(in crate::store) const fn new(number: u16) -> Self {
+    pub(crate) const fn new(number: u16) -> Self {
         Self(number)
     }
 
@@ -69,7 +69,7 @@ impl ChunkClassId {
     }
 
     /// The id after this one. After the last chunk class, that id belongs to no class.
-    pub(in crate::store) const fn next(self) -> Self {
+    pub(crate) const fn next(self) -> Self {
         Self(self.0 + 1)
     }
 
@@ -81,9 +81,9 @@ impl ChunkClassId {
 
 /// A range of consecutive chunk classes, which excludes `end`.
 #[derive(Clone, Debug, Default)]
-pub(in crate::store) struct ChunkClassIds {
-    pub(in crate::store) start: ChunkClassId,
-    pub(in crate::store) end: ChunkClassId,
+pub(crate) struct ChunkClassIds {
+    pub(crate) start: ChunkClassId,
+    pub(crate) end: ChunkClassId,
 }
 
 impl Iterator for ChunkClassIds {
@@ -116,19 +116,19 @@ impl DoubleEndedIterator for ChunkClassIds {
 
 /// A table with one entry per chunk class.
 #[derive(Clone, Debug)]
-pub(in crate::store) struct ByChunkClass<T>(Vec<T>);
+pub(crate) struct ByChunkClass<T>(Vec<T>);
 
 impl<T> ByChunkClass<T> {
     /// A table for the same chunk classes, in which every entry is `value`.
-    pub(in crate::store) fn with_each<U: Clone>(&self, value: U) -> ByChunkClass<U> {
+    pub(crate) fn with_each<U: Clone>(&self, value: U) -> ByChunkClass<U> {
         ByChunkClass(vec![value; self.0.len()])
     }
 
-    pub(in crate::store) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
-    pub(in crate::store) fn ids(&self) -> ChunkClassIds {
+    pub(crate) fn ids(&self) -> ChunkClassIds {
         ChunkClassIds {
             start: ChunkClassId::FIRST,
             end: ChunkClassId(u16::try_from(self.0.len()).unwrap_or(u16::MAX)),
@@ -136,12 +136,12 @@ impl<T> ByChunkClass<T> {
     }
 
     /// Whether `id` is one of the chunk classes. An id from a saved file may not be.
-    pub(in crate::store) fn has(&self, id: ChunkClassId) -> bool {
+    pub(crate) fn has(&self, id: ChunkClassId) -> bool {
         usize::from(id.0) < self.0.len()
     }
 
     /// The chunk class after `id`, or the first one after the last.
-    pub(in crate::store) fn next_wrapping(&self, id: ChunkClassId) -> ChunkClassId {
+    pub(crate) fn next_wrapping(&self, id: ChunkClassId) -> ChunkClassId {
         if self.has(id.next()) {
             id.next()
         } else {
@@ -149,11 +149,11 @@ impl<T> ByChunkClass<T> {
         }
     }
 
-    pub(in crate::store) fn iter(&self) -> std::slice::Iter<'_, T> {
+    pub(crate) fn iter(&self) -> std::slice::Iter<'_, T> {
         self.0.iter()
     }
 
-    pub(in crate::store) fn iter_mut(&mut self) -> std::slice::IterMut<'_, T> {
+    pub(crate) fn iter_mut(&mut self) -> std::slice::IterMut<'_, T> {
         self.0.iter_mut()
     }
 }

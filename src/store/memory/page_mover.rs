@@ -81,7 +81,7 @@ struct Evacuation {
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::store) enum PageTarget {
+pub(crate) enum PageTarget {
     /// The page goes to the first request that needs one.
     Request,
     Pool,
@@ -89,22 +89,22 @@ pub(in crate::store) enum PageTarget {
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::store) struct EvacuationPurpose {
-    pub(in crate::store) to: PageTarget,
+pub(crate) struct EvacuationPurpose {
+    pub(crate) to: PageTarget,
     /// Emptying the page is cancelled at an item that can neither move to a free chunk nor be evicted.
-    pub(in crate::store) evict: Evict,
+    pub(crate) evict: Evict,
 }
 
 impl EvacuationPurpose {
     /// A request needs memory.
-    pub(in crate::store) const NEED: Self = Self {
+    pub(crate) const NEED: Self = Self {
         to: PageTarget::Request,
         evict: Evict::Old,
     };
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::store) enum EvacuationStep {
+pub(crate) enum EvacuationStep {
     /// This page is free and in no chunk class.
     Emptied(PageId),
     /// The page was given to [`EvacuationPurpose::to`].
@@ -117,7 +117,7 @@ pub(in crate::store) enum EvacuationStep {
 
 /// The state of the page mover of one shard.
 #[derive(Debug, Default)]
-pub(in crate::store) struct PageMover {
+pub(crate) struct PageMover {
     /// A chunk class that can probably give up a page without evicting anything. This hint is updated when a chunk is
     /// freed.
     spare_chunk_class: Option<ChunkClassId>,
@@ -132,56 +132,56 @@ pub(in crate::store) struct PageMover {
 impl PageMover {
     /// Records that a chunk class has enough free chunks to give up a page.
     #[inline]
-    pub(in crate::store) fn record_spare(&mut self, chunk_class: ChunkClassId) {
+    pub(crate) fn record_spare(&mut self, chunk_class: ChunkClassId) {
         self.spare_chunk_class = Some(chunk_class);
     }
 
     /// The chunk class of the page that is being emptied.
-    pub(in crate::store) fn evacuated_chunk_class(&self) -> Option<ChunkClassId> {
+    pub(crate) fn evacuated_chunk_class(&self) -> Option<ChunkClassId> {
         self.evacuation.map(|evacuation| evacuation.chunk_class)
     }
 
     /// Whether a page is reserved for the retry of a request that ran out of memory.
     #[inline]
-    pub(in crate::store) fn has_held_page(&self) -> bool {
+    pub(crate) fn has_held_page(&self) -> bool {
         !self.held_pages.is_empty()
     }
 
-    pub(in crate::store) fn held_page_count(&self) -> usize {
+    pub(crate) fn held_page_count(&self) -> usize {
         self.held_pages.len()
     }
 
     /// Reserves a free page of this shard for the next request that needs one.
-    pub(in crate::store) fn hold(&mut self, page: PageId) {
+    pub(crate) fn hold(&mut self, page: PageId) {
         self.held_pages.push(page);
     }
 
     /// Takes a page that is reserved for the retry of a request that ran out of memory.
     #[inline]
-    pub(in crate::store) fn take_held_page(&mut self) -> Option<PageId> {
+    pub(crate) fn take_held_page(&mut self) -> Option<PageId> {
         self.held_pages.pop()
     }
 
     /// Allows another attempt at the last page that could not be emptied. Must be called once a second.
-    pub(in crate::store) fn begin_second(&mut self) {
+    pub(crate) fn begin_second(&mut self) {
         self.stuck_page = PageId::NONE;
     }
 }
 
 impl Shard {
-    pub(in crate::store) fn is_evacuating(&self) -> bool {
+    pub(crate) fn is_evacuating(&self) -> bool {
         self.mover.evacuation.is_some()
     }
 
     #[cfg(any(test, fuzzing))]
-    pub(in crate::store) fn evacuated_page(&self) -> Option<PageId> {
+    pub(crate) fn evacuated_page(&self) -> Option<PageId> {
         self.mover
             .evacuation
             .map(|evacuation| evacuation.chunks.page())
     }
 
     /// Whether a page will be free soon, so that this chunk class should wait for it instead of evicting.
-    pub(in crate::store) fn is_worth_waiting_for(&self, chunk_class: ChunkClassId) -> bool {
+    pub(crate) fn is_worth_waiting_for(&self, chunk_class: ChunkClassId) -> bool {
         self.mover.evacuation.is_some_and(|evacuation| {
             evacuation.purpose.to == PageTarget::Request
                 && evacuation.chunk_class != chunk_class
@@ -191,7 +191,7 @@ impl Shard {
 
     /// Starts to empty a page. Fails and changes nothing if one of its items is being sent or uploaded, or if the last
     /// failed attempt was at this page.
-    pub(in crate::store) fn try_begin_evacuation(
+    pub(crate) fn try_begin_evacuation(
         &mut self,
         page: PageId,
         chunk_class: ChunkClassId,
@@ -217,7 +217,7 @@ impl Shard {
 
     /// Starts to empty a page of a chunk class that has spare chunks. The page's items move into those chunks, so
     /// nothing is evicted.
-    pub(in crate::store) fn try_evacuate_spare(&mut self, wanting: Option<ChunkClassId>) -> bool {
+    pub(crate) fn try_evacuate_spare(&mut self, wanting: Option<ChunkClassId>) -> bool {
         let Some(chunk_class) = self.mover.spare_chunk_class else {
             return false;
         };
@@ -231,7 +231,7 @@ impl Shard {
     }
 
     /// Starts to empty a page of a chunk class: the page that holds its oldest item, or else any page that is not busy.
-    pub(in crate::store) fn try_evacuate_from(
+    pub(crate) fn try_evacuate_from(
         &mut self,
         victim: ChunkClassId,
         purpose: EvacuationPurpose,
@@ -257,7 +257,7 @@ impl Shard {
     }
 
     /// Starts to empty the emptiest page of a chunk class. Evicts nothing.
-    pub(in crate::store) fn try_evacuate_emptiest(
+    pub(crate) fn try_evacuate_emptiest(
         &mut self,
         chunk_class: ChunkClassId,
         to: PageTarget,
@@ -294,7 +294,7 @@ impl Shard {
     }
 
     /// Continues to empty the current page: moves items to other pages, or evicts them.
-    pub(in crate::store) fn evacuation_step(&mut self, now: Now) -> EvacuationStep {
+    pub(crate) fn evacuation_step(&mut self, now: Now) -> EvacuationStep {
         let Some(mut evacuation) = self.mover.evacuation else {
             return EvacuationStep::Idle;
         };
@@ -365,7 +365,7 @@ impl Shard {
     }
 
     /// Gives up on emptying the current page. The page stays in its chunk class.
-    pub(in crate::store) fn cancel_evacuation(&mut self) {
+    pub(crate) fn cancel_evacuation(&mut self) {
         if let Some(evacuation) = self.mover.evacuation.take() {
             self.mover.stuck_page = evacuation.chunks.page();
             self.slabs
@@ -374,14 +374,14 @@ impl Shard {
     }
 
     /// The chunks of a page that are in use.
-    pub(in crate::store) fn used_chunks(&self, page: PageId) -> impl Iterator<Item = ItemHandle> {
+    pub(crate) fn used_chunks(&self, page: PageId) -> impl Iterator<Item = ItemHandle> {
         let mut chunks = self.slabs.chunks_of(&self.memory, page);
         std::iter::from_fn(move || chunks.next(&self.memory))
             .filter(|handle| item::kind_of(self.memory.chunk_header(*handle)) != ChunkKind::Free)
     }
 
     /// The item that a chunk belongs to.
-    pub(in crate::store) fn head_of_chunk(&self, handle: ItemHandle) -> ItemHandle {
+    pub(crate) fn head_of_chunk(&self, handle: ItemHandle) -> ItemHandle {
         let header = self.memory.chunk_header(handle);
         match item::kind_of(header) {
             ChunkKind::Continuation => item::continuation_head(header),
@@ -506,7 +506,7 @@ impl Shard {
     }
 
     /// Copies an item to a free chunk in another page. False if there is none.
-    pub(in crate::store) fn try_relocate_item(
+    pub(crate) fn try_relocate_item(
         &mut self,
         from: ItemHandle,
         chunk_class: ChunkClassId,
@@ -575,7 +575,7 @@ impl Shard {
     }
 
     /// Gives the page to the pool if this step has emptied it.
-    pub(in crate::store) fn give_emptied(&mut self, step: EvacuationStep) -> EvacuationStep {
+    pub(crate) fn give_emptied(&mut self, step: EvacuationStep) -> EvacuationStep {
         if let EvacuationStep::Emptied(page) = step {
             self.common.pool.give(&mut self.memory, page);
         }
@@ -583,7 +583,7 @@ impl Shard {
     }
 
     /// Runs one step of freeing a page of any chunk class. After `Emptied`, the page still belongs to the shard.
-    pub(in crate::store) fn evacuate_any_page(&mut self, evict: Evict, now: Now) -> EvacuationStep {
+    pub(crate) fn evacuate_any_page(&mut self, evict: Evict, now: Now) -> EvacuationStep {
         let sweeps = evict == Evict::Old && self.spares_recent_items(evict);
         let has_victims = evict != Evict::No && !(sweeps && self.has_only_recent_items());
         let purpose = EvacuationPurpose {
@@ -616,7 +616,7 @@ impl Shard {
 
     /// Cleans up after requests: releases the pages that are still reserved for a retry, and continues to empty a page
     /// that a request has left unfinished.
-    pub(in crate::store) fn tidy(&mut self, now: Now) -> Progress {
+    pub(crate) fn tidy(&mut self, now: Now) -> Progress {
         let held = std::mem::take(&mut self.mover.held_pages);
         self.common.pool.give_batch(&mut self.memory, &held);
         let step = self.evacuation_step(now);

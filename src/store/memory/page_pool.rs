@@ -24,16 +24,16 @@ const AHEAD_SHARE: u32 = 8;
 const FLASH_RESERVE_SHARE: u32 = 32;
 
 /// Pages that may be lent above the limit, see `overdraft.rs`.
-pub(in crate::store) const OVERDRAFT_PAGES: u32 = 8;
+pub(crate) const OVERDRAFT_PAGES: u32 = 8;
 
 /// Maximum number of pages that change their owner under one lock. With the smallest pages, this is 1 MiB.
 const BATCH_PAGES_MAX: usize = 64;
 
 /// Pages that are taken from the pool, or returned to it, together.
-pub(in crate::store) type PageBatch = ArrayVec<PageId, BATCH_PAGES_MAX>;
+pub(crate) type PageBatch = ArrayVec<PageId, BATCH_PAGES_MAX>;
 
 #[derive(Debug)]
-pub(in crate::store) struct Pool {
+pub(crate) struct Pool {
     arena: Arc<Arena>,
     lists: CacheAligned<Mutex<PageLists>>,
     /// The number of lent pages in the low half, and of warm pages in the high half. They share a word so that their
@@ -49,7 +49,7 @@ pub(in crate::store) struct Pool {
 /// above its limit.
 #[derive(Debug)]
 #[must_use = "the page is lost unless a shard or the pool takes it"]
-pub(in crate::store) struct PageInTransit(PageId);
+pub(crate) struct PageInTransit(PageId);
 
 /// Gives a frequently written value cache lines of its own, away from the fields that every request reads.
 #[derive(Debug)]
@@ -110,16 +110,16 @@ struct PageLists {
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::store) struct PoolState {
-    pub(in crate::store) lent: u32,
+pub(crate) struct PoolState {
+    pub(crate) lent: u32,
     /// Free pages that were lent before and are backed by memory.
-    pub(in crate::store) warm: u32,
-    pub(in crate::store) limit: u32,
+    pub(crate) warm: u32,
+    pub(crate) limit: u32,
 }
 
 impl Pool {
     /// `limit` is in pages and includes page 0.
-    pub(in crate::store) fn new(arena: Arc<Arena>, limit: u32, shard_count: usize) -> Self {
+    pub(crate) fn new(arena: Arc<Arena>, limit: u32, shard_count: usize) -> Self {
         Self {
             arena,
             lists: CacheAligned(Mutex::new(PageLists {
@@ -149,7 +149,7 @@ impl Pool {
 
     /// Lends the pages of a restored memory file to their shards. Must run before any other page is lent. Returns false
     /// if `owners` is invalid.
-    pub(in crate::store) fn try_lend_restored_pages(
+    pub(crate) fn try_lend_restored_pages(
         &self,
         shards: &mut [ShardMemory],
         owners: &[(PageId, usize)],
@@ -182,7 +182,7 @@ impl Pool {
 
     /// Lends a page to a shard. Returns `None` at the memory limit.
     #[inline]
-    pub(in crate::store) fn take(&self, memory: &mut ShardMemory) -> Option<PageId> {
+    pub(crate) fn take(&self, memory: &mut ShardMemory) -> Option<PageId> {
         if self.is_exhausted() {
             return None;
         }
@@ -190,7 +190,7 @@ impl Pool {
     }
 
     /// Lends up to `count` pages to a shard under one lock, as far as the memory limit allows.
-    pub(in crate::store) fn take_batch(&self, memory: &mut ShardMemory, count: usize) -> PageBatch {
+    pub(crate) fn take_batch(&self, memory: &mut ShardMemory, count: usize) -> PageBatch {
         if self.is_exhausted() {
             return PageBatch::new();
         }
@@ -214,7 +214,7 @@ impl Pool {
     }
 
     /// Like [`Self::take`], but may exceed the limit by up to [`OVERDRAFT_PAGES`] pages.
-    pub(in crate::store) fn take_above_limit(&self, memory: &mut ShardMemory) -> Option<PageId> {
+    pub(crate) fn take_above_limit(&self, memory: &mut ShardMemory) -> Option<PageId> {
         let mut state = self.lock();
         if state.lent >= state.limit.saturating_add(OVERDRAFT_PAGES) {
             return None;
@@ -247,24 +247,20 @@ impl Pool {
     }
 
     /// Takes a free page from a shard, for [`Self::receive`] or [`Self::retire`].
-    pub(in crate::store) fn send(&self, memory: &mut ShardMemory, page: PageId) -> PageInTransit {
+    pub(crate) fn send(&self, memory: &mut ShardMemory, page: PageId) -> PageInTransit {
         memory.give(page);
         self.lent_to[memory.shard_number()].fetch_sub(1, Ordering::Relaxed);
         PageInTransit(page)
     }
 
     /// Lends a page to a shard, regardless of the limit.
-    pub(in crate::store) fn receive(
-        &self,
-        memory: &mut ShardMemory,
-        page: PageInTransit,
-    ) -> PageId {
+    pub(crate) fn receive(&self, memory: &mut ShardMemory, page: PageInTransit) -> PageId {
         self.assign(memory, page.0);
         page.0
     }
 
     /// Like [`Self::give`], for a page that has already left its shard.
-    pub(in crate::store) fn retire(&self, page: PageInTransit) {
+    pub(crate) fn retire(&self, page: PageInTransit) {
         self.lock().take_back(page);
     }
 
@@ -289,12 +285,12 @@ impl Pool {
 
     /// Takes a page back from a shard. If the pool is above the limit, the page's memory will be returned to the
     /// system.
-    pub(in crate::store) fn give(&self, memory: &mut ShardMemory, page: PageId) {
+    pub(crate) fn give(&self, memory: &mut ShardMemory, page: PageId) {
         self.give_batch(memory, &[page]);
     }
 
     /// Like [`Self::give`], for several pages under one lock.
-    pub(in crate::store) fn give_batch(&self, memory: &mut ShardMemory, pages: &[PageId]) {
+    pub(crate) fn give_batch(&self, memory: &mut ShardMemory, pages: &[PageId]) {
         if pages.is_empty() {
             return;
         }
@@ -305,7 +301,7 @@ impl Pool {
     }
 
     /// Returns the memory of an index page to the system, and stops counting the page as lent.
-    pub(in crate::store) fn suspend_index_page(&self, memory: &mut ShardMemory, page: PageId) {
+    pub(crate) fn suspend_index_page(&self, memory: &mut ShardMemory, page: PageId) {
         self.arena.discard_index_page(page);
         self.lent_to[memory.shard_number()].fetch_sub(1, Ordering::Relaxed);
         self.lock().count_return();
@@ -313,7 +309,7 @@ impl Pool {
 
     /// Lends a suspended index page to its shard again, in exchange for a free page of that shard. Returns false if the
     /// memory file has no space for it.
-    pub(in crate::store) fn try_resume_index_page(
+    pub(crate) fn try_resume_index_page(
         &self,
         memory: &mut ShardMemory,
         suspended: PageId,
@@ -328,23 +324,23 @@ impl Pool {
     }
 
     /// The number of pages that a shard has, for items and for its index.
-    pub(in crate::store) fn lent_to(&self, shard: usize) -> u32 {
+    pub(crate) fn lent_to(&self, shard: usize) -> u32 {
         self.lent_to[shard].load(Ordering::Relaxed)
     }
 
     /// The number of pages that each shard would have in a full store if all had the same.
-    pub(in crate::store) fn fair_share(&self) -> u32 {
+    pub(crate) fn fair_share(&self) -> u32 {
         self.state().limit >> self.lent_to.len().ilog2()
     }
 
     /// The pages that hold items, each with the number of its shard. They can change their owner at any time.
-    pub(in crate::store) fn data_pages(&self) -> impl Iterator<Item = (PageId, usize)> {
+    pub(crate) fn data_pages(&self) -> impl Iterator<Item = (PageId, usize)> {
         let pages = (1..self.lock().fresh.number()).map(PageId::new);
         pages.filter_map(|page| Some((page, self.arena.shard_of_data_page(page)?)))
     }
 
     /// A page in which this shard has items, with its chunk class. `draw` returns a random number below its argument.
-    pub(in crate::store) fn random_data_page(
+    pub(crate) fn random_data_page(
         &self,
         memory: &ShardMemory,
         draw: impl FnOnce(u32) -> u32,
@@ -357,14 +353,14 @@ impl Pool {
 
     /// Sets the limit in pages. Maintenance takes any excess pages back from the shards and calls
     /// [`Self::discard_some`].
-    pub(in crate::store) fn set_limit(&self, limit: u32) {
+    pub(crate) fn set_limit(&self, limit: u32) {
         let mut state = self.lock();
         state.limit = lendable(limit);
         self.limit.store(state.limit, Ordering::Relaxed);
     }
 
     /// Returns the memory of at most `step` excess pages to the system.
-    pub(in crate::store) fn discard_some(&self, step: u32) -> Progress {
+    pub(crate) fn discard_some(&self, step: u32) -> Progress {
         for _ in 0..step {
             // Do not hold the lock during the system call.
             let page = {
@@ -387,7 +383,7 @@ impl Pool {
 
     /// Like [`Self::set_limit`], but in bytes. Returns false if the limit exceeds the reserved address space or the
     /// host's commit limit, or if the excess memory cannot be returned to the system.
-    pub(in crate::store) fn try_set_limit_bytes(&self, bytes: u64) -> bool {
+    pub(crate) fn try_set_limit_bytes(&self, bytes: u64) -> bool {
         let geometry = self.arena.geometry();
         let limit = u32::try_from(bytes >> geometry.page_shift).unwrap_or(u32::MAX);
         let is_possible = limit < geometry.page_count
@@ -399,29 +395,29 @@ impl Pool {
         is_possible
     }
 
-    pub(in crate::store) fn geometry(&self) -> Geometry {
+    pub(crate) fn geometry(&self) -> Geometry {
         self.arena.geometry()
     }
 
-    pub(in crate::store) fn page_size(&self) -> u64 {
+    pub(crate) fn page_size(&self) -> u64 {
         self.arena.page_size() as u64
     }
 
     /// Whether the pool is nearly exhausted. The threshold is twice the reserve of free pages that a flash tier keeps,
     /// so that it is also reached with a flash tier.
-    pub(in crate::store) fn is_nearly_full(&self) -> bool {
+    pub(crate) fn is_nearly_full(&self) -> bool {
         let state = self.state();
         state.lent + 2 * state.limit / FLASH_RESERVE_SHARE >= state.limit
     }
 
     /// Whether the free pages are down to the reserve that the flash tier keeps for new items.
-    pub(in crate::store) fn is_short(&self) -> bool {
+    pub(crate) fn is_short(&self) -> bool {
         let state = self.state();
         state.lent + state.limit / FLASH_RESERVE_SHARE >= state.limit
     }
 
     /// Pages lent above the limit that must be taken back.
-    pub(in crate::store) fn excess(&self) -> u32 {
+    pub(crate) fn excess(&self) -> u32 {
         let state = self.lock();
         state
             .lent
@@ -431,7 +427,7 @@ impl Pool {
     /// The published page counts. Takes no lock.
     #[inline]
     #[expect(clippy::cast_possible_truncation, reason = "the low half is wanted")]
-    pub(in crate::store) fn state(&self) -> PoolState {
+    pub(crate) fn state(&self) -> PoolState {
         let counts = self.counts.0.load(Ordering::Relaxed);
         PoolState {
             lent: counts as u32,
@@ -441,13 +437,13 @@ impl Pool {
     }
 
     /// Decays the count of recently used pages, which determines how many are prefaulted. Must be called once a second.
-    pub(in crate::store) fn begin_second(&self) {
+    pub(crate) fn begin_second(&self) {
         self.lock().recent /= 2;
     }
 
     /// Keeps `count` free pages prefaulted, so that workers take no page faults. While the store grows, keeps as many
     /// as it consumed in the last few seconds. Prefaults at most `step` pages per call.
-    pub(in crate::store) fn warm_up(&self, count: u32, step: u32) -> Progress {
+    pub(crate) fn warm_up(&self, count: u32, step: u32) -> Progress {
         for _ in 0..step {
             // Do not hold the lock during the system call.
             match self.reserve_ahead(count) {

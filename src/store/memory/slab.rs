@@ -25,7 +25,7 @@ use crate::time::Expiry;
 
 const USED: usize = 0;
 const FREE: usize = 4;
-pub(in crate::store) const FRESH: usize = 8;
+pub(crate) const FRESH: usize = 8;
 const EXPIRY: usize = 12;
 const PARTIAL_NEXT: usize = 16;
 const PARTIAL_PREV: usize = 20;
@@ -39,21 +39,21 @@ const PREFETCHED_CHUNKS_MAX: usize = 8;
 const CLOSED: u32 = 2;
 
 /// Value of `EXPIRY` if no item of the page expires.
-pub(in crate::store) const NO_EXPIRY: Uptime = Uptime::MAX;
+pub(crate) const NO_EXPIRY: Uptime = Uptime::MAX;
 
 /// The pages of one chunk class.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::store) struct ChunkClassPages {
+pub(crate) struct ChunkClassPages {
     chunk_size: usize,
     partial: PageId,
     /// The newest page. The older ones are linked through their headers.
     first: PageId,
     last: PageId,
-    pub(in crate::store) pages: u32,
+    pub(crate) pages: u32,
     /// Chunks in use.
-    pub(in crate::store) used: u64,
+    pub(crate) used: u64,
     /// Chunks per page.
-    pub(in crate::store) capacity: u32,
+    pub(crate) capacity: u32,
     /// Free chunks of the page that is being emptied. They must not be used.
     closed_free: u32,
 }
@@ -79,14 +79,14 @@ impl ChunkClassPages {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::store) struct KindCounts {
-    pub(in crate::store) linked: u32,
-    pub(in crate::store) continuations: u32,
+pub(crate) struct KindCounts {
+    pub(crate) linked: u32,
+    pub(crate) continuations: u32,
 }
 
 /// All pages of a shard that hold items.
 #[derive(Debug)]
-pub(in crate::store) struct Slabs {
+pub(crate) struct Slabs {
     chunk_classes: ByChunkClass<ChunkClassPages>,
     /// A lower bound on the expiry of all items, so that the expiry scan can skip the whole shard.
     earliest_expiry: Uptime,
@@ -118,10 +118,7 @@ fn narrow(offset: usize) -> u32 {
 }
 
 impl Slabs {
-    pub(in crate::store) fn new(
-        chunk_sizes: impl Iterator<Item = usize>,
-        page_size: usize,
-    ) -> Self {
+    pub(crate) fn new(chunk_sizes: impl Iterator<Item = usize>, page_size: usize) -> Self {
         Self {
             chunk_classes: chunk_sizes
                 .map(|chunk_size| ChunkClassPages {
@@ -135,12 +132,12 @@ impl Slabs {
         }
     }
 
-    pub(in crate::store) fn chunk_class(&self, chunk_class: ChunkClassId) -> &ChunkClassPages {
+    pub(crate) fn chunk_class(&self, chunk_class: ChunkClassId) -> &ChunkClassPages {
         &self.chunk_classes[chunk_class]
     }
 
     /// The number of free chunks, excluding those of a page that is being emptied.
-    pub(in crate::store) fn free_chunks(&self, chunk_class: ChunkClassId) -> u64 {
+    pub(crate) fn free_chunks(&self, chunk_class: ChunkClassId) -> u64 {
         let chunk_class = self.chunk_class(chunk_class);
         u64::from(chunk_class.pages) * u64::from(chunk_class.capacity)
             - chunk_class.used
@@ -148,15 +145,12 @@ impl Slabs {
     }
 
     #[inline]
-    pub(in crate::store) fn chunk_class_of(
-        memory: &ShardMemory,
-        handle: ItemHandle,
-    ) -> ChunkClassId {
+    pub(crate) fn chunk_class_of(memory: &ShardMemory, handle: ItemHandle) -> ChunkClassId {
         memory.chunk_class(memory.arena().page_of(handle))
     }
 
     /// Takes a free chunk. The caller must write its header at once.
-    pub(in crate::store) fn allocate(
+    pub(crate) fn allocate(
         &mut self,
         memory: &mut ShardMemory,
         chunk_class: ChunkClassId,
@@ -199,7 +193,7 @@ impl Slabs {
 
     /// Prefetches the headers of a page and of its first chunks. The chunks of a value are usually in a few pages, and
     /// following their links would otherwise take one cache miss after another.
-    pub(in crate::store) fn prefetch_page(
+    pub(crate) fn prefetch_page(
         &self,
         memory: &ShardMemory,
         page: PageId,
@@ -218,7 +212,7 @@ impl Slabs {
     }
 
     /// [`Self::prefetch_page`] for the page of the next allocation.
-    pub(in crate::store) fn prefetch_next(&self, memory: &ShardMemory, chunk_class: ChunkClassId) {
+    pub(crate) fn prefetch_next(&self, memory: &ShardMemory, chunk_class: ChunkClassId) {
         let page = self.chunk_class(chunk_class).partial;
         if !page.is_none() {
             self.prefetch_page(memory, page, chunk_class);
@@ -226,11 +220,7 @@ impl Slabs {
     }
 
     /// Frees a chunk. Returns its page if that is empty now.
-    pub(in crate::store) fn free(
-        &mut self,
-        memory: &mut ShardMemory,
-        handle: ItemHandle,
-    ) -> Option<PageId> {
+    pub(crate) fn free(&mut self, memory: &mut ShardMemory, handle: ItemHandle) -> Option<PageId> {
         let arena = memory.arena();
         let page = arena.page_of(handle);
         let offset = arena.offset_of(handle);
@@ -259,7 +249,7 @@ impl Slabs {
     }
 
     /// Prepares a page for a chunk class. `memory` must own it.
-    pub(in crate::store) fn add_page(
+    pub(crate) fn add_page(
         &mut self,
         memory: &mut ShardMemory,
         chunk_class: ChunkClassId,
@@ -292,7 +282,7 @@ impl Slabs {
     /// Restores a page from the previous process: counts its chunks by kind, and rebuilds the header and the free list.
     /// Only the word at `fresh_at` is read from the old header. Returns `None` if the page is not valid for this chunk
     /// class.
-    pub(in crate::store) fn adopt_page(
+    pub(crate) fn adopt_page(
         &mut self,
         memory: &mut ShardMemory,
         chunk_class: ChunkClassId,
@@ -345,7 +335,7 @@ impl Slabs {
 
     /// Whether a handle points to a chunk of this chunk class that is in use or has been used before. The handle may be
     /// untrusted or stale.
-    pub(in crate::store) fn is_chunk(
+    pub(crate) fn is_chunk(
         &self,
         memory: &ShardMemory,
         handle: ItemHandle,
@@ -366,7 +356,7 @@ impl Slabs {
     }
 
     /// Removes a page with its chunks from its chunk class.
-    pub(in crate::store) fn remove_page(&mut self, memory: &mut ShardMemory, page: PageId) {
+    pub(crate) fn remove_page(&mut self, memory: &mut ShardMemory, page: PageId) {
         if field(memory, page, LISTED) != 0 {
             self.unlist(memory, page);
         }
@@ -389,7 +379,7 @@ impl Slabs {
     }
 
     /// Stops allocation from a page that is about to be emptied. Only one page is closed at a time.
-    pub(in crate::store) fn close_page(&mut self, memory: &mut ShardMemory, page: PageId) {
+    pub(crate) fn close_page(&mut self, memory: &mut ShardMemory, page: PageId) {
         if field(memory, page, LISTED) != 0 {
             self.unlist(memory, page);
         }
@@ -400,12 +390,12 @@ impl Slabs {
         list.closed_free = list.capacity - field(memory, page, USED);
     }
 
-    pub(in crate::store) fn is_closed(&self, memory: &ShardMemory, page: PageId) -> bool {
+    pub(crate) fn is_closed(&self, memory: &ShardMemory, page: PageId) -> bool {
         field(memory, page, LISTED) == CLOSED
     }
 
     /// Makes the free chunks of a closed page available again.
-    pub(in crate::store) fn reopen_page(&mut self, memory: &mut ShardMemory, page: PageId) {
+    pub(crate) fn reopen_page(&mut self, memory: &mut ShardMemory, page: PageId) {
         let list = &mut self.chunk_classes[memory.chunk_class(page)];
         list.closed_free = 0;
         let full = field(memory, page, USED) == list.capacity;
@@ -416,52 +406,48 @@ impl Slabs {
     }
 
     /// Removes a closed and empty page from its chunk class.
-    pub(in crate::store) fn remove_closed_page(&mut self, memory: &mut ShardMemory, page: PageId) {
+    pub(crate) fn remove_closed_page(&mut self, memory: &mut ShardMemory, page: PageId) {
         self.chunk_classes[memory.chunk_class(page)].closed_free = 0;
         set_field(memory, page, LISTED, 0);
         self.remove_page(memory, page);
     }
 
     /// The oldest page of a chunk class, or [`PageId::NONE`] if it has none.
-    pub(in crate::store) fn oldest_page(&self, chunk_class: ChunkClassId) -> PageId {
+    pub(crate) fn oldest_page(&self, chunk_class: ChunkClassId) -> PageId {
         self.chunk_class(chunk_class).last
     }
 
     /// The newest page of a chunk class, or [`PageId::NONE`] if it has none.
-    pub(in crate::store) fn newest_page(&self, chunk_class: ChunkClassId) -> PageId {
+    pub(crate) fn newest_page(&self, chunk_class: ChunkClassId) -> PageId {
         self.chunk_class(chunk_class).first
     }
 
     /// The next older page of the same chunk class, or [`PageId::NONE`] at the end.
-    pub(in crate::store) fn older_page(memory: &ShardMemory, page: PageId) -> PageId {
+    pub(crate) fn older_page(memory: &ShardMemory, page: PageId) -> PageId {
         link(memory, page, PAGE_NEXT)
     }
 
     /// The next newer page of the same chunk class, or [`PageId::NONE`] at the end.
-    pub(in crate::store) fn newer_page(memory: &ShardMemory, page: PageId) -> PageId {
+    pub(crate) fn newer_page(memory: &ShardMemory, page: PageId) -> PageId {
         link(memory, page, PAGE_PREV)
     }
 
     /// Chunks in use.
-    pub(in crate::store) fn used_in(memory: &ShardMemory, page: PageId) -> u32 {
+    pub(crate) fn used_in(memory: &ShardMemory, page: PageId) -> u32 {
         field(memory, page, USED)
     }
 
     /// A lower bound on the expiry of the items in a page.
-    pub(in crate::store) fn earliest_expiry(memory: &ShardMemory, page: PageId) -> Uptime {
+    pub(crate) fn earliest_expiry(memory: &ShardMemory, page: PageId) -> Uptime {
         Uptime::at(field(memory, page, EXPIRY))
     }
 
-    pub(in crate::store) fn set_earliest_expiry(
-        memory: &mut ShardMemory,
-        page: PageId,
-        time: Uptime,
-    ) {
+    pub(crate) fn set_earliest_expiry(memory: &mut ShardMemory, page: PageId, time: Uptime) {
         set_field(memory, page, EXPIRY, time.seconds());
     }
 
     #[inline(always)]
-    pub(in crate::store) fn record_expiry(
+    pub(crate) fn record_expiry(
         &mut self,
         memory: &mut ShardMemory,
         handle: ItemHandle,
@@ -476,33 +462,29 @@ impl Slabs {
     }
 
     /// A lower bound on the expiry of all items. It is not valid during a pass of the expiry scan, which recomputes it.
-    pub(in crate::store) const fn shard_expiry(&self) -> Uptime {
+    pub(crate) const fn shard_expiry(&self) -> Uptime {
         self.earliest_expiry
     }
 
     #[inline]
-    pub(in crate::store) fn lower_shard_expiry(&mut self, time: Uptime) {
+    pub(crate) fn lower_shard_expiry(&mut self, time: Uptime) {
         self.earliest_expiry = self.earliest_expiry.min(time);
     }
 
     /// Must be called when the expiry scan starts a pass. The pass then lowers the bound for each page.
-    pub(in crate::store) fn reset_shard_expiry(&mut self) {
+    pub(crate) fn reset_shard_expiry(&mut self) {
         self.earliest_expiry = NO_EXPIRY;
     }
 
     #[inline]
-    pub(in crate::store) fn lower_earliest_expiry(
-        memory: &mut ShardMemory,
-        page: PageId,
-        time: Uptime,
-    ) {
+    pub(crate) fn lower_earliest_expiry(memory: &mut ShardMemory, page: PageId, time: Uptime) {
         if time < Self::earliest_expiry(memory, page) {
             set_field(memory, page, EXPIRY, time.seconds());
         }
     }
 
     /// The chunks of a page that were ever used.
-    pub(in crate::store) fn chunks_of(&self, memory: &ShardMemory, page: PageId) -> ChunksOf {
+    pub(crate) fn chunks_of(&self, memory: &ShardMemory, page: PageId) -> ChunksOf {
         let chunk_class = memory.chunk_class(page);
         ChunksOf {
             page,
@@ -541,7 +523,7 @@ impl Slabs {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct ChunksOf {
+pub(crate) struct ChunksOf {
     page: PageId,
     offset: usize,
     end: usize,
@@ -549,20 +531,20 @@ pub(in crate::store) struct ChunksOf {
 }
 
 impl ChunksOf {
-    pub(in crate::store) fn page(&self) -> PageId {
+    pub(crate) fn page(&self) -> PageId {
         self.page
     }
 
     /// Makes the iteration stop at the same chunk as `other`.
-    pub(in crate::store) fn end_with(&mut self, other: &Self) {
+    pub(crate) fn end_with(&mut self, other: &Self) {
         self.end = other.end;
     }
 
-    pub(in crate::store) fn skip(&mut self, count: usize) {
+    pub(crate) fn skip(&mut self, count: usize) {
         self.offset += count * self.step;
     }
 
-    pub(in crate::store) fn next(&mut self, memory: &ShardMemory) -> Option<ItemHandle> {
+    pub(crate) fn next(&mut self, memory: &ShardMemory) -> Option<ItemHandle> {
         if self.offset >= self.end {
             return None;
         }

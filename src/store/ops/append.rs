@@ -32,7 +32,7 @@ impl Shard {
     }
 
     /// The new item keeps the old one's client flags and expiry.
-    pub(in crate::store) fn append(
+    pub(crate) fn append(
         &mut self,
         key: &HashedKey<'_>,
         put: &Put,

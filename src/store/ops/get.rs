@@ -339,13 +339,13 @@ impl Store {
 impl Shard {
     /// Whether the item was flushed, or has expired and is not in its grace period.
     #[inline]
-    pub(in crate::store) fn is_dead(&self, header: &ItemHeader, chunk: &[u8], now: Now) -> bool {
+    pub(crate) fn is_dead(&self, header: &ItemHeader, chunk: &[u8], now: Now) -> bool {
         self.expiry_with_grace(header, chunk).is_past(now) || self.is_flushed(chunk)
     }
 
     /// The expiry of an item. Reads the chunk only if the item has an expiry.
     #[inline(always)]
-    pub(in crate::store) fn expiry_at(&self, handle: ItemHandle, header: &ItemHeader) -> Expiry {
+    pub(crate) fn expiry_at(&self, handle: ItemHandle, header: &ItemHeader) -> Expiry {
         if header.has_expiry() {
             header.expiry(self.memory.at(handle))
         } else {
@@ -355,7 +355,7 @@ impl Shard {
 
     /// Finds an item, which may have expired.
     #[inline(always)]
-    pub(in crate::store) fn find(&self, key: &[u8], hash: u64) -> Option<FoundItem> {
+    pub(crate) fn find(&self, key: &[u8], hash: u64) -> Option<FoundItem> {
         let memory = &self.memory;
         let mut found = None;
         let (slot, handle) = self.index.find(hash, |handle| {
@@ -415,11 +415,7 @@ impl Shard {
     /// Like [`Self::find_live_or_lost`], but also frees the item if its value was on a flash page that has been
     /// dropped.
     #[inline(always)]
-    pub(in crate::store) fn find_live(
-        &mut self,
-        key: &HashedKey<'_>,
-        now: Now,
-    ) -> Result<FoundItem, Miss> {
+    pub(crate) fn find_live(&mut self, key: &HashedKey<'_>, now: Now) -> Result<FoundItem, Miss> {
         let found = self.find_live_or_lost(key, now)?;
         let header = found.header;
         if header.has(State::ON_FLASH) && self.is_lost(found.handle, &header) {
@@ -432,18 +428,13 @@ impl Shard {
     /// Like [`Self::read_value`], but reads the header itself. The caller then need not pass its header by reference,
     /// and can keep it in registers.
     #[inline(never)]
-    pub(in crate::store) fn read_at(&self, handle: ItemHandle, out: &mut Vec<u8>) {
+    pub(crate) fn read_at(&self, handle: ItemHandle, out: &mut Vec<u8>) {
         self.read_value(handle, &ItemHeader::read(self.memory.at(handle)), out);
     }
 
     /// Appends the value to `out`, decompressing it if necessary. For an item on flash, appends its flash location
     /// instead.
-    pub(in crate::store) fn read_value(
-        &self,
-        handle: ItemHandle,
-        header: &ItemHeader,
-        out: &mut Vec<u8>,
-    ) {
+    pub(crate) fn read_value(&self, handle: ItemHandle, header: &ItemHeader, out: &mut Vec<u8>) {
         if !header.has(State::COMPRESSED) {
             self.read_all_stored(handle, out);
         } else if let Some(reader) = BlockReader::new(self, handle, header) {
@@ -482,7 +473,7 @@ impl Shard {
 
     /// Finds an item, creates it on a miss if requested, and records the access. On an error, nothing that a
     /// client can see has changed.
-    pub(in crate::store) fn fetch(
+    pub(crate) fn fetch(
         &mut self,
         key: &HashedKey<'_>,
         now: Now,
@@ -580,7 +571,7 @@ impl Shard {
 
     /// Records a hit. The first hit sets `FETCHED` and the second sets `ACTIVE`. With a single LRU queue, the
     /// first hit in each second moves the item to the head instead.
-    pub(in crate::store) fn bump(&mut self, handle: ItemHandle, header: &ItemHeader, now: Now) {
+    pub(crate) fn bump(&mut self, handle: ItemHandle, header: &ItemHeader, now: Now) {
         if !header.is(Flag::FETCHED) {
             let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
             self.eviction.record_first_hit(chunk_class);
@@ -627,7 +618,7 @@ impl Shard {
         }))
     }
 
-    pub(in crate::store) fn info(&self, handle: ItemHandle, now: Now) -> ItemInfo<'_> {
+    pub(crate) fn info(&self, handle: ItemHandle, now: Now) -> ItemInfo<'_> {
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
         let size = self.logical_size(&header, chunk);

@@ -31,7 +31,7 @@ use crate::store::slot::Exempt;
 
 /// Position of the next byte to read in a stored value.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct ReadPosition {
+pub(crate) struct ReadPosition {
     head: ItemHandle,
     /// The chunk with the next byte.
     chunk: ItemHandle,
@@ -41,7 +41,7 @@ pub(in crate::store) struct ReadPosition {
 }
 
 impl ReadPosition {
-    pub(in crate::store) fn at_start(head: ItemHandle, header: &ItemHeader) -> Self {
+    pub(crate) fn at_start(head: ItemHandle, header: &ItemHeader) -> Self {
         Self {
             head,
             chunk: head,
@@ -161,7 +161,7 @@ impl Shard {
         }
     }
 
-    pub(in crate::store) fn pin_at(&mut self, handle: ItemHandle) -> Pin {
+    pub(crate) fn pin_at(&mut self, handle: ItemHandle) -> Pin {
         let chunk = self.memory.at(handle);
         let pin = self.next_pin(ItemHeader::read(chunk).plain_size(chunk));
         self.pin_value(handle);
@@ -204,12 +204,7 @@ impl Shard {
     }
 
     /// Appends the next `size` bytes of a value to `out`, as they are stored. The value must not change between calls.
-    pub(in crate::store) fn read_stored(
-        &self,
-        position: &mut ReadPosition,
-        size: usize,
-        out: &mut Vec<u8>,
-    ) {
+    pub(crate) fn read_stored(&self, position: &mut ReadPosition, size: usize, out: &mut Vec<u8>) {
         out.reserve(size);
         let mut left = size;
         while left > 0 {
@@ -227,7 +222,7 @@ impl Shard {
         self.read_stored(&mut position, header.stored_size(chunk) as usize, out);
     }
 
-    pub(in crate::store) fn skip_stored(&self, position: &mut ReadPosition, size: usize) {
+    pub(crate) fn skip_stored(&self, position: &mut ReadPosition, size: usize) {
         let mut left = size;
         while left > 0 {
             left -= self.next_part(position, left).1.len();
@@ -250,11 +245,7 @@ impl Shard {
     }
 
     /// The continuation chunk that follows a chunk of an item, or `NONE` after the last one.
-    pub(in crate::store) fn next_continuation(
-        &self,
-        head: ItemHandle,
-        chunk: ItemHandle,
-    ) -> ItemHandle {
+    pub(crate) fn next_continuation(&self, head: ItemHandle, chunk: ItemHandle) -> ItemHandle {
         if chunk == head {
             let chunk = self.memory.at(head);
             ItemHeader::read(chunk).first_continuation(chunk)
@@ -300,7 +291,7 @@ impl Shard {
     }
 
     /// Releases a pin. If it was the item's last pin and the item has been replaced or deleted, frees the item.
-    pub(in crate::store) fn unpin(&mut self, id: usize) {
+    pub(crate) fn unpin(&mut self, id: usize) {
         let pins = &mut self.transfers.pins;
         pins[id].assert_not_lent();
         let head = pins.remove(id).head();

@@ -22,7 +22,7 @@ const DIGITS_MAX: usize = 20;
 
 /// The bytes to append or prepend.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) enum AppendedPart<'v> {
+pub(crate) enum AppendedPart<'v> {
     Bytes(&'v [u8]),
     /// Id of an upload.
     Uploaded(usize),
@@ -30,7 +30,7 @@ pub(in crate::store) enum AppendedPart<'v> {
 
 /// Result of checking a put against the stored item.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) enum PutDecision {
+pub(crate) enum PutDecision {
     Refuse(PutStatus),
     Store {
         /// Mark the new item stale, and keep the old item's expiry and recache token (`I` with an older cas).
@@ -123,7 +123,7 @@ impl Store {
 impl Shard {
     /// Stores a complete value. On an error, nothing has changed, and the caller must either free memory and
     /// retry, or call [`Self::put_failed`].
-    pub(in crate::store) fn put(
+    pub(crate) fn put(
         &mut self,
         key: &HashedKey<'_>,
         put: &Put,
@@ -136,7 +136,7 @@ impl Shard {
     /// Like [`Self::put`], but stores the compressed form in `compressed` if one is given and the shard accepts it.
     /// `evict` applies only to a value that is stored uncompressed, and not to an append or prepend.
     #[inline(always)]
-    pub(in crate::store) fn put_as(
+    pub(crate) fn put_as(
         &mut self,
         key: &HashedKey<'_>,
         put: &Put,
@@ -212,11 +212,7 @@ impl Shard {
 
     /// Checks the conditions of a put. They are the same for uploads.
     #[inline(always)]
-    pub(in crate::store) fn check_condition(
-        &self,
-        put: &Put,
-        old: Option<FoundItem>,
-    ) -> PutDecision {
+    pub(crate) fn check_condition(&self, put: &Put, old: Option<FoundItem>) -> PutDecision {
         use PutDecision::{Append, Refuse, Store};
         let appends = put.mode.appends();
         let Some(old) = old else {
@@ -252,7 +248,7 @@ impl Shard {
 
     /// Builds the reply to a failed put. With `drop_on_failure`, also deletes the old item that the client meant to
     /// overwrite.
-    pub(in crate::store) fn put_failed(
+    pub(crate) fn put_failed(
         &mut self,
         key: &HashedKey<'_>,
         put: &Put,
@@ -274,12 +270,7 @@ impl Shard {
         PutReply::rejected(status, value_size, class)
     }
 
-    pub(in crate::store) fn put_spec(
-        &self,
-        key: &HashedKey<'_>,
-        put: &Put,
-        value_size: u32,
-    ) -> ItemSpec {
+    pub(crate) fn put_spec(&self, key: &HashedKey<'_>, put: &Put, value_size: u32) -> ItemSpec {
         let appends = put.mode.appends();
         let expiry = match put.vivify {
             Some(expiry) if appends => expiry,
@@ -298,7 +289,7 @@ impl Shard {
         }
     }
 
-    pub(in crate::store) fn stored(&self, handle: ItemHandle, class: u8) -> PutReply {
+    pub(crate) fn stored(&self, handle: ItemHandle, class: u8) -> PutReply {
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
         PutReply {
@@ -310,7 +301,7 @@ impl Shard {
     }
 
     /// Whether the new item can overwrite the old one in its chunk.
-    pub(in crate::store) fn fits_in_place(
+    pub(crate) fn fits_in_place(
         &self,
         old: &FoundItem,
         spec: &ItemSpec,
@@ -321,7 +312,7 @@ impl Shard {
     }
 
     /// Whether the old item is in the chunk class and the queue that the new one needs.
-    pub(in crate::store) fn has_class_and_queue_for(
+    pub(crate) fn has_class_and_queue_for(
         &self,
         old: &FoundItem,
         spec: &ItemSpec,
@@ -337,7 +328,7 @@ impl Shard {
     /// Overwrites an item with another that has the same key. The item keeps its position in the LRU queue but is
     /// marked active, so that it is promoted instead of evicted when it reaches the tail.
     #[inline(always)]
-    pub(in crate::store) fn overwrite(
+    pub(crate) fn overwrite(
         &mut self,
         old: &FoundItem,
         spec: &ItemSpec,
@@ -364,7 +355,7 @@ impl Shard {
     }
 
     /// Stores the item that a fetch or an increment creates on a miss.
-    pub(in crate::store) fn create(
+    pub(crate) fn create(
         &mut self,
         key: &HashedKey<'_>,
         expiry: Expiry,
@@ -401,7 +392,7 @@ impl Shard {
     }
 
     /// Adds a detached item to index and queue. Frees it if there is no memory for the index.
-    pub(in crate::store) fn link_new(
+    pub(crate) fn link_new(
         &mut self,
         handle: ItemHandle,
         hash: u64,
@@ -423,7 +414,7 @@ impl Shard {
 
     /// Stores an item in a new chunk and replaces the old item. The allocation may have evicted the old item, so it is
     /// looked up again.
-    pub(in crate::store) fn store_over(
+    pub(crate) fn store_over(
         &mut self,
         spec: &ItemSpec,
         key: &[u8],
@@ -438,7 +429,7 @@ impl Shard {
     }
 
     /// Links a detached item in place of the current item with this key, if any.
-    pub(in crate::store) fn link_over(
+    pub(crate) fn link_over(
         &mut self,
         handle: ItemHandle,
         key: &[u8],
@@ -455,14 +446,14 @@ impl Shard {
     }
 
     /// Links a detached item in place of another one with the same key.
-    pub(in crate::store) fn replace(&mut self, old: &FoundItem, handle: ItemHandle, now: Now) {
+    pub(crate) fn replace(&mut self, old: &FoundItem, handle: ItemHandle, now: Now) {
         self.index.replace(old.slot, handle);
         self.unlink(old.handle);
         self.link(handle, now);
     }
 
     /// Writes a detached item with its value. [`Evict::No`] requires a value that fits into one chunk.
-    pub(in crate::store) fn build(
+    pub(crate) fn build(
         &mut self,
         spec: &ItemSpec,
         key: &[u8],
@@ -485,7 +476,7 @@ impl Shard {
     /// Appends `bytes` to a value at the write position `tail`, adding continuation chunks as necessary. Returns the
     /// number of bytes written, which is less than requested if memory ran out. The item must be detached or pinned, so
     /// that it is not evicted to make room for its own continuation chunks.
-    pub(in crate::store) fn fill(
+    pub(crate) fn fill(
         &mut self,
         head: ItemHandle,
         tail: &mut PutTail,
@@ -514,7 +505,7 @@ impl Shard {
     }
 
     /// Writes header and key of a detached item. Returns the start of its value.
-    pub(in crate::store) fn build_head(
+    pub(crate) fn build_head(
         &mut self,
         spec: &ItemSpec,
         key: &[u8],
@@ -547,7 +538,7 @@ impl Shard {
     }
 
     /// The write position at the start of the chunk that follows `last` in a value of several chunks.
-    pub(in crate::store) fn next_tail(&self, head: ItemHandle, last: ItemHandle) -> PutTail {
+    pub(crate) fn next_tail(&self, head: ItemHandle, last: ItemHandle) -> PutTail {
         let chunk_class = Slabs::chunk_class_of(&self.memory, head);
         PutTail {
             last: self.next_continuation(head, last),
@@ -558,7 +549,7 @@ impl Shard {
 
     /// Adds a continuation chunk to a detached item whose last chunk is `last`. The caller is about to add chunks for
     /// `wanted` bytes in all.
-    pub(in crate::store) fn extend(
+    pub(crate) fn extend(
         &mut self,
         head: ItemHandle,
         last: ItemHandle,
@@ -582,7 +573,7 @@ impl Shard {
     /// Gives an item a new expiry, and a new cas if `assign_cas` is set. Returns the item's handle, which may have
     /// changed.
     #[inline(never)]
-    pub(in crate::store) fn touch(
+    pub(crate) fn touch(
         &mut self,
         handle: ItemHandle,
         hash: u64,
@@ -650,7 +641,7 @@ impl Shard {
         Ok(to)
     }
 
-    pub(in crate::store) fn delete(
+    pub(crate) fn delete(
         &mut self,
         key: &HashedKey<'_>,
         delete: &Delete,
@@ -729,7 +720,7 @@ impl Shard {
         Ok(())
     }
 
-    pub(in crate::store) fn arithmetic(
+    pub(crate) fn arithmetic(
         &mut self,
         key: &HashedKey<'_>,
         request: &Arithmetic,
@@ -844,7 +835,7 @@ impl Shard {
 
     /// Records an access other than a fetch, so that the item is promoted instead of evicted when it reaches the LRU
     /// tail.
-    pub(in crate::store) fn promote(&mut self, handle: ItemHandle, now: Now) {
+    pub(crate) fn promote(&mut self, handle: ItemHandle, now: Now) {
         let chunk = self.memory.item_header_mut(handle);
         item::set_flag(chunk, Flag::ACTIVE, true);
         item::set_access(chunk, now.uptime());

@@ -21,7 +21,7 @@ use crate::time::{Expiry, Now};
 /// What happened to an item that was rewritten. Its old handle is invalid in both cases.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[must_use = "the old handle is invalid, and the item may be gone"]
-pub(in crate::store) enum Rewritten {
+pub(crate) enum Rewritten {
     /// The item has the new form, and is at this handle.
     Moved(ItemHandle),
     /// The allocation of the new chunk evicted the item itself.
@@ -31,7 +31,7 @@ pub(in crate::store) enum Rewritten {
 impl Shard {
     /// Replaces the value of an item by another form of the same value. The CAS, the expiry and the access time are
     /// kept. After an error, the item still has its old form, but it may have been moved or evicted.
-    pub(in crate::store) fn replace_value(
+    pub(crate) fn replace_value(
         &mut self,
         old: ItemHandle,
         key: &[u8],
@@ -63,7 +63,7 @@ impl Shard {
     }
 
     /// Links a detached item in place of `current`, whose value it has in another form.
-    pub(in crate::store) fn link_new_form(
+    pub(crate) fn link_new_form(
         &mut self,
         current: &FoundItem,
         handle: ItemHandle,
@@ -86,7 +86,7 @@ impl Shard {
     }
 
     /// Like [`Self::replace_value`], but the rewritten item goes to the head of the LRU queue that it was already in.
-    pub(in crate::store) fn change_form(
+    pub(crate) fn change_form(
         &mut self,
         old: ItemHandle,
         key: &[u8],

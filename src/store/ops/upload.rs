@@ -213,7 +213,7 @@ const UPLOAD_IDLE_TIMEOUT_S: u32 = 2;
 
 /// Whether an upload may receive more bytes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::store) enum Admission {
+pub(crate) enum Admission {
     Granted,
     /// The upload was dropped as idle.
     Dropped,
@@ -242,7 +242,7 @@ impl UploadState {
 
 impl Shard {
     /// Starts an upload and returns its id. `size` must be within the item size limit.
-    pub(in crate::store) fn begin_upload(
+    pub(crate) fn begin_upload(
         &mut self,
         key: &HashedKey<'_>,
         put: &Put,
@@ -263,13 +263,13 @@ impl Shard {
         }))
     }
 
-    pub(in crate::store) fn upload_head(&self, id: usize) -> ItemHandle {
+    pub(crate) fn upload_head(&self, id: usize) -> ItemHandle {
         self.transfers.uploads.get(id).head
     }
 
     /// Protects an upload from being dropped as idle while the store is working on it. Returns false if it has already
     /// been dropped.
-    pub(in crate::store) fn try_hold_upload(&mut self, id: usize) -> bool {
+    pub(crate) fn try_hold_upload(&mut self, id: usize) -> bool {
         let state = self.transfers.uploads.get_mut(id);
         state.progress_at = Uptime::MAX;
         !state.head.is_none()
@@ -289,7 +289,7 @@ impl Shard {
 
     /// Drops idle uploads. Returns false if there are none.
     #[cold]
-    pub(in crate::store) fn drop_idle_uploads(&mut self, now: Now) -> bool {
+    pub(crate) fn drop_idle_uploads(&mut self, now: Now) -> bool {
         let is_paused = |state: &UploadState| {
             !state.head.is_none()
                 && now.uptime().since_s(state.progress_at) >= UPLOAD_IDLE_TIMEOUT_S
@@ -308,7 +308,7 @@ impl Shard {
         !paused.is_empty()
     }
 
-    pub(in crate::store) fn upload_key(&self, id: usize) -> Vec<u8> {
+    pub(crate) fn upload_key(&self, id: usize) -> Vec<u8> {
         let chunk = self.memory.at(self.upload_head(id));
         ItemHeader::read(chunk).key(chunk).to_vec()
     }
@@ -326,7 +326,7 @@ impl Shard {
     }
 
     /// Moves bytes from the front of `rest` into an upload.
-    pub(in crate::store) fn fill_upload(
+    pub(crate) fn fill_upload(
         &mut self,
         id: usize,
         rest: &mut &[u8],
@@ -384,7 +384,7 @@ impl Shard {
 
     /// Provides the upload's reserved memory as buffers for a socket read outside the lock. The upload cannot be
     /// dropped until [`Self::upload_received`] is called. Returns false if it has already been dropped.
-    pub(in crate::store) fn try_lend_upload<'a>(
+    pub(crate) fn try_lend_upload<'a>(
         &mut self,
         id: usize,
         waiting: usize,
@@ -423,7 +423,7 @@ impl Shard {
     }
 
     /// Advances an upload past the `size` bytes that were read into the buffers from `try_lend_upload`.
-    pub(in crate::store) fn upload_received(&mut self, id: usize, size: usize, now: Now) {
+    pub(crate) fn upload_received(&mut self, id: usize, size: usize, now: Now) {
         self.transfers.uploads.set_lent(id, false);
         let mut state = self.transfers.uploads.get(id);
         let mut left = size;
@@ -442,12 +442,12 @@ impl Shard {
     }
 
     /// Ends an upload and returns its detached item, or `NONE` if it was dropped.
-    pub(in crate::store) fn take_upload(&mut self, id: usize) -> ItemHandle {
+    pub(crate) fn take_upload(&mut self, id: usize) -> ItemHandle {
         let budget = &self.common.upload_budget;
         self.transfers.uploads.remove(id, budget).head
     }
 
-    pub(in crate::store) fn abort_upload(&mut self, id: usize) {
+    pub(crate) fn abort_upload(&mut self, id: usize) {
         let head = self.take_upload(id);
         if !head.is_none() {
             self.free_chunks(head);
@@ -455,7 +455,7 @@ impl Shard {
     }
 
     /// Aborts all uploads and releases all pins. Must be called only at shutdown, because their ids become invalid.
-    pub(in crate::store) fn abort_transfers(&mut self) {
+    pub(crate) fn abort_transfers(&mut self) {
         let uploads: Vec<usize> = self.transfers.uploads.iter().map(|(id, _)| id).collect();
         for id in uploads {
             self.abort_upload(id);
@@ -464,18 +464,14 @@ impl Shard {
     }
 
     /// Treats an upload that ran out of memory, or was dropped, like a failed put.
-    pub(in crate::store) fn fail_upload(&mut self, id: usize) {
+    pub(crate) fn fail_upload(&mut self, id: usize) {
         let state = self.transfers.uploads.get(id);
         let target = self.upload_target(id);
         let key = HashedKey::new(&target.key, state.hash);
         self.put_failed(&key, &state.put, target.value_size, PutStatus::NoMemory);
     }
 
-    pub(in crate::store) fn finish_upload(
-        &mut self,
-        id: usize,
-        now: Now,
-    ) -> Result<PutReply, AllocError> {
+    pub(crate) fn finish_upload(&mut self, id: usize, now: Now) -> Result<PutReply, AllocError> {
         let state = self.transfers.uploads.get(id);
         debug_assert_eq!(
             state.missing, 0,

@@ -29,7 +29,7 @@ pub(super) struct UploadState {
 
 /// Position of the next byte in a growing value.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct PutTail {
+pub(crate) struct PutTail {
     pub(super) last: ItemHandle,
     pub(super) offset: usize,
     /// Free bytes in the chunk.
@@ -64,7 +64,7 @@ impl CountedUpload {
 /// The bytes that the uploads of all shards hold. It has a cache line of its own, because workers write to it.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-pub(in crate::store) struct UploadBudget(AtomicU64);
+pub(crate) struct UploadBudget(AtomicU64);
 
 impl UploadBudget {
     fn try_charge(&self, size: u32, limit: u64) -> bool {
@@ -161,19 +161,19 @@ impl Uploads {
 
 /// The large values that a shard is sending or receiving.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Transfers {
+pub(crate) struct Transfers {
     pub(super) pins: Slab<PinState>,
     pub(super) uploads: Uploads,
 }
 
 impl Transfers {
     /// The number of values that are being sent. A value counts once for each recipient.
-    pub(in crate::store) fn pin_count(&self) -> usize {
+    pub(crate) fn pin_count(&self) -> usize {
         self.pins.len()
     }
 
     /// The first chunk of each value that is being sent or received.
-    pub(in crate::store) fn heads(&self) -> impl Iterator<Item = ItemHandle> {
+    pub(crate) fn heads(&self) -> impl Iterator<Item = ItemHandle> {
         let sent = self.pins.iter().map(|(_, pin)| pin.head());
         let uploaded = self.uploads.iter().map(|(_, upload)| upload.head);
         sent.chain(uploaded)

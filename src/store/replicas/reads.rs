@@ -41,10 +41,10 @@ const SHARD_KEYS_MIN: usize = 4;
 
 /// The shards that have reports in their buffer, as a bitmap. It lets [`Store::take_reads`] skip the others.
 #[derive(Debug)]
-pub(in crate::store) struct ReportingShards(Box<[AtomicU64]>);
+pub(crate) struct ReportingShards(Box<[AtomicU64]>);
 
 impl ReportingShards {
-    pub(in crate::store) fn new(shard_count: usize) -> Self {
+    pub(crate) fn new(shard_count: usize) -> Self {
         let words = 0..shard_count.div_ceil(64);
         Self(words.map(|_| AtomicU64::new(0)).collect())
     }
@@ -68,7 +68,7 @@ impl ReportingShards {
 
 /// The read tracking of one shard.
 #[derive(Debug)]
-pub(in crate::store) struct ReadTracker {
+pub(crate) struct ReadTracker {
     prefixes: Arc<[Vec<u8>]>,
     /// Whether any tracked key starts with this byte. It spares most other keys the comparison with the prefixes.
     first_bytes: [bool; 256],
@@ -169,12 +169,7 @@ impl Store {
 impl Shard {
     /// Whether a hit on this item must be reported, which the fast read path cannot do.
     #[inline(always)]
-    pub(in crate::store) fn must_report_hit(
-        &self,
-        key: &[u8],
-        handle: ItemHandle,
-        now: Now,
-    ) -> bool {
+    pub(crate) fn must_report_hit(&self, key: &[u8], handle: ItemHandle, now: Now) -> bool {
         self.reads
             .as_ref()
             .is_some_and(|tracker| tracker.may_track(key))
@@ -202,12 +197,7 @@ impl Shard {
 
     /// Reports a hit if that is due. Must be called after the bump. `before` is the item's header before the hit.
     #[inline(never)]
-    pub(in crate::store) fn report_hit(
-        &mut self,
-        handle: ItemHandle,
-        before: ItemHeader,
-        now: Now,
-    ) {
+    pub(crate) fn report_hit(&mut self, handle: ItemHandle, before: ItemHeader, now: Now) {
         if !self.is_report_due(handle, &before, now) || self.try_buffer_key(handle) {
             return;
         }
@@ -238,12 +228,7 @@ impl Shard {
 
     /// Updates the eviction age of a chunk class, which has just evicted an item with this idle time.
     #[inline]
-    pub(in crate::store) fn record_eviction_age(
-        &mut self,
-        chunk_class: ChunkClassId,
-        idle_s: u32,
-        now: Now,
-    ) {
+    pub(crate) fn record_eviction_age(&mut self, chunk_class: ChunkClassId, idle_s: u32, now: Now) {
         if let Some(tracker) = &mut self.reads {
             tracker.evicted_up_to[chunk_class] = accessed_at(idle_s, now);
             tracker.shard_evicted_up_to = accessed_at(idle_s, now);

@@ -35,7 +35,7 @@ const SAMPLED_ACCESS_COUNT_MAX: usize = 4096;
 
 /// A shard's buffer of sampled accesses that have not been simulated yet.
 #[derive(Debug)]
-pub(in crate::store) struct AccessSample {
+pub(crate) struct AccessSample {
     /// A key is sampled if its hash has none of these bits set.
     mask: u64,
     /// Never grows beyond its initial capacity.
@@ -43,7 +43,7 @@ pub(in crate::store) struct AccessSample {
 }
 
 impl AccessSample {
-    pub(in crate::store) fn new(shard_count: u16) -> Self {
+    pub(crate) fn new(shard_count: u16) -> Self {
         let shard_count = usize::from(shard_count.max(1));
         Self {
             mask: SampleHash::mask(SHIFT_START),
@@ -92,7 +92,7 @@ pub(super) struct SampledAccess {
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::store) enum AccessKind {
+pub(crate) enum AccessKind {
     Read,
     Touch,
     Store,
@@ -132,7 +132,7 @@ struct Window {
 }
 
 #[derive(Debug)]
-pub(in crate::store) struct Sizing {
+pub(crate) struct Sizing {
     pub(super) caches: NestedLru,
     shift: u32,
     /// Lower bound of `shift`, where one key in `2^shift` is sampled. The bound is relaxed for large items.

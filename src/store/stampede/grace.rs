@@ -29,7 +29,7 @@ const RECOMPUTED_ITEMS_MAX: usize = 16;
 
 /// The grace settings of a store. They can change at runtime.
 #[derive(Debug, Default)]
-pub(in crate::store) struct StoreGrace {
+pub(crate) struct StoreGrace {
     config: Mutex<GraceConfig>,
     /// Whether `config` has any rule. Requests read this without taking the lock.
     has_rules: AtomicBool,
@@ -37,7 +37,7 @@ pub(in crate::store) struct StoreGrace {
 
 /// The stale-while-revalidate state of one shard.
 #[derive(Debug, Default)]
-pub(in crate::store) struct ShardGrace {
+pub(crate) struct ShardGrace {
     /// `None` if no grace period is configured.
     config: Option<Arc<GraceConfig>>,
     /// The clients that are recomputing items in their grace period, keyed by the item's write sequence number.
@@ -47,7 +47,7 @@ pub(in crate::store) struct ShardGrace {
 impl ShardGrace {
     /// Whether a rule gives this key a grace period.
     #[inline(always)]
-    pub(in crate::store) fn covers(&self, key: &[u8]) -> bool {
+    pub(crate) fn covers(&self, key: &[u8]) -> bool {
         self.config
             .as_ref()
             .is_some_and(|config| config.periods.find(key).is_some())
@@ -89,7 +89,7 @@ impl Shard {
     /// which is a way for a client to delete it. The other is an empty placeholder created by `mg` with `N`, which has
     /// no stale value to serve.
     #[inline]
-    pub(in crate::store) fn expiry_with_grace(&self, header: &ItemHeader, chunk: &[u8]) -> Expiry {
+    pub(crate) fn expiry_with_grace(&self, header: &ItemHeader, chunk: &[u8]) -> Expiry {
         let expiry = header.expiry(chunk);
         match &self.grace.config {
             Some(grace) if expiry > Expiry::PAST_DATE => {
@@ -104,7 +104,7 @@ impl Shard {
         }
     }
 
-    pub(in crate::store) fn free_unless_in_grace(&mut self, hash: u64, found: FoundItem, now: Now) {
+    pub(crate) fn free_unless_in_grace(&mut self, hash: u64, found: FoundItem, now: Now) {
         let chunk = self.memory.at(found.handle);
         if self.is_dead(&found.header, chunk, now) {
             self.free_expired(hash, found);
@@ -113,7 +113,7 @@ impl Shard {
 
     /// Finds an item in its grace period. Must be called after [`Self::find_live`] has missed, which frees an expired
     /// item unless it is in its grace period.
-    pub(in crate::store) fn find_in_grace(&self, key: &[u8], hash: u64) -> Option<FoundItem> {
+    pub(crate) fn find_in_grace(&self, key: &[u8], hash: u64) -> Option<FoundItem> {
         self.grace
             .config
             .as_ref()
@@ -123,7 +123,7 @@ impl Shard {
     /// Finds the item that a put is checked against. A cas may also replace an item in its grace period. Otherwise a
     /// client that got the stale value would loop on `gets` and `cas` until the period is over.
     #[inline(always)]
-    pub(in crate::store) fn find_for_put(
+    pub(crate) fn find_for_put(
         &mut self,
         key: &HashedKey<'_>,
         put: &Put,
@@ -152,7 +152,7 @@ impl Shard {
     /// Fetches an item in its grace period: chooses the clients that recompute it, and gives the others the stale
     /// value. The expiry is not changed, and the fetch does not count as an access.
     #[cold]
-    pub(in crate::store) fn fetch_in_grace(
+    pub(crate) fn fetch_in_grace(
         &mut self,
         found: FoundItem,
         now: Now,

@@ -11,7 +11,7 @@ use crate::store::shard::Shard;
 use crate::store::uptime::Uptime;
 
 impl Shard {
-    pub(in crate::store) fn check(&self) {
+    pub(crate) fn check(&self) {
         self.check_shard_expiry();
         let mut queued = HashSet::new();
         let mut flushed = (0, 0);

@@ -25,14 +25,14 @@ const FREE_LINK_SIZE: usize = 8;
 
 /// How often the allocator has moved, compressed or evicted the item that a request was working on.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::store) struct Interferences {
-    pub(in crate::store) moved: u64,
-    pub(in crate::store) compressed: u64,
-    pub(in crate::store) evicted: u64,
+pub(crate) struct Interferences {
+    pub(crate) moved: u64,
+    pub(crate) compressed: u64,
+    pub(crate) evicted: u64,
 }
 
 #[derive(Debug)]
-pub(in crate::store) struct HostileAllocator {
+pub(crate) struct HostileAllocator {
     /// Key of the item that the current request is working on.
     key: Vec<u8>,
     allocations: u64,
@@ -67,7 +67,7 @@ impl Store {
 
 impl Shard {
     /// Tells the allocator which item the current request is working on, so that it can interfere with that item.
-    pub(in crate::store) fn set_interference_target(&mut self, key: &[u8]) {
+    pub(crate) fn set_interference_target(&mut self, key: &[u8]) {
         if let Some(hostile) = &mut self.hostile {
             key.clone_into(&mut hostile.key);
         }
@@ -75,7 +75,7 @@ impl Shard {
 
     /// Randomly moves, compresses or evicts the current request's item. Called wherever the shard may have to free
     /// memory.
-    pub(in crate::store) fn interfere(&mut self, now: Now) {
+    pub(crate) fn interfere(&mut self, now: Now) {
         // Detach the allocator from the shard, so that allocations made by this function do not interfere recursively.
         let Some(mut hostile) = self.hostile.take() else {
             return;

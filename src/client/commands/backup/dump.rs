@@ -81,7 +81,7 @@ const BACKUP_NAME: &str = "backup-0000-00-00T000000Z.larder";
 const LINK_COUNT_MAX: usize = 40;
 
 #[derive(Args)]
-pub(in crate::client) struct Dump {
+pub(crate) struct Dump {
     /// Output file, or a directory for a new file named by date [default: -, standard output]
     file: Option<PathBuf>,
     /// Only keys with this prefix
@@ -112,7 +112,7 @@ struct DumpedItems {
     fingerprints: Option<FingerprintFile>,
 }
 
-pub(in crate::client) fn run(context: &CliContext, options: &Dump) -> ClientResult<()> {
+pub(crate) fn run(context: &CliContext, options: &Dump) -> ClientResult<()> {
     let file = named_file(options.file.as_deref());
     if file.is_none() && (options.resume || options.keep.is_some()) {
         let words = "--resume and --keep need a file or a directory, not standard output";

@@ -54,16 +54,16 @@ const VALUE_SIZE_MAX: usize = 1 << 30;
 /// First byte of a gzip file (RFC 1952). An uncompressed archive never starts with it.
 const GZIP_MAGIC: u8 = 0x1f;
 
-pub(in crate::client) struct Archive<R> {
+pub(crate) struct Archive<R> {
     input: R,
     /// Byte offset just past the last record read.
-    pub(in crate::client) offset: u64,
+    pub(crate) offset: u64,
     /// The last record was in the format of `memcached-tool dump`, which writes no end marker.
     has_tool_records: bool,
 }
 
 impl<R: BufRead> Archive<R> {
-    pub(in crate::client) fn new(input: R) -> Self {
+    pub(crate) fn new(input: R) -> Self {
         Self {
             input,
             offset: 0,
@@ -73,7 +73,7 @@ impl<R: BufRead> Archive<R> {
 
     /// Reads the next record and its value; `None` at the end of a complete archive. An interrupted archive ends with
     /// an error of the kind `UnexpectedEof`.
-    pub(in crate::client) fn next(&mut self, value: &mut Vec<u8>) -> ClientResult<Option<Record>> {
+    pub(crate) fn next(&mut self, value: &mut Vec<u8>) -> ClientResult<Option<Record>> {
         let mut line = Vec::new();
         let mut limited = (&mut self.input).take(LINE_SIZE_MAX);
         limited.read_until(b'\n', &mut line).map_err(failed_read)?;
@@ -147,12 +147,12 @@ fn changed_line_ends() -> ClientError {
 }
 
 /// Returns the file named on the command line, or `None` for standard input or output (no argument, or `-`).
-pub(in crate::client) fn named_file(file: Option<&Path>) -> Option<&Path> {
+pub(crate) fn named_file(file: Option<&Path>) -> Option<&Path> {
     file.filter(|path| path.as_os_str() != "-")
 }
 
 #[derive(Args)]
-pub(in crate::client) struct LoadArgs {
+pub(crate) struct LoadArgs {
     /// Input file, optionally gzip-compressed [default: -, standard input]
     file: Option<PathBuf>,
     /// Keep existing items, and skip stale ones of the archive
@@ -177,7 +177,7 @@ struct LoadCounts {
     error: String,
 }
 
-pub(in crate::client) fn run(context: &CliContext, options: &LoadArgs) -> ClientResult<()> {
+pub(crate) fn run(context: &CliContext, options: &LoadArgs) -> ClientResult<()> {
     let file = named_file(options.file.as_deref());
     let (input, mut total): (Box<dyn Read>, u64) = match file {
         None if io::stdin().is_terminal() => {

@@ -10,7 +10,7 @@ use crate::report::units;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(in crate::client) fn run(context: &CliContext) -> ClientResult<()> {
+pub(crate) fn run(context: &CliContext) -> ClientResult<()> {
     context.each(|_, connection| {
         let before = connection.stats_if_any(&[b"larder"])?;
         let line = connection.ask("snapshot", b"")?;

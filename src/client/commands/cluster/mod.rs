@@ -56,7 +56,7 @@ Only one rebalance runs at a time, and a command that is suspended for more than
 }
 
 #[derive(Subcommand)]
-pub(in crate::client) enum ClusterCommand {
+pub(crate) enum ClusterCommand {
     /// Print the nodes that the server lists, or both nodes of a pair
     #[command(after_help = help(&lists::CLUSTER, &format!(
         "For a pair:\n\n{}",
@@ -139,7 +139,7 @@ Examples:
 }
 
 #[derive(Args)]
-pub(in crate::client) struct Owner {
+pub(crate) struct Owner {
     /// 1 to 250 bytes without spaces, or base64:TEXT for any bytes
     #[arg(required = true)]
     key: Vec<Key>,
@@ -168,12 +168,12 @@ Examples:
   larder cluster owner user:42 --client pymemcache --nodes 'a|10.0.0.1|11211,b|10.0.0.2|11211'"
 }
 
-pub(in crate::client) fn parse_client(name: &str) -> Result<Client, String> {
+pub(crate) fn parse_client(name: &str) -> Result<Client, String> {
     let names: Vec<_> = Client::ALL.iter().map(|client| client.name()).collect();
     Client::by_name(name).ok_or_else(|| format!("known clients: {}", names.join(", ")))
 }
 
-pub(in crate::client) fn run(context: &CliContext, command: &ClusterCommand) -> ClientResult<()> {
+pub(crate) fn run(context: &CliContext, command: &ClusterCommand) -> ClientResult<()> {
     match command {
         ClusterCommand::Nodes => nodes(context),
         ClusterCommand::Owner(options) => owner(context, options),

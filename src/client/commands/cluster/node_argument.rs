@@ -8,7 +8,7 @@ use crate::cluster::Node;
 use crate::cluster::node_list::NodeError;
 
 #[derive(Clone, Debug)]
-pub(in crate::client) enum NodeArgument {
+pub(crate) enum NodeArgument {
     /// `NAME|IP|PORT`, which is listed exactly as written.
     Entry(Node),
     /// `HOST:PORT`, which has no IP address yet if the host is a name.

@@ -18,7 +18,7 @@ use crate::report::{List, lists};
 const READING_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Args)]
-pub(in crate::client) struct Clients {
+pub(crate) struct Clients {
     /// Show only this many of the busiest connections, and the total
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
@@ -43,7 +43,7 @@ enum ClientsCommand {
     },
 }
 
-pub(in crate::client) fn run(context: &CliContext, options: &Clients) -> ClientResult<()> {
+pub(crate) fn run(context: &CliContext, options: &Clients) -> ClientResult<()> {
     let limit = match &options.command {
         Some(ClientsCommand::Kill { client }) => return kill(context, client.as_bytes()),
         Some(ClientsCommand::List { limit }) => limit.or(options.limit),

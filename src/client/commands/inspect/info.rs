@@ -9,7 +9,7 @@ use crate::client::{CliContext, ClientConnection, ClientResult};
 use crate::report::figures::Report;
 use crate::report::units;
 
-pub(in crate::client) fn ping(context: &CliContext) -> ClientResult<()> {
+pub(crate) fn ping(context: &CliContext) -> ClientResult<()> {
     context.each(|server, connection| {
         let begun = Instant::now();
         connection.version()?;
@@ -22,7 +22,7 @@ pub(in crate::client) fn ping(context: &CliContext) -> ClientResult<()> {
 }
 
 /// Returns the name and version of the server software.
-pub(in crate::client) fn program(connection: &mut ClientConnection) -> ClientResult<String> {
+pub(crate) fn program(connection: &mut ClientConnection) -> ClientResult<String> {
     let version = connection.version()?;
     let larder = connection.stats_if_any(&[b"larder"])?;
     Ok(program_name(&version, &larder))
@@ -37,7 +37,7 @@ fn program_name(version: &str, larder: &Report) -> String {
     }
 }
 
-pub(in crate::client) fn info(context: &CliContext) -> ClientResult<()> {
+pub(crate) fn info(context: &CliContext) -> ClientResult<()> {
     context.each(|_, connection| {
         let general = connection.stats(&[])?;
         let larder = connection.stats_if_any(&[b"larder"])?;
@@ -111,7 +111,7 @@ pub(in crate::client) fn info(context: &CliContext) -> ClientResult<()> {
 
 /// Returns the memory that is not available for new items, as the admin page counts it: items, their chunk padding, and
 /// the index. For memcached, only the size of the items is known.
-pub(in crate::client) fn memory_in_use(general: &Report, larder: &Report) -> u64 {
+pub(crate) fn memory_in_use(general: &Report, larder: &Report) -> u64 {
     let free = larder.number("free_pages") * larder.number("page_size");
     let pages = larder
         .get("malloced_bytes")
@@ -123,6 +123,6 @@ pub(in crate::client) fn memory_in_use(general: &Report, larder: &Report) -> u64
 }
 
 /// `None` if the whole is 0.
-pub(in crate::client) fn percent(part: u64, whole: u64) -> Option<f64> {
+pub(crate) fn percent(part: u64, whole: u64) -> Option<f64> {
     (whole > 0).then(|| part as f64 / whole as f64 * 100.0)
 }

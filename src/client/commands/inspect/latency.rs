@@ -16,13 +16,13 @@ use crate::report::lists;
 const PROGRESS_STEP: u32 = 100;
 
 #[derive(Args)]
-pub(in crate::client) struct LatencyArgs {
+pub(crate) struct LatencyArgs {
     /// Number of round trips to measure, one after the other
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     count: u32,
 }
 
-pub(in crate::client) fn run(context: &CliContext, options: &LatencyArgs) -> ClientResult<()> {
+pub(crate) fn run(context: &CliContext, options: &LatencyArgs) -> ClientResult<()> {
     context.each(|_, connection| {
         let mut round_trips = histogram();
         for number in 0..options.count {

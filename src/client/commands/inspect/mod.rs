@@ -5,10 +5,10 @@
 //! `hotkeys`, `bigkeys`, `slow` and `threads`. Start reading at `stats.rs`.
 
 pub(super) mod clients;
-pub(in crate::client) mod diagnosis;
-pub(in crate::client) mod info;
+pub(crate) mod diagnosis;
+pub(crate) mod info;
 pub(super) mod latency;
-pub(in crate::client) mod monitor;
+pub(crate) mod monitor;
 pub(super) mod size;
-pub(in crate::client) mod stats;
+pub(crate) mod stats;
 pub(super) mod top;

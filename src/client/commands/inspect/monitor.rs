@@ -20,7 +20,7 @@ const MUTATIONS_CRASH: &str =
 const MUTATIONS_CRASH_LAST: [u32; 3] = [1, 6, 45];
 
 #[derive(Args)]
-pub(in crate::client) struct Monitor {
+pub(crate) struct Monitor {
     /// Events to show
     // memcached does not have `changes`, and its old releases lack others.
     #[arg(default_values = ["fetchers", "mutations", "evictions"], value_parser = [
@@ -35,7 +35,7 @@ pub(in crate::client) struct Monitor {
     duration: Option<Duration>,
 }
 
-pub(in crate::client) fn run(context: &CliContext, options: &Monitor) -> ClientResult<()> {
+pub(crate) fn run(context: &CliContext, options: &Monitor) -> ClientResult<()> {
     let mut left = options.count.unwrap_or(u64::MAX);
     let mut connection = context.connect()?;
     let mut streams: Vec<&str> = options.stream.iter().map(String::as_str).collect();
@@ -77,9 +77,7 @@ pub(in crate::client) fn run(context: &CliContext, options: &Monitor) -> ClientR
 }
 
 /// Returns false for memcached releases that have the bug described in [`MUTATIONS_CRASH`].
-pub(in crate::client) fn can_watch_mutations(
-    connection: &mut ClientConnection,
-) -> ClientResult<bool> {
+pub(crate) fn can_watch_mutations(connection: &mut ClientConnection) -> ClientResult<bool> {
     // Old larderd releases report the version of an affected memcached, but do not have the bug.
     Ok(!has_mutations_crash(&connection.version()?)
         || !connection.stats_if_any(&[b"larder"])?.0.is_empty())

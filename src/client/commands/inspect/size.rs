@@ -14,7 +14,7 @@ use crate::report::figures::Report;
 use crate::report::lists;
 
 #[derive(Args)]
-pub(in crate::client) struct SizeArgs {
+pub(crate) struct SizeArgs {
     /// Show which key prefixes use the memory
     #[arg(long)]
     by_prefix: bool,
@@ -27,7 +27,7 @@ struct SizeEstimate {
     misses_per_s: f64,
 }
 
-pub(in crate::client) fn run(context: &CliContext, options: &SizeArgs) -> ClientResult<()> {
+pub(crate) fn run(context: &CliContext, options: &SizeArgs) -> ClientResult<()> {
     if options.by_prefix {
         return context.each(|_, connection| {
             let report = larderd_report(connection, "prefixes")?;

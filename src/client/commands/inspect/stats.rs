@@ -10,12 +10,12 @@ use crate::report::figures::{FigureKind, Report};
 use crate::report::{List, lists};
 
 #[derive(Args)]
-pub(in crate::client) struct StatsArgs {
+pub(crate) struct StatsArgs {
     /// Group of statistics, such as settings, items, slabs, sizes, conns or larder
     group: Vec<String>,
 }
 
-pub(in crate::client) fn stats(context: &CliContext, options: &StatsArgs) -> ClientResult<()> {
+pub(crate) fn stats(context: &CliContext, options: &StatsArgs) -> ClientResult<()> {
     let group: Vec<&[u8]> = options.group.iter().map(String::as_bytes).collect();
     if !group.iter().all(|word| is_key(word)) {
         return Err(ClientError::usage("a group name cannot contain spaces"));
@@ -52,7 +52,7 @@ fn large_with_unit(name: &str, value: &str) -> Option<String> {
     (value.parse::<f64>().is_ok() && !text.starts_with(value)).then_some(text)
 }
 
-pub(in crate::client) fn version(context: &CliContext) -> ClientResult<()> {
+pub(crate) fn version(context: &CliContext) -> ClientResult<()> {
     context.each(|_, connection| {
         let version = connection.version()?;
         Ok((format!("{version}\n"), json!({ "version": version })))
@@ -60,7 +60,7 @@ pub(in crate::client) fn version(context: &CliContext) -> ClientResult<()> {
 }
 
 /// Reads a `stats` group that only larderd has.
-pub(in crate::client) fn larderd_report(
+pub(crate) fn larderd_report(
     connection: &mut ClientConnection,
     group: &str,
 ) -> ClientResult<Report> {
@@ -95,13 +95,13 @@ fn show_list(
 }
 
 #[derive(Args)]
-pub(in crate::client) struct HotKeysArgs {
+pub(crate) struct HotKeysArgs {
     /// Show this many keys and prefixes
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
     limit: Option<u16>,
 }
 
-pub(in crate::client) fn hotkeys(context: &CliContext, options: &HotKeysArgs) -> ClientResult<()> {
+pub(crate) fn hotkeys(context: &CliContext, options: &HotKeysArgs) -> ClientResult<()> {
     context.each(|_, connection| {
         let report = larderd_report(connection, "hotkeys")?;
         let output = |report: &Report, list, name| {
@@ -121,7 +121,7 @@ pub(in crate::client) fn hotkeys(context: &CliContext, options: &HotKeysArgs) ->
     })
 }
 
-pub(in crate::client) fn bigkeys(context: &CliContext) -> ClientResult<()> {
+pub(crate) fn bigkeys(context: &CliContext) -> ClientResult<()> {
     show_list(
         context,
         "bigkeys",
@@ -130,7 +130,7 @@ pub(in crate::client) fn bigkeys(context: &CliContext) -> ClientResult<()> {
     )
 }
 
-pub(in crate::client) fn slow(context: &CliContext) -> ClientResult<()> {
+pub(crate) fn slow(context: &CliContext) -> ClientResult<()> {
     show_list(
         context,
         "slow",
@@ -144,6 +144,6 @@ pub(in crate::client) fn slow(context: &CliContext) -> ClientResult<()> {
     )
 }
 
-pub(in crate::client) fn threads(context: &CliContext) -> ClientResult<()> {
+pub(crate) fn threads(context: &CliContext) -> ClientResult<()> {
     show_list(context, "threads", (&lists::WORKERS, ""), |_, rows| rows)
 }

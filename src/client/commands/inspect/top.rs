@@ -27,7 +27,7 @@ use crate::report::lists;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Args)]
-pub(in crate::client) struct TopArgs {
+pub(crate) struct TopArgs {
     /// Stop after this many tables. 1 prints the table without clearing the screen
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
@@ -110,7 +110,7 @@ fn rates(before: &TopReading, now: &TopReading) -> Metrics {
     ]
 }
 
-pub(in crate::client) fn run(context: &CliContext, options: &TopArgs) -> ClientResult<()> {
+pub(crate) fn run(context: &CliContext, options: &TopArgs) -> ClientResult<()> {
     let count = if options.once { Some(1) } else { options.count };
     let mut left = count.unwrap_or(u64::MAX);
     let node = |address| TopNode {

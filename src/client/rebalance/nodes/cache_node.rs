@@ -34,9 +34,9 @@ const OUT_OF_MEMORY: &[u8] = b"SERVER_ERROR out of memory";
 /// The longest TTL that the protocol does not interpret as a Unix timestamp, in seconds.
 const TTL_MAX_S: u64 = 30 * 24 * 60 * 60;
 
-pub(in crate::client::rebalance) struct CacheNode {
-    pub(in crate::client::rebalance) address: Address,
-    pub(in crate::client::rebalance) connection: ClientConnection,
+pub(crate) struct CacheNode {
+    pub(crate) address: Address,
+    pub(crate) connection: ClientConnection,
     /// The most recent listing of the node's items.
     list: Option<KeyFile>,
     clock: ServerClock,
@@ -48,10 +48,7 @@ pub(in crate::client::rebalance) struct CacheNode {
 }
 
 impl CacheNode {
-    pub(in crate::client::rebalance) fn open(
-        context: &CliContext,
-        address: Address,
-    ) -> ClientResult<Self> {
+    pub(crate) fn open(context: &CliContext, address: Address) -> ClientResult<Self> {
         let mut connection = context.connect_to(&address)?;
         Ok(Self {
             clock: ServerClock::read(&mut connection),
@@ -64,7 +61,7 @@ impl CacheNode {
         })
     }
 
-    pub(in crate::client::rebalance) fn info(&mut self) -> ClientResult<CacheNodeInfo> {
+    pub(crate) fn info(&mut self) -> ClientResult<CacheNodeInfo> {
         let stats = self.connection.stats(&[])?;
         let slabs = self.connection.stats(&[b"slabs"])?;
         let larder = self.connection.stats_if_any(&[b"larder"])?;
@@ -91,12 +88,12 @@ impl CacheNode {
 
     /// The number of items that the node has evicted since it received the first migrated item. Zero if the node is
     /// unreachable.
-    pub(in crate::client::rebalance) fn evicted(&mut self) -> u64 {
+    pub(crate) fn evicted(&mut self) -> u64 {
         self.connection.evictions_since(self.evictions)
     }
 
     /// The address of this client as the node sees it; empty if a proxy hides it.
-    pub(in crate::client::rebalance) fn own_address(&mut self) -> Vec<u8> {
+    pub(crate) fn own_address(&mut self) -> Vec<u8> {
         if self.own_address.is_none() {
             let name = match self.connection.local_address() {
                 Some(own) if self.is_connected(own).unwrap_or(false) => own.to_string(),
@@ -108,10 +105,7 @@ impl CacheNode {
     }
 
     /// Whether the node has a connection from this address.
-    pub(in crate::client::rebalance) fn is_connected(
-        &mut self,
-        client: SocketAddr,
-    ) -> ClientResult<bool> {
+    pub(crate) fn is_connected(&mut self, client: SocketAddr) -> ClientResult<bool> {
         let wanted = client.to_string();
         let mut is_found = false;
         let mut see = |_, value: String| {
@@ -122,7 +116,7 @@ impl CacheNode {
     }
 
     /// Returns the next chunk of the node's item listing; empty at the end.
-    pub(in crate::client::rebalance) fn list(
+    pub(crate) fn list(
         &mut self,
         context: &CliContext,
         from: ListFrom,
@@ -150,10 +144,7 @@ impl CacheNode {
     }
 
     /// The CAS value of each item; `None` if it does not exist.
-    pub(in crate::client::rebalance) fn cas_values(
-        &mut self,
-        keys: &[Vec<u8>],
-    ) -> ClientResult<Vec<Option<u64>>> {
+    pub(crate) fn cas_values(&mut self, keys: &[Vec<u8>]) -> ClientResult<Vec<Option<u64>>> {
         let mut cas_values = vec![None; keys.len()];
         self.fetch_each(keys.iter(), "p c", |_, _, reply| {
             if let Reply::Head(flags) = reply
@@ -167,7 +158,7 @@ impl CacheNode {
     }
 
     /// Migrates items to another node. Returns the result for each item, and the total size of the values.
-    pub(in crate::client::rebalance) fn migrate(
+    pub(crate) fn migrate(
         &mut self,
         target: &mut Self,
         items: &[MigrationItem],
@@ -246,10 +237,7 @@ impl CacheNode {
     }
 
     /// Changes the CAS value of each item that still has the expected one. A zero-length append changes nothing else.
-    pub(in crate::client::rebalance) fn set_cas(
-        &mut self,
-        updates: &[CasUpdate],
-    ) -> ClientResult<()> {
+    pub(crate) fn set_cas(&mut self, updates: &[CasUpdate]) -> ClientResult<()> {
         let mut request = Vec::with_capacity(updates.len() * 96);
         for update in updates {
             let line = format!("ms KEY 0 MA C{} E{}", update.expected_cas, update.new_cas);
@@ -265,7 +253,7 @@ impl CacheNode {
     }
 
     /// Clears the replica mark of these items, as any write by a client does.
-    pub(in crate::client::rebalance) fn promote(&mut self, keys: &[Vec<u8>]) -> ClientResult<()> {
+    pub(crate) fn promote(&mut self, keys: &[Vec<u8>]) -> ClientResult<()> {
         let mut updates = Vec::new();
         self.fetch_each(keys.iter(), "p c", |_, _, reply| {
             // An item with memcached's stale flag is never a replica, and the write would clear that flag.
@@ -286,10 +274,7 @@ impl CacheNode {
     }
 
     /// Deletes each item if its CAS value still matches. Returns how many were deleted.
-    pub(in crate::client::rebalance) fn delete(
-        &mut self,
-        items: &[(Vec<u8>, u64)],
-    ) -> ClientResult<u64> {
+    pub(crate) fn delete(&mut self, items: &[(Vec<u8>, u64)]) -> ClientResult<u64> {
         let mut request = Vec::with_capacity(items.len() * 64);
         for (key, cas) in items {
             push_request(&mut request, &format!("md KEY C{cas}"), key);
@@ -308,7 +293,7 @@ impl CacheNode {
     }
 
     /// Stores one of larder's own items. Returns its CAS value, or `None` if `condition` is not met.
-    pub(in crate::client::rebalance) fn store(
+    pub(crate) fn store(
         &mut self,
         key: &[u8],
         value: &[u8],
@@ -388,7 +373,7 @@ impl MigrationBatch {
 }
 
 /// The time since boot, including any time that the machine was suspended.
-pub(in crate::client::rebalance) fn now() -> Duration {
+pub(crate) fn now() -> Duration {
     clock_gettime(ClockId::Boottime)
         .try_into()
         .unwrap_or_default()

@@ -26,7 +26,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a client has done to an item.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(in crate::client) enum Effect {
+pub(crate) enum Effect {
     /// Only the expiry has changed.
     Touched,
     Stored,
@@ -35,7 +35,7 @@ pub(in crate::client) enum Effect {
 
 impl Effect {
     /// Combines this effect with that of a later change.
-    pub(in crate::client) fn then(self, later: Self) -> Self {
+    pub(crate) fn then(self, later: Self) -> Self {
         match later {
             Self::Touched => self,
             _ => later,
@@ -45,11 +45,11 @@ impl Effect {
 
 /// The changes that clients have made, each with the index of its server.
 #[derive(Default)]
-pub(in crate::client) struct Changes {
-    pub(in crate::client) items: Vec<(usize, Vec<u8>, Effect)>,
-    pub(in crate::client) flushed_prefixes: Vec<(usize, Vec<u8>)>,
+pub(crate) struct Changes {
+    pub(crate) items: Vec<(usize, Vec<u8>, Effect)>,
+    pub(crate) flushed_prefixes: Vec<(usize, Vec<u8>)>,
     /// Some changes are missing, or all items of a server were flushed.
-    pub(in crate::client) incomplete: bool,
+    pub(crate) incomplete: bool,
 }
 
 #[derive(Default)]
@@ -73,7 +73,7 @@ struct SharedFeed {
     changed: Condvar,
 }
 
-pub(in crate::client) struct ChangeFeed {
+pub(crate) struct ChangeFeed {
     shared: Arc<SharedFeed>,
     /// A key that this program writes as a marker. When the server reports that write, all earlier changes have been
     /// received too. The event also reveals the id of this program's own connection.
@@ -81,7 +81,7 @@ pub(in crate::client) struct ChangeFeed {
 }
 
 impl ChangeFeed {
-    pub(in crate::client) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             shared: Arc::default(),
             probe: [NODE_CHANGE, std::process::id().to_string().as_bytes()].concat(),
@@ -89,7 +89,7 @@ impl ChangeFeed {
     }
 
     /// Subscribes to the changes of wanted keys on a server. Changes made through the connection `own` are ignored.
-    pub(in crate::client) fn subscribe(
+    pub(crate) fn subscribe(
         &self,
         context: &CliContext,
         server: usize,
@@ -134,7 +134,7 @@ impl ChangeFeed {
     }
 
     /// Whether the feed from this server has failed.
-    pub(in crate::client) fn has_failed(&self, server: usize) -> bool {
+    pub(crate) fn has_failed(&self, server: usize) -> bool {
         self.shared.state.lock().failed.contains(&server)
     }
 
@@ -144,7 +144,7 @@ impl ChangeFeed {
     }
 
     /// Waits until all changes made so far on a server have been received.
-    pub(in crate::client) fn sync(
+    pub(crate) fn sync(
         &self,
         server: usize,
         address: &Address,
@@ -175,7 +175,7 @@ impl ChangeFeed {
     }
 
     /// Takes all changes. Waits up to `wait` for the first.
-    pub(in crate::client) fn take(&self, wait: Duration) -> ClientResult<Changes> {
+    pub(crate) fn take(&self, wait: Duration) -> ClientResult<Changes> {
         let mut state = self.shared.state.lock();
         let is_waiting = |state: &mut FeedState| {
             let is_due = state.flushes.values().any(|due| *due <= Instant::now());

@@ -38,7 +38,7 @@ const LATE_CLIENTS: &str = "clients still use the old node list, so do not stop 
     longer forwarded: restart them or give them the new list, then repeat this command";
 
 /// The connections to the nodes, by index; `None` for an unreachable node.
-pub(in crate::client::rebalance) struct CacheNodes<'c> {
+pub(crate) struct CacheNodes<'c> {
     context: &'c CliContext,
     all: Vec<Option<CacheNode>>,
     /// When the last keepalive was sent.
@@ -50,10 +50,7 @@ pub(in crate::client::rebalance) struct CacheNodes<'c> {
 
 impl<'c> CacheNodes<'c> {
     /// Connects to the nodes. An unreachable node is not an error; it is left out of [`Self::reachable`].
-    pub(in crate::client::rebalance) fn open(
-        context: &'c CliContext,
-        nodes: &[Node],
-    ) -> ClientResult<Self> {
+    pub(crate) fn open(context: &'c CliContext, nodes: &[Node]) -> ClientResult<Self> {
         context.accept_names_of(nodes);
         let mut all = Vec::new();
         for node in nodes {
@@ -79,7 +76,7 @@ impl<'c> CacheNodes<'c> {
     }
 
     /// The indices of the reachable nodes.
-    pub(in crate::client::rebalance) fn reachable(&self) -> Vec<NodeIndex> {
+    pub(crate) fn reachable(&self) -> Vec<NodeIndex> {
         let indices = 0..self.all.len();
         indices.filter(|index| self.all[*index].is_some()).collect()
     }
@@ -90,15 +87,12 @@ impl<'c> CacheNodes<'c> {
     }
 
     /// The number of items that the nodes have evicted since they began to receive migrated items.
-    pub(in crate::client::rebalance) fn evicted(&mut self) -> u64 {
+    pub(crate) fn evicted(&mut self) -> u64 {
         self.each().map(|(_, node)| node.evicted()).sum()
     }
 
     /// Fails if a node has settings with which the migration could lose items.
-    pub(in crate::client::rebalance) fn check_settings(
-        &mut self,
-        routes: &Routes,
-    ) -> ClientResult<()> {
+    pub(crate) fn check_settings(&mut self, routes: &Routes) -> ClientResult<()> {
         let refuse = |index: NodeIndex, why: &str| {
             let node = &routes.nodes[index];
             Err(ClientError::unsupported(format!("{node} {why}")))
@@ -134,7 +128,7 @@ impl<'c> CacheNodes<'c> {
     }
 
     /// Executes a request that needs only the node connections. Any other request is handed back to the caller.
-    pub(in crate::client::rebalance) fn serve(
+    pub(crate) fn serve(
         &mut self,
         request: ClusterRequest,
     ) -> ClientResult<Option<ClusterRequest>> {
@@ -236,7 +230,7 @@ impl<'c> CacheNodes<'c> {
     }
 }
 
-pub(in crate::client::rebalance) enum Work {
+pub(crate) enum Work {
     DryRun,
     Migrate,
     Resume(RebalanceRecord),
@@ -244,16 +238,16 @@ pub(in crate::client::rebalance) enum Work {
     Clean,
 }
 
-pub(in crate::client::rebalance) struct RebalanceOperation<'c> {
-    pub(in crate::client::rebalance) context: &'c CliContext,
+pub(crate) struct RebalanceOperation<'c> {
+    pub(crate) context: &'c CliContext,
     /// The time within which every client picks up a new list.
-    pub(in crate::client::rebalance) refresh: Duration,
-    pub(in crate::client::rebalance) old: &'c NodeList,
-    pub(in crate::client::rebalance) new: &'c NodeList,
+    pub(crate) refresh: Duration,
+    pub(crate) old: &'c NodeList,
+    pub(crate) new: &'c NodeList,
     /// The list that was being served when the coordinator started.
-    pub(in crate::client::rebalance) listed: &'c NodeList,
-    pub(in crate::client::rebalance) known: KnownClients,
-    pub(in crate::client::rebalance) work: Work,
+    pub(crate) listed: &'c NodeList,
+    pub(crate) known: KnownClients,
+    pub(crate) work: Work,
 }
 
 /// A thread that publishes the new list. Dropping the sender cancels its wait for a list from a file or DNS.
@@ -266,11 +260,11 @@ type Publication<'s> = (
 type Reconnection<'s> = (mpsc::Sender<()>, ScopedJoinHandle<'s, Option<CacheNode>>);
 
 /// The I/O state of a running rebalance.
-pub(in crate::client::rebalance) struct ClusterDriver<'c, 's> {
+pub(crate) struct ClusterDriver<'c, 's> {
     scope: &'s Scope<'s, 'c>,
     operation: &'c RebalanceOperation<'c>,
-    pub(in crate::client::rebalance) nodes: CacheNodes<'c>,
-    pub(in crate::client::rebalance) known: KnownClients,
+    pub(crate) nodes: CacheNodes<'c>,
+    pub(crate) known: KnownClients,
     feed: ChangeFeed,
     routes: Arc<Routes>,
     /// The reconnection attempts for unreachable nodes, by index.
@@ -280,13 +274,13 @@ pub(in crate::client::rebalance) struct ClusterDriver<'c, 's> {
     failure: Option<ClientError>,
     failure_count: u32,
     publication: Option<Publication<'s>>,
-    pub(in crate::client::rebalance) published: Option<Published>,
+    pub(crate) published: Option<Published>,
     /// The requests under the new list do not match the hashing schemes for which the keys were migrated.
-    pub(in crate::client::rebalance) has_unexplained_requests: bool,
+    pub(crate) has_unexplained_requests: bool,
 }
 
 impl<'c, 's> ClusterDriver<'c, 's> {
-    pub(in crate::client::rebalance) fn new(
+    pub(crate) fn new(
         scope: &'s Scope<'s, 'c>,
         operation: &'c RebalanceOperation<'c>,
         nodes: CacheNodes<'c>,
@@ -310,7 +304,7 @@ impl<'c, 's> ClusterDriver<'c, 's> {
     }
 
     /// Subscribes to the change feeds of all reachable nodes.
-    pub(in crate::client::rebalance) fn subscribe_all(&mut self) -> ClientResult<()> {
+    pub(crate) fn subscribe_all(&mut self) -> ClientResult<()> {
         let indices = self.nodes.reachable();
         indices
             .into_iter()
@@ -330,7 +324,7 @@ impl<'c, 's> ClusterDriver<'c, 's> {
 
     /// Executes a request. While clients may be using both lists, a node that fails or comes back interrupts the state
     /// machine, which then continues with the reachable nodes.
-    pub(in crate::client::rebalance) fn serve(
+    pub(crate) fn serve(
         &mut self,
         channel: &RequestChannel,
         request: ClusterRequest,

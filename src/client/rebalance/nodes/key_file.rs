@@ -23,12 +23,12 @@ const AGE_GROUP_COUNT: usize = 32;
 /// The maximum number of items sampled to choose the boundaries of the age groups.
 const AGE_SAMPLE_COUNT: usize = 4096;
 
-pub(in crate::client) struct KeyFile(BufReader<File>);
+pub(crate) struct KeyFile(BufReader<File>);
 
 impl KeyFile {
     /// Lists the wanted items of a server into a file. The listing is read in one go, because a server does not wait
     /// long for a slow reader.
-    pub(in crate::client) fn create(
+    pub(crate) fn create(
         context: &CliContext,
         server: &Address,
         is_wanted: impl Fn(&[u8]) -> bool,
@@ -44,17 +44,17 @@ impl KeyFile {
     }
 
     /// The next item; `None` at the end.
-    pub(in crate::client) fn next(&mut self) -> ClientResult<Option<ListedItem>> {
+    pub(crate) fn next(&mut self) -> ClientResult<Option<ListedItem>> {
         self.read().map_err(failed)
     }
 
     /// Rewinds to the first item.
-    pub(in crate::client) fn rewind(&mut self) -> ClientResult<()> {
+    pub(crate) fn rewind(&mut self) -> ClientResult<()> {
         self.0.rewind().map_err(failed)
     }
 
     /// Divides the items into groups of about equal count, from the least to the most recently used.
-    pub(in crate::client) fn by_age(mut self) -> ClientResult<Vec<Self>> {
+    pub(crate) fn by_age(mut self) -> ClientResult<Vec<Self>> {
         // The CAS value breaks ties between items that were accessed in the same second.
         let age = |item: &ListedItem| (item.last_access, item.cas);
         let mut sample = Vec::new();
@@ -119,21 +119,21 @@ fn push(file: &mut BufWriter<File>, item: &ListedItem) -> ClientResult<()> {
 }
 
 /// Short hash of a key.
-pub(in crate::client) type Fingerprint = [u8; 16];
+pub(crate) type Fingerprint = [u8; 16];
 
-pub(in crate::client) struct FingerprintFile(BufWriter<File>);
+pub(crate) struct FingerprintFile(BufWriter<File>);
 
 impl FingerprintFile {
-    pub(in crate::client) fn create() -> ClientResult<Self> {
+    pub(crate) fn create() -> ClientResult<Self> {
         create().map(Self)
     }
 
-    pub(in crate::client) fn push(&mut self, fingerprint: &Fingerprint) -> ClientResult<()> {
+    pub(crate) fn push(&mut self, fingerprint: &Fingerprint) -> ClientResult<()> {
         self.0.write_all(fingerprint).map_err(failed)
     }
 
     /// Adds all fingerprints to `known`.
-    pub(in crate::client) fn read_into(self, known: &mut HashSet<Fingerprint>) -> ClientResult<()> {
+    pub(crate) fn read_into(self, known: &mut HashSet<Fingerprint>) -> ClientResult<()> {
         let mut file = rewind(self.0)?;
         while !file.fill_buf().map_err(failed)?.is_empty() {
             let mut fingerprint = Fingerprint::default();

@@ -8,8 +8,8 @@
 //! * `replication.rs`: waits until replication can be paused safely.
 
 pub(super) mod cache_node;
-pub(in crate::client) mod change_feed;
+pub(crate) mod change_feed;
 pub(super) mod driver;
-pub(in crate::client) mod key_file;
-pub(in crate::client) mod node_lists;
-pub(in crate::client) mod replication;
+pub(crate) mod key_file;
+pub(crate) mod node_lists;
+pub(crate) mod replication;

@@ -21,7 +21,7 @@ const NODES_FILE: &str = "--cluster-file";
 /// How often the nodes are polled while waiting for a list that comes from a file or DNS.
 const DECLARED_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(in crate::client) fn address(node: &Node) -> Address {
+pub(crate) fn address(node: &Node) -> Address {
     Address::Tcp {
         host: node
             .ip()
@@ -31,7 +31,7 @@ pub(in crate::client) fn address(node: &Node) -> Address {
 }
 
 /// Converts a server address from the command line to a node.
-pub(in crate::client) fn node(address: &Address) -> ClientResult<Node> {
+pub(crate) fn node(address: &Address) -> ClientResult<Node> {
     let Address::Tcp { host, port } = address else {
         return Err(ClientError::usage(
             "--placement needs TCP addresses, not a unix socket",
@@ -41,7 +41,7 @@ pub(in crate::client) fn node(address: &Address) -> ClientResult<Node> {
 }
 
 /// What `--cluster` stands for.
-pub(in crate::client) enum ClusterNodes {
+pub(crate) enum ClusterNodes {
     Listed(Vec<Node>),
     Pair {
         /// The server that has answered: one of the nodes, or HAProxy.
@@ -52,7 +52,7 @@ pub(in crate::client) enum ClusterNodes {
 }
 
 /// Asks the first server that responds for the nodes of its cluster or pair.
-pub(in crate::client) fn discover(context: &CliContext) -> ClientResult<ClusterNodes> {
+pub(crate) fn discover(context: &CliContext) -> ClientResult<ClusterNodes> {
     let mut result = Err(ClientError::NotFound);
     for server in &context.servers {
         result = context.ask(server, |connection| {
@@ -72,7 +72,7 @@ pub(in crate::client) fn discover(context: &CliContext) -> ClientResult<ClusterN
 }
 
 /// The nodes over which keys are distributed. A pair counts as one node.
-pub(in crate::client) fn listed(context: &CliContext) -> ClientResult<Vec<Node>> {
+pub(crate) fn listed(context: &CliContext) -> ClientResult<Vec<Node>> {
     match discover(context)? {
         ClusterNodes::Listed(nodes) => Ok(nodes),
         ClusterNodes::Pair {
@@ -85,12 +85,12 @@ pub(in crate::client) fn listed(context: &CliContext) -> ClientResult<Vec<Node>>
     }
 }
 
-pub(in crate::client) fn node_list(context: &CliContext) -> ClientResult<NodeList> {
+pub(crate) fn node_list(context: &CliContext) -> ClientResult<NodeList> {
     served(&mut context.connect()?)
 }
 
 /// The node list of a server.
-pub(in crate::client) fn served(connection: &mut ClientConnection) -> ClientResult<NodeList> {
+pub(crate) fn served(connection: &mut ClientConnection) -> ClientResult<NodeList> {
     match membership(connection)? {
         Membership::Cluster(list) => Ok(list),
         Membership::Pair(pair) => Err(pair.no_node_list()),
@@ -98,12 +98,12 @@ pub(in crate::client) fn served(connection: &mut ClientConnection) -> ClientResu
 }
 
 /// What a server belongs to. A server on its own is a cluster of one node.
-pub(in crate::client) enum Membership {
+pub(crate) enum Membership {
     Cluster(NodeList),
     Pair(PairStats),
 }
 
-pub(in crate::client) fn membership(connection: &mut ClientConnection) -> ClientResult<Membership> {
+pub(crate) fn membership(connection: &mut ClientConnection) -> ClientResult<Membership> {
     let error = match connection.config(b"cluster") {
         Ok(Some(bytes)) => {
             let invalid =
@@ -127,13 +127,13 @@ pub(in crate::client) fn membership(connection: &mut ClientConnection) -> Client
 
 /// Where the server gets its node list from, as `stats cluster` names it (such as `file`, `dns` or `etcd`). Empty if
 /// the server does not report that.
-pub(in crate::client) fn source(context: &CliContext) -> ClientResult<String> {
+pub(crate) fn source(context: &CliContext) -> ClientResult<String> {
     let report = context.connect()?.stats(&[b"cluster"]).unwrap_or_default();
     Ok(report.word("source").to_owned())
 }
 
 /// Describes where the operator has to edit the list; `None` if clients can set it.
-pub(in crate::client) fn declared_in(context: &CliContext) -> ClientResult<Option<&'static str>> {
+pub(crate) fn declared_in(context: &CliContext) -> ClientResult<Option<&'static str>> {
     Ok(match source(context)?.as_str() {
         "file" => Some(NODES_FILE),
         "dns" => Some("DNS or --cluster-dns-names"),
@@ -143,10 +143,7 @@ pub(in crate::client) fn declared_in(context: &CliContext) -> ClientResult<Optio
 
 /// Returns false if a reachable node serves a different list. Always true if the list comes from a file, DNS or etcd,
 /// because the nodes then converge on their own.
-pub(in crate::client) fn is_served_by_all(
-    context: &CliContext,
-    node_list: &NodeList,
-) -> ClientResult<bool> {
+pub(crate) fn is_served_by_all(context: &CliContext, node_list: &NodeList) -> ClientResult<bool> {
     if source(context)? != "none" {
         return Ok(true);
     }
@@ -156,13 +153,13 @@ pub(in crate::client) fn is_served_by_all(
 }
 
 /// Whether any reachable node serves a list of exactly these nodes, in which case clients may already be using it.
-pub(in crate::client) fn is_served_by_any(context: &CliContext, nodes: &[Node]) -> bool {
+pub(crate) fn is_served_by_any(context: &CliContext, nodes: &[Node]) -> bool {
     let mut served = nodes.iter().map(|node| context.ask(&address(node), served));
     served.any(|served| served.is_ok_and(|served| served.nodes() == nodes))
 }
 
 /// An error with exit code 1 that names these nodes.
-pub(in crate::client) fn failure_of<'n>(
+pub(crate) fn failure_of<'n>(
     nodes: impl IntoIterator<Item = &'n Node>,
     text: &'static str,
 ) -> ClientError {
@@ -175,16 +172,16 @@ pub(in crate::client) fn failure_of<'n>(
 }
 
 /// The result of publishing a node list.
-pub(in crate::client) struct Published {
-    pub(in crate::client) node_list: NodeList,
+pub(crate) struct Published {
+    pub(crate) node_list: NodeList,
     /// The number of nodes that were unreachable.
-    pub(in crate::client) missed: usize,
+    pub(crate) missed: usize,
     /// The unreachable nodes that will not get the list by themselves, as they would from a file or DNS.
     outdated: Vec<Node>,
 }
 
 impl Published {
-    pub(in crate::client) fn complete(node_list: NodeList) -> Self {
+    pub(crate) fn complete(node_list: NodeList) -> Self {
         Self {
             node_list,
             missed: 0,
@@ -193,7 +190,7 @@ impl Published {
     }
 
     /// Fails if a node may still give clients the old list.
-    pub(in crate::client) fn check(&self) -> ClientResult<()> {
+    pub(crate) fn check(&self) -> ClientResult<()> {
         if self.outdated.is_empty() {
             return Ok(());
         }
@@ -204,7 +201,7 @@ impl Published {
         ))
     }
 
-    pub(in crate::client) fn output(&self) -> CommandOutput {
+    pub(crate) fn output(&self) -> CommandOutput {
         let version = self.node_list.version();
         let count = self.node_list.nodes().len();
         (
@@ -216,7 +213,7 @@ impl Published {
 
 /// Replaces the node list. With etcd, one node stores it for the whole cluster. Otherwise the list is sent to every
 /// node under the same version, and unreachable nodes keep the old list until the operator repeats the command.
-pub(in crate::client) fn publish(
+pub(crate) fn publish(
     context: &CliContext,
     old: &NodeList,
     nodes: Vec<Node>,
@@ -280,11 +277,7 @@ pub(in crate::client) fn publish(
 }
 
 /// Replaces the list, and prints the result. Fails if the list comes from a file or DNS.
-pub(in crate::client) fn replace(
-    context: &CliContext,
-    old: &NodeList,
-    new: &NodeList,
-) -> ClientResult<()> {
+pub(crate) fn replace(context: &CliContext, old: &NodeList, new: &NodeList) -> ClientResult<()> {
     if let Some(source) = declared_in(context)? {
         let words = format!("the node list comes from {source}: change it there");
         return Err(ClientError::refused(words));
@@ -296,7 +289,7 @@ pub(in crate::client) fn replace(
 
 /// Tells the operator what to put in the file or in DNS, and waits until all running nodes of both lists serve the new
 /// list. Returns early if the `ended` channel is closed.
-pub(in crate::client) fn wait_until_declared(
+pub(crate) fn wait_until_declared(
     context: &CliContext,
     source: &str,
     old: &NodeList,

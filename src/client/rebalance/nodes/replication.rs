@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const OLD_RELEASE_SILENCE: Duration = Duration::from_millis(3500);
 
 /// The replication rules of the first node that responds and has any.
-pub(in crate::client) fn rules(context: &CliContext, nodes: &[&Node]) -> ReplicationRules {
+pub(crate) fn rules(context: &CliContext, nodes: &[&Node]) -> ReplicationRules {
     let read = |node: &&Node| {
         context
             .ask(&node_lists::address(node), ReplicationRules::read)
@@ -101,7 +101,7 @@ pub(in crate::client::rebalance) fn wait_until_settled(
 }
 
 /// Waits while a node is receiving its items from their replicas, and warns if it may still lack some.
-pub(in crate::client) fn wait_for_recovery(context: &CliContext, server: &Address) {
+pub(crate) fn wait_for_recovery(context: &CliContext, server: &Address) {
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     while let Ok(report) = context.ask(server, |it| it.stats_if_any(&[b"cluster"]))
         && is_recovering(&report)

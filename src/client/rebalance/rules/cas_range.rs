@@ -17,18 +17,18 @@ const CAS_ADVANCE_MAX: u64 = 1 << 44;
 const MIGRATED_ITEM_COUNT_MAX: u64 = 1 << 32;
 
 /// The CAS values of migrated items are below this limit, so that a JSON number or a `double` holds them exactly.
-pub(in crate::client::rebalance) const MIGRATION_CAS_END: u64 = 1 << 53;
+pub(crate) const MIGRATION_CAS_END: u64 = 1 << 53;
 
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(in crate::client::rebalance) struct MigrationCasRange {
-    pub(in crate::client::rebalance) first: u64,
+pub(crate) struct MigrationCasRange {
+    pub(crate) first: u64,
     /// The first unused CAS value. This rebalance has assigned its CAS values from `first..next`.
-    pub(in crate::client::rebalance) next: u64,
+    pub(crate) next: u64,
 }
 
 impl MigrationCasRange {
     /// Starts the range of CAS values for a new rebalance. `highest` is the highest CAS value of any existing item.
-    pub(in crate::client::rebalance) fn begin(unix_us: u64, highest: u64) -> Self {
+    pub(crate) fn begin(unix_us: u64, highest: u64) -> Self {
         // Start above the existing items, in case this machine's clock is slow.
         let first = match highest < MIGRATION_CAS_END - CAS_ADVANCE_MAX {
             true => unix_us.max(highest + 1),
@@ -39,7 +39,7 @@ impl MigrationCasRange {
 
     /// Continues the range of CAS values of an interrupted rebalance. More values may have been used since its progress
     /// record was last stored, so the range skips far enough ahead to avoid them.
-    pub(in crate::client::rebalance) fn after(self, interrupted: Self) -> Self {
+    pub(crate) fn after(self, interrupted: Self) -> Self {
         Self {
             first: interrupted.first,
             next: self.next.max(interrupted.next + MIGRATED_ITEM_COUNT_MAX),
@@ -47,7 +47,7 @@ impl MigrationCasRange {
     }
 
     /// Allocates the CAS value for a migrated item: a multiple of four.
-    pub(in crate::client::rebalance) fn take(&mut self) -> u64 {
+    pub(crate) fn take(&mut self) -> u64 {
         let cas = self.next.next_multiple_of(4);
         self.next = cas + 1;
         cas
@@ -55,38 +55,38 @@ impl MigrationCasRange {
 
     /// Allocates the CAS value for a migrated item whose key is missing on the target, where a client may have just
     /// deleted it. The value is even, but not a multiple of four.
-    pub(in crate::client::rebalance) fn take_unconfirmed(&mut self) -> u64 {
+    pub(crate) fn take_unconfirmed(&mut self) -> u64 {
         let cas = self.take() + 2;
         self.next = cas + 1;
         cas
     }
 
     /// Allocates a new CAS value for the original item on the old node, to mark it as migrated: an odd number.
-    pub(in crate::client::rebalance) fn take_for_original(&mut self) -> u64 {
+    pub(crate) fn take_for_original(&mut self) -> u64 {
         let cas = self.next | 1;
         self.next = cas + 1;
         cas
     }
 
     /// Whether the CAS value belongs to an item that this rebalance has written to a target node.
-    pub(in crate::client::rebalance) fn is_migrated(self, cas: u64) -> bool {
+    pub(crate) fn is_migrated(self, cas: u64) -> bool {
         self.contains(cas) && cas.is_multiple_of(2)
     }
 
     /// Whether the CAS value came from `take_unconfirmed` and is below `end`. The migration may have recreated such an
     /// item just after a client deleted its key.
-    pub(in crate::client::rebalance) fn is_unconfirmed(self, cas: u64, end: u64) -> bool {
+    pub(crate) fn is_unconfirmed(self, cas: u64, end: u64) -> bool {
         self.is_migrated(cas) && !cas.is_multiple_of(4) && cas < end
     }
 
     /// Whether this rebalance assigned the CAS value, either to a migrated item or to its original on the old node.
-    pub(in crate::client::rebalance) fn contains(self, cas: u64) -> bool {
+    pub(crate) fn contains(self, cas: u64) -> bool {
         (self.first..self.next).contains(&cas)
     }
 
     /// Whether a client has written the item after the node's CAS counter passed `start_cas`, and the item has not been
     /// migrated since.
-    pub(in crate::client::rebalance) fn is_changed(self, cas: u64, start_cas: u64) -> bool {
+    pub(crate) fn is_changed(self, cas: u64, start_cas: u64) -> bool {
         // Clients can also set a CAS value of their own, such as a timestamp.
         let is_chosen = (self.next..MIGRATION_CAS_END).contains(&cas);
         !self.contains(cas) && (is_counted(cas, start_cas) || is_chosen)

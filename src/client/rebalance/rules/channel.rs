@@ -21,13 +21,13 @@ use crate::client::rebalance::nodes::change_feed::Changes;
 use crate::protocol::client::archive::ListedItem;
 
 /// Index of a node in [`Routes::nodes`].
-pub(in crate::client::rebalance) type NodeIndex = usize;
+pub(crate) type NodeIndex = usize;
 
 /// Receives the reply to a request.
-pub(in crate::client::rebalance) struct ReplySlot<T>(Rc<Cell<Option<T>>>);
+pub(crate) struct ReplySlot<T>(Rc<Cell<Option<T>>>);
 
 impl<T> ReplySlot<T> {
-    pub(in crate::client::rebalance) fn set(&self, reply: T) {
+    pub(crate) fn set(&self, reply: T) {
         self.0.set(Some(reply));
     }
 }
@@ -98,7 +98,7 @@ requests! {
 
 impl ClusterRequest {
     /// The nodes to which this request is addressed.
-    pub(in crate::client::rebalance) fn nodes(&self) -> Vec<NodeIndex> {
+    pub(crate) fn nodes(&self) -> Vec<NodeIndex> {
         match self {
             Self::Info(node, _)
             | Self::List(node, ..)
@@ -125,7 +125,7 @@ impl ClusterRequest {
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::client::rebalance) enum ListFrom {
+pub(crate) enum ListFrom {
     /// Take a new listing.
     NewListing,
     /// Rewind the previous listing.
@@ -135,36 +135,36 @@ pub(in crate::client::rebalance) enum ListFrom {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(in crate::client::rebalance) struct CacheNodeInfo {
+pub(crate) struct CacheNodeInfo {
     /// The node's clock, in Unix time.
-    pub(in crate::client::rebalance) time_s: u64,
-    pub(in crate::client::rebalance) memory: NodeMemory,
+    pub(crate) time_s: u64,
+    pub(crate) memory: NodeMemory,
 }
 
 #[derive(Clone, Debug)]
-pub(in crate::client::rebalance) struct MigrationItem {
-    pub(in crate::client::rebalance) key: Vec<u8>,
+pub(crate) struct MigrationItem {
+    pub(crate) key: Vec<u8>,
     /// The CAS value of the item to replace on the target; `None` if the key must not exist there.
-    pub(in crate::client::rebalance) replaces_cas: Option<u64>,
-    pub(in crate::client::rebalance) cas: u64,
+    pub(crate) replaces_cas: Option<u64>,
+    pub(crate) cas: u64,
 }
 
 /// A new CAS value for an item, to be set only if the item has not changed.
 #[derive(Clone, Debug)]
-pub(in crate::client::rebalance) struct CasUpdate {
-    pub(in crate::client::rebalance) key: Vec<u8>,
-    pub(in crate::client::rebalance) expected_cas: u64,
-    pub(in crate::client::rebalance) new_cas: u64,
+pub(crate) struct CasUpdate {
+    pub(crate) key: Vec<u8>,
+    pub(crate) expected_cas: u64,
+    pub(crate) new_cas: u64,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::client::rebalance) enum FlushResult {
+pub(crate) enum FlushResult {
     Flushed,
     Rejected,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::client::rebalance) enum PublishState {
+pub(crate) enum PublishState {
     /// The deadline for starting had passed, so no node has been sent the new list.
     NotStarted,
     /// Some nodes may already serve the new list.
@@ -174,7 +174,7 @@ pub(in crate::client::rebalance) enum PublishState {
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(in crate::client::rebalance) enum MigrationResult {
+pub(crate) enum MigrationResult {
     /// The item was stored. The number is the CAS value of the source item.
     Stored(u64),
     /// The item was stored, but the original has memcached's stale flag set. The original must keep its CAS value,
@@ -191,7 +191,7 @@ pub(in crate::client::rebalance) enum MigrationResult {
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::client::rebalance) enum StoreIf {
+pub(crate) enum StoreIf {
     Always,
     Absent,
     CasMatches(u64),
@@ -199,15 +199,15 @@ pub(in crate::client::rebalance) enum StoreIf {
 
 /// The channel between the state machine and the driver that executes its requests.
 #[derive(Default)]
-pub(in crate::client::rebalance) struct RequestChannel {
+pub(crate) struct RequestChannel {
     request: RefCell<Option<ClusterRequest>>,
     /// The reachable nodes. Set by the driver when a node has failed or come back.
     reachable: Cell<Option<Vec<NodeIndex>>>,
     /// True while the new list is being published. A node failure then does not abort the rebalance: the state machine
     /// continues with the reachable nodes.
-    pub(in crate::client::rebalance) is_interruptible: Cell<bool>,
+    pub(crate) is_interruptible: Cell<bool>,
     /// The time since an arbitrary fixed point, including any time that the machine was suspended.
-    pub(in crate::client::rebalance) now: Cell<Duration>,
+    pub(crate) now: Cell<Duration>,
 }
 
 impl RequestChannel {
@@ -218,7 +218,7 @@ impl RequestChannel {
     }
 
     /// Runs `future`, but cancels it when a node fails or comes back. The error then lists the reachable nodes.
-    pub(in crate::client::rebalance) async fn until_nodes_change<T>(
+    pub(crate) async fn until_nodes_change<T>(
         &self,
         future: impl Future<Output = T>,
     ) -> Result<T, Vec<NodeIndex>> {
@@ -234,16 +234,16 @@ impl RequestChannel {
     }
 
     /// Abandons the pending request without a reply, because a node has failed or come back.
-    pub(in crate::client::rebalance) fn interrupt(&self, reachable: Vec<NodeIndex>) {
+    pub(crate) fn interrupt(&self, reachable: Vec<NodeIndex>) {
         self.reachable.set(Some(reachable));
     }
 
-    pub(in crate::client::rebalance) fn take_request(&self) -> Option<ClusterRequest> {
+    pub(crate) fn take_request(&self) -> Option<ClusterRequest> {
         self.request.borrow_mut().take()
     }
 
     /// Runs `future` to completion, with `serve` executing each request. The first error from `serve` aborts the run.
-    pub(in crate::client::rebalance) fn drive<T>(
+    pub(crate) fn drive<T>(
         &self,
         future: impl Future<Output = ClientResult<T>>,
         mut serve: impl FnMut(ClusterRequest) -> ClientResult<()>,

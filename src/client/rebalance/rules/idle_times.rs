@@ -9,11 +9,11 @@ const BUCKETS_PER_DOUBLING: usize = 8;
 /// The number of histogram buckets, which covers idle times of up to 136 years.
 const BUCKET_COUNT: usize = 8 * 32;
 
-pub(in crate::client::rebalance) struct IdleTimes(Vec<f64>);
+pub(crate) struct IdleTimes(Vec<f64>);
 
 /// The idle time from which items are too cold to be worth migrating, as the index of a histogram bucket.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::client::rebalance) struct IdleLimit(usize);
+pub(crate) struct IdleLimit(usize);
 
 impl Default for IdleTimes {
     fn default() -> Self {
@@ -29,12 +29,12 @@ impl Default for IdleLimit {
 }
 
 impl IdleTimes {
-    pub(in crate::client::rebalance) fn add(&mut self, idle_s: u64, size: u64) {
+    pub(crate) fn add(&mut self, idle_s: u64, size: u64) {
         self.0[bucket(idle_s)] += size as f64;
     }
 
     /// Adds the items of another histogram, with their sizes multiplied by `weight`.
-    pub(in crate::client::rebalance) fn add_weighted(&mut self, other: &Self, weight: f64) {
+    pub(crate) fn add_weighted(&mut self, other: &Self, weight: f64) {
         for (sum, size) in self.0.iter_mut().zip(&other.0) {
             *sum += size * weight;
         }
@@ -42,7 +42,7 @@ impl IdleTimes {
 
     /// Computes the idle time from which `incoming` items are no longer migrated to a node. `self` describes the items
     /// that the node already has, and `free` is its free memory in bytes.
-    pub(in crate::client::rebalance) fn limit(&self, incoming: &Self, free: u64) -> IdleLimit {
+    pub(crate) fn limit(&self, incoming: &Self, free: u64) -> IdleLimit {
         let fits = |limit: &usize| {
             let colder: f64 = self.0[*limit..].iter().sum();
             incoming.0[..*limit].iter().sum::<f64>() <= free as f64 + colder
@@ -52,7 +52,7 @@ impl IdleTimes {
 }
 
 impl IdleLimit {
-    pub(in crate::client::rebalance) fn allows(self, idle_s: u64) -> bool {
+    pub(crate) fn allows(self, idle_s: u64) -> bool {
         bucket(idle_s) < self.0
     }
 }

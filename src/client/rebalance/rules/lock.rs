@@ -18,7 +18,7 @@ const LOCK_TTL_S: u32 = 10;
 
 /// Items that were read longer ago than this are not written to their target, because another coordinator may have held
 /// the lock since.
-pub(in crate::client::rebalance) const READ_AGE_MAX: Duration = Duration::from_secs(5);
+pub(crate) const READ_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// A lock check that took longer than this is repeated, because the coordinator may have been suspended during it.
 const REPLY_AGE_MAX: Duration = Duration::from_secs(2);
@@ -40,7 +40,7 @@ enum LockConflict {
     Vanished,
 }
 
-pub(in crate::client::rebalance) struct RebalanceLock<'p> {
+pub(crate) struct RebalanceLock<'p> {
     channel: &'p RequestChannel,
     token: Vec<u8>,
     /// The CAS value of the lock item on each node.
@@ -49,7 +49,7 @@ pub(in crate::client::rebalance) struct RebalanceLock<'p> {
 }
 
 impl<'p> RebalanceLock<'p> {
-    pub(in crate::client::rebalance) fn new(channel: &'p RequestChannel, token: Vec<u8>) -> Self {
+    pub(crate) fn new(channel: &'p RequestChannel, token: Vec<u8>) -> Self {
         Self {
             channel,
             token,
@@ -60,10 +60,7 @@ impl<'p> RebalanceLock<'p> {
 
     /// Acquires the lock on these nodes. Waits for the lock of an unresponsive coordinator to expire, but fails if that
     /// lock is being renewed.
-    pub(in crate::client::rebalance) async fn acquire(
-        &mut self,
-        nodes: &[NodeIndex],
-    ) -> ClientResult<()> {
+    pub(crate) async fn acquire(&mut self, nodes: &[NodeIndex]) -> ClientResult<()> {
         // The last CAS value seen for another coordinator's lock; a new value means that the lock was renewed. It is
         // tracked per node, because the lock expires at a different moment on each.
         let mut seen = std::collections::BTreeMap::new();
@@ -133,10 +130,7 @@ impl<'p> RebalanceLock<'p> {
     }
 
     /// Updates the set of locked nodes after some have failed or come back.
-    pub(in crate::client::rebalance) async fn update_nodes(
-        &mut self,
-        nodes: &[NodeIndex],
-    ) -> ClientResult<()> {
+    pub(crate) async fn update_nodes(&mut self, nodes: &[NodeIndex]) -> ClientResult<()> {
         self.held.retain(|(node, _)| nodes.contains(node));
         let is_new = |node: &NodeIndex| !self.held.iter().any(|(held, _)| held == node);
         let new: Vec<NodeIndex> = nodes.iter().copied().filter(is_new).collect();
@@ -151,10 +145,7 @@ impl<'p> RebalanceLock<'p> {
     }
 
     /// Verifies that the lock is still held. Must be called before each batch of writes to a node.
-    pub(in crate::client::rebalance) async fn check(
-        &mut self,
-        node: NodeIndex,
-    ) -> ClientResult<()> {
+    pub(crate) async fn check(&mut self, node: NodeIndex) -> ClientResult<()> {
         loop {
             let asked = self.channel.now.get();
             let held = self.held.iter().find(|(other, _)| *other == node);
@@ -174,7 +165,7 @@ impl<'p> RebalanceLock<'p> {
     }
 
     /// Renews the lock when it is due. Must be called at least every few seconds.
-    pub(in crate::client::rebalance) async fn renew_if_due(&mut self) -> ClientResult<()> {
+    pub(crate) async fn renew_if_due(&mut self) -> ClientResult<()> {
         match self.channel.now.get().saturating_sub(self.renewed) < RENEW_INTERVAL {
             true => Ok(()),
             false => self.renew().await,
@@ -200,7 +191,7 @@ impl<'p> RebalanceLock<'p> {
         self.channel.entry(node, NODE_CHANGE_OWNER).await.as_ref() == Some(&self.token)
     }
 
-    pub(in crate::client::rebalance) async fn release(&mut self, nodes: &[NodeIndex]) {
+    pub(crate) async fn release(&mut self, nodes: &[NodeIndex]) {
         for (node, cas) in self.held.extract_if(.., |(node, _)| nodes.contains(node)) {
             self.channel
                 .delete(node, vec![(NODE_CHANGE.to_vec(), cas)])

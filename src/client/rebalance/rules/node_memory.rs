@@ -12,24 +12,24 @@ const TOLERANCE: f64 = 1.03;
 
 /// The memory stats of a node, in bytes.
 #[derive(Clone, Debug, Default)]
-pub(in crate::client::rebalance) struct NodeMemory {
-    pub(in crate::client::rebalance) limit: u64,
+pub(crate) struct NodeMemory {
+    pub(crate) limit: u64,
     /// Pages in use, including those of the index.
-    pub(in crate::client::rebalance) allocated: u64,
-    pub(in crate::client::rebalance) index: u64,
-    pub(in crate::client::rebalance) compression_saves: u64,
+    pub(crate) allocated: u64,
+    pub(crate) index: u64,
+    pub(crate) compression_saves: u64,
     /// How many items would fit if all values were compressed, as a percentage of the number that fit now. Zero if
     /// unknown.
-    pub(in crate::client::rebalance) compressible_percent: u64,
+    pub(crate) compressible_percent: u64,
     /// The node compresses incoming items during a bulk load, and compresses its existing items to make room.
-    pub(in crate::client::rebalance) compresses_loads: bool,
+    pub(crate) compresses_loads: bool,
     /// The total size of the node's items, as its item listing reports them.
-    pub(in crate::client::rebalance) listed: u64,
+    pub(crate) listed: u64,
 }
 
 impl NodeMemory {
     /// Bytes that are free, or that the node can free without evicting.
-    pub(in crate::client::rebalance) fn free(&self) -> u64 {
+    pub(crate) fn free(&self) -> u64 {
         let in_pages =
             (self.limit - self.limit / FRAGMENTATION_DIVISOR).saturating_sub(self.used());
         let free = in_pages.max(self.limit.saturating_sub(self.allocated));
@@ -40,7 +40,7 @@ impl NodeMemory {
     }
 
     /// The factor that converts an item's size in the listing to the memory that evicting it frees on this node.
-    pub(in crate::client::rebalance) fn own_weight(&self) -> f64 {
+    pub(crate) fn own_weight(&self) -> f64 {
         self.per_listed_byte(match self.compresses_loads {
             true => self.compressed(),
             false => self.used(),
@@ -48,7 +48,7 @@ impl NodeMemory {
     }
 
     /// The factor that converts an item's size in this node's listing to the memory that it will take on `target`.
-    pub(in crate::client::rebalance) fn weight_on(&self, target: &Self) -> f64 {
+    pub(crate) fn weight_on(&self, target: &Self) -> f64 {
         let size = match target.compresses_loads {
             true => self.compressed(),
             false => self.used() + self.compression_saves,

@@ -75,66 +75,66 @@ const NO_ROOM_FOR_DUPLICATES: ClientError = ClientError::ConditionFailed(
      the clients with --placement. Nothing was changed",
 );
 
-pub(in crate::client::rebalance) struct RebalanceOptions {
+pub(crate) struct RebalanceOptions {
     /// The time within which every client picks up the new list.
-    pub(in crate::client::rebalance) refresh: Duration,
+    pub(crate) refresh: Duration,
     /// The rate limit, in migrated items per second.
-    pub(in crate::client::rebalance) rate: Option<u32>,
+    pub(crate) rate: Option<u32>,
     /// The Unix time at which this process started the rebalance. The value differs between coordinators, so it also
     /// identifies the holder of the lock.
-    pub(in crate::client::rebalance) unix_us: u64,
+    pub(crate) unix_us: u64,
     /// The encoded node lists and hashing schemes, to be stored in the record.
-    pub(in crate::client::rebalance) lists: Vec<u8>,
+    pub(crate) lists: Vec<u8>,
     /// The nodes that are reachable at the start.
-    pub(in crate::client::rebalance) reachable: Vec<NodeIndex>,
+    pub(crate) reachable: Vec<NodeIndex>,
     /// The reachable nodes of the list that is currently served.
-    pub(in crate::client::rebalance) listed: Vec<NodeIndex>,
+    pub(crate) listed: Vec<NodeIndex>,
     /// The progress record of an earlier rebalance, as read from the `listed` nodes before taking the lock.
-    pub(in crate::client::rebalance) found: Option<Vec<u8>>,
+    pub(crate) found: Option<Vec<u8>>,
 }
 
 #[derive(Default)]
-pub(in crate::client::rebalance) struct NodeState {
+pub(crate) struct NodeState {
     /// The node's clock just before its items were listed.
     time_s: u64,
     memory: NodeMemory,
     /// Items with a higher CAS value have been written since the rebalance began.
-    pub(in crate::client::rebalance) start_cas: u64,
+    pub(crate) start_cas: u64,
     /// Determines which incoming items fit on this node.
     idle_limit: IdleLimit,
 }
 
 /// A migrated item that did not replace an existing item. It is unconfirmed because a client may have just deleted the
 /// key on the target, and the change feed reports that with a delay.
-pub(in crate::client::rebalance) struct UnconfirmedItem {
-    pub(in crate::client::rebalance) written_at: Duration,
-    pub(in crate::client::rebalance) node: NodeIndex,
-    pub(in crate::client::rebalance) key: Vec<u8>,
-    pub(in crate::client::rebalance) cas: u64,
+pub(crate) struct UnconfirmedItem {
+    pub(crate) written_at: Duration,
+    pub(crate) node: NodeIndex,
+    pub(crate) key: Vec<u8>,
+    pub(crate) cas: u64,
 }
 
 /// The state machine of one rebalance.
-pub(in crate::client::rebalance) struct Rebalance<'p> {
-    pub(in crate::client::rebalance) channel: &'p RequestChannel,
+pub(crate) struct Rebalance<'p> {
+    pub(crate) channel: &'p RequestChannel,
     pub(super) options: RebalanceOptions,
-    pub(in crate::client::rebalance) routes: Arc<Routes>,
-    pub(in crate::client::rebalance) certainty: Certainty,
+    pub(crate) routes: Arc<Routes>,
+    pub(crate) certainty: Certainty,
     /// Every node that has been reachable at some point, by index.
-    pub(in crate::client::rebalance) nodes: BTreeMap<NodeIndex, NodeState>,
+    pub(crate) nodes: BTreeMap<NodeIndex, NodeState>,
     /// The nodes that are currently reachable.
-    pub(in crate::client::rebalance) reachable: Vec<NodeIndex>,
-    pub(in crate::client::rebalance) lock: RebalanceLock<'p>,
-    pub(in crate::client::rebalance) cas_range: MigrationCasRange,
+    pub(crate) reachable: Vec<NodeIndex>,
+    pub(crate) lock: RebalanceLock<'p>,
+    pub(crate) cas_range: MigrationCasRange,
     /// The new list is being served to clients.
-    pub(in crate::client::rebalance) is_published: bool,
+    pub(crate) is_published: bool,
     /// Client writes that have not been migrated yet, by key and node.
     pending: BTreeMap<Vec<u8>, BTreeMap<NodeIndex, Effect>>,
-    pub(in crate::client::rebalance) unconfirmed: Vec<UnconfirmedItem>,
+    pub(crate) unconfirmed: Vec<UnconfirmedItem>,
     /// The change feed has lost events, so a full resync of all keys is needed.
     is_incomplete: bool,
     /// The value of `cas_range.next` when the latest full resync began. A migrated item with a lower CAS value was
     /// therefore written before that resync.
-    pub(in crate::client::rebalance) compared_from: u64,
+    pub(crate) compared_from: u64,
     /// Client writes may have been missed, because no coordinator was running, or because a node has failed or come
     /// back.
     is_interrupted: bool,
@@ -142,11 +142,11 @@ pub(in crate::client::rebalance) struct Rebalance<'p> {
     synced: Duration,
     /// Set if the last rebalance has left duplicates, and the hashing scheme is still unknown.
     pub(super) duplicates: Option<Duplicates>,
-    pub(in crate::client::rebalance) counts: MigrationCounts,
+    pub(crate) counts: MigrationCounts,
 }
 
 impl<'p> Rebalance<'p> {
-    pub(in crate::client::rebalance) fn new(
+    pub(crate) fn new(
         channel: &'p RequestChannel,
         routes: Arc<Routes>,
         certainty: Certainty,
@@ -176,7 +176,7 @@ impl<'p> Rebalance<'p> {
     }
 
     /// Migrates the keys, publishes the new list, and deletes the orphaned keys.
-    pub(in crate::client::rebalance) async fn run(&mut self) -> ClientResult<()> {
+    pub(crate) async fn run(&mut self) -> ClientResult<()> {
         self.lock().await?;
         // Discard the client writes that the change feed has buffered. Their order across nodes is unknown by now, and
         // the full scan that follows will find them anyway.
@@ -211,7 +211,7 @@ impl<'p> Rebalance<'p> {
     }
 
     /// Finishes a rebalance that was interrupted after, or just before, publishing the new list.
-    pub(in crate::client::rebalance) async fn resume(
+    pub(crate) async fn resume(
         &mut self,
         record: &RebalanceRecord,
         is_published: bool,
@@ -233,14 +233,14 @@ impl<'p> Rebalance<'p> {
     }
 
     /// Deletes orphaned keys: items on nodes where no client looks for them.
-    pub(in crate::client::rebalance) async fn clean(&mut self) -> ClientResult<()> {
+    pub(crate) async fn clean(&mut self) -> ClientResult<()> {
         self.lock().await?;
         self.plan().await?;
         self.remove_orphans().await?;
         self.end().await
     }
 
-    pub(in crate::client::rebalance) async fn release(&mut self) {
+    pub(crate) async fn release(&mut self) {
         self.lock.release(&self.reachable).await;
     }
 
@@ -281,7 +281,7 @@ impl<'p> Rebalance<'p> {
         Ok(())
     }
 
-    pub(in crate::client::rebalance) fn reachable(&self) -> Vec<NodeIndex> {
+    pub(crate) fn reachable(&self) -> Vec<NodeIndex> {
         self.reachable.clone()
     }
 
@@ -294,7 +294,7 @@ impl<'p> Rebalance<'p> {
     }
 
     /// Scans all nodes to plan the migration, without modifying any item.
-    pub(in crate::client::rebalance) async fn plan(&mut self) -> ClientResult<()> {
+    pub(crate) async fn plan(&mut self) -> ClientResult<()> {
         let unix_us = self.options.unix_us;
         let record = self.options.found.as_deref();
         let record = record.map(|bytes| RebalanceRecord::parse(bytes, unix_us));
@@ -542,14 +542,14 @@ impl<'p> Rebalance<'p> {
     }
 
     /// Counts an item that cannot be migrated.
-    pub(in crate::client::rebalance) fn skip(&mut self, key: &[u8], cause: &str) {
+    pub(crate) fn skip(&mut self, key: &[u8], cause: &str) {
         self.counts.skipped += 1;
         let first = &mut self.counts.first_skipped;
         first.get_or_insert_with(|| (key.to_vec(), cause.to_owned()));
     }
 
     /// Deletes each item if its CAS value still matches, and returns how many were deleted.
-    pub(in crate::client::rebalance) async fn delete(
+    pub(crate) async fn delete(
         &mut self,
         node: NodeIndex,
         items: Vec<(Vec<u8>, u64)>,
@@ -562,12 +562,7 @@ impl<'p> Rebalance<'p> {
     }
 
     /// Queues a changed key for the next round of synchronization.
-    pub(in crate::client::rebalance) fn queue_change(
-        &mut self,
-        node: NodeIndex,
-        key: Vec<u8>,
-        effect: Effect,
-    ) {
+    pub(crate) fn queue_change(&mut self, node: NodeIndex, key: Vec<u8>, effect: Effect) {
         let effects = self.pending.entry(key).or_default();
         let known = effects.entry(node).or_insert(effect);
         *known = known.then(effect);

@@ -16,25 +16,25 @@ use crate::cluster::placement::{Client, Placement, PlacementRules};
 const PAIR_COUNT_MAX: usize = 4 * Client::ALL.len();
 
 /// A set of indices into [`Routes::nodes`].
-pub(in crate::client::rebalance) type NodeSet = ArrayVec<usize, { PAIR_COUNT_MAX + 1 }>;
+pub(crate) type NodeSet = ArrayVec<usize, { PAIR_COUNT_MAX + 1 }>;
 
 /// The nodes that were down when a rebalance began, and the rules by which their keys have been replicated.
 #[derive(Clone, Default)]
-pub(in crate::client::rebalance) struct Failover {
+pub(crate) struct Failover {
     /// Indices into [`Routes::nodes`]. Empty without replication.
-    pub(in crate::client::rebalance) failed: Vec<usize>,
-    pub(in crate::client::rebalance) rules: ReplicationRules,
+    pub(crate) failed: Vec<usize>,
+    pub(crate) rules: ReplicationRules,
 }
 
-pub(in crate::client::rebalance) struct Routes {
+pub(crate) struct Routes {
     /// The nodes of both lists.
-    pub(in crate::client::rebalance) nodes: Vec<Node>,
+    pub(crate) nodes: Vec<Node>,
     /// The number of nodes in the old list. They come first in `nodes`.
     old_count: usize,
     schemes: Vec<SchemeRoutes>,
     /// Clients may use any one of the schemes, so each item is kept on the nodes of all of them.
-    pub(in crate::client::rebalance) has_duplicates: bool,
-    pub(in crate::client::rebalance) failover: Failover,
+    pub(crate) has_duplicates: bool,
+    pub(crate) failover: Failover,
 }
 
 /// One hashing scheme, applied to the old and the new list.
@@ -89,7 +89,7 @@ impl ListPlacement {
 }
 
 impl Routes {
-    pub(in crate::client::rebalance) fn new(
+    pub(crate) fn new(
         rules: &PlacementRules,
         old: &[Node],
         new: &[Node],
@@ -118,13 +118,13 @@ impl Routes {
     }
 
     /// Links all nodes on which any of the schemes looks for a key, as `duplicates.rs` requires.
-    pub(in crate::client::rebalance) fn with_duplicates(mut self) -> Self {
+    pub(crate) fn with_duplicates(mut self) -> Self {
         self.has_duplicates = true;
         self
     }
 
     /// The nodes of both lists, in the order of [`Self::nodes`].
-    pub(in crate::client::rebalance) fn all_nodes(old: &[Node], new: &[Node]) -> Vec<Node> {
+    pub(crate) fn all_nodes(old: &[Node], new: &[Node]) -> Vec<Node> {
         let added = new.iter().filter(|node| !old.contains(node));
         old.iter().chain(added).cloned().collect()
     }
@@ -141,19 +141,19 @@ impl Routes {
     }
 
     /// Whether the node was down when the rebalance began, so that replica nodes stand in for it.
-    pub(in crate::client::rebalance) fn has_failed(&self, index: usize) -> bool {
+    pub(crate) fn has_failed(&self, index: usize) -> bool {
         self.failover.failed.contains(&index)
     }
 
     /// Whether clients with the old list look for the key on this node only because its owner has failed.
-    pub(in crate::client::rebalance) fn is_stand_in(&self, key: &[u8], index: usize) -> bool {
+    pub(crate) fn is_stand_in(&self, key: &[u8], index: usize) -> bool {
         let mut locations = self.locations(key);
         locations.any(|(old, _)| old.serving == index && old.owner != index)
     }
 
     /// The nodes to which a key must be migrated from the node at `index`. These are the key's new owners for
     /// all hashing schemes that currently map it to that node.
-    pub(in crate::client::rebalance) fn targets(&self, key: &[u8], index: usize) -> NodeSet {
+    pub(crate) fn targets(&self, key: &[u8], index: usize) -> NodeSet {
         if self.has_duplicates {
             return self.linked(key, index).into_iter().skip(1).collect();
         }
@@ -169,7 +169,7 @@ impl Routes {
     /// The nodes that must hold the same value for this key as the node at `index`, including that node. Each
     /// hashing scheme pairs the key's old owner with its new owner, and pairs that share a node are merged. A failed
     /// owner is included besides its stand-in, because clients return to it if it restarts.
-    pub(in crate::client::rebalance) fn linked(&self, key: &[u8], index: usize) -> NodeSet {
+    pub(crate) fn linked(&self, key: &[u8], index: usize) -> NodeSet {
         let mut pairs: ArrayVec<_, PAIR_COUNT_MAX> = ArrayVec::new();
         for (old, new) in self.locations(key) {
             pairs.push((old.owner, new.owner));
@@ -194,27 +194,27 @@ impl Routes {
         }
     }
 
-    pub(in crate::client::rebalance) fn is_in_old_list(&self, index: usize) -> bool {
+    pub(crate) fn is_in_old_list(&self, index: usize) -> bool {
         index < self.old_count
     }
 
-    pub(in crate::client::rebalance) fn is_in_new_list(&self, index: usize) -> bool {
+    pub(crate) fn is_in_new_list(&self, index: usize) -> bool {
         let mut schemes = self.schemes.iter();
         schemes.any(|scheme| scheme.new.indices.contains(&index))
     }
 
     /// The nodes on which clients with the old list look for the key, in the order of the schemes.
-    pub(in crate::client::rebalance) fn old_owners(&self, key: &[u8]) -> NodeSet {
+    pub(crate) fn old_owners(&self, key: &[u8]) -> NodeSet {
         self.locations(key).map(|(old, _)| old.serving).collect()
     }
 
-    pub(in crate::client::rebalance) fn is_old_owner(&self, key: &[u8], index: usize) -> bool {
+    pub(crate) fn is_old_owner(&self, key: &[u8], index: usize) -> bool {
         let schemes = self.schemes.iter();
         let mut locations = schemes.filter_map(|it| it.old.locate(key, &self.failover.failed));
         locations.any(|location| location.includes(index))
     }
 
-    pub(in crate::client::rebalance) fn is_new_owner(&self, key: &[u8], index: usize) -> bool {
+    pub(crate) fn is_new_owner(&self, key: &[u8], index: usize) -> bool {
         let schemes = self.schemes.iter();
         let mut locations = schemes.filter_map(|it| it.new.locate(key, &self.failover.failed));
         locations.any(|location| location.includes(index))

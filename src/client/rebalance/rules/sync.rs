@@ -22,7 +22,7 @@ use crate::client::rebalance::nodes::change_feed::Effect;
 use crate::protocol::number::unsigned;
 
 /// A key, and what clients have done to it on each node.
-pub(in crate::client::rebalance) type ChangedKey = (Vec<u8>, BTreeMap<NodeIndex, Effect>);
+pub(crate) type ChangedKey = (Vec<u8>, BTreeMap<NodeIndex, Effect>);
 
 /// A key, and its state on each node where clients look for it.
 type LinkedKey = (Vec<u8>, Vec<KeyState>);
@@ -62,7 +62,7 @@ impl Targets {
 
 /// How the keys that need synchronizing were found.
 #[derive(Clone, Copy)]
-pub(in crate::client::rebalance) enum KeySource {
+pub(crate) enum KeySource {
     /// The change feed reported client writes to the keys.
     ChangeFeed,
     /// A scan of this node found the keys, so client writes to them may have been missed.
@@ -84,7 +84,7 @@ impl KeySource {
 
 impl Rebalance<'_> {
     /// Synchronizes each key across its old and new nodes.
-    pub(in crate::client::rebalance) async fn sync(
+    pub(crate) async fn sync(
         &mut self,
         batch: Vec<ChangedKey>,
         source: KeySource,
@@ -365,7 +365,7 @@ impl Rebalance<'_> {
     }
 
     /// Applies the CAS updates to each node, after checking that we still hold the rebalance lock there.
-    pub(in crate::client::rebalance) async fn set_cas(
+    pub(crate) async fn set_cas(
         &mut self,
         updates: BTreeMap<NodeIndex, Vec<CasUpdate>>,
     ) -> ClientResult<()> {

@@ -94,7 +94,7 @@ struct OpenFlashFile {
     size: u64,
 }
 
-pub(in crate::server) struct FlashFiles {
+pub(crate) struct FlashFiles {
     files: Vec<OpenFlashFile>,
     pub(super) pages: Arc<FlashPages>,
     /// `None` without encryption.
@@ -492,7 +492,7 @@ fn read_state(file: &File, pages_size: u64) -> SavedState {
 
 /// Checks the contents of the files for `--check-config`, without changing them. A file that cannot be opened is left
 /// to the caller, which knows the user that the daemon runs as.
-pub(in crate::server) fn check(
+pub(crate) fn check(
     config: &FlashConfig,
     secret: Option<&StorageSecret>,
 ) -> Result<(), StartError> {

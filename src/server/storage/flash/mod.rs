@@ -70,9 +70,9 @@ const CACHED_SIZE_MAX: u32 = 128 << 10;
 type ReadRequest = Vec<Arc<FlashRead>>;
 
 /// The open flash files, and the queue of reads for the reader threads.
-pub(in crate::server) struct FlashReader {
+pub(crate) struct FlashReader {
     files: Arc<FlashFiles>,
-    pub(in crate::server) tier: Arc<FlashTier>,
+    pub(crate) tier: Arc<FlashTier>,
     /// Lets shutdown cut the writer thread off from the store if that thread hangs in I/O.
     lease: Arc<StoreLease>,
     sender: Sender<ReadRequest>,
@@ -82,7 +82,7 @@ pub(in crate::server) struct FlashReader {
 
 impl FlashReader {
     /// Opens the files, and enables the tier in the store. `None` without `ext_path`.
-    pub(in crate::server) fn open(
+    pub(crate) fn open(
         config: &Config,
         secret: Option<&StorageSecret>,
         store: &Store,
@@ -114,7 +114,7 @@ impl FlashReader {
 
     /// Reads a value on the calling thread if it is in the page cache, and returns whether it did. Handing the read to
     /// a reader thread would take several times as much CPU time.
-    pub(in crate::server) fn read_now(&self, read: &FlashRead) -> bool {
+    pub(crate) fn read_now(&self, read: &FlashRead) -> bool {
         if read.place.size > CACHED_SIZE_MAX {
             return false;
         }
@@ -129,7 +129,7 @@ impl FlashReader {
 
     /// Queues reads for the reader threads. They are split into at most one batch per thread, because waking a thread
     /// costs more than a read from the OS page cache.
-    pub(in crate::server) fn read(&self, reads: &[Arc<FlashRead>]) {
+    pub(crate) fn read(&self, reads: &[Arc<FlashRead>]) {
         self.tier.queued.fetch_add(reads.len(), Ordering::Relaxed);
         for part in reads.chunks(reads.len().div_ceil(self.thread_count).max(1)) {
             // The reader threads outlive the workers.

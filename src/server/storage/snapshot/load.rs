@@ -30,7 +30,7 @@ type SnapshotBlocks = BlockReader<BufReader<Box<dyn ReadSeek>>>;
 
 /// What loading has done to the store.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::server) enum LoadOutcome {
+pub(crate) enum LoadOutcome {
     /// The store is unchanged, so it still has the items of a warm restart, if there was one.
     #[default]
     Skipped,

@@ -53,7 +53,7 @@ pub(in crate::server) use save::ProgressReporter;
 /// How long shutdown waits for a hung write. Syncing a file can take minutes on a busy disk.
 const SHUTDOWN_IO_TIMEOUT: Duration = Duration::from_secs(300);
 
-pub(in crate::server) struct Snapshots {
+pub(crate) struct Snapshots {
     path: PathBuf,
     secret: Option<Arc<StorageSecret>>,
     interval: Option<Duration>,
@@ -77,7 +77,7 @@ pub(in crate::server) struct Snapshots {
 
 impl Snapshots {
     /// Checks that the snapshot file can be read and written. `None` if none is configured.
-    pub(in crate::server) fn open(
+    pub(crate) fn open(
         config: &Config,
         secret: Option<Arc<StorageSecret>>,
     ) -> Result<Option<Self>, StartError> {
@@ -114,12 +114,12 @@ impl Snapshots {
         self.outcome.get().is_some()
     }
 
-    pub(in crate::server) fn outcome(&self) -> LoadOutcome {
+    pub(crate) fn outcome(&self) -> LoadOutcome {
         self.outcome.get().copied().unwrap_or_default()
     }
 
     /// Requests a snapshot.
-    pub(in crate::server) fn request(&self) -> SnapshotReply {
+    pub(crate) fn request(&self) -> SnapshotReply {
         let is_serving = self.is_loaded() && !self.is_stopping.load(Ordering::Relaxed);
         if !is_serving || std::mem::replace(&mut self.stats.lock().taking, true) {
             return SnapshotReply::Busy;
@@ -248,7 +248,7 @@ impl Snapshots {
         result.map(|(_, file)| *self.locked.lock() = Some(file))
     }
 
-    pub(in crate::server) fn stats(&self) -> SnapshotFacts {
+    pub(crate) fn stats(&self) -> SnapshotFacts {
         *self.stats.lock()
     }
 }
@@ -368,7 +368,7 @@ fn is_full(error: &io::Error) -> bool {
 
 /// Warns that a warm restart has dropped `lost` items because their values are on flash and the tier is disabled. The
 /// last snapshot has those items too, so it is marked to be preserved.
-pub(in crate::server) fn warn_flash_disabled(snapshots: Option<&Snapshots>, lost: u64) {
+pub(crate) fn warn_flash_disabled(snapshots: Option<&Snapshots>, lost: u64) {
     match snapshots.filter(|snapshots| snapshots.locked.lock().is_some()) {
         Some(snapshots) => {
             load::warn_flash_disabled(&snapshots.path, lost);
@@ -414,10 +414,7 @@ fn check_contents(file: &File, secret: Option<&StorageSecret>) -> io::Result<()>
 
 /// Checks the contents of the snapshot for `--check-config`, without locking it. A file that cannot be opened is left
 /// to the caller, which knows the user that the daemon runs as.
-pub(in crate::server) fn check(
-    config: &Config,
-    secret: Option<&StorageSecret>,
-) -> Result<(), StartError> {
+pub(crate) fn check(config: &Config, secret: Option<&StorageSecret>) -> Result<(), StartError> {
     if let Some(path) = &config.snapshot_file
         && path.is_file()
         && let Ok(file) = File::open(path)

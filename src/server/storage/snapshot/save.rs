@@ -37,25 +37,25 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A message to the snapshot thread.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::server) enum SnapshotCommand {
+pub(crate) enum SnapshotCommand {
     Take,
     Stop,
 }
 
 /// Calls a function at once, then every [`REPORT_INTERVAL`] during a long operation.
-pub(in crate::server) struct ProgressReporter<'a> {
+pub(crate) struct ProgressReporter<'a> {
     report: &'a dyn Fn(),
     last: Instant,
 }
 
 impl<'a> ProgressReporter<'a> {
-    pub(in crate::server) fn new(report: &'a dyn Fn()) -> Self {
+    pub(crate) fn new(report: &'a dyn Fn()) -> Self {
         report();
         let last = Instant::now();
         Self { report, last }
     }
 
-    pub(in crate::server) fn update(&mut self, now: Instant) {
+    pub(crate) fn update(&mut self, now: Instant) {
         if now.saturating_duration_since(self.last) >= REPORT_INTERVAL {
             self.last = now;
             (self.report)();

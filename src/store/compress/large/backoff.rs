@@ -17,10 +17,10 @@ const EXAMINED_SIZE: usize = 32;
 /// Values that are likely to shrink alike. Clients set a flag on the values that they compress, and serialized images
 /// differ from other objects in being mostly binary.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct ValueKind(usize);
+pub(crate) struct ValueKind(usize);
 
 impl ValueKind {
-    pub(in crate::store) fn of(header: &ItemHeader, chunk: &[u8]) -> Self {
+    pub(crate) fn of(header: &ItemHeader, chunk: &[u8]) -> Self {
         let examined = header.inline_value(chunk).last_chunk::<EXAMINED_SIZE>();
         let high_bytes = examined.map_or(0, |bytes| bytes.iter().map(|byte| byte >> 7).sum());
         let is_binary = usize::from(high_bytes) > EXAMINED_SIZE / 4;
@@ -37,11 +37,11 @@ struct Streak {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::store) struct Backoff([Streak; 1 << KIND_BITS]);
+pub(crate) struct Backoff([Streak; 1 << KIND_BITS]);
 
 impl Backoff {
     /// Counts a value, and returns whether to try it.
-    pub(in crate::store) fn admits(&mut self, kind: ValueKind) -> bool {
+    pub(crate) fn admits(&mut self, kind: ValueKind) -> bool {
         let streak = &mut self.0[kind.0];
         streak.length = streak.length.saturating_add(1);
         let is_admitted = streak.to_skip == 0;
@@ -49,11 +49,11 @@ impl Backoff {
         is_admitted
     }
 
-    pub(in crate::store) fn record_success(&mut self, kind: ValueKind) {
+    pub(crate) fn record_success(&mut self, kind: ValueKind) {
         self.0[kind.0] = Streak::default();
     }
 
-    pub(in crate::store) fn record_failure(&mut self, kind: ValueKind) {
+    pub(crate) fn record_failure(&mut self, kind: ValueKind) {
         let streak = &mut self.0[kind.0];
         streak.to_skip = (streak.length / SKIPPED_SHARE).min(SKIPPED_MAX);
     }

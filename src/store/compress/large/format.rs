@@ -18,9 +18,9 @@ use std::ops::Range;
 use crate::store::memory::arena::{set_word, word};
 
 /// Bytes of the value in one block, which take some tens of microseconds to compress.
-pub(in crate::store) const BLOCK_SIZE: usize = 32 << 10;
+pub(crate) const BLOCK_SIZE: usize = 32 << 10;
 
-pub(in crate::store) const LAYOUT_SIZE: usize = 14;
+pub(crate) const LAYOUT_SIZE: usize = 14;
 
 pub(super) const BLOCK_HEADER_SIZE: usize = 2;
 
@@ -28,8 +28,8 @@ const PREFIX: [u8; 2] = [0; 2];
 
 /// The start of the stored form, which says where the blocks are. It is always in the first chunk of its item.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(in crate::store) struct Layout {
-    pub(in crate::store) plain_size: u32,
+pub(crate) struct Layout {
+    pub(crate) plain_size: u32,
     blocks: Range<u32>,
 }
 
@@ -43,7 +43,7 @@ pub(super) enum Segment {
 impl Layout {
     /// Returns `None` for a small compressed value.
     #[inline]
-    pub(in crate::store) fn read(compressed: &[u8]) -> Option<Self> {
+    pub(crate) fn read(compressed: &[u8]) -> Option<Self> {
         let bytes = compressed.first_chunk::<LAYOUT_SIZE>()?;
         bytes.starts_with(&PREFIX).then(|| Self {
             plain_size: word(bytes, 2),
@@ -51,14 +51,14 @@ impl Layout {
         })
     }
 
-    pub(in crate::store) fn write(&self, compressed: &mut [u8]) {
+    pub(crate) fn write(&self, compressed: &mut [u8]) {
         compressed[..PREFIX.len()].copy_from_slice(&PREFIX);
         set_word(compressed, 2, self.plain_size);
         set_word(compressed, 6, self.blocks.start);
         set_word(compressed, 10, self.blocks.end);
     }
 
-    pub(in crate::store) fn is_valid(&self, stored_size: u32) -> bool {
+    pub(crate) fn is_valid(&self, stored_size: u32) -> bool {
         !self.blocks.is_empty()
             && self.blocks.end <= self.plain_size
             && (self.added_size()..self.plain_size).contains(&stored_size)
@@ -69,14 +69,14 @@ impl Layout {
         self.plain_size - (self.blocks.end - self.blocks.start)
     }
 
-    pub(in crate::store) fn after_append(&self, size: u32) -> Self {
+    pub(crate) fn after_append(&self, size: u32) -> Self {
         Self {
             plain_size: self.plain_size + size,
             blocks: self.blocks.clone(),
         }
     }
 
-    pub(in crate::store) fn after_prepend(&self, size: u32) -> Self {
+    pub(crate) fn after_prepend(&self, size: u32) -> Self {
         Self {
             plain_size: self.plain_size + size,
             blocks: self.blocks.start + size..self.blocks.end + size,
@@ -134,7 +134,7 @@ impl Encoder {
 }
 
 /// The size that a value of one block would be stored with: its own size if it shrinks too little.
-pub(in crate::store) fn stored_size_of(block: &[u8]) -> usize {
+pub(crate) fn stored_size_of(block: &[u8]) -> usize {
     let mut encoder = Encoder::new(crate::store::value_size(block));
     match encoder.add_block(block) {
         true => encoder.stored.len(),
@@ -145,7 +145,7 @@ pub(in crate::store) fn stored_size_of(block: &[u8]) -> usize {
 /// A block that was copied out of its item, so that it can be decompressed without the shard lock.
 #[derive(Debug)]
 #[must_use]
-pub(in crate::store) struct CopiedBlock {
+pub(crate) struct CopiedBlock {
     pub(super) bytes: Vec<u8>,
     pub(super) plain_size: usize,
     /// The part of the plain block that the reader has asked for.
@@ -154,7 +154,7 @@ pub(in crate::store) struct CopiedBlock {
 
 impl CopiedBlock {
     /// Appends the wanted bytes to `out`. Panics if the block is corrupt, so that a client never receives wrong bytes.
-    pub(in crate::store) fn decompress(self, out: &mut Vec<u8>) {
+    pub(crate) fn decompress(self, out: &mut Vec<u8>) {
         let start = out.len();
         out.resize(start + self.plain_size, 0);
         let size = lz4_flex::block::decompress_into(&self.bytes, &mut out[start..]);

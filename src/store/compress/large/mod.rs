@@ -12,8 +12,8 @@
 //! * `backoff.rs`: avoids most attempts on values that do not shrink.
 
 pub(super) mod backoff;
-pub(in crate::store) mod format;
-pub(in crate::store) mod read;
+pub(crate) mod format;
+pub(crate) mod read;
 #[cfg(test)]
 mod tests;
 
@@ -31,7 +31,7 @@ const ATTEMPTS_MAX: usize = 256;
 
 /// The result of an attempt to compress a large value.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::store) enum Attempt {
+pub(crate) enum Attempt {
     /// The value has shrunk. Its item has the result, unless it has changed meanwhile or no memory was available.
     Shrunk,
     Incompressible,
@@ -48,7 +48,7 @@ struct Source<'k> {
 
 /// Whether an item has a large value that is worth an attempt: a plain one, or one whose stored size has doubled
 /// through appends.
-pub(in crate::store) fn is_eligible(header: &ItemHeader, chunk: &[u8], size_max: u32) -> bool {
+pub(crate) fn is_eligible(header: &ItemHeader, chunk: &[u8], size_max: u32) -> bool {
     let stored_size = header.stored_size(chunk);
     stored_size as usize > *SIZES.end()
         && header.plain_size(chunk) <= size_max

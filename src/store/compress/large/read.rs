@@ -8,7 +8,7 @@ use crate::store::shard::Shard;
 
 /// A position in a large compressed value. The item must not change or move while this is in use.
 #[derive(Clone, Debug)]
-pub(in crate::store) struct BlockReader {
+pub(crate) struct BlockReader {
     layout: Layout,
     /// The next stored byte. It stays at the start of a block until all of that block has been read.
     position: ReadPosition,
@@ -19,11 +19,7 @@ pub(in crate::store) struct BlockReader {
 impl BlockReader {
     /// Returns `None` unless the item has a large compressed value.
     #[inline]
-    pub(in crate::store) fn new(
-        shard: &Shard,
-        handle: ItemHandle,
-        header: &ItemHeader,
-    ) -> Option<Self> {
+    pub(crate) fn new(shard: &Shard, handle: ItemHandle, header: &ItemHeader) -> Option<Self> {
         let layout = header.block_layout(shard.memory.at(handle))?;
         let mut position = ReadPosition::at_start(handle, header);
         shard.skip_stored(&mut position, LAYOUT_SIZE);
@@ -34,13 +30,13 @@ impl BlockReader {
         })
     }
 
-    pub(in crate::store) fn remaining(&self) -> u32 {
+    pub(crate) fn remaining(&self) -> u32 {
         self.layout.plain_size - u32::try_from(self.offset).expect("an offset is in its value")
     }
 
     /// Advances by up to `max` bytes, within one segment. Appends them to `out` if they are stored plain. Otherwise
     /// returns their block, which the caller must decompress into `out`.
-    pub(in crate::store) fn read(
+    pub(crate) fn read(
         &mut self,
         shard: &Shard,
         max: usize,
@@ -75,7 +71,7 @@ impl BlockReader {
 
     /// Appends the whole value to `out`, under the lock. A value of several blocks should be pinned instead.
     #[inline(never)]
-    pub(in crate::store) fn read_all(mut self, shard: &Shard, out: &mut Vec<u8>) {
+    pub(crate) fn read_all(mut self, shard: &Shard, out: &mut Vec<u8>) {
         while self.remaining() > 0 {
             if let Some(block) = self.read(shard, usize::MAX, out) {
                 block.decompress(out);

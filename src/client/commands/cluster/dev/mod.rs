@@ -39,7 +39,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Args)]
-pub(in crate::client) struct Dev {
+pub(crate) struct Dev {
     /// Number of nodes, on 127.0.0.1, 127.0.0.2 and so on
     #[arg(long = "nodes", value_name = "COUNT", default_value_t = 3,
         value_parser = clap::value_parser!(u8).range(1..=i64::from(NODE_COUNT_MAX)))]
@@ -138,7 +138,7 @@ impl Drop for Nodes {
 }
 
 /// Runs a cluster until SIGINT, SIGTERM, SIGUSR1, SIGHUP (the terminal was closed) or the exit of all nodes.
-pub(in crate::client) fn run(context: &CliContext, options: &Dev) -> ClientResult<()> {
+pub(crate) fn run(context: &CliContext, options: &Dev) -> ClientResult<()> {
     if options.pair {
         return pair::run(context, options);
     }

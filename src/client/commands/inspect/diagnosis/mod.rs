@@ -16,7 +16,7 @@ use crate::client::{Address, CliContext, ClientError, ClientResult};
 use crate::diagnosis::{self, CheckName, Diagnosis, Severity};
 
 #[derive(Args)]
-pub(in crate::client) struct DoctorArgs {
+pub(crate) struct DoctorArgs {
     /// Show this check's problems, but ignore them in the exit code; can be repeated
     #[arg(long, value_name = "CHECK", value_delimiter = ',')]
     #[arg(value_parser = PossibleValuesParser::new(CheckName::ALL.map(CheckName::name)))]
@@ -36,7 +36,7 @@ impl Examination {
     }
 }
 
-pub(in crate::client) fn run(context: &CliContext, options: &DoctorArgs) -> ClientResult<()> {
+pub(crate) fn run(context: &CliContext, options: &DoctorArgs) -> ClientResult<()> {
     let servers = match context.all_nodes() {
         Ok(servers) => servers,
         // With `--cluster`, no server has sent its node list. The error is that of the last one.
