@@ -18,6 +18,10 @@ const MEMORY_WORTH_ONE_IN: u64 = 50;
 /// slab classes that their pages cost more memory than it saves.
 const GROWTH_FACTOR_MIN: f64 = 1.08;
 
+/// larderd enlarges its chunks until they fill a small page. For items above this size, that causes the padding, and
+/// other classes would not reduce it.
+const FITTED_SIZE_MAX: u64 = 1024;
+
 /// Reports slab classes that waste memory while the cache is short of it.
 pub(super) fn slabs(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let sum = |of: fn(&SlabClassMetrics) -> u64| metrics.classes.iter().map(of).sum::<u64>();
@@ -45,8 +49,9 @@ pub(super) fn slabs(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         }
         let rounding = class.rounding_bytes;
         let used = class.item_bytes + class.rounding_bytes;
-        // larderd divides each class into finer chunk sizes by itself, so other classes would not reduce its padding.
-        if !metrics.is_larderd && rounding >= worth && rounding * 10 >= used {
+        let is_curable =
+            !metrics.is_larderd || class.requested_bytes <= class.items * FITTED_SIZE_MAX;
+        if is_curable && rounding >= worth && rounding * 10 >= used {
             let share = percent(rounding, used);
             let size = mib(rounding);
             report! { out, Note; "class {id} wastes {share} % of its used chunks on padding ({size})";
@@ -97,6 +102,9 @@ fn better_sizes(class: &SlabClassMetrics, settings: Option<&ServerSettings>) -> 
     let room = class.chunk_size;
     let items = format!("the items average {mean} bytes in chunks of {room}");
     match settings {
+        Some(settings) if settings.slab_sizes => {
+            fix!("{items}; add {mean} to {}", SlabSizes)
+        }
         Some(settings) if settings.growth_factor > GROWTH_FACTOR_MIN => {
             let factor = (1.0 + (settings.growth_factor - 1.0) / 2.0).max(GROWTH_FACTOR_MIN);
             fix!(

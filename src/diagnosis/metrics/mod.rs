@@ -67,6 +67,7 @@ stats_table! {
         version: String,
         shards: u64,
         wait_futile_prefixes: u64,
+        slab_sizes: bool,
         snapshot_restored_items: u64,
         certificate: Option<CertificateValidity> = "",
         setup: Option<SetupStats> = "",

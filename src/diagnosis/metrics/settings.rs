@@ -48,6 +48,8 @@ pub(crate) struct ServerSettings {
     pub(crate) lru_threads: bool,
     pub(crate) slab_reassign: bool,
     pub(crate) slab_automove: bool,
+    /// Slab classes are set by `-o slab_sizes`, so `-f` has no effect.
+    pub(crate) slab_sizes: bool,
     pub(crate) growth_factor: f64,
     pub(crate) idle_timeout_s: u64,
     pub(crate) tcp_backlog: u64,
@@ -80,6 +82,7 @@ impl ServerSettings {
             lru_threads: stats.lru_crawler != "no" && stats.lru_maintainer_thread != "no",
             slab_reassign: stats.slab_reassign != "no",
             slab_automove: stats.slab_automove != "0",
+            slab_sizes: larder.slab_sizes,
             growth_factor: stats.growth_factor.parse().unwrap_or(1.25),
             idle_timeout_s: stats.idle_timeout,
             tcp_backlog: stats.tcp_backlog,

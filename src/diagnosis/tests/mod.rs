@@ -614,7 +614,7 @@ fn memory_without_items_is_reported_when_memory_is_short() {
 }
 
 #[test]
-fn finer_classes_are_advised_only_for_memcached() {
+fn finer_classes_are_advised_by_the_option_in_use() {
     let mut loose = class(50, 10, 1);
     let diagnosis = find(&loose, "slabs").expect("a diagnosis");
     let expected = "class 8 wastes 16 % of its used chunks on padding (10.0 MiB)";
@@ -628,7 +628,10 @@ fn finer_classes_are_advised_only_for_memcached() {
     }
     change_settings(&mut loose, |all| all.growth_factor = 1.08);
     assert!(!advice(&loose, "slabs").contains("-f"));
+    change_settings(&mut loose, |all| all.slab_sizes = true);
+    assert!(advice(&loose, "slabs").ends_with("add 408 to -o slab_sizes"));
     loose.is_larderd = true;
+    loose.classes[0].items /= 9;
     assert_eq!(worst(&loose, "slabs"), Some(Fine));
 }
 

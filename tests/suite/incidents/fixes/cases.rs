@@ -31,6 +31,10 @@ cases! {
         "remove -M unless" => Configure("");
     evictions_for_a_policy: "-M; --lru-policy s3fifo", nothing, nothing;
         "remove -M if" => Configure("--lru-policy s3fifo");
+    finer_classes: "-m 1; -I 512k; --snapshot DIR/items", nothing, padded_values;
+        "use -f" => Configure("-m 1; -I 512k; --snapshot DIR/items; -f NUMBER");
+    a_fitting_class: "-m 1; -I 512k; --snapshot DIR/items", nothing, padded_values;
+        "slab_sizes" => Configure("-m 1; -I 512k; --snapshot DIR/items; -o slab_sizes=NUMBER");
     one_source_of_classes: "-f 2; -o slab_sizes=100-900; --snapshot DIR/items", nothing, nothing;
         "remove -f or -o slab_sizes" => Configure("-f 2; --snapshot DIR/items");
     page_moves: "-m 16; -o no_slab_reassign", fill_another_class, working_set;
@@ -118,6 +122,13 @@ fn compressible_working_set(trial: &mut Trial) {
     });
     // Memory is judged only after ten minutes.
     trial.site.client.ask("debugtime +150\r\n", "OK\r\n");
+}
+
+fn padded_values(trial: &mut Trial) {
+    let noise = incompressible(2500 * 430);
+    cache_aside(&mut trial.site.client, "row", 2500, |number| {
+        &noise[number * 430..][..430]
+    });
 }
 
 fn fill_another_class(client: &mut Client) {
