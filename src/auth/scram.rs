@@ -10,6 +10,10 @@
 //! client  c=biws,r=NONCE..,p=PROOF
 //! server  v=SIGNATURE
 //! ```
+//!
+//! The cryptography comes from `ring`, `subtle` and `stringprep`. The rsasl crate is not used because it generates its
+//! own nonces, so the RFC's test vectors cannot be run. It also compares keys in variable time, and blocks the caller
+//! while it hashes.
 
 use std::fmt;
 

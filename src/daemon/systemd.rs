@@ -2,6 +2,8 @@
 //!
 //! Other service managers use the same protocol. Without a service manager, all functions do nothing. The file
 //! descriptor store preserves the item memory and the listening sockets across a restart.
+//!
+//! The sd-notify crate is not used, because it blocks indefinitely if the service manager does not read its messages.
 
 use std::cell::Cell;
 use std::fs::{File, OpenOptions};

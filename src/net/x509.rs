@@ -1,4 +1,7 @@
 //! Extracts the validity, public key and subject from X.509 certificates (RFC 5280). Verification is left to rustls.
+//!
+//! The x509-cert crate is not used, because it rejects some certificates that OpenSSL and rustls accept, such as those
+//! with long serial numbers.
 
 use der::asn1::{AnyRef, GeneralizedTime, ObjectIdentifier, UtcTime};
 use der::{Decode, Encode, Error, Reader, Result, SliceReader, Tag, Tagged};

@@ -45,6 +45,8 @@
 //!   0       1                             linked item
 //!   1       1                             detached item
 //! ```
+//!
+//! The optional fields are stored only if they are set. The cost is that adding a TTL can require rewriting the item.
 
 pub(super) use super::api::LruQueue as Queue;
 use super::compress;

@@ -1,4 +1,7 @@
 //! Stats of the store (counters and gauges), and listings of its items.
+//!
+//! Listings walk the index instead of the pages, so they also find an item that moves during the listing. A rare class
+//! is instead read from its LRU queues under one lock, unless its compressed items share those queues with many others.
 
 use super::api::{ClassStats, DumpCursor, ItemInfo, SlabCounters, StoreCounters, StoreTotals};
 use super::compress::census::CompressedSums;

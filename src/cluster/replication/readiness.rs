@@ -9,6 +9,11 @@
 //!
 //! A `delete` runs at once, unless such a primary is out of contact, or an earlier request on its connection is
 //! blocked. If the client then disconnects, all its queued requests are discarded, and the key is not deleted.
+//!
+//! A node that has stalled still has old client requests in its sockets. If it applied its peer's newer values first,
+//! those requests would overwrite them unnoticed. After a stall or a connection failure, the node therefore waits 100
+//! ms before it accepts changes from its peers. A slow reply from a peer does not trigger this pause, so a slow link
+//! keeps making progress.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -8,6 +8,10 @@
 //! The final file of a pair's primary also names its last session. If the standby has had another one since, the
 //! primary discards the file's items.
 //!
+//! A timestamp could not replace the session, because it would make an old snapshot look new each time that it is saved
+//! again. `--copies` does compare times and keeps a history of deletions, because one file there has items of many
+//! links.
+//!
 //! # Limitations
 //!
 //! With a memory file (`-e`), a node keeps both its items and its undelivered changes through a restart. These changes

@@ -2,6 +2,10 @@
 //!
 //! A request goes to the member that answered last, and to the next member after an error. Keys and values are
 //! base64-encoded, and 64-bit numbers are sent as strings.
+//!
+//! The ureq crate is not used, because it can trust a self-signed certificate only through an interface that changes
+//! with every release. With that interface, the TCP connect and the TLS handshake can also each use up the whole
+//! timeout.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

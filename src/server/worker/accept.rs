@@ -3,6 +3,9 @@
 //! Every worker polls every listener, see `Inbox::poll_shared`. A new connection wakes one idle worker, so a busy or
 //! stuck worker does not delay it. A worker handles only the common case, and defers to the acceptor thread
 //! (`server/accept`) in all others.
+//!
+//! The workers share the listeners through `EPOLLEXCLUSIVE`. `SO_REUSEPORT` would let a second daemon bind the port,
+//! and would queue clients behind a worker that is stuck.
 
 use std::sync::Arc;
 

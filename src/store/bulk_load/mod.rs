@@ -19,6 +19,10 @@
 //! other random samples and may be worse, its shards have different partly filled pages, and a migrated item needs
 //! eight more bytes for its CAS. So bulk loads use [`Effort::Thorough`], and the pass also recompresses what
 //! maintenance has already compressed.
+//!
+//! A different sample can make HTML values up to 10% larger. The thorough encoder writes the same format, and its
+//! output is 14% to 21% smaller for the small values of the compression benchmark. The cost is that a load takes five
+//! to ten times as much CPU time as with the fast encoder, and that its values take up to 30% longer to decompress.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

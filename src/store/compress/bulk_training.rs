@@ -3,6 +3,9 @@
 //! A running cache has a dictionary for each kind of value that it has seen, so a load needs several as well. Each
 //! round samples the stored values, selects those with text that is missing (`gaps.rs`), and trains a dictionary on
 //! them. The load then compresses each value with the best of the active dictionaries.
+//!
+//! Storing the dictionaries in the snapshot would be faster, but would not help dumps, rebalancing or existing
+//! snapshots.
 
 use std::sync::Arc;
 

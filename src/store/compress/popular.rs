@@ -4,6 +4,8 @@
 //! shard therefore counts these reads in a small hash table that it clears at least once a second. An item that reaches
 //! [`POPULAR_READS`] is stored uncompressed by the next maintenance step, and marked so that it stays
 //! uncompressed (see `skip.rs`).
+//!
+//! The cost is that fewer popular items fit in memory.
 
 use ahash::RandomState;
 

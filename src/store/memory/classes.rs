@@ -6,6 +6,10 @@
 //! counters of chunk classes add up to those of slab classes.
 //!
 //! Items too large for one chunk use the last chunk class of their slab class for all of their chunks.
+//!
+//! The item size limit (`-I`) only grows at run time. Lowering it could leave stored items with no chunk size large
+//! enough to hold them when they are moved or rewritten. Raising the limit is safe, because no slab class depends on
+//! it.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 

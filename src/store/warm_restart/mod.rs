@@ -15,6 +15,9 @@
 //! must be linked in both directions. Each step visits an item only once, so corrupt links cannot cause an infinite
 //! loop.
 //!
+//! Rebuilding the index makes the restart slower, but it checks every item, and so detects memory that was damaged
+//! while the server was down.
+//!
 //! **Invariant:** a store is used only after every shard is restored. If a page has changed, or an item, queue or chain
 //! is inconsistent, the result is [`Corruption`]: the caller drops this store and starts with an empty one.
 

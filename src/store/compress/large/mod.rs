@@ -10,6 +10,9 @@
 //! * `format.rs`: the stored form.
 //! * `read.rs`: reads it.
 //! * `backoff.rs`: avoids most attempts on values that do not shrink.
+//!
+//! Appended and prepended bytes are stored uncompressed beside the blocks. Decompressing the value first would take
+//! time and memory, and could make the request fail.
 
 pub(super) mod backoff;
 pub(crate) mod format;
