@@ -2,6 +2,11 @@
 //!
 //! Code below `server` never reads a clock: it gets a [`Now`] as an argument. The process has one [`Clock`], which the
 //! maintenance thread updates, so that a request needs no system call for the time.
+//!
+//! Startup never waits for the system clock. After a boot, the host's clock can show a time before the items were
+//! saved. `larderd` then computes the remaining TTLs as if no time had passed since the save (`TimeShift`). As soon as
+//! the clock is corrected, `larderd` subtracts the time that really passed (`Clock::take_missed_s`). Until then, an
+//! expired item can be returned, but a deleted item cannot.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

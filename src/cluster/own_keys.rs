@@ -2,6 +2,9 @@
 //!
 //! They hold the lock and the progress record of a rebalance (`src/client/rebalance`), and the replication state across
 //! a restart. Only users with the admin permission may change these items.
+//!
+//! A full server with `-M` still accepts the lock and the progress record that `larder cluster` needs for rebalancing.
+//! To store these two items, the server may exceed `-m` by up to eight memory pages.
 
 /// The name that a rebalance (adding or removing a node with `larder cluster`) uses for three things:
 ///

@@ -12,6 +12,9 @@
 //! If background compression falls behind, `put` compresses a small value itself instead of evicting an item for it:
 //! see [`Store::put_under_memory_pressure`]. Start reading at [`Store::compress_share`].
 //!
+//! The threads compress without the shard lock, whereas `put` does so under it. Both have a CPU budget, so that a set
+//! remains as fast as in memcached. Once the budget is spent, values are left uncompressed.
+//!
 //! **Invariant:** an expired or flushed item is freed, never moved. The background expiry scan frees such items page by
 //! page. If one moved to a page that the expiry scan has already passed, it would not be freed and could become visible
 //! again.

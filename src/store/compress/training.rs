@@ -6,6 +6,12 @@
 //!
 //! The 8-byte words of the values are counted in [`PARTS`] steps of a few milliseconds each, which also bounds memory
 //! use.
+//!
+//! One dictionary serves all key prefixes, except in a bulk load. A dictionary for each group of key prefixes would
+//! gain little. In a test with 20 kinds of values, the mean value shrank from 452 bytes to 174 with one dictionary, and
+//! to 154 with eight. The dictionaries take memory too, so the net gain is about one percentage point of hit ratio.
+//! Each `set` would have to look up its prefix, and the store's 16 slots would leave little room for outdated
+//! dictionaries that items still use.
 
 use std::collections::HashSet;
 

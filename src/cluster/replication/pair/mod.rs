@@ -8,6 +8,12 @@
 //!
 //! * `reports.rs`: what the health checks say about the other node, and when a standby drops its replicas.
 //! * `promotion.rs`: lets a standby keep its replicas through a restart.
+//!
+//! A standby mirrors its primary. In a sharded cluster, a failover node keeps the items that clients wrote to it.
+//! Clients may still need them: if the `copies` rule names the wrong client library, that node is where clients look
+//! for those keys. In a pair, every item belongs on the primary, so an extra item on the standby could only become a
+//! stale value. A resync therefore removes all items that the primary does not have. The cost is that a node loses its
+//! existing items when it becomes a standby.
 
 mod promotion;
 mod reports;
