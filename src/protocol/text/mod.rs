@@ -9,8 +9,8 @@
 //! allowed in keys. Start reading at [`first`].
 //!
 //! Meta and administrative commands are passed on to `protocol::meta` and `protocol::admin`. `config.rs` has
-//! ElastiCache auto discovery, `login.rs` has authentication, and `replication.rs` has the `copies` command that nodes
-//! send to each other.
+//! ElastiCache auto discovery, `login.rs` has authentication, and `replication.rs` has the `replicate` command that
+//! nodes send to each other.
 
 pub mod replication;
 
