@@ -16,7 +16,8 @@ pub(super) const COMMANDS: &[Setting] = &[
         name: "disable-dumping",
         short: Some('X'),
         help: "Disable the commands that show keys: `stats cachedump`, `stats detail`, `stats hotkeys`, `stats \
-               bigkeys`, `lru_crawler metadump` and `lru_crawler mgdump`. Also hides the keys in `stats slow`.",
+               bigkeys`, `stats prefixes`, `stats traffic`, `lru_crawler metadump` and `lru_crawler mgdump`. Also \
+               hides the keys in `stats slow`.",
         stat: stat_as("dump_enabled", |config| format_bool(config.dump_enabled)),
         ..off_switch!(dump_enabled)
     },

@@ -195,7 +195,7 @@ may provide, such as a resource limit, a port below 1024, a permission or a dire
 
 On SIGHUP, which `systemctl reload larderd` sends, `larderd` reads the configuration file again. It applies the settings
 that are marked as reloadable below, and keeps its items and connections. If you have changed any other setting,
-`larderd` logs that the change needs a restart.
+`larderd` logs that the change needs a restart. What a command has changed stays, unless the file changes that setting.
 
 A reload also reads the users file, the certificates and the other files whose descriptions mention SIGHUP.
 ";

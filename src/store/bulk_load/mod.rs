@@ -1,6 +1,6 @@
 //! Bulk loads: refill a store with more items than would fit uncompressed, from a snapshot or another node.
 //!
-//! Ordinary sets leave compression to the maintenance thread, which a bulk load outruns. A bulk load therefore does the
+//! Ordinary sets leave compression to background threads, which a bulk load outruns. A bulk load therefore does the
 //! work itself, and slows down accordingly. Before each batch, the loader calls [`BulkLoad::announce`], and then
 //! [`Store::make_room`] until that is done. Start reading at `make_room`, which goes through these phases:
 //!
