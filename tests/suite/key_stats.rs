@@ -313,10 +313,7 @@ fn waste_suggests_better_slab_classes() {
             && advice.contains("-f 1.50"),
         "{advice}"
     );
-    assert!(
-        advice.contains("-o slab_sizes with a class of 968"),
-        "{advice}"
-    );
+    assert!(advice.contains("the items average 968 bytes"), "{advice}");
 }
 
 #[test]

@@ -108,11 +108,11 @@ fn better_sizes(class: &SlabClassMetrics, settings: Option<&ServerSettings>) -> 
         Some(settings) if settings.growth_factor > GROWTH_FACTOR_MIN => {
             let factor = (1.0 + (settings.growth_factor - 1.0) / 2.0).max(GROWTH_FACTOR_MIN);
             fix!(
-                "{items}; use {} {factor:.2} for finer classes, or {} with a class of {mean}",
-                GrowthFactor,
-                SlabSizes
+                "{items}; use {} {factor:.2} for finer classes",
+                GrowthFactor
             )
         }
-        _ => fix!("{items}; use {} with a class of {mean}", SlabSizes),
+        // A list of `slab_sizes` would replace all other classes, which can waste far more.
+        _ => format!("nothing: {items}, and finer classes would cost more than they save").into(),
     }
 }

@@ -619,13 +619,12 @@ fn finer_classes_are_advised_by_the_option_in_use() {
     let diagnosis = find(&loose, "slabs").expect("a diagnosis");
     let expected = "class 8 wastes 16 % of its used chunks on padding (10.0 MiB)";
     assert_eq!(diagnosis.seen, expected);
-    for expected in ["-f 1.12", "-o slab_sizes with a class of 408"] {
-        assert!(
-            diagnosis.fix.text.contains(expected),
-            "{}",
-            diagnosis.fix.text
-        );
-    }
+    assert!(
+        diagnosis
+            .fix
+            .text
+            .ends_with("use -f 1.12 for finer classes")
+    );
     change_settings(&mut loose, |all| all.growth_factor = 1.08);
     assert!(!advice(&loose, "slabs").contains("-f"));
     change_settings(&mut loose, |all| all.slab_sizes = true);

@@ -33,8 +33,8 @@ cases! {
         "remove -M if" => Configure("--lru-policy s3fifo");
     finer_classes: "-m 1; -I 512k; --snapshot DIR/items", nothing, padded_values;
         "use -f" => Configure("-m 1; -I 512k; --snapshot DIR/items; -f NUMBER");
-    a_fitting_class: "-m 1; -I 512k; --snapshot DIR/items", nothing, padded_values;
-        "slab_sizes" => Configure("-m 1; -I 512k; --snapshot DIR/items; -o slab_sizes=NUMBER");
+    a_fitting_class: "-m 1; -I 512k; --snapshot DIR/items; -o slab_sizes=100-900", nothing, padded_values;
+        "; add" => Configure("-m 1; -I 512k; --snapshot DIR/items; -o slab_sizes=100-NUMBER-900");
     one_source_of_classes: "-f 2; -o slab_sizes=100-900; --snapshot DIR/items", nothing, nothing;
         "remove -f or -o slab_sizes" => Configure("-f 2; --snapshot DIR/items");
     page_moves: "-m 16; -o no_slab_reassign", fill_another_class, working_set;
@@ -125,9 +125,9 @@ fn compressible_working_set(trial: &mut Trial) {
 }
 
 fn padded_values(trial: &mut Trial) {
-    let noise = incompressible(2500 * 430);
+    let noise = incompressible(2500 * 428);
     cache_aside(&mut trial.site.client, "row", 2500, |number| {
-        &noise[number * 430..][..430]
+        &noise[number * 428..][..428]
     });
 }
 
