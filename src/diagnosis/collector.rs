@@ -86,18 +86,15 @@ impl Collector {
         locks.record(&deleted, failed_adds, now.uptime_s, peek);
     }
 
-    /// Returns `stats recent` and `stats traffic`, apart from the counters and the flushes.
-    pub(crate) fn report(
-        &self,
-        registry: &Registry,
-        history: &History,
-        now: Now,
-    ) -> (RecentStats, TrafficStats) {
+    /// `stats recent`, apart from the counters and the flushes.
+    pub(crate) fn recent(&self, registry: &Registry, history: &History, now: Now) -> RecentStats {
         let traffic = self.traffic.report();
-        let (contention, contended_keys) = self.contention.report();
+        let (contention, _) = self.contention.report();
         let mut reply_growth = ReplyGrowth::find(history);
-        let replies = reply_growth.as_mut().map(|it| it.attribute(&traffic));
-        let recent = RecentStats {
+        if let Some(growth) = &mut reply_growth {
+            growth.attribute(&traffic);
+        }
+        RecentStats {
             pressure: Some(PressureMetrics {
                 stalls: self.stalls.report(now.uptime_s),
                 connections: self.connections.report(now.uptime_s),
@@ -110,17 +107,23 @@ impl Collector {
             traffic: Some(traffic.group(&traffic.total)),
             contention,
             ..RecentStats::default()
-        };
-        let keys = TrafficStats {
+        }
+    }
+
+    /// `stats traffic`, apart from the flushes.
+    pub(crate) fn traffic(&self, history: &History) -> TrafficStats {
+        let traffic = self.traffic.report();
+        let (_, contention) = self.contention.report();
+        let replies = ReplyGrowth::find(history).map(|mut it| it.attribute(&traffic));
+        TrafficStats {
             prefixes: traffic
                 .prefixes
                 .iter()
                 .map(|row| traffic.group(row))
                 .collect(),
             replies: replies.unwrap_or_default(),
-            contention: contended_keys,
+            contention,
             flushes: Vec::new(),
-        };
-        (recent, keys)
+        }
     }
 }

@@ -670,11 +670,11 @@ fn count_put_result(ctx: &RequestContext<'_>, key: &[u8], put: &Put, stored: &Pu
             .note_expired_store(ctx.now().uptime_s);
     }
     let failure = if stored.status == PutStatus::NotStored && put.mode.appends() {
-        would_outgrow_limit(ctx, key, value_size).then_some(FailureKind::TooLarge)
+        outgrown_size(ctx, key, value_size).map(|size| (FailureKind::TooLarge, size))
     } else {
-        classify::of_put(stored.status)
+        classify::of_put(stored.status).map(|kind| (kind, value_size))
     };
-    if let Some(kind) = failure {
+    if let Some((kind, value_size)) = failure {
         ctx.count_failure(Some(kind), Some(FailedKey { key, value_size }));
     }
     let counters = ctx.counters();
@@ -706,15 +706,15 @@ fn count_put_result(ctx: &RequestContext<'_>, key: &[u8], put: &Put, stored: &Pu
 }
 
 /// An append gets `NOT_STORED` both if its key is missing, which is normal, and if the result would exceed `-I`.
+/// Returns the size of the result in the second case.
 #[cold]
-fn would_outgrow_limit(ctx: &RequestContext<'_>, key: &[u8], added_size: u32) -> bool {
+fn outgrown_size(ctx: &RequestContext<'_>, key: &[u8], added_size: u32) -> Option<u32> {
     // The longest key and an item's header take less than this.
     const OVERHEAD_MAX: u32 = 512;
     let store = ctx.store();
     let size = store.peek(&store.key(key), ctx.now(), |item| Some(item?.value_size));
-    size.is_some_and(|size| {
-        size.saturating_add(added_size) > store.item_size_max().saturating_sub(OVERHEAD_MAX)
-    })
+    let size = size?.saturating_add(added_size);
+    (size > store.item_size_max().saturating_sub(OVERHEAD_MAX)).then_some(size)
 }
 
 /// True if the request is counted as a `cas`.
@@ -766,7 +766,8 @@ fn sample_store(ctx: &RequestContext<'_>, key: &[u8], put: &Put, stored: &PutRep
     let now = ctx.now();
     let sampler = &ctx.counters().sampler;
     // libmemcached stores such an item to test whether its key exists.
-    let is_probe = put.expiry == Expiry::PAST_DATE && stored.value_size == 0;
+    let is_probe =
+        put.mode == PutMode::Add && put.expiry == Expiry::PAST_DATE && stored.value_size == 0;
     if stored.status == PutStatus::Stored && !put.mode.appends() && !is_probe {
         let ttl_s = put.expiry.ttl_s(now);
         let value_size = stored.value_size;

@@ -37,7 +37,8 @@ pub struct Shared {
     /// Advanced by the maintenance thread.
     pub clock: Clock,
     pub registry: Registry,
-    /// The maintenance thread updates `history`, `recent` and `collector` once a second. `history` is locked last.
+    /// The maintenance thread updates `history`, `recent` and `collector` once a second. The lock order is `recent` or
+    /// `collector`, then `history`, then a shard.
     pub history: Mutex<History>,
     pub recent: Mutex<RecentCounts>,
     pub measuring_clients: Mutex<()>,

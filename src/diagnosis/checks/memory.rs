@@ -10,6 +10,7 @@ use crate::diagnosis::fix::FixSetting::{
 use crate::diagnosis::fix::{Fix, Goal, fix};
 use crate::diagnosis::metrics::sizing::SizingMetrics;
 use crate::diagnosis::metrics::traffic::KeyGroup;
+use crate::diagnosis::metrics::trends::HitLevels;
 use crate::diagnosis::{Diagnoses, ServerMetrics, SlabClassMetrics};
 use crate::report::units::{self, count, rounded};
 use crate::stats::failures::FailureKind;
@@ -289,8 +290,7 @@ pub(super) fn top_writer(metrics: &ServerMetrics) -> Option<TopWriter> {
 /// Describes the fall of the hit ratio if evictions have more than doubled the share of misses. This notices harm
 /// before the ratio has dropped far enough for the `hits` check.
 fn displacement(metrics: &ServerMetrics) -> Option<String> {
-    let usual = metrics.trends.usual_hit_percent?;
-    let now = metrics.trends.minute_hit_percent?;
+    let HitLevels { usual, now } = metrics.trends.hit_levels?;
     let cause = metrics.traffic.as_ref()?.total.main_cause()?;
     (cause == MissCause::Evicted && 100.0 - now >= 2.0 * (100.0 - usual) + 3.0).then(|| {
         format!(

@@ -150,7 +150,8 @@ impl<T: Row> Field for Vec<T> {
     }
 }
 
-/// A key or a key prefix, which is displayed as one printable word.
+/// A key or a key prefix, which is displayed as one printable word. An empty prefix names nothing, so it is read as
+/// missing.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct KeyName {
     bytes: Vec<u8>,

@@ -20,14 +20,20 @@ stats_table! {
         /// The hit ratio and the get rate of the last minute, if it had enough gets.
         minute_hit_percent: Option<f64> = "hit_percent_1m",
         minute_gets: Option<f64> = "gets_per_s_1m",
-        /// The upper quartile of the hit ratio in the last hour, as far as it had gets.
-        usual_hit_percent: Option<f64>,
+        hit_levels: Option<HitLevels> = "hit_level:",
         /// The median of the last minute, which a single burst does not raise.
         minute_misses: Option<f64> = "misses_per_s_1m",
-        /// Whether the hit ratio has been rising, as it does in a cache that warms up.
-        is_warming: Option<bool> = "hit_ratio_rising",
         load_surge: Option<LoadSurge> = "",
         collapse: Option<Collapse> = "collapse:",
+    }
+
+    /// Hit ratios of the ten-second points that had gets.
+    #[derive(Copy)]
+    struct HitLevels {
+        /// The upper quartile of the last hour.
+        usual: f64 = "usual_percent",
+        /// The best of the last four, which a burst of misses does not lower.
+        now: f64 = "percent",
     }
 
     /// Steady traffic has stopped or collapsed within the last hour.
@@ -60,7 +66,8 @@ impl Trends {
     pub(crate) fn find(history: &History, now_unix_s: i64) -> Self {
         let fall = history.hit_fall();
         let minute: Vec<&Point> = history.points(Span::Minute, 0).collect();
-        let gets = GetCounts::of(&minute);
+        let sum = |metric| minute.iter().map(|point| point.of(metric)).sum::<f64>();
+        let gets = Some(sum(Gets)).filter(|gets| *gets >= GROUP_GETS_MIN);
         Self {
             hit_ratio_drop: fall.map(|fall| HitRatioDrop {
                 before: 100.0 * fall.before,
@@ -70,11 +77,10 @@ impl Trends {
                 gets: fall.gets,
             }),
             misses_before_drop: fall.and_then(|fall| history.misses_before(&fall)),
-            minute_hit_percent: gets.map(|gets| gets.hit_percent),
-            minute_gets: gets.map(|gets| gets.count / minute.len() as f64),
-            usual_hit_percent: usual_hit_percent(history),
+            minute_hit_percent: gets.map(|gets| 100.0 * sum(Hits) / gets),
+            minute_gets: gets.map(|gets| gets / minute.len() as f64),
+            hit_levels: HitLevels::find(history),
             minute_misses: median(minute.iter().map(|it| (it.of(Gets) - it.of(Hits)).max(0.0))),
-            is_warming: is_hit_ratio_rising(history),
             load_surge: history.load_rise().map(|rise| LoadSurge {
                 before: rise.before,
                 now: rise.now,
@@ -102,7 +108,10 @@ impl Collapse {
             let earlier = points[2..].iter().map(rate);
             let least = STEADY_RATE_MIN.max(COLLAPSE_FACTOR * highest);
             if count >= COLLAPSED_POINTS_MIN && earlier.clone().all(|rate| rate >= least) {
-                return Some(Self {
+                // The end of a batch job only returns to the usual traffic.
+                let all_earlier = newest_first[count..].iter().map(rate);
+                let usual = median(all_earlier.filter(|rate| *rate > 0.0))?;
+                return (usual >= least).then_some(Self {
                     before: median(earlier)?,
                     now: rate(&newest_first[0]),
                     since_s: age_s(points[1].unix_s, now_unix_s),
@@ -113,40 +122,19 @@ impl Collapse {
     }
 }
 
-/// Compares the last two thirds of the seconds with gets. In the first third, even clients that miss by design may not
-/// have had their first hits.
-fn is_hit_ratio_rising(history: &History) -> Option<bool> {
-    let points = history.points(Span::Quarter, 0);
-    let busy: Vec<&Point> = points.filter(|point| point.of(Gets) > 0.0).collect();
-    let mut thirds = busy.rchunks(busy.len().div_ceil(3).max(1));
-    let last = GetCounts::of(thirds.next()?)?;
-    let middle = GetCounts::of(thirds.next()?)?;
-    let variance = |gets: GetCounts| gets.hit_percent * (100.0 - gets.hit_percent) / gets.count;
-    let standard_error = (variance(last) + variance(middle)).sqrt();
-    Some(last.hit_percent - middle.hit_percent > 3.0 * standard_error)
-}
-
-fn usual_hit_percent(history: &History) -> Option<f64> {
-    let points = history.points(Span::Hour, 0);
-    let busy = points.filter(|point| point.of(Gets) >= STEADY_RATE_MIN);
-    let mut percents: Vec<f64> = busy.map(|it| 100.0 * it.of(Hits) / it.of(Gets)).collect();
-    percents.sort_by(f64::total_cmp);
-    percents.get(percents.len() * 3 / 4).copied()
-}
-
-#[derive(Clone, Copy)]
-struct GetCounts {
-    count: f64,
-    hit_percent: f64,
-}
-
-impl GetCounts {
-    /// Sums up points of one second each. Returns `None` if they have too few gets for a hit ratio.
-    fn of(points: &[&Point]) -> Option<Self> {
-        let sum = |metric| points.iter().map(|point| point.of(metric)).sum::<f64>();
-        let count = sum(Gets);
-        let hit_percent = 100.0 * sum(Hits) / count;
-        (count >= GROUP_GETS_MIN).then_some(Self { count, hit_percent })
+impl HitLevels {
+    fn find(history: &History) -> Option<Self> {
+        let points = history.points(Span::Hour, 0);
+        let busy = points.filter(|point| point.of(Gets) >= STEADY_RATE_MIN);
+        let mut percents: Vec<f64> = busy.map(|it| 100.0 * it.of(Hits) / it.of(Gets)).collect();
+        let now = percents
+            .last_chunk::<4>()?
+            .iter()
+            .copied()
+            .fold(0.0, f64::max);
+        percents.sort_by(f64::total_cmp);
+        let usual = percents[percents.len() * 3 / 4];
+        Some(Self { usual, now })
     }
 }
 
@@ -179,11 +167,16 @@ mod tests {
     }
 
     #[test]
-    fn a_cache_that_fills_is_warming_and_clients_that_poll_are_not() {
-        let filling = [(20, 200, 40), (20, 200, 85), (20, 200, 100)];
-        assert_eq!(trends(&filling).is_warming, Some(true));
-        let polling = [(5, 200, 0), (35, 200, 40), (20, 200, 42)];
-        assert_eq!(trends(&polling).is_warming, Some(false));
+    fn bursts_of_misses_do_not_lower_the_current_level() {
+        let levels = |phases: &[_]| trends(phases).hit_levels.map(|it| (it.usual, it.now));
+        assert_eq!(
+            levels(&[(50, 50, 50), (10, 80, 50)].repeat(15)),
+            Some((100.0, 100.0))
+        );
+        assert_eq!(
+            levels(&[(600, 100, 100), (40, 100, 92)]),
+            Some((100.0, 92.0))
+        );
     }
 
     #[test]
@@ -199,6 +192,7 @@ mod tests {
             (&[steady, (3600, 0, 0)], false),
             (&[(600, 0, 0), (30, 9000, 0), (70, 0, 0)], false),
             (&[(600, 9, 0), (70, 0, 0)], false),
+            (&[(600, 20, 0), (80, 300, 0), (600, 20, 0)], false),
             (&evening, false),
         ] {
             assert_eq!(trends(phases).collapse.is_some(), is_collapse, "{phases:?}");

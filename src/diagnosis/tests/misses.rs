@@ -6,7 +6,7 @@ use crate::diagnosis::metrics::failures::{FailedShare, FailureMetrics, KindMetri
 use crate::diagnosis::metrics::table::KeyName;
 use crate::diagnosis::metrics::traffic::flushes::PrefixFlushes;
 use crate::diagnosis::metrics::traffic::{KeyGroup, Rates, TrafficMetrics};
-use crate::diagnosis::metrics::trends::HitRatioDrop;
+use crate::diagnosis::metrics::trends::{HitLevels, HitRatioDrop};
 use crate::diagnosis::{ServerMetrics, ServerSettings, Severity, SlabClassMetrics};
 use crate::stats::failures::FailureKind;
 use crate::stats::recent::RecentCounter::{
@@ -55,7 +55,10 @@ fn server(before: u32, now: u32, cause: MissCause) -> ServerMetrics {
             prefixes: vec![shop],
             ..TrafficMetrics::default()
         });
-        it.trends.usual_hit_percent = Some(before.into());
+        it.trends.hit_levels = Some(HitLevels {
+            usual: before.into(),
+            now: now.into(),
+        });
         it.trends.minute_hit_percent = Some(now.into());
         it.trends.misses_before_drop = Some(rates(before).misses);
     })

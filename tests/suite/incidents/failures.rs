@@ -38,11 +38,18 @@ fn appends_to_a_full_item_are_failures_and_those_to_a_missing_key_are_not() {
         .ask(store("set timeline", 524_000), "STORED\r\n");
     let requests =
         ["prepend timeline", "append timeline", "append missing"].map(|it| store(it, 500));
-    site.expect_cause(&["100 of", "key timeline,", "raise -I"], |site| {
-        site.client
-            .ask(requests.concat().repeat(10), "NOT_STORED\r\n".repeat(30));
-        site.pass_ten_seconds();
-    });
+    site.expect_cause(
+        &[
+            "100 of",
+            "key timeline, a value of 524,500 bytes",
+            "raise -I",
+        ],
+        |site| {
+            site.client
+                .ask(requests.concat().repeat(10), "NOT_STORED\r\n".repeat(30));
+            site.pass_ten_seconds();
+        },
+    );
 }
 
 #[test]

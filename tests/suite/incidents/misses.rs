@@ -146,7 +146,11 @@ fn evictions_that_lower_the_hit_ratio_by_a_few_points() {
     let mut site = Site::start_with_good_past(&["-m", "8"]);
     let mut client = site.server.connect();
     let keys = || (0..2000).map(|number| format!("page:n{number}"));
-    request_and_store(&mut client, keys());
+    // The sample of keys adapts to the size of the cache, and must have settled before the evictions that count.
+    for _ in 0..6 {
+        request_and_store(&mut client, keys());
+        site.pass_ten_seconds();
+    }
     for _ in 0..7 {
         site.store_pages();
         site.request_pages("page");

@@ -78,13 +78,12 @@ pub(super) fn restart(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     );
 }
 
-/// Pollers and rate limiters miss by design, and do so just as often without a restart.
+/// Whether misses are followed by items that last. Pollers and rate limiters miss just as often without a restart.
 fn is_refilling(metrics: &ServerMetrics) -> bool {
-    let is_short_lived = metrics.traffic.as_ref().is_some_and(|traffic| {
-        let stored = traffic.total.now;
-        stored.sets > 0.0 && stored.no_ttl_percent < 50.0 && stored.ttl_s <= SHORT_TTL_S
-    });
-    metrics.trends.is_warming == Some(true) && !is_short_lived
+    metrics.traffic.as_ref().is_some_and(|traffic| {
+        let now = traffic.total.now;
+        2.0 * now.sets >= now.misses && (now.no_ttl_percent >= 50.0 || now.ttl_s > SHORT_TTL_S)
+    })
 }
 
 const fn started_empty_under_load(metrics: &ServerMetrics, startup: StartupMetrics) -> bool {

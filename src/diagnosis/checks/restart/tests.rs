@@ -10,11 +10,13 @@ use crate::store::miss_cause::MissCause;
 /// A server that started empty a minute ago, with 200 gets per second.
 fn after_a_crash() -> ServerMetrics {
     let mut traffic = TrafficMetrics::default();
+    traffic.total.now.misses = 112.0;
+    traffic.total.now.sets = 112.0;
+    traffic.total.now.ttl_s = 3600.0;
     traffic.total.causes[MissCause::NewKey as usize] = 50;
     let mut metrics = ServerMetrics::default().with(|it| {
         it.general.uptime_s = 60;
         it.period_s = 60;
-        it.trends.is_warming = Some(true);
         it.trends.minute_hit_percent = Some(44.0);
         it.trends.minute_misses = Some(112.0);
         it.startup = Some(StartupMetrics {
@@ -110,8 +112,8 @@ fn other_starts_and_other_causes_of_misses_are_not_reported() {
 #[test]
 fn pollers_and_rate_limiters_are_only_a_note() {
     let cases: [Change; 2] = [
-        |it| it.trends.is_warming = Some(false),
-        |it| (traffic(it).total.now.sets, traffic(it).total.now.ttl_s) = (100.0, 60.0),
+        |it| traffic(it).total.now.sets = 28.0,
+        |it| traffic(it).total.now.ttl_s = 60.0,
     ];
     for change in cases {
         assert_eq!(examine(&after_a_crash().with(change))[0].severity, Note);

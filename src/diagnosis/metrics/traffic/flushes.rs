@@ -10,6 +10,9 @@ use crate::stats::window::Window;
 /// Maximum number of prefixes in a second, and in a report.
 const PREFIX_COUNT_MAX: usize = 8;
 
+/// Enough that a prefix which is flushed a few times a minute stands out among hundreds that are flushed once.
+const MERGED_COUNT_MAX: usize = 256;
+
 stats_table! {
     /// The flushes of one prefix, or of all.
     struct PrefixFlushes {
@@ -63,7 +66,7 @@ impl PrefixFlushLog {
 
     /// The most frequently flushed prefix comes first.
     pub(crate) fn by_prefix(&self, now_s: u32) -> Vec<PrefixFlushes> {
-        let mut merged = TopK::<Vec<u8>, PrefixFlushes, PREFIX_COUNT_MAX>::default();
+        let mut merged = TopK::<Vec<u8>, PrefixFlushes, MERGED_COUNT_MAX>::default();
         for (at_s, second) in self.0.recent(now_s) {
             for prefix in second.prefixes.entries() {
                 let flushes = merged.add(&prefix.name, prefix.count);
@@ -76,6 +79,30 @@ impl PrefixFlushLog {
         });
         let mut rows: Vec<_> = rows.collect();
         rows.sort_by_key(|row| (Reverse(row.count), row.last_s));
+        rows.truncate(PREFIX_COUNT_MAX);
         rows
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_prefix_comes_first_among_many_single_ones() {
+        let mut log = PrefixFlushLog::default();
+        for second in 0..300 {
+            log.push(format!("user{second}:").as_bytes(), "web", second);
+            if second % 20 == 0 {
+                log.push(b"main:", "cron", second);
+            }
+        }
+        let first = &log.by_prefix(300)[0];
+        assert_eq!(
+            (first.prefix.as_deref(), &*first.client),
+            (Some("main:"), "cron")
+        );
+        assert_eq!((first.count, first.first_s, first.last_s), (15, 300, 20));
+        assert_eq!(log.total(300).unwrap().count, 315);
     }
 }

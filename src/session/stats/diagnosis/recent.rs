@@ -56,19 +56,17 @@ pub(crate) fn failures(shared: &Shared, now: Now, disclosure: Disclosure) -> Fai
     failures
 }
 
-fn collected(shared: &Shared, now: Now) -> (RecentStats, TrafficStats) {
-    let collector = shared.collector.lock();
-    collector.report(&shared.registry, &shared.history.lock(), now)
-}
-
 pub(crate) fn traffic(shared: &Shared, now: Now) -> TrafficStats {
-    let (_, mut traffic) = collected(shared, now);
+    let mut traffic = shared.collector.lock().traffic(&shared.history.lock());
     traffic.flushes = shared.prefix_flushes.lock().by_prefix(now.uptime_s);
     traffic
 }
 
 pub(crate) fn recent(shared: &Shared, now: Now) -> RecentStats {
-    let (collected, _) = collected(shared, now);
+    let collected = shared
+        .collector
+        .lock()
+        .recent(&shared.registry, &shared.history.lock(), now);
     let counts = shared.current_counts(now);
     let report = counts.report();
     RecentStats {
