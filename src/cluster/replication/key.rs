@@ -11,7 +11,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// With its length and the enum's tag, an inline key fills five words.
 const INLINE_SIZE_MAX: usize = 38;
 
-const WORD_SIZE: usize = size_of::<u128>();
+/// The words that cover an inline key. The last two overlap.
+const WORD_OFFSETS: [usize; 5] = [0, 8, 16, 24, INLINE_SIZE_MAX - 8];
 
 /// A byte string that is cloned without an allocation. A short one needs none at all, which matters because a worker
 /// creates the key and the link's thread frees it.
@@ -59,21 +60,23 @@ impl Borrow<[u8]> for Key {
 impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        // Three words cover an inline key, whose padding of zeros keeps the order. This saves a call of `memcmp`.
+        // The padding of zeros keeps the order, so inline keys are compared by words. This saves a call of `memcmp`.
         if let (Self::Inline(size, bytes), Self::Inline(other_size, other_bytes)) = (self, other) {
-            let compare_at = |at| word_at(bytes, at).cmp(&word_at(other_bytes, at));
-            return compare_at(0)
-                .then_with(|| compare_at(WORD_SIZE))
-                .then_with(|| compare_at(INLINE_SIZE_MAX - WORD_SIZE))
-                .then(size.cmp(other_size));
+            for at in WORD_OFFSETS {
+                let (word, other_word) = (word_at(bytes, at), word_at(other_bytes, at));
+                if word != other_word {
+                    return word.cmp(&other_word);
+                }
+            }
+            return size.cmp(other_size);
         }
         (**self).cmp(other)
     }
 }
 
 #[inline]
-fn word_at(bytes: &[u8; INLINE_SIZE_MAX], at: usize) -> u128 {
-    u128::from_be_bytes(*bytes[at..].first_chunk().expect("a word within the key"))
+fn word_at(bytes: &[u8; INLINE_SIZE_MAX], at: usize) -> u64 {
+    u64::from_be_bytes(*bytes[at..].first_chunk().expect("a word within the key"))
 }
 
 impl PartialOrd for Key {
