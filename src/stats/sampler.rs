@@ -15,6 +15,7 @@ use super::hot_keys::{HotKey, HotKeyTracker, KeyAccess, WINDOW_S, merge};
 use super::key_prefix::{count_prefixes, split_with_subtotal};
 use super::samples::{Sample, SampledRequest, Samples};
 use crate::util::named_enum::named_enum;
+use crate::util::owned_key::Key;
 
 /// Sizes of the hot key tables, in sets of 16 slots: room for 256 keys and 128 prefixes. With two time windows and 250
 /// bytes per slot, the tables take 220 KiB per worker.
@@ -230,7 +231,7 @@ impl Sampler {
     pub(crate) fn note_traffic(&self, key: &[u8], hash: u64, request: SampledRequest) {
         if let Some(mut traffic) = self.traffic.try_lock() {
             let sample = || Sample {
-                key: key.into(),
+                key: Key::new(key),
                 hash,
                 request,
                 client: self.client(),

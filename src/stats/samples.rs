@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use crate::util::owned_key::Key;
+
 /// Capacity of a buffer. Beyond it, reservoir sampling keeps a uniform subset.
 const SAMPLE_COUNT_MAX: usize = 512;
 
@@ -22,7 +24,7 @@ pub(crate) enum SampledRequest {
 /// A sampled request. It is complete in itself, because its connection may be gone when it is collected.
 #[derive(Debug)]
 pub(crate) struct Sample {
-    pub(crate) key: Box<[u8]>,
+    pub(crate) key: Key,
     pub(crate) hash: u64,
     pub(crate) request: SampledRequest,
     /// `None` for a unix socket, and for a datagram, whose source can be spoofed.

@@ -6,6 +6,7 @@
 //! * `host_port`: parsing and formatting of `HOST:PORT`.
 //! * `key_text`: printable forms of binary keys and values.
 //! * `named_enum`: a macro for enums whose variants have string names.
+//! * `owned_key`: a copy of a key, which needs no allocation if it is short.
 //! * `terminal`: unblocking signals, and reading a password without echo.
 //! * `text_file`: reading text files with any editor's encoding and line endings.
 
@@ -15,5 +16,6 @@ pub(crate) mod host_network;
 pub(crate) mod host_port;
 pub(crate) mod key_text;
 pub(crate) mod named_enum;
+pub(crate) mod owned_key;
 pub(crate) mod terminal;
 pub(crate) mod text_file;

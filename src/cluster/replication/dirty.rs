@@ -32,8 +32,8 @@ use serde::{Deserialize, Serialize};
 use twox_hash::XxHash64;
 
 use super::items::Stamp;
-use super::key::Key;
 use super::routing::{LinkId, Routing};
+use crate::util::owned_key::Key;
 
 /// Bytes that an entry takes in addition to its key, about.
 pub(super) const ENTRY_OVERHEAD: usize = 56;

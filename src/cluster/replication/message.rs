@@ -14,8 +14,8 @@ use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::items::{DelayedFlush, Value};
-use super::key::Key;
 use super::pair::MemberStatus;
+use crate::util::owned_key::Key;
 
 /// The maximum length of each list in a batch.
 pub(super) const ENTRY_COUNT_MAX: usize = 1024;

@@ -10,7 +10,7 @@
 //!   maintain ------> topology.rs, scanner.rs ------+
 //! ```
 //!
-//! * `tracking.rs` records what clients do, in the dirty sets of `dirty.rs`. `key.rs` has the type of their keys.
+//! * `tracking.rs` records what clients do, in the dirty sets of `dirty.rs`.
 //! * `link/` has the rules of the exchange, and `message.rs` its messages. Start reading there.
 //! * `topology.rs` creates the links for a node list, and pauses them during a rebalance. `routing.rs` maps keys to
 //!   them.
@@ -33,7 +33,6 @@
 
 mod dirty;
 mod items;
-mod key;
 mod limits;
 mod link;
 mod message;

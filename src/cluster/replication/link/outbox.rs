@@ -10,12 +10,12 @@ use super::Context;
 use super::flushes::Flushes;
 use crate::cluster::replication::dirty::{Change, DirtyKey, DirtySet, Stripes};
 use crate::cluster::replication::items::Stamp;
-use crate::cluster::replication::key::Key;
 use crate::cluster::replication::message::{Batch, Content, Entry, Flush, Source};
 use crate::cluster::replication::policy::Safeguard;
 use crate::cluster::replication::routing::LinkId;
 use crate::cluster::replication::status::count;
 use crate::limits::BATCH_COUNT_MAX;
+use crate::util::owned_key::Key;
 
 /// A batch is closed once its keys and values reach this many bytes.
 const BATCH_SIZE: usize = 256 << 10;

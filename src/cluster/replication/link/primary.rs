@@ -11,7 +11,6 @@ use super::{Context, Verdict};
 use crate::cluster::replication::Pace;
 use crate::cluster::replication::dirty::{DirtySet, Stripes};
 use crate::cluster::replication::items::{Cause, DelayedFlush, Mark, Value};
-use crate::cluster::replication::key::Key;
 use crate::cluster::replication::message::{
     Batch, Content, Entry, FLUSH_COUNT_MAX, Failure, Flush, HelloTail, Obstacle, Phase, Reply,
     Request, RequestTail, Source, Turn,
@@ -20,6 +19,7 @@ use crate::cluster::replication::pair::{CONTACT_GAP, PairState};
 use crate::cluster::replication::policy::Safeguard;
 use crate::cluster::replication::routing::LinkId;
 use crate::cluster::replication::status::count;
+use crate::util::owned_key::Key;
 
 /// Reads and missing replicas are queued for at most this many batches. Further ones are dropped.
 const HINT_BATCHES_MAX: usize = 16;

@@ -3,7 +3,6 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::super::key::Key;
 use super::super::message::{Batch, Content, ENTRY_COUNT_MAX, Entry, Flush, Phase, Source};
 use super::super::{
     Failure, FileKind, Items, LoadedFile, Mark, Mode, Replication, Reply, Request, SaveKind,
@@ -13,6 +12,7 @@ use super::Dice;
 use super::cluster::Cluster;
 use super::network::Fate;
 use super::store::{Version, value_of};
+use crate::util::owned_key::Key;
 
 /// Changes a few bytes of an encoded message. Returns `None` if the result cannot be decoded.
 fn corrupt<T: Serialize + DeserializeOwned>(message: &T, dice: &mut Dice) -> Option<T> {

@@ -233,10 +233,11 @@ impl Traffic {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::util::owned_key::Key;
 
     fn record(traffic: &mut Traffic, key: &str, request: SampledRequest, second: u32) {
         let sample = Sample {
-            key: key.as_bytes().into(),
+            key: Key::new(key.as_bytes()),
             hash: 0,
             request,
             client: None,

@@ -1,4 +1,4 @@
-//! A key on its way from a dirty set into a batch.
+//! A copy of a key that one thread hands to another.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -15,18 +15,18 @@ const INLINE_SIZE_MAX: usize = 38;
 const WORD_OFFSETS: [usize; 5] = [0, 8, 16, 24, INLINE_SIZE_MAX - 8];
 
 /// A byte string that is cloned without an allocation. A short one needs none at all, which matters because a worker
-/// creates the key and the link's thread frees it.
+/// creates the key and another thread frees it.
 #[derive(Clone)]
-pub(super) enum Key {
+pub(crate) enum Key {
     Inline(u8, [u8; INLINE_SIZE_MAX]),
     Shared(Arc<[u8]>),
 }
 
 impl Key {
-    pub(super) const EMPTY: Self = Self::Inline(0, [0; INLINE_SIZE_MAX]);
+    pub(crate) const EMPTY: Self = Self::Inline(0, [0; INLINE_SIZE_MAX]);
 
     #[inline]
-    pub(super) fn new(key: &[u8]) -> Self {
+    pub(crate) fn new(key: &[u8]) -> Self {
         match u8::try_from(key.len()) {
             Ok(size) if key.len() <= INLINE_SIZE_MAX => {
                 let mut bytes = [0; INLINE_SIZE_MAX];
