@@ -82,6 +82,7 @@ impl Report {
     }
 
     /// Returns the subtotal of a report by key prefix, if a prefix was split.
+    #[cfg(feature = "client")]
     pub(crate) fn subtotal(&self) -> Option<ReportRow<'_>> {
         let mut rows = self.rows("").into_iter().chain(self.rows("prefix"));
         rows.find(ReportRow::is_subtotal)
