@@ -618,7 +618,7 @@ fn is_asleep(server: &Server, name: &str) -> bool {
     states.any(|state| state.contains(&format!("({name}) S ")))
 }
 
-fn udp_client(server: &Server) -> UdpSocket {
+pub(crate) fn udp_client(server: &Server) -> UdpSocket {
     let socket = UdpSocket::bind("127.0.0.1:0").expect("a socket");
     let port = port_of(server, "UDP INET:");
     socket.connect(("127.0.0.1", port)).expect("an address");
@@ -628,7 +628,7 @@ fn udp_client(server: &Server) -> UdpSocket {
     socket
 }
 
-fn next_datagram(socket: &UdpSocket) -> Vec<u8> {
+pub(crate) fn next_datagram(socket: &UdpSocket) -> Vec<u8> {
     let mut buffer = [0; 2048];
     let size = socket.recv(&mut buffer).expect("an answer");
     buffer[..size].to_vec()

@@ -47,14 +47,14 @@ impl Session {
     /// Like [`Self::send_value`], but appends the bytes to `output` instead of sending them. Used for UDP and by other
     /// callers without a stream socket.
     pub fn copy_value(&mut self, context: &Context<'_>, output: &mut Vec<u8>) {
-        let mut copy = Vec::new();
-        self.send_value(context, output, |parts| {
+        // `output` must not be passed on as unsent bytes: a compressed value does not advance while many are waiting.
+        self.send_value(context, &mut Vec::new(), |parts| {
+            let start = output.len();
             for part in parts {
-                copy.extend_from_slice(part);
+                output.extend_from_slice(part);
             }
-            copy.len()
+            output.len() - start
         });
-        *output = copy;
     }
 
     /// True if more of a large value is expected. The caller should then use [`Self::receive_value`] instead of reading

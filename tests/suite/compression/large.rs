@@ -1,8 +1,10 @@
 //! Values above 3 KiB, which are compressed in blocks and without a dictionary.
 
+use larder::limits::DATAGRAM_REPLY_SIZE_MAX;
 use rustix::process::Signal;
 
 use super::{MEMORY, PAGE_COUNT, check, compressed, count_listed, fill, store};
+use crate::connections::{next_datagram, udp_client};
 use crate::support::cli::larder_json;
 use crate::support::process::wait_until;
 use crate::support::values::document;
@@ -73,6 +75,31 @@ fn listings_and_a_multiget_over_tls_show_the_plain_values() {
     let (request, reply) = multiget();
     let mut stream = tls::connect(&authority.client(None), tls_address);
     tls::ask(&mut stream, request.as_bytes(), reply.as_bytes());
+}
+
+#[test]
+fn udp_replies_have_the_plain_values() {
+    let server = Server::start(&[&FLAGS[..], &["-U", "-1"]].concat());
+    let mut client = server.connect();
+    store_and_fill(&mut client);
+    await_compressed(&mut client, COUNT);
+
+    let socket = udp_client(&server);
+    for (number, size) in SIZES.into_iter().enumerate() {
+        let expected = if size < DATAGRAM_REPLY_SIZE_MAX {
+            let value = document(number, size);
+            format!("VALUE large:{number} {number} {size}\r\n{value}\r\nEND\r\n")
+        } else {
+            "SERVER_ERROR reply too large for UDP\r\n".to_owned()
+        };
+        let request = format!("\0\x07\0\0\0\x01\0\0get large:{number}\r\n");
+        socket.send(request.as_bytes()).expect("a send");
+        let mut reply = Vec::new();
+        while reply.len() < expected.len() {
+            reply.extend_from_slice(&next_datagram(&socket)[8..]);
+        }
+        assert!(reply == expected.as_bytes(), "{size} bytes");
+    }
 }
 
 #[test]
