@@ -2,19 +2,19 @@
 //!
 //! Only requests for keys count. Discovery requests, `stats` and the health checks of a load balancer have none.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::rules::channel::NodeIndex;
 use super::rules::routes::Routes;
 use crate::cluster::request_sample::{OUTLIER_KEY_COUNT, RequestSample};
 
-/// The nodes that got requests which only a client with the old list sends. The sample covers `reachable` nodes, and
-/// has their indices in `routes`.
-pub(super) fn nodes_in_use(
+/// The nodes that got requests which only a client with the old list sends, each with the key of one such request. The
+/// sample covers `reachable` nodes, and has their indices in `routes`.
+pub(super) fn nodes_in_use<'s>(
     routes: &Routes,
-    sample: &RequestSample,
+    sample: &'s RequestSample,
     reachable: &[NodeIndex],
-) -> BTreeSet<NodeIndex> {
+) -> BTreeMap<NodeIndex, &'s [u8]> {
     let mut keys: BTreeMap<&[u8], Vec<NodeIndex>> = BTreeMap::new();
     for (node, key) in sample.requests() {
         keys.entry(key).or_default().push(node);
@@ -24,12 +24,13 @@ pub(super) fn nodes_in_use(
     if keys.values().filter(|nodes| is_everywhere(nodes)).count() <= OUTLIER_KEY_COUNT {
         keys.retain(|_, nodes| !is_everywhere(nodes));
     }
-    let mut in_use = BTreeSet::new();
+    let mut in_use = BTreeMap::new();
     for (key, nodes) in keys {
-        in_use.extend(nodes.into_iter().filter(|&node| {
+        let outdated = nodes.into_iter().filter(|&node| {
             !routes.is_in_new_list(node)
                 || routes.is_old_owner(key, node) && !routes.is_new_owner(key, node)
-        }));
+        });
+        in_use.extend(outdated.map(|node| (node, key)));
     }
     in_use
 }

@@ -13,7 +13,7 @@ use crate::client::{CliContext, ClientError, ClientResult};
 use crate::cluster::Node;
 use crate::cluster::own_keys::is_own_key;
 use crate::cluster::placement::{Placement, PlacementRules};
-use crate::cluster::request_sample::{FoundClients, RequestSample, SAMPLE_COUNT_MIN};
+use crate::cluster::request_sample::{FoundClients, OUTLIER_KEY_COUNT, RequestSample};
 
 /// The maximum number of keys in the sample.
 const KEY_COUNT_MAX: usize = 5000;
@@ -66,22 +66,33 @@ pub(super) fn infer(
             }
         }
     }
-    if keys.len() < KEY_COUNT_MIN {
-        return Ok(Inference::Ambiguous);
-    }
     for (_, index, key) in &keys {
         sample.add(*index, key.clone());
     }
     let keys: Vec<&[u8]> = keys.iter().map(|(_, _, key)| &key[..]).collect();
-    Ok(match sample.identify(old, &context.unhashed) {
+    let found = match keys.len() {
+        KEY_COUNT_MIN.. => sample.identify(old, &context.unhashed),
+        _ => FoundClients::TooFew,
+    };
+    let is_contradicted = |client| {
+        let rules = PlacementRules {
+            clients: vec![client],
+            unhashed: context.unhashed.clone(),
+        };
+        sample.contradiction(old, &rules).is_some()
+    };
+    let repeated_count = keys
+        .chunk_by(|a, b| a == b)
+        .filter(|same| same.len() > 1)
+        .count();
+    Ok(match found {
         FoundClients::Known(rules) if agree(&rules, old, &keys) && agree(&rules, new, &keys) => {
             Inference::Scheme(rules)
         }
-        FoundClients::Unknown { .. }
-            if keys.len() >= SAMPLE_COUNT_MIN && stage != Some(RebalanceStage::Duplicates) =>
-        {
-            Inference::Unexplained
-        }
+        _ if stage == Some(RebalanceStage::Duplicates) => Inference::Ambiguous,
+        FoundClients::Unknown { best, .. } if is_contradicted(best) => Inference::Unexplained,
+        // An edit of a file or DNS leaves orphans without a record. A migration for all schemes would spread them.
+        _ if stage.is_none() && repeated_count > OUTLIER_KEY_COUNT => Inference::Unexplained,
         _ => Inference::Ambiguous,
     })
 }

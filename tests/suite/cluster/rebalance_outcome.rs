@@ -94,6 +94,73 @@ fn a_nearly_empty_cluster_can_be_changed_repeatedly_without_a_placement() {
     assert_eq!(stored_count(&all[..2], &keys), 20);
 }
 
+/// Three nodes, of which the last has joined for all hashing schemes, and their keys.
+fn cluster_with_duplicates() -> (Vec<Server>, Vec<String>) {
+    let mut servers = cluster(2);
+    let keys = fill(RULES, &[&servers[0], &servers[1]], "key", 30);
+    servers.push(Server::start(&[]));
+    let join = ["cluster", "join", &node(&servers[2]), "--refresh=0.1"];
+    let joined = larder_json(&name(&servers[0]), &join);
+    assert_eq!(joined["moved"]["certain"], false, "{joined}");
+    (servers, keys)
+}
+
+/// Removes the last node after `lose_items`, and checks that only the keys of that node are missing.
+fn leave_with_incomplete_duplicates(lose_items: fn(&mut Vec<Server>)) {
+    let (mut servers, mut keys) = cluster_with_duplicates();
+    let (first, last) = (name(&servers[0]), name(&servers[2]));
+    let all: Vec<_> = servers.iter().collect();
+    keys.retain(|key| name(owner(RULES, &all, key)) != last);
+    lose_items(&mut servers);
+
+    let leave = ["cluster", "leave", &last, "--refresh=0.1"];
+    larder_fails(&first, &leave, 1, "name the clients with --placement");
+    larder_ok(&first, &[&leave[..], &NAMED[..1]].concat());
+    let rest = [&servers[0], &servers[1]];
+    assert!(keys.iter().all(|key| value(&rest, key).is_some()));
+}
+
+#[test]
+fn the_duplicates_of_a_failed_node_do_not_count_as_deleted() {
+    leave_with_incomplete_duplicates(|servers| drop(servers.pop()));
+}
+
+#[test]
+fn the_duplicates_of_a_flushed_node_do_not_count_as_deleted() {
+    leave_with_incomplete_duplicates(|servers| servers[2].connect().ask("flush_all\r\n", "OK\r\n"));
+}
+
+#[test]
+fn unrecorded_orphans_are_not_migrated_for_all_hashing_schemes() {
+    for (count, is_rewritten) in [(20, true), (150, false)] {
+        let servers = cluster(2);
+        let new = Server::start(&[]);
+        fill(RULES, &[&servers[0]], "key", count);
+        if is_rewritten {
+            fill(RULES, &[&servers[0], &servers[1]], "key", count);
+        }
+        let join = ["cluster", "join", &node(&new), "--refresh=0.1"];
+        larder_fails(
+            &name(&servers[0]),
+            &join,
+            1,
+            "name the clients with --placement",
+        );
+    }
+}
+
+#[test]
+fn a_wrong_placement_deletes_nothing_after_a_change_without_migration() {
+    let servers = [(); 3].map(|()| Server::start(&[]));
+    let all = servers.each_ref();
+    let keys = fill(RULES, &all, "key", 300);
+    connect(&servers);
+    let clean = ["cluster", "clean", "--placement=ketama"];
+    larder_fails(&name(all[0]), &clean, 1, "the stored keys show: gomemcache");
+    larder_ok(&name(all[0]), &["cluster", "clean", NAMED[0]]);
+    assert_eq!(stored_count(&all, &keys), keys.len());
+}
+
 #[test]
 fn a_join_for_all_hashing_schemes_stops_if_the_items_do_not_fit() {
     // The keys of a single node fit every scheme.
@@ -176,4 +243,24 @@ fn a_change_fails_until_every_node_has_the_list() {
     larder_ok(&first, &replace);
     let list = larder_json(&name(&new), &["cluster", "nodes"]);
     assert_eq!(list["nodes"].as_array().map(Vec::len), Some(2), "{list}");
+}
+
+#[test]
+fn a_repeated_change_still_fails_for_a_node_that_never_got_the_list() {
+    let mut servers = cluster(3);
+    fill(RULES, &Vec::from_iter(&servers), "key", 100);
+    let missed = format!("{}: did not get the new node list", name(&servers[2]));
+    servers.pop();
+    let leave = ["leave", &name(&servers[1])];
+    let output = run_with_requests(
+        &servers[0],
+        &leave,
+        &[(&servers[1], "get probe".to_owned())],
+    );
+    expect_late_clients(&output, &servers[1]);
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(errors.contains("requests for the key probe"), "{errors}");
+
+    let leave = [&["cluster"], &leave[..], &NAMED].concat();
+    larder_fails(&name(&servers[0]), &leave, 1, &missed);
 }

@@ -16,6 +16,7 @@ use super::node_lists;
 use super::node_lists::Published;
 use super::replication;
 use crate::client::connection::text;
+use crate::client::key::shown;
 use crate::client::rebalance::record::RebalanceRecord;
 use crate::client::rebalance::rules::channel::{
     ClusterRequest, FlushResult, NodeIndex, PublishState, RequestChannel,
@@ -485,6 +486,18 @@ impl<'c, 's> ClusterDriver<'c, 's> {
         Ok(())
     }
 
+    /// Whether a node of the new list is unreachable, as it already was for the coordinator that was interrupted.
+    fn has_absent_node(&self) -> bool {
+        let Work::Resume(record) = &self.operation.work else {
+            return false;
+        };
+        self.nodes.all.iter().enumerate().any(|(index, node)| {
+            node.is_none()
+                && self.routes.is_in_new_list(index)
+                && record.start_cas(index).is_none_or(|cas| cas == 0)
+        })
+    }
+
     /// Starts publishing the new list in a thread, or collects the result if that thread has finished.
     fn publish(&mut self) -> ClientResult<()> {
         let operation = self.operation;
@@ -493,12 +506,13 @@ impl<'c, 's> ClusterDriver<'c, 's> {
         let new = operation.new;
         if self.publication.is_none() && self.published.is_none() {
             let (end, ended) = mpsc::channel();
+            let listed = operation.listed;
+            let was_published = listed.nodes() == new.nodes() && !self.has_absent_node();
             let publish = move || {
-                let listed = operation.listed;
                 if let Some(source) = node_lists::declared_in(context)? {
                     return node_lists::wait_until_declared(context, source, old, new, &ended);
                 }
-                if listed.nodes() == new.nodes() && node_lists::is_served_by_all(context, new)? {
+                if was_published && node_lists::is_served_by_all(context, new)? {
                     return Ok(Published::complete(new.clone()));
                 }
                 node_lists::publish(context, listed, new.nodes().to_vec())
@@ -530,7 +544,14 @@ impl<'c, 's> ClusterDriver<'c, 's> {
         let sample = sample_requests(context, all)?;
         let in_use = late_clients::nodes_in_use(&self.routes, &sample, &self.nodes.reachable());
         if !in_use.is_empty() {
-            let in_use = in_use.into_iter().map(|index| &all[index]);
+            for (&index, key) in &in_use {
+                context.warn(&format!(
+                    "{} still gets requests for the key {}",
+                    all[index],
+                    shown(key)
+                ));
+            }
+            let in_use = in_use.into_keys().map(|index| &all[index]);
             return Err(node_lists::failure_of(in_use, LATE_CLIENTS));
         }
         let sample = sample.renumbered(|index| new.iter().position(|node| *node == all[index]));

@@ -7,7 +7,8 @@
 //! * If all duplicates are present and unchanged, they are all current.
 //! * Otherwise a client may have deleted the key, so none of its items can be trusted.
 //!
-//! To recognize client writes, each node keeps a record of the stage `Duplicates` with its own starting CAS value.
+//! To recognize client writes, each node keeps a record of the stage `Duplicates` with its own starting CAS value. If a
+//! node is down or has lost its items, nearly every key looks deleted, so the next rebalance needs to know the scheme.
 
 use std::collections::BTreeMap;
 
@@ -17,6 +18,7 @@ use super::phases::Rebalance;
 use crate::client::ClientResult;
 use crate::client::key::is_nameable;
 use crate::client::rebalance::record::{RebalanceRecord, RebalanceStage};
+use crate::cluster::own_keys::NODE_CHANGE_RECORD;
 
 /// What has happened to an item since the rebalance that left the duplicates.
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -68,6 +70,19 @@ impl Rebalance<'_> {
     pub(super) fn is_duplicate(&self, node: NodeIndex, cas: u64) -> bool {
         let duplicates = self.duplicates.as_ref();
         duplicates.is_some_and(|it| it.contains(node, cas)) && !self.cas_range.contains(cas)
+    }
+
+    /// Whether each node of the old list is running, and still has the items that the last rebalance has left on it.
+    pub(super) async fn has_all_duplicates(&self) -> bool {
+        let nodes = 0..self.routes.nodes.len();
+        for node in nodes.filter(|node| self.routes.is_in_old_list(*node)) {
+            // Unlike the config entry, the record's item is lost with the others in a flush.
+            let key = NODE_CHANGE_RECORD.to_vec();
+            if !self.reachable.contains(&node) || self.channel.get(node, key).await.is_none() {
+                return false;
+            }
+        }
+        true
     }
 
     /// Reads each node's record of the last rebalance, if that one has left duplicates.

@@ -298,11 +298,14 @@ impl<'p> Rebalance<'p> {
         let unix_us = self.options.unix_us;
         let record = self.options.found.as_deref();
         let record = record.map(|bytes| RebalanceRecord::parse(bytes, unix_us));
-        let stage = record.as_ref().map(|record| record.stage);
-        if let Some(record) = &record
+        let mut stage = record.as_ref().map(|record| record.stage);
+        if stage == Some(RebalanceStage::Duplicates) && !self.has_all_duplicates().await {
+            stage = Some(RebalanceStage::OrphansLeft);
+        }
+        if let Some(stage) = stage
             && self.certainty == Certainty::Unknown
         {
-            match record.stage {
+            match stage {
                 RebalanceStage::Migrating => {}
                 RebalanceStage::Duplicates => self.duplicates = self.read_duplicates().await,
                 _ => return Err(ORPHANS_OF_UNKNOWN_SCHEME),
@@ -365,7 +368,7 @@ impl<'p> Rebalance<'p> {
             self.nodes.entry(node).or_default().memory.listed = listed;
         }
         let misplaced = sample.values().filter(|is_placed| !**is_placed).count();
-        // After a change without migration, most items can be misplaced under the right scheme too.
+        // With orphans, most items can be misplaced under the right scheme too. `find_for_change` checks it instead.
         let has_orphans = stage == Some(RebalanceStage::OrphansLeft);
         if self.certainty == Certainty::Named
             && !has_orphans
