@@ -111,10 +111,9 @@ impl CompressedCensus {
         &self.classes[usize::from(class)].hosted
     }
 
-    /// The smallest slab class whose chunks may store items that are reported in `class`.
-    pub(crate) fn smallest_host(&self, class: u8) -> u8 {
-        let hosts = self.classes[usize::from(class)].hosts | 1 << class;
-        u8::try_from(hosts.trailing_zeros()).expect("there are fewer than 64 slab classes")
+    /// A bitmask of the slab classes whose chunks may store items that are reported in `class`, including that class.
+    pub(crate) fn hosts(&self, class: u8) -> u64 {
+        self.classes[usize::from(class)].hosts | 1 << class
     }
 
     /// Whether compressed items that are reported in slab class `class` may be stored in chunks of slab class `host`.

@@ -124,15 +124,16 @@ impl SizeWalk {
 
 /// A search for the largest items. It works down from the largest slab class, and stops after the class in which it has
 /// found enough items. It also stops after `SEARCH_COUNT_MAX` chunks, so if most items are in one class, the result
-/// covers only some of them. If compressed items may be among the largest, the search continues through the smaller
-/// classes that hold their chunks.
+/// covers only some of them. After a class with compressed items, the search turns to the smaller classes that hold
+/// their chunks.
 #[derive(Debug)]
 pub struct BigKeyScan {
     count_max: usize,
     walk: PageWalk,
-    /// For each slab class, the smallest one whose chunks held its items when the search started. They differ if items
-    /// are compressed.
-    smallest_hosts: Vec<u8>,
+    /// For each slab class, a bitmask of the classes whose chunks held its items when the search started.
+    hosts: Vec<u64>,
+    /// A bitmask of the classes whose chunks have been visited.
+    visited: u64,
     chunks: usize,
     found: Vec<LargeItem>,
     /// The size of the smallest item in `found`. Relevant only once `found` is full.
@@ -178,7 +179,8 @@ impl Store {
         BigKeyScan {
             count_max,
             walk: PageWalk::new(self.class_max()),
-            smallest_hosts: self.smallest_hosts(),
+            hosts: self.hosts(),
+            visited: 0,
             chunks: 0,
             found: Vec::with_capacity(count_max),
             size_min: 0,
@@ -187,12 +189,12 @@ impl Store {
         }
     }
 
-    fn smallest_hosts(&self) -> Vec<u8> {
-        let mut hosts: Vec<u8> = (0..=self.class_max()).collect();
+    fn hosts(&self) -> Vec<u64> {
+        let mut hosts = vec![0; usize::from(self.class_max()) + 1];
         for slot in &self.slots {
             let shard = slot.inspect();
             for (class, host) in (0..).zip(&mut hosts) {
-                *host = shard.compression.census().smallest_host(class).min(*host);
+                *host |= shard.compression.census().hosts(class);
             }
         }
         hosts
@@ -202,11 +204,7 @@ impl Store {
     pub fn search(&self, search: &mut BigKeyScan, now: Now) -> bool {
         let mut left = CHUNK_COUNT_MAX;
         for _ in 0..LOCK_COUNT_MAX {
-            if search.walk.class == 0 {
-                search.complete = true;
-                return true;
-            }
-            if search.chunks >= SEARCH_COUNT_MAX {
+            if search.complete || search.chunks >= SEARCH_COUNT_MAX {
                 return true;
             }
             let mut walk = search.walk;
@@ -215,16 +213,12 @@ impl Store {
             search.chunks += looked;
             search.walk = walk;
             if progress.is_done() {
-                search.walk = PageWalk::new(walk.class - 1);
-                // Items in the chunks of smaller classes are smaller, unless they are compressed.
-                let class_min = self.common.classes.class_of(search.size_min.into());
-                let hosts = &search.smallest_hosts[usize::from(class_min)..];
-                if search.found.len() >= search.count_max
-                    && hosts.iter().all(|host| *host >= walk.class)
-                {
+                search.visited |= 1 << walk.class;
+                let Some(class) = self.next_class_of(search) else {
                     search.complete = true;
                     return true;
-                }
+                };
+                search.walk = PageWalk::new(class);
             }
             left = left.saturating_sub(looked);
             if left == 0 {
@@ -232,6 +226,17 @@ impl Store {
             }
         }
         false
+    }
+
+    /// The unvisited class whose chunks may hold the largest items, or `None` if the result cannot improve.
+    fn next_class_of(&self, search: &BigKeyScan) -> Option<u8> {
+        let class_min = match search.found.len() >= search.count_max {
+            true => self.common.classes.class_of(search.size_min.into()),
+            false => 1,
+        };
+        let mut largest_first = search.hosts[usize::from(class_min)..].iter().rev();
+        let class = largest_first.find_map(|hosts| (hosts & !search.visited).checked_ilog2())?;
+        Some(u8::try_from(class).expect("there are fewer than 64 slab classes"))
     }
 
     /// Visits about `budget` chunks under one lock. Returns the number visited, and whether the slab class has more.
@@ -504,6 +509,20 @@ mod tests {
         assert_eq!(found.items.len(), 32);
         assert!(found.looked_at <= (SEARCH_COUNT_MAX + CHUNK_COUNT_MAX) as u64);
         assert!(found.items.iter().all(|item| item.value_size == 60));
+    }
+
+    #[test]
+    fn a_compressed_item_is_found_behind_too_many_larger_chunks() {
+        let store = store(64);
+        set(&store, "large", 10_000, Expiry::NEVER);
+        store.compress_large(&store.key(b"large"), NOW);
+        assert_eq!(store.totals().compressed_items, 1);
+        for number in 0..SEARCH_COUNT_MAX {
+            set(&store, &format!("{number:06}"), 200, Expiry::NEVER);
+        }
+        let found = largest(&store, 1, NOW);
+        assert!(found.complete);
+        assert_eq!(keys(&found), ["large"]);
     }
 
     #[test]
