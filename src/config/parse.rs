@@ -596,8 +596,10 @@ impl LoadedConfig {
             .push(format!("{description}; merge the two lines, or remove one"));
         self.ignored.push(written);
         let mut alone = Self::defaults();
-        // A mistake in a line that has no effect must not prevent startup.
-        drop(alone.command_line(name, words.iter().map(String::as_str), source));
+        // A mistake in a line that has no effect must neither prevent startup nor hide the other options.
+        for option in words.chunk_by(|_, next| !next.starts_with('-')) {
+            drop(alone.command_line(name, option.iter().map(String::as_str), source));
+        }
         self.discarded.push(DiscardedOptions {
             description,
             config: alone.config,

@@ -66,6 +66,12 @@ fn discarded_options_cannot_turn_off_authentication_or_tls() {
     for (first, second, lost) in [
         ("-Y /etc/users", "-t 2", "authentication"),
         ("-m $SIZE --auth-file=$USERS", "", "authentication"),
+        ("--nonsense -Y /etc/users -c many", "", "authentication"),
+        (
+            "-Z -l mtls:127.0.0.1 -l 127.0.0.2",
+            "-Z",
+            "client certificates",
+        ),
         ("-vS", "-t 2", "authentication"),
         ("-Z -Y /etc/users", "-Y /etc/users", "TLS"),
         ("-Z -o ssl_verify_mode=2", "-Z", "client certificates"),
