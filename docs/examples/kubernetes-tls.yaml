@@ -3,7 +3,7 @@
 # 1. Create ca.pem, server.pem, server.key and users as in the guide to TLS and authentication. The certificate must be
 #    valid for the name that clients use, and for the pod names:
 #
-#        sharded cluster    *.cache-larder.default.svc.cluster.local
+#        sharded cluster    *.cache-larder.default.svc.cluster.local, cache-larder-discovery.default.svc.cluster.local
 #        pair               *.cache-larder-nodes.default.svc.cluster.local
 #
 # 2. Add a user for replication, and put the files into a Secret:
