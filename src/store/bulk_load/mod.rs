@@ -396,6 +396,7 @@ impl Shard {
                 || !visit.has_dictionaries
                 || !header.is_replaceable_by_compressed()
                 || !SIZES.contains(&(size as usize))
+                || size > visit.size_max
             {
                 work += VISIT_SIZE;
                 return;

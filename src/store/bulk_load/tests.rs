@@ -94,14 +94,16 @@ fn the_working_set_of_a_running_server_stays_plain() {
 }
 
 #[test]
-fn nothing_is_compressed_while_compression_is_off() {
-    let store = compressing(2);
-    store.set_packing(0);
-    let load = BulkLoad::new(ActiveItems::Skip);
-    for number in 0..3000 {
-        load_one(&store, &load, number, &record(0, number));
+fn nothing_is_compressed_while_compression_is_off_or_limited_to_smaller_values() {
+    for size_max in [0, 500] {
+        let store = compressing(2);
+        store.set_packing(size_max);
+        let load = BulkLoad::new(ActiveItems::Skip);
+        for number in 0..3000 {
+            load_one(&store, &load, number, &record(0, number));
+        }
+        assert_eq!(store.totals().compressed_items, 0, "{size_max}");
     }
-    assert_eq!(store.totals().compressed_items, 0);
 }
 
 #[test]
