@@ -10,6 +10,7 @@
 //!   from then on                                the loader uses Store::put_compressed and Store::compress_loaded
 //!   and whenever less than a quarter is free    a pass through the index compresses the items stored earlier
 //!   each time that another 1/32 is used up      more are trained, if the values have changed
+//!   while the cache is full                     the same, after each interval of loaded bytes
 //! ```
 //!
 //! The pass compresses [`PACE`] bytes for each announced byte, so it finishes long before the last quarter is used up.
@@ -67,6 +68,10 @@ const EVACUATION_STEPS: usize = 16;
 /// may change. That much memory can fill with values that no dictionary suits.
 const TRAINING_INTERVALS: u32 = 32;
 
+/// In a full cache, the bytes loaded between two trainings start at 1/16 of the memory limit and double. They are
+/// capped at 1/8 of the limit or at this size, whichever is larger.
+const FULL_INTERVAL_SIZE: u64 = 16 << 20;
+
 /// What the pass does with items that clients have read repeatedly.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum ActiveItems {
@@ -102,6 +107,10 @@ struct BulkLoadState {
     batch_work: u64,
     /// Training is due when no more than this many memory pages are free. `None` while it is due.
     train_at: Option<i64>,
+    /// Bytes that were announced while `train_at` was negative, so that the free pages could not fall to it.
+    loaded_while_full: u64,
+    /// Training is also due when `loaded_while_full` exceeds this.
+    train_after: u64,
     /// The dictionaries with which the last pass began. `None` before the first.
     pass_dictionaries: Option<Arc<ActiveDictionaries>>,
     /// The keys and sizes of the large values that the pass has found. Each takes a step of its own.
@@ -150,6 +159,9 @@ impl BulkLoad {
         state.batch_size = size;
         state.budget = state.budget.saturating_add(size.saturating_mul(PACE));
         state.batch_work = 0;
+        if state.train_at.is_some_and(|at| at < 0) {
+            state.loaded_while_full = state.loaded_while_full.saturating_add(size);
+        }
     }
 
     /// Whether the loader must store values with [`Store::put_compressed`]. Once true, it stays true.
@@ -175,7 +187,7 @@ impl Store {
         if self.is_training_due(&mut state) {
             state.batch_work += TRAINING_STEP_SIZE;
             if self.train_for_bulk_load(now) == Progress::Done {
-                state.train_at = Some(self.next_training());
+                self.schedule_training(&mut state);
             }
             return RoomStep::More;
         }
@@ -270,6 +282,14 @@ impl Store {
         free.saturating_sub(size / self.common.pool.page_size()) < u64::from(pages.limit / 4)
     }
 
+    fn schedule_training(&self, state: &mut BulkLoadState) {
+        state.train_at = Some(self.next_training());
+        let limit = self.memory_limit();
+        let loaded = state.loaded_while_full;
+        let interval = loaded.clamp(limit / 16, FULL_INTERVAL_SIZE.max(limit / 8));
+        state.train_after = loaded.saturating_add(interval);
+    }
+
     /// The number of free pages at which the next training is due.
     fn next_training(&self) -> i64 {
         let pages = self.common.pool.state();
@@ -285,7 +305,9 @@ impl Store {
         // Memory that the pass or a flush has freed starts a new interval.
         let next = self.next_training();
         state.train_at = state.train_at.map(|at| at.max(next));
-        if state.train_at.is_some_and(|at| self.free_pages() <= at) {
+        if state.train_at.is_some_and(|at| self.free_pages() <= at)
+            || state.loaded_while_full > state.train_after
+        {
             state.train_at = None;
         }
         state.train_at.is_none()

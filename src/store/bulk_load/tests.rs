@@ -70,6 +70,26 @@ fn the_dictionary_follows_a_change_of_the_values() {
 }
 
 #[test]
+fn a_load_into_a_full_cache_gets_its_own_dictionary() {
+    const EARLIER: Now = Now {
+        uptime_s: NOW.uptime_s - 60,
+        unix_s: NOW.unix_s - 60,
+    };
+    let store = compressing(2);
+    let hasher = ahash::RandomState::with_seeds(1, 2, 3, 4);
+    for number in 10_000..13_000 {
+        let noise = (0..125).flat_map(|at| hasher.hash_one((number, at)).to_le_bytes());
+        set(&store, &key(number), &Vec::from_iter(noise), EARLIER);
+    }
+    let load = BulkLoad::new(ActiveItems::Skip);
+    for number in 0..4000 {
+        load_one(&store, &load, number, &record(0, number));
+    }
+    let kept = (0..4000).filter(|number| value(&store, &key(*number), NOW).is_ok());
+    assert_eq!(kept.count(), 4000);
+}
+
+#[test]
 fn the_working_set_of_a_running_server_stays_plain() {
     for (active_items, is_compressed) in [(ActiveItems::Skip, false), (ActiveItems::Compress, true)]
     {
