@@ -80,10 +80,14 @@ impl RequestSample {
         self.down.insert(node);
     }
 
-    /// The pairs of node index and key.
+    /// The nodes that got a request for each key.
     #[cfg(feature = "client")]
-    pub(crate) fn requests(&self) -> impl Iterator<Item = (usize, &[u8])> {
-        self.requests.iter().map(|(node, key)| (*node, &key[..]))
+    pub(crate) fn nodes_by_key(&self) -> BTreeMap<&[u8], Vec<usize>> {
+        let mut keys: BTreeMap<&[u8], Vec<usize>> = BTreeMap::new();
+        for (node, key) in &self.requests {
+            keys.entry(key).or_default().push(*node);
+        }
+        keys
     }
 
     /// Converts the node indices to those of another list. Leaves out the nodes for which `position` returns `None`.

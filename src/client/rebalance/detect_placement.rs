@@ -100,17 +100,14 @@ impl KnownClients {
             known => known?,
         };
         if known.certainty == Certainty::Named
-            && record.is_some()
-            && let Inference::Scheme(rules) = stored_keys::infer(context, [old, new], record)?
+            && let Some(record) = record
+            && let Some(rules) = stored_keys::better_scheme(context, old, record, &known.rules)?
         {
-            let stored = Self::new(rules, Certainty::Named);
-            if known.clone().restrict(&stored) == Certainty::Unknown {
-                return Err(ClientError::refused(format!(
-                    "--placement {} would delete items in use; the stored keys show: {}. Nothing was changed",
-                    known.names(),
-                    stored.names()
-                )));
-            }
+            return Err(ClientError::refused(format!(
+                "--placement {} would delete items in use; the stored keys show: {}. Nothing was changed",
+                known.names(),
+                Self::new(rules, Certainty::Named).names()
+            )));
         }
         if known.certainty != Certainty::Unknown {
             return Ok(known);

@@ -15,10 +15,7 @@ pub(super) fn nodes_in_use<'s>(
     sample: &'s RequestSample,
     reachable: &[NodeIndex],
 ) -> BTreeMap<NodeIndex, &'s [u8]> {
-    let mut keys: BTreeMap<&[u8], Vec<NodeIndex>> = BTreeMap::new();
-    for (node, key) in sample.requests() {
-        keys.entry(key).or_default().push(node);
-    }
+    let mut keys = sample.nodes_by_key();
     // A health check may request its key from every node. So do clients with both lists, but with more than a few keys.
     let is_everywhere = |nodes: &[NodeIndex]| nodes.len() >= reachable.len().max(2);
     if keys.values().filter(|nodes| is_everywhere(nodes)).count() <= OUTLIER_KEY_COUNT {

@@ -3,6 +3,7 @@
 //! Stored keys are weaker evidence than requests, because they may be orphans. A mix of schemes is therefore never
 //! inferred: it could not be told from one scheme and the stale duplicates of another.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
@@ -12,7 +13,7 @@ use crate::client::commands::keys::KeyListing;
 use crate::client::{CliContext, ClientError, ClientResult};
 use crate::cluster::Node;
 use crate::cluster::own_keys::is_own_key;
-use crate::cluster::placement::{Placement, PlacementRules};
+use crate::cluster::placement::{Client, Placement, PlacementRules};
 use crate::cluster::request_sample::{FoundClients, OUTLIER_KEY_COUNT, RequestSample};
 
 /// The maximum number of keys in the sample.
@@ -34,12 +35,11 @@ pub(super) enum Inference {
 }
 
 /// Samples the keys of the nodes in `old`. `record` is the record of an earlier rebalance.
-pub(super) fn infer(
+fn sample(
     context: &CliContext,
-    [old, new]: [&[Node]; 2],
+    old: &[Node],
     record: Option<&RebalanceRecord>,
-) -> ClientResult<Inference> {
-    let stage = record.map(|record| record.stage);
+) -> ClientResult<RequestSample> {
     // Items that an interrupted rebalance has migrated are placed by the new list.
     let interrupted = record.filter(|record| record.stage == RebalanceStage::Migrating);
     let is_migrated = |cas| interrupted.is_some_and(|record| cas >= record.cas_range.first);
@@ -66,10 +66,22 @@ pub(super) fn infer(
             }
         }
     }
-    for (_, index, key) in &keys {
-        sample.add(*index, key.clone());
+    for (_, index, key) in keys {
+        sample.add(index, key);
     }
-    let keys: Vec<&[u8]> = keys.iter().map(|(_, _, key)| &key[..]).collect();
+    Ok(sample)
+}
+
+/// Infers the scheme for a change from `old` to `new`.
+pub(super) fn infer(
+    context: &CliContext,
+    [old, new]: [&[Node]; 2],
+    record: Option<&RebalanceRecord>,
+) -> ClientResult<Inference> {
+    let stage = record.map(|record| record.stage);
+    let sample = sample(context, old, record)?;
+    let nodes_by_key = sample.nodes_by_key();
+    let keys: Vec<&[u8]> = nodes_by_key.keys().copied().collect();
     let found = match keys.len() {
         KEY_COUNT_MIN.. => sample.identify(old, &context.unhashed),
         _ => FoundClients::TooFew,
@@ -81,9 +93,9 @@ pub(super) fn infer(
         };
         sample.contradiction(old, &rules).is_some()
     };
-    let repeated_count = keys
-        .chunk_by(|a, b| a == b)
-        .filter(|same| same.len() > 1)
+    let repeated_count = nodes_by_key
+        .values()
+        .filter(|nodes| nodes.len() > 1)
         .count();
     Ok(match found {
         FoundClients::Known(rules) if agree(&rules, old, &keys) && agree(&rules, new, &keys) => {
@@ -97,10 +109,50 @@ pub(super) fn infer(
     })
 }
 
+/// A scheme whose clients would find most of the stored keys, and clearly more than those of `named`. Unlike [`infer`],
+/// this works among any number of orphans.
+pub(super) fn better_scheme(
+    context: &CliContext,
+    nodes: &[Node],
+    record: &RebalanceRecord,
+    named: &PlacementRules,
+) -> ClientResult<Option<PlacementRules>> {
+    let sample = sample(context, nodes, Some(record))?;
+    let keys = sample.nodes_by_key();
+    if keys.len() < KEY_COUNT_MIN {
+        return Ok(None);
+    }
+    let hit_count = |rules: &PlacementRules| {
+        let placements = placements(rules, nodes);
+        let hits = keys.iter().filter(|(key, stored_on)| {
+            let mut owners = placements.iter().filter_map(|it| it.owner(key));
+            owners.any(|owner| stored_on.contains(&owner))
+        });
+        hits.count()
+    };
+    let unhashed = match sample.identify(nodes, &named.unhashed) {
+        FoundClients::Known(rules) => rules.unhashed,
+        _ => named.unhashed.clone(),
+    };
+    let candidates = Client::ALL.iter().map(|&client| PlacementRules {
+        clients: vec![client],
+        unhashed: unhashed.clone(),
+    });
+    // A wrong scheme finds up to about half of the keys by chance, and a few more in a small sample.
+    let hit_count_min =
+        (hit_count(named) + keys.len() / 4).max(keys.len() * 3 / 5) + KEY_COUNT_MIN / 4;
+    let best = candidates.min_by_key(|rules| Reverse(hit_count(rules)));
+    Ok(best.filter(|rules| hit_count(rules) >= hit_count_min))
+}
+
+fn placements(rules: &PlacementRules, nodes: &[Node]) -> Vec<Placement> {
+    let placement = |client: &_| Placement::new(*client, nodes, &rules.unhashed);
+    rules.clients.iter().map(placement).collect()
+}
+
 /// Whether the schemes map nearly all of these keys to the same node.
 fn agree(rules: &PlacementRules, nodes: &[Node], keys: &[&[u8]]) -> bool {
-    let placement = |client: &_| Placement::new(*client, nodes, &rules.unhashed);
-    let placements: Vec<_> = rules.clients.iter().map(placement).collect();
+    let placements = placements(rules, nodes);
     let is_agreed = |key: &&&[u8]| {
         let mut pairs = placements.windows(2);
         pairs.all(|pair| pair[0].owner(key) == pair[1].owner(key))

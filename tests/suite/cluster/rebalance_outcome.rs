@@ -23,6 +23,11 @@ fn value(servers: &[&Server], key: &str) -> Option<String> {
     client.list(&format!("get {key}")).into_iter().nth(1)
 }
 
+/// With [`free_port`], no other test gets the port while this server is down.
+fn start_on(port: u16) -> Server {
+    Server::start_bare(&["-l127.0.0.1", &format!("-p{port}"), "-U0"])
+}
+
 fn stored_count(servers: &[&Server], keys: &[String]) -> usize {
     servers.iter().map(|server| count(server, keys)).sum()
 }
@@ -98,7 +103,7 @@ fn a_nearly_empty_cluster_can_be_changed_repeatedly_without_a_placement() {
 fn cluster_with_duplicates() -> (Vec<Server>, Vec<String>) {
     let mut servers = cluster(2);
     let keys = fill(RULES, &[&servers[0], &servers[1]], "key", 30);
-    servers.push(Server::start(&[]));
+    servers.push(start_on(free_port()));
     let join = ["cluster", "join", &node(&servers[2]), "--refresh=0.1"];
     let joined = larder_json(&name(&servers[0]), &join);
     assert_eq!(joined["moved"]["certain"], false, "{joined}");
@@ -153,8 +158,9 @@ fn unrecorded_orphans_are_not_migrated_for_all_hashing_schemes() {
 fn a_wrong_placement_deletes_nothing_after_a_change_without_migration() {
     let servers = [(); 3].map(|()| Server::start(&[]));
     let all = servers.each_ref();
-    let keys = fill(RULES, &all, "key", 300);
+    fill(RULES, &all[..2], "key", 300);
     connect(&servers);
+    let keys = fill(RULES, &all, "key", 300);
     let clean = ["cluster", "clean", "--placement=ketama"];
     larder_fails(&name(all[0]), &clean, 1, "the stored keys show: gomemcache");
     larder_ok(&name(all[0]), &["cluster", "clean", NAMED[0]]);
@@ -239,7 +245,7 @@ fn a_change_fails_until_every_node_has_the_list() {
     larder_fails(&first, &replace, 1, &missed);
     larder_fails(&first, &["cluster", "join", &entry], 1, &missed);
 
-    let new = Server::start_bare(&["-l127.0.0.1", &format!("-p{port}"), "-U0"]);
+    let new = start_on(port);
     larder_ok(&first, &replace);
     let list = larder_json(&name(&new), &["cluster", "nodes"]);
     assert_eq!(list["nodes"].as_array().map(Vec::len), Some(2), "{list}");
@@ -247,7 +253,8 @@ fn a_change_fails_until_every_node_has_the_list() {
 
 #[test]
 fn a_repeated_change_still_fails_for_a_node_that_never_got_the_list() {
-    let mut servers = cluster(3);
+    let mut servers = Vec::from([(); 3].map(|()| start_on(free_port())));
+    connect(&servers);
     fill(RULES, &Vec::from_iter(&servers), "key", 100);
     let missed = format!("{}: did not get the new node list", name(&servers[2]));
     servers.pop();
@@ -263,4 +270,16 @@ fn a_repeated_change_still_fails_for_a_node_that_never_got_the_list() {
 
     let leave = [&["cluster"], &leave[..], &NAMED].concat();
     larder_fails(&name(&servers[0]), &leave, 1, &missed);
+}
+
+#[test]
+fn items_for_a_node_that_is_down_are_not_blamed_on_its_memory() {
+    let mut servers = Vec::from([(); 3].map(|()| start_on(free_port())));
+    connect(&servers);
+    fill(RULES, &Vec::from_iter(&servers), "key", 100);
+    servers.pop();
+    let output = run_with_requests(&servers[0], &["leave", &name(&servers[1])], &[]);
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(text.contains("its new node does not answer"), "{text}");
+    assert!(!text.contains("is full"), "{text}");
 }

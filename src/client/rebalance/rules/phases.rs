@@ -516,8 +516,10 @@ impl<'p> Rebalance<'p> {
                     }
                     if self.is_published || self.can_fit(node, &item) {
                         keys.push((item.key, BTreeMap::new()));
-                    } else {
+                    } else if self.has_reachable_target(node, &item) {
                         self.counts.cold += 1;
+                    } else {
+                        self.skip(&item.key, "its new node does not answer");
                     }
                 }
                 self.sync(keys, KeySource::Scan(node)).await?;
@@ -534,6 +536,11 @@ impl<'p> Rebalance<'p> {
             }
         }
         Ok(())
+    }
+
+    fn has_reachable_target(&self, node: NodeIndex, item: &ListedItem) -> bool {
+        let targets = self.routes.targets(&item.key, node);
+        targets.iter().any(|target| self.reachable.contains(target))
     }
 
     /// Whether the item was used recently enough to get room on one of its target nodes.
