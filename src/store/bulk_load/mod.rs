@@ -414,11 +414,13 @@ impl Shard {
             if !is_skipped && is_eligible(&header, chunk, visit.size_max) {
                 visit.large.push((header.key(chunk).to_vec(), size));
             }
+            // A flash tier lowers the limit, but a load can outrun the SSD, and would then evict what it leaves plain.
+            let is_above_limit = size > visit.size_max && self.common.flash.get().is_none();
             if is_skipped
                 || !visit.has_dictionaries
                 || !header.is_replaceable_by_compressed()
                 || !SIZES.contains(&(size as usize))
-                || size > visit.size_max
+                || is_above_limit
             {
                 work += VISIT_SIZE;
                 return;

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::store::PutStatus;
+use crate::store::flash::{FlashBucket, FlashPages};
 use crate::store::slot::Exempt;
 use crate::store::testing::{self, NOW};
 use crate::store::tests::{SET, later, set, store, value};
@@ -124,6 +125,21 @@ fn nothing_is_compressed_while_compression_is_off_or_limited_to_smaller_values()
         }
         assert_eq!(store.totals().compressed_items, 0, "{size_max}");
     }
+}
+
+#[test]
+fn a_load_that_outruns_the_flash_tier_compresses_above_its_threshold() {
+    let store = compressing(2);
+    store.set_flash(Some(Arc::new(FlashPages::new(
+        vec![FlashBucket::Default],
+        64 << 20,
+    ))));
+    store.set_packing(512);
+    let load = BulkLoad::new(ActiveItems::Skip);
+    for number in 0..2500 {
+        load_one(&store, &load, number, &record(0, number));
+    }
+    assert_eq!(store.totals().curr_items, 2500);
 }
 
 #[test]
