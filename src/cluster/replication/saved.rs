@@ -138,7 +138,7 @@ pub(super) struct SavedMember {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Prior {
     /// A link applies only to the same rule and node list.
-    links: Vec<SavedLink>,
+    pub(super) links: Vec<SavedLink>,
     /// Whether a primary that is not among `links` has all of its items.
     pub(super) is_complete: bool,
     /// Prefixes that clients flushed without links, each with its Unix time.
@@ -363,7 +363,10 @@ impl<C: Clone + Default + Eq> Replication<C> {
                         replica.keep_undelivered(&cx);
                     }
                 }
-                save(Role::Replica, true, &replica.outbox.flushes);
+                // A rebalance has moved the keys of a failover, which would reach a later primary as deletions.
+                if !topology.has_skipped_list {
+                    save(Role::Replica, true, &replica.outbox.flushes);
+                }
             }
         }
         if kind == SaveKind::Periodic {

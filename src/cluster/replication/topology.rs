@@ -113,7 +113,7 @@ pub(super) struct Topology<C> {
     pub(super) links: Option<Links<C>>,
     pub(super) pause: Option<Pause>,
     /// Another list was served during the pause, so the links are outdated even if their list has returned.
-    has_skipped_list: bool,
+    pub(super) has_skipped_list: bool,
     /// What the next links inherit.
     pub(super) prior: Prior,
     /// The serial number up to which items were stored before the changes in `prior` were recorded.
@@ -211,7 +211,13 @@ impl<C: Clone + Default + Eq> Replication<C> {
         }
         match &topology.links {
             Some(links) => self.drop_replicas_of_live_primaries(links, items),
-            None => topology.prior.has_rebalanced = true,
+            None => {
+                topology.prior.has_rebalanced = true;
+                // This node is listed alone. If the rebalance brings back an earlier list, its links are outdated.
+                if topology.own.is_some() {
+                    topology.prior.links.clear();
+                }
+            }
         }
     }
 

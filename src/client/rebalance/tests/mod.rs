@@ -113,14 +113,15 @@ fn replication_adds_no_stale_values_and_loses_no_items() {
     simulate_rebalances(true, variable("LARDER_COPY_NODE_CHANGES", 500));
 }
 
-/// In these histories, the list changes and changes back within one pause of replication.
+/// In these histories, the list changes and changes back within one pause of replication. In the last one, the failover
+/// node also restarts.
 #[test]
 fn a_failed_node_that_is_removed_and_added_again_loses_no_items() {
     let setup = Setup {
         has_replication: true,
         defect: None,
     };
-    for seed in [2578, 3334] {
+    for seed in [2578, 3334, 50_445] {
         assert_eq!(failing_seed(setup, seed, 1), None);
     }
 }
