@@ -296,11 +296,12 @@ fn a_full_disk_keeps_the_previous_snapshot() {
     client.ask(format!("set large 0 0 300000\r\n{value}\r\n"), "STORED\r\n");
     server.signal(Signal::USR2);
     assert!(wait_until(|| own_stat(&server, "snapshot_failures") == 1));
-    assert!(
+    let is_logged = || {
         server
             .log()
             .contains("snapshot not written, keeping the last one")
-    );
+    };
+    assert!(wait_until(is_logged), "{}", server.log());
     assert_eq!(std::fs::read(&setup.file).expect("a snapshot"), first);
     assert_eq!(setup.names(), ["snapshot"]);
     client.ask("get k\r\n", "VALUE k 0 5\r\nnewer\r\nEND\r\n");

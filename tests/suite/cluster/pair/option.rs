@@ -57,7 +57,8 @@ fn a_node_finds_its_role_by_its_port_although_its_peer_does_not_resolve() {
         "{}",
         server.log()
     );
-    assert!(server.log().contains("the cache listens only on loopback"));
+    let has_warned = || server.log().contains("the cache listens only on loopback");
+    assert!(wait_until(has_warned), "{}", server.log());
 }
 
 #[test]

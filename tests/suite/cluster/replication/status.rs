@@ -26,6 +26,22 @@ fn await_report(server: &Server, finding: &str, metric: &str, above: f64) {
     assert!(scrape(admin).value(metric) > above);
 }
 
+/// Writes all keys until the first node's diagnosis has these words. A node does not judge the first writes after its
+/// links have started.
+#[track_caller]
+fn fill_until_reported(cluster: &Cluster, value: &str, words: &str) -> Vec<String> {
+    let mut keys = Vec::new();
+    let mut text = String::new();
+    let is_reported = wait_until(|| {
+        keys = cluster.fill(value);
+        let output = larder(&name(&cluster.servers[0]), &["doctor"], b"");
+        text = String::from_utf8_lossy(&output.stdout).into_owned();
+        text.contains(words)
+    });
+    assert!(is_reported, "{text}");
+    keys
+}
+
 #[test]
 fn a_lost_node_and_one_without_copies_are_reported() {
     let mut cluster = Cluster::start(2, &[RULE]);
@@ -64,11 +80,11 @@ fn a_lost_node_and_one_without_copies_are_reported() {
 #[test]
 fn a_wrong_client_name_is_reported_and_deletes_nothing() {
     let cluster = Cluster::start(3, &["--copies=s:=libmemcached"]);
-    let keys = cluster.fill("1");
     let (first, finding) = (
         &cluster.servers[0],
         "do not use the hashing scheme that --copies s:=libmemcached names",
     );
+    let keys = fill_until_reported(&cluster, "1", finding);
     await_report(first, finding, "larder_copies_misplaced_rules", 0.0);
     assert!(
         larder_ok(&name(first), &["cluster", "nodes"])
@@ -90,16 +106,8 @@ fn warm_restarts_with_the_corrected_rule_keep_the_items_and_end_the_warning() {
         ("--copies=t:=gomemcache", "Correct --copies on all nodes"),
     ] {
         let mut cluster = Cluster::start(2, &[rule, "-m16", "-eFILES.memory"]);
-        cluster.fill("1");
-        let await_words = |server: &Server, words: &str| {
-            let doctor = || {
-                String::from_utf8_lossy(&larder(&name(server), &["doctor"], b"").stdout)
-                    .into_owned()
-            };
-            assert!(wait_until(|| doctor().contains(words)), "{}", doctor());
-        };
         let cost = "--copies needs a restart, which empties the cache unless keep-memory is set";
-        await_words(&cluster.servers[0], &format!("{fix}; {cost}"));
+        fill_until_reported(&cluster, "1", &format!("{fix}; {cost}"));
         cluster.flags[0] = RULE.to_owned();
         for index in 0..2 {
             cluster.stop(index, Signal::TERM);
@@ -111,7 +119,6 @@ fn warm_restarts_with_the_corrected_rule_keep_the_items_and_end_the_warning() {
                 assert_eq!(value(server, &key).as_deref(), Some("1"), "{rule} {key}");
             }
         }
-        cluster.fill("2");
-        await_words(&cluster.servers[0], "replication is healthy");
+        fill_until_reported(&cluster, "2", "replication is healthy");
     }
 }
