@@ -110,7 +110,7 @@ pub(super) fn infer(
 }
 
 /// A scheme whose clients would find most of the stored keys, and clearly more than those of `named`. Unlike [`infer`],
-/// this works among any number of orphans.
+/// this ignores the orphans of keys that clients have written again.
 pub(super) fn better_scheme(
     context: &CliContext,
     nodes: &[Node],

@@ -110,7 +110,7 @@ fn cluster_with_duplicates() -> (Vec<Server>, Vec<String>) {
     (servers, keys)
 }
 
-/// Removes the last node after `lose_items`, and checks that only the keys of that node are missing.
+/// Removes the last node after `lose_items`, and checks that the keys of the other nodes are kept.
 fn leave_with_incomplete_duplicates(lose_items: fn(&mut Vec<Server>)) {
     let (mut servers, mut keys) = cluster_with_duplicates();
     let (first, last) = (name(&servers[0]), name(&servers[2]));

@@ -47,8 +47,9 @@ The exit code is 1 if a node did not get the list, or if a short sample of reque
 with the old list. Fix the cause, and repeat the command. Replication stays paused while such clients remain.
 
 The command stops if the requests contradict --placement or, without traffic, if more than 40% of the stored keys are \
-on the wrong node for it. If an earlier change left orphaned keys, it stops only if the stored keys show another \
-scheme. It skips and reports the items that the new node rejects, and binary keys above 186 bytes. \
+on the wrong node for it. If an earlier change left orphaned keys, that limit does not apply, but the command \
+stops if another scheme clearly fits better. It skips and reports the items that the new node rejects, and \
+binary keys above 186 bytes. \
 Only one rebalance runs at a time, and a command that is suspended for more than 10 seconds loses its lock.
 
 "
