@@ -122,6 +122,8 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let peering = &links.peerings[number];
         let cx = links.context(self, number, Role::Replica, items);
         let is_live = peering.has_live_primary(&self.limits, cx.now);
+        // A peer that started after this node can have finished its initial sync before this node first reaches it.
+        let was_reached = peering.primary.lock().answered_at.is_some();
         let mut replica = peering.replica.lock();
         if peering.was_read.swap(false, Ordering::Relaxed) || was_written {
             replica.note_use(cx.now);
@@ -141,6 +143,6 @@ impl<C: Clone + Default + Eq> Replication<C> {
             // If the peer has replaced a flush meanwhile, a resync brings the items back.
             replica.abandon_session();
         }
-        !is_live && (was_written || replica.is_full)
+        !is_live && (was_written || replica.is_full && was_reached)
     }
 }

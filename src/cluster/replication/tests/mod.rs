@@ -25,6 +25,7 @@ mod pair;
 mod routine;
 mod safeguards;
 mod store;
+mod survey;
 mod timing;
 
 use std::ops::Range;
