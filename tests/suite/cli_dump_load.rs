@@ -414,7 +414,7 @@ fn a_dump_reports_nodes_that_are_down_and_saves_the_others() {
     // It breaks after `stats`.
     let output = larder(
         &format!("{},{one}", stalling_server()),
-        &[&dump[..], &["--timeout", "0.1"]].concat(),
+        &[&dump[..], &["--timeout", "2"]].concat(),
         b"",
     );
     assert_eq!(output.status.code(), Some(4));

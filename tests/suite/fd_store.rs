@@ -11,7 +11,7 @@ use std::{fs, io};
 use rustix::process::Signal;
 
 use crate::admin::admin_address;
-use crate::support::process::test_timeout;
+use crate::support::process::{test_timeout, wait_until};
 use crate::support::server::{free_port, run};
 use crate::support::third_party::needs;
 use crate::support::{Authority, Client, Server, Supervisor};
@@ -270,7 +270,8 @@ fn datagrams_are_answered_after_a_restart_unless_udp_is_off() {
     stop(second);
 
     let third = manager.start(&with("0"), vec![]);
-    UdpSocket::bind(address).expect("the port to be free");
+    // A program that another test is just starting can still have a copy of the socket.
+    assert!(wait_until(|| UdpSocket::bind(address).is_ok()));
     stop(third);
 }
 

@@ -184,6 +184,7 @@ fn every_command_works_on_values_on_flash() {
     );
     let size = value(2).len();
     client.ask("mg key2 s t f\r\n", format!("HD s{size} t-1 f7\r\n"));
+    client.ask("debugtime p\r\n", "OK\r\n");
     client.ask("touch key2 100\r\n", "TOUCHED\r\n");
     client.ask("gat 50 key2\r\n", format!("{}END\r\n", reply(2)));
     client.ask(

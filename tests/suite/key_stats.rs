@@ -65,7 +65,7 @@ fn report(client: &mut Client, group: &str) -> HashMap<String, String> {
 #[test]
 fn hot_keys_are_merged_over_all_workers() {
     let (server, address) = start(&["-t", "2", "-o", "hot_key_sample=20"]);
-    load(&server, 4, 50_000);
+    load(&server, 4, 100_000);
     let seen = report(&mut server.connect(), "hotkeys");
     let listed: Vec<&str> = (1..=10)
         .map(|rank| &*seen[&format!("key:{rank}:key")])
@@ -80,8 +80,8 @@ fn hot_keys_are_merged_over_all_workers() {
         assert!(listed.contains(&&*key), "{key}: {listed:?}");
     }
     let number = |name: &str| -> f64 { seen[name].parse().expect("a number") };
-    // 200,000 requests, one in 20 sampled. The first key has 1 / (1 + 1/2 + 1/3 + ...), about 10 %.
-    assert!((9000.0..=11_000.0).contains(&number("samples")));
+    // 400,000 requests, one in 20 sampled. The first key has 1 / (1 + 1/2 + 1/3 + ...), about 10 %.
+    assert!((18_000.0..=22_000.0).contains(&number("samples")));
     assert!((8.5..=10.5).contains(&number("key:1:share_percent")));
     assert_eq!(number("key:1:misses_per_s"), number("key:1:requests_per_s"));
     assert_eq!(seen["prefix:1:prefix"], "group0");

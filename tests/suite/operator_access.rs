@@ -129,11 +129,13 @@ fn the_connection_limit_changes_without_a_restart() {
         let mut clients: Vec<Client> = (0..2).map(|_| server.connect()).collect();
         clients.iter_mut().for_each(Client::sync);
         let mut waiting = server.connect();
+        if more.is_empty() {
+            assert_eq!(waiting.line(), REFUSAL);
+        }
         std::fs::write(file.path(), "-c 3\n").expect("a file");
         server.signal(Signal::HUP);
         clients[0].await_stat("max_connections", |limit| limit == 3);
         if more.is_empty() {
-            assert_eq!(waiting.line(), REFUSAL);
             waiting = server.connect();
         }
         waiting.sync();

@@ -109,9 +109,11 @@ fn a_client_that_ends_its_requests_gets_the_value_too() {
     waiter.send("get page:1\r\n");
     waiter.finish_sending();
     await_waiting(&mut owner, "1");
-    // It is not idle while it waits.
+    // It is not idle while it waits. The owner is, and so may be disconnected.
     owner.ask("debugtime +5\r\n", "OK\r\n");
-    owner.ask("set page:1 0 0 3\r\nnew\r\n", "STORED\r\n");
+    server
+        .connect()
+        .ask("set page:1 0 0 3\r\nnew\r\n", "STORED\r\n");
     waiter.expect("VALUE page:1 0 3\r\nnew\r\nEND\r\n");
     waiter.expect_close();
 }

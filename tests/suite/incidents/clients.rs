@@ -39,6 +39,7 @@ fn the_connection_limit() {
 #[test]
 fn a_connection_leak() {
     let mut site = Site::start(&["-c", "100"]);
+    site.await_census();
     let mut leaked = Vec::new();
     let words = ["the top host, 127.0.0.1, holds", "connection leak"];
     site.expect_cause(&words, |site| {
@@ -54,12 +55,7 @@ fn a_connection_leak() {
 #[test]
 fn a_pause_of_the_process() {
     let mut site = Site::start(&[]);
-    // The maintenance thread starts measuring shortly after startup.
-    assert!(wait_until(|| {
-        site.pass_ten_seconds();
-        let recent = site.client.list("stats recent");
-        format!("{recent:?}").contains("connections:client")
-    }));
+    site.await_census();
     site.server.pause();
     std::thread::sleep(Duration::from_millis(1500));
     site.server.signal(Signal::CONT);

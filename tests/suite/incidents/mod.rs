@@ -105,6 +105,16 @@ impl Site {
             .ask("debugtime p\r\ndebugtime +10\r\n", "OK\r\nOK\r\n");
     }
 
+    /// Waits until the maintenance thread has counted the connections. It starts measuring shortly after startup.
+    #[track_caller]
+    fn await_census(&mut self) {
+        assert!(wait_until(|| {
+            self.pass_ten_seconds();
+            let recent = self.client.list("stats recent");
+            format!("{recent:?}").contains("connections:client")
+        }));
+    }
+
     fn doctor(&self, flags: &[&str]) -> Output {
         let address = self.server.address().to_string();
         larder_with(&address, &[&["doctor"], flags].concat(), b"", self.login)
