@@ -144,7 +144,7 @@ pub(crate) fn open_own(
     Ok(file)
 }
 
-/// Releases the lock explicitly, because a hung thread may keep the file open.
+/// Releases the lock explicitly, because a hung thread or a child process that is starting may keep the file open.
 pub(crate) fn unlock(file: &File) {
     let _ = flock(file, FlockOperation::Unlock);
 }

@@ -367,13 +367,17 @@ impl ItemFile for MemoryFile {
             }
         }
         // Unlock right away, because shutdown may still have to wait for the flash tier.
-        atomic_file::unlock(&self.file);
+        self.close();
     }
 
     fn put_back(&self, store: &Store, clock: &Clock, kept_unix_s: Option<i64>) {
         if kept_unix_s.is_some() {
             self.save(store, clock, &|| ());
         }
+    }
+
+    fn close(&self) {
+        atomic_file::unlock(&self.file);
     }
 }
 
@@ -603,6 +607,16 @@ mod tests {
             is_alive
         });
         found.count()
+    }
+
+    #[test]
+    fn closing_unlocks_the_file_although_a_child_process_has_it_open() {
+        let (_directory, path, _) = kept();
+        let memory_file = MemoryFile::open(&path).unwrap();
+        let _inherited = memory_file.file.try_clone().unwrap();
+        memory_file.close();
+        drop(memory_file);
+        MemoryFile::open(&path).unwrap();
     }
 
     /// Changes FILE.meta.

@@ -355,7 +355,9 @@ impl ItemFile for Snapshots {
         if self.lease.is_revoked() {
             self.remove_outdated();
         }
-        *self.locked.lock() = None;
+        if let Some(file) = self.locked.lock().take() {
+            atomic_file::unlock(&file);
+        }
     }
 }
 
@@ -447,6 +449,25 @@ mod tests {
         std::fs::create_dir(&path).unwrap();
         snapshots.remove_outdated();
         assert_eq!(std::fs::read(&moved).unwrap(), b"");
+    }
+
+    #[test]
+    fn closing_unlocks_the_file_although_a_child_process_has_it_open() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let config = Config {
+            snapshot_file: Some(file.path().to_owned()),
+            ..Config::default()
+        };
+        let snapshots = Snapshots::open(&config, None).unwrap().unwrap();
+        let _inherited = snapshots
+            .locked
+            .lock()
+            .as_ref()
+            .unwrap()
+            .try_clone()
+            .unwrap();
+        snapshots.close();
+        Snapshots::open(&config, None).unwrap();
     }
 
     #[test]
