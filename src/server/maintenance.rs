@@ -44,7 +44,19 @@ impl StartingServer {
         let stopped = self.stopped.clone();
         *shared.host_network.lock() = HostNetwork::of_process("self");
         let compression = CompressionThreads::start(&shared, &mut server.helpers)?;
-        let body = move || run(&shared, &control, &compression, &heartbeat, &stopped);
+        // The baseline of the first interval must precede all requests, however late the thread starts.
+        shared.record_history();
+        let started_s = shared.clock.now().uptime_s;
+        let body = move || {
+            run(
+                &shared,
+                &control,
+                &compression,
+                &heartbeat,
+                started_s,
+                &stopped,
+            )
+        };
         server.helpers.push(spawn(MAINTENANCE.to_owned(), body)?);
         Ok(())
     }
@@ -56,12 +68,11 @@ fn run(
     server: &RunningServer,
     compression: &CompressionThreads,
     heartbeat: &Counter,
+    started_s: u32,
     stop: &Receiver<()>,
 ) {
     let mut pause = PAUSE_MIN;
-    // Record a baseline, from which the rates of the first interval are computed.
-    shared.record_history();
-    let mut counted_s = shared.clock.now().uptime_s;
+    let mut counted_s = started_s;
     let mut minute = counted_s / 60;
     compression.wake_trainer();
     let mut health_log = HealthLog::default();
