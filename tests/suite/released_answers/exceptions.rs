@@ -7,7 +7,7 @@ const VARYING: &[&str] = &[
     "* | version", "*.version", "* | .program", "* | larder_build_info*", "* | memcached_version*",
     // Clocks and measured times.
     "* | time", "*.time", "*uptime*", "* | memcached_time_seconds", "* | .expires", "* | .last_access",
-    "* | .round_trip_us", "* | larder_command_duration_seconds*",
+    "* | .round_trip_us", "* | larder_command_duration_seconds*", "* | larder_stalled_seconds_total*",
     // The process, its port, and its use of the host.
     "* | pid", "*.pid", "* | node:0:port", "* | config_bytes",
     "*rusage_*", "* | memcached_process_*", "* | larder_worker_cpu_seconds_total*",
