@@ -13,6 +13,7 @@ use super::sampling::{sampled_fails, sampled_json};
 use crate::support::cli::{command, larder_json, larder_ok};
 use crate::support::process::wait_until;
 use crate::support::random::SeededRandom;
+use crate::support::server::free_port;
 use crate::support::{Client, Server};
 
 const KEY_COUNT: usize = 6000;
@@ -39,9 +40,14 @@ pub(super) fn connect(servers: &[Server]) {
     }
 }
 
+/// With [`free_port`], no other test gets the port while this server is down.
+pub(super) fn start_on(port: u16) -> Server {
+    Server::start_bare(&["-l127.0.0.1", &format!("-p{port}"), "-U0", "-m64"])
+}
+
 /// Servers with one list.
 pub(super) fn cluster(count: usize) -> Vec<Server> {
-    let servers: Vec<Server> = (0..count).map(|_| Server::start(&["-m", "64"])).collect();
+    let servers: Vec<Server> = (0..count).map(|_| start_on(free_port())).collect();
     connect(&servers);
     servers
 }

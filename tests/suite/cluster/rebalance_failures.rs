@@ -6,10 +6,11 @@ use rustix::process::Signal;
 use super::application::Application;
 use super::rebalance::{
     REFRESH, RunningChange, await_items, await_nodes, check, cluster, count, fill, name, node,
-    start_join,
+    start_join, start_on,
 };
 use crate::support::Server;
 use crate::support::cli::{larder, larder_fails, larder_json, larder_ok};
+use crate::support::server::free_port;
 
 const KEY_COUNT: usize = 4000;
 
@@ -111,9 +112,8 @@ fn a_second_change_at_the_same_time_is_refused() {
 /// Kills a server after a change has begun to copy, or has published the list. Then the same command works.
 #[track_caller]
 fn repeat_without(lost: usize, is_published: bool) {
-    let mut servers = vec![Server::start(&["-m", "64"]), Server::start(&["-m", "64"])];
-    super::rebalance::connect(&servers);
-    servers.push(Server::start(&["-m", "64"]));
+    let mut servers = cluster(2);
+    servers.push(start_on(free_port()));
     let keys = fill(Rules::Ketama, &[&servers[0], &servers[1]], "key", 3000);
     let first = name(&servers[0]);
     let join = ["join", &node(&servers[2]), "--placement", "ketama"];

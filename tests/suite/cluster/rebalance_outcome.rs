@@ -6,7 +6,7 @@ use std::time::Duration;
 use larder::cluster::placement::Client as Rules;
 
 use super::rebalance::{
-    RunningChange, cluster, connect, count, fill, fill_with, name, node, owner,
+    RunningChange, cluster, connect, count, fill, fill_with, name, node, owner, start_on,
 };
 use crate::support::Server;
 use crate::support::cli::{larder, larder_fails, larder_json, larder_ok};
@@ -21,11 +21,6 @@ const NAMED: [&str; 2] = ["--placement=gomemcache", "--refresh=0.1"];
 fn value(servers: &[&Server], key: &str) -> Option<String> {
     let mut client = owner(RULES, servers, key).connect();
     client.list(&format!("get {key}")).into_iter().nth(1)
-}
-
-/// With [`free_port`], no other test gets the port while this server is down.
-fn start_on(port: u16) -> Server {
-    Server::start_bare(&["-l127.0.0.1", &format!("-p{port}"), "-U0"])
 }
 
 fn stored_count(servers: &[&Server], keys: &[String]) -> usize {

@@ -13,6 +13,7 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Instant;
 
+use rustix::net::{Shutdown, shutdown};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::process::{Running, is_root, test_timeout, wait_until};
@@ -291,7 +292,9 @@ pub(crate) fn free_port() -> u16 {
         let offset = first.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % 10_000;
         let port = 20_000 + u16::try_from(offset).expect("less than 10,000");
         let bind = |host| TcpListener::bind((Ipv4Addr::new(127, 0, 0, host), port));
-        if (1..=3).all(|host| bind(host).is_ok()) {
+        // Closing is not enough, because a program that another test is just starting has a copy of the socket.
+        let release = |listener| shutdown(listener, Shutdown::Both).is_ok();
+        if (1..=3).all(|host| bind(host).is_ok_and(release)) {
             return port;
         }
     }

@@ -5,7 +5,7 @@ use larder::cluster::placement::Client as HashingScheme;
 use rustix::process::Signal;
 
 use super::keys::Keys;
-use super::nodes::Cluster;
+use super::nodes::{Cluster, link_states};
 use crate::cluster::rebalance::{name, node};
 use crate::support::Server;
 use crate::support::cli::{larder, larder_fails, larder_ok};
@@ -201,6 +201,12 @@ fn keys_and_dump_show_each_session_once_with_and_without_a_failed_node() {
     assert!(wait_until(|| key_count() == 600), "{}", key_count());
 
     fail(&mut cluster, 2);
+    // A node lists the replicas once it has noticed the failure.
+    for server in &cluster.servers[..2] {
+        assert!(wait_until(|| link_states(server)
+            .iter()
+            .any(|(state, _)| state == "apart")));
+    }
     let dump = larder(&first, &["--cluster", "--placement=dalli", "dump"], b"");
     assert_eq!(dump.status.code(), Some(3));
     assert_eq!(archived_count(&dump.stdout), 500);
