@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use super::rebalance::{cluster, fill, name, node};
 use crate::support::cli::{command, larder, larder_json, larder_ok};
 use crate::support::packet::{Packet, Reply, opcode};
-use crate::support::process::Running;
+use crate::support::process::{Running, wait_until};
 use crate::support::{Server, path_text};
 
 /// The keys of an archive, whose values have no lines, in order.
@@ -105,7 +105,6 @@ fn a_dump_during_endless_node_changes_fails_and_keeps_old_backups() {
     fill(Rules::Ketama, &[&servers[0], &servers[1]], "key", 4000);
     let folder = tempfile::tempdir().expect("a folder");
     let old = folder.path().join("backup-2020-01-01T000000Z.larder");
-    fs::write(&old, "x").expect("a file");
     let is_done = AtomicBool::new(false);
     let output = thread::scope(|scope| {
         scope.spawn(|| {
@@ -120,9 +119,18 @@ fn a_dump_during_endless_node_changes_fails_and_keeps_old_backups() {
         });
         let dump = ["--cluster", "--placement", "ketama", "dump", "--keep", "1"];
         let dump = [&dump[..], &[path_text(folder.path())]].concat();
-        let output = larder(&name(&servers[0]), &dump, b"");
+        let mut last = None;
+        // A dump rightly succeeds if the other thread gets no CPU during one of its scans. Start again then.
+        wait_until(|| {
+            for file in fs::read_dir(folder.path()).expect("a folder") {
+                fs::remove_file(file.expect("a file").path()).expect("its removal");
+            }
+            fs::write(&old, "x").expect("a file");
+            let output = last.insert(larder(&name(&servers[0]), &dump, b""));
+            !output.status.success()
+        });
         is_done.store(true, Ordering::Relaxed);
-        output
+        last.expect("a dump")
     });
     let errors = errors(&output);
     assert_eq!(output.status.code(), Some(1), "{errors}");
