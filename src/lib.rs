@@ -53,6 +53,11 @@
     allow(clippy::disallowed_methods, reason = "tests may panic without threads")
 )]
 
+#[cfg(not(target_os = "linux"))]
+compile_error!(
+    "larder runs only on Linux. On other systems, use a container or a virtual machine."
+);
+
 pub mod admin;
 pub mod auth;
 #[cfg(feature = "client")]
