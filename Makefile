@@ -135,14 +135,14 @@ check: rust check-scripts ## Check format, lints, project rules and documentatio
 	$(CARGO) test --locked --lib generated
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps --document-private-items
 
-# A linter is installed only if there is a script in its language.
+# A linter is installed only if there is a script in its language. Newer versions of oxlint do not run on the Node.js of Debian 12.
 check-scripts: $(if $(PYTHON_SCRIPTS),$(PYTHON_LINTERS)/.ready) ## Lint shell, Python and JavaScript files, except those in tests/unlinted-scripts.txt
 	@command -v shellcheck > /dev/null || { $(call install,shellcheck); }
 	@command -v npx > /dev/null || { $(call install,npm); }
 	$(if $(SHELL_SCRIPTS),shellcheck $(SHELL_SCRIPTS))
 	$(if $(PYTHON_SCRIPTS),$(PYTHON_LINTERS)/bin/ruff check --no-cache $(PYTHON_SCRIPTS))
 	$(if $(PYTHON_SOURCES),$(PYTHON_LINTERS)/bin/mypy --strict --ignore-missing-imports --cache-dir $(PYTHON_LINTERS)/cache $(PYTHON_SOURCES))
-	$(if $(JAVASCRIPT_FILES),npx --yes oxlint@1.99.0 --deny-warnings $(JAVASCRIPT_FILES))
+	$(if $(JAVASCRIPT_FILES),npx --yes oxlint@1.16.0 --deny-warnings $(JAVASCRIPT_FILES))
 
 package: rust $(TOOLS)/cargo-deb $(TOOLS)/cargo-generate-rpm ## Build .deb and .rpm packages in target/package
 	@command -v dpkg-shlibdeps > /dev/null || { $(call install,dpkg-dev); }
