@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use crate::support::cli::{LARDER, larder};
-use crate::support::process::{is_root, test_timeout_s};
+use crate::support::process::{is_root, skip, test_timeout_s};
 use crate::support::third_party::needs;
 use crate::support::{Server, path_text, server, text_file, third_party};
 
@@ -177,7 +177,7 @@ fn ip(words: &[&str]) -> bool {
 fn a_cleartext_password_needs_allow_cleartext() {
     needs!("ip");
     let Some(network) = Network::new() else {
-        return;
+        return skip("this test needs root and network namespaces");
     };
     let password = text_file("secret\n");
     let login = [

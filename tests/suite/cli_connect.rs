@@ -134,6 +134,7 @@ fn a_given_user_logs_in_even_if_guests_are_allowed() {
 
 #[test]
 fn the_password_is_read_from_the_terminal() {
+    needs!("script");
     let files = Files::new();
     let server = Server::start(&["-Y", &files.path("users")]);
     let address = server.address().to_string();

@@ -395,6 +395,7 @@ fn threads_shows_the_load_of_each_worker() {
 
 #[test]
 fn top_restores_the_terminal() {
+    needs!("script");
     let server = Server::start(&[]);
     let line = format!(
         "{} top --count 2 --interval 0.05 && stty -a",

@@ -214,6 +214,10 @@ fn items_of_a_prefix_are_deleted_without_confirmation() {
     let json = larder_json(&address, &["flush", "--prefix", "user:42:"]);
     assert_eq!(json["prefix"], "user:42:");
     assert_eq!(larder_ok(&address, &["keys"]), "user:4\n");
+}
+
+#[test]
+fn memcached_cannot_delete_the_items_of_a_prefix() {
     needs!("memcached");
     let old = Server::memcached(&[]);
     let old = old.address().to_string();

@@ -45,6 +45,7 @@ impl PromptSession {
 
 #[test]
 fn the_prompt_runs_commands_and_keeps_its_history() {
+    needs!("script");
     let session = PromptSession::new();
     let (address, prompt) = (&session.address, &session.prompt);
     let mut terminal = session.open();
@@ -89,6 +90,7 @@ fn the_prompt_runs_commands_and_keeps_its_history() {
 
 #[test]
 fn ctrl_c_stops_the_command_and_returns_to_the_prompt() {
+    needs!("script");
     let session = PromptSession::new();
     let prompt = &session.prompt;
     larder_ok(&session.address, &["set", "k", "v"]);
@@ -116,6 +118,7 @@ fn ctrl_c_stops_the_command_and_returns_to_the_prompt() {
 
 #[test]
 fn output_on_a_terminal_is_for_people() {
+    needs!("script");
     let server = Server::start(&[]);
     let address = server.address().to_string();
     let environment = [("LARDER_SERVER", address.as_str())];
@@ -179,6 +182,7 @@ fn help_in_standard_input_is_no_error() {
 
 #[test]
 fn exit_and_quit_leave_the_prompt_and_end_a_script() {
+    needs!("script");
     let session = PromptSession::new();
     for word in ["exit", "QUIT", "\\q"] {
         let mut terminal = session.open();
@@ -193,6 +197,7 @@ fn exit_and_quit_leave_the_prompt_and_end_a_script() {
 
 #[test]
 fn errors_begin_with_the_name_of_the_program() {
+    needs!("script");
     let session = PromptSession::new();
     let mut terminal = session.open();
     for (line, message) in [

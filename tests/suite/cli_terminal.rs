@@ -3,6 +3,7 @@
 use crate::support::Server;
 use crate::support::cli::{larder, shell_command};
 use crate::support::terminal::Terminal;
+use crate::support::third_party::needs;
 
 /// The output of a command on a terminal with this many columns.
 fn on_terminal(server: &str, width: usize, words: &str) -> String {
@@ -13,6 +14,7 @@ fn on_terminal(server: &str, width: usize, words: &str) -> String {
 
 #[test]
 fn lines_break_between_words() {
+    needs!("script");
     let server = Server::start(&["-c", "2"]);
     let address = server.address().to_string();
     let _other = server.connect();

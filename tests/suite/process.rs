@@ -13,6 +13,7 @@ use crate::support::client::show;
 use crate::support::process::{is_root, wait_until};
 use crate::support::server::{free_port, larderd, remove_test_variables, run};
 use crate::support::terminal::{CTRL_C, Terminal};
+use crate::support::third_party::needs;
 use crate::support::{Client, Server, path_text, text_file};
 
 #[test]
@@ -261,6 +262,7 @@ fn help_version_and_license_are_printed_to_stdout() {
 
 #[test]
 fn a_terminal_shows_addresses_and_a_first_command() {
+    needs!("script");
     let flags = "-u root -l 127.0.0.1 -p -1 --admin localhost:0";
     let line = format!("{} {flags}", path_text(&larderd()));
     let mut terminal = Terminal::run(&line, &[]);

@@ -83,13 +83,13 @@ pub(crate) fn start_traced(options: &str, flags: &[&str]) -> Option<Server> {
 
 #[test]
 fn values_that_cannot_be_written_stay_in_memory() {
+    needs!("strace");
     let folder = tempfile::tempdir().expect("a folder");
     let here = folder.path().to_str().expect("text");
     // The system refuses to write beyond 64 blocks of 512 or 1024 bytes.
     let script = format!("truncate -s 32M {here}/flash && ulimit -f 64");
     let flags = FLAGS.replace("FOLDER", here);
     let mut servers = vec![Server::start_after(&script, &["-o", &flags])];
-    needs!("strace");
     let other = tempfile::tempdir().expect("a folder");
     let flags = FLAGS.replace("FOLDER", path_text(other.path()));
     let fault = "pwrite64:error=ENOSPC";
