@@ -21,15 +21,16 @@ jobs:
     container:
       # The tests expect the third-party programs of Debian 12. Rust is pinned because each version brings new lints.
       image: rust:1.95-bookworm
-      # Tests keep memory files in /dev/shm, which Docker limits to 64 MiB, and need an init process that reaps daemons.
-      options: --init --tmpfs /dev/shm:rw,exec,size=4g
+      # Tests keep memory files in /dev/shm, which Docker limits to 64 MiB, and need an init process that reaps daemons. The test
+      # network needs namespaces.
+      options: --init --privileged --tmpfs /dev/shm:rw,exec,size=4g
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
       - run: rustup component add clippy rustfmt
       # `make check` asks git for the scripts to lint.
       - run: git config --global --add safe.directory "$PWD"
-      - run: make check
-      - run: make test
+      - run: make check WITH_TESTS=no
+      - run: make test-all
 
   frameworks:
     runs-on: ubuntu-24.04
@@ -56,15 +57,15 @@ jobs:
           # The baseline is the commit of the last release.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
-      - run: make check-api
+      - run: make check-api check-semver
 
-  instructions:
+  performance:
     runs-on: ubuntu-24.04
     # The numbers are those of this compiler.
     container: rust:1.95-bookworm
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
-      - run: make check-instructions
+      - run: make --keep-going check-instructions check-hit-ratios
 
   sanitizer:
     if: github.event_name == 'schedule'
@@ -103,4 +104,5 @@ jobs:
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+      # The command of `make check-dependencies`, with a prebuilt cargo-deny.
       - uses: EmbarkStudios/cargo-deny-action@91bf2b620e09e18d6eb78b92e7861937469acedb # v2.0.17

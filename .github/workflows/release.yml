@@ -40,7 +40,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        targets: [check test, check-msrv check-api, test-upgrade, package-test]
+        targets:
+          - check test-all WITH_TESTS=no
+          - check-api check-instructions check-hit-ratios
+          - release-check PARTS="check-msrv check-semver"
+          - release-check PARTS=test-upgrade
+          - release-check PARTS=package-test
     runs-on: ubuntu-24.04
     container:
       image: rust:1.95-bookworm

@@ -35,7 +35,6 @@ jobs:
     env:
       # Rerunning a failed job repeats its seed.
       LARDER_SEED: ${{ inputs.seed || github.run_id }}
-      LARDER_REQUIRE_DEPS: 1
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
       - run: git config --global --add safe.directory "$PWD"

@@ -212,7 +212,7 @@ fn run_python_examples(page: &str) {
 
 #[test]
 fn the_patterns_work() {
-    needs!("Python clients");
+    needs!("pymemcache");
     let server = Server::start(&[]);
     let source =
         example("python/patterns.py").replace("11211", &server.address().port().to_string());
@@ -222,7 +222,7 @@ fn the_patterns_work() {
 
 #[test]
 fn the_invalidation_guide_works() {
-    needs!("Python clients");
+    needs!("pymemcache");
     run_python_examples("docs/stampedes-and-invalidation.md");
 }
 
@@ -256,7 +256,11 @@ fn the_first_steps_of_the_readme_work() {
     let replies: String = crlf(received);
     let server = Server::start(&[]);
     server.connect().ask(requests, replies);
-    needs!("Python clients");
+}
+
+#[test]
+fn the_python_example_of_the_readme_works() {
+    needs!("pymemcache");
     run_python_examples("README.md");
 }
 

@@ -13,7 +13,7 @@ fn conversation(library: Library) {
 
 #[test]
 fn pymemcache_works() {
-    needs!("Python clients");
+    needs!("pymemcache");
     conversation(Library::Pymemcache);
 }
 

@@ -18,6 +18,7 @@ use crate::support::{Client, path_text, text_file};
 #[path = "../../../packaging/generate.rs"]
 mod generate;
 mod pair;
+mod toolchain;
 
 const SERVICES: [&str; 3] = [
     "larderd.service",
@@ -84,28 +85,8 @@ fn systemd_accepts_the_units() {
 }
 
 #[test]
-fn make_names_the_packages_that_only_root_can_install() {
-    needs!("make");
-    let make = in_path("make");
-    let folder = tempfile::tempdir().expect("a folder");
-    // An account that is not root, on Debian, without sudo, compiler and Rust.
-    for (name, script) in [("id", "echo 1000"), ("apt-get", "exit 1")] {
-        let path = folder.path().join(name);
-        fs::write(&path, format!("#!/bin/sh\n{script}\n")).expect("a file");
-        fs::set_permissions(&path, Permissions::from_mode(0o755)).expect("a file");
-    }
-    let mut command = Command::new(make);
-    command.args(["--no-print-directory", "rust"]);
-    command.current_dir(env!("CARGO_MANIFEST_DIR"));
-    command.env("PATH", folder.path()).env_remove("MAKEFLAGS");
-    let (code, output) = run(&mut command, "");
-    assert_eq!(code, Some(2), "{output}");
-    let wanted = "apt-get install --no-install-recommends gcc libc6-dev cargo-web\n";
-    assert!(output.contains(wanted), "{output}");
-}
-
-#[test]
 fn the_startup_message_says_how_to_install_a_missing_client() {
+    needs!("script");
     let directory = tempfile::tempdir().expect("a directory");
     let message = || {
         let (path, daemon) = (directory.path(), server::larderd());

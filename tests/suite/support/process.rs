@@ -64,7 +64,9 @@ impl Drop for Running {
 pub(crate) fn skip(reason: &str) {
     let thread = std::thread::current();
     let test = thread.name().unwrap_or("a test");
-    let _closed = writeln!(std::io::stderr(), "skipped: {test}: {}", reason.trim());
+    // A single write, so that output of child processes cannot split the line that scripts/test.sh looks for.
+    let line = format!("skipped: {test}: {}\n", reason.trim());
+    let _closed = std::io::stderr().write_all(line.as_bytes());
 }
 
 /// Environment variable with the timeout of every wait, in seconds. Third-party clients use it too.

@@ -1,7 +1,11 @@
 //! Third-party programs: clients, memcached, etcd, Prometheus, OpenSSL.
 //!
-//! `make deps` installs them. A test lists the ones that it uses with [`needs!`]. It is skipped if one is missing, but
-//! fails in `make test`, which sets `LARDER_REQUIRE_DEPS`.
+//! `make deps` installs them. A test lists the ones that it uses with [`needs!`], and `LARDER_TIER` decides what
+//! happens:
+//!
+//! * unset, as in `cargo test`: the test is skipped if one is missing.
+//! * `basic`, as in `make test`: the test is also skipped if it needs more than [`BASIC`].
+//! * `all`, as in `make test-all`: the test runs, and fails if one is missing.
 
 use std::ffi::OsStr;
 use std::io::{Read, Write};
@@ -11,6 +15,9 @@ use std::process::{Command, Stdio};
 use std::thread;
 
 use super::process::{TIMEOUT_VARIABLE, skip, test_timeout, test_timeout_s};
+
+/// What `make test` uses if the host has it.
+const BASIC: [&str; 5] = ["cc", "make", "pymemcache", "python3", "script"];
 
 /// Runs a program. Returns its exit code and its output with errors.
 pub(crate) fn run(command: &mut Command, input: &str) -> (Option<i32>, String) {
@@ -37,20 +44,28 @@ macro_rules! needs {
 }
 pub(crate) use needs;
 
-/// Reports the test as skipped if a program or group of clients is not installed.
+/// Reports the test as skipped if a program or group of clients is not available in this tier.
 pub(crate) fn is_missing(names: &[&str]) -> bool {
     if names.contains(&"helm") && !cfg!(target_arch = "x86_64") && !is_installed("helm") {
         skip("helm is not in PATH, and `make deps` installs it only on x86-64");
         return true;
     }
-    if std::env::var_os("LARDER_REQUIRE_DEPS").is_some() {
-        return false;
+    let mut names = names.iter();
+    let reason = match std::env::var("LARDER_TIER").unwrap_or_default().as_str() {
+        "" => names
+            .find(|name| !is_installed(name))
+            .map(|name| format!("{name} not installed, run `make deps`")),
+        // scripts/test.sh looks for these words.
+        "basic" => names
+            .find(|name| !BASIC.contains(name) || !is_installed(name))
+            .map(|name| format!("left to make test-all: {name}")),
+        "all" => None,
+        other => panic!("LARDER_TIER must be `basic` or `all`, not `{other}`"),
+    };
+    if let Some(reason) = &reason {
+        skip(reason);
     }
-    let missing = names.iter().find(|name| !is_installed(name));
-    if let Some(name) = missing {
-        skip(&format!("{name} not installed, run `make deps`"));
-    }
-    missing.is_some()
+    reason.is_some()
 }
 
 fn is_installed(name: &str) -> bool {
@@ -60,6 +75,10 @@ fn is_installed(name: &str) -> bool {
         "Node.js clients" => has("tests/clients/node_modules/.ready") && find("node").is_some(),
         "Python clients" => has(".venv/.ready"),
         "Python client tests" => has("target/foreign/.ready"),
+        "pymemcache" => {
+            let probe = python().args(["-c", "import pymemcache"]).output();
+            probe.is_ok_and(|output| output.status.success())
+        }
         "Ruby client" => {
             let probe = Command::new("ruby").args(["-rdalli", "-e", "0"]).output();
             probe.is_ok_and(|output| output.status.success())
@@ -155,9 +174,14 @@ impl Library {
     }
 }
 
-/// Python with the client libraries.
+/// Python with the client libraries of `make deps`, or else with the pymemcache of `make test`.
 pub(crate) fn python() -> Command {
-    Command::new(root().join(".venv/bin/python"))
+    if is_installed("Python clients") {
+        return Command::new(root().join(".venv/bin/python"));
+    }
+    let mut command = Command::new("python3");
+    command.env("PYTHONPATH", root().join("target/pymemcache"));
+    command
 }
 
 /// Folder of the Cyrus SASL mechanisms in Debian.
