@@ -28,7 +28,8 @@ case $tier in
         ;;
 esac
 
-work=$(mktemp -d)
+work=target/test-output.$$
+mkdir -p "$work"
 trap 'rm -r "$work"' EXIT
 trap 'exit 130' INT TERM
 touch "$work/stderr" "$work/results"
@@ -67,7 +68,6 @@ sed -n "/$deferred/d; s/^test .* \.\.\. skipped, //p" "$work/results" | sort | u
 
 case $tier in
     basic)
-        mkdir -p target
         sed -n "s/^test \(.*\) \.\.\. $deferred.*/\1/p" "$work/results" > "$left"
         echo "$(count ignored) slow tests are left to 'make release-check'."
         echo "$(count "$deferred") tests are left to 'make test-all', which installs what they need:"
