@@ -17,5 +17,8 @@ pub(crate) mod host_port;
 pub(crate) mod key_text;
 pub(crate) mod named_enum;
 pub(crate) mod owned_key;
+#[cfg(test)]
+#[path = "../../tests/suite/support/scale.rs"]
+pub(crate) mod scale;
 pub(crate) mod terminal;
 pub(crate) mod text_file;

@@ -9,6 +9,7 @@ use crate::support::client::show;
 use crate::support::packet::{Packet, Reply};
 use crate::support::process::wait_until;
 use crate::support::random::SeededRandom;
+use crate::support::scale::chosen_seed;
 use crate::support::third_party::needs;
 use crate::support::{Client, Server};
 
@@ -128,8 +129,7 @@ fn answer(client: &mut Client, request: &str) -> Vec<u8> {
 
 /// The seeds of a run.
 fn seeds() -> Vec<u64> {
-    let given = std::env::var("LARDER_SEED").ok();
-    match given.and_then(|text| text.parse().ok()) {
+    match chosen_seed() {
         Some(seed) => vec![seed],
         None => (1..=5).collect(),
     }

@@ -14,6 +14,7 @@ use crate::support::process::{
     anonymous_size, committed_size, descriptor_limit, resident_size, settled_size, skip,
 };
 use crate::support::random::SeededRandom;
+use crate::support::scale::scaled;
 use crate::support::values::incompressible;
 use crate::support::{Client, Server};
 
@@ -26,10 +27,9 @@ fn bound(limit_mib: u64) -> u64 {
     (limit_mib << 20) / 100 * 105 + (3 << 20)
 }
 
-/// MiB written in the churn test. `make soak` sets more.
+/// MiB written in the churn test.
 fn churn_mib() -> usize {
-    let given = std::env::var("LARDER_CHURN_MIB").ok();
-    given.and_then(|text| text.parse().ok()).unwrap_or(400)
+    scaled(400, 1024, 4096)
 }
 
 /// Any part of a value identifies its key. Even keys have values that shrink, and odd keys fill the cache.

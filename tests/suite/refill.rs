@@ -1,7 +1,7 @@
 //! What fitted must fit again: a full, compressed cache goes through `dump` and `load`, `cluster replace`, a
 //! snapshot restart and a rolling restart of a pair.
 //!
-//! `make soak` runs all combinations at larger memory limits, with `LARDER_REFILL_MB=16,1024` and `--include-ignored`.
+//! `make soak` runs all combinations at larger memory limits.
 
 use std::fmt::Write;
 use std::sync::LazyLock;
@@ -14,10 +14,11 @@ use crate::cluster::pair::{Pair, Role};
 use crate::support::cli::{larder_json, larder_ok};
 use crate::support::process::wait_until;
 use crate::support::random::SeededRandom;
+use crate::support::scale::scaled;
 use crate::support::values::document;
 use crate::support::{Client, Server, path_text};
 
-/// Memory limit without `LARDER_REFILL_MB`.
+/// Memory limit of an everyday run.
 const SMALL_MB: usize = 4;
 
 /// Values that are read and compared after a refill.
@@ -310,9 +311,7 @@ fn check_refills(values: Values, megabytes: usize, more_flags: &[&str]) {
 
 /// The memory limits to test, in MiB.
 fn limits() -> Vec<usize> {
-    let limits = std::env::var("LARDER_REFILL_MB").unwrap_or_else(|_| SMALL_MB.to_string());
-    let parse = |text: &str| text.parse().expect("a number");
-    limits.split(',').map(parse).collect()
+    scaled(vec![SMALL_MB], vec![16], vec![16, 1024])
 }
 
 fn check_all_limits(values: Values, flags: &[&str]) {

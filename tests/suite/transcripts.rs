@@ -78,7 +78,7 @@ pub(crate) fn flags(transcript: &Transcript) -> Vec<&str> {
 
 /// Runs all transcripts and fails with all differences at once.
 pub(crate) fn run_all(run: impl Fn(&Transcript) -> Result<(), String>) {
-    let only = std::env::var("LARDER_TRANSCRIPT").unwrap_or_default();
+    let only = std::env::var("LARDER_CASE").unwrap_or_default();
     let mut differences = Vec::new();
     for transcript in Transcript::all() {
         if transcript.name.contains(&only)

@@ -11,6 +11,7 @@ use rustix::process::Signal;
 
 use crate::support::process::{Running, is_root, skip, test_timeout, wait_until};
 use crate::support::random::SeededRandom;
+use crate::support::scale::scaled;
 use crate::support::server::run;
 use crate::support::values::incompressible;
 use crate::support::{Client, Server, path_text, text_file};
@@ -422,18 +423,12 @@ impl History {
     }
 }
 
-/// Restarts under load. `make soak` sets more.
-fn kill_count() -> u64 {
-    let given = std::env::var("LARDER_KILLS").ok();
-    given.and_then(|text| text.parse().ok()).unwrap_or(12)
-}
-
 #[test]
 fn restarts_under_load_never_return_unwritten_values() {
     let setup = Setup::new();
     let mut histories: Vec<History> = (0..3).map(|_| History::default()).collect();
     let mut kept = 0;
-    for round in 0..kill_count() {
+    for round in 0..scaled(6_u64, 30, 300) {
         let mut server = setup.start(&["-t", "2", "-m", "96"]);
         let answered = AtomicU64::new(0);
         let address = server.address();

@@ -5,6 +5,7 @@ use super::{ActiveItems, BulkLoad};
 use crate::store::testing::NOW;
 use crate::store::tests::{later, run_maintenance, set, value};
 use crate::time::Now;
+use crate::util::scale::chosen_seed;
 
 const MEMORY_MB: u64 = 4;
 
@@ -120,7 +121,7 @@ fn eight_kinds_of_pages_fit_again() {
 #[test]
 #[ignore = "part of `make soak`"]
 fn any_number_of_kinds_fits_again() {
-    let first = std::env::var("LARDER_SEED").map_or(0, |seed| seed.parse().unwrap());
+    let first = usize::try_from(chosen_seed().unwrap_or(0)).unwrap();
     let mut best_ratio = 0;
     for seed in first..first + 40 {
         let mut workload = Workload {

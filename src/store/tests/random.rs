@@ -4,6 +4,7 @@ use proptest::prelude::*;
 
 use crate::store::testing::model::{Model, fuzz_held_store, fuzz_hostile_store, fuzz_store};
 use crate::store::{GraceConfig, LruPolicy, StoreConfig, testing};
+use crate::util::scale::scaled;
 
 fn config(megabytes: u64) -> StoreConfig {
     StoreConfig {
@@ -74,12 +75,6 @@ fn grace() -> GraceConfig {
     grace
 }
 
-/// Number of runs per test: a few by default, or `PROPTEST_CASES`.
-fn cases() -> u32 {
-    let asked = std::env::var("PROPTEST_CASES");
-    asked.map_or(48, |count| count.parse().unwrap())
-}
-
 /// Filters out page moves and changes of the memory limit, because shrinking memory loses items even if eviction is
 /// disabled.
 fn with_steady_memory(operations: &[u8]) -> Vec<u8> {
@@ -94,7 +89,7 @@ fn operations(count: usize) -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: cases(),
+        cases: scaled(48, 200, 4000),
         failure_persistence: None,
         ..ProptestConfig::default()
     })]

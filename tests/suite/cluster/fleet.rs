@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 
 use super::fresh_address;
 use crate::support::process::wait_until;
+use crate::support::scale::scaled;
 use crate::support::server::{free_port, run};
 use crate::support::{Client, Etcd, Server};
 
@@ -22,9 +23,9 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum time until all nodes serve the same list. Checked with default settings only.
 const AGREEMENT_MAX: Duration = Duration::from_secs(3);
 
-/// Run with the default intervals of larderd, and check [`AGREEMENT_MAX`].
+/// Soak tests run with the default intervals of larderd, and check [`AGREEMENT_MAX`].
 pub(super) fn has_default_times() -> bool {
-    std::env::var_os("LARDER_DEFAULT_TIMES").is_some()
+    scaled(false, true, true)
 }
 
 /// An etcd cluster and the hosts of a larderd cluster.

@@ -8,8 +8,7 @@
 //! To record a release, build both of its programs into one directory, and run:
 //!
 //! ```sh
-//! LARDER_RELEASE=DIRECTORY/larderd LARDER_RELEASE_VERSION=0.5.0 \
-//!     cargo test --test suite released_answers::record -- --ignored
+//! LARDER_RELEASE=DIRECTORY/larderd cargo test --test suite released_answers::record -- --ignored
 //! ```
 //!
 //! After a change of the scenarios, record every release again. Never edit the files by hand.
@@ -20,6 +19,7 @@ mod scenarios;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use answers::Answers;
 use exceptions::CHANGES;
@@ -72,11 +72,22 @@ fn every_recorded_answer_of_a_release_is_the_same_today() {
     );
 }
 
+fn release_version() -> String {
+    let client = release().with_file_name("larder");
+    let output = Command::new(client).arg("--version").output();
+    let output = output.expect("the released larder next to its larderd");
+    let text = String::from_utf8_lossy(&output.stdout);
+    match text.trim().strip_prefix("larder ").expect("a version") {
+        // The first recorded release still called itself 0.1.0.
+        "0.1.0" => "0.4.0".to_owned(),
+        version => version.to_owned(),
+    }
+}
+
 #[test]
 #[ignore = "writes tests/released-answers/VERSION.txt"]
 fn record() {
-    // Releases before 0.5.0 all call themselves 0.1.0.
-    let version = std::env::var("LARDER_RELEASE_VERSION").expect("LARDER_RELEASE_VERSION=X.Y.Z");
+    let version = release_version();
     use_program(Some(release()));
     let answers = scenarios::run_all();
     for _ in 1..RECORDING_COUNT {

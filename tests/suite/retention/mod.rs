@@ -2,7 +2,7 @@
 //! would hold, for items of every size and kind.
 //!
 //! A seed determines a workload, which runs against the cache and against that LRU. `LARDER_SEED` sets the first seed,
-//! and `LARDER_RETENTION_SEEDS` the number of seeds.
+//! and `LARDER_SCALE` the number of seeds in the soak tests.
 
 mod cases;
 mod daemon;
@@ -11,6 +11,7 @@ mod search;
 mod store;
 mod workload;
 
+use crate::support::scale::{chosen_seed, scaled};
 use daemon::Daemon;
 use search::{Cache, violations};
 use store::SimulatedStore;
@@ -36,13 +37,7 @@ fn search<C: Cache>(
     layouts: &[Layout],
     start: impl Fn(&Workload) -> C,
 ) {
-    let variable = |name| {
-        std::env::var(name)
-            .ok()
-            .map(|text| text.parse().expect("a number"))
-    };
-    let first: u64 = variable("LARDER_SEED").unwrap_or(1);
-    let seed_count = variable("LARDER_RETENTION_SEEDS").unwrap_or(seed_count);
+    let first = chosen_seed().unwrap_or(1);
     let mut failed = Vec::new();
     for seed in first..first + seed_count {
         let workload = generate(seed, layouts);
@@ -73,12 +68,17 @@ fn the_daemon_keeps_recent_items() {
 #[test]
 #[ignore = "takes minutes; part of `make soak`"]
 fn the_daemon_keeps_recent_items_in_many_workloads() {
-    search(300, Workload::random, &USUAL, Daemon::start);
-    search(100, Workload::with_large_values, &USUAL, Daemon::start);
+    search(scaled(1, 15, 300), Workload::random, &USUAL, Daemon::start);
+    search(
+        scaled(1, 5, 100),
+        Workload::with_large_values,
+        &USUAL,
+        Daemon::start,
+    );
 }
 
 #[test]
 #[ignore = "takes minutes; part of `make soak`"]
 fn a_large_daemon_keeps_recent_items() {
-    search(10, Workload::random, &LARGE, Daemon::start);
+    search(scaled(1, 1, 10), Workload::random, &LARGE, Daemon::start);
 }

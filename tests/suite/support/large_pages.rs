@@ -20,7 +20,7 @@ pub(crate) fn run_with_large_pages(names: &[&str]) {
 
     let mut tests = Command::new(std::env::current_exe().expect("this program"));
     tests.args(names).env("LD_PRELOAD", &library);
-    let output = tests.envs([("PROPTEST_CASES", "1"), ("LARDER_KILLS", "3")]);
+    let output = tests.env("PROPTEST_CASES", "1").env_remove("LARDER_SCALE");
     let output = output.output().expect("the tests");
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{text}");

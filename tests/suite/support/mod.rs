@@ -10,6 +10,7 @@ pub(crate) mod large_pages;
 pub(crate) mod packet;
 pub(crate) mod process;
 pub(crate) mod random;
+pub(crate) mod scale;
 pub(crate) mod server;
 pub(crate) mod supervisor;
 pub(crate) mod terminal;

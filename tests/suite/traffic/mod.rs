@@ -19,9 +19,8 @@
 //! corpus      realistic text for values
 //! ```
 //!
-//! Failures print the setting and the seed. `LARDER_TRAFFIC=SETTING:SEED` repeats the requests; only their interleaving
-//! differs. `LARDER_TRAFFIC_SECONDS` is the time for all settings of mixed traffic, and `LARDER_TRAFFIC_COMMANDS`
-//! the number of commands for all settings of cold traffic.
+//! A failure prints its setting and seed as `LARDER_CASE` and `LARDER_SEED`. With the same `LARDER_SCALE`, these
+//! variables repeat the requests; only their interleaving differs.
 
 mod admin;
 mod binary;
@@ -39,19 +38,14 @@ mod text;
 mod tls;
 mod value;
 
+use crate::support::scale::{chosen_seed, scaled};
 use std::time::{Duration, Instant};
 
 use cold::Profile;
 use run::Limit;
 
-/// Default time for all settings, in seconds.
-const SECONDS: u64 = 20;
-
 /// Maximum time for one setting and seed, in seconds. After that the next seed is more likely to find a bug.
 const SEED_SECONDS_MAX: u64 = 60;
-
-/// Default number of commands of cold traffic.
-const COLD_COMMANDS: u64 = 300_000;
 
 /// A command on large values counts as this many, because it takes that much longer.
 const LARGE_COMMAND_WEIGHT: u64 = 30;
@@ -202,50 +196,36 @@ impl Setting {
     }
 }
 
-/// Those of the matching settings that should run, and a seed that replaces theirs.
-fn selected(matches: fn(&Setting) -> bool) -> (Vec<&'static Setting>, Option<u64>) {
+/// Those of the matching settings that should run.
+fn selected(matches: fn(&Setting) -> bool) -> Vec<&'static Setting> {
     let settings = SETTINGS.iter().filter(|setting| matches(setting));
-    let Ok(text) = std::env::var("LARDER_TRAFFIC") else {
-        let seed = std::env::var("LARDER_SEED").ok();
-        let seed = seed.map(|text| text.parse().expect("a number"));
-        return (settings.collect(), seed);
+    let Ok(name) = std::env::var("LARDER_CASE") else {
+        return settings.collect();
     };
-    let (name, seed) = text.split_once(':').unwrap_or((&text, "1"));
     assert!(
         SETTINGS.iter().any(|setting| setting.name == name),
         "no setting is named {name}"
     );
-    let seed = seed.parse().expect("a seed after the colon");
-    (
-        settings.filter(|setting| setting.name == name).collect(),
-        Some(seed),
-    )
+    settings.filter(|setting| setting.name == name).collect()
 }
 
-fn number_from_environment(name: &str) -> Option<u64> {
-    let text = std::env::var(name).ok()?;
-    Some(
-        text.parse()
-            .unwrap_or_else(|_| panic!("{name} must be a number")),
-    )
-}
-
-/// Panics with the variable that repeats the run if it fails.
+/// Panics with the variables that repeat the run if it fails.
 fn run_setting(setting: &Setting, seed: u64, limit: Limit) {
     let (name, flags, started) = (setting.name, setting.flags, Instant::now());
     let result = run::run(setting, seed, limit);
     let time = started.elapsed();
     match result {
         Ok(report) => println!("{name}:{seed}: {time:.1?}, {report}"),
-        Err(cause) => panic!("LARDER_TRAFFIC={name}:{seed} ({flags}), after {time:?}: {cause}"),
+        Err(cause) => {
+            panic!("LARDER_CASE={name} LARDER_SEED={seed} ({flags}), after {time:?}: {cause}")
+        }
     }
 }
 
 #[test]
 fn random_traffic_gets_correct_replies() {
-    let seconds = number_from_environment("LARDER_TRAFFIC_SECONDS");
-    let time = Duration::from_secs(seconds.unwrap_or(SECONDS));
-    let (settings, seed) = selected(|setting| !setting.is_cold());
+    let time = Duration::from_secs(scaled(20, 120, 3600));
+    let settings = selected(|setting| !setting.is_cold());
     if settings.is_empty() {
         return;
     }
@@ -255,7 +235,7 @@ fn random_traffic_gets_correct_replies() {
         for setting in &settings {
             let part = time * setting.share / shares;
             let part = part.min(Duration::from_secs(SEED_SECONDS_MAX));
-            let seed = seed.unwrap_or(setting.seed) + round;
+            let seed = chosen_seed().unwrap_or(setting.seed) + round;
             run_setting(setting, seed, Limit::Time(part));
         }
         if begin.elapsed() >= time {
@@ -279,8 +259,8 @@ fn commands_on_cold_compressed_items_with_large_values_get_correct_replies() {
 
 /// Divides the commands among the matching settings. Each command counts `weight` times.
 fn run_cold(matches: fn(&Setting) -> bool, weight: u64) {
-    let total = number_from_environment("LARDER_TRAFFIC_COMMANDS").unwrap_or(COLD_COMMANDS);
-    let (mut settings, seed) = selected(matches);
+    let total: u64 = scaled(300_000, 3_000_000, 100_000_000);
+    let mut settings = selected(matches);
     // A short run leaves out the large caches, because it would do little more than fill them.
     while let [_, .., largest] = settings[..]
         && total / (settings.len() as u64) < largest.commands_min()
@@ -294,7 +274,7 @@ fn run_cold(matches: fn(&Setting) -> bool, weight: u64) {
             let rounds = share.div_ceil(SEED_COMMANDS_MAX);
             scope.spawn(move || {
                 for round in 0..rounds {
-                    let seed = seed.unwrap_or(setting.seed) + round;
+                    let seed = chosen_seed().unwrap_or(setting.seed) + round;
                     run_setting(
                         setting,
                         seed,

@@ -22,6 +22,7 @@ use std::thread;
 use super::detect_placement::Certainty;
 use crate::client::loadgen::random::Random;
 use crate::cluster::replication::Safeguard;
+use crate::util::scale::{chosen_seed, scaled};
 use cluster::{Choices, Defect, SimulatedCluster};
 
 /// The maximum number of node list changes in a run.
@@ -99,18 +100,14 @@ fn failing_seed(setup: Setup, first: u64, change_count: u64) -> Option<u64> {
     None
 }
 
-fn variable(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |number| number.parse().unwrap())
-}
-
 #[test]
 fn clients_lose_nothing_and_read_no_stale_values() {
-    simulate_rebalances(false, variable("LARDER_NODE_CHANGES", 10_000));
+    simulate_rebalances(false, scaled(2000, 50_000, 1_000_000));
 }
 
 #[test]
 fn replication_adds_no_stale_values_and_loses_no_items() {
-    simulate_rebalances(true, variable("LARDER_COPY_NODE_CHANGES", 500));
+    simulate_rebalances(true, scaled(200, 1000, 10_000));
 }
 
 /// In these histories, the list changes and changes back within one pause of replication. In the last one, the failover
@@ -127,7 +124,7 @@ fn a_failed_node_that_is_removed_and_added_again_loses_no_items() {
 }
 
 fn simulate_rebalances(has_replication: bool, count: u64) {
-    let first = variable("LARDER_SEED", 1);
+    let first = chosen_seed().unwrap_or(1);
     let defect = None;
     let setup = Setup {
         has_replication,

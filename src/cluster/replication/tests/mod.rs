@@ -7,8 +7,8 @@
 //! * `safeguards.rs` shows that the simulation detects the omission of each safeguard.
 //! * The other files have hand-written histories.
 //!
-//! `LARDER_COPY_HISTORIES` sets the number of generated histories of each kind, and `LARDER_SEED` the first seed. A
-//! failure prints its seed and a trace.
+//! `LARDER_SCALE` sets the number of generated histories of each kind, and `LARDER_SEED` the first seed. A failure
+//! prints its seed and a trace.
 
 mod chaos;
 mod cluster;
@@ -32,6 +32,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use crate::client::loadgen::random::Random;
+use crate::util::scale::{chosen_seed, scaled};
 use chaos::Chaos;
 use cluster::Cluster;
 use layout::Layout;
@@ -66,20 +67,19 @@ fn random_layout(dice: &mut Dice) -> Rc<Layout> {
     LAYOUTS.with(|layouts| Rc::clone(&layouts[dice.below(layouts.len())]))
 }
 
-fn seeds(default_count: u64) -> Range<u64> {
-    let variable = |name| std::env::var(name).ok().map(|text| text.parse().unwrap());
-    let first = variable("LARDER_SEED").unwrap_or(0);
-    first..first + variable("LARDER_COPY_HISTORIES").unwrap_or(default_count)
+fn seeds(everyday_count: u64) -> Range<u64> {
+    let first = chosen_seed().unwrap_or(0);
+    first..first + scaled(everyday_count, 30 * everyday_count, 100_000)
 }
 
 /// Runs a history for each seed. One that fails is repeated with a trace.
 fn check_histories<H>(
-    default_count: u64,
+    everyday_count: u64,
     new: fn(u64) -> H,
     run: fn(&mut H) -> Result<(), String>,
     cluster: fn(&mut H) -> &mut Cluster,
 ) {
-    for seed in seeds(default_count) {
+    for seed in seeds(everyday_count) {
         if let Err(violation) = run(&mut new(seed)) {
             let mut history = new(seed);
             cluster(&mut history).trace = Some(String::new());

@@ -11,12 +11,13 @@ mod pair;
 
 use super::message::{LinkBatch, LinkPosition};
 use super::{CopyReply, CopySafeguard};
+use crate::util::scale::chosen_seed;
 use pair::{AGING, KEYS, LAG, NodePair, RECOVERY, owner_of};
 
 /// How long each run has client traffic and faults, in milliseconds.
 const HISTORY_TIME: u64 = 3000;
 
-/// The number of runs by default. The code is frozen, so a small sample is enough to notice an accidental change.
+/// The number of runs. The code is frozen, so a small sample is enough to notice an accidental change.
 const HISTORY_COUNT: u64 = 50;
 
 /// The simulation must notice a disabled safeguard within this many runs.
@@ -100,14 +101,9 @@ fn run_history(pair: &mut NodePair) -> Result<(), String> {
 
 #[test]
 fn clients_read_no_old_values_whatever_fails() {
-    let variable =
-        |name, default: u64| std::env::var(name).map_or(default, |number| number.parse().unwrap());
-    let (first, count) = (
-        variable("LARDER_SEED", 1),
-        variable("LARDER_COPY_HISTORIES", HISTORY_COUNT),
-    );
+    let first = chosen_seed().unwrap_or(1);
     let mut hit_count = 0;
-    for seed in first..first + count {
+    for seed in first..first + HISTORY_COUNT {
         let mut pair = linked_pair(seed, None);
         if run_history(&mut pair).is_err() {
             let mut pair = linked_pair(seed, None);
@@ -123,7 +119,7 @@ fn clients_read_no_old_values_whatever_fails() {
         hit_count += pair.hit_count;
     }
     assert!(
-        hit_count > 50 * count,
+        hit_count > 50 * HISTORY_COUNT,
         "misses alone prove nothing: {hit_count}"
     );
 }

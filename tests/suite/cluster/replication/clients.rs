@@ -9,12 +9,11 @@ use super::nodes::Cluster;
 use crate::cluster::rebalance::name;
 use crate::support::cli::larder_ok;
 use crate::support::process::{TIMEOUT_VARIABLE, test_timeout_s, wait_until};
+use crate::support::scale::scaled;
 use crate::support::third_party::{needs, python, root};
 
-/// `make soak` sets 10,000.
 fn session_count() -> usize {
-    let given = std::env::var("LARDER_CLIENT_SESSIONS").ok();
-    given.and_then(|text| text.parse().ok()).unwrap_or(1000)
+    scaled(1000, 3000, 10_000)
 }
 
 /// A program whose arguments are the number of sessions and the servers. For each line `write VERSION` or

@@ -1,4 +1,4 @@
-//! Replication at production sizes. `make soak` runs these tests, and environment variables set their sizes.
+//! Replication at production sizes. `make soak` runs these tests, and `LARDER_SCALE` sets their sizes.
 
 use std::time::{Duration, Instant};
 
@@ -11,13 +11,10 @@ use super::nodes::{Cluster, link_states};
 use super::proxy::Network;
 use super::restarts::restart_in_turn;
 use crate::support::random::SeededRandom;
+use crate::support::scale::scaled;
 
 /// With this client, every node has replicas on each of its peers.
 const DALLI_RULE: &str = "--copies=session:=dalli";
-
-fn setting(name: &str, default: usize) -> usize {
-    std::env::var(name).map_or(default, |text| text.parse().expect(name))
-}
 
 const fn dalli_keys(prefix: &'static str, first: usize, count: usize) -> Keys {
     Keys {
@@ -27,9 +24,9 @@ const fn dalli_keys(prefix: &'static str, first: usize, count: usize) -> Keys {
     }
 }
 
-/// Starts three nodes with `LARDER_SESSIONS` sessions, and checks that `disrupt` loses none of them.
+/// Starts three nodes with many sessions, and checks that `disrupt` loses none of them.
 fn expect_no_loss(disrupt: fn(&mut Cluster)) {
-    let count = setting("LARDER_SESSIONS", 1_500_000);
+    let count = scaled(100_000, 300_000, 1_500_000);
     let memory = format!("-m{}", 64 + count / 5000);
     let mut cluster = Cluster::start(3, &[DALLI_RULE, &memory]);
     let sessions = dalli_keys("session:", 0, count);
@@ -64,13 +61,13 @@ fn replacing_each_host_loses_no_session() {
 fn active_sessions_of_a_full_cache_survive_a_crash() {
     const VALUE_SIZE: usize = 500;
     const ROUNDS_PER_FILL: usize = 20;
-    let memory_mb = setting("LARDER_FULL_CACHE_MB", 64);
-    let flags = [DALLI_RULE, &format!("-m{memory_mb}")];
+    const MEMORY_MB: usize = 64;
+    let flags = [DALLI_RULE, &format!("-m{MEMORY_MB}")];
     let mut cluster = Cluster::start(3, &flags);
     let value = "v".repeat(VALUE_SIZE);
-    let sessions = dalli_keys("session:", 0, 100 * memory_mb);
+    let sessions = dalli_keys("session:", 0, 100 * MEMORY_MB);
     sessions.write(&cluster, &value);
-    let pages_per_round = 3 * (memory_mb << 20) / VALUE_SIZE / ROUNDS_PER_FILL;
+    let pages_per_round = 3 * (MEMORY_MB << 20) / VALUE_SIZE / ROUNDS_PER_FILL;
     // Pages compress to about half their size, so they still fill the cache several times.
     let mut random = SeededRandom::from_seed(1);
     for round in 0..10 * ROUNDS_PER_FILL {
@@ -126,8 +123,8 @@ fn write_at(
 #[test]
 #[ignore = "make soak"]
 fn heavy_writes_cause_lag_but_no_loss_of_replicas() {
-    let steady_rate = setting("LARDER_WRITES_PER_SECOND", 100_000) as f64;
-    let duration = Duration::from_secs(setting("LARDER_WRITE_SECONDS", 10) as u64);
+    let steady_rate = 100_000.0;
+    let duration = Duration::from_secs(scaled(3, 3, 10));
     let network = Network {
         round_trip: Duration::from_millis(1),
         bytes_per_second: u32::MAX,

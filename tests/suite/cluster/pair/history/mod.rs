@@ -17,6 +17,7 @@ use self::checker::Checker;
 use self::fault::{Episode, Fault};
 use super::Pair;
 use crate::support::random::SeededRandom;
+use crate::support::scale::{chosen_seed, scaled};
 use crate::support::third_party::needs;
 
 const PERSISTENCE: [&[&str]; 4] = [
@@ -37,11 +38,6 @@ struct Outcome {
     failures: Vec<String>,
     /// Episodes with a wrong reply in which the primary stalled while the standby was out, which is a second failure.
     inconclusive_count: u64,
-}
-
-fn number_from(variable: &str) -> Option<u64> {
-    let text = std::env::var(variable).ok()?;
-    Some(text.parse().expect(variable))
 }
 
 /// How often HAProxy has marked the primary as down because a check timed out.
@@ -133,14 +129,14 @@ fn check_histories(first_seed: u64, episode_count: u64, history_length: u64) {
 #[test]
 fn a_pair_answers_like_a_plain_node_in_a_few_fault_episodes() {
     needs!("haproxy");
-    check_histories(number_from("LARDER_SEED").unwrap_or(1), 8, 4);
+    check_histories(chosen_seed().unwrap_or(1), 8, 4);
 }
 
 #[test]
 #[ignore = "make soak"]
 fn a_pair_answers_like_a_plain_node_in_many_fault_episodes() {
     needs!("haproxy");
-    let seed = number_from("LARDER_SEED").unwrap_or(1);
-    let episode_count = number_from("LARDER_PAIR_EPISODES").unwrap_or(200);
+    let seed = chosen_seed().unwrap_or(1);
+    let episode_count = scaled(1, NETWORK_COUNT, 20) * EPISODES_PER_HISTORY;
     check_histories(seed, episode_count, EPISODES_PER_HISTORY);
 }
