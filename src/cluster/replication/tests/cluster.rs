@@ -422,6 +422,13 @@ impl Cluster {
                 self.lose_changes(node, link, Limitation::LostChange);
             }
         }
+        if origin == Origin::Empty {
+            for key in 0..layout.keys.len() {
+                if node == layout.ends_of(key).primary {
+                    self.oracle.abandon_undelivered(key, node);
+                }
+            }
+        }
         let starting = &mut self.nodes[node];
         starting.rules = rules;
         starting.has_list = has_list;

@@ -103,6 +103,13 @@ fn a_confirmed_item_is_not_sent_back_as_a_change() {
     Chaos::new(252_561, None).run().unwrap();
 }
 
+/// In this history, a primary saves an undelivered write in its snapshot, starts empty, and recovers the previous value
+/// from its peer. It loads the snapshot in a later start.
+#[test]
+fn replicas_may_win_over_a_snapshot_that_an_earlier_start_has_skipped() {
+    Chaos::new(7736, None).run().unwrap();
+}
+
 #[test]
 fn histories_with_one_fault_at_a_time_lose_no_write() {
     let new = |seed| Routine::new(seed, None);

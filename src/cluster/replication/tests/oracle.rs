@@ -4,7 +4,8 @@
 //! identifies a value. Three things are checked:
 //!
 //! * **No loss:** a node that would serve the newest value of a key without replication serves it with replication,
-//!   unless clients have changed the key on the other node too, and the order of the changes is in doubt.
+//!   unless clients have changed the key on the other node too, and the order of the changes is in doubt. A write
+//!   is also lost for good if its node starts empty before it is delivered, even if a snapshot still has it.
 //! * **No stale value:** a node that serves a superseded value would do so without replication, or a [`Limitation`]
 //!   explains it.
 //! * **Failback:** once a link is current, the primary has no value that a client has overwritten or deleted on the
@@ -57,6 +58,8 @@ struct Operation {
     is_served_by_primary: bool,
     /// The value has been lost in a conflict.
     was_in_conflict: bool,
+    /// The node has started empty before it had delivered the value.
+    is_abandoned: bool,
 }
 
 #[derive(Debug)]
@@ -84,6 +87,7 @@ impl Oracle {
             excuse: None,
             is_served_by_primary: false,
             was_in_conflict: false,
+            is_abandoned: false,
         });
     }
 
@@ -96,6 +100,14 @@ impl Oracle {
     pub(super) fn deliver(&mut self, key: usize, time: u64) {
         for operation in self.undelivered(key) {
             operation.delivered_at = Some(time);
+        }
+    }
+
+    /// Records that a node has started empty. It recovers from the replicas, which lack its undelivered writes. From
+    /// then on, the replicas take precedence over its snapshot, because the snapshot could undo newer writes.
+    pub(super) fn abandon_undelivered(&mut self, key: usize, node: usize) {
+        for write in self.undelivered(key).filter(|it| it.node == node) {
+            write.is_abandoned = true;
         }
     }
 
@@ -180,6 +192,7 @@ impl Oracle {
                     }
                 } else if served[key] != Some(time)
                     && !(layout.is_pair && (index != 0 || time < node.started_at))
+                    && !self.write_at(key, time).is_abandoned
                     && !self.is_conflict(key, time, index)
                 {
                     return Err(format!("node {index} has lost key {key} = {time}"));
