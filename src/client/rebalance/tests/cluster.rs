@@ -220,6 +220,8 @@ pub(super) struct SimulatedCluster {
     pub(super) exchanged: Duration,
     /// A failed node, from which clients fail over to the next one.
     pub(super) lost: Option<usize>,
+    /// The nodes that have restarted empty during the current rebalance.
+    emptied: Vec<usize>,
 }
 
 pub(super) fn nodes(list: &[usize]) -> Vec<Node> {
@@ -256,6 +258,7 @@ impl SimulatedCluster {
             links: Vec::new(),
             exchanged: Duration::ZERO,
             lost: None,
+            emptied: Vec::new(),
         }
     }
 
@@ -384,6 +387,7 @@ impl SimulatedCluster {
             client.read = None;
         }
         self.histories.iter_mut().for_each(KeyHistory::settle);
+        self.emptied.clear();
         self.now += 2 * DELAY_MAX;
         for key in 0..KEYS.len() {
             while self.is_held_back(self.node_for(0, key), key) {
@@ -584,6 +588,7 @@ impl SimulatedCluster {
         let is_empty = self.choices.below(2) == 0 && may_lose && self.may_lose_items(node_index);
         let down = Duration::from_millis(1 + self.choices.below(60) as u64);
         self.trace_event(|| format!("node {node_index} is down for {down:?}, empty: {is_empty}"));
+        self.emptied.extend(is_empty.then_some(node_index));
         self.stop_node(node_index, down, is_empty, |_| true);
     }
 
@@ -724,7 +729,13 @@ impl SimulatedCluster {
             format!("client {client} writes {key} on node {node_index}: {shown:?}")
         });
         let is_unwatched = self.is_split() && !self.is_forwarding();
+        // An emptied node has forgotten the rebalance, so it takes a client with the old list for one that fails over.
+        let looks_like_failover = is_replicated(key)
+            && self.emptied.contains(&node_index)
+            && self.clients[client].list != self.list
+            && self.has_replicas(node_index);
         let history = &mut self.histories[key];
+        history.may_get_tombstone |= looks_like_failover;
         history.is_unsettled |= is_unwatched;
         history.add(ClientWrite {
             at: now,

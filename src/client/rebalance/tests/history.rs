@@ -24,13 +24,16 @@ pub(super) struct KeyHistory {
     pub(super) is_unsettled: bool,
     /// The key may have been dropped since the last write, because of a conflict or because a node lost its items.
     pub(super) may_miss: bool,
+    /// The key is dirty on a node that has restarted empty during a rebalance. If the rebalance deletes the key there,
+    /// the node sends a tombstone when replication resumes, which also removes later writes.
+    pub(super) may_get_tombstone: bool,
     /// The largest counter value before the writes in `writes`.
     largest: u64,
 }
 
 impl KeyHistory {
     pub(super) fn add(&mut self, write: ClientWrite) {
-        self.may_miss = self.is_unsettled;
+        self.may_miss = self.is_unsettled || self.may_get_tombstone;
         self.writes.push(write);
     }
 

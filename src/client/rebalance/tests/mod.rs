@@ -123,6 +123,20 @@ fn a_failed_node_that_is_removed_and_added_again_loses_no_items() {
     }
 }
 
+/// In this history, a client with the old list writes to the restarted node before the node learns of the rebalance
+/// again. The key becomes a miss when replication resumes, which the manual allows after such a double failure.
+#[test]
+fn a_node_that_restarts_empty_during_a_rebalance_causes_only_misses() {
+    let setup = Setup {
+        has_replication: true,
+        defect: None,
+    };
+    let mut cluster = setup.cluster(&choices(60_787), true);
+    if let Err(error) = cluster.run(CHANGE_COUNT) {
+        panic!("{}{error}", cluster.trace());
+    }
+}
+
 fn simulate_rebalances(has_replication: bool, count: u64) {
     let first = chosen_seed().unwrap_or(1);
     let defect = None;

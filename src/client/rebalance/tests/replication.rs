@@ -409,6 +409,9 @@ impl SimulatedCluster {
             self.client_step()?;
             self.pass(INTERVAL);
         }
+        for history in &mut self.histories {
+            history.may_get_tombstone = false;
+        }
         self.work()?;
         if self.list.len() < 2 || self.choices.below(2) == 0 {
             return Ok(());
