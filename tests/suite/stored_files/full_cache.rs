@@ -1,32 +1,66 @@
 //! The memory file and the snapshot of a full cache whose values only fit because they are compressed.
 //!
 //! Each release wrote both with `-m 2 -t 1`, after 140 large values and then as many small ones as caused the first
-//! eviction. The large values compress well in the archive, which keeps it small.
+//! eviction. 0.7.0 got its small values before the last 20 large ones. The large values compress well in the archive,
+//! which keeps it small.
 
 use super::{compressible_value, stop, unpacked};
 use crate::support::{Server, path_text};
 
-/// Each archive with its number of small values.
-const ARCHIVES: [(&str, usize); 2] = [
-    ("full-compressed-0.5.0.tar.gz", 3500),
-    ("full-compressed-0.6.0.tar.gz", 3450),
+struct Archive {
+    name: &'static str,
+    small_count: usize,
+    /// The number of large values that were not evicted.
+    large_count: usize,
+    large_value: fn(usize) -> String,
+}
+
+const ARCHIVES: [Archive; 3] = [
+    Archive {
+        name: "full-compressed-0.5.0.tar.gz",
+        small_count: 3500,
+        large_count: 138,
+        large_value: repeated_digit,
+    },
+    Archive {
+        name: "full-compressed-0.6.0.tar.gz",
+        small_count: 3450,
+        large_count: 138,
+        large_value: repeated_digit,
+    },
+    Archive {
+        name: "full-compressed-0.7.0.tar.gz",
+        small_count: 500,
+        large_count: 134,
+        large_value: table_row,
+    },
 ];
 
-/// Two of these were evicted.
 const LARGE_NUMBERS: std::ops::Range<usize> = 0..140;
-const LARGE_KEPT_COUNT: usize = 138;
-const LARGE_SIZE: usize = 10_000;
+
+fn repeated_digit(number: usize) -> String {
+    (number % 10).to_string().repeat(10_000)
+}
+
+/// Since 0.7.0, large values are compressed too, so repeated digits would not fill the cache. Every tenth of these
+/// values spans several compression blocks.
+fn table_row(number: usize) -> String {
+    let cell_count = if number % 10 == 9 { 5000 } else { 1000 };
+    let cell = |index: u32| format!("<td>{:08x}</td>", (index % 1000).wrapping_mul(0x9e37_79b9));
+    let cells: String = (0..cell_count).map(cell).collect();
+    format!("{cells}{number}")
+}
 
 fn start(option: &str, file: &std::path::Path) -> Server {
     Server::start(&["-v", "-m", "2", "-t", "1", option, path_text(file)])
 }
 
 #[track_caller]
-fn expect_all_items(server: &Server, small_count: usize) {
+fn expect_all_items(server: &Server, archive: &Archive) {
     let mut client = server.connect();
-    let count = (small_count + LARGE_KEPT_COUNT) as u64;
+    let count = (archive.small_count + archive.large_count) as u64;
     assert_eq!(client.stat("curr_items"), count, "{}", server.log());
-    let numbers: Vec<usize> = (0..small_count).collect();
+    let numbers: Vec<usize> = (0..archive.small_count).collect();
     for batch in numbers.chunks(100) {
         let (mut requests, mut replies) = (String::new(), String::new());
         for &number in batch {
@@ -39,24 +73,21 @@ fn expect_all_items(server: &Server, small_count: usize) {
     let mut large_count = 0;
     for number in LARGE_NUMBERS {
         if let [_, value] = &client.list(&format!("get large:{number}"))[..] {
-            assert!(
-                *value == (number % 10).to_string().repeat(LARGE_SIZE),
-                "large:{number}"
-            );
+            assert!(*value == (archive.large_value)(number), "large:{number}");
             large_count += 1;
         }
     }
-    assert_eq!(large_count, LARGE_KEPT_COUNT);
+    assert_eq!(large_count, archive.large_count);
 }
 
 #[test]
 fn the_memory_file_of_a_full_compressed_cache_opens_whole_and_stays_whole() {
-    for (archive, small_count) in ARCHIVES {
-        let directory = unpacked(archive);
+    for archive in &ARCHIVES {
+        let directory = unpacked(archive.name);
         // The second start opens what this version has saved.
         for _ in 0..2 {
             let server = start("-e", &directory.path().join("memory"));
-            expect_all_items(&server, small_count);
+            expect_all_items(&server, archive);
             stop(server);
         }
     }
@@ -64,9 +95,9 @@ fn the_memory_file_of_a_full_compressed_cache_opens_whole_and_stays_whole() {
 
 #[test]
 fn the_snapshot_of_a_full_compressed_cache_opens_whole() {
-    for (archive, small_count) in ARCHIVES {
-        let directory = unpacked(archive);
+    for archive in &ARCHIVES {
+        let directory = unpacked(archive.name);
         let server = start("--snapshot", &directory.path().join("snapshot"));
-        expect_all_items(&server, small_count);
+        expect_all_items(&server, archive);
     }
 }

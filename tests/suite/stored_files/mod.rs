@@ -6,8 +6,8 @@
 //! raised.
 //!
 //! Some files are named after the number of their format: `memory-002` and `flash-01` are the formats of 0.3.0, and
-//! `memory-003` is that of 0.4.0 to 0.6.0. In `memory-004`, the value of `long` is compressed: other items made memory
-//! short, and were deleted before the shutdown.
+//! `memory-003` is that of 0.4.0 to 0.6.0. In `memory-004`, the format of 0.7.0, the value of `long` is compressed:
+//! other items made memory short, and were deleted before the shutdown.
 
 mod dump;
 mod flash;

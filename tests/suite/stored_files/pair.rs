@@ -1,11 +1,14 @@
-//! The memory files of both nodes of a pair, one of which has changes that the other has not received.
+//! The saved items of both nodes of a pair, one of which has changes that the other has not received.
 //!
-//! 0.6.0 wrote them with the options of [`start`], and with the addresses, the clock and the 15 changes of
+//! Each release wrote them with the options of [`start`], and with the addresses, the clock and the 15 changes of
 //! `replication.rs`. Each archive is named after the node that ran longer and took the changes.
 
 use std::path::Path;
 
-use super::replication::{FIRST, PORT, SECOND, changed_values, connect, reserve_addresses, values};
+use super::replication::{
+    FIRST, MEMORY_FILE, PORT, Persistence, SECOND, SNAPSHOT, changed_values, connect,
+    reserve_addresses, values,
+};
 use super::unpacked;
 use crate::support::process::wait_until;
 use crate::support::{Server, path_text};
@@ -16,7 +19,14 @@ type Node = (&'static str, &'static str);
 const PRIMARY: Node = ("primary", FIRST.1);
 const STANDBY: Node = ("standby", SECOND.1);
 
-fn start(directory: &Path, (name, ip): Node) -> Server {
+/// The releases, and the files in their archives.
+const RECORDINGS: [(&str, Persistence); 3] = [
+    ("0.6.0", MEMORY_FILE),
+    ("0.7.0", MEMORY_FILE),
+    ("0.7.0", SNAPSHOT),
+];
+
+fn start(directory: &Path, (name, ip): Node, (option, extension): Persistence) -> Server {
     Server::start_bare(&[
         "-v",
         "-m4",
@@ -24,7 +34,7 @@ fn start(directory: &Path, (name, ip): Node) -> Server {
         &format!("-l{ip}"),
         &format!("-p{PORT}"),
         &format!("--pair={}:{PORT},{}:{PORT}", PRIMARY.1, STANDBY.1),
-        &format!("--memory-file={}/{name}.memory", path_text(directory)),
+        &format!("{option}={}/{name}.{extension}", path_text(directory)),
     ])
 }
 
@@ -33,14 +43,14 @@ fn has_stat(node: Node, name: &str, value: &str) -> bool {
 }
 
 /// Starts the node with the changes, and then its peer. Both must end up with every item and without the deleted ones.
-fn continue_from(changed: Node, peer: Node) {
+fn continue_from(changed: Node, peer: Node, version: &str, persistence: Persistence) {
     let _reservation = reserve_addresses();
-    let directory = unpacked(&format!("pair-{}-0.6.0.tar.gz", changed.0));
-    let first = start(directory.path(), changed);
+    let directory = unpacked(&format!("pair-{}-{version}.tar.gz", changed.0));
+    let first = start(directory.path(), changed, persistence);
     let has_changes = wait_until(|| has_stat(changed, "pair_waiting", "15"));
     assert!(has_changes, "{}", first.log());
 
-    let second = start(directory.path(), peer);
+    let second = start(directory.path(), peer, persistence);
     let is_in_sync =
         |node| has_stat(node, "pair_state", "current") && has_stat(node, "pair_waiting", "0");
     let are_in_sync = wait_until(|| is_in_sync(PRIMARY) && is_in_sync(STANDBY));
@@ -51,10 +61,14 @@ fn continue_from(changed: Node, peer: Node) {
 
 #[test]
 fn a_primary_delivers_the_changes_that_its_standby_has_missed() {
-    continue_from(PRIMARY, STANDBY);
+    for (version, persistence) in RECORDINGS {
+        continue_from(PRIMARY, STANDBY, version, persistence);
+    }
 }
 
 #[test]
 fn a_standby_delivers_the_changes_that_it_took_while_the_primary_was_down() {
-    continue_from(STANDBY, PRIMARY);
+    for (version, persistence) in RECORDINGS {
+        continue_from(STANDBY, PRIMARY, version, persistence);
+    }
 }

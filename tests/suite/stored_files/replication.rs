@@ -1,6 +1,6 @@
 //! The saved items and node lists of two nodes with `--copies`. The items of a node include its replication links.
 //!
-//! 0.5.0 wrote snapshots, and 0.6.0 memory files, with the options of [`start`]. Both nodes had `session:0` to
+//! 0.5.0 wrote snapshots, and later releases memory files, with the options of [`start`]. Both nodes had `session:0` to
 //! `session:99` with the value `old` when `second` stopped. Then `first` set ten of the keys to `new`, deleted five,
 //! and stopped with these 15 in its dirty set.
 //!
@@ -28,10 +28,10 @@ const RESERVATION: (&str, u16) = ("127.5.0.3", PORT);
 const KEY_COUNT: usize = 100;
 
 /// An option that keeps the items, and the extension of its file.
-type Persistence = (&'static str, &'static str);
+pub(super) type Persistence = (&'static str, &'static str);
 
-const SNAPSHOT: Persistence = ("--snapshot", "snapshot");
-const MEMORY_FILE: Persistence = ("--memory-file", "memory");
+pub(super) const SNAPSHOT: Persistence = ("--snapshot", "snapshot");
+pub(super) const MEMORY_FILE: Persistence = ("--memory-file", "memory");
 
 fn start(directory: &Path, (name, ip): (&str, &str), (option, extension): Persistence) -> Server {
     let files = format!("{}/{name}", path_text(directory));
@@ -82,6 +82,7 @@ fn replicating_nodes_continue_with_their_items_node_list_and_dirty_set() {
     let _reservation = reserve_addresses();
     continue_from("replication-0.5.0.tar.gz", SNAPSHOT);
     continue_from("replication-0.6.0.tar.gz", MEMORY_FILE);
+    continue_from("replication-0.7.0.tar.gz", MEMORY_FILE);
 }
 
 fn continue_from(archive: &str, persistence: Persistence) {

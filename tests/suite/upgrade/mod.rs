@@ -236,7 +236,7 @@ fn a_snapshot_keeps_all_items() {
     });
 }
 
-/// Releases cannot read the memory of this version.
+/// Releases before 0.7.0 cannot read the memory of this version.
 #[test]
 #[ignore = "make test-upgrade"]
 fn a_downgrade_falls_back_from_kept_memory_to_the_snapshot() {

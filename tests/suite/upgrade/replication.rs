@@ -159,7 +159,7 @@ fn a_rolling_upgrade_loses_no_session_and_undoes_no_logout() {
     if !release_has("--copies") {
         return;
     }
-    // Releases cannot read the memory file of this version, so the downgrade needs the snapshot.
+    // Releases before 0.7.0 cannot read the memory file of this version, so the downgrade needs the snapshot.
     for persistence in [&["snapshot"][..], &["memory-file", "snapshot"]] {
         let directory = tempfile::tempdir().expect("a directory");
         let mut cluster = Cluster::new(directory.path(), persistence);
@@ -174,7 +174,7 @@ fn a_rolling_upgrade_loses_no_session_and_undoes_no_logout() {
         }
         cluster.expect_on_all_nodes();
 
-        // The release discards the state of this version, and keeps the items.
+        // The release may discard the state of this version, but it keeps the items.
         for index in [0, 1] {
             cluster.stop(index);
             cluster.start(index, Some(release()));
