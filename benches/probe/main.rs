@@ -48,6 +48,10 @@ environment:
 /// Requests of the probe per second.
 const PROBE_RATE: f64 = 1000.0;
 
+/// Requests that the probe may have in flight. If it awaited each reply, it would fall further behind in every event
+/// loop iteration that takes over a millisecond, and report that backlog as a pause of the server.
+const PROBE_DEPTH: u32 = 1000;
+
 /// A wait longer than this is counted as a stall, in nanoseconds.
 const STALL_NS: u64 = 1_000_000;
 
@@ -165,6 +169,7 @@ fn probe(program: &Path, scenario: &Scenario, options: &Options) -> io::Result<H
     loadgen::fill(&spec, 0..1).map_err(io::Error::other)?;
     let spec = LoadSpec {
         connections: 1,
+        depth: PROBE_DEPTH,
         arrivals: Arrivals::Open {
             rate: PROBE_RATE,
             poisson: false,
