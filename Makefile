@@ -262,10 +262,10 @@ check-msrv: ## Check all targets with the oldest supported Rust; MSRV_TOOLCHAIN=
 
 check-instructions: ## Compare instructions per request with benches/instructions.txt (valgrind)
 	@command -v valgrind > /dev/null || { $(call install,valgrind); }
-	$(CARGO) bench --locked --bench instructions
+	$(CARGO) run --locked --release --example instructions
 
 check-hit-ratios: ## Compare hit ratios with benches/hit_ratio/recorded.txt
-	$(CARGO) bench --locked --bench hit_ratio -- --recorded
+	$(CARGO) run --locked --release --example recorded_hit_ratios -- $(ARGS)
 
 compare: deps $(VALUES)/.ready ## Compare speed and memory with memcached and Valkey; PEER=FILE and VALKEY=FILE select them
 	@command -v valgrind > /dev/null || { $(call install,valgrind); }

@@ -22,8 +22,9 @@ use std::process::ExitCode;
 
 use larder::process_facts::resident_size;
 
-mod caches;
 mod curve;
+mod daemon;
+mod in_process;
 #[path = "../load/mod.rs"]
 #[expect(dead_code, reason = "other benches use the rest")]
 mod load_tools;
@@ -38,8 +39,9 @@ mod trace_table;
 mod web_workload;
 mod workload;
 
-use caches::{Daemon, InProcess};
 use curve::Curve;
+use daemon::Daemon;
+use in_process::InProcess;
 use load_tools::report::{self, unknown, value};
 use load_tools::{is_quick, program};
 use mix_table::MixTable;
@@ -120,7 +122,7 @@ fn run(arguments: &[String]) -> io::Result<()> {
     let peer = has_peer.then_some(options.peer.as_path());
     report::introduce("hit-ratio", arguments, peer, options.quick)?;
     if options.recorded {
-        recorded::verdict(&recorded::compare(&options.only)?)
+        recorded::check(&options.only)
     } else if options.sizing {
         options.check_sizing()
     } else if options.simulate {
@@ -206,7 +208,7 @@ impl Options {
         Ok(options)
     }
 
-    /// Rejects options that `--recorded` would ignore, and a selection that would pass because it is empty.
+    /// Rejects options that `--recorded` would ignore.
     fn check_recorded(&self, arguments: &[String]) -> io::Result<()> {
         let allowed = ["--bench", "--recorded", "--only", &self.only];
         let mut words = arguments.iter();
@@ -214,9 +216,6 @@ impl Options {
             return Err(io::Error::other(format!(
                 "{word} cannot be used with --recorded"
             )));
-        }
-        if !recorded::has_row(&self.only) {
-            return Err(io::Error::other("no recorded row matches --only"));
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::{io, thread};
 
 use larder::client::loadgen::random::Random;
 
-use crate::caches::Daemon;
+use crate::daemon::Daemon;
 use crate::replay::Cache;
 
 /// Batches of requests per second of the server's clock.

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::path::Path;
 
-use crate::caches::Daemon;
+use crate::daemon::Daemon;
 use crate::mix_client::{MixClient, Tally};
 use crate::size_mixes::{Goal, Mix};
 

@@ -5,9 +5,9 @@
 
 use std::fmt::Write as _;
 use std::io::{self, Write};
-use std::{env, fs};
+use std::{env, fs, thread};
 
-use crate::caches::InProcess;
+use crate::in_process::InProcess;
 use crate::web_workload::WEB_LOADS;
 use crate::workload::{Load, RATE_DEFAULT, REQUESTS_DEFAULT};
 
@@ -19,10 +19,10 @@ const FILE: &str = concat!(
 /// How far a hit ratio may fall below its recorded value, in percentage points.
 const TOLERANCE: f64 = 1.0;
 
-const UPDATE: &str = "`UPDATE_GENERATED=1 make hit-ratio ARGS=--recorded`";
+const UPDATE: &str = "`UPDATE_GENERATED=1 make check-hit-ratios`";
 
 /// The name of a workload, and a function that measures its hit ratio.
-type Row = (String, Box<dyn Fn() -> io::Result<f64>>);
+type Row = (String, Box<dyn Fn() -> io::Result<f64> + Send>);
 
 fn rows() -> Vec<Row> {
     let mut rows: Vec<Row> = Vec::new();
@@ -44,7 +44,7 @@ fn rows() -> Vec<Row> {
 pub(crate) fn compare(only: &str) -> io::Result<Vec<String>> {
     let recorded = fs::read_to_string(FILE)?;
     let mut updated = format!(
-        "# Hit ratios in %. `make hit-ratio` fails if one falls by more than {TOLERANCE} percentage point.\n\
+        "# Hit ratios in %. `make check-hit-ratios` fails if one falls by more than {TOLERANCE} percentage point.\n\
          # {UPDATE} rewrites this file.\n"
     );
     let mut failed = Vec::new();
@@ -56,7 +56,9 @@ pub(crate) fn compare(only: &str) -> io::Result<Vec<String>> {
     for (name, run) in rows() {
         let mut percent = recorded_for(&recorded, &name);
         if name.contains(only) {
-            let now = run()? * 100.0;
+            // Compression keeps state per thread, which must not carry over from the previous row.
+            let outcome = thread::Builder::new().spawn(run)?.join();
+            let now = outcome.map_err(|_| io::Error::other("a workload panicked"))?? * 100.0;
             let (cells, has_failed) = judge(percent, now);
             writeln!(out, "| {name} | {cells} |")?;
             if has_failed {
@@ -76,9 +78,14 @@ pub(crate) fn compare(only: &str) -> io::Result<Vec<String>> {
     Ok(failed)
 }
 
-/// Whether the name of any row contains `only`.
-pub(crate) fn has_row(only: &str) -> bool {
-    rows().iter().any(|(name, _)| name.contains(only))
+/// Prints the rows whose name contains `only`. Fails if one of them does, or if there is none.
+pub(crate) fn check(only: &str) -> io::Result<()> {
+    if !rows().iter().any(|(name, _)| name.contains(only)) {
+        return Err(io::Error::other(format!(
+            "no recorded row matches `{only}`"
+        )));
+    }
+    verdict(&compare(only)?)
 }
 
 /// Fails unless the result of [`compare`] is empty.

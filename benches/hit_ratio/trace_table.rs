@@ -13,8 +13,9 @@ use std::thread;
 
 use larder::process_facts::resident_size;
 
-use crate::caches::{Daemon, InProcess};
 use crate::curve::Curve;
+use crate::daemon::Daemon;
+use crate::in_process::InProcess;
 use crate::replay::Outcome;
 use crate::trace::{Trace, anonymous_memory};
 

@@ -7,7 +7,7 @@ use std::io;
 
 use larder::client::loadgen::random::{Random, Zipf};
 
-use crate::caches::InProcess;
+use crate::in_process::InProcess;
 use crate::mix_values::{fragment, html_page, mixed, noise, page, row, session};
 use crate::replay::{BATCH_COUNT, Cache, Item};
 

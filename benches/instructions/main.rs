@@ -4,6 +4,7 @@
 //! valgrind's callgrind counts them, so the result does not depend on the load of the machine. As in
 //! `session.rs`, requests run in process against a session, here with a fixed hash seed. Each row runs 2
 //! times and then 6 times; a quarter of the difference is the cost of the row without one-time work.
+//! Those rows have free memory. The rows of `full_cache.rs` evict and compress.
 //!
 //! Compilers, library versions and processors change the numbers slightly. `UPDATE_GENERATED=1`
 //! rewrites the file.
@@ -13,12 +14,18 @@ use std::fmt::Write as _;
 use std::fs;
 use std::hint::black_box;
 use std::io::{self, Write};
-use std::path::Path;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{Child, Command, ExitCode, Stdio};
 
+#[path = "../conversation/mod.rs"]
 mod conversation;
+mod full_cache;
+#[path = "../hit_ratio/mix_values.rs"]
+#[expect(dead_code, reason = "other benches use the rest")]
+mod mix_values;
 
 use conversation::{Conversation, ROWS, Script, keys, rows_by_feature};
+use full_cache::{COUNTED_OPERATIONS, WORKLOADS};
+use tempfile::TempDir;
 
 const RECORDED_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/instructions.txt");
 
@@ -38,14 +45,12 @@ const REPEATS: [usize; 2] = [2, 6];
 /// Callgrind dumps per row: preparation, first runs, second runs.
 const DUMPS_PER_ROW: usize = 3;
 
+/// The name of the part that has all rows with free memory. Each full cache is a part of its own.
+const REQUESTS: &str = "requests";
+
 fn main() -> io::Result<ExitCode> {
-    let arguments: Vec<String> = env::args().skip(1).collect();
-    if arguments.iter().any(|argument| argument == "--perform") {
-        return perform().map(|()| ExitCode::SUCCESS);
-    }
-    // `cargo bench` passes `--bench`; a test run must be short.
-    if !arguments.iter().any(|argument| argument == "--bench") {
-        return Ok(ExitCode::SUCCESS);
+    if let Some(part) = env::args().nth(1) {
+        return perform(&part).map(|()| ExitCode::SUCCESS);
     }
     let counted = count()?;
     let exit_code = compare(&counted)?;
@@ -65,8 +70,17 @@ fn dump_here() {
     black_box(());
 }
 
-/// Runs all rows, under callgrind.
-fn perform() -> io::Result<()> {
+/// Runs one part, under callgrind.
+fn perform(part: &str) -> io::Result<()> {
+    match WORKLOADS.iter().find(|workload| workload.name == part) {
+        Some(workload) => workload.run(dump_here),
+        None if part == REQUESTS => perform_requests(),
+        None => Err(io::Error::other(format!("unexpected argument `{part}`"))),
+    }
+}
+
+/// Runs the rows with free memory.
+fn perform_requests() -> io::Result<()> {
     let keys = keys(ITEM_COUNT);
     for (feature, rows) in rows_by_feature() {
         let mut conversation = Conversation::start(&keys, feature)?;
@@ -87,45 +101,75 @@ fn perform() -> io::Result<()> {
     Ok(())
 }
 
-/// Runs this program under callgrind. Returns instructions per key for each row.
+fn names() -> impl Iterator<Item = &'static str> {
+    let full = WORKLOADS.iter().map(|workload| workload.name);
+    ROWS.iter().map(|row| row.name).chain(full)
+}
+
+/// Returns the instructions per key for each of the [`names`].
 fn count() -> io::Result<Vec<f64>> {
-    let folder = tempfile::tempdir()?;
-    let base = folder.path().join("dump");
-    let status = Command::new("valgrind")
-        .args([
-            "--tool=callgrind",
-            "--dump-before=instructions::dump_here",
-            "-q",
-        ])
-        .arg(format!("--callgrind-out-file={}", base.display()))
-        .arg(env::current_exe()?)
-        .arg("--perform")
-        // The environment is on the stack, so its size affects alignment.
-        .env_clear()
-        .stdout(Stdio::null())
-        .status()
-        .map_err(|error| io::Error::other(format!("valgrind: {error}")))?;
-    if !status.success() {
-        return Err(io::Error::other(format!("valgrind: {status}")));
-    }
+    let mut requests = Callgrind::start(REQUESTS)?;
+    let full = WORKLOADS.iter().map(|it| Callgrind::start(it.name));
+    let full: Vec<Callgrind> = full.collect::<io::Result<_>>()?;
     let mut counted = Vec::new();
     for (index, row) in ROWS.iter().enumerate() {
-        let total = |part: usize| dump_total(&base, index * DUMPS_PER_ROW + part + 1);
-        let (few, many) = (total(1)?, total(2)?);
+        let few = requests.total(index * DUMPS_PER_ROW + 1)?;
+        let many = requests.total(index * DUMPS_PER_ROW + 2)?;
         let keys = Script::write(row, &keys(ITEM_COUNT), KEY_COUNT).key_count;
         let repeats = REPEATS[1] - REPEATS[0];
         counted.push(many.saturating_sub(few) as f64 / (keys * repeats) as f64);
     }
+    for mut run in full {
+        counted.push(run.total(1)? as f64 / COUNTED_OPERATIONS as f64);
+    }
     Ok(counted)
 }
 
-/// Total instructions of a callgrind dump.
-fn dump_total(base: &Path, number: usize) -> io::Result<u64> {
-    let path = format!("{}.{number}", base.display());
-    let dump = fs::read_to_string(&path)?;
-    let total = dump.lines().find_map(|line| line.strip_prefix("summary: "));
-    let total = total.and_then(|total| total.trim().parse().ok());
-    total.ok_or_else(|| io::Error::other(format!("{path} has no summary")))
+/// A part of this program that runs under callgrind.
+struct Callgrind {
+    child: Child,
+    directory: TempDir,
+}
+
+impl Callgrind {
+    fn start(part: &str) -> io::Result<Self> {
+        let directory = tempfile::tempdir()?;
+        let child = Command::new("valgrind")
+            .args([
+                "--tool=callgrind",
+                "--dump-before=instructions::dump_here",
+                "--callgrind-out-file=dump",
+                "-q",
+            ])
+            .arg(env::current_exe()?)
+            .arg(part)
+            .current_dir(&directory)
+            // The environment is on the stack, so its size affects alignment.
+            .env_clear()
+            // callgrind counts each byte of a `rep` instruction, which would make large copies outweigh all else.
+            .env(
+                "GLIBC_TUNABLES",
+                "glibc.cpu.x86_rep_movsb_threshold=0x1000000:glibc.cpu.x86_rep_stosb_threshold=0x1000000",
+            )
+            .stdout(Stdio::null())
+            .spawn()
+            .map_err(|error| io::Error::other(format!("valgrind: {error}")))?;
+        Ok(Self { child, directory })
+    }
+
+    /// Waits for the run to end. Returns the instructions that it executed after `calls` calls of [`dump_here`], up to
+    /// the next one.
+    fn total(&mut self, calls: usize) -> io::Result<u64> {
+        let status = self.child.wait()?;
+        if !status.success() {
+            return Err(io::Error::other(format!("valgrind: {status}")));
+        }
+        let name = format!("dump.{}", calls + 1);
+        let dump = fs::read_to_string(self.directory.path().join(&name))?;
+        let total = dump.lines().find_map(|line| line.strip_prefix("summary: "));
+        let total = total.and_then(|total| total.trim().parse().ok());
+        total.ok_or_else(|| io::Error::other(format!("{name} has no summary")))
+    }
 }
 
 fn render(counted: &[f64]) -> String {
@@ -133,8 +177,8 @@ fn render(counted: &[f64]) -> String {
         "# Instructions per key. `make check-instructions` fails if one increases by more than 1 %.\n\
         # UPDATE_GENERATED=1 rewrites this file.\n",
     );
-    for (row, count) in ROWS.iter().zip(counted) {
-        let _ = writeln!(out, "{count:8.1}  {}", row.name);
+    for (name, count) in names().zip(counted) {
+        let _ = writeln!(out, "{count:8.1}  {name}");
     }
     out
 }
@@ -153,8 +197,7 @@ fn compare(counted: &[f64]) -> io::Result<ExitCode> {
     let (mut worse, mut better) = (0, 0);
     writeln!(out, "| instructions per key | recorded | now | change |")?;
     writeln!(out, "|---|---|---|---|")?;
-    for (row, &now) in ROWS.iter().zip(counted) {
-        let name = row.name;
+    for (name, &now) in names().zip(counted) {
         let Some(before) = recorded_for(&recorded, name) else {
             worse += 1;
             writeln!(out, "| {name} | - | {now:.1} | not recorded |")?;
