@@ -9,7 +9,7 @@ const VARYING: &[&str] = &[
     "* | time", "*.time", "*uptime*", "* | memcached_time_seconds", "* | .expires", "* | .last_access",
     "* | .round_trip_us", "* | larder_command_duration_seconds*", "* | larder_stalled_seconds_total*",
     // The process, its port, and its use of the host.
-    "* | pid", "*.pid", "* | node:0:port", "* | config_bytes",
+    "* | pid", "*.pid", "* | node:0:port", "* | config_bytes", "* | larder_cluster_config_checksum",
     "*rusage_*", "* | memcached_process_*", "* | larder_worker_cpu_seconds_total*",
     // The progress of background threads: LRU maintenance, the crawler, and the load of a node.
     "*juggles", "*moves_*", "*number_hot", "*number_warm", "*number_cold", "*hits_to_*", "* | memcached_slab_lru_hits*",
