@@ -164,7 +164,9 @@ fn finds(defect: Defect) {
         has_replication: matches!(defect, Defect::Without(_) | Defect::NoStandIns),
         defect: Some(defect),
     };
-    let is_found = (1..2000).any(|seed| setup.simulate(&choices(seed)).is_err());
+    // The seed that has exposed the rarest defect comes first, which only saves time.
+    let mut seeds = std::iter::once(367).chain(1..2000);
+    let is_found = seeds.any(|seed| setup.simulate(&choices(seed)).is_err());
     assert!(is_found, "{defect:?}");
 }
 

@@ -13,8 +13,11 @@ use super::network::Fate;
 use super::node::{Omission, Origin};
 use super::routine::Routine;
 
-/// The search ends at the first violation, which normally comes much earlier.
-const SEED_COUNT: u64 = 2000;
+/// The seeds in which to search for a violation. Most omissions show within the first few. Those that have exposed the
+/// rare ones come first, which only saves time.
+fn seeds() -> impl Iterator<Item = u64> {
+    [378, 478].into_iter().chain(0..2000)
+}
 
 /// The history must pass with all safeguards, and fail without the given one.
 #[track_caller]
@@ -52,7 +55,7 @@ fn overlapping_faults_expose_omitted_safeguards() {
         Omission::Engine(Safeguard::Conflict),
     ] {
         let fails = |seed| Chaos::new(seed, Some(omitted)).run().is_err();
-        assert!((0..SEED_COUNT).any(fails), "{omitted:?}");
+        assert!(seeds().any(fails), "{omitted:?}");
     }
 }
 
@@ -67,7 +70,7 @@ fn routine_operations_expose_omitted_safeguards() {
     ] {
         let omitted = Some(Omission::Engine(safeguard));
         let fails = |seed| Routine::new(seed, omitted).run().is_err();
-        assert!((0..SEED_COUNT).any(fails), "{omitted:?}");
+        assert!(seeds().any(fails), "{omitted:?}");
     }
 }
 
