@@ -48,8 +48,8 @@ fn run_examples(server: &Server) -> Vec<(String, Option<i32>, String)> {
             // Runs until it is stopped, see `cluster_dev_runs_until_it_is_stopped`.
             continue;
         }
-        larder_ok(&address, &["set", "greeting", "hello"]);
-        larder_ok(&address, &["set", "visits", "7"]);
+        let sets = "set greeting 0 0 5\r\nhello\r\nset visits 0 0 1\r\n7\r\n";
+        server.connect().ask(sets, "STORED\r\n".repeat(2));
         let output = Command::new("/bin/sh")
             .args(["-c", &example])
             .current_dir(folder.path())
@@ -61,6 +61,9 @@ fn run_examples(server: &Server) -> Vec<(String, Option<i32>, String)> {
         if !output.status.success() {
             let errors = String::from_utf8_lossy(&output.stderr).into_owned();
             failed.push((example, output.status.code(), errors));
+        } else if example.starts_with("larder bench") {
+            // Each later rebalance would migrate the thousands of items of the load test.
+            server.connect().ask("flush_all\r\n", "OK\r\n");
         }
     }
     failed

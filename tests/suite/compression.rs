@@ -40,12 +40,12 @@ fn store(client: &mut Client) {
 }
 
 fn check(client: &mut Client) {
-    for number in 0..PAGE_COUNT {
+    client.ask_all((0..PAGE_COUNT).map(|number| {
         let page = page(number);
         let size = page.len();
         let reply = format!("VALUE page:{number} 0 {size}\r\n{page}\r\nEND\r\n");
-        client.ask(format!("get page:{number}\r\n"), reply);
-    }
+        (format!("get page:{number}\r\n"), reply)
+    }));
 }
 
 fn compressed(client: &mut Client) -> u64 {

@@ -251,12 +251,12 @@ fn restarts_drop_no_values_while_memory_is_free() {
             client.ask(request, "STORED\r\n");
         }
         client.await_stat("extstore_objects_used", |count| count == COUNT);
-        for number in 0..COUNT {
+        client.ask_all((0..COUNT).map(|number| {
             let changed = (0..=round).rev().find(|round| (number + round) % 3 == 0);
             let value = value(number, changed.unwrap_or(0));
             let reply = format!("VALUE {number} 0 2000\r\n{value}\r\nEND\r\n");
-            client.ask(format!("get {number}\r\n"), reply);
-        }
+            (format!("get {number}\r\n"), reply)
+        }));
         assert_eq!(client.stat("extstore_page_evictions"), 0, "{round}");
         server.signal(Signal::TERM);
         assert!(server.await_exit().success(), "{}", server.log());
@@ -476,15 +476,15 @@ fn without_evictions_no_value_on_flash_is_dropped() {
     for setting in ["-M", "--lru-policy=noeviction"] {
         let server = Server::start(&[setting, "-m", "32", "-o", flags]);
         let mut client = server.connect();
-        for number in 0..6_000 {
+        client.ask_all((0..6_000).map(|number| {
             let request = format!("set {number} 0 0 3000\r\n{value}\r\n");
-            client.ask(request, "STORED\r\n");
-        }
+            (request, "STORED\r\n".to_owned())
+        }));
         client.await_stat("extstore_pages_free", |count| count <= 1);
-        for number in 0..6_000 {
+        client.ask_all((0..6_000).map(|number| {
             let reply = format!("VALUE {number} 0 3000\r\n{value}\r\nEND\r\n");
-            client.ask(format!("get {number}\r\n"), reply);
-        }
+            (format!("get {number}\r\n"), reply)
+        }));
     }
 }
 
@@ -517,10 +517,10 @@ fn without_evictions_no_set_fails_while_the_file_has_space() {
             }
         });
         let mut client = server.connect();
-        for number in 0..count {
+        client.ask_all((0..count).map(|number| {
             let reply = format!("VALUE {number} 0 {size}\r\n{}\r\nEND\r\n", value(number));
-            client.ask(format!("get {number}\r\n"), reply);
-        }
+            (format!("get {number}\r\n"), reply)
+        }));
         assert_eq!(client.stat("evictions"), 0);
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use larder::cluster::placement::Client as Rules;
 use rustix::process::Signal;
 
-use super::rebalance::{RunningChange, cluster, name, node, owner};
+use super::rebalance::{RunningChange, cluster, count, name, node, owner};
 use super::sampling::{lacks_requests, sampled_fails, sampled_json, sampled_ok};
 use crate::support::cli::{larder, larder_json, larder_ok};
 use crate::support::process::wait_until;
@@ -27,21 +27,30 @@ fn php_server(servers: &[Server], number: usize) -> &Server {
     owner(Rules::Libmemcached, &servers, &format!("key:{number}"))
 }
 
+/// The keys that PHP looks for on one of the servers.
+fn keys_on(servers: &[Server], server: &Server) -> Vec<String> {
+    (0..KEY_COUNT)
+        .filter(|number| php_server(servers, *number).address() == server.address())
+        .map(|number| format!("{PREFIX}key:{number}"))
+        .collect()
+}
+
 fn fill(servers: &[Server]) {
-    for number in 0..KEY_COUNT {
-        let mut client = php_server(servers, number).connect();
-        let set = format!("set {PREFIX}key:{number} 0 0 1\r\nv\r\n");
-        client.ask(set, "STORED\r\n");
+    for server in servers {
+        let set = |key| format!("set {key} 0 0 1\r\nv\r\n");
+        let sets: Vec<_> = keys_on(servers, server).into_iter().map(set).collect();
+        server
+            .connect()
+            .ask(sets.concat(), "STORED\r\n".repeat(sets.len()));
     }
 }
 
 /// The number of items that PHP finds.
 fn found(servers: &[Server]) -> usize {
-    let is_found = |number: &usize| {
-        let mut client = php_server(servers, *number).connect();
-        client.command(&format!("mg {PREFIX}key:{number}")) == "HD"
-    };
-    (0..KEY_COUNT).filter(is_found).count()
+    servers
+        .iter()
+        .map(|server| count(server, &keys_on(servers, server)))
+        .sum()
 }
 
 /// Reads all items with one multi-get per server, so that a single round is a sufficient sample.
@@ -50,10 +59,7 @@ struct PhpReader(Vec<(Client, String)>);
 impl PhpReader {
     fn new(servers: &[Server]) -> Self {
         let multi_get = |server: &Server| {
-            let keys: Vec<_> = (0..KEY_COUNT)
-                .filter(|number| php_server(servers, *number).address() == server.address())
-                .map(|number| format!("{PREFIX}key:{number}"))
-                .collect();
+            let keys = keys_on(servers, server);
             (server.connect(), format!("get {}", keys.join(" ")))
         };
         Self(servers.iter().map(multi_get).collect())

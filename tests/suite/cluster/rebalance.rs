@@ -1,5 +1,6 @@
 //! `larder cluster join`, `leave` and `replace` under reads and writes.
 
+use std::cell::RefCell;
 use std::process::{Child, ChildStderr, Output, Stdio};
 use std::time::{Duration, Instant};
 
@@ -54,15 +55,30 @@ pub(super) fn cluster(count: usize) -> Vec<Server> {
 
 /// The server on which clients look for a key.
 pub(super) fn owner<'s>(rules: Rules, servers: &[&'s Server], key: &str) -> &'s Server {
+    thread_local! {
+    /// Tests look up thousands of keys, and building a ring takes far longer than a lookup.
+    static PLACEMENTS: RefCell<Vec<(Rules, NodeList, Placement)>> = const { RefCell::new(Vec::new()) };
+    }
     let nodes: Vec<Node> = servers
         .iter()
         .map(|it| node(it).parse().expect("a node"))
         .collect();
     // Sorted as clients get them.
     let list = NodeList::new(1, nodes).expect("a list");
-    let owner = Placement::new(rules, list.nodes(), &[])
-        .owner(key.as_bytes())
-        .expect("a node");
+    let owner = PLACEMENTS.with_borrow_mut(|known| {
+        let found = known
+            .iter()
+            .position(|it| it.0 == rules && it.1.nodes() == list.nodes());
+        let index = found.unwrap_or_else(|| {
+            known.push((
+                rules,
+                list.clone(),
+                Placement::new(rules, list.nodes(), &[]),
+            ));
+            known.len() - 1
+        });
+        known[index].2.owner(key.as_bytes()).expect("a node")
+    });
     let port = list.nodes()[owner].port();
     servers
         .iter()
@@ -348,8 +364,13 @@ pub(super) fn fill_with(
 /// The number of keys that a server has.
 pub(super) fn count(server: &Server, keys: &[String]) -> usize {
     let mut client = server.connect();
-    let is_there = |key: &&String| client.command(&format!("mg {key}")) == "HD";
-    keys.iter().filter(is_there).count()
+    let mut found = 0;
+    for batch in keys.chunks(100) {
+        let requests: Vec<_> = batch.iter().map(|key| format!("mg {key}\r\n")).collect();
+        client.send(requests.concat());
+        found += batch.iter().filter(|_| client.line() == "HD").count();
+    }
+    found
 }
 
 #[test]

@@ -240,9 +240,10 @@ fn with_a_nodes_file_the_command_waits_for_the_new_list() {
     };
     change(&["join", &node(&servers[1])], 2, 2);
     let both = [&servers[0], &servers[1]];
-    for key in &keys {
-        let owner = owner(Rules::Ketama, &both, key);
-        assert_eq!(count(owner, std::slice::from_ref(key)), 1);
+    for server in both {
+        let mut own = keys.clone();
+        own.retain(|key| owner(Rules::Ketama, &both, key).address() == server.address());
+        assert_eq!(count(server, &own), own.len());
     }
     // The node that leaves is asked.
     change(&["leave", &name(&servers[0])], 1, 3);

@@ -131,6 +131,20 @@ impl Client {
         self.expect(answer);
     }
 
+    /// Like [`Self::ask`] for many requests, in short pipelines that save most round trips. Either the requests or the
+    /// replies must be small, so that the socket buffers cannot fill up in both directions.
+    #[track_caller]
+    pub(crate) fn ask_all(&mut self, exchanges: impl Iterator<Item = (String, String)>) {
+        let mut exchanges = exchanges.peekable();
+        while exchanges.peek().is_some() {
+            let (requests, replies): (String, Vec<String>) = exchanges.by_ref().take(50).unzip();
+            self.send(requests);
+            for reply in replies {
+                self.expect(reply);
+            }
+        }
+    }
+
     /// The next line without its line end. At the end of the connection it may be incomplete.
     pub(crate) fn line(&mut self) -> String {
         let line = self.take_line();

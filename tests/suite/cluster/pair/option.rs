@@ -136,8 +136,9 @@ fn a_stopping_primary_stays_ready_while_it_waits_for_the_standby() {
 fn a_primary_whose_listeners_stay_open_serves_until_haproxy_has_failed_over() {
     let supervisor = Supervisor::new();
     let mut pair = Pair::prepare(&["--keep-listeners"]);
-    pair.start_service(Role::Primary, &supervisor);
+    // Without its standby, the primary would become ready only after a long timeout.
     pair.start_node(Role::Standby, &[]);
+    pair.start_service(Role::Primary, &supervisor);
     pair.await_current();
     let begun = Instant::now();
     let unchecked_s = || pair.stat(Role::Primary, "member:primary:unchecked_s");
