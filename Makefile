@@ -60,9 +60,11 @@ PREVIOUS = target/releases/$(LAST_VERSION)
 PREVIOUS_PACKAGES = $(PREVIOUS)/target/package-test
 RELEASED_API = target/api/$(LAST_COMMIT).json
 # Writes the public items of the package in directory $(1) to file $(2). Cargo would not run rustdoc while its HTML looks fresh.
-describe_api = rm -rf target/doc/larder && mkdir -p target/api && \
+# A release gets today's profiles, so that it shares the checked dependencies.
+describe_api = rm -rf target/doc/larder && mkdir -p target/api && sed -n '/^\[profile/,$$p' Cargo.toml > target/api/profiles.toml && \
 	RUSTDOC='$(CURDIR)/scripts/rustdoc-json.sh' $(CARGO) rustdoc --quiet --locked --lib --manifest-path $(1)/Cargo.toml --target-dir target \
-	-- -Z unstable-options --output-format json --document-hidden-items --cap-lints allow && mv target/doc/larder.json $(2)
+	--config target/api/profiles.toml -- -Z unstable-options --output-format json --document-hidden-items --cap-lints allow && \
+	mv target/doc/larder.json $(2)
 # Virtual machine of `make package-test`: release of Debian, and disk. Raise the number when the disk's packages change.
 DEBIAN ?= bookworm
 DEBIAN_DISK = target/$(DEBIAN)-2.ext4
