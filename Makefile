@@ -150,8 +150,8 @@ ifneq ($(WITH_TESTS),no)
 endif
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps --document-private-items
 
-# A linter is installed only if there is a script in its language. Newer versions of oxlint do not run on the Node.js of Debian 12.
-check-scripts: $(if $(PYTHON_SCRIPTS),$(PYTHON_LINTERS)/.ready) ## Lint shell, Python and JavaScript files, except those in tests/unlinted-scripts.txt
+# Newer versions of oxlint do not run on the Node.js of Debian 12.
+check-scripts: $(PYTHON_LINTERS)/.ready ## Lint shell, Python and JavaScript files, except those in tests/unlinted-scripts.txt
 	@command -v shellcheck > /dev/null || { $(call install,shellcheck); }
 	@command -v npx > /dev/null || { $(call install,npm); }
 	$(if $(SHELL_SCRIPTS),shellcheck $(SHELL_SCRIPTS))
