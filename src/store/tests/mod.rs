@@ -1,10 +1,12 @@
 //! Tests of the store as a whole.
 //!
 //! This file has scenarios that the model test does not cover, and helpers that other store tests share. `random.rs`
-//! runs the model test (`store/testing/model.rs`) with random operations.
+//! runs the model test (`store/testing/model.rs`) with random operations. `promises.rs` checks a full cache under every
+//! eviction policy.
 
 #[path = "../../../tests/suite/support/large_pages.rs"]
 mod large_pages;
+mod promises;
 mod random;
 
 use std::sync::LazyLock;
