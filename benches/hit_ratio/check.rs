@@ -5,10 +5,13 @@
 use std::env;
 use std::process::ExitCode;
 
+mod applications;
 mod in_process;
+mod mix_client;
 mod mix_values;
 mod recorded;
 mod replay;
+mod size_mixes;
 mod web_workload;
 mod workload;
 

@@ -3,10 +3,13 @@
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
+use std::thread;
+use std::time::Duration;
 
 use larder::protocol::client::{ClientDialect, ClientReply};
 
 use crate::load_tools::server::{Server, UNCOMPRESSED};
+use crate::mix_client::MixCache;
 use crate::replay::{Cache, Item};
 
 /// Enables `debugtime` in larderd.
@@ -14,6 +17,9 @@ const DEBUG_COMMANDS: (&str, &str) = ("LARDER_DEBUG_COMMANDS", "1");
 
 /// Requests per batch of a trace. Round trips take most of the time with smaller batches.
 const TRACE_BATCH_COUNT: usize = 256;
+
+/// Real time after each step of a size mix, in which the background threads of the server can work.
+const STEP_PAUSE: Duration = Duration::from_millis(3);
 
 /// A server under test. Unless it runs in real time, its clock is stopped, and moved by `debugtime`.
 pub(crate) struct Daemon {
@@ -71,42 +77,6 @@ impl Daemon {
 
     pub(crate) fn stat(&self, name: &str) -> io::Result<u64> {
         self.server.stat(name)
-    }
-
-    /// Reads keys without transferring their values, and returns whether each was a hit.
-    pub(crate) fn probe(&mut self, keys: impl Iterator<Item = String>) -> io::Result<Vec<bool>> {
-        let mut count = 0;
-        for key in keys {
-            write!(self.out, "mg {key}\r\n")?;
-            count += 1;
-        }
-        let mut hits = Vec::with_capacity(count);
-        self.exchange(count, |answer| {
-            match answer {
-                // `HD`, as after a meta set.
-                ClientReply::Stored => hits.push(true),
-                ClientReply::Miss => hits.push(false),
-                _ => return Err(io::Error::other("a get was refused")),
-            }
-            Ok(true)
-        })?;
-        Ok(hits)
-    }
-
-    /// Stores pairs of key and value.
-    pub(crate) fn store<'v>(
-        &mut self,
-        items: impl Iterator<Item = (String, &'v [u8])>,
-        ttl_s: u32,
-    ) -> io::Result<()> {
-        let mut count = 0;
-        for (key, value) in items {
-            ClientDialect::Text.set_begin(&mut self.out, key.as_bytes(), ttl_s, value.len());
-            self.out.extend_from_slice(value);
-            ClientDialect::Text.set_end(&mut self.out);
-            count += 1;
-        }
-        self.send_sets(count)
     }
 
     /// Sends the sets in `out`, and checks their replies.
@@ -268,5 +238,43 @@ impl Cache for Daemon {
 
     fn batch_count(&self) -> usize {
         TRACE_BATCH_COUNT
+    }
+}
+
+impl MixCache for Daemon {
+    fn probe(&mut self, keys: Vec<String>) -> io::Result<Vec<bool>> {
+        let count = keys.len();
+        for key in keys {
+            write!(self.out, "mg {key}\r\n")?;
+        }
+        let mut hits = Vec::with_capacity(count);
+        self.exchange(count, |answer| {
+            match answer {
+                // `HD`, as after a meta set.
+                ClientReply::Stored => hits.push(true),
+                ClientReply::Miss => hits.push(false),
+                _ => return Err(io::Error::other("a get was refused")),
+            }
+            Ok(true)
+        })?;
+        Ok(hits)
+    }
+
+    fn store_all(&mut self, items: Vec<(String, &[u8])>, ttl_s: u32) -> io::Result<()> {
+        let count = items.len();
+        for (key, value) in items {
+            ClientDialect::Text.set_begin(&mut self.out, key.as_bytes(), ttl_s, value.len());
+            self.out.extend_from_slice(value);
+            ClientDialect::Text.set_end(&mut self.out);
+        }
+        self.send_sets(count)
+    }
+
+    fn evictions(&self) -> io::Result<u64> {
+        self.stat("evictions")
+    }
+
+    fn run_background_work(&mut self) {
+        thread::sleep(STEP_PAUSE);
     }
 }

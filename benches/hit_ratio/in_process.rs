@@ -6,6 +6,7 @@ use larder::config::parse::{StartAction, parse};
 use larder::store::{Fetch, Fetched, Put, Store};
 use larder::time::{Expiry, FIRST_UPTIME_S, Now};
 
+use crate::mix_client::MixCache;
 use crate::replay::{Cache, Item};
 
 pub(crate) struct InProcess {
@@ -58,6 +59,14 @@ impl InProcess {
         sizes.map(|size| (size.percent, size.hit_ratio)).collect()
     }
 
+    fn is_hit(&self, key: &[u8]) -> bool {
+        let key = self.store.key(key);
+        self.store
+            .fetch(&key, self.now, &Fetch::default(), |fetched| {
+                matches!(fetched, Fetched::Hit(_))
+            })
+    }
+
     pub(crate) fn store(&self, key: &[u8], value: &[u8], ttl_s: u32) {
         let put = Put {
             expiry: Expiry::from_wire(i64::from(ttl_s), self.now),
@@ -90,11 +99,7 @@ impl Cache for InProcess {
         for item in items {
             self.key.clear();
             item.write_key(&mut self.key);
-            let key = self.store.key(&self.key);
-            let fetch = Fetch::default();
-            let hit = self.store.fetch(&key, self.now, &fetch, |fetched| {
-                matches!(fetched, Fetched::Hit(_))
-            });
+            let hit = self.is_hit(&self.key);
             self.gets += 1;
             self.hits += u64::from(hit);
             if !hit {
@@ -128,5 +133,26 @@ impl Cache for InProcess {
         self.store.reset_stats();
         (self.gets, self.hits) = (0, 0);
         Ok(())
+    }
+}
+
+impl MixCache for InProcess {
+    fn probe(&mut self, keys: Vec<String>) -> io::Result<Vec<bool>> {
+        Ok(keys.iter().map(|key| self.is_hit(key.as_bytes())).collect())
+    }
+
+    fn store_all(&mut self, items: Vec<(String, &[u8])>, ttl_s: u32) -> io::Result<()> {
+        for (key, value) in items {
+            self.store(key.as_bytes(), value, ttl_s);
+        }
+        Ok(())
+    }
+
+    fn evictions(&self) -> io::Result<u64> {
+        Ok(self.store.totals().evicted)
+    }
+
+    fn run_background_work(&mut self) {
+        self.maintenance(20);
     }
 }

@@ -22,6 +22,7 @@ use std::process::ExitCode;
 
 use larder::process_facts::resident_size;
 
+mod applications;
 mod curve;
 mod daemon;
 mod in_process;

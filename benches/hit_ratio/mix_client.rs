@@ -1,25 +1,34 @@
 //! The client of the size mixes: sends batches of numbered keys, moves the server's clock, and counts misses.
 
 use std::collections::HashSet;
-use std::time::Duration;
-use std::{io, thread};
+use std::io;
 
 use larder::client::loadgen::random::Random;
 
-use crate::daemon::Daemon;
 use crate::replay::Cache;
 
 /// Batches of requests per second of the server's clock.
 pub(crate) const STEPS_PER_S: usize = 4;
-
-/// Real time after each step, in which the background threads of the server can work.
-const STEP_PAUSE: Duration = Duration::from_millis(3);
 
 /// Requests per write. Their replies must fit into the socket buffers.
 const PIPELINE_DEPTH: usize = 2000;
 
 /// Longer than any mix, so that every miss of a stored key is an eviction.
 const TTL_S: u32 = 7200;
+
+/// What the size mixes need of a cache.
+pub(crate) trait MixCache: Cache {
+    /// Reads keys without transferring their values, and returns whether each was a hit.
+    fn probe(&mut self, keys: Vec<String>) -> io::Result<Vec<bool>>;
+
+    /// Stores pairs of key and value.
+    fn store_all(&mut self, items: Vec<(String, &[u8])>, ttl_s: u32) -> io::Result<()>;
+
+    fn evictions(&self) -> io::Result<u64>;
+
+    /// Gives background work the time that it would have during one step.
+    fn run_background_work(&mut self);
+}
 
 /// Gives the value for the number of a key.
 pub(crate) trait Values: Fn(usize) -> &'static [u8] + Copy {}
@@ -43,7 +52,7 @@ pub(crate) enum Count {
 }
 
 pub(crate) struct MixClient {
-    daemon: Daemon,
+    cache: Box<dyn MixCache>,
     pub(crate) random: Random,
     pub(crate) views: Tally,
     pub(crate) others: Tally,
@@ -51,9 +60,9 @@ pub(crate) struct MixClient {
 }
 
 impl MixClient {
-    pub(crate) fn new(daemon: Daemon, seed: u64) -> Self {
+    pub(crate) fn new(cache: Box<dyn MixCache>, seed: u64) -> Self {
         Self {
-            daemon,
+            cache,
             random: Random::new(seed),
             views: Tally::default(),
             others: Tally::default(),
@@ -63,16 +72,26 @@ impl MixClient {
 
     /// Ends a step, and moves the clock after the last step of a second.
     pub(crate) fn end_step(&mut self) -> io::Result<()> {
-        thread::sleep(STEP_PAUSE);
+        self.cache.run_background_work();
         self.steps += 1;
         if self.steps.is_multiple_of(STEPS_PER_S) {
-            self.daemon.tick()?;
+            self.cache.tick()?;
         }
         Ok(())
     }
 
+    /// The number of steps that have ended.
+    pub(crate) fn steps(&self) -> usize {
+        self.steps
+    }
+
+    pub(crate) fn reset_counts(&mut self) {
+        self.views = Tally::default();
+        self.others = Tally::default();
+    }
+
     pub(crate) fn has_evicted(&self) -> io::Result<bool> {
-        Ok(self.daemon.stat("evictions")? > 0)
+        Ok(self.cache.evictions()? > 0)
     }
 
     /// The keys of one step at `rate` requests per second. `key` maps a uniform fraction to the number of a key.
@@ -86,6 +105,13 @@ impl MixClient {
         keys.collect()
     }
 
+    /// Like [`Self::draw`], for keys with a Zipf popularity whose exponent is below 1.
+    pub(crate) fn draw_zipf(&mut self, rate: usize, key_count: f64, exponent: f64) -> Vec<usize> {
+        let power = 1.0 - exponent;
+        let range = key_count.powf(power) - 1.0;
+        self.draw(rate, |x| (1.0 + x * range).powf(power.recip()))
+    }
+
     pub(crate) fn store(
         &mut self,
         prefix: &str,
@@ -95,7 +121,7 @@ impl MixClient {
         let numbers: Vec<usize> = numbers.into_iter().collect();
         for batch in numbers.chunks(PIPELINE_DEPTH) {
             let items = batch.iter().map(|n| (format!("{prefix}:{n}"), values(*n)));
-            self.daemon.store(items, TTL_S)?;
+            self.cache.store_all(items.collect(), TTL_S)?;
         }
         Ok(())
     }
@@ -110,7 +136,7 @@ impl MixClient {
         let mut missed = Vec::new();
         for batch in numbers.chunks(PIPELINE_DEPTH) {
             let keys = batch.iter().map(|n| format!("{prefix}:{n}"));
-            let replies = batch.iter().zip(self.daemon.probe(keys)?);
+            let replies = batch.iter().zip(self.cache.probe(keys.collect())?);
             missed.extend(replies.filter(|(_, is_hit)| !is_hit).map(|(n, _)| *n));
         }
         let tally = match count {

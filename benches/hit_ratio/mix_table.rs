@@ -68,7 +68,8 @@ impl MixTable<'_> {
     fn run(&self, program: &Path, flags: &str, mix: &Mix) -> io::Result<(Tally, Tally)> {
         let all = mix.flags.split_whitespace();
         let all: Vec<&str> = all.chain(flags.split_whitespace()).collect();
-        let mut client = MixClient::new(Daemon::start_compressing(program, &all)?, self.seed);
+        let daemon = Daemon::start_compressing(program, &all)?;
+        let mut client = MixClient::new(Box::new(daemon), self.seed);
         (mix.run)(&mut client)?;
         Ok((client.views, client.others))
     }

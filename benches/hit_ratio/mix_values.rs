@@ -73,6 +73,11 @@ pub(crate) fn session(number: usize, mean_size: usize) -> &'static [u8] {
     noise(number, mean_size * (5 + number % 11) / 10)
 }
 
+/// Random bytes whose sizes have a log-normal distribution.
+pub(crate) fn noise_around(number: usize, median_size: f64, sigma: f64) -> &'static [u8] {
+    noise(number, lognormal_size(number, median_size.ln(), sigma))
+}
+
 /// Random bytes, at most 600 KB.
 pub(crate) fn noise(number: usize, size: usize) -> &'static [u8] {
     &NOISE[number * 7919 % 400_000..][..size]

@@ -8,6 +8,8 @@ use std::io::{self, Write};
 use std::{env, fs, thread};
 
 use crate::in_process::InProcess;
+use crate::mix_client::MixClient;
+use crate::size_mixes::{MIXES, SMALL_CACHE};
 use crate::web_workload::WEB_LOADS;
 use crate::workload::{Load, RATE_DEFAULT, REQUESTS_DEFAULT};
 
@@ -35,6 +37,15 @@ fn rows() -> Vec<Row> {
             Ok(outcome.hit_ratio)
         };
         rows.push((load.name(), Box::new(run)));
+    }
+    for mix in MIXES.iter().filter(|mix| mix.flags == SMALL_CACHE) {
+        let run = || {
+            let flags: Vec<&str> = mix.flags.split_whitespace().collect();
+            let mut client = MixClient::new(Box::new(InProcess::compressing(&flags)?), 1);
+            (mix.run)(&mut client)?;
+            Ok(1.0 - client.views.misses as f64 / client.views.requests as f64)
+        };
+        rows.push((format!("page views: {}", mix.name), Box::new(run)));
     }
     rows
 }

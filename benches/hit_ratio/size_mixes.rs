@@ -8,11 +8,15 @@ use std::io;
 
 use larder::client::loadgen::random::Random;
 
+use crate::applications;
 use crate::mix_client::{Count, MixClient, STEPS_PER_S, Values};
 use crate::mix_values::{mixed, noise, opaque_row, page, row, session};
 
 /// Length of the measured part of most mixes: 150 seconds.
 const STEP_COUNT: usize = 150 * STEPS_PER_S;
+
+/// The flags of the mixes that are quick enough for `recorded.rs`.
+pub(crate) const SMALL_CACHE: &str = "-m 64 -t 2";
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mix {
@@ -34,7 +38,7 @@ impl Mix {
     const fn new(name: &'static str, run: fn(&mut MixClient) -> io::Result<()>) -> Self {
         Self {
             name,
-            flags: "-m 64 -t 2",
+            flags: SMALL_CACHE,
             goal: Goal::MatchMemcached,
             run,
         }
@@ -62,13 +66,22 @@ pub(crate) const MIXES: &[Mix] = &[
     Mix::new("hot-values", |client| HOT_VALUES.run(client)),
     Mix::new("read-once", read_once),
     Mix::new("small", small_sessions),
+    Mix::new("idle", idle_sessions),
     Mix::new("shift", shift),
     Mix::new("zipf", zipf),
     Mix::new("scaled", |client| SCALED.run(client)).in_1024_mib(),
     // Each shard has only one or two sessions per slab class.
     Mix::new("sparse", |client| Sessions { users: 300, ..SCALED }.run(client)).in_1024_mib(),
-    Mix::new("after-unread", |client| after_unread(client, AfterLoss::SameKey)).without_goal(),
-    Mix::new("new-keys", |client| after_unread(client, AfterLoss::NewKey)).without_goal(),
+    Mix::new("after-unread", |client| after_unread(client, AfterLoss::SameKey)),
+    Mix::new("new-keys", |client| after_unread(client, AfterLoss::NewKey)),
+    Mix::new("forms", applications::forms),
+    Mix::new("short-visits", applications::short_visits),
+    Mix::new("unread-ids", applications::unread_ids),
+    Mix::new("carts", applications::carts),
+    Mix::new("login-codes", applications::login_codes),
+    Mix::new("crawler", applications::crawler),
+    Mix::new("feed", applications::feed),
+    Mix::new("deployment", applications::deployment),
 ];
 
 /// Sessions that are read at each page view, beside small rows.
@@ -233,6 +246,18 @@ fn small_sessions(client: &mut MixClient) -> io::Result<()> {
     Ok(())
 }
 
+/// A hundred sessions of 4 to 12 KB stay idle while larger pages turn the memory over five times. That is far beyond
+/// the retention rule, but memcached keeps them, because nothing else has their size.
+fn idle_sessions(client: &mut MixClient) -> io::Result<()> {
+    let users: Vec<usize> = (0..100).collect();
+    client.store("session", users.clone(), |n| session(n, 8000))?;
+    for step in 0..STEP_COUNT {
+        client.store("page", step * 10..(step + 1) * 10, |n| session(n, 55_000))?;
+        client.end_step()?;
+    }
+    client.read("session", &users, Count::Views).map(drop)
+}
+
 /// Memory must follow the demand: small rows, then only web pages for a minute, then only new rows.
 fn shift(client: &mut MixClient) -> io::Result<()> {
     fill(client, opaque_row, 1)?;
@@ -256,9 +281,8 @@ fn shift(client: &mut MixClient) -> io::Result<()> {
 
 /// A million keys with a Zipf exponent of 0.9, and values of all sizes.
 fn zipf(client: &mut MixClient) -> io::Result<()> {
-    let range = 1e6_f64.powf(0.1) - 1.0;
     for step in 0..STEP_COUNT {
-        let keys = client.draw(4000, |x| (1.0 + x * range).powi(10));
+        let keys = client.draw_zipf(4000, 1e6, 0.9);
         let count = if step < STEP_COUNT / 2 {
             Count::WarmUp
         } else {
