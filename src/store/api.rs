@@ -3,6 +3,8 @@
 use std::ops::Deref;
 
 use super::index::Slot;
+use super::index::scan::ScanCursor;
+pub use super::item::LruQueue;
 use crate::time::Expiry;
 
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
@@ -47,22 +49,6 @@ impl<'a> HashedKey<'a> {
             seen_at: self.seen_at,
         }
     }
-}
-
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum LruQueue {
-    Hot,
-    /// Items hit at least twice.
-    Warm,
-    /// Next to be evicted.
-    Cold,
-    /// Items that expire soon. Not evicted.
-    Temp,
-}
-
-impl LruQueue {
-    /// In the order of their discriminants.
-    pub const ALL: [Self; 4] = [Self::Hot, Self::Warm, Self::Cold, Self::Temp];
 }
 
 /// Side effects of a fetch.
@@ -394,9 +380,7 @@ pub struct ItemInfo<'a> {
 /// Position in a listing of all items. An item that does not change during the listing appears exactly once.
 #[derive(Clone, Debug, Default)]
 pub struct DumpCursor {
-    pub(super) shard: u32,
-    pub(super) bucket: u32,
-    pub(super) bits: u32,
+    pub(super) position: ScanCursor,
 }
 
 /// Defines a struct of counters. When two are merged, the fields of the first list are summed, and those of the second

@@ -10,7 +10,7 @@
 //!     Index       tags and handles in 64-byte lines          index/mod.rs
 //!     Queues      the LRU queues: HOT, WARM, COLD, TEMP      evict/lru.rs
 //!     Slabs       pages split into chunks                    memory/slab.rs, memory/classes.rs
-//!     item        layout of an item in a chunk               item.rs
+//!     item        layout of an item in a chunk               item/mod.rs
 //!   Pool          pages that belong to no shard              memory/page_pool.rs
 //!   Arena         the memory mapping                         memory/arena.rs
 //!   FlashPages    page table of the flash tier               flash/mod.rs
@@ -81,9 +81,9 @@ pub(crate) use compress::SharedDictionaries;
 pub(crate) use compress::background::ShardShare;
 pub use compress::state::SavedDictionary;
 pub use config::*;
+pub(crate) use index::scan::ScanCursor;
 pub use ops::get::{Fetched, Hit};
 pub use ops::scan::{BigKeyScan, ClassWalk, LargeItem, Largest, SizeWalk};
-pub(crate) use replicas::keys::KeyCursor;
 pub(crate) use replicas::{Compress, ItemStamp, ReplicaStats};
 pub use sizing::simulation::{SizeEstimate, SizingReport};
 pub use stampede::computing_clients::ComputingClients;

@@ -18,9 +18,11 @@ use super::events::EventBuffer;
 use super::evict::EvictionState;
 use super::evict::horizon::HorizonSchedule;
 use super::evict::lru::{EntryQueue, Queues};
+use super::evict::page_mover::PageMover;
 use super::flash::{FlashPages, ShardFlash};
 use super::flush::prefixes::PrefixFlushes;
 use super::flush::state::FlushState;
+use super::index::scan::ScanCursor;
 use super::index::{Index, Slot};
 use super::item::{self, Flag, ItemHeader, Queue, State};
 use super::maintenance::expiry::ExpiryScan;
@@ -28,10 +30,10 @@ use super::maintenance::queues::QueueBalancing;
 use super::memory::arena::{ItemHandle, ShardMemory};
 use super::memory::classes::Classes;
 use super::memory::ids::{ByChunkClass, ChunkClassId, ChunkClassIds, PageId};
-use super::memory::page_mover::PageMover;
 use super::memory::page_pool::{PageBatch, Pool};
 use super::memory::slab::Slabs;
 use super::ops::upload_state::{Transfers, UploadBudget};
+use super::progress::Progress;
 use super::replicas::ReplicaCounts;
 use super::replicas::reads::{ReadTracker, ReportingShards};
 use super::sizing::simulation::AccessSample;
@@ -70,6 +72,13 @@ impl Common {
     #[inline]
     pub(super) fn hash(&self, key: &[u8]) -> u64 {
         hash_of(&self.hasher, key)
+    }
+
+    /// The hash of an item's key.
+    #[inline]
+    pub(super) fn hash_at(&self, memory: &ShardMemory, handle: ItemHandle) -> u64 {
+        let chunk = memory.at(handle);
+        self.hash(ItemHeader::read(chunk).key(chunk))
     }
 
     /// A random number below `bound`. The same seed gives the same number.
@@ -311,8 +320,17 @@ impl Shard {
     }
 
     pub(super) fn hash_at(&self, handle: ItemHandle) -> u64 {
-        let chunk = self.memory.at(handle);
-        self.common.hash(ItemHeader::read(chunk).key(chunk))
+        self.common.hash_at(&self.memory, handle)
+    }
+
+    /// Visits the items of the next bucket of a scan that is in this shard. See [`Index::scan`].
+    pub(super) fn scan_bucket(
+        &self,
+        cursor: &mut ScanCursor,
+        visit: impl FnMut(ItemHandle),
+    ) -> Progress {
+        self.index
+            .scan(cursor, |handle| self.hash_at(handle), visit)
     }
 
     pub(super) fn logical_size(&self, header: &ItemHeader, chunk: &[u8]) -> u64 {

@@ -7,6 +7,7 @@ use super::api::{ClassStats, DumpCursor, ItemInfo, SlabCounters, StoreCounters, 
 use super::compress::census::CompressedSums;
 use super::item::{ItemHeader, Queue};
 use super::memory::arena::ItemHandle;
+use super::progress::Progress;
 use super::replicas::ItemStamp;
 use super::shard::Shard;
 use super::slot::Exempt;
@@ -52,49 +53,38 @@ impl Store {
         visit: &mut dyn FnMut(&ItemInfo<'_>, ItemStamp),
     ) -> bool {
         let mut shown = 0;
-        while let Some(slot) = self.slots.get(cursor.shard as usize) {
+        let cursor = &mut cursor.position;
+        while let Some(slot) = self.slots.get(cursor.shard()) {
+            if shown >= budget {
+                return false;
+            }
             let shard = slot.lock(now);
-            if cursor.bucket == 0 {
-                if shown >= budget {
-                    return false;
-                }
+            if cursor.is_at_start_of_shard() {
                 // Skip a shard that has no items in these classes. This is common, because tools list every class id in
                 // turn and most classes are empty.
                 if !shard.has_items_in(classes) {
                     shown += 1;
-                    cursor.shard += 1;
+                    cursor.skip_shard();
                     continue;
                 }
                 let count_max = budget.saturating_mul(RARE_CLASS_FACTOR);
                 if let Some(count) = shard.try_dump_rare_class(classes, count_max, now, visit) {
                     shown += count;
-                    cursor.shard += 1;
+                    cursor.skip_shard();
                     continue;
                 }
-                // The index may grow during the listing. Fixing the number of low hash bits here means that a cursor
-                // position always selects the same items.
-                cursor.bits = shard.dump_bits();
             }
-            while cursor.bucket >> cursor.bits == 0 {
-                if shown >= budget {
-                    return false;
-                }
-                shard.dump(
-                    cursor.bucket,
-                    cursor.bits,
-                    classes,
-                    now,
-                    &mut |info, stamp| {
+            let mut progress = Progress::More;
+            while progress.has_more() && shown < budget {
+                progress = shard.scan_bucket(cursor, |handle| {
+                    shard.dump_item(handle, classes, now, &mut |info, stamp| {
                         shown += 1;
                         visit(info, stamp);
-                    },
-                );
+                    });
+                });
                 // Empty buckets also count against the budget.
                 shown += 1;
-                cursor.bucket += 1;
             }
-            cursor.shard += 1;
-            cursor.bucket = 0;
         }
         true
     }
@@ -168,25 +158,6 @@ impl Store {
 }
 
 impl Shard {
-    /// The number of low hash bits that a new listing uses to partition the index.
-    pub(super) fn dump_bits(&self) -> u32 {
-        31 - self.index.buckets().leading_zeros()
-    }
-
-    /// Visits the live items of the chosen slab classes whose lowest `bits` hash bits equal `low`.
-    pub(super) fn dump(
-        &self,
-        low: u32,
-        bits: u32,
-        classes: u64,
-        now: Now,
-        visit: &mut dyn FnMut(&ItemInfo<'_>, ItemStamp),
-    ) {
-        self.for_each_in(low, bits, |handle| {
-            self.dump_item(handle, classes, now, visit)
-        });
-    }
-
     /// Visits all live items of a slab class by following the LRU queues, and returns the number of items examined.
     /// Does nothing unless `classes` is a single class, and the queues that can hold it have at most `count_max` items.
     ///

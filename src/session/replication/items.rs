@@ -20,7 +20,7 @@ use crate::protocol::key::is_size;
 use crate::session::Shared;
 use crate::session::write::{Origin, Writer};
 use crate::store::{
-    Compress, Delete, Fetch, Fetched, FlashValue, HashedKey, ItemStamp, KeyCursor, Put, PutMode,
+    Compress, Delete, Fetch, Fetched, FlashValue, HashedKey, ItemStamp, ScanCursor, Put, PutMode,
     PutStatus,
 };
 use crate::time::{Expiry, Now, unix_us};
@@ -156,7 +156,7 @@ fn upload(writer: Writer<'_>, put: &Put, data: &[u8], mark: Mark) -> PutStatus {
 }
 
 impl Items for Shared {
-    type Cursor = KeyCursor;
+    type Cursor = ScanCursor;
 
     fn prefetch(&self, keys: &mut dyn Iterator<Item = &[u8]>) {
         let keys = keys.filter_map(|key| self.checked_key(key));
@@ -254,7 +254,7 @@ impl Items for Shared {
         self.store.has_room_for_flushes()
     }
 
-    fn scan(&self, cursor: &mut KeyCursor, visit: &mut dyn FnMut(&[u8])) -> ScanStep {
+    fn scan(&self, cursor: &mut ScanCursor, visit: &mut dyn FnMut(&[u8])) -> ScanStep {
         let now = self.clock.now();
         if self.store.scan_keys(cursor, now, &mut |key, _| visit(key)) {
             ScanStep::Done

@@ -13,7 +13,7 @@ use crate::cluster::replication::{
 use crate::config::admin::AdminListen;
 use crate::session::Shared;
 use crate::stats::Counters;
-use crate::store::KeyCursor;
+use crate::store::ScanCursor;
 
 /// Counting the items locks every shard, so it is done only this often.
 const ITEM_COUNT_INTERVAL: Duration = Duration::from_secs(1);
@@ -87,7 +87,7 @@ impl Shared {
     }
 
     /// Begins to turn the replicas of a standby into ordinary items. Call [`Self::promote_step`] until it is done.
-    pub(crate) fn begin_promotion(&self) -> Result<Promotion<KeyCursor>, PromoteError> {
+    pub(crate) fn begin_promotion(&self) -> Result<Promotion<ScanCursor>, PromoteError> {
         let replication = self.replication().ok_or(PromoteError::NotStandby)?;
         let config = &self.start_config;
         let is_persistent =
@@ -97,7 +97,7 @@ impl Shared {
             .begin_promotion(is_persistent, self.clock.uptime())
     }
 
-    pub(crate) fn promote_step(&self, promotion: &mut Promotion<KeyCursor>) -> ScanStep {
+    pub(crate) fn promote_step(&self, promotion: &mut Promotion<ScanCursor>) -> ScanStep {
         let step = |it: &NodeReplication| it.engine.promote_step(promotion, self);
         self.replication().map_or(ScanStep::Done, step)
     }

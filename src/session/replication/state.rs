@@ -12,7 +12,7 @@ use super::pair::PairSlot;
 use crate::cluster::Node;
 use crate::cluster::replication::Replication;
 use crate::session::write::prefix_filter::PrefixFilter;
-use crate::store::{ActiveItems, BulkLoad, KeyCursor};
+use crate::store::{ActiveItems, BulkLoad, ScanCursor};
 
 /// The Unix time at which each delayed flush is due, by prefix. The store limits the number of delayed flushes.
 pub(crate) type DueFlushes = HashMap<Vec<u8>, i64>;
@@ -38,7 +38,7 @@ pub(super) struct HeldRequest {
 
 /// The engine, and what the session needs to drive it.
 pub(crate) struct NodeReplication {
-    pub(crate) engine: Replication<KeyCursor>,
+    pub(crate) engine: Replication<ScanCursor>,
     /// For each peer whose last request failed, the reason.
     pub(crate) errors: Mutex<Vec<(Node, String)>>,
     pub(super) skipped: AtomicU64,
@@ -62,7 +62,7 @@ pub(crate) struct NodeReplication {
 
 impl NodeReplication {
     pub(super) fn new(
-        engine: Replication<KeyCursor>,
+        engine: Replication<ScanCursor>,
         due_flushes: DueFlushes,
         needs_snapshot: bool,
     ) -> Self {

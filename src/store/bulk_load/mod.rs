@@ -31,12 +31,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Store;
-use super::api::{DumpCursor, HashedKey, Put, PutReply};
+use super::api::{HashedKey, Put, PutReply};
 use super::compress::large::is_eligible;
 use super::compress::lz4::Effort;
 use super::compress::state::{ActiveDictionaries, COMPRESSOR, Compressed, SIZES};
+use super::evict::page_mover::{EvacuationStep, PageTarget};
+use super::index::scan::ScanCursor;
 use super::item::{Flag, ItemHeader, ValueForm};
-use super::memory::page_mover::{EvacuationStep, PageTarget};
 use super::memory::slab::Slabs;
 use super::ops::rewrite::Rewritten;
 use super::progress::Progress;
@@ -116,7 +117,7 @@ struct BulkLoadState {
     /// The keys and sizes of the large values that the pass has found. Each takes a step of its own.
     large: Vec<(Vec<u8>, u32)>,
     /// Position of the compression pass in the index. `None` between two passes.
-    cursor: Option<DumpCursor>,
+    cursor: Option<ScanCursor>,
 }
 
 /// What one step of the pass looks for, and what it has found.
@@ -326,18 +327,14 @@ impl Store {
         let is_new = last.is_none_or(|last| !Arc::ptr_eq(last, active));
         if state.cursor.is_none() && is_new {
             state.pass_dictionaries = Some(Arc::clone(active));
-            state.cursor = Some(DumpCursor::default());
+            state.cursor = Some(ScanCursor::default());
         }
         if state.budget == 0 {
             return None;
         }
         let cursor = state.cursor.as_mut()?;
-        let number = cursor.shard as usize;
+        let number = cursor.shard();
         let shard = self.lock(number, now);
-        if cursor.bucket == 0 {
-            // Freeze the number of hash bits when entering a shard, so that the cursor stays valid if the index grows.
-            cursor.bits = shard.dump_bits();
-        }
         let mut visit = Visit {
             active_items: load.active_items,
             has_dictionaries: !active.is_empty(),
@@ -346,15 +343,10 @@ impl Store {
             large: Vec::new(),
         };
         let mut work = 0;
-        while work < STEP_SIZE && cursor.bucket >> cursor.bits == 0 {
+        while work < STEP_SIZE && cursor.shard() == number {
             work += shard.visit_bucket(cursor, &mut visit, now);
-            cursor.bucket += 1;
         }
-        if cursor.bucket >> cursor.bits != 0 {
-            cursor.shard += 1;
-            cursor.bucket = 0;
-        }
-        if cursor.shard as usize == self.slots.len() {
+        if cursor.shard() == self.slots.len() {
             state.cursor = None;
         }
         state.charge(work);
@@ -403,9 +395,9 @@ impl Store {
 
 impl Shard {
     /// Collects the items of a bucket that may shrink. Returns the cost to charge to the budget, in bytes.
-    fn visit_bucket(&self, cursor: &DumpCursor, visit: &mut Visit, now: Now) -> u64 {
+    fn visit_bucket(&self, cursor: &mut ScanCursor, visit: &mut Visit, now: Now) -> u64 {
         let mut work = VISIT_SIZE;
-        self.for_each_in(cursor.bucket, cursor.bits, |handle| {
+        self.scan_bucket(cursor, |handle| {
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);
             let size = header.plain_size(chunk);

@@ -1,11 +1,12 @@
 //! Estimates how many more items would fit with compression, by compressing a random sample of them.
 
-use super::large::format::{BLOCK_SIZE, stored_size_of};
+use super::large::format::stored_size_of;
 use super::large::is_eligible;
 use super::lz4::Dictionary;
 use super::sampling::TRIAL_COUNT;
 use super::state::compressed_size;
 use crate::limits::COMPRESS_SIZE_MAX_DEFAULT;
+use crate::store::item::compressed::BLOCK_SIZE;
 use crate::store::item::{ItemHeader, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::ops::pins::ReadPosition;

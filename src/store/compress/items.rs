@@ -2,8 +2,9 @@
 
 use super::census::CensusEntry;
 use super::lz4::Effort;
-use super::state::{COMPRESSOR, Compressed, PREFIX_SIZE, SIZES, number_of, size_of};
+use super::state::{COMPRESSOR, Compressed, SIZES};
 use crate::store::api::{HashedKey, Put, PutReply};
+use crate::store::item::compressed::{PREFIX_SIZE, number_of, size_of};
 use crate::store::item::{self, ItemHeader, ItemSpec, Queue, State, ValueForm};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;

@@ -13,7 +13,7 @@ use super::sampling::Population;
 use super::state::NumberedDictionary;
 use super::training::DictionaryTrainer;
 use crate::store::Store;
-use crate::store::api::DumpCursor;
+use crate::store::index::scan::ScanCursor;
 use crate::store::progress::Progress;
 use crate::store::uptime::Uptime;
 use crate::time::Now;
@@ -65,7 +65,7 @@ pub(super) struct Renewal {
     /// The training in progress for a bulk load, which does not wait for maintenance.
     pub(super) bulk_training: BulkTraining,
     /// The dictionary whose items are being decompressed to free its slot, and the position of that scan.
-    emptied: Option<(usize, DumpCursor)>,
+    emptied: Option<(usize, ScanCursor)>,
     /// Number of trainings that were completed.
     #[cfg(test)]
     pub(super) trainings: u32,
@@ -192,7 +192,7 @@ impl Store {
         let Some(number) = self.free_slots().next() else {
             // A load would use the emptied dictionary again, and has its own for new values.
             if !self.is_loading(now) {
-                renewal.emptied = Some((self.least_used_dictionary(), DumpCursor::default()));
+                renewal.emptied = Some((self.least_used_dictionary(), ScanCursor::default()));
             }
             return Trial::Rejected;
         };

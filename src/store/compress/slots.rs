@@ -8,7 +8,7 @@ use super::state::{
     ActiveDictionaries, DICTIONARY_COUNT, DictionarySlot, NumberedDictionary, SavedDictionary,
 };
 use crate::store::Store;
-use crate::store::api::DumpCursor;
+use crate::store::index::scan::ScanCursor;
 use crate::store::item::ItemHeader;
 use crate::store::memory::arena::ItemHandle;
 use crate::store::progress::Progress;
@@ -124,26 +124,22 @@ impl Store {
     pub(in crate::store) fn empty_dictionary(
         &self,
         number: usize,
-        cursor: &mut DumpCursor,
+        cursor: &mut ScanCursor,
         now: Now,
     ) -> Progress {
         for _ in 0..EMPTY_STEPS {
-            let Some(slot) = self.slots.get(cursor.shard as usize) else {
+            let Some(slot) = self.slots.get(cursor.shard()) else {
                 return Progress::Done;
             };
             let mut shard = slot.lock(now);
-            if cursor.bucket == 0 {
-                cursor.bits = shard.dump_bits();
-            }
-            let is_done = cursor.bucket >> cursor.bits != 0;
-            if is_done || shard.compression.dictionaries.items_of(number) == 0 {
-                cursor.shard += 1;
-                cursor.bucket = 0;
+            if shard.compression.dictionaries.items_of(number) == 0 {
+                cursor.skip_shard();
                 continue;
             }
             for _ in 0..EMPTIED_BUCKETS {
-                shard.decompress_items(number, cursor, now);
-                cursor.bucket += 1;
+                if shard.decompress_items(number, cursor, now).is_done() {
+                    break;
+                }
             }
         }
         Progress::More
@@ -206,9 +202,9 @@ impl Shard {
     }
 
     /// Decompresses the items of one index bucket that use dictionary `number`.
-    fn decompress_items(&mut self, number: usize, cursor: &DumpCursor, now: Now) {
+    fn decompress_items(&mut self, number: usize, cursor: &mut ScanCursor, now: Now) -> Progress {
         let mut keys = Vec::new();
-        self.for_each_in(cursor.bucket, cursor.bits, |handle| {
+        let progress = self.scan_bucket(cursor, |handle| {
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);
             if header.dictionary_number(chunk) == Some(number) {
@@ -218,5 +214,6 @@ impl Shard {
         for key in keys {
             self.decompress_item(&key, now);
         }
+        progress
     }
 }

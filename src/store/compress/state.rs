@@ -1,11 +1,7 @@
-//! The format of small compressed values, and the compression state of a store, a shard and a thread.
+//! The compression state of a store, a shard and a thread.
 //!
 //! A value is usually compressed in the background, and is decompressed straight into the reply. Most of the saving
 //! comes from text that it shares with other values, which is kept in a dictionary (see `training.rs`).
-//!
-//! ```text
-//!   value with Mark::COMPRESSED   dictionary number (4 bits) | uncompressed size (12 bits) | LZ4 block
-//! ```
 //!
 //! **Invariant:** a value is decompressed with the dictionary that compressed it. With any other, LZ4 would return
 //! other users' data. Each shard has its own dictionary slots and counts the items that use each. A slot changes only
@@ -27,12 +23,12 @@ use serde::{Deserialize, Serialize};
 use super::background::ShardShare;
 use super::census::CompressedCensus;
 use super::large::backoff::Backoff;
-use super::large::format::Layout;
 use super::lz4::{Dictionary, Effort};
 use super::popular::CompressedReads;
 use super::renewal::Renewal;
 use super::skip::SkipMarks;
 use crate::limits::COMPRESSED_VALUE_SIZE_MAX;
+use crate::store::item::compressed::{PREFIX_SIZE, number_of, size_of};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::classes::Classes;
 use crate::store::memory::ids::{ByChunkClass, ChunkClassId};
@@ -40,9 +36,6 @@ use crate::store::shard::LinkChange;
 
 /// Value sizes that are compressed with a dictionary. Smaller values shrink too little.
 pub(crate) const SIZES: RangeInclusive<usize> = 48..=COMPRESSED_VALUE_SIZE_MAX;
-
-/// Size of the prefix before the LZ4 block, which holds the dictionary number and the uncompressed size.
-pub(crate) const PREFIX_SIZE: usize = 2;
 
 /// Maximum number of dictionaries in use at the same time.
 pub(crate) const DICTIONARY_COUNT: usize = 16;
@@ -102,22 +95,6 @@ impl ActiveDictionaries {
 pub(crate) struct Compressed<'v> {
     pub(crate) bytes: &'v [u8],
     pub(super) dictionary: &'v Arc<NumberedDictionary>,
-}
-
-/// The uncompressed size of a compressed value.
-pub(crate) fn size_of(compressed: &[u8]) -> u32 {
-    match prefix_of(compressed) {
-        0 => Layout::read(compressed).map_or(0, |layout| layout.plain_size),
-        prefix => u32::from(prefix & 0xfff),
-    }
-}
-
-pub(crate) fn number_of(compressed: &[u8]) -> usize {
-    usize::from(prefix_of(compressed) >> 12)
-}
-
-fn prefix_of(compressed: &[u8]) -> u16 {
-    u16::from_le_bytes([compressed[0], compressed[1]])
 }
 
 /// A dictionary of a saved store.

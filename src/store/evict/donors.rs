@@ -8,11 +8,11 @@
 //! shard gives up on its old items, it therefore *sweeps* random pages for them.
 
 use super::EVICTION_ORDER;
+use crate::store::evict::page_mover::EvacuationPurpose;
 use crate::store::item::{self, ChunkKind, ItemHeader, Queue, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::classes::Classes;
 use crate::store::memory::ids::{ByChunkClass, ChunkClassId};
-use crate::store::memory::page_mover::EvacuationPurpose;
 use crate::store::shard::{Evict, Shard};
 use crate::store::uptime::Uptime;
 use crate::time::Now;

@@ -8,12 +8,16 @@
 //! * `lru.rs` and `policy.rs`: the queues of a chunk class, and which of its old items goes first.
 //! * `donors.rs`, `size_weights.rs` and `savings_trend.rs`: which chunk class gives up a page.
 //! * `shards.rs`: which shard gives up a page.
+//! * `page_mover.rs`: emptying (evacuating) that page, so that it can be used elsewhere.
+//! * `index_pages.rs`: the pages of the index, which competes with the items.
 
 mod donors;
 pub(super) mod horizon;
+mod index_pages;
 #[cfg(test)]
 mod limit_tests;
 pub(super) mod lru;
+pub(super) mod page_mover;
 mod policy;
 mod savings_trend;
 pub(super) mod shards;
@@ -28,7 +32,6 @@ use super::item::{self, Flag, ItemHeader, Queue};
 use super::memory::arena::ItemHandle;
 use super::memory::classes::Classes;
 use super::memory::ids::{ByChunkClass, ChunkClassId, PageId};
-use super::memory::page_mover::{EvacuationPurpose, EvacuationStep};
 use super::memory::slab::Slabs;
 use super::shard::{AllocError, Evict, Shard};
 use crate::store::miss_cause::MissCause;
@@ -36,6 +39,7 @@ use crate::time::{Expiry, Now};
 use donors::StalenessBounds;
 use horizon::Horizon;
 use lru::Ghosts;
+use page_mover::{EvacuationPurpose, EvacuationStep};
 use savings_trend::{SavingsSample, SavingsTrend, SizeBasis};
 use size_weights::{ShardUsage, SizeWeights};
 

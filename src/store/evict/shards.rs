@@ -9,8 +9,8 @@
 
 use std::cmp::Reverse;
 
+use crate::store::evict::page_mover::EvacuationStep;
 use crate::store::memory::ids::PageId;
-use crate::store::memory::page_mover::EvacuationStep;
 use crate::store::memory::page_pool::PageInTransit;
 use crate::store::shard::{AllocError, Evict, Shard};
 use crate::store::{Store, flush};

@@ -15,11 +15,12 @@ use std::sync::Arc;
 use super::{FlashPages, FlashPlace, ItemUse, PickRule, PickedItem};
 use crate::store::Store;
 use crate::store::api::{HashedKey, KeyHash, Pin};
+use crate::store::evict::page_mover::{EvacuationPurpose, EvacuationStep, PageTarget};
+use crate::store::index::scan::ScanCursor;
 use crate::store::item;
 use crate::store::item::{ChunkKind, Flag, ItemHeader, ItemSpec, Queue, State, ValueForm};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::{ChunkClassId, PageId};
-use crate::store::memory::page_mover::{EvacuationPurpose, EvacuationStep, PageTarget};
 use crate::store::memory::slab::Slabs;
 use crate::store::ops::rewrite::Rewritten;
 use crate::store::shard::Evict;
@@ -270,7 +271,9 @@ impl Shard {
             return;
         }
         let mut handles = Vec::new();
-        self.for_each_in(0, 0, |handle| handles.push(handle));
+        let mut cursor = ScanCursor::default();
+        let mut collect = |handle| handles.push(handle);
+        while self.scan_bucket(&mut cursor, &mut collect).has_more() {}
         for handle in handles {
             if ItemHeader::read(self.memory.at(handle)).has(State::ON_FLASH) {
                 self.adopt_on_flash(handle);

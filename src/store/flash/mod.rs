@@ -25,7 +25,7 @@ use crossbeam_channel::{Receiver, Sender};
 use super::api::KeyHash;
 #[expect(deprecated, reason = "released names")]
 pub use super::compat::{FlashPolicy, FlashRef, FlashUse};
-use super::memory::arena::word;
+pub use super::item::flash_place::FlashPlace;
 use super::memory::ids::PageId;
 use super::shard::LinkChange;
 use crate::time::Now;
@@ -61,47 +61,6 @@ impl FlashBucket {
     pub fn from_number(number: u32) -> Self {
         let bucket = Self::ALL.get(number as usize);
         bucket.copied().unwrap_or_default()
-    }
-}
-
-/// Location of a value in the flash file.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct FlashPlace {
-    /// Version that the flash page had when the value was written. Never zero.
-    pub version: u32,
-    /// Start of the value's record, in alignment units from the start of the first page.
-    pub location: u32,
-    /// Size of the value, in bytes.
-    pub size: u32,
-}
-
-impl FlashPlace {
-    /// Size of an encoded `FlashPlace` in an item, in bytes.
-    pub(super) const SIZE: u32 = 12;
-
-    pub(super) fn to_bytes(self) -> [u8; 12] {
-        let mut bytes = [0; 12];
-        for (part, word) in bytes
-            .chunks_exact_mut(4)
-            .zip([self.version, self.location, self.size])
-        {
-            part.copy_from_slice(&word.to_le_bytes());
-        }
-        bytes
-    }
-
-    pub(super) fn read(bytes: &[u8]) -> Self {
-        let word = |at| word(bytes, at);
-        Self {
-            version: word(0),
-            location: word(4),
-            size: word(8),
-        }
-    }
-
-    /// Version and location as one number, for [`FlashValue::Read`](super::FlashValue::Read).
-    pub fn number(&self) -> u64 {
-        u64::from(self.version) << 32 | u64::from(self.location)
     }
 }
 

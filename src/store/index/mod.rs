@@ -15,12 +15,13 @@
 //! The index grows by linear hashing: one bucket is split in two whenever the load exceeds the limit, so there is no
 //! pause and no second table. A split rehashes the keys of one bucket, which happens about once in the life of an item.
 //! Buckets that have not been split yet hold up to twice as many items, hence the overflow lines. The index
-//! shrinks by merging buckets in the reverse order, see `resize.rs`.
+//! shrinks by merging buckets in the reverse order, see `shrink.rs`. `scan.rs` visits all items.
 //!
 //! All words are atomics, and are written under the shard lock. Workers read them without the lock to prefetch several
 //! keys at once. The result of such a read is only a hint, and may be outdated.
 
-mod resize;
+pub(super) mod scan;
+mod shrink;
 #[cfg(test)]
 mod tests;
 

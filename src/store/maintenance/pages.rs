@@ -1,11 +1,11 @@
 //! Page balancing in the background: returns spare pages to the pool, takes pages back when the memory limit is
-//! lowered, and runs `slabs reassign`. `store/memory/page_mover.rs` does the moving.
+//! lowered, and runs `slabs reassign`. `store/evict/page_mover.rs` does the moving.
 
 use crate::store::Store;
 use crate::store::api::Reassign;
 use crate::store::evict::lru::Queues;
+use crate::store::evict::page_mover::{EvacuationPurpose, EvacuationStep, PageTarget};
 use crate::store::memory::ids::ChunkClassId;
-use crate::store::memory::page_mover::{EvacuationPurpose, EvacuationStep, PageTarget};
 use crate::store::progress::Progress;
 use crate::store::shard::{Evict, Shard};
 use crate::store::slot::{Job, ShardSlot};

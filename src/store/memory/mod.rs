@@ -10,14 +10,10 @@
 //! * `page_pool.rs`: the free pages and the memory limit.
 //! * `classes.rs`: slab classes and chunk sizes.
 //! * `slab.rs`: allocation of chunks within pages.
-//! * `page_mover.rs`: emptying (evacuating) a page, so that it can be used elsewhere.
-//! * `overdraft.rs`: a few pages above the limit, for larder's own items.
 
 pub(super) mod arena;
 pub(super) mod classes;
 pub(super) mod geometry;
 pub(super) mod ids;
-pub(super) mod overdraft;
-pub(super) mod page_mover;
 pub(super) mod page_pool;
 pub(super) mod slab;

@@ -9,12 +9,14 @@
 //! * `append.rs`: append and prepend.
 //! * `upload.rs` and `upload_state.rs`: large values that are received in parts.
 //! * `rewrite.rs`: converting a stored value to or from its compressed form or a flash stub.
+//! * `overdraft.rs`: a few pages above the limit, for larder's own items.
 //! * `scan.rs`: incremental scans for the largest items, the size histogram, and random samples.
 
 pub(super) mod append;
 pub(super) mod get;
 #[cfg(test)]
 mod lending_tests;
+mod overdraft;
 pub(super) mod pins;
 pub(super) mod put;
 pub(super) mod rewrite;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::store::Store;
 use crate::store::api::{DumpCursor, ItemInfo};
+use crate::store::index::scan::ScanCursor;
 use crate::store::item;
 use crate::store::item::{ChunkKind, ItemHeader};
 use crate::store::memory::arena::ItemHandle;
@@ -69,15 +70,14 @@ impl LargeItem {
 pub struct ClassWalk {
     /// A bitmask with only the bit of the class set.
     classes: u64,
-    /// The shard, bucket and bits of a `DumpCursor`. This type was released as `Copy`, and that one was not.
-    position: [u32; 3],
+    position: ScanCursor,
 }
 
 impl ClassWalk {
     pub const fn new(class: u8) -> Self {
         Self {
             classes: 1_u64.unbounded_shl(class as u32),
-            position: [0; 3],
+            position: ScanCursor::at_shard(0),
         }
     }
 }
@@ -305,14 +305,11 @@ impl Store {
         now: Now,
         visit: &mut dyn FnMut(&ItemInfo<'_>, ItemStamp),
     ) -> bool {
-        let [shard, bucket, bits] = walk.position;
         let mut cursor = DumpCursor {
-            shard,
-            bucket,
-            bits,
+            position: walk.position,
         };
         let is_finished = self.dump_stamped(&mut cursor, walk.classes, now, INDEX_STEP, visit);
-        walk.position = [cursor.shard, cursor.bucket, cursor.bits];
+        walk.position = cursor.position;
         is_finished
     }
 
@@ -349,9 +346,7 @@ impl Store {
         let mut cursor = DumpCursor::default();
         if items > count as u64 {
             // Start at a shard in the first half, so that the remaining shards hold enough items for the sample.
-            cursor.shard = draw
-                % u32::try_from(self.slots.len().div_ceil(2))
-                    .expect("shard numbers fit into 16 bits");
+            cursor.position = ScanCursor::at_shard(draw as usize % self.slots.len().div_ceil(2));
         }
         let mut shown = 0;
         for _ in 0..SAMPLE_LOCKS_MAX {

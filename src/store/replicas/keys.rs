@@ -4,22 +4,14 @@ use parking_lot::MutexGuard;
 
 use super::ItemStamp;
 use crate::store::Store;
+use crate::store::index::scan::ScanCursor;
 use crate::store::item::ItemHeader;
+use crate::store::progress::Progress;
 use crate::store::shard::Shard;
 use crate::time::Now;
 
 /// Items and index buckets visited per step, rounded up to a whole bucket. A step takes some microseconds.
 const STEP_COUNT: usize = 256;
-
-/// Position in a scan of all keys.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(crate) struct KeyCursor {
-    shard: usize,
-    bucket: u32,
-    /// The number of low hash bits that select a bucket. It is fixed when the scan enters a shard, so that the position
-    /// stays valid if the index grows.
-    bits: u32,
-}
 
 /// Keys that are collected under a shard lock and visited after it is released.
 #[derive(Debug, Default)]
@@ -57,11 +49,11 @@ impl Store {
     /// is visited exactly once. `visit` runs without a shard lock, so the item may have changed by then.
     pub(crate) fn scan_keys(
         &self,
-        cursor: &mut KeyCursor,
+        cursor: &mut ScanCursor,
         now: Now,
         visit: &mut dyn FnMut(&[u8], ItemStamp),
     ) -> bool {
-        let Some(slot) = self.slots.get(cursor.shard) else {
+        let Some(slot) = self.slots.get(cursor.shard()) else {
             return true;
         };
         let mut keys = KeyBuffer::default();
@@ -72,7 +64,7 @@ impl Store {
         for (key, stamp) in keys.iter().zip(stamps) {
             visit(key, stamp);
         }
-        cursor.shard == self.slots.len()
+        cursor.shard() == self.slots.len()
     }
 }
 
@@ -80,33 +72,19 @@ impl Shard {
     /// Adds the live keys of the next buckets to `keys`, returns their stamps, and advances the cursor.
     fn collect_keys(
         &self,
-        cursor: &mut KeyCursor,
+        cursor: &mut ScanCursor,
         keys: &mut KeyBuffer,
         now: Now,
     ) -> Vec<ItemStamp> {
-        if cursor.bucket == 0 {
-            cursor.bits = self.dump_bits();
-        }
-        let end = if self.index.len() == 0 {
-            0
-        } else {
-            1 << cursor.bits
-        };
         let mut handles = Vec::with_capacity(STEP_COUNT);
         let mut bucket_count = 0;
-        while cursor.bucket < end && bucket_count + handles.len() < STEP_COUNT {
-            self.for_each_in(cursor.bucket, cursor.bits, |handle| {
+        let mut progress = Progress::More;
+        while progress.has_more() && bucket_count + handles.len() < STEP_COUNT {
+            progress = self.scan_bucket(cursor, |handle| {
                 self.memory.arena().prefetch_key(handle);
                 handles.push(handle);
             });
-            cursor.bucket += 1;
             bucket_count += 1;
-        }
-        if cursor.bucket >= end {
-            *cursor = KeyCursor {
-                shard: cursor.shard + 1,
-                ..KeyCursor::default()
-            };
         }
         let mut stamps = Vec::with_capacity(handles.len());
         for handle in handles {

@@ -12,7 +12,7 @@ use crate::store::testing::{self, NOW, fetch};
 use crate::store::tests::{SET, later, noise, run_maintenance, set, store, value};
 use crate::store::{
     Arithmetic, Build, ClassWalk, Compress, Contents, Delete, DumpCursor, Fetch, ItemStamp,
-    KeyCursor, LruPolicy, Put, PutMode, PutStatus, ReplicaStats, Store, StoreConfig, StoreMemory,
+    LruPolicy, Put, PutMode, PutStatus, ReplicaStats, ScanCursor, Store, StoreConfig, StoreMemory,
 };
 use crate::time::{Expiry, Now};
 
@@ -327,7 +327,7 @@ fn a_scan_visits_each_key_once_while_the_index_grows() {
     let store = sharded_store();
     (0..5000).for_each(|number| _ = set(&store, &key_of("old", number), b"v", NOW));
     let index_bytes = store.totals().index_bytes;
-    let mut cursor = KeyCursor::default();
+    let mut cursor = ScanCursor::default();
     let mut visited = HashSet::new();
     let mut added = 0;
     while !store.scan_keys(&mut cursor, NOW, &mut |key, _| {

@@ -34,9 +34,11 @@ pub(super) use format::{ItemFlags, SnapshotHeader};
 pub use restore::{Restored, Restorer, TimeShift};
 
 use super::Store;
-use super::api::{DumpCursor, HashedKey, Pin};
+use super::api::{HashedKey, Pin};
+use super::index::scan::ScanCursor;
 use super::item::{self, Flag, ItemHeader, Queue, State};
 use super::memory::arena::ItemHandle;
+use super::progress::Progress;
 use super::shard::Shard;
 use super::uptime::Uptime;
 use crate::limits::COPY_SIZE_MAX;
@@ -101,9 +103,9 @@ pub(super) struct Gathered {
 #[must_use = "a snapshot that is dropped keeps its values pinned"]
 pub struct SnapshotWalk {
     began_unix_s: i64,
-    cursor: DumpCursor,
-    /// All buckets of the current shard were visited.
-    shard_done: bool,
+    cursor: ScanCursor,
+    /// The shard of the gathered items. The cursor may be at the next one already.
+    shard: u32,
     gathered: Gathered,
     blocks: Blocks,
 }
@@ -125,7 +127,7 @@ impl SnapshotWalk {
 
     fn seal(&mut self, kind: RecordKind) {
         let contents = &mut self.gathered.contents;
-        self.blocks.seal(kind, self.cursor.shard, contents);
+        self.blocks.seal(kind, self.shard, contents);
     }
 }
 
@@ -138,8 +140,8 @@ impl Store {
         self.common.prefixes.begin_snapshot();
         SnapshotWalk {
             began_unix_s: now.unix_s,
-            cursor: DumpCursor::default(),
-            shard_done: false,
+            cursor: ScanCursor::default(),
+            shard: 0,
             gathered: Gathered {
                 began_at: now.uptime(),
                 ..Gathered::default()
@@ -154,13 +156,11 @@ impl Store {
             self.read_pinned(walk, pinned);
             return false;
         }
-        if walk.shard_done {
+        if walk.cursor.shard() > walk.shard as usize {
             walk.seal(RecordKind::Items);
-            walk.shard_done = false;
-            walk.cursor.shard += 1;
-            walk.cursor.bucket = 0;
+            walk.shard += 1;
         }
-        let Some(slot) = self.slots.get(walk.cursor.shard as usize) else {
+        let Some(slot) = self.slots.get(walk.cursor.shard()) else {
             return true;
         };
         let cursor = &mut walk.cursor;
@@ -168,16 +168,9 @@ impl Store {
         let items = gathered.items;
         let size = gathered.contents.len();
         let mut shard = slot.lock(now);
-        if cursor.bucket == 0 {
-            // Freeze the number of hash bits when entering a shard, so that the cursor stays valid if the index grows.
-            cursor.bits = shard.dump_bits();
-        }
         let mut looked = 0;
-        while !walk.shard_done {
-            shard.gather(cursor.bucket, cursor.bits, now, gathered);
-            cursor.bucket += 1;
+        while shard.gather(cursor, now, gathered).has_more() {
             looked += 1;
-            walk.shard_done = cursor.bucket >> cursor.bits != 0;
             let found = gathered.items - items + gathered.pinned.len() as u64;
             let copied = gathered.contents.len() - size;
             if looked + found >= ITEM_COUNT_MAX || copied >= COPIED_SIZE_MAX {
@@ -261,11 +254,16 @@ impl Store {
 const IDLE_MAX_S: u32 = 1 << 23;
 
 impl Shard {
-    /// Collects the live items whose lowest `bits` hash bits equal `low`. Small values are copied at once, and the
-    /// others are pinned to be copied later.
-    pub(super) fn gather(&mut self, low: u32, bits: u32, now: Now, gathered: &mut Gathered) {
+    /// Collects the live items of the next bucket. Small values are copied at once, and the others are pinned to be
+    /// copied later.
+    pub(super) fn gather(
+        &mut self,
+        cursor: &mut ScanCursor,
+        now: Now,
+        gathered: &mut Gathered,
+    ) -> Progress {
         let mut handles = std::mem::take(&mut gathered.handles);
-        self.for_each_in(low, bits, |handle| handles.push(handle));
+        let progress = self.scan_bucket(cursor, |handle| handles.push(handle));
         for handle in handles.drain(..) {
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);
@@ -299,6 +297,7 @@ impl Shard {
             }
         }
         gathered.handles = handles;
+        progress
     }
 
     fn head_of(&self, header: &ItemHeader, chunk: &[u8], now: Now) -> SnapshotHeader {

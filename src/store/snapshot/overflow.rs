@@ -9,6 +9,7 @@ use super::super::Store;
 use super::super::item::ItemHeader;
 use super::super::shard::Shard;
 use super::format::SnapshotHeader;
+use crate::store::index::scan::ScanCursor;
 use crate::store::memory::arena::ItemHandle;
 use crate::store::slot::Exempt;
 use crate::store::uptime::Uptime;
@@ -117,13 +118,16 @@ impl Overflow {
                 used += shard.slabs.chunk_class(chunk_class).used * chunk_size;
                 free += shard.slabs.free_chunks(chunk_class) * chunk_size;
             }
-            let bits = shard.dump_bits();
-            for bucket in (0..1 << bits).take(SAMPLED_BUCKETS.div_ceil(store.slots.len())) {
-                shard.for_each_in(bucket, bits, |handle| {
+            let mut cursor = ScanCursor::default();
+            for _ in 0..SAMPLED_BUCKETS.div_ceil(store.slots.len()) {
+                let progress = shard.scan_bucket(&mut cursor, |handle| {
                     let header = ItemHeader::read(shard.memory.at(handle));
                     let size = u64::from(shard.memory_size(handle, &header));
                     sample.push((shard.recency_at(handle, self.started_at), size));
                 });
+                if progress.is_done() {
+                    break;
+                }
             }
         }
         sample.sort_unstable();
@@ -146,10 +150,10 @@ impl Overflow {
         };
         let mut deleted = 0;
         for number in 0..store.slots.len() {
-            let bits = store.lock(number, now).dump_bits();
-            for bucket in 0..1 << bits {
+            let mut cursor = ScanCursor::at_shard(number);
+            while cursor.shard() == number {
                 let mut shard = store.lock(number, now);
-                deleted += shard.delete_below(cutoff, bucket, bits, self.started_at, now);
+                deleted += shard.delete_below(cutoff, &mut cursor, self.started_at, now);
             }
             store.release_spare_pages(number, usize::MAX, now);
         }
@@ -185,13 +189,12 @@ impl Shard {
     fn delete_below(
         &mut self,
         cutoff: Recency,
-        bucket: u32,
-        bits: u32,
+        cursor: &mut ScanCursor,
         started_at: Uptime,
         now: Now,
     ) -> u64 {
         let mut handles = Vec::new();
-        self.for_each_in(bucket, bits, |handle| {
+        self.scan_bucket(cursor, |handle| {
             if self.recency_at(handle, started_at) < cutoff {
                 handles.push(handle);
             }

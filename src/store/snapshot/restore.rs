@@ -15,6 +15,7 @@ use super::overflow::{Overflow, Recency, RecentItems};
 use super::{IDLE_MAX_S, WRITES_PER_S_MAX};
 use crate::store::GraceConfig;
 use crate::store::flush::prefixes::PrefixSet;
+use crate::store::index::scan::ScanCursor;
 use crate::store::slot::Exempt;
 use crate::store::uptime::Uptime;
 use crate::time::{Expiry, FIRST_UPTIME_S, Now};
@@ -458,20 +459,17 @@ impl Store {
     /// If the system clock was behind at startup, the downtime could not be subtracted from the TTLs. This catches up
     /// once the clock has been corrected.
     pub fn expire_restored_earlier(&self, by_s: u32, now: Now) {
-        for slot in &self.slots {
-            // Freeze the number of hash bits, so that the iteration stays valid if the index grows.
-            let bits = slot.lock(now).dump_bits();
-            for bucket in 0..1 << bits {
-                slot.lock(now).expire_earlier(bucket, bits, by_s, now);
-            }
+        let mut cursor = ScanCursor::default();
+        while let Some(slot) = self.slots.get(cursor.shard()) {
+            slot.lock(now).expire_earlier(&mut cursor, by_s, now);
         }
     }
 }
 
 impl Shard {
-    fn expire_earlier(&mut self, bucket: u32, bits: u32, by_s: u32, now: Now) {
+    fn expire_earlier(&mut self, cursor: &mut ScanCursor, by_s: u32, now: Now) {
         let mut handles = Vec::new();
-        self.for_each_in(bucket, bits, |handle| handles.push(handle));
+        self.scan_bucket(cursor, |handle| handles.push(handle));
         for handle in handles {
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);

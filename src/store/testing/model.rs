@@ -20,9 +20,9 @@ use crate::limits::COPY_ALONE_MAX;
 use crate::store::flash::FlashBucket;
 use crate::store::flash::{FlashPages, PickRule};
 use crate::store::{
-    Arithmetic, ArithmeticError, Compress, ComputingClients, Contents, Delete, DeleteStatus,
-    DumpCursor, Fetch, Fetched, GraceRole, ItemInfo, ItemStamp, KeyCursor, OpenError, Pin, Put,
-    PutMode, PutReply, PutStatus, Store, StoreConfig, StoreMeta, Upload, snapshot,
+    Arithmetic, ArithmeticError, Compress, ComputingClients, Contents, Delete, DeleteStatus, Fetch,
+    Fetched, GraceRole, ItemInfo, ItemStamp, OpenError, Pin, Put, PutMode, PutReply, PutStatus,
+    ScanCursor, Store, StoreConfig, StoreMeta, Upload, snapshot,
 };
 use crate::time::{Expiry, Now};
 
@@ -266,7 +266,7 @@ impl Model {
             }
             if d == 1 {
                 self.store
-                    .empty_dictionary(0, &mut DumpCursor::default(), self.now);
+                    .empty_dictionary(0, &mut ScanCursor::default(), self.now);
             }
             // Usually compress after every operation, but sometimes pause so that pages change their chunk class in
             // between.
@@ -1067,7 +1067,7 @@ impl Model {
 
     /// Checks that a scan visits each live item once, with the right stamp, and nothing else.
     fn check_keys(&mut self) {
-        let mut cursor = KeyCursor::default();
+        let mut cursor = ScanCursor::default();
         let mut stamps = HashMap::new();
         while !self
             .store

@@ -7,13 +7,13 @@ use crate::compat::replication::SavedLink;
 use crate::config::Config;
 use crate::session::replication::state::DueFlushes;
 use crate::session::testing::TestServer;
-use crate::store::{Compress, KeyCursor, PutMode};
+use crate::store::{Compress, ScanCursor, PutMode};
 
 /// The keys of all items but replicas.
 fn own_items(server: &TestServer) -> Vec<Vec<u8>> {
     let shared = &server.shared;
     let mut keys = Vec::new();
-    let mut cursor = KeyCursor::default();
+    let mut cursor = ScanCursor::default();
     let now = shared.clock.now();
     while !shared.store.scan_keys(&mut cursor, now, &mut |key, stamp| {
         keys.extend((!stamp.is_replica).then(|| key.to_vec()));

@@ -22,12 +22,13 @@ mod tests;
 
 use super::state::SIZES;
 use crate::store::api::{HashedKey, Pin, Put};
+use crate::store::item::compressed::BLOCK_SIZE;
 use crate::store::item::{ItemHeader, State, ValueForm};
 use crate::store::ops::upload::Admission;
 use crate::store::shard::{AllocError, FoundItem, Shard};
 use crate::store::{Store, value_size};
 use crate::time::Now;
-use format::{BLOCK_SIZE, Encoder};
+use format::Encoder;
 
 /// Maximum number of times that one step of a conversion takes the lock to get memory.
 const ATTEMPTS_MAX: usize = 256;

@@ -1,7 +1,8 @@
 //! Reads the plain bytes of a large compressed value, one segment at a time.
 
-use super::format::{BLOCK_HEADER_SIZE, CopiedBlock, LAYOUT_SIZE, Layout, Segment};
+use super::format::CopiedBlock;
 use crate::store::item::ItemHeader;
+use crate::store::item::compressed::{BLOCK_HEADER_SIZE, LAYOUT_SIZE, Layout, Segment};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::ops::pins::ReadPosition;
 use crate::store::shard::Shard;

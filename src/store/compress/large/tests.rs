@@ -1,10 +1,10 @@
 //! The model test covers the operations on large compressed values. These tests cover their limits and their races.
 
 use super::Attempt;
-use super::format::BLOCK_SIZE;
 use crate::limits::OUTPUT_SIZE_HIGH;
 use crate::store::compress::tests::{compressing, page};
 use crate::store::item::ValueForm;
+use crate::store::item::compressed::BLOCK_SIZE;
 use crate::store::testing::{NOW, fetch, pin, send, used_chunks};
 use crate::store::tests::{SET, later, noise, run_maintenance, set, value};
 use crate::store::{Delete, Fetch, Put, PutMode, SharedDictionaries, Store, value_size};

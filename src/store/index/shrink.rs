@@ -1,18 +1,15 @@
-//! Grows and shrinks the index of a shard, which competes with items for pages.
+//! Shrinks an index that has become too large for its items.
 //!
 //! Workers read the index without a lock, so a page that the index gives up cannot hold items afterwards. The page is
 //! *suspended* instead: its memory goes back to the system, and the pool may lend another page in its place.
 
 use std::sync::atomic::Ordering;
 
-use super::{Index, LOAD_MAX, OVERFLOW_WORD, Root, SLOTS, filled_position, handle_at, tag_at};
-use crate::store::item::ItemHeader;
-use crate::store::memory::arena::ItemHandle;
+use super::{Index, LOAD_MAX, OVERFLOW_WORD, SLOTS, filled_position, handle_at, tag_at};
+use crate::store::memory::arena::{ItemHandle, ShardMemory};
 use crate::store::memory::ids::PageId;
-use crate::store::memory::page_mover::{EvacuationPurpose, EvacuationStep};
+use crate::store::memory::page_pool::Pool;
 use crate::store::progress::Progress;
-use crate::store::shard::{AllocError, Shard};
-use crate::time::Now;
 
 /// An index starts to shrink when its unneeded pages exceed the shard's share of the memory divided by this. Returning
 /// memory to the system breaks up huge pages, so it must be worth it.
@@ -24,141 +21,6 @@ const PAGES_MIN: usize = 2;
 /// Lines that one step of shrinking merges or moves.
 const STEP_LINES: usize = 128;
 
-impl Shard {
-    /// Adds an item to the index, and grows the index if necessary.
-    pub(crate) fn insert(
-        &mut self,
-        hash: u64,
-        handle: ItemHandle,
-        now: Now,
-    ) -> Result<(), AllocError> {
-        if !self.index.insert(hash, handle) {
-            self.reserve_index(now)?;
-            if !self.index.insert(hash, handle) {
-                return Err(AllocError::OutOfMemory);
-            }
-        }
-        // Two splits per insertion keep up with any rate of growth, and bound the work.
-        for _ in 0..2 {
-            if !self.index.wants_split() {
-                break;
-            }
-            if self.index.split_needs_page() {
-                let Some(page) = self.index_page(now) else {
-                    break;
-                };
-                let page = self.prefer_suspended_page(page);
-                self.index.add_bucket_page(&mut self.memory, page);
-            }
-            self.split();
-        }
-        Ok(())
-    }
-
-    /// Ensures that the next insertion finds an overflow line.
-    pub(crate) fn reserve_index(&mut self, now: Now) -> Result<(), AllocError> {
-        #[cfg(any(test, fuzzing))]
-        self.interfere(now);
-        if self.index.wants_page() {
-            let Some(page) = self.index_page(now) else {
-                return Err(if self.is_evacuating() {
-                    AllocError::PagePending
-                } else {
-                    AllocError::OutOfMemory
-                });
-            };
-            let page = self.prefer_suspended_page(page);
-            self.index.add_overflow_page(&mut self.memory, page);
-        }
-        Ok(())
-    }
-
-    /// Visits the items whose lowest `bits` hash bits equal `low`. The answer does not depend on the size of the index,
-    /// so a scan that keeps its `bits` visits every item once.
-    pub(crate) fn for_each_in(&self, low: u32, bits: u32, mut visit: impl FnMut(ItemHandle)) {
-        let buckets = self.index.buckets;
-        if bits <= buckets.ilog2() {
-            for bucket in (low..buckets).step_by(1 << bits) {
-                self.index.for_each_in_bucket(bucket, &mut visit);
-            }
-            return;
-        }
-        // The index has shrunk since the scan began, so these items share a bucket with others.
-        let bucket = Root::bucket_of(low.into(), buckets);
-        self.index.for_each_in_bucket(bucket, |handle| {
-            if self.hash_at(handle) % (1 << bits) == u64::from(low) {
-                visit(handle);
-            }
-        });
-    }
-
-    fn split(&mut self) {
-        let memory = &self.memory;
-        let common = &self.common;
-        self.index.split(|handle| {
-            let chunk = memory.at(handle);
-            common.hash(ItemHeader::read(chunk).key(chunk))
-        });
-    }
-
-    /// Gets a page for the index from the pool, or by emptying a page of items. Returns `None` if no page is free yet.
-    fn index_page(&mut self, now: Now) -> Option<PageId> {
-        if let Some(page) = self.ready_page() {
-            return Some(page);
-        }
-        if !self.evicts() {
-            return None;
-        }
-        if !self.is_evacuating() {
-            self.try_evacuate_stalest(None, EvacuationPurpose::NEED, now);
-        }
-        match self.evacuation_step(now) {
-            EvacuationStep::Emptied(page) => Some(page),
-            EvacuationStep::Unfinished | EvacuationStep::Moved | EvacuationStep::Idle => None,
-        }
-    }
-}
-
-impl Shard {
-    /// Runs one step of shrinking an index that is much larger than its items need, if memory is short. That happens
-    /// when the memory limit is lowered, or when large items replace small ones.
-    pub(crate) fn shrink_index(&mut self) -> Progress {
-        let pool = &self.common.pool;
-        let surplus = self.index.surplus_pages();
-        self.index.is_shrinking = match self.index.is_shrinking {
-            true => surplus > 0,
-            false => surplus > pool.fair_share() / SURPLUS_SHARE && pool.is_nearly_full(),
-        };
-        if !self.index.is_shrinking {
-            return Progress::Done;
-        }
-        let (memory, common) = (&self.memory, &self.common);
-        let hash_of = |handle| {
-            let chunk = memory.at(handle);
-            common.hash(ItemHeader::read(chunk).key(chunk))
-        };
-        match self.index.shrink(hash_of) {
-            ShrinkStep::Freed(page) => pool.suspend_index_page(&mut self.memory, page),
-            ShrinkStep::Unfinished => {}
-            ShrinkStep::Impossible => self.index.is_shrinking = false,
-        }
-        Progress::more_if(self.index.is_shrinking)
-    }
-
-    /// Exchanges a free page for one that the index has given up earlier, if there is one. Otherwise an index that
-    /// shrinks and grows repeatedly would use up the address space.
-    fn prefer_suspended_page(&mut self, page: PageId) -> PageId {
-        let pool = &self.common.pool;
-        match self.index.suspended.last() {
-            Some(&suspended) if pool.try_resume_index_page(&mut self.memory, suspended, page) => {
-                self.index.suspended.pop();
-                suspended
-            }
-            _ => page,
-        }
-    }
-}
-
 /// The result of [`Index::shrink`].
 enum ShrinkStep {
     /// The index no longer uses this page.
@@ -168,6 +30,43 @@ enum ShrinkStep {
 }
 
 impl Index {
+    /// Runs one step of shrinking an index that is much larger than its items need, if memory is short. That happens
+    /// when the memory limit is lowered, or when large items replace small ones.
+    pub(crate) fn shrink_step(
+        &mut self,
+        pool: &Pool,
+        memory: &mut ShardMemory,
+        hash_of: impl Fn(&ShardMemory, ItemHandle) -> u64,
+    ) -> Progress {
+        let surplus = self.surplus_pages();
+        self.is_shrinking = match self.is_shrinking {
+            true => surplus > 0,
+            false => surplus > pool.fair_share() / SURPLUS_SHARE && pool.is_nearly_full(),
+        };
+        if !self.is_shrinking {
+            return Progress::Done;
+        }
+        match self.shrink(|handle| hash_of(memory, handle)) {
+            ShrinkStep::Freed(page) => pool.suspend_index_page(memory, page),
+            ShrinkStep::Unfinished => {}
+            ShrinkStep::Impossible => self.is_shrinking = false,
+        }
+        Progress::more_if(self.is_shrinking)
+    }
+
+    /// Exchanges a free page for one that the index has given up earlier, if there is one. Otherwise an index that
+    /// shrinks and grows repeatedly would use up the address space.
+    pub(crate) fn prefer_suspended_page(
+        &mut self,
+        pool: &Pool,
+        memory: &mut ShardMemory,
+        page: PageId,
+    ) -> PageId {
+        self.suspended
+            .pop_if(|suspended| pool.try_resume_index_page(memory, *suspended, page))
+            .unwrap_or(page)
+    }
+
     /// The pages beyond those that an index for the present items would have, overflow lines included.
     fn surplus_pages(&self) -> u32 {
         let lines = self.items / LOAD_MAX * 5 / 4;

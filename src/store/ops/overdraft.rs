@@ -40,7 +40,7 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use super::super::page_pool::OVERDRAFT_PAGES;
+    use crate::store::memory::page_pool::OVERDRAFT_PAGES;
     use crate::store::testing;
     use crate::store::testing::NOW;
     use crate::store::tests::{SET, later, run_maintenance, set, store};

@@ -16,12 +16,12 @@
 //! found, changed and freed as usual, no items are added to it, and every chunk that the page mover has visited is
 //! free.
 
-use super::arena::ItemHandle;
-use super::ids::{ChunkClassId, PageId};
-use super::slab::{ChunksOf, Slabs};
 use crate::store::api::StoreEvent;
 use crate::store::item;
 use crate::store::item::{ChunkKind, ItemHeader, Queue, State};
+use crate::store::memory::arena::ItemHandle;
+use crate::store::memory::ids::{ChunkClassId, PageId};
+use crate::store::memory::slab::{ChunksOf, Slabs};
 use crate::store::progress::Progress;
 use crate::store::shard::Evict;
 use crate::store::shard::Shard;

@@ -48,13 +48,15 @@
 //!
 //! The optional fields are stored only if they are set. The cost is that adding a TTL can require rewriting the item.
 
-pub(super) use super::api::LruQueue as Queue;
-use super::compress;
-use super::compress::large::format::Layout;
-use super::flash::FlashPlace;
+pub(super) mod compressed;
+pub(super) mod flash_place;
+
 use super::memory::arena::{CHUNK_HEADER_SIZE, ITEM_HEADER_SIZE, ItemHandle, set_word, word};
 use super::uptime::Uptime;
 use crate::time::Expiry;
+pub(super) use LruQueue as Queue;
+use compressed::Layout;
+use flash_place::FlashPlace;
 
 /// Bytes before the optional fields.
 pub(super) const HEADER_SIZE: usize = ITEM_HEADER_SIZE;
@@ -70,6 +72,22 @@ pub(super) const LOGICAL_CAS: u32 = 8;
 
 /// Size of the client flags in memcached, which omits them if they are zero.
 pub(super) const LOGICAL_CLIENT_FLAGS: u32 = 4;
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum LruQueue {
+    Hot,
+    /// Items hit at least twice.
+    Warm,
+    /// Next to be evicted.
+    Cold,
+    /// Items that expire soon. Not evicted.
+    Temp,
+}
+
+impl LruQueue {
+    /// In the order of their discriminants.
+    pub const ALL: [Self; 4] = [Self::Hot, Self::Warm, Self::Cold, Self::Temp];
+}
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum ChunkKind {
@@ -629,7 +647,7 @@ impl ItemHeader {
     /// Size of the value in memory, after decompression if it is compressed.
     pub(super) fn plain_size(&self, chunk: &[u8]) -> u32 {
         if self.has(State::COMPRESSED) {
-            compress::state::size_of(self.inline_value(chunk))
+            compressed::size_of(self.inline_value(chunk))
         } else {
             self.stored_size(chunk)
         }
@@ -647,7 +665,7 @@ impl ItemHeader {
     /// The number of the dictionary of a small compressed value, or `None` for any other.
     pub(super) fn dictionary_number(&self, chunk: &[u8]) -> Option<usize> {
         let is_small = self.has(State::COMPRESSED) && self.block_layout(chunk).is_none();
-        is_small.then(|| compress::state::number_of(self.inline_value(chunk)))
+        is_small.then(|| compressed::number_of(self.inline_value(chunk)))
     }
 
     /// Whether the value is stored as the client sent it: not chunked, not compressed and not on flash. Its size is

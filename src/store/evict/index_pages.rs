@@ -1,0 +1,86 @@
+//! Gets pages for a growing index, if necessary from the items, and takes them back from a shrinking one.
+
+use super::page_mover::{EvacuationPurpose, EvacuationStep};
+use crate::store::memory::arena::ItemHandle;
+use crate::store::memory::ids::PageId;
+use crate::store::progress::Progress;
+use crate::store::shard::{AllocError, Shard};
+use crate::time::Now;
+
+impl Shard {
+    /// Adds an item to the index, and grows the index if necessary.
+    pub(crate) fn insert(
+        &mut self,
+        hash: u64,
+        handle: ItemHandle,
+        now: Now,
+    ) -> Result<(), AllocError> {
+        if !self.index.insert(hash, handle) {
+            self.reserve_index(now)?;
+            if !self.index.insert(hash, handle) {
+                return Err(AllocError::OutOfMemory);
+            }
+        }
+        // Two splits per insertion keep up with any rate of growth, and bound the work.
+        for _ in 0..2 {
+            if !self.index.wants_split() {
+                break;
+            }
+            if self.index.split_needs_page() {
+                let Some(page) = self.index_page(now) else {
+                    break;
+                };
+                let page =
+                    self.index
+                        .prefer_suspended_page(&self.common.pool, &mut self.memory, page);
+                self.index.add_bucket_page(&mut self.memory, page);
+            }
+            self.index
+                .split(|handle| self.common.hash_at(&self.memory, handle));
+        }
+        Ok(())
+    }
+
+    /// Ensures that the next insertion finds an overflow line.
+    pub(crate) fn reserve_index(&mut self, now: Now) -> Result<(), AllocError> {
+        #[cfg(any(test, fuzzing))]
+        self.interfere(now);
+        if self.index.wants_page() {
+            let Some(page) = self.index_page(now) else {
+                return Err(if self.is_evacuating() {
+                    AllocError::PagePending
+                } else {
+                    AllocError::OutOfMemory
+                });
+            };
+            let page = self
+                .index
+                .prefer_suspended_page(&self.common.pool, &mut self.memory, page);
+            self.index.add_overflow_page(&mut self.memory, page);
+        }
+        Ok(())
+    }
+
+    /// Gets a page for the index from the pool, or by emptying a page of items. Returns `None` if no page is free yet.
+    fn index_page(&mut self, now: Now) -> Option<PageId> {
+        if let Some(page) = self.ready_page() {
+            return Some(page);
+        }
+        if !self.evicts() {
+            return None;
+        }
+        if !self.is_evacuating() {
+            self.try_evacuate_stalest(None, EvacuationPurpose::NEED, now);
+        }
+        match self.evacuation_step(now) {
+            EvacuationStep::Emptied(page) => Some(page),
+            EvacuationStep::Unfinished | EvacuationStep::Moved | EvacuationStep::Idle => None,
+        }
+    }
+
+    pub(crate) fn shrink_index(&mut self) -> Progress {
+        let hash_of = |memory: &_, handle| self.common.hash_at(memory, handle);
+        self.index
+            .shrink_step(&self.common.pool, &mut self.memory, hash_of)
+    }
+}
