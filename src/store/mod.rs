@@ -78,7 +78,7 @@ use parking_lot::{Mutex, MutexGuard};
 pub use api::*;
 pub(crate) use bulk_load::{ActiveItems, BulkLoad, RoomStep};
 pub(crate) use compress::SharedDictionaries;
-pub(crate) use compress::background::ShardShare;
+pub(crate) use compress::convert::background::ShardShare;
 pub use compress::state::SavedDictionary;
 pub use config::*;
 pub(crate) use index::scan::ScanCursor;

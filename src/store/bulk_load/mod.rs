@@ -32,8 +32,8 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::Store;
 use super::api::{HashedKey, Put, PutReply};
-use super::compress::large::is_eligible;
-use super::compress::lz4::Effort;
+use super::compress::codec::lz4::Effort;
+use super::compress::convert::large::is_eligible;
 use super::compress::state::{ActiveDictionaries, COMPRESSOR, Compressed, SIZES};
 use super::evict::page_mover::{EvacuationStep, PageTarget};
 use super::index::scan::ScanCursor;

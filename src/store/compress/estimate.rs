@@ -1,9 +1,9 @@
 //! Estimates how many more items would fit with compression, by compressing a random sample of them.
 
-use super::large::format::stored_size_of;
-use super::large::is_eligible;
-use super::lz4::Dictionary;
-use super::sampling::TRIAL_COUNT;
+use super::codec::blocks::stored_size_of;
+use super::codec::lz4::Dictionary;
+use super::convert::large::is_eligible;
+use super::dictionary::sampling::TRIAL_COUNT;
 use super::state::compressed_size;
 use crate::limits::COMPRESS_SIZE_MAX_DEFAULT;
 use crate::store::item::compressed::BLOCK_SIZE;

@@ -4,50 +4,23 @@
 //! trains a dictionary on a random sample of the values, and trains another one when the values change. Large values
 //! need no dictionary. This file has the settings.
 //!
-//! Items:
-//!
-//! * `state.rs`: the layout of a small compressed value, and the state kept per store, shard and thread.
-//! * `items.rs`: stores compressed items.
-//! * `large/`: the format and the conversion of large values.
-//! * `background.rs`: compresses cold items in the background.
-//! * `popular.rs`: decompresses values that are read often.
-//! * `skip.rs`: marks those values, so that they are not compressed again.
-//! * `lz4.rs`: the encoders for small values.
+//! * `codec/`: encodes and decodes bytes.
+//! * `dictionary/`: trains, installs and retires dictionaries.
+//! * `convert/`: chooses items, and converts them.
+//! * `state.rs`: the state kept per store, shard and thread.
 //! * `census.rs`: counts compressed items per slab class, for `stats`.
 //! * `estimate.rs`: estimates what compression would save, for reports.
 //!
-//! Dictionaries:
-//!
-//! * `renewal.rs`: schedules and runs the trainings.
-//! * `drift.rs`: detects that the current dictionary does not suit the recent values.
-//! * `bulk_training.rs`: trains as many dictionaries as a bulk load needs.
-//! * `gaps.rs`: finds the shared text that those dictionaries still lack.
-//! * `sampling.rs`: takes random samples of the values.
-//! * `training.rs`: selects the text of a dictionary.
-//! * `adoption.rs`: decides whether a new dictionary saves enough.
-//! * `slots.rs`: installs, retires, saves and restores dictionaries.
-//!
-//! Start reading at `state.rs`, then `background.rs`.
+//! Start reading at `state.rs`, then `convert/background.rs`.
 
-mod adoption;
-pub(super) mod background;
-mod bulk_training;
 pub(super) mod census;
-mod drift;
+pub(super) mod codec;
+pub(super) mod convert;
+mod dictionary;
 mod estimate;
-mod gaps;
-mod items;
-pub(super) mod large;
-pub(super) mod lz4;
-mod popular;
-mod renewal;
-mod sampling;
-mod skip;
-mod slots;
 pub(super) mod state;
 #[cfg(test)]
 pub(super) mod tests;
-pub(super) mod training;
 
 use std::sync::atomic::Ordering;
 

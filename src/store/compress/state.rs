@@ -1,14 +1,12 @@
 //! The compression state of a store, a shard and a thread.
 //!
 //! A value is usually compressed in the background, and is decompressed straight into the reply. Most of the saving
-//! comes from text that it shares with other values, which is kept in a dictionary (see `training.rs`).
+//! comes from text that it shares with other values, which is kept in a dictionary (see `dictionary/training.rs`).
 //!
 //! **Invariant:** a value is decompressed with the dictionary that compressed it. With any other, LZ4 would return
 //! other users' data. Each shard has its own dictionary slots and counts the items that use each. A slot changes only
 //! while no item uses it. If a dictionary leaves its slot while a value is being compressed, that value is stored
 //! uncompressed.
-//!
-//! `items.rs` stores compressed items, `background.rs` selects the items to compress, and `slots.rs` fills the slots.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -20,13 +18,13 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
-use super::background::ShardShare;
 use super::census::CompressedCensus;
-use super::large::backoff::Backoff;
-use super::lz4::{Dictionary, Effort};
-use super::popular::CompressedReads;
-use super::renewal::Renewal;
-use super::skip::SkipMarks;
+use super::codec::lz4::{Dictionary, Effort};
+use super::convert::background::ShardShare;
+use super::convert::backoff::Backoff;
+use super::convert::popular::CompressedReads;
+use super::convert::skip::SkipMarks;
+use super::dictionary::renewal::Renewal;
 use crate::limits::COMPRESSED_VALUE_SIZE_MAX;
 use crate::store::item::compressed::{PREFIX_SIZE, number_of, size_of};
 use crate::store::memory::arena::ItemHandle;
@@ -315,7 +313,7 @@ impl CompressionState {
     }
 }
 
-/// Progress of background compression over all shards; see `background.rs`.
+/// Progress of background compression over all shards; see `convert/background.rs`.
 #[derive(Debug, Default)]
 pub(super) struct ColdProgress {
     pub(super) has_more: bool,

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use crate::store::Store;
 use crate::store::api::{Fetch, FlashValue, GraceRole, HashedKey, ItemInfo, Miss, Pin};
-use crate::store::compress::large::read::BlockReader;
+use crate::store::compress::convert::large::read::BlockReader;
 use crate::store::evict::shards::OUT_OF_MEMORY_ATTEMPTS_MAX;
 use crate::store::item;
 use crate::store::item::{Flag, ItemHeader, Queue, State};

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use crate::store::Store;
-use crate::store::compress::lz4::Effort;
+use crate::store::compress::codec::lz4::Effort;
 use crate::store::compress::state::{Compressor, SIZES};
 use crate::store::item;
 use crate::store::item::{ChunkKind, State, ValueForm};

@@ -15,7 +15,7 @@
 
 use std::collections::HashSet;
 
-use super::lz4::{Dictionary, WINDOW_SIZE};
+use crate::store::compress::codec::lz4::{Dictionary, WINDOW_SIZE};
 use crate::store::progress::Progress;
 
 /// Minimum number of different values that must contain a word for it to enter the dictionary.
@@ -36,7 +36,7 @@ pub(super) struct DictionaryTrainer {
 }
 
 impl DictionaryTrainer {
-    pub(super) fn new(mut values: Vec<Vec<u8>>) -> Self {
+    pub(crate) fn new(mut values: Vec<Vec<u8>>) -> Self {
         values.sort_unstable();
         values.dedup();
         Self {
@@ -66,7 +66,7 @@ impl DictionaryTrainer {
     }
 
     /// Builds the dictionary. Call it only after all parts have been counted.
-    pub(super) fn dictionary(&self) -> Dictionary {
+    pub(crate) fn dictionary(&self) -> Dictionary {
         Dictionary::new(self.text())
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Sampling only inspects the shards, so it causes no background work.
 
-use super::state::SIZES;
+use crate::store::compress::state::SIZES;
 use crate::store::item::{ItemHeader, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::shard::Shard;
@@ -16,7 +16,7 @@ pub(super) const SAMPLED_SIZE: usize = 384 << 10;
 const SAMPLED_SIZE_MIN: usize = 64 << 10;
 
 /// Number of values that are compressed on trial to measure how much a dictionary saves.
-pub(super) const TRIAL_COUNT: usize = 200;
+pub(crate) const TRIAL_COUNT: usize = 200;
 
 /// Maximum number of attempts to pick a value for a training or a trial.
 const SAMPLE_STEPS_MAX: usize = 4000;
@@ -35,11 +35,11 @@ pub(super) enum Population {
 /// Sampling stops at the first of these limits.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SampleLimits {
-    pub(super) count: usize,
+    pub(crate) count: usize,
     /// Total size of the values, in bytes.
-    pub(super) size: usize,
+    pub(crate) size: usize,
     /// Attempts to pick a value, including those that find none.
-    pub(super) steps: usize,
+    pub(crate) steps: usize,
 }
 
 impl Store {
@@ -110,7 +110,7 @@ impl Store {
         values
     }
 
-    pub(super) fn random_hash(&self, random: &mut u64) -> u64 {
+    pub(crate) fn random_hash(&self, random: &mut u64) -> u64 {
         *random = random.wrapping_add(1);
         self.common.hash(&random.to_le_bytes())
     }
@@ -119,7 +119,7 @@ impl Store {
 impl Shard {
     /// Picks a random live item whose value size satisfies `is_wanted`. `hash` is a random number that selects the
     /// index bucket to search.
-    pub(super) fn random_item(
+    pub(crate) fn random_item(
         &self,
         hash: u64,
         now: Now,
@@ -175,7 +175,7 @@ impl Shard {
     }
 
     /// The uncompressed value of an item, if it is in memory and its size is eligible for compression.
-    pub(super) fn sampled_value(&self, handle: ItemHandle, header: &ItemHeader) -> Option<Vec<u8>> {
+    pub(crate) fn sampled_value(&self, handle: ItemHandle, header: &ItemHeader) -> Option<Vec<u8>> {
         let size = header.plain_size(self.memory.at(handle)) as usize;
         if header.has(State::ON_FLASH) || !SIZES.contains(&size) {
             return None;

@@ -11,12 +11,12 @@ use std::sync::Arc;
 
 use super::adoption::adds_enough;
 use super::gaps::GapSearch;
-use super::lz4::Dictionary;
 use super::renewal::Renewal;
 use super::sampling::{Population, SampleLimits};
-use super::state::NumberedDictionary;
 use super::training::DictionaryTrainer;
 use crate::store::Store;
+use crate::store::compress::codec::lz4::Dictionary;
+use crate::store::compress::state::NumberedDictionary;
 use crate::store::progress::Progress;
 use crate::time::Now;
 

@@ -7,28 +7,24 @@
 //! The result is stored like any other value, in as many chunks as it needs. A pin always yields the plain bytes, so
 //! nothing outside the store knows the format. Start reading at [`Store::compress_large`].
 //!
-//! * `format.rs`: the stored form.
-//! * `read.rs`: reads it.
-//! * `backoff.rs`: avoids most attempts on values that do not shrink.
+//! `item/compressed.rs` describes the stored form, and `read.rs` reads it.
 //!
 //! Appended and prepended bytes are stored uncompressed beside the blocks. Decompressing the value first would take
 //! time and memory, and could make the request fail.
 
-pub(super) mod backoff;
-pub(crate) mod format;
 pub(crate) mod read;
 #[cfg(test)]
 mod tests;
 
-use super::state::SIZES;
 use crate::store::api::{HashedKey, Pin, Put};
+use crate::store::compress::codec::blocks::Encoder;
+use crate::store::compress::state::SIZES;
 use crate::store::item::compressed::BLOCK_SIZE;
 use crate::store::item::{ItemHeader, State, ValueForm};
 use crate::store::ops::upload::Admission;
 use crate::store::shard::{AllocError, FoundItem, Shard};
 use crate::store::{Store, value_size};
 use crate::time::Now;
-use format::Encoder;
 
 /// Maximum number of times that one step of a conversion takes the lock to get memory.
 const ATTEMPTS_MAX: usize = 256;

@@ -10,9 +10,9 @@
 use std::cmp::Reverse;
 use std::collections::HashSet;
 
-use super::lz4::Dictionary;
 use super::sampling::SAMPLED_SIZE;
 use super::training::{SHARED_BY, words_of};
+use crate::store::compress::codec::lz4::Dictionary;
 
 /// One in 16 words is an anchor.
 const ANCHOR_BITS: u32 = 4;
@@ -31,7 +31,7 @@ pub(super) struct GapSearch {
 }
 
 impl GapSearch {
-    pub(super) fn add(&mut self, value: Vec<u8>) {
+    pub(crate) fn add(&mut self, value: Vec<u8>) {
         if !self.checksums.insert(crc32fast::hash(&value)) {
             return;
         }

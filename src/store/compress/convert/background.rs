@@ -22,11 +22,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::large::backoff::{Backoff, ValueKind};
+use super::backoff::{Backoff, ValueKind};
 use super::large::{Attempt, is_eligible};
-use super::lz4::Effort;
-use super::state::{COMPRESSOR, Compressor, NumberedDictionary, SIZES};
 use crate::store::Store;
+use crate::store::compress::codec::lz4::Effort;
+use crate::store::compress::state::{COMPRESSOR, Compressor, NumberedDictionary, SIZES};
 use crate::store::item;
 use crate::store::item::{ChunkKind, Flag, ItemHeader, Queue, ValueForm};
 use crate::store::memory::arena::ItemHandle;

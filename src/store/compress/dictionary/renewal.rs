@@ -8,11 +8,11 @@ use std::sync::Arc;
 use super::adoption::Adoption;
 use super::bulk_training::BulkTraining;
 use super::drift::DriftDetector;
-use super::lz4::Dictionary;
 use super::sampling::Population;
-use super::state::NumberedDictionary;
 use super::training::DictionaryTrainer;
 use crate::store::Store;
+use crate::store::compress::codec::lz4::Dictionary;
+use crate::store::compress::state::NumberedDictionary;
 use crate::store::index::scan::ScanCursor;
 use crate::store::progress::Progress;
 use crate::store::uptime::Uptime;
@@ -48,17 +48,17 @@ struct Training {
 
 /// State of the retraining of the dictionary.
 #[derive(Debug, Default)]
-pub(super) struct Renewal {
+pub(crate) struct Renewal {
     checked_at: Uptime,
     /// Time of the next periodic attempt.
-    pub(super) next_at: Uptime,
+    pub(crate) next_at: Uptime,
     /// Delay before the next periodic attempt. Doubles with each failure.
     pause_s: u32,
     /// The write sequence number recorded by the most recent `flush_all` that training has seen. It is compared with
     /// the store's to detect a new flush.
     flushes: u64,
     /// The state of the random number generator for sampling, which counts the numbers drawn.
-    pub(super) random: u64,
+    pub(crate) random: u64,
     drift: DriftDetector,
     /// The training in progress for the next dictionary.
     training: Option<Training>,
@@ -68,7 +68,7 @@ pub(super) struct Renewal {
     emptied: Option<(usize, ScanCursor)>,
     /// Number of trainings that were completed.
     #[cfg(test)]
-    pub(super) trainings: u32,
+    pub(crate) trainings: u32,
 }
 
 impl Store {

@@ -27,7 +27,7 @@ struct Block {
 
 /// The marks of one shard. Allocates no memory until the first one is set.
 #[derive(Debug, Default)]
-pub(super) struct SkipMarks {
+pub(crate) struct SkipMarks {
     /// A ring whose length is a power of two.
     blocks: Vec<Block>,
 }

@@ -1,9 +1,9 @@
 //! Stores compressed items, keeps their counters, and turns them back into uncompressed ones.
 
-use super::census::CensusEntry;
-use super::lz4::Effort;
-use super::state::{COMPRESSOR, Compressed, SIZES};
 use crate::store::api::{HashedKey, Put, PutReply};
+use crate::store::compress::census::CensusEntry;
+use crate::store::compress::codec::lz4::Effort;
+use crate::store::compress::state::{COMPRESSOR, Compressed, SIZES};
 use crate::store::item::compressed::{PREFIX_SIZE, number_of, size_of};
 use crate::store::item::{self, ItemHeader, ItemSpec, Queue, State, ValueForm};
 use crate::store::memory::arena::ItemHandle;
@@ -213,7 +213,7 @@ impl Shard {
     }
 
     /// Stores a small compressed value uncompressed, if there is memory for it.
-    pub(super) fn decompress_item(&mut self, key: &[u8], now: Now) {
+    pub(crate) fn decompress_item(&mut self, key: &[u8], now: Now) {
         let hash = self.common.hash(key);
         // The item may have been evicted to make room for one that was decompressed before it.
         let Some(old) = self.find(key, hash) else {

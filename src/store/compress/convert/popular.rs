@@ -37,7 +37,7 @@ const STEP_ITEMS: usize = 16;
 
 /// The recent reads of a shard's compressed values.
 #[derive(Debug, Default)]
-pub(super) struct CompressedReads {
+pub(crate) struct CompressedReads {
     /// Indexed by a hash of the item's handle. Empty until the first read of a period.
     counters: Vec<u8>,
     period_reads: u32,
@@ -64,7 +64,7 @@ impl CompressedReads {
         }
     }
 
-    pub(super) fn end_period(&mut self) {
+    pub(crate) fn end_period(&mut self) {
         self.counters.clear();
         self.period_reads = 0;
     }

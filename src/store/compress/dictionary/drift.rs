@@ -10,9 +10,9 @@
 //! of compressed items would leak (see `training.rs`).
 
 use super::adoption::Adoption;
-use super::lz4::Dictionary;
 use super::sampling::{Population, SampleLimits};
 use crate::store::Store;
+use crate::store::compress::codec::lz4::Dictionary;
 use crate::store::uptime::Uptime;
 use crate::time::Now;
 

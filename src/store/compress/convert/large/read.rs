@@ -1,6 +1,6 @@
 //! Reads the plain bytes of a large compressed value, one segment at a time.
 
-use super::format::CopiedBlock;
+use crate::store::compress::codec::blocks::CopiedBlock;
 use crate::store::item::ItemHeader;
 use crate::store::item::compressed::{BLOCK_HEADER_SIZE, LAYOUT_SIZE, Layout, Segment};
 use crate::store::memory::arena::ItemHandle;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::lz4::Dictionary;
-use super::state::{
+use crate::store::Store;
+use crate::store::compress::codec::lz4::Dictionary;
+use crate::store::compress::state::{
     ActiveDictionaries, DICTIONARY_COUNT, DictionarySlot, NumberedDictionary, SavedDictionary,
 };
-use crate::store::Store;
 use crate::store::index::scan::ScanCursor;
 use crate::store::item::ItemHeader;
 use crate::store::memory::arena::ItemHandle;
@@ -62,7 +62,7 @@ impl Store {
     }
 
     /// Stops compressing with any dictionary. Each shard frees a dictionary once none of its items uses it.
-    pub(super) fn retire_dictionaries(&self) {
+    pub(crate) fn retire_dictionaries(&self) {
         if self.compression.current.swap(None).is_some() {
             for slot in &self.slots {
                 let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);

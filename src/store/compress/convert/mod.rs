@@ -1,0 +1,15 @@
+//! Converts items between their plain and their compressed form.
+//!
+//! * `background.rs`: chooses the cold items to compress.
+//! * `popular.rs`: chooses the values to decompress, because they are read often.
+//! * `skip.rs`: marks those values, so that they are not compressed again.
+//! * `items.rs`: stores small compressed values.
+//! * `large/`: converts and reads large values.
+//! * `backoff.rs`: avoids most attempts on large values that do not shrink.
+
+pub(crate) mod background;
+pub(super) mod backoff;
+mod items;
+pub(crate) mod large;
+pub(super) mod popular;
+pub(super) mod skip;
