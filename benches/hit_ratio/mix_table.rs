@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::daemon::Daemon;
 use crate::mix_client::{MixClient, Tally};
-use crate::size_mixes::{Goal, Mix};
+use crate::size_mixes::Mix;
 
 /// Percent of the page views that larderd may lose in addition to those that memcached loses.
 const EXTRA_LOSS_PERCENT_MAX: usize = 1;
@@ -20,7 +20,7 @@ pub(crate) struct MixTable<'a> {
 }
 
 impl MixTable<'_> {
-    /// Fails after the last row if larderd has missed the goal in any mix that has one.
+    /// Fails after the last row if larderd has missed the goal in any mix.
     pub(crate) fn print(&self, mixes: &[Mix]) -> io::Result<()> {
         if mixes.is_empty() {
             return Ok(());
@@ -37,13 +37,11 @@ impl MixTable<'_> {
             let (peer, peer_others) = self.run(self.peer, "", mix)?;
             let (views, others) = self.run(self.larderd, self.flags, mix)?;
             let allowed = peer.misses + views.requests * EXTRA_LOSS_PERCENT_MAX / 100;
-            let result = match mix.goal {
-                _ if views.misses <= allowed => "ok",
-                Goal::None => "worse, not judged",
-                Goal::MatchMemcached => {
-                    failed.push(mix.name);
-                    "**worse**"
-                }
+            let result = if views.misses <= allowed {
+                "ok"
+            } else {
+                failed.push(mix.name);
+                "**worse**"
             };
             writeln!(
                 out,

@@ -23,15 +23,7 @@ pub(crate) struct Mix {
     pub(crate) name: &'static str,
     /// Memory and threads of both servers.
     pub(crate) flags: &'static str,
-    pub(crate) goal: Goal,
     pub(crate) run: fn(&mut MixClient) -> io::Result<()>,
-}
-
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Goal {
-    MatchMemcached,
-    /// The result is only reported: it is close to the limit, so it can fall on either side.
-    None,
 }
 
 impl Mix {
@@ -39,7 +31,6 @@ impl Mix {
         Self {
             name,
             flags: SMALL_CACHE,
-            goal: Goal::MatchMemcached,
             run,
         }
     }
@@ -47,11 +38,6 @@ impl Mix {
     /// With 32 shards in larderd.
     const fn in_1024_mib(mut self) -> Self {
         self.flags = "-m 1024 -t 4";
-        self
-    }
-
-    const fn without_goal(mut self) -> Self {
-        self.goal = Goal::None;
         self
     }
 }

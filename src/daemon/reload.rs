@@ -204,6 +204,7 @@ impl Reload {
         if new.balance != old.balance {
             store.set_balance(new.balance);
         }
+        store.set_short_retention(new.short_retention);
         if new.grace != old.grace {
             store.set_grace(&new.grace);
         }

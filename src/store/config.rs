@@ -28,6 +28,8 @@ pub struct StoreConfig {
     pub preallocate: bool,
     pub lru: LruConfig,
     pub balance: BalanceConfig,
+    /// The retention rule covers a quarter of the memory instead of half (`--retention quarter`).
+    pub short_retention: bool,
     /// Stale-while-revalidate: serves some expired items until their new value is stored (`--grace`).
     pub grace: GraceConfig,
     /// Compress cold values when memory is low (`-o compress`). larderd enables this by default.
@@ -76,6 +78,7 @@ impl Default for StoreConfig {
                 window_s: 10,
                 free_ratio: 0.01,
             },
+            short_retention: false,
             grace: GraceConfig::default(),
             compress: false,
             crawler: true,
@@ -134,7 +137,6 @@ pub struct BalanceConfig {
     pub ratio: f64,
     /// How strongly eviction favours small items. The class with the highest `age * item_size^bias` gives up a page. A
     /// bias of 0 ignores the size. With 1, an item that is twice as large must be requested twice as often to be kept.
-    /// Large items are not penalized if nearly all items of their slab class get read.
     pub size_bias: f64,
     /// Accepted for compatibility with memcached. Neither this nor `free_ratio` has any effect.
     pub window_s: u32,

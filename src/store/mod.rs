@@ -134,6 +134,7 @@ pub struct Store {
     settings: Mutex<StoreSettings>,
     memory_limit: AtomicU64,
     crawler: AtomicBool,
+    short_retention: AtomicBool,
     grace: StoreGrace,
 
     compression: CompressionState,
@@ -297,6 +298,7 @@ impl Store {
             }),
             memory_limit: AtomicU64::new(config.memory_limit),
             crawler: AtomicBool::new(config.crawler),
+            short_retention: AtomicBool::new(config.short_retention),
             grace: StoreGrace::default(),
             compression: CompressionState::default(),
             maintenance: Mutex::new(MaintenanceState::default()),

@@ -116,10 +116,9 @@ pub(super) const MEMORY: &[Setting] = &[
     Setting {
         name: "slab-automove-bias",
         extended: Some("slab_automove_bias"),
-        help: "How strongly page moves favor small items, from 0 to 1. At 1, large items that often go unread are \
-               evicted early, which raises the hit ratio. Lower this setting to keep large items longer. At 0, the \
-               size is ignored, as in memcached. Items above 2 KiB, such as sessions, are not evicted early if nearly \
-               all of them get read.",
+        help: "How strongly page moves favor small items, from 0 to 1. At 1, the largest of the items that --retention \
+               does not protect are evicted first, which raises the hit ratio. Lower this setting to keep large items \
+               longer. At 0, the size is ignored, as in memcached.",
         reload: true,
         ..field! { "POWER", store.balance.size_bias,
             |text| value::share(text)?, |power| power.to_string()
@@ -223,6 +222,19 @@ pub(super) const EVICTION: &[Setting] = &[
         choices: || [&LruPolicy::ALL.map(LruPolicy::name)[..], &[ALLKEYS_LRU]].concat(),
         ..field! { "NAME", store.lru.policy,
             |text| lru_policy(text)?, |policy| policy.name().to_owned()
+        }
+    },
+    Setting {
+        name: "retention",
+        extended: Some("retention"),
+        help: "Keep every item that an exact LRU cache with this share of the memory would hold: `half` or `quarter`. \
+               `quarter` raises the hit ratio if item sizes differ widely, but evicts large sessions much sooner than \
+               memcached does. Use it only if all items can be recomputed.",
+        reload: true,
+        choices: || [false, true].map(retention_name).to_vec(),
+        ..field! { "SHARE", store.short_retention,
+            |text| value::choice(&[false, true], retention_name, text)?,
+            |is_short| retention_name(*is_short).to_owned()
         }
     },
     Setting {
@@ -388,6 +400,10 @@ fn lru_policy(text: &str) -> Result<LruPolicy> {
         return Ok(LruPolicy::Segmented);
     }
     value::choice(&LruPolicy::ALL, LruPolicy::name, text)
+}
+
+fn retention_name(is_short: bool) -> &'static str {
+    if is_short { "quarter" } else { "half" }
 }
 
 fn slab_chunk_max(text: &str) -> Result<u32> {

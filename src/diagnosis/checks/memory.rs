@@ -361,8 +361,8 @@ pub(super) fn evictions(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
 const BIAS_FACTOR_MIN: u64 = 4;
 
 /// Reports a slab class whose large items are evicted much sooner than the small items that make up most evictions.
-/// larderd does that on purpose (`slab_automove_bias`) in classes where many items are never read. However, such a
-/// class may also hold items that are costly to lose, such as user sessions.
+/// larderd does that on purpose (`slab_automove_bias`) among the items that the retention rule does not protect.
+/// However, such a class may also hold items that are costly to lose, such as user sessions.
 fn large_items_evicted_early(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     if !metrics.is_larderd {
         return;
@@ -387,7 +387,7 @@ fn large_items_evicted_early(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let size = count(large.chunk_size);
     let small_size = count(small.chunk_size);
     report! { out, Note; "items of up to {size} bytes (class {id}) are evicted after {age_s} s, those of {small_size} bytes after {small_age_s} s";
-    "larderd evicts sooner from classes of large items that are often never read, which also affects sessions of that size";
+    "among the items that --retention no longer protects, larderd evicts large ones first, even if they are sessions";
     fix!("if large items are costly to lose, set `{}=0`", SizeBias) }
 }
 

@@ -20,8 +20,8 @@ use crate::protocol::key::is_size;
 use crate::session::Shared;
 use crate::session::write::{Origin, Writer};
 use crate::store::{
-    Compress, Delete, Fetch, Fetched, FlashValue, HashedKey, ItemStamp, ScanCursor, Put, PutMode,
-    PutStatus,
+    Compress, Delete, Fetch, Fetched, FlashValue, HashedKey, ItemStamp, Put, PutMode, PutStatus,
+    ScanCursor,
 };
 use crate::time::{Expiry, Now, unix_us};
 

@@ -1,7 +1,7 @@
 //! Page balancing within a shard: chooses the chunk class that gives up a page.
 //!
 //! Classes are compared by their *staleness*: the idle time of their next victims, multiplied by the weight of their
-//! item size (see `size_weights.rs`). Only old items count (see `horizon.rs`), so a class whose next victims are recent
+//! item size (see [`size_weights`]). Only old items count (see `horizon.rs`), so a class whose next victims are recent
 //! gives up nothing, and takes a page from any class that has old items.
 //!
 //! The tails of the queues do not show every old item, because an item can be older than those ahead of it. Before a
@@ -47,6 +47,12 @@ const SWEPT_CHUNKS_MAX: u32 = 64;
 
 /// After sweeping this many pages in a row without finding an old item, a shard assumes that it has none.
 const FRUITLESS_SWEEPS_MAX: u32 = 32;
+
+/// The weight of each chunk class: `item size ^ bias`. A bias of 1 gives the most hits per byte.
+pub(super) fn size_weights(classes: &Classes, bias: f64) -> ByChunkClass<f64> {
+    let weight = |class| classes.item_size(class).powf(bias);
+    classes.chunk_classes().iter().map(weight).collect()
+}
 
 /// A chunk class that could give up a page. Donors are compared field by field, and the greatest is tried first.
 #[derive(Debug, PartialEq, PartialOrd)]
@@ -234,8 +240,7 @@ impl Shard {
             let discount = if is_warm { WARM_DISCOUNT } else { 1.0 };
             Some(idle_s.max(SAME_SECOND_IDLE_S) * discount)
         })?;
-        let pages = || self.slab_class_pages(chunk_class);
-        Some(idle_s * self.eviction.size_weights.weight(chunk_class, pages))
+        Some(idle_s * self.eviction.size_weights[chunk_class])
     }
 
     fn headers_from_tail(
@@ -251,7 +256,7 @@ impl Shard {
     }
 
     /// This shard's part of [`PROTECTED_SIZE`].
-    pub(super) fn protected_pages(&self) -> u64 {
+    fn protected_pages(&self) -> u64 {
         let size = PROTECTED_SIZE / u64::from(self.common.shard_count);
         let size = size.min(self.common.memory_per_shard() / PROTECTED_SHARE);
         size / self.common.pool.page_size()

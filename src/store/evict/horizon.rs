@@ -1,10 +1,10 @@
 //! The horizon: the point in time that divides recent items, which are not evicted, from old ones.
 //!
-//! **The retention rule:** an item is present if an exact LRU cache with a quarter of the memory would hold it. Queues,
-//! size weights and shards only decide which of the other items goes first.
+//! **The retention rule:** an item is present if an exact LRU cache with half of the memory would hold it, or a
+//! quarter if the operator prefers. Queues, size weights and shards only decide which of the other items goes first.
 //!
 //! One horizon serves all shards. It is measured in a random sample of the chunks, by adding up the sizes of the items
-//! from the most recently used one until they fill that quarter. Requests therefore keep no records besides the access
+//! from the most recently used one until they reach a [`Reach`]. Requests therefore keep no records besides the access
 //! time of an item. An outdated horizon is safe, because it only protects more items.
 //!
 //! Access times have a resolution of one second, so the horizon normally lies between two seconds. In a cache that
@@ -26,17 +26,34 @@ use crate::store::slot::Exempt;
 use crate::store::uptime::Uptime;
 use crate::time::Now;
 
-/// The exact LRU cache of the rule has the memory limit divided by this.
-const MEMORY_SHARE: u64 = 4;
+/// How far back the recent items reach: until they fill either of two amounts.
+#[derive(Clone, Copy, Debug)]
+struct Reach {
+    /// A percentage of the memory limit, in which items count uncompressed, as in the rule.
+    limit_percent: u64,
+    /// A percentage of the memory that items occupy. The rest is left to the size weights.
+    occupied_percent: usize,
+}
+
+impl Reach {
+    /// Keeps more than the rule demands if values compress. With less, sessions beside compressible rows miss more
+    /// often than in memcached.
+    const HALF: Self = Self {
+        limit_percent: 100,
+        occupied_percent: 65,
+    };
+
+    const QUARTER: Self = Self {
+        limit_percent: 25,
+        occupied_percent: 50,
+    };
+}
 
 /// What the rule counts for an item besides its key and its uncompressed value, in bytes.
 const ITEM_OVERHEAD: u32 = 60;
 
 /// The horizon lies this many standard deviations of the sampling error beyond the estimate.
 const SAFETY_MARGIN: f64 = 3.0;
-
-/// At most this percentage of the memory that items occupy is recent, so that there is always something to evict.
-const RECENT_PERCENT_MAX: usize = 50;
 
 /// One page in four is sampled, within these bounds.
 const PAGES_PER_SAMPLE: u32 = 4;
@@ -111,13 +128,14 @@ impl Default for Horizon {
     }
 }
 
-/// Finds the last use of the newest item that is not protected, given the size of the exact LRU cache.
-fn find_last_old(mut samples: Vec<Sample>, lru_size: f64) -> LastUse {
+/// Finds the last use of the newest item that is not protected, given the memory limit.
+fn find_last_old(mut samples: Vec<Sample>, reach: Reach, memory_limit: u64) -> LastUse {
     if samples.is_empty() {
         return LastUse::before(i64::MAX);
     }
     let newest_first = |sample: &Sample| Reverse(sample.last_use);
-    let recent_count_max = samples.len() * RECENT_PERCENT_MAX / 100;
+    let recent_count_max = samples.len() * reach.occupied_percent / 100;
+    let lru_size = (memory_limit * reach.limit_percent / 100) as f64;
     let (newer, oldest_allowed, _) =
         samples.select_nth_unstable_by_key(recent_count_max, newest_first);
     newer.sort_unstable_by_key(newest_first);
@@ -135,6 +153,12 @@ fn find_last_old(mut samples: Vec<Sample>, lru_size: f64) -> LastUse {
 }
 
 impl Store {
+    /// See [`StoreConfig::short_retention`](crate::store::StoreConfig::short_retention). It takes effect with the next
+    /// measurement.
+    pub(crate) fn set_short_retention(&self, is_short: bool) {
+        self.short_retention.store(is_short, Ordering::Relaxed);
+    }
+
     /// Measures the horizon if that is due, unless another thread is doing so. Returns whether this call has.
     pub(in crate::store) fn try_update_horizon(&self, now: Now) -> bool {
         let count = &self.common.horizon_schedule.count;
@@ -190,7 +214,11 @@ impl Store {
             }
             sequences.push(sequence);
         }
-        let last_old = find_last_old(samples, (self.memory_limit() / MEMORY_SHARE) as f64);
+        let reach = match self.short_retention.load(Ordering::Relaxed) {
+            true => Reach::QUARTER,
+            false => Reach::HALF,
+        };
+        let last_old = find_last_old(samples, reach, self.memory_limit());
         let memory_per_shard = u64::from(page_count) * pool.page_size() / self.slots.len() as u64;
         for (slot, sequence) in self.slots.iter().zip(sequences) {
             let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);

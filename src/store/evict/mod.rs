@@ -6,7 +6,7 @@
 //!
 //! * `horizon.rs`: the retention rule, which decides whether an item is old enough to be evicted.
 //! * `lru.rs` and `policy.rs`: the queues of a chunk class, and which of its old items goes first.
-//! * `donors.rs`, `size_weights.rs` and `savings_trend.rs`: which chunk class gives up a page.
+//! * `donors.rs` and `savings_trend.rs`: which chunk class gives up a page.
 //! * `shards.rs`: which shard gives up a page.
 //! * `page_mover.rs`: emptying (evacuating) that page, so that it can be used elsewhere.
 //! * `index_pages.rs`: the pages of the index, which competes with the items.
@@ -21,7 +21,6 @@ pub(super) mod page_mover;
 mod policy;
 mod savings_trend;
 pub(super) mod shards;
-pub(super) mod size_weights;
 #[cfg(test)]
 mod tests;
 
@@ -36,12 +35,11 @@ use super::memory::slab::Slabs;
 use super::shard::{AllocError, Evict, Shard};
 use crate::store::miss_cause::MissCause;
 use crate::time::{Expiry, Now};
-use donors::StalenessBounds;
+use donors::{StalenessBounds, size_weights};
 use horizon::Horizon;
 use lru::Ghosts;
 use page_mover::{EvacuationPurpose, EvacuationStep};
 use savings_trend::{SavingsSample, SavingsTrend, SizeBasis};
-use size_weights::{ShardUsage, SizeWeights};
 
 /// The queues that items are evicted from, in this order.
 const EVICTION_ORDER: [Queue; 3] = [Queue::Cold, Queue::Hot, Queue::Warm];
@@ -66,7 +64,7 @@ enum Reclaimed {
 /// What one shard remembers in order to choose the items and pages to evict.
 #[derive(Debug)]
 pub(super) struct EvictionState {
-    size_weights: SizeWeights,
+    size_weights: ByChunkClass<f64>,
     savings: SavingsTrend,
     horizon: Horizon,
     /// What the shard lacks of its fair share. It is measured with the horizon, and counted down as pages arrive.
@@ -89,7 +87,7 @@ pub(super) struct EvictionState {
 impl EvictionState {
     pub(super) fn new(classes: &Classes, size_bias: f64) -> Self {
         Self {
-            size_weights: SizeWeights::new(classes, size_bias),
+            size_weights: size_weights(classes, size_bias),
             savings: SavingsTrend::default(),
             horizon: Horizon::default(),
             missing_pages: 0,
@@ -102,16 +100,6 @@ impl EvictionState {
             fruitless_sweeps: 0,
             ghosts: Ghosts::default(),
         }
-    }
-
-    #[inline]
-    pub(super) fn record_first_hit(&mut self, chunk_class: ChunkClassId) {
-        self.size_weights.record_first_hit(chunk_class);
-    }
-
-    #[inline]
-    pub(super) fn record_miss(&mut self, hash: u64, now: Now) {
-        self.size_weights.record_miss(hash, now);
     }
 
     /// Removes a key from the ghost queue of S3-FIFO. Returns false if the key was not evicted recently.
@@ -129,9 +117,7 @@ impl EvictionState {
 impl Shard {
     pub(super) fn set_balance(&mut self, balance: BalanceConfig) {
         if balance.size_bias != self.balance.size_bias {
-            self.eviction
-                .size_weights
-                .set_bias(&self.common.classes, balance.size_bias);
+            self.eviction.size_weights = size_weights(&self.common.classes, balance.size_bias);
         }
         self.balance = balance;
     }
@@ -295,14 +281,7 @@ impl Shard {
 
     /// Adapts the size weights to what the shard holds. Must be called once a second.
     pub(super) fn update_size_weights(&mut self) {
-        // With a flash tier, skip the update, so that the weights depend on item size alone. The update favours classes
-        // that rarely evict unread items. Classes of large values would always qualify, because their values move to
-        // flash instead. They would then keep pages that are needed for the flash stubs.
-        if self.common.flash.get().is_some() {
-            return;
-        }
         let items = self.index.len() as u64;
-        let mut memory = u64::from(self.data_pages()) * self.common.pool.page_size();
         let saved = self.compression.dictionaries().saved_bytes();
         let basis_before = self.eviction.savings.basis();
         self.eviction.savings.update(SavingsSample {
@@ -312,20 +291,12 @@ impl Shard {
             evicted: self.stats.iter().map(|stats| stats.evicted).sum(),
         });
         let basis = self.eviction.savings.basis();
-        if basis == SizeBasis::Uncompressed {
-            memory += saved;
-        }
         if basis == SizeBasis::Uncompressed || basis != basis_before {
             for chunk_class in self.chunk_class_ids() {
                 let size = self.item_size(chunk_class, basis);
-                self.eviction.size_weights.set_item_size(chunk_class, size);
+                self.eviction.size_weights[chunk_class] = size.powf(self.balance.size_bias);
             }
         }
-        self.eviction.size_weights.update(ShardUsage {
-            items,
-            memory,
-            small_class_pages: 2 * self.protected_pages(),
-        });
     }
 
     /// The pages of the chunk classes that hold values of the sizes that compression applies to.
@@ -419,11 +390,6 @@ impl Shard {
         self.forget_visit(chunk_class, handle);
         self.record_eviction_event(handle, None, now);
         if let Some((hash, found)) = self.find_at(handle, header) {
-            if !header.is(Flag::FETCHED) {
-                self.eviction
-                    .size_weights
-                    .record_unread_eviction(chunk_class, hash, idle_s, now);
-            }
             if self.is_sampled(KeyHash(hash)) {
                 self.record_departure(KeyHash(hash), MissCause::Evicted);
             }

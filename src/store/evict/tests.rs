@@ -70,6 +70,8 @@ fn moving_a_page_evicts_only_the_least_useful_items() {
 /// number of pages moved.
 fn after_mixed_sizes(change: impl Fn(&mut BalanceConfig)) -> (u64, u64) {
     let mut config = testing::config(8);
+    // This leaves the most items to the size weights.
+    config.short_retention = true;
     change(&mut config.balance);
     let store = store(&config);
     let mut class = 0;
@@ -107,6 +109,34 @@ fn a_higher_size_bias_evicts_large_items_sooner() {
         a_little < alike * 5 / 6 && by_root < a_little * 5 / 6,
         "{alike}, {a_little}, {by_root}"
     );
+}
+
+#[test]
+fn short_retention_protects_a_quarter_of_the_memory_instead_of_half() {
+    // Small and large items take equal parts of the traffic, which turns the memory over in about 32 seconds.
+    let oldest_large_item_s = |is_short| {
+        let store = store(&StoreConfig {
+            compress: false,
+            ..testing::config(8)
+        });
+        store.set_short_retention(is_short);
+        for second in 0..100 {
+            for number in 0..16 {
+                set(
+                    &store,
+                    format!("{second} {number}").as_bytes(),
+                    &noise(8000),
+                    later(second),
+                );
+            }
+            scan(&store, &format!("row {second}"), 750, later(second));
+        }
+        let is_kept =
+            |second: &u32| value(&store, format!("{second} 0").as_bytes(), later(100)).is_ok();
+        (0..100).rev().take_while(is_kept).count()
+    };
+    let [short, long] = [true, false].map(oldest_large_item_s);
+    assert!((8..16).contains(&short) && long >= 16, "{short} {long}");
 }
 
 /// Stores this many items that are never requested, and runs maintenance.
@@ -626,12 +656,11 @@ fn large_sessions_stay_beside_small_rows_with_every_policy() {
 #[test]
 fn small_sessions_stay_beside_large_pages() {
     // The sessions need more than the 128 KiB that a slab class is guaranteed. The stream's web pages are five times as
-    // large and stay for eight seconds. By size alone a session would stay for only 40 seconds, less than the pause
-    // between its reads.
+    // large and stay for eight seconds. A session therefore stays for 40 seconds, far beyond the retention rule.
     let mix = SessionMix {
         users: 180,
         session_size: 1000,
-        pause_s: 60,
+        pause_s: 30,
         stream_size: 5000,
         stream_rate: 200,
         unread_before: 0,
@@ -640,14 +669,12 @@ fn small_sessions_stay_beside_large_pages() {
 }
 
 #[test]
-fn large_sessions_recover_in_a_class_whose_items_went_unread() {
+fn large_sessions_stay_in_a_class_whose_items_went_unread() {
     let mix = SessionMix {
         unread_before: 400,
         ..LARGE_BESIDE_ROWS
     };
-    let lost = mix.lost_views::<6>(testing::config(8).lru);
-    // Nothing distinguishes the sessions from the unread items until their reads have raised the read score.
-    assert!(lost[0] > 0 && lost[3..] == [0, 0, 0], "{lost:?}");
+    assert_eq!(mix.lost_views(testing::config(8).lru), [0; 6]);
 }
 
 #[test]

@@ -9,7 +9,6 @@ use crate::store::evict::shards::OUT_OF_MEMORY_ATTEMPTS_MAX;
 use crate::store::item;
 use crate::store::item::{Flag, ItemHeader, Queue, State};
 use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::slab::Slabs;
 use crate::store::shard::{AllocError, FoundItem, Shard};
 use crate::store::sizing::simulation::AccessKind;
 use crate::store::slot::Exempt;
@@ -491,7 +490,6 @@ impl Shard {
                 self.hit(found, hash, now, fetch)
             }
             Err(miss) => {
-                self.eviction.record_miss(hash, now);
                 if miss == Miss::Expired
                     && fetch.in_grace != GraceRole::None
                     && let Some(found) = self.find_in_grace(key.bytes, hash)
@@ -572,10 +570,6 @@ impl Shard {
     /// Records a hit. The first hit sets `FETCHED` and the second sets `ACTIVE`. With a single LRU queue, the
     /// first hit in each second moves the item to the head instead.
     pub(crate) fn bump(&mut self, handle: ItemHandle, header: &ItemHeader, now: Now) {
-        if !header.is(Flag::FETCHED) {
-            let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
-            self.eviction.record_first_hit(chunk_class);
-        }
         let chunk = self.memory.item_header_mut(handle);
         if self.lru.segmented {
             let flag = if header.is(Flag::FETCHED) {

@@ -48,7 +48,7 @@ const NO_TTL: i64 = 0;
 const LONG_TTL: i64 = 10_000;
 
 /// What the retention rule protects, less the overhead of the items, in percent of the memory.
-const RECENT_PERCENT: usize = 24;
+const RECENT_PERCENT: usize = 48;
 
 #[derive(Clone, Copy, Debug)]
 enum Policy {

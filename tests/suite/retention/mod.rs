@@ -1,4 +1,4 @@
-//! The retention rule: a full cache has at least 99% of the items that an exact LRU cache with a quarter of its memory
+//! The retention rule: a full cache has at least 99% of the items that an exact LRU cache with half of its memory
 //! would hold, for items of every size and kind.
 //!
 //! A seed determines a workload, which runs against the cache and against that LRU. `LARDER_SEED` sets the first seed,

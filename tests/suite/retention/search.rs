@@ -160,7 +160,7 @@ impl<'a, C: Cache> Search<'a, C> {
             groups: groups.collect(),
             workload,
             cache,
-            oracle: ExactLru::new(memory / 4),
+            oracle: ExactLru::new(memory / 2),
             random,
             phase: 0,
             clock_s: 0,

@@ -7,7 +7,7 @@ use crate::compat::replication::SavedLink;
 use crate::config::Config;
 use crate::session::replication::state::DueFlushes;
 use crate::session::testing::TestServer;
-use crate::store::{Compress, ScanCursor, PutMode};
+use crate::store::{Compress, PutMode, ScanCursor};
 
 /// The keys of all items but replicas.
 fn own_items(server: &TestServer) -> Vec<Vec<u8>> {
