@@ -171,10 +171,18 @@ pub(super) enum LinkChange {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Evict {
     No,
-    /// Items that the retention rule does not protect, see `evict/horizon.rs`.
+    /// Only items to which the policy promises nothing, so this is safe for optional work. Most policies promise the
+    /// retention rule, see `evict/horizon.rs`.
     Old,
+    /// Also old items without a TTL, under a policy that evicts those last. This requires that no others are left.
+    OldPermanent,
     /// Recent items too. This is the last resort of a request, and what `slabs reassign` asks for.
     Any,
+}
+
+impl Evict {
+    /// The order for a caller that must have memory. It tries each in all shards before the next.
+    pub(crate) const ESCALATION: [Self; 3] = [Self::Old, Self::OldPermanent, Self::Any];
 }
 
 impl Shard {

@@ -57,8 +57,8 @@ pub(super) fn size_weights(classes: &Classes, bias: f64) -> ByChunkClass<f64> {
 /// A chunk class that could give up a page. Donors are compared field by field, and the greatest is tried first.
 #[derive(Debug, PartialEq, PartialOrd)]
 struct Donor {
-    /// Under `volatile-ttl`, the class has a page's worth of items with a TTL.
-    is_volatile: bool,
+    /// The policy evicts items without a TTL last, and the class has a page's worth of others.
+    has_expiring_page: bool,
     /// The class stores values, and not flash stubs. A page of stubs represents far more data.
     has_values: bool,
     /// The class has more than its last page, and is not protected by [`PROTECTED_SIZE`].
@@ -104,16 +104,21 @@ impl StalenessBounds {
 
 impl Shard {
     /// Starts to empty a page of a class whose next victims are much staler than those of `chunk_class`.
-    pub(super) fn try_evacuate_staler(&mut self, chunk_class: ChunkClassId, now: Now) -> bool {
+    pub(super) fn try_evacuate_staler(
+        &mut self,
+        chunk_class: ChunkClassId,
+        evict: Evict,
+        now: Now,
+    ) -> bool {
         if self.is_evacuating() || !self.balance.is_automatic() {
             return false;
         }
         self.eviction.bounds.reset_if_outdated(now);
         for _ in 0..DONORS_TRIED_MAX {
-            let Some(donor) = self.find_staler(chunk_class, now) else {
+            let Some(donor) = self.find_staler(chunk_class, evict, now) else {
                 break;
             };
-            if self.try_evacuate_from(donor, EvacuationPurpose::NEED) {
+            if self.try_evacuate_from(donor, EvacuationPurpose::request(evict)) {
                 return true;
             }
             // The pages of this class are busy, so the next attempt must choose another.
@@ -128,11 +133,14 @@ impl Shard {
     }
 
     /// The stalest class that may give a page to `wanting`, if it is much staler than `wanting`.
-    fn find_staler(&mut self, wanting: ChunkClassId, now: Now) -> Option<ChunkClassId> {
+    fn find_staler(
+        &mut self,
+        wanting: ChunkClassId,
+        evict: Evict,
+        now: Now,
+    ) -> Option<ChunkClassId> {
         // Ordinary values can be moved to flash to make room, so they take no page from flash stubs.
         let wants_values = !self.has_stubs(wanting);
-        let keeps_permanent = self.is_volatile_ttl()
-            && (self.queues[wanting].count(Queue::Cold) > 0 || self.can_wait_for_volatile(wanting));
         let protected_pages = self.protected_pages_against(Some(wanting));
         let own = self.staleness(wanting, now).unwrap_or(0.0);
         let mut threshold = own / self.balance.ratio;
@@ -142,12 +150,11 @@ impl Shard {
             let is_candidate = self.eviction.bounds.by_class[other] > threshold
                 && other != wanting
                 && self.is_large(other, protected_pages)
-                && !(wants_values && self.has_stubs(other))
-                && (!keeps_permanent || self.has_volatile_page(other));
+                && !(wants_values && self.has_stubs(other));
             if !is_candidate {
                 continue;
             }
-            let staleness = self.donor_staleness(other, now).unwrap_or(0.0);
+            let staleness = self.donor_staleness(other, evict, now).unwrap_or(0.0);
             self.eviction.bounds.by_class[other] = staleness;
             if staleness > threshold {
                 threshold = staleness;
@@ -182,13 +189,10 @@ impl Shard {
             if pages == 0 || Some(chunk_class) == wanting {
                 return None;
             }
-            let staleness = match self.donor_staleness(chunk_class, now) {
-                Some(staleness) => staleness,
-                None if !self.spares_recent_items(evict) => 0.0,
-                None => return None,
-            };
+            let staleness = self.donor_staleness(chunk_class, evict, now)?;
             Some(Donor {
-                is_volatile: self.has_volatile_page(chunk_class),
+                has_expiring_page: self.keeps_permanent_items(Evict::Old)
+                    && self.has_expiring_page(chunk_class),
                 has_values: !self.has_stubs(chunk_class),
                 is_large: self.is_large(chunk_class, protected_pages),
                 staleness,
@@ -205,17 +209,47 @@ impl Shard {
             && self.slab_class_pages(chunk_class) >= protected_pages
     }
 
-    /// Like [`Self::staleness`], but infinite if the class can give up a page without evicting anything.
-    fn donor_staleness(&self, chunk_class: ChunkClassId, now: Now) -> Option<f64> {
+    /// Like [`Self::staleness`], but infinite if the class can give up a page without evicting anything, and `None`
+    /// only if `evict` allows it to evict nothing.
+    pub(super) fn donor_staleness(
+        &self,
+        chunk_class: ChunkClassId,
+        evict: Evict,
+        now: Now,
+    ) -> Option<f64> {
         let capacity = self.slabs.chunk_class(chunk_class).capacity;
         if self.slabs.free_chunks(chunk_class) >= u64::from(capacity) {
             return Some(f64::INFINITY);
         }
+        let keeps_permanent_items = self.keeps_permanent_items(evict);
+        if keeps_permanent_items && !self.has_expiring_page(chunk_class) {
+            return None;
+        }
+        let may_be_recent = keeps_permanent_items || evict == Evict::Any;
         self.staleness(chunk_class, now)
+            .or(may_be_recent.then_some(0.0))
+    }
+
+    /// The items of a class that the policy evicts for having a TTL.
+    pub(super) fn expiring_count(&self, chunk_class: ChunkClassId) -> u64 {
+        self.queues[chunk_class].count(Queue::Cold).into()
+    }
+
+    /// Whether those items fill a page, other than the last one of their class.
+    fn has_expiring_page(&self, chunk_class: ChunkClassId) -> bool {
+        let pages = self.slabs.chunk_class(chunk_class);
+        let items = u64::from(self.queues[chunk_class].total()).max(1);
+        // Items can have several chunks.
+        pages.pages >= 2
+            && self.expiring_count(chunk_class) * pages.used >= items * u64::from(pages.capacity)
+    }
+
+    pub(super) fn has_any_expiring_page(&self) -> bool {
+        self.chunk_class_ids().any(|id| self.has_expiring_page(id))
     }
 
     /// The weighted idle time of the next victims of a chunk class. `None` if no old item is near a tail.
-    pub(crate) fn staleness(&self, chunk_class: ChunkClassId, now: Now) -> Option<f64> {
+    fn staleness(&self, chunk_class: ChunkClassId, now: Now) -> Option<f64> {
         #[cfg(test)]
         self.eviction.examined_classes.update(|count| count + 1);
         let order = match self.is_s3_fifo() {
@@ -226,7 +260,7 @@ impl Shard {
             let (count, total_s) = self
                 .headers_from_tail(chunk_class, queue)
                 .take(AGE_ITEMS_MAX)
-                .take_while(|header| !self.ends_search(header, Evict::Old, now))
+                .take_while(|header| !(self.ends_search(header) && self.is_recent(header, now)))
                 .filter(|header| !self.is_recent(header, now) && !header.has(State::PINNED))
                 .map(|header| header.idle_s(now.uptime()))
                 .fold((0, 0), |(count, total_s), idle_s| {

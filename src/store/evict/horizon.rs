@@ -21,7 +21,7 @@ use crate::store::item::{self, ChunkKind, ItemHeader};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::PageId;
 use crate::store::memory::slab::Slabs;
-use crate::store::shard::Shard;
+use crate::store::shard::{Evict, Shard};
 use crate::store::slot::Exempt;
 use crate::store::uptime::Uptime;
 use crate::time::Now;
@@ -110,6 +110,8 @@ pub(super) struct Horizon {
     /// The write counter of the shard when it was sampled.
     sequence: u64,
     measured_at: Uptime,
+    /// The policy evicts items without a TTL last, and no shard had a page's worth of others.
+    has_only_permanent_items: bool,
     /// Bytes to evict between two reports, and bytes evicted since the last one.
     report_size: u64,
     evicted_size: u64,
@@ -122,9 +124,18 @@ impl Default for Horizon {
             last_old: LastUse::NEVER,
             sequence: 0,
             measured_at: Uptime::MIN,
+            has_only_permanent_items: false,
             report_size: 0,
             evicted_size: 0,
         }
+    }
+}
+
+impl Horizon {
+    /// Whether a measurement in this second found only items without a TTL. An older one says nothing, because a cache
+    /// that has free memory is not measured.
+    pub(super) fn found_no_expiring_page(&self, now: Now) -> bool {
+        self.has_only_permanent_items && self.measured_at >= now.uptime()
     }
 }
 
@@ -219,6 +230,10 @@ impl Store {
             false => Reach::HALF,
         };
         let last_old = find_last_old(samples, reach, self.memory_limit());
+        let has_only_permanent_items = self.slots.iter().all(|slot| {
+            let shard = slot.inspect();
+            shard.keeps_permanent_items(Evict::Old) && !shard.has_any_expiring_page()
+        });
         let memory_per_shard = u64::from(page_count) * pool.page_size() / self.slots.len() as u64;
         for (slot, sequence) in self.slots.iter().zip(sequences) {
             let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
@@ -226,6 +241,7 @@ impl Store {
                 last_old,
                 sequence,
                 measured_at: now.uptime(),
+                has_only_permanent_items,
                 report_size: memory_per_shard / REFRESH_SHARE,
                 evicted_size: 0,
             });

@@ -70,7 +70,8 @@ impl Shard {
             return None;
         }
         if !self.is_evacuating() {
-            self.try_evacuate_stalest(None, EvacuationPurpose::NEED, now);
+            let purpose = EvacuationPurpose::request(self.evictable(None, now));
+            self.try_evacuate_stalest(None, purpose, now);
         }
         match self.evacuation_step(now) {
             EvacuationStep::Emptied(page) => Some(page),

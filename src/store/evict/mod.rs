@@ -129,17 +129,34 @@ impl Shard {
         self.eviction.fruitless_sweeps = 0;
     }
 
-    /// Whether the retention rule applies. `volatile-ttl` evicts by expiry instead, and without automatic page moves, a
-    /// class has to make do with its own pages.
+    /// Whether items are kept for having no TTL, and not for being recent.
     #[inline]
-    pub(super) fn spares_recent_items(&self, evict: Evict) -> bool {
-        evict != Evict::Any && self.balance.is_automatic() && !self.is_volatile_ttl()
+    fn keeps_permanent_items(&self, evict: Evict) -> bool {
+        evict == Evict::Old && self.is_volatile_ttl()
     }
 
-    /// Whether the retention rule forbids evicting this item.
+    /// What an allocation may evict without asking the other shards. `wanting` is its chunk class.
     #[inline]
-    pub(super) fn must_keep(&self, header: &ItemHeader, evict: Evict, now: Now) -> bool {
-        self.is_recent(header, now) && self.spares_recent_items(evict)
+    fn evictable(&self, wanting: Option<ChunkClassId>, now: Now) -> Evict {
+        let has_only_permanent_items = self.keeps_permanent_items(Evict::Old)
+            && self.eviction.horizon.found_no_expiring_page(now)
+            && wanting.is_none_or(|wanting| self.expiring_count(wanting) == 0)
+            && !self.has_any_expiring_page();
+        match has_only_permanent_items {
+            true => Evict::OldPermanent,
+            false => Evict::Old,
+        }
+    }
+
+    /// Whether the policy forbids evicting this item.
+    #[inline]
+    fn must_keep(&self, handle: ItemHandle, header: &ItemHeader, evict: Evict, now: Now) -> bool {
+        if evict == Evict::Any
+            || self.is_volatile_ttl() && self.expiry_at(handle, header) != Expiry::NEVER
+        {
+            return false;
+        }
+        self.keeps_permanent_items(evict) || self.is_recent(header, now)
     }
 
     /// Allocates a chunk. With [`Evict::No`], uses only a chunk or page that is already free. Otherwise frees memory if
@@ -221,13 +238,14 @@ impl Shard {
     /// Frees a chunk of a chunk class, or adds a page to it. If a page is being emptied, each call runs one step of
     /// that work. Until the page is free, the chunk class evicts its own items.
     fn reclaim(&mut self, chunk_class: ChunkClassId, attempt: usize, now: Now) -> Reclaimed {
+        let evict = self.evictable(Some(chunk_class), now);
         // Use spare pages of other chunk classes before evicting.
         if !self.is_evacuating()
             && !self.try_evacuate_spare(Some(chunk_class))
             && self.sequence >= self.eviction.next_searches[chunk_class]
             && self.evicts()
         {
-            self.try_evacuate_staler(chunk_class, now);
+            self.try_evacuate_staler(chunk_class, evict, now);
         }
         if let EvacuationStep::Emptied(page) = self.evacuation_step(now) {
             self.slabs.add_page(&mut self.memory, chunk_class, page);
@@ -247,23 +265,22 @@ impl Shard {
         if attempt == 0 {
             self.stats[chunk_class].direct_reclaims += 1;
         }
+        // Without automatic page moves, a class has to make do with its pages, however recent its items are.
+        let own = match self.balance.is_automatic() || self.keeps_permanent_items(evict) {
+            true => evict,
+            false => Evict::Any,
+        };
         // Before it evicts from WARM, a class always looks for a staler one, which may have items that nobody has read.
-        if self.try_evict_before_warm(chunk_class, now)
-            || self.try_evacuate_staler(chunk_class, now)
-            || self.try_evict_one(chunk_class, Evict::Old, now)
+        if self.try_evict_before_warm(chunk_class, own, now)
+            || self.try_evacuate_staler(chunk_class, evict, now)
+            || self.try_evict_one(chunk_class, own, now)
         {
             return Reclaimed::Made;
         }
         if self.is_evacuating() {
             return Reclaimed::Later;
         }
-        if self.try_evacuate_stalest(Some(chunk_class), EvacuationPurpose::NEED, now) {
-            return Reclaimed::Made;
-        }
-        // No other chunk class can give up a page. Under `volatile-ttl`, the last resort is an item without a TTL.
-        let is_freed = self.is_volatile_ttl()
-            && self.try_evict_from(chunk_class, Queue::Warm, Evict::Any, now);
-        match is_freed {
+        match self.try_evacuate_stalest(Some(chunk_class), EvacuationPurpose::request(evict), now) {
             true => Reclaimed::Made,
             false => Reclaimed::None,
         }

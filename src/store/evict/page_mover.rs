@@ -97,10 +97,12 @@ pub(crate) struct EvacuationPurpose {
 
 impl EvacuationPurpose {
     /// A request needs memory.
-    pub(crate) const NEED: Self = Self {
-        to: PageTarget::Request,
-        evict: Evict::Old,
-    };
+    pub(crate) const fn request(evict: Evict) -> Self {
+        Self {
+            to: PageTarget::Request,
+            evict,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -470,7 +472,7 @@ impl Shard {
     ) -> Option<()> {
         let evict = evacuation.purpose.evict;
         let header = ItemHeader::read(self.memory.at(head));
-        if evict == Evict::No || self.must_keep(&header, evict, now) {
+        if evict == Evict::No || self.must_keep(head, &header, evict, now) {
             return None;
         }
         self.totals.reassign_evictions += 1;
@@ -584,19 +586,18 @@ impl Shard {
 
     /// Runs one step of freeing a page of any chunk class. After `Emptied`, the page still belongs to the shard.
     pub(crate) fn evacuate_any_page(&mut self, evict: Evict, now: Now) -> EvacuationStep {
-        let sweeps = evict == Evict::Old && self.spares_recent_items(evict);
+        let sweeps =
+            matches!(evict, Evict::Old | Evict::OldPermanent) && !self.keeps_permanent_items(evict);
         let has_victims = evict != Evict::No && !(sweeps && self.has_only_recent_items());
-        let purpose = EvacuationPurpose {
-            evict,
-            ..EvacuationPurpose::NEED
-        };
         if !self.is_evacuating() && !self.try_evacuate_spare(None) && has_victims {
-            self.try_evacuate_stalest(None, purpose, now);
+            self.try_evacuate_stalest(None, EvacuationPurpose::request(evict), now);
         }
         if let Some(donor) = self.mover.evacuated_chunk_class() {
             return match self.evacuation_step(now) {
                 // The class has run out of old items. That is no failure, because the next step chooses another.
-                EvacuationStep::Idle if sweeps && self.staleness(donor, now).is_none() => {
+                EvacuationStep::Idle
+                    if evict != Evict::No && self.donor_staleness(donor, evict, now).is_none() =>
+                {
                     EvacuationStep::Unfinished
                 }
                 step => step,

@@ -27,7 +27,7 @@ impl Shard {
         now: Now,
     ) -> bool {
         match self.lru.policy {
-            LruPolicy::VolatileTtl => self.try_evict_volatile_ttl(chunk_class, now),
+            LruPolicy::VolatileTtl => self.try_evict_volatile_ttl(chunk_class, evict, now),
             LruPolicy::S3Fifo if self.lru.segmented => {
                 self.try_evict_s3fifo(chunk_class, evict, now)
             }
@@ -44,12 +44,17 @@ impl Shard {
     }
 
     /// Like [`Self::try_evict_one`], but leaves WARM alone if the policy evicts from it last.
-    pub(super) fn try_evict_before_warm(&mut self, chunk_class: ChunkClassId, now: Now) -> bool {
+    pub(super) fn try_evict_before_warm(
+        &mut self,
+        chunk_class: ChunkClassId,
+        evict: Evict,
+        now: Now,
+    ) -> bool {
         if !self.evicts_warm_last() {
-            return self.try_evict_one(chunk_class, Evict::Old, now);
+            return self.try_evict_one(chunk_class, evict, now);
         }
-        self.try_evict_from(chunk_class, Queue::Cold, Evict::Old, now)
-            || self.try_evict_from(chunk_class, Queue::Hot, Evict::Old, now)
+        self.try_evict_from(chunk_class, Queue::Cold, evict, now)
+            || self.try_evict_from(chunk_class, Queue::Hot, evict, now)
     }
 
     /// S3-FIFO: evicts from HOT if it exceeds its share and its tail was not hit, otherwise from
@@ -80,7 +85,7 @@ impl Shard {
                 return true;
             } else if hit || header.has(State::PINNED) {
                 self.move_to_queue(tail, Queue::Warm);
-            } else if self.must_keep(&header, evict, now) {
+            } else if self.must_keep(tail, &header, evict, now) {
                 // The rest of this queue is probably recent too, but another queue may have an old item.
                 let mut queues = EVICTION_ORDER.into_iter();
                 return queues.any(|queue| self.try_evict_from(chunk_class, queue, evict, now));
@@ -99,12 +104,17 @@ impl Shard {
     /// Evicts an item with a TTL. If this chunk class has none, it prefers to wait for a page of such items from
     /// another class. Evicting an item without a TTL is the last resort. HOT and TEMP are searched too, because they
     /// still hold items shortly after a policy change.
-    fn try_evict_volatile_ttl(&mut self, chunk_class: ChunkClassId, now: Now) -> bool {
+    fn try_evict_volatile_ttl(
+        &mut self,
+        chunk_class: ChunkClassId,
+        evict: Evict,
+        now: Now,
+    ) -> bool {
         [Queue::Cold, Queue::Temp, Queue::Hot]
             .into_iter()
             .any(|queue| self.try_evict_soonest(chunk_class, queue, now))
-            || !self.can_wait_for_volatile(chunk_class)
-                && self.try_evict_from(chunk_class, Queue::Warm, Evict::Any, now)
+            || !self.keeps_permanent_items(evict)
+                && self.try_evict_from(chunk_class, Queue::Warm, evict, now)
     }
 
     /// Samples items at the tail of a queue and evicts the one that expires first. The other sampled items move to the
@@ -136,28 +146,6 @@ impl Shard {
         soonest.is_some()
     }
 
-    /// Whether a page can be taken from this chunk class without evicting permanent items.
-    pub(super) fn has_volatile_page(&self, chunk_class: ChunkClassId) -> bool {
-        let pages = self.slabs.chunk_class(chunk_class);
-        let volatile = self.queues[chunk_class].count(Queue::Cold);
-        self.is_volatile_ttl() && pages.pages >= 2 && volatile >= pages.capacity
-    }
-
-    /// Under `volatile-ttl`, whether this chunk class can wait for a page from another class instead of evicting an
-    /// item without a TTL. False while one of its own pages is being emptied, because the items of that page have
-    /// nowhere else to go.
-    pub(super) fn can_wait_for_volatile(&self, chunk_class: ChunkClassId) -> bool {
-        match self.mover.evacuated_chunk_class() {
-            Some(evacuated) => evacuated != chunk_class,
-            None => {
-                self.balance.is_automatic()
-                    && self
-                        .chunk_class_ids()
-                        .any(|other| other != chunk_class && self.has_volatile_page(other))
-            }
-        }
-    }
-
     /// Where an item goes that was hit before it reached the tail of `queue`.
     fn queue_after_hit(&self, queue: Queue) -> Queue {
         if self.lru.segmented {
@@ -169,11 +157,11 @@ impl Shard {
 
     /// Whether the search for a victim ends at this item. It is recent without having been hit in its queue, so the
     /// items behind it have arrived even later.
-    pub(super) fn ends_search(&self, header: &ItemHeader, evict: Evict, now: Now) -> bool {
+    pub(super) fn ends_search(&self, header: &ItemHeader) -> bool {
         let queue = header.queue();
         let was_hit = header.is(Flag::ACTIVE)
             || header.is(Flag::FETCHED) && queue != self.queue_after_hit(queue);
-        !was_hit && self.must_keep(header, evict, now)
+        !was_hit
     }
 
     /// Evicts from the tail of one queue. Items that were hit move on instead.
@@ -193,7 +181,7 @@ impl Shard {
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);
             let mut ahead = header.prev;
-            let must_keep = self.must_keep(&header, evict, now);
+            let must_keep = self.must_keep(handle, &header, evict, now);
             let is_promoted =
                 header.is(Flag::ACTIVE) && self.lru.segmented && checked + 1 < TAIL_ITEMS_MAX;
             if header.has(State::PINNED) {
@@ -201,7 +189,7 @@ impl Shard {
             } else if self.is_dead(&header, chunk, now) {
                 self.free_expired_at(handle, header);
                 return true;
-            } else if must_keep && self.ends_search(&header, evict, now) {
+            } else if must_keep && self.ends_search(&header) {
                 return false;
             } else if must_keep || is_promoted {
                 self.move_to_queue(handle, next_queue);

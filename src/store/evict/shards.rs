@@ -134,10 +134,9 @@ impl Store {
             return true;
         }
         self.await_horizon(now);
-        from_own(Evict::Old)
-            || from_other(Evict::Old)
-            || from_own(Evict::Any)
-            || from_other(Evict::Any)
+        Evict::ESCALATION
+            .into_iter()
+            .any(|evict| from_own(evict) || from_other(evict))
     }
 
     /// Moves a page of old items to this shard, from one that has more than its fair share.

@@ -556,7 +556,7 @@ impl Shard {
         // Never take the last page of the value's chunk class, because new values need it.
         let has_page = self.slabs.chunk_class(values).pages >= 2;
         let is_coming = self.is_evacuating()
-            || has_page && self.try_evacuate_from(values, EvacuationPurpose::NEED);
+            || has_page && self.try_evacuate_from(values, EvacuationPurpose::request(Evict::Old));
         if is_coming {
             Err(AllocError::PagePending)
         } else {
