@@ -27,9 +27,8 @@ use super::convert::skip::SkipMarks;
 use super::dictionary::renewal::Renewal;
 use crate::limits::COMPRESSED_VALUE_SIZE_MAX;
 use crate::store::item::compressed::{PREFIX_SIZE, number_of, size_of};
-use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::classes::Classes;
-use crate::store::memory::ids::{ByChunkClass, ChunkClassId};
+use crate::store::memory::ids::ChunkClassId;
 use crate::store::shard::LinkChange;
 
 /// Value sizes that are compressed with a dictionary. Smaller values shrink too little.
@@ -320,25 +319,6 @@ pub(super) struct ColdProgress {
     pub(super) share: ShardShare,
 }
 
-/// Progress of background compression within one shard.
-#[derive(Debug)]
-pub(super) struct ColdCursors {
-    /// The next chunk class to visit.
-    pub(super) chunk_class: ChunkClassId,
-    /// Per chunk class, the last item visited. All items from there to the tail have been visited too. The handle may
-    /// be stale, because the item can leave its queue.
-    pub(super) checked: ByChunkClass<ItemHandle>,
-}
-
-impl ColdCursors {
-    fn new(classes: &Classes) -> Self {
-        Self {
-            chunk_class: ChunkClassId::FIRST,
-            checked: classes.chunk_classes().with_each(ItemHandle::NONE),
-        }
-    }
-}
-
 /// Size limit for the LZ4 block of this value. A larger block saves too little to be worth storing.
 fn block_size_max(value: &[u8]) -> usize {
     value.len() - PREFIX_SIZE - (value.len() / 16).max(8)
@@ -362,7 +342,8 @@ pub(crate) struct ShardCompression {
     pub(super) large_items: u64,
     pub(super) large_saves: u64,
     pub(super) census: CompressedCensus,
-    pub(super) cold: ColdCursors,
+    /// The chunk class that background compression visits next.
+    pub(super) next_cold_class: ChunkClassId,
     pub(super) skip_marks: SkipMarks,
     /// The same as `CompressionState::current`. A set reads it from here, under the lock that it holds anyway.
     pub(super) current: Option<Arc<NumberedDictionary>>,
@@ -378,7 +359,7 @@ impl ShardCompression {
             large_items: 0,
             large_saves: 0,
             census: CompressedCensus::new(classes.max()),
-            cold: ColdCursors::new(classes),
+            next_cold_class: ChunkClassId::FIRST,
             skip_marks: SkipMarks::default(),
             current: None,
             reads: Mutex::default(),

@@ -251,15 +251,16 @@ fn a_page_can_get_another_use_between_two_steps() {
     let key = store.key(b"key");
     set(&store, b"key", &[b'v'; 100], later(1));
     {
-        let mut shard = store.slots[0].lock_without_flush(Exempt::Test);
+        let shard = store.slots[0].inspect();
         let item = shard.find(b"key", key.hash.0).unwrap().handle;
         let chunk_class = Slabs::chunk_class_of(&shard.memory, item);
         let chunk_size = store.common.classes.chunk_class(chunk_class).chunk_size;
         let arena = shard.memory.arena();
-        // Pretend that background compression stopped at the following chunk, which still holds bytes of a flushed
-        // value.
+        // A batch may have collected the following chunk, which now holds bytes of a flushed value.
         let next = arena.handle_at(arena.page_of(item), arena.offset_of(item) + chunk_size);
-        shard.compression.cold.checked[chunk_class] = next;
+        assert!(
+            shard.is_linked_item(item, chunk_class) && !shard.is_linked_item(next, chunk_class)
+        );
     }
     store.force_compress_step(later(1));
 }

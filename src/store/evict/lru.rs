@@ -76,6 +76,8 @@ pub(crate) struct QueueLinks {
     head: ItemHandle,
     tail: ItemHandle,
     count: u32,
+    /// Background compression has visited this item and all older ones.
+    visited: ItemHandle,
 }
 
 impl QueueLinks {
@@ -83,6 +85,7 @@ impl QueueLinks {
         head: ItemHandle::NONE,
         tail: ItemHandle::NONE,
         count: 0,
+        visited: ItemHandle::NONE,
     };
 }
 
@@ -115,9 +118,34 @@ impl Queues {
         self.lists[queue as usize].head
     }
 
+    /// Returns the oldest item that no earlier call has returned since the item entered this queue.
+    pub(crate) fn visit_next(&mut self, memory: &ShardMemory, queue: Queue) -> Option<ItemHandle> {
+        let list = &mut self.lists[queue as usize];
+        if list.visited == list.head {
+            return None;
+        }
+        list.visited = match list.visited.is_none() {
+            true => list.tail,
+            false => ItemHeader::read(memory.at(list.visited)).prev,
+        };
+        Some(list.visited)
+    }
+
+    /// Makes [`Self::visit_next`] start at the tails again.
+    pub(crate) fn forget_visits(&mut self) {
+        for list in &mut self.lists {
+            list.visited = ItemHandle::NONE;
+        }
+    }
+
     /// Restores a queue whose links the caller has validated.
     pub(crate) fn adopt(&mut self, queue: Queue, head: ItemHandle, tail: ItemHandle, count: u32) {
-        self.lists[queue as usize] = QueueLinks { head, tail, count };
+        self.lists[queue as usize] = QueueLinks {
+            head,
+            tail,
+            count,
+            visited: ItemHandle::NONE,
+        };
     }
 
     pub(crate) fn push(&mut self, memory: &mut ShardMemory, queue: Queue, handle: ItemHandle) {
@@ -149,6 +177,9 @@ impl Queues {
         } else {
             item::set_prev(memory.item_header_mut(header.next), header.prev);
         }
+        if list.visited == handle {
+            list.visited = header.next;
+        }
         list.count -= 1;
         header.queue()
     }
@@ -157,6 +188,9 @@ impl Queues {
     pub(crate) fn moved(&mut self, memory: &mut ShardMemory, from: ItemHandle, to: ItemHandle) {
         let header = ItemHeader::read(memory.at(to));
         let list = &mut self.lists[header.queue() as usize];
+        if list.visited == from {
+            list.visited = to;
+        }
         if header.prev.is_none() {
             debug_assert_eq!(list.head, from);
             list.head = to;

@@ -404,7 +404,6 @@ impl Shard {
         self.count_evicted_size(self.memory_size(handle, &header));
         self.replicas.count_eviction(&header);
         self.record_eviction_age(chunk_class, idle_s, now);
-        self.forget_visit(chunk_class, handle);
         self.record_eviction_event(handle, None, now);
         if let Some((hash, found)) = self.find_at(handle, header) {
             if self.is_sampled(KeyHash(hash)) {

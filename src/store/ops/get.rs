@@ -49,6 +49,8 @@ pub struct Hit<'s> {
     now: Uptime,
     created: bool,
     won: bool,
+    /// Reading the value counts toward its popularity, if it is compressed.
+    is_bumped: bool,
     /// Pin the item after this fetch.
     pinned: Cell<bool>,
 }
@@ -78,6 +80,7 @@ impl<'s> Hit<'s> {
             now: now.uptime(),
             created: false,
             won: false,
+            is_bumped: false,
             pinned: Cell::new(false),
         }
     }
@@ -127,7 +130,7 @@ impl Hit<'_> {
         if self.header.is_plain() {
             out.extend_from_slice(self.header.inline_value(self.chunk));
         } else {
-            self.shard.read_for_hit(self.handle, out);
+            self.shard.read_for_hit(self.handle, self.is_bumped, out);
         }
     }
 
@@ -284,7 +287,7 @@ impl Store {
             if let Ok(mut fetched) = shard.fetch(key, now, fetch, may_create) {
                 let result = visit(&mut fetched);
                 if let Some(handle) = fetched.pinned() {
-                    shard.pin_hit(handle);
+                    shard.pin_hit(handle, !fetch.no_bump);
                 }
                 let is_access = !fetch.no_bump || fetch.flash_value != FlashValue::Unneeded;
                 if shard.is_sampled(key.hash) && is_access {
@@ -563,6 +566,7 @@ impl Shard {
             before,
             fields_before,
             won,
+            is_bumped: !fetch.no_bump,
             ..Hit::new(self, handle, now)
         }))
     }

@@ -168,9 +168,11 @@ impl Shard {
         pin
     }
 
-    /// Pins the value of a hit, which counts toward its popularity.
-    pub(super) fn pin_hit(&mut self, handle: ItemHandle) {
-        self.count_read(handle, &ItemHeader::read(self.memory.at(handle)));
+    /// Pins the value of a hit, which counts toward its popularity if the hit has bumped the item.
+    pub(super) fn pin_hit(&mut self, handle: ItemHandle, is_bumped: bool) {
+        if is_bumped {
+            self.count_read(handle, &ItemHeader::read(self.memory.at(handle)));
+        }
         self.pin_value(handle);
     }
 

@@ -265,39 +265,42 @@ impl Cache {
             }
             self.stored_size += value.len();
             if self.stored_size % ROUND_SIZE < value.len() {
-                self.write_to_flash();
+                while self.write_to_flash() > 0 {}
                 run_maintenance(&self.store, self.now());
             }
         }
         first..self.stored
     }
 
-    /// Does what the flash writer does. It stops after a third of the memory, so that the store must evict too.
-    fn write_to_flash(&mut self) {
-        let Some(pages) = &self.flash else { return };
+    /// Does one round of the flash writer, and returns the number of values moved. It stops after a quarter of the
+    /// memory, so that the store must evict too.
+    fn write_to_flash(&mut self) -> usize {
+        let Some(pages) = &self.flash else { return 0 };
         let rule = PickRule {
             item_size: 512,
             idle_min_s: u32::MAX,
         };
         let now = self.now();
+        let mut moved = 0;
         for shard in 0..self.case.shards {
-            if self.flash_used > MEMORY as u64 / 3 {
-                return;
+            if self.flash_used > MEMORY as u64 / 4 {
+                break;
             }
             let mut written = Vec::new();
             for (item, pin) in self
                 .store
-                .pick_for_flash(shard, &rule, 2 * ROUND_SIZE as u64, now)
+                .pick_for_flash(shard, &rule, ROUND_SIZE as u64, now)
             {
                 written.push((item, pages.reference(0, self.flash_used, pin.remaining)));
                 self.flash_used += u64::from(pin.remaining).next_multiple_of(64);
                 self.store.unpin(pin);
             }
             for (item, place) in written {
-                self.store.move_to_flash(&item, place, now);
+                moved += usize::from(self.store.move_to_flash(&item, place, now));
             }
-            self.store.return_flash_pages(shard, now);
+            while self.store.return_flash_pages(shard, now) {}
         }
+        moved
     }
 
     fn missing(&self, items: Items) -> usize {

@@ -1,12 +1,12 @@
 //! Background compression of cold items while free memory is short.
 //!
-//! Requests normally store values uncompressed, so compression adds no latency. A background thread walks the COLD
-//! queue of each chunk class, starting at the tail, and rewrites the items with a compressed value:
+//! Requests normally store values uncompressed, so compression adds no latency. A background thread walks the queues
+//! that the policy calls cold, starting at the tail, and rewrites the items with a compressed value:
 //!
 //! ```text
-//!   tail: next to be evicted                                  head: new in COLD
+//!   tail: next to be evicted                                  head: new in the queue
 //!   | these do not shrink, or were hit again | to be compressed |
-//!                                           ^ ColdCursors::checked
+//!                                           ^ Queues::visit_next
 //! ```
 //!
 //! If background compression falls behind, `put` compresses a small value itself instead of evicting an item for it:
@@ -31,8 +31,6 @@ use crate::store::item;
 use crate::store::item::{ChunkKind, Flag, ItemHeader, Queue, ValueForm};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::ChunkClassId;
-use crate::store::memory::slab::Slabs;
-use crate::store::ops::rewrite::Rewritten;
 use crate::store::progress::Progress;
 use crate::store::shard::Shard;
 use crate::store::slot::{Job, ShardSlot};
@@ -250,17 +248,19 @@ impl Shard {
             classes.chunk_classes_of(smallest_large).start
         };
         for _ in self.chunk_class_ids().filter(|id| *id >= first) {
-            let chunk_class = self.compression.cold.chunk_class.max(first);
-            self.compression.cold.chunk_class = self.queues.next_wrapping(chunk_class);
+            let chunk_class = self.compression.next_cold_class.max(first);
+            self.compression.next_cold_class = self.queues.next_wrapping(chunk_class);
             if self.slabs.chunk_class(chunk_class).used == 0 {
                 continue;
             }
-            while let Some(handle) = self.next_unchecked(chunk_class) {
+            loop {
                 if visited == VISITED_MAX || batch.is_full() {
                     return (batch, Progress::More);
                 }
+                let Some(handle) = self.visit_next_cold(chunk_class) else {
+                    break;
+                };
                 visited += 1;
-                self.compression.cold.checked[chunk_class] = handle;
                 let chunk = self.memory.at(handle);
                 let header = ItemHeader::read(chunk);
                 if header.is(Flag::ACTIVE) || self.skips_compression(&header) {
@@ -291,54 +291,23 @@ impl Shard {
         (batch, Progress::Done)
     }
 
-    /// Moves the position of background compression to the next older item, if it is at one that is about to leave.
-    pub(super) fn step_back_from(&mut self, handle: ItemHandle, header: &ItemHeader) {
-        let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
-        let checked = &mut self.compression.cold.checked[chunk_class];
-        if *checked == handle {
-            *checked = header.next;
-        }
-    }
-
-    /// Resets the position of background compression if it is at this item. Must be called before an item is evicted:
-    /// otherwise a new item in the same chunk would be mistaken for the last one that background compression visited.
-    pub(crate) fn forget_visit(&mut self, chunk_class: ChunkClassId, handle: ItemHandle) {
-        let checked = &mut self.compression.cold.checked[chunk_class];
-        if *checked == handle {
-            *checked = ItemHandle::NONE;
-        }
-    }
-
-    /// The queue whose items are compressed: COLD, or WARM under the eviction policies that leave COLD empty.
-    fn cold_queue(&self, chunk_class: ChunkClassId) -> Queue {
-        let is_empty = self.queues[chunk_class].count(Queue::Cold) == 0;
-        match is_empty && (self.is_s3_fifo() || self.is_volatile_ttl()) {
-            true => Queue::Warm,
-            false => Queue::Cold,
-        }
-    }
-
-    fn next_unchecked(&self, chunk_class: ChunkClassId) -> Option<ItemHandle> {
-        let checked = self.compression.cold.checked[chunk_class];
-        let queue = self.cold_queue(chunk_class);
-        let next = match self.is_in_queue(checked, chunk_class, queue) {
-            true => ItemHeader::read(self.memory.at(checked)).prev,
-            false => self.queues[chunk_class].tail(queue),
+    /// The next item of a chunk class that has become cold.
+    fn visit_next_cold(&mut self, chunk_class: ChunkClassId) -> Option<ItemHandle> {
+        let cold_queues: &[Queue] = match self.is_s3_fifo() || self.is_volatile_ttl() {
+            true => &[Queue::Cold, Queue::Hot, Queue::Warm],
+            false => &[Queue::Cold],
         };
-        (!next.is_none()).then_some(next)
+        let queues = &mut self.queues[chunk_class];
+        cold_queues
+            .iter()
+            .find_map(|queue| queues.visit_next(&self.memory, *queue))
     }
 
     /// Whether `handle` is an item of this chunk class. Accepts a stale handle whose chunk or page has been reused.
-    pub(super) fn is_linked_item(&self, handle: ItemHandle, chunk_class: ChunkClassId) -> bool {
+    pub(crate) fn is_linked_item(&self, handle: ItemHandle, chunk_class: ChunkClassId) -> bool {
         !handle.is_none()
             && self.slabs.is_chunk(&self.memory, handle, chunk_class)
             && item::kind_of(self.memory.chunk_header(handle)) == ChunkKind::Linked
-    }
-
-    /// Like [`Self::is_linked_item`], for an item in this queue.
-    fn is_in_queue(&self, handle: ItemHandle, chunk_class: ChunkClassId, queue: Queue) -> bool {
-        self.is_linked_item(handle, chunk_class)
-            && ItemHeader::read(self.memory.at(handle)).queue() == queue
     }
 
     fn compress_items(
@@ -348,60 +317,37 @@ impl Shard {
         now: Now,
     ) {
         for item in items {
-            let chunk_class = item.chunk_class;
-            if !self.compression.dictionaries.has(dictionary)
-                || !self.is_in_queue(
-                    item.handle,
-                    item.chunk_class,
-                    self.cold_queue(item.chunk_class),
-                )
+            if self.compression.dictionaries.has(dictionary)
+                && self.is_linked_item(item.handle, item.chunk_class)
             {
-                continue;
-            }
-            let older = ItemHeader::read(self.memory.at(item.handle)).next;
-            if self.compress_item(item, now).is_some()
-                && self.compression.cold.checked[chunk_class] == item.handle
-            {
-                self.compression.cold.checked[chunk_class] = older;
+                self.compress_item(item, now);
             }
         }
     }
 
-    /// Rewrites an item with its compressed value, in the same queue. Returns `None` if the item has changed since it
-    /// was collected, if it would stay in the same chunk class, or if there is no memory.
-    fn compress_item(&mut self, item: &ColdItem, now: Now) -> Option<()> {
+    /// Rewrites an item with its compressed value, in the same queue. Does nothing if the item has changed since it was
+    /// collected, if it would stay in the same chunk class, or if there is no memory.
+    fn compress_item(&mut self, item: &ColdItem, now: Now) {
         let chunk = self.memory.at(item.handle);
         let header = ItemHeader::read(chunk);
         if !header.is_replaceable() || header.inline_value(chunk) != item.value {
-            return None;
+            return;
         }
         if self.is_dead(&header, chunk, now) {
-            self.free_expired_at(item.handle, header);
-            return None;
+            return self.free_expired_at(item.handle, header);
         }
         let key = header.key(chunk).to_vec();
         let mut spec = header.spec(chunk);
         spec.value_size = crate::store::value_size(&item.compressed);
-        if self.common.classes.chunk_class_for(&spec)? == item.chunk_class {
-            return None;
+        if self.common.classes.chunk_class_for(&spec) != Some(item.chunk_class) {
+            // The handle is not used again, so the fate of the item does not matter.
+            let _ = self.change_form(
+                item.handle,
+                &key,
+                &item.compressed,
+                ValueForm::Compressed,
+                now,
+            );
         }
-        let handle = match self.change_form(
-            item.handle,
-            &key,
-            &item.compressed,
-            ValueForm::Compressed,
-            now,
-        ) {
-            Ok(Rewritten::Moved(handle)) => handle,
-            Ok(Rewritten::Evicted) | Err(_) => return None,
-        };
-        let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
-        let next = ItemHeader::read(self.memory.at(handle)).next;
-        if next == self.compression.cold.checked[chunk_class] {
-            // Compression moved the item to the queue of a smaller chunk class. The item needs no second visit, so if
-            // background compression has visited all older items in that queue, mark this one as visited too.
-            self.compression.cold.checked[chunk_class] = handle;
-        }
-        Some(())
     }
 }

@@ -9,7 +9,7 @@
 
 use ahash::RandomState;
 
-use crate::store::item::{Flag, ItemHeader, State};
+use crate::store::item::{ItemHeader, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::ChunkClassId;
 use crate::store::memory::slab::Slabs;
@@ -71,18 +71,19 @@ impl CompressedReads {
 }
 
 impl Shard {
-    /// Appends a value to `out` for a client, and counts the read if the value is compressed.
+    /// Appends a value to `out` for a client. `is_bumped` says whether the read counts as a use of the item.
     #[inline(never)]
-    pub(crate) fn read_for_hit(&self, handle: ItemHandle, out: &mut Vec<u8>) {
+    pub(crate) fn read_for_hit(&self, handle: ItemHandle, is_bumped: bool, out: &mut Vec<u8>) {
         let header = ItemHeader::read(self.memory.at(handle));
-        self.count_read(handle, &header);
+        if is_bumped {
+            self.count_read(handle, &header);
+        }
         self.read_value(handle, &header, out);
     }
 
     #[inline]
     pub(crate) fn count_read(&self, handle: ItemHandle, header: &ItemHeader) {
-        // A flat LRU does not flag items as active, so none would be decompressed.
-        if header.has(State::COMPRESSED) && self.lru.segmented {
+        if header.has(State::COMPRESSED) {
             let chunk_class = || Slabs::chunk_class_of(&self.memory, handle);
             let mut reads = self.compression.reads.lock();
             reads.count(handle, chunk_class);
@@ -106,8 +107,7 @@ impl Shard {
             }
             let chunk = self.memory.at(handle);
             let header = ItemHeader::read(chunk);
-            // Reads that ask for no LRU bump leave an item inactive. They must not change its position in the queue.
-            if header.has(State::COMPRESSED) && header.is(Flag::ACTIVE) {
+            if header.has(State::COMPRESSED) {
                 let key = header.key(chunk).to_vec();
                 let is_large = header.block_layout(chunk).is_some();
                 self.skip_compression_of(header.sequence);

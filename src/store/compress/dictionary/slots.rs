@@ -10,7 +10,6 @@ use crate::store::compress::state::{
 };
 use crate::store::index::scan::ScanCursor;
 use crate::store::item::ItemHeader;
-use crate::store::memory::arena::ItemHandle;
 use crate::store::progress::Progress;
 use crate::store::shard::Shard;
 use crate::store::slot::Exempt;
@@ -54,8 +53,8 @@ impl Store {
             shard.compression.current = Some(Arc::clone(&dictionary));
             // Restart background compression, because items that did not shrink with the old dictionary may shrink with
             // the new one.
-            for checked in shard.compression.cold.checked.iter_mut() {
-                *checked = ItemHandle::NONE;
+            for queues in shard.queues.iter_mut() {
+                queues.forget_visits();
             }
         }
         self.compression.current.store(Some(dictionary));

@@ -228,7 +228,6 @@ impl Shard {
         }
         header.set_fields(chunk, &spec);
         let handle = self.take_upload(upload);
-        self.step_back_from(old.handle, &old.header);
         self.link_new_form(&old, handle, form, now);
         self.change_queue(handle, old.header.queue());
         true
