@@ -73,6 +73,14 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
 ];
 
+/// The lower layers of `src/store`, from the bottom. A module may import from its own layer and those before it. All
+/// other modules of the store form the top layer.
+const STORE_LAYERS: &[&[&str]] = &[
+    &["config", "progress", "uptime"],
+    &["index", "item", "memory"],
+    &["policy"],
+];
+
 /// The one file that may import from a higher layer: it re-exports `compat` under the path that was released.
 const RELEASED_PATHS: &str = "src/cluster/compat.rs";
 
@@ -241,6 +249,57 @@ fn imports_between_layers_point_down() {
                 for word in forbidden.iter().filter(|word| code.contains(*word)) {
                     broken.push(format!("{name}:{line}: {folder} must not use {word}"));
                 }
+            }
+        }
+    }
+    refuse(&broken);
+}
+
+/// The files that the store is built from, each with its module path below `store`.
+fn store_modules() -> impl Iterator<Item = (PathBuf, Vec<String>)> {
+    let sources = files("src/store", &[".rs"]).into_iter();
+    sources.filter(|path| !is_test(&name(path))).map(|path| {
+        let name = name(&path);
+        let module = name.trim_end_matches(".rs").trim_end_matches("/mod");
+        (path, module.split('/').skip(2).map(str::to_owned).collect())
+    })
+}
+
+#[test]
+fn imports_within_the_store_point_down() {
+    let layer_of = |name: &str| STORE_LAYERS.iter().position(|layer| layer.contains(&name));
+    let mut broken = Vec::new();
+    for (path, module) in store_modules() {
+        let Some(own) = module.first().and_then(|name| layer_of(name)) else {
+            continue;
+        };
+        let relative_root = "super::".repeat(module.len());
+        for (line, code) in code(&text(&path)) {
+            let code = code.replace(&relative_root, "crate::store::");
+            for import in code.split("crate::store::").skip(1) {
+                let target = import.split([':', ';']).next().unwrap_or_default();
+                if layer_of(target).is_none_or(|layer| layer > own) {
+                    broken.push(format!(
+                        "{}:{line}: {target} is in a higher layer",
+                        name(&path)
+                    ));
+                }
+            }
+        }
+    }
+    refuse(&broken);
+}
+
+#[test]
+fn the_store_names_a_policy_only_where_it_is_chosen() {
+    let mut broken = Vec::new();
+    for (path, module) in store_modules() {
+        if module == ["config"] || module == ["policy"] {
+            continue;
+        }
+        for (line, code) in code(&text(&path)) {
+            if code.contains("LruPolicy") || code.contains(".segmented") {
+                broken.push(format!("{}:{line}: ask `Policy` instead", name(&path)));
             }
         }
     }

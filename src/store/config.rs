@@ -43,7 +43,7 @@ pub struct StoreConfig {
 impl StoreConfig {
     /// Whether a full store evicts items instead of returning errors.
     pub fn has_eviction(&self) -> bool {
-        self.evict && self.lru.policy != LruPolicy::NoEviction
+        self.evict && self.lru.evicts()
     }
 }
 
@@ -123,6 +123,16 @@ pub struct LruConfig {
     /// Items with a TTL up to this go to TEMP and are never evicted.
     pub temporary_ttl_s: Option<u32>,
     pub maintainer: bool,
+}
+
+impl LruConfig {
+    pub(super) fn evicts(&self) -> bool {
+        self.policy != LruPolicy::NoEviction
+    }
+
+    pub(super) fn runs_maintainer(&self) -> bool {
+        self.segmented && self.maintainer
+    }
 }
 
 /// Movement of pages between slab classes (`slabs automove`).

@@ -8,7 +8,7 @@
 //!   Store         hashes a key to a shard and locks it       this file, slot.rs
 //!    Shard        one partition of the keyspace              shard.rs
 //!     Index       tags and handles in 64-byte lines          index/mod.rs
-//!     Queues      the LRU queues: HOT, WARM, COLD, TEMP      evict/lru.rs
+//!     Queues      the LRU queues: HOT, WARM, COLD, TEMP      policy/queues.rs
 //!     Slabs       pages split into chunks                    memory/slab.rs, memory/classes.rs
 //!     item        layout of an item in a chunk               item/mod.rs
 //!   Pool          pages that belong to no shard              memory/page_pool.rs
@@ -16,10 +16,12 @@
 //!   FlashPages    page table of the flash tier               flash/mod.rs
 //! ```
 //!
-//! Each concept has a directory, which adds its own methods to `Store` and `Shard`:
+//! The store has three layers, which `tests/tidy.rs` checks. At the bottom, `item/`, `memory/` and `index/` own the
+//! bytes. Above them, `policy/` orders the items. Neither layer knows `Shard`. At the top, each concept has a directory
+//! that combines them, and adds its own methods to `Store` and `Shard`:
 //!
 //! * `ops/`: get, put, delete, append, transfers of large values, and scans.
-//! * `memory/` and `evict/`: pages and chunks, and which items to evict when memory is full.
+//! * `evict/`: finds memory in a full store, by evicting items and moving pages.
 //! * `compress/` and `flash/`: values that are stored compressed, or on an SSD.
 //! * `flush/`: invalidation of all items, or of all keys with a prefix.
 //! * `replicas/`: the mark on items that came from another node, and what else replication needs.
@@ -52,6 +54,7 @@ mod maintenance;
 mod memory;
 pub(crate) mod miss_cause;
 mod ops;
+mod policy;
 mod progress;
 mod replicas;
 mod shard;
@@ -368,7 +371,7 @@ impl Store {
     /// Whether a full store evicts items instead of returning errors. The answer can change at runtime with the LRU
     /// policy.
     pub fn evicts(&self) -> bool {
-        self.common.evict && self.lru().policy != LruPolicy::NoEviction
+        self.common.evict && self.lru().evicts()
     }
 
     /// Sets the memory limit, in bytes. Returns false if the limit cannot be applied, for example because it exceeds
@@ -418,7 +421,7 @@ impl Store {
         for slot in &self.slots {
             slot.lock_without_flush(Exempt::Bookkeeping).set_lru(lru);
         }
-        if lru.policy == LruPolicy::VolatileTtl && old.policy != lru.policy {
+        if old.policy != lru.policy {
             self.requeue_all_by_expiry();
         }
     }

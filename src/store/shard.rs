@@ -12,12 +12,11 @@ use ahash::RandomState;
 
 use super::api::{KeyHash, SlabCounters, StoreCounters};
 use super::compress::state::ShardCompression;
-use super::config::{BalanceConfig, LruConfig, LruPolicy};
+use super::config::{BalanceConfig, LruConfig};
 use super::departures::Departures;
 use super::events::EventBuffer;
 use super::evict::EvictionState;
 use super::evict::horizon::HorizonSchedule;
-use super::evict::lru::{EntryQueue, Queues};
 use super::evict::page_mover::PageMover;
 use super::flash::{FlashPages, ShardFlash};
 use super::flush::prefixes::PrefixFlushes;
@@ -33,6 +32,8 @@ use super::memory::ids::{ByChunkClass, ChunkClassId, ChunkClassIds, PageId};
 use super::memory::page_pool::{PageBatch, Pool};
 use super::memory::slab::Slabs;
 use super::ops::upload_state::{Transfers, UploadBudget};
+use super::policy::queues::{EntryQueue, Queues};
+use super::policy::{OnHit, Policy};
 use super::progress::Progress;
 use super::replicas::ReplicaCounts;
 use super::replicas::reads::{ReadTracker, ReportingShards};
@@ -114,6 +115,7 @@ pub(super) struct Shard {
     pub(super) restored_sequence: u64,
     pub(super) flushes: FlushState,
     pub(super) lru: LruConfig,
+    pub(super) policy: Policy,
     pub(super) entry_queue: EntryQueue,
     pub(super) balance: BalanceConfig,
     pub(super) grace: ShardGrace,
@@ -131,7 +133,7 @@ pub(super) struct Shard {
     pub(super) replicas: ReplicaCounts,
     /// `None` without replication.
     pub(super) reads: Option<Box<ReadTracker>>,
-    /// The LRU is segmented and reads are not tracked. The fast read path tests both conditions at once.
+    /// A hit only marks its item, and reads are not tracked. The fast read path tests both conditions at once.
     pub(super) has_plain_hits: bool,
     #[cfg(any(test, fuzzing))]
     pub(super) hostile: Option<super::testing::hostile::HostileAllocator>,
@@ -198,6 +200,7 @@ impl Shard {
         let index = Index::new(&mut memory, page)?;
         let chunk_classes = common.classes.chunk_classes();
         let page_size = memory.arena().page_size();
+        let policy = Policy::new(&lru);
         Some(Self {
             number,
             slabs: Slabs::new(
@@ -217,7 +220,8 @@ impl Shard {
             restored_sequence: 0,
             flushes: FlushState::default(),
             lru,
-            entry_queue: EntryQueue::new(&lru),
+            policy,
+            entry_queue: policy.entry_queue(&lru),
             balance,
             grace: ShardGrace::default(),
             eviction: EvictionState::new(&common.classes, balance.size_bias),
@@ -232,7 +236,7 @@ impl Shard {
             flash: ShardFlash::default(),
             replicas: ReplicaCounts::default(),
             reads: None,
-            has_plain_hits: lru.segmented,
+            has_plain_hits: policy.on_hit() == OnHit::Mark,
             #[cfg(any(test, fuzzing))]
             hostile: None,
         })
@@ -244,8 +248,9 @@ impl Shard {
 
     pub(super) fn set_lru(&mut self, lru: LruConfig) {
         self.lru = lru;
-        self.has_plain_hits = lru.segmented && self.reads.is_none();
-        self.entry_queue = EntryQueue::new(&lru);
+        self.policy = Policy::new(&lru);
+        self.has_plain_hits = self.policy.on_hit() == OnHit::Mark && self.reads.is_none();
+        self.entry_queue = self.policy.entry_queue(&lru);
     }
 
     /// Reconstructs the 64-bit write sequence number of an item from its low half.
@@ -455,21 +460,13 @@ impl Shard {
     }
 
     pub(super) fn evicts(&self) -> bool {
-        self.common.evict && self.lru.policy != LruPolicy::NoEviction
+        self.common.evict && self.lru.evicts()
     }
 
-    pub(super) fn is_s3_fifo(&self) -> bool {
-        self.lru.policy == LruPolicy::S3Fifo && self.lru.segmented
-    }
-
-    pub(super) fn is_volatile_ttl(&self) -> bool {
-        self.lru.policy == LruPolicy::VolatileTtl
-    }
-
-    /// Under `volatile-ttl`, moves an item whose expiry has changed to the matching queue.
+    /// Moves an item whose expiry has changed to the matching queue, if the policy keeps permanent items apart.
     #[inline]
     pub(super) fn requeue(&mut self, handle: ItemHandle, now: Now) {
-        if self.is_volatile_ttl() {
+        if self.policy.keeps_permanent_items() {
             self.requeue_by_expiry(handle, now);
         }
     }

@@ -7,12 +7,12 @@
 //! The tails of the queues do not show every old item, because an item can be older than those ahead of it. Before a
 //! shard gives up on its old items, it therefore *sweeps* random pages for them.
 
-use super::EVICTION_ORDER;
 use crate::store::evict::page_mover::EvacuationPurpose;
 use crate::store::item::{self, ChunkKind, ItemHeader, Queue, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::classes::Classes;
 use crate::store::memory::ids::{ByChunkClass, ChunkClassId};
+use crate::store::policy::Keeps;
 use crate::store::shard::{Evict, Shard};
 use crate::store::uptime::Uptime;
 use crate::time::Now;
@@ -191,8 +191,7 @@ impl Shard {
             }
             let staleness = self.donor_staleness(chunk_class, evict, now)?;
             Some(Donor {
-                has_expiring_page: self.keeps_permanent_items(Evict::Old)
-                    && self.has_expiring_page(chunk_class),
+                has_expiring_page: self.has_expiring_page(chunk_class),
                 has_values: !self.has_stubs(chunk_class),
                 is_large: self.is_large(chunk_class, protected_pages),
                 staleness,
@@ -232,7 +231,10 @@ impl Shard {
 
     /// The items of a class that the policy evicts for having a TTL.
     pub(super) fn expiring_count(&self, chunk_class: ChunkClassId) -> u64 {
-        self.queues[chunk_class].count(Queue::Cold).into()
+        match self.policy.keeps() {
+            Keeps::Permanent { expiring } => self.queues[chunk_class].count(expiring).into(),
+            Keeps::Recent => 0,
+        }
     }
 
     /// Whether those items fill a page, other than the last one of their class.
@@ -252,15 +254,14 @@ impl Shard {
     fn staleness(&self, chunk_class: ChunkClassId, now: Now) -> Option<f64> {
         #[cfg(test)]
         self.eviction.examined_classes.update(|count| count + 1);
-        let order = match self.is_s3_fifo() {
-            true => [Queue::Cold, Queue::Warm, Queue::Hot],
-            false => EVICTION_ORDER,
-        };
-        let idle_s = order.into_iter().find_map(|queue| {
+        let on_hit = self.policy.on_hit();
+        let idle_s = self.policy.age_queues().into_iter().find_map(|queue| {
             let (count, total_s) = self
                 .headers_from_tail(chunk_class, queue)
                 .take(AGE_ITEMS_MAX)
-                .take_while(|header| !(self.ends_search(header) && self.is_recent(header, now)))
+                .take_while(|header| {
+                    on_hit.was_hit_in_queue(header) || !self.is_recent(header, now)
+                })
                 .filter(|header| !self.is_recent(header, now) && !header.has(State::PINNED))
                 .map(|header| header.idle_s(now.uptime()))
                 .fold((0, 0), |(count, total_s), idle_s| {
@@ -270,8 +271,8 @@ impl Shard {
                 return None;
             }
             let idle_s = f64::from(total_s) / f64::from(count);
-            let is_warm = queue == Queue::Warm && self.evicts_warm_last();
-            let discount = if is_warm { WARM_DISCOUNT } else { 1.0 };
+            let is_proven = Some(queue) == self.policy.proven_queue();
+            let discount = if is_proven { WARM_DISCOUNT } else { 1.0 };
             Some(idle_s.max(SAME_SECOND_IDLE_S) * discount)
         })?;
         Some(idle_s * self.eviction.size_weights[chunk_class])

@@ -21,7 +21,7 @@ use crate::store::item::{self, ChunkKind, ItemHeader};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::PageId;
 use crate::store::memory::slab::Slabs;
-use crate::store::shard::{Evict, Shard};
+use crate::store::shard::Shard;
 use crate::store::slot::Exempt;
 use crate::store::uptime::Uptime;
 use crate::time::Now;
@@ -232,7 +232,7 @@ impl Store {
         let last_old = find_last_old(samples, reach, self.memory_limit());
         let has_only_permanent_items = self.slots.iter().all(|slot| {
             let shard = slot.inspect();
-            shard.keeps_permanent_items(Evict::Old) && !shard.has_any_expiring_page()
+            shard.policy.keeps_permanent_items() && !shard.has_any_expiring_page()
         });
         let memory_per_shard = u64::from(page_count) * pool.page_size() / self.slots.len() as u64;
         for (slot, sequence) in self.slots.iter().zip(sequences) {

@@ -5,7 +5,7 @@
 //! wherever there is one. Start reading at [`Shard::allocate`].
 //!
 //! * `horizon.rs`: the retention rule, which decides whether an item is old enough to be evicted.
-//! * `lru.rs` and `policy.rs`: the queues of a chunk class, and which of its old items goes first.
+//! * `victims.rs`: asks the policy (`store/policy`) which of the old items of a chunk class goes first.
 //! * `donors.rs` and `savings_trend.rs`: which chunk class gives up a page.
 //! * `shards.rs`: which shard gives up a page.
 //! * `page_mover.rs`: emptying (evacuating) that page, so that it can be used elsewhere.
@@ -16,13 +16,12 @@ pub(super) mod horizon;
 mod index_pages;
 #[cfg(test)]
 mod limit_tests;
-pub(super) mod lru;
 pub(super) mod page_mover;
-mod policy;
 mod savings_trend;
 pub(super) mod shards;
 #[cfg(test)]
 mod tests;
+mod victims;
 
 use super::api::{HashedKey, KeyHash, StoreEvent};
 use super::compress::state::SIZES;
@@ -32,17 +31,15 @@ use super::memory::arena::ItemHandle;
 use super::memory::classes::Classes;
 use super::memory::ids::{ByChunkClass, ChunkClassId, PageId};
 use super::memory::slab::Slabs;
+use super::policy::EVICTION_ORDER;
+use super::policy::ghosts::Ghosts;
 use super::shard::{AllocError, Evict, Shard};
 use crate::store::miss_cause::MissCause;
 use crate::time::{Expiry, Now};
 use donors::{StalenessBounds, size_weights};
 use horizon::Horizon;
-use lru::Ghosts;
 use page_mover::{EvacuationPurpose, EvacuationStep};
 use savings_trend::{SavingsSample, SavingsTrend, SizeBasis};
-
-/// The queues that items are evicted from, in this order.
-const EVICTION_ORDER: [Queue; 3] = [Queue::Cold, Queue::Hot, Queue::Warm];
 
 /// Maximum number of attempts to get a chunk before a request is rejected.
 const ATTEMPTS_MAX: usize = 64;
@@ -101,17 +98,6 @@ impl EvictionState {
             ghosts: Ghosts::default(),
         }
     }
-
-    /// Removes a key from the ghost queue of S3-FIFO. Returns false if the key was not evicted recently.
-    #[inline]
-    pub(super) fn take_ghost(&mut self, hash: u64) -> bool {
-        self.ghosts.recall(hash)
-    }
-
-    /// Sizes the ghost queue of S3-FIFO for `ghost_count` keys. Must be called once a second.
-    pub(super) fn begin_second(&mut self, ghost_count: usize) {
-        self.ghosts.resize(ghost_count);
-    }
 }
 
 impl Shard {
@@ -127,36 +113,6 @@ impl Shard {
         self.eviction.bounds.invalidate();
         self.eviction.missing_pages = self.missing_pages();
         self.eviction.fruitless_sweeps = 0;
-    }
-
-    /// Whether items are kept for having no TTL, and not for being recent.
-    #[inline]
-    fn keeps_permanent_items(&self, evict: Evict) -> bool {
-        evict == Evict::Old && self.is_volatile_ttl()
-    }
-
-    /// What an allocation may evict without asking the other shards. `wanting` is its chunk class.
-    #[inline]
-    fn evictable(&self, wanting: Option<ChunkClassId>, now: Now) -> Evict {
-        let has_only_permanent_items = self.keeps_permanent_items(Evict::Old)
-            && self.eviction.horizon.found_no_expiring_page(now)
-            && wanting.is_none_or(|wanting| self.expiring_count(wanting) == 0)
-            && !self.has_any_expiring_page();
-        match has_only_permanent_items {
-            true => Evict::OldPermanent,
-            false => Evict::Old,
-        }
-    }
-
-    /// Whether the policy forbids evicting this item.
-    #[inline]
-    fn must_keep(&self, handle: ItemHandle, header: &ItemHeader, evict: Evict, now: Now) -> bool {
-        if evict == Evict::Any
-            || self.is_volatile_ttl() && self.expiry_at(handle, header) != Expiry::NEVER
-        {
-            return false;
-        }
-        self.keeps_permanent_items(evict) || self.is_recent(header, now)
     }
 
     /// Allocates a chunk. With [`Evict::No`], uses only a chunk or page that is already free. Otherwise frees memory if
@@ -270,8 +226,8 @@ impl Shard {
             true => evict,
             false => Evict::Any,
         };
-        // Before it evicts from WARM, a class always looks for a staler one, which may have items that nobody has read.
-        if self.try_evict_before_warm(chunk_class, own, now)
+        // Before it evicts a proven item, a class always looks for a staler class, which may have unread ones.
+        if self.try_evict_unproven(chunk_class, own, now)
             || self.try_evacuate_staler(chunk_class, evict, now)
             || self.try_evict_one(chunk_class, own, now)
         {

@@ -424,8 +424,8 @@ impl Shard {
             self.free_expired_at(handle, header);
             return Some(work);
         }
-        // Under `volatile-ttl`, a background scan sorts items into queues by whether they have a TTL. Sort this item
-        // now, because it may move to a page that the scan has already visited.
+        // After a change of the policy, a background scan may be sorting items into queues. Sort this item now,
+        // because it may move to a page that the scan has already visited.
         self.requeue(handle, now);
         let (rescue, evicted) = if continuations > MOVED_CONTINUATIONS_MAX {
             (Rescue::Impossible, 0)

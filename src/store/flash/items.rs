@@ -23,6 +23,7 @@ use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::{ChunkClassId, PageId};
 use crate::store::memory::slab::Slabs;
 use crate::store::ops::rewrite::Rewritten;
+use crate::store::policy::EVICTION_ORDER;
 use crate::store::shard::Evict;
 use crate::store::shard::LinkChange;
 use crate::store::shard::{AllocError, FoundItem, Shard};
@@ -349,7 +350,7 @@ impl Shard {
                 }
                 continue;
             }
-            for queue in [Queue::Cold, Queue::Hot, Queue::Warm] {
+            for queue in EVICTION_ORDER {
                 // If this chunk class is short of memory, prefer COLD, and use HOT and WARM only if nothing has been
                 // picked yet. With enough memory, search all three queues for items that have been idle long enough.
                 if full && queue != Queue::Cold && !picked.is_empty() {
@@ -386,7 +387,7 @@ impl Shard {
     /// Whether the oldest items of a chunk class can become flash stubs without evicting anything.
     fn has_room_for_stubs(&self, chunk_class: ChunkClassId) -> bool {
         let queues = &self.queues[chunk_class];
-        let tails = [Queue::Cold, Queue::Hot, Queue::Warm].map(|queue| queues.tail(queue));
+        let tails = EVICTION_ORDER.map(|queue| queues.tail(queue));
         let pool = self.common.pool.state();
         let mut tails = tails.into_iter().filter(|tail| !tail.is_none());
         pool.lent < pool.limit

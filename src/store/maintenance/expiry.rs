@@ -13,6 +13,7 @@ use crate::store::api::StoreEvent;
 use crate::store::item::{self, ChunkKind, ItemHeader};
 use crate::store::memory::ids::{ChunkClassId, PageId};
 use crate::store::memory::slab::{ChunksOf, NO_EXPIRY, Slabs};
+use crate::store::policy::Policy;
 use crate::store::progress::Progress;
 use crate::store::shard::Shard;
 use crate::store::slot::{Exempt, Job};
@@ -102,10 +103,12 @@ impl Store {
         is_idle
     }
 
-    /// Starts a background scan that separates the items with a TTL from those without into different LRU queues, as
-    /// `volatile-ttl` requires. The scan takes about as long as a restart.
+    /// Starts a background scan that separates the items with a TTL from those without into different LRU queues, if
+    /// the policy requires that. The scan takes about as long as a restart.
     pub(in crate::store) fn requeue_all_by_expiry(&self) {
-        self.begin_crawl(&mut self.maintenance.lock(), u64::MAX);
+        if Policy::new(&self.lru()).keeps_permanent_items() {
+            self.begin_crawl(&mut self.maintenance.lock(), u64::MAX);
+        }
     }
 
     fn begin_crawl(&self, maintenance: &mut MaintenanceState, classes: u64) {

@@ -3,7 +3,6 @@
 
 use crate::store::Store;
 use crate::store::api::Reassign;
-use crate::store::evict::lru::Queues;
 use crate::store::evict::page_mover::{EvacuationPurpose, EvacuationStep, PageTarget};
 use crate::store::memory::ids::ChunkClassId;
 use crate::store::progress::Progress;
@@ -152,12 +151,7 @@ impl Store {
 
 impl Shard {
     pub(crate) fn begin_second(&mut self) {
-        let remembered = if self.is_s3_fifo() {
-            self.queues.iter().map(Queues::total).sum()
-        } else {
-            0
-        };
-        self.eviction.begin_second(remembered as usize);
+        self.resize_ghosts();
         self.mover.begin_second();
         self.compression.begin_second();
         self.update_size_weights();

@@ -2,7 +2,7 @@
 //! finds an item to evict at the tail of COLD. Start reading at [`Store::juggle_step`].
 
 use crate::store::Store;
-use crate::store::item::{Flag, ItemHeader, Queue};
+use crate::store::item::{ItemHeader, Queue};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::ChunkClassId;
 use crate::store::progress::Progress;
@@ -129,10 +129,9 @@ impl ShardSlot {
 }
 
 impl Shard {
-    /// Moves items off the tails of HOT and WARM if those queues exceed their limits, and moves active items off the
-    /// tail of COLD.
+    /// Lets the policy move items between its queues, and frees the expired ones at the tail of TEMP.
     pub(crate) fn juggle(&mut self, now: Now) -> JuggleStep {
-        if !self.lru.segmented || !self.lru.maintainer {
+        if !self.lru.runs_maintainer() {
             return JuggleStep::NothingToDo;
         }
         self.totals.maintainer_juggles += 1;
@@ -151,7 +150,8 @@ impl Shard {
         while self.queue_balancing.remaining > 0 {
             let chunk_class = self.queue_balancing.next;
             if self.queues[chunk_class].total() > 0 {
-                let moves = self.juggle_chunk_class(chunk_class, budget, now);
+                let mut moves = self.balance_queues(chunk_class, budget, now);
+                moves += self.expire_temp(chunk_class, budget - moves, now);
                 if moves > 0 {
                     step = JuggleStep::Finished;
                 }
@@ -174,63 +174,6 @@ impl Shard {
         step
     }
 
-    fn juggle_chunk_class(&mut self, chunk_class: ChunkClassId, budget: usize, now: Now) -> usize {
-        if self.is_s3_fifo() || self.is_volatile_ttl() {
-            // Under these eviction policies, items move between queues only when memory is needed.
-            return self.expire_temp(chunk_class, budget, now);
-        }
-        let queues = self.queues[chunk_class];
-        // The limits of HOT and WARM are percentages of how many items the class's pages can hold, not of how many they
-        // do hold. A cache that is not full therefore needs no moves.
-        let pages = self.slabs.chunk_class(chunk_class);
-        let total = if self.common.classes.chunk_class(chunk_class).chunked {
-            u64::from(queues.total())
-        } else {
-            u64::from(pages.pages) * u64::from(pages.capacity)
-        };
-        let cold_idle_s = self.idle_at(queues.tail(Queue::Cold), now);
-        let share = |percent: u32| total * u64::from(percent) / 100;
-        // An item that is read all the time never ages, so at the tail of WARM it would keep the items behind it from
-        // aging out. Moving it does not count as work, because there is no end to it.
-        let warm_tail = queues.tail(Queue::Warm);
-        if cold_idle_s > 0 && self.is_active(warm_tail) {
-            self.move_to_queue(warm_tail, Queue::Warm);
-        }
-        let mut moves = 0;
-        for (queue, percent, factor) in [
-            (Queue::Hot, self.lru.hot_percent, self.lru.hot_age_factor),
-            (Queue::Warm, self.lru.warm_percent, self.lru.warm_age_factor),
-        ] {
-            let limit = share(percent);
-            let limit_s = f64::from(cold_idle_s) * factor;
-            while moves < budget {
-                let queues = &self.queues[chunk_class];
-                let tail = queues.tail(queue);
-                if tail.is_none() {
-                    break;
-                }
-                let over = u64::from(queues.count(queue)) > limit;
-                let aged = f64::from(self.idle_at(tail, now)) > limit_s && cold_idle_s > 0;
-                if !over && !aged {
-                    break;
-                }
-                moves += 1;
-                let active = self.is_active(tail);
-                self.move_to_queue(tail, if active { Queue::Warm } else { Queue::Cold });
-            }
-        }
-        // Move active items out of COLD, so that a request does not have to.
-        while moves < budget {
-            let tail = self.queues[chunk_class].tail(Queue::Cold);
-            if !self.is_active(tail) {
-                break;
-            }
-            moves += 1;
-            self.move_to_queue(tail, Queue::Warm);
-        }
-        moves + self.expire_temp(chunk_class, budget - moves, now)
-    }
-
     fn expire_temp(&mut self, chunk_class: ChunkClassId, budget: usize, now: Now) -> usize {
         let mut freed = 0;
         while freed < budget {
@@ -247,10 +190,6 @@ impl Shard {
             freed += 1;
         }
         freed
-    }
-
-    fn is_active(&self, handle: ItemHandle) -> bool {
-        !handle.is_none() && ItemHeader::read(self.memory.at(handle)).is(Flag::ACTIVE)
     }
 
     pub(crate) fn idle_at(&self, handle: ItemHandle, now: Now) -> u32 {

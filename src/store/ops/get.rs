@@ -9,6 +9,7 @@ use crate::store::evict::shards::OUT_OF_MEMORY_ATTEMPTS_MAX;
 use crate::store::item;
 use crate::store::item::{Flag, ItemHeader, Queue, State};
 use crate::store::memory::arena::ItemHandle;
+use crate::store::policy::OnHit;
 use crate::store::shard::{AllocError, FoundItem, Shard};
 use crate::store::sizing::simulation::AccessKind;
 use crate::store::slot::Exempt;
@@ -470,7 +471,7 @@ impl Shard {
     #[cold]
     #[inline(never)]
     fn hit_needs_bookkeeping(&self, key: &[u8], handle: ItemHandle, now: Now) -> bool {
-        !self.lru.segmented || self.must_report_hit(key, handle, now)
+        self.policy.on_hit() != OnHit::Mark || self.must_report_hit(key, handle, now)
     }
 
     /// Finds an item, creates it on a miss if requested, and records the access. On an error, nothing that a
@@ -571,11 +572,10 @@ impl Shard {
         }))
     }
 
-    /// Records a hit. The first hit sets `FETCHED` and the second sets `ACTIVE`. With a single LRU queue, the
-    /// first hit in each second moves the item to the head instead.
+    /// Records a hit as the policy demands: see [`OnHit`].
     pub(crate) fn bump(&mut self, handle: ItemHandle, header: &ItemHeader, now: Now) {
         let chunk = self.memory.item_header_mut(handle);
-        if self.lru.segmented {
+        if self.policy.on_hit() == OnHit::Mark {
             let flag = if header.is(Flag::FETCHED) {
                 Flag::ACTIVE
             } else {

@@ -7,7 +7,7 @@ use crate::store::api::{
 };
 use crate::store::compress::state::Compressed;
 use crate::store::item;
-use crate::store::item::{CONTINUATION_HEADER_SIZE, Flag, ItemHeader, ItemSpec, Queue, State};
+use crate::store::item::{CONTINUATION_HEADER_SIZE, Flag, ItemHeader, ItemSpec, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::ChunkClassId;
 use crate::store::memory::slab::Slabs;
@@ -403,12 +403,7 @@ impl Shard {
             return Err(error);
         }
         self.link(handle, now);
-        if self.is_s3_fifo() && self.eviction.take_ghost(hash) {
-            // S3-FIFO evicted this key recently (it is in the ghost queue) and it is needed again, so it skips HOT.
-            if ItemHeader::read(self.memory.at(handle)).queue() == Queue::Hot {
-                self.move_to_queue(handle, Queue::Warm);
-            }
-        }
+        self.readmit_ghost(handle, hash);
         Ok(())
     }
 

@@ -23,6 +23,7 @@ use crate::store::item::{self, Flag, ItemHeader};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::{ByChunkClass, ChunkClassId};
 use crate::store::memory::slab::Slabs;
+use crate::store::policy::OnHit;
 use crate::store::shard::Shard;
 use crate::store::slot::Exempt;
 use crate::store::uptime::Uptime;
@@ -237,7 +238,7 @@ impl Shard {
 
     fn refresh(&mut self, handle: ItemHandle, header: &ItemHeader, now: Now) {
         self.bump(handle, header, now);
-        if self.lru.segmented {
+        if self.policy.on_hit() == OnHit::Mark {
             // One refresh may stand for many hits, so it has the effect of a second hit.
             item::set_flag(self.memory.item_header_mut(handle), Flag::ACTIVE, true);
         }

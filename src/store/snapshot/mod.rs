@@ -367,9 +367,8 @@ impl Shard {
     /// Moves a restored item from HOT to the queue that it was saved in. If the current settings put it in a queue
     /// other than HOT, it stays there.
     fn settle_queue(&mut self, handle: ItemHandle, queue: u8) {
-        let wanted = match Queue::ALL.get(usize::from(queue)) {
-            Some(&wanted @ (Queue::Warm | Queue::Cold)) if self.lru.segmented => wanted,
-            _ => return,
+        let Some(&wanted @ (Queue::Warm | Queue::Cold)) = Queue::ALL.get(usize::from(queue)) else {
+            return;
         };
         if ItemHeader::read(self.memory.at(handle)).queue() == Queue::Hot {
             self.change_queue(handle, wanted);

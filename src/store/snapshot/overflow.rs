@@ -29,7 +29,7 @@ const HORIZON_S: u32 = 1 << 22;
 /// Orders items by how much they are worth keeping.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct Recency {
-    /// Set for an item without an expiry under the policy `volatile-ttl`, which evicts such items last.
+    /// Set for an item without an expiry under a policy that evicts such items last.
     is_protected: bool,
     /// Time of the last access, in seconds, from an arbitrary origin.
     used_s: u32,
@@ -166,7 +166,8 @@ impl Shard {
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
         Recency {
-            is_protected: self.is_volatile_ttl() && header.expiry(chunk) == Expiry::NEVER,
+            is_protected: self.policy.keeps_permanent_items()
+                && header.expiry(chunk) == Expiry::NEVER,
             used_s: u32::MAX - header.idle_s(started_at.plus_s(HORIZON_S)),
             sequence: self.sequence_of(header.sequence),
         }
@@ -175,7 +176,7 @@ impl Shard {
     /// The recency that an item would have after it is restored. `idle_s` is its idle time at the start of the load.
     pub(super) fn recency_of(&self, head: &SnapshotHeader, idle_s: u32) -> Recency {
         Recency {
-            is_protected: self.is_volatile_ttl() && head.expiry_unix_s == 0,
+            is_protected: self.policy.keeps_permanent_items() && head.expiry_unix_s == 0,
             used_s: u32::MAX - (idle_s + HORIZON_S),
             sequence: match self.can_restore_sequence(head.sequence) {
                 true => head.sequence,

@@ -31,7 +31,7 @@ impl Shard {
                     let header = ItemHeader::read(chunk);
                     assert_eq!(item::kind_of(chunk), ChunkKind::Linked);
                     assert_eq!(header.queue(), queue);
-                    if self.is_volatile_ttl() {
+                    if self.policy.keeps_permanent_items() {
                         let expiry = header.expiry(chunk);
                         assert_eq!(self.entry_queue.of(expiry, Uptime::MIN), queue);
                     }

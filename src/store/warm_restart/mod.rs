@@ -44,7 +44,7 @@ use super::shard::LinkChange;
 use super::shard::{Shard, hash_of};
 use super::slot::Exempt;
 use super::uptime::Uptime;
-use super::{Build, LruPolicy, Store, StoreConfig, StoreMemory};
+use super::{Build, Store, StoreConfig, StoreMemory};
 use crate::limits::KEY_SIZE_MAX;
 use crate::time::Now;
 
@@ -265,10 +265,8 @@ impl Store {
     /// memory later.
     pub fn end_restore(&self) {
         self.common.pool.set_limit(self.limit_pages);
-        if self.lru().policy == LruPolicy::VolatileTtl {
-            // The items may have been saved under another eviction policy, which queues them differently.
-            self.requeue_all_by_expiry();
-        }
+        // The items may have been saved under another eviction policy, which queues them differently.
+        self.requeue_all_by_expiry();
     }
 
     /// Aborts a shard's uploads, releases its pins, frees its replicas, and returns its metadata. The store must not be

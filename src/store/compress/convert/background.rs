@@ -28,7 +28,7 @@ use crate::store::Store;
 use crate::store::compress::codec::lz4::Effort;
 use crate::store::compress::state::{COMPRESSOR, Compressor, NumberedDictionary, SIZES};
 use crate::store::item;
-use crate::store::item::{ChunkKind, Flag, ItemHeader, Queue, ValueForm};
+use crate::store::item::{ChunkKind, Flag, ItemHeader, ValueForm};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::ChunkClassId;
 use crate::store::progress::Progress;
@@ -293,10 +293,7 @@ impl Shard {
 
     /// The next item of a chunk class that has become cold.
     fn visit_next_cold(&mut self, chunk_class: ChunkClassId) -> Option<ItemHandle> {
-        let cold_queues: &[Queue] = match self.is_s3_fifo() || self.is_volatile_ttl() {
-            true => &[Queue::Cold, Queue::Hot, Queue::Warm],
-            false => &[Queue::Cold],
-        };
+        let cold_queues = self.policy.cold_queues();
         let queues = &mut self.queues[chunk_class];
         cold_queues
             .iter()

@@ -1,30 +1,8 @@
-//! LRU queues: the eviction order in a chunk class.
+//! The queues of a chunk class. There are four, as in memcached, and each policy decides what they mean.
 //!
-//! Each chunk class has memcached's four queues. New items enter HOT at the head. At HOT's tail,
-//! items with a second hit move to WARM and others to COLD; WARM's tail works the same way. Items
-//! are evicted at COLD's tail. TEMP holds items that expire soon and is never evicted.
-//!
-//! ```text
-//!            second hit                     hit again
-//!   new -> HOT -----------> WARM <---------------------+
-//!           |                |                         |
-//!           +---> COLD <-----+    COLD ----------------+
-//!                   |
-//!                   +-> evicted
-//! ```
-//!
-//! A hit only sets flags and the access time. An item moves only when it is at a tail, and either a request needs
-//! memory or maintenance runs. The links are handles in the item headers, so removing an item from the middle is O(1).
-//!
-//! With `volatile-ttl`, COLD holds the items with a TTL and WARM the permanent ones, so that either kind is found
-//! without a search. An item changes queue only when its expiry changes.
-//!
-//! **Ghosts** are the keys that S3-FIFO has recently evicted, each stored as a few bits of its hash. A key that is
-//! stored again while it is in the ghost queue was evicted too early. Each hash maps to one line of eight tags, in
-//! which a new tag displaces the oldest. About one key in eight thousand is a false positive, whose item is merely kept
-//! a little longer.
+//! Items enter a queue at its head. The links are handles in the item headers, so removing an item from the middle is
+//! O(1).
 
-use crate::store::config::{LruConfig, LruPolicy};
 use crate::store::item;
 use crate::store::item::{ItemHeader, Queue};
 use crate::store::memory::arena::{ItemHandle, ShardMemory};
@@ -35,23 +13,11 @@ use crate::time::Expiry;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EntryQueue {
     /// A TTL limit in seconds, and the queue for items that expire within it.
-    expiring: Option<(u32, Queue)>,
-    other: Queue,
+    pub(super) expiring: Option<(u32, Queue)>,
+    pub(super) other: Queue,
 }
 
 impl EntryQueue {
-    pub(crate) fn new(lru: &LruConfig) -> Self {
-        let (expiring, other) = match lru.policy {
-            LruPolicy::VolatileTtl => (Some((u32::MAX, Queue::Cold)), Queue::Warm),
-            _ if !lru.segmented => (None, Queue::Cold),
-            _ => (
-                lru.temporary_ttl_s.map(|limit_s| (limit_s, Queue::Temp)),
-                Queue::Hot,
-            ),
-        };
-        Self { expiring, other }
-    }
-
     /// Whether all items enter the same queue.
     #[inline]
     pub(crate) fn is_fixed(&self) -> bool {
@@ -203,88 +169,5 @@ impl Queues {
         } else {
             item::set_prev(memory.item_header_mut(header.next), to);
         }
-    }
-}
-
-/// Tags per line: 16 bytes.
-const LINE: usize = 8;
-
-/// The ghost queue. It allocates no memory until [`Self::resize`] is called.
-#[derive(Debug, Default)]
-pub(super) struct Ghosts {
-    lines: Vec<[u16; LINE]>,
-}
-
-impl Ghosts {
-    /// Makes room for at least this many keys, at two to four bytes each. The table is reallocated only if it is too
-    /// small, or at least four times too large. Reallocating it drops all keys.
-    pub(super) fn resize(&mut self, keys: usize) {
-        let lines = match keys {
-            0 => 0,
-            _ => keys.div_ceil(LINE).next_power_of_two(),
-        };
-        if lines > self.lines.len() || lines * 4 <= self.lines.len() {
-            self.lines = vec![[0; LINE]; lines];
-        }
-    }
-
-    /// The line and the tag for a hash. A tag is never zero, which marks an empty position.
-    #[expect(
-        clippy::cast_possible_truncation,
-        reason = "some of the bits are wanted"
-    )]
-    fn line_and_tag(&mut self, hash: u64) -> Option<(&mut [u16; LINE], u16)> {
-        let last = self.lines.len().checked_sub(1)?;
-        let tag = ((hash >> 32) as u16).max(1);
-        Some((&mut self.lines[hash as usize & last], tag))
-    }
-
-    pub(super) fn remember(&mut self, hash: u64) {
-        if let Some((line, tag)) = self.line_and_tag(hash) {
-            line.copy_within(0..LINE - 1, 1);
-            line[0] = tag;
-        }
-    }
-
-    /// Removes the key. Returns false if it was not in the queue.
-    pub(super) fn recall(&mut self, hash: u64) -> bool {
-        let Some((line, tag)) = self.line_and_tag(hash) else {
-            return false;
-        };
-        let seen = line.iter_mut().find(|seen| **seen == tag);
-        seen.map(|seen| *seen = 0).is_some()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn hash(number: u64) -> u64 {
-        number.wrapping_mul(0x9e37_79b9_7f4a_7c15)
-    }
-
-    #[test]
-    fn nothing_is_remembered_before_resize() {
-        let mut ghosts = Ghosts::default();
-        ghosts.remember(1);
-        assert!(!ghosts.recall(1));
-    }
-
-    #[test]
-    fn recent_keys_are_remembered_once_and_old_ones_forgotten() {
-        let mut ghosts = Ghosts::default();
-        ghosts.resize(1000);
-        for number in 1..=10_000 {
-            ghosts.remember(hash(number));
-        }
-        let recalled = |ghosts: &mut Ghosts, range: std::ops::Range<u64>| {
-            range.filter(|number| ghosts.recall(hash(*number))).count()
-        };
-        assert!(recalled(&mut ghosts, 9800..10_001) > 195);
-        assert!(recalled(&mut ghosts, 9800..10_001) < 5, "not twice");
-        assert!(recalled(&mut ghosts, 1..5000) < 50);
-        ghosts.resize(0);
-        assert!(!ghosts.recall(hash(9700)));
     }
 }

@@ -1,0 +1,229 @@
+//! Applies the eviction policy to a shard: shows it the items of a chunk class, and evicts the one that it chooses.
+
+use crate::store::config::LruConfig;
+use crate::store::item::{ItemHeader, Queue, State};
+use crate::store::memory::arena::ItemHandle;
+use crate::store::memory::ids::ChunkClassId;
+use crate::store::policy::queues::Queues;
+use crate::store::policy::tail::TAIL_ITEMS_MAX;
+use crate::store::policy::{ClassItems, Victim};
+use crate::store::shard::{Evict, Shard};
+use crate::store::uptime::Uptime;
+use crate::time::{Expiry, Now};
+
+impl Shard {
+    /// Whether items are kept for having no TTL, and not for being recent.
+    #[inline]
+    pub(super) fn keeps_permanent_items(&self, evict: Evict) -> bool {
+        evict == Evict::Old && self.policy.keeps_permanent_items()
+    }
+
+    /// What an allocation may evict without asking the other shards. `wanting` is its chunk class.
+    #[inline]
+    pub(super) fn evictable(&self, wanting: Option<ChunkClassId>, now: Now) -> Evict {
+        let has_only_permanent_items = self.policy.keeps_permanent_items()
+            && self.eviction.horizon.found_no_expiring_page(now)
+            && wanting.is_none_or(|wanting| self.expiring_count(wanting) == 0)
+            && !self.has_any_expiring_page();
+        match has_only_permanent_items {
+            true => Evict::OldPermanent,
+            false => Evict::Old,
+        }
+    }
+
+    /// Whether the policy forbids evicting this item.
+    #[inline]
+    pub(super) fn must_keep(
+        &self,
+        handle: ItemHandle,
+        header: &ItemHeader,
+        evict: Evict,
+        now: Now,
+    ) -> bool {
+        if evict == Evict::Any
+            || self.policy.keeps_permanent_items()
+                && self.expiry_at(handle, header) != Expiry::NEVER
+        {
+            return false;
+        }
+        self.keeps_permanent_items(evict) || self.is_recent(header, now)
+    }
+
+    /// Evicts one item of a chunk class.
+    pub(super) fn try_evict_one(
+        &mut self,
+        chunk_class: ChunkClassId,
+        evict: Evict,
+        now: Now,
+    ) -> bool {
+        if self.try_evict_unproven(chunk_class, evict, now) {
+            return true;
+        }
+        let victim = self
+            .policy
+            .next_proven_victim(&mut self.class(chunk_class, evict, now));
+        self.try_remove(chunk_class, victim, now)
+    }
+
+    /// Like [`Self::try_evict_one`], but spares the items that the policy considers the most useful.
+    pub(super) fn try_evict_unproven(
+        &mut self,
+        chunk_class: ChunkClassId,
+        evict: Evict,
+        now: Now,
+    ) -> bool {
+        let victim = self
+            .policy
+            .next_victim(&mut self.class(chunk_class, evict, now));
+        self.try_remove(chunk_class, victim, now)
+    }
+
+    #[inline]
+    fn try_remove(&mut self, chunk_class: ChunkClassId, victim: Option<Victim>, now: Now) -> bool {
+        let header = |handle| ItemHeader::read(self.memory.at(handle));
+        match victim {
+            None => return false,
+            Some(Victim::Dead(handle)) => self.free_expired_at(handle, header(handle)),
+            Some(Victim::Live(handle)) => {
+                let ahead = header(handle).prev;
+                self.evict(chunk_class, handle, now);
+                if !ahead.is_none() {
+                    // Prefetch the index line that the next eviction will need.
+                    self.index.prefetch_line(self.hash_at(ahead));
+                }
+            }
+        }
+        true
+    }
+
+    /// Frees an expired item near an LRU tail. Used when eviction is disabled (`-M`).
+    pub(super) fn try_reclaim_expired(&mut self, chunk_class: ChunkClassId, now: Now) -> bool {
+        for queue in Queue::ALL {
+            let mut handle = self.queues[chunk_class].tail(queue);
+            for _ in 0..TAIL_ITEMS_MAX {
+                if handle.is_none() {
+                    break;
+                }
+                let chunk = self.memory.at(handle);
+                let header = ItemHeader::read(chunk);
+                if self.is_dead(&header, chunk, now) && !header.has(State::PINNED) {
+                    self.free_expired_at(handle, header);
+                    return true;
+                }
+                handle = header.prev;
+            }
+        }
+        false
+    }
+
+    /// Moves up to `budget` items between the queues of a chunk class, and returns their number.
+    pub(crate) fn balance_queues(
+        &mut self,
+        chunk_class: ChunkClassId,
+        budget: usize,
+        now: Now,
+    ) -> usize {
+        self.policy
+            .balance(&mut self.class(chunk_class, Evict::No, now), budget)
+    }
+
+    /// Moves a new item on if its key was evicted recently, and the policy remembers that.
+    #[inline]
+    pub(crate) fn readmit_ghost(&mut self, handle: ItemHandle, hash: u64) {
+        if let Some(queue) = self.policy.ghost_entry()
+            && self.eviction.ghosts.recall(hash)
+            && ItemHeader::read(self.memory.at(handle)).queue() == Queue::Hot
+        {
+            self.move_to_queue(handle, queue);
+        }
+    }
+
+    /// Makes room for as many ghosts as there are items, if the policy uses them.
+    pub(crate) fn resize_ghosts(&mut self) {
+        let count = self.policy.ghost_entry().map_or(0, |_| self.index.len());
+        self.eviction.ghosts.resize(count);
+    }
+
+    fn class(&mut self, id: ChunkClassId, evict: Evict, now: Now) -> Class<'_> {
+        Class {
+            shard: self,
+            id,
+            evict,
+            now,
+        }
+    }
+}
+
+/// A chunk class of a shard, for one call of the policy.
+struct Class<'s> {
+    shard: &'s mut Shard,
+    id: ChunkClassId,
+    evict: Evict,
+    now: Now,
+}
+
+impl ClassItems for Class<'_> {
+    fn config(&self) -> &LruConfig {
+        &self.shard.lru
+    }
+
+    fn queues(&self) -> &Queues {
+        &self.shard.queues[self.id]
+    }
+
+    fn capacity(&self) -> u64 {
+        if self.shard.common.classes.chunk_class(self.id).chunked {
+            return self.queues().total().into();
+        }
+        let pages = self.shard.slabs.chunk_class(self.id);
+        u64::from(pages.pages) * u64::from(pages.capacity)
+    }
+
+    fn pin_count(&self) -> usize {
+        self.shard.transfers.pin_count()
+    }
+
+    #[inline(always)]
+    fn header(&self, handle: ItemHandle) -> ItemHeader {
+        ItemHeader::read(self.shard.memory.at(handle))
+    }
+
+    fn idle_s(&self, handle: ItemHandle) -> u32 {
+        self.shard.idle_at(handle, self.now)
+    }
+
+    fn expires_at(&self, handle: ItemHandle, header: &ItemHeader) -> Option<Uptime> {
+        let chunk = self.shard.memory.at(handle);
+        Uptime::of_expiry(self.shard.expiry_with_grace(header, chunk))
+    }
+
+    #[inline(always)]
+    fn is_dead(&self, handle: ItemHandle, header: &ItemHeader) -> bool {
+        let chunk = self.shard.memory.at(handle);
+        self.shard.is_dead(header, chunk, self.now)
+    }
+
+    #[inline(always)]
+    fn must_keep(&self, handle: ItemHandle, header: &ItemHeader) -> bool {
+        self.shard.must_keep(handle, header, self.evict, self.now)
+    }
+
+    fn move_to(&mut self, handle: ItemHandle, queue: Queue) {
+        self.shard.move_to_queue(handle, queue);
+    }
+
+    fn reenter(&mut self, handle: ItemHandle) {
+        let expiry = self.shard.expiry_at(handle, &self.header(handle));
+        let queue = self.shard.entry_queue.of(expiry, self.now.uptime());
+        self.shard.change_queue(handle, queue);
+    }
+
+    fn count_pinned(&mut self) {
+        self.shard.stats[self.id].lru_tail_pinned += 1;
+    }
+
+    fn add_ghost(&mut self, handle: ItemHandle) {
+        let hash = self.shard.hash_at(handle);
+        self.shard.eviction.ghosts.remember(hash);
+    }
+}
