@@ -115,8 +115,8 @@ const COMMENT_WIDTH_MAX: usize = 120;
 /// Largest file of the project, in bytes. Each clone and each source package contains all of them.
 const FILE_SIZE_MAX: u64 = 1 << 20;
 
-/// The one file of the library that may hold unsafe code.
-const UNSAFE_HOME: &str = "src/store/memory/arena.rs";
+/// The files that may hold unsafe code: the arena, and the one caller of its unsafe functions.
+const UNSAFE_HOMES: [&str; 2] = ["src/store/memory/arena.rs", "src/store/ops/loans.rs"];
 
 /// Words that promise work instead of doing it. Split, so that this file passes its own rule.
 const UNFINISHED: &[&str] = &[
@@ -369,11 +369,11 @@ fn nothing_is_left_unfinished() {
 }
 
 #[test]
-fn unsafe_code_lives_in_one_file() {
+fn unsafe_code_is_confined_to_the_arena_and_its_loans() {
     let mut broken = Vec::new();
     for path in sources() {
         let name = name(&path);
-        if name == UNSAFE_HOME {
+        if UNSAFE_HOMES.contains(&name.as_str()) {
             continue;
         }
         for (index, line) in text(&path).lines().enumerate() {

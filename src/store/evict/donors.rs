@@ -8,7 +8,7 @@
 //! shard gives up on its old items, it therefore *sweeps* random pages for them.
 
 use crate::store::evict::page_mover::EvacuationPurpose;
-use crate::store::item::{self, ChunkKind, ItemHeader, Queue, State};
+use crate::store::item::{self, ItemHeader, Queue, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::classes::Classes;
 use crate::store::memory::ids::{ByChunkClass, ChunkClassId};
@@ -344,10 +344,9 @@ impl Shard {
                 break;
             };
             let handle = self.head_of_chunk(chunk);
-            if item::kind_of(self.memory.chunk_header(handle)) != ChunkKind::Linked {
+            let Some(header) = item::linked_item(&self.memory, handle) else {
                 continue;
-            }
-            let header = ItemHeader::read(self.memory.at(handle));
+            };
             let must_stay = header.has(State::PINNED) || header.queue() == Queue::Temp;
             if !must_stay && self.try_remove_old(chunk_class, handle, header, now) {
                 self.eviction.fruitless_sweeps = 0;

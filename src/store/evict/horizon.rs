@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use crate::store::Store;
-use crate::store::item::{self, ChunkKind, ItemHeader};
+use crate::store::item::{self, ItemHeader};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::PageId;
 use crate::store::memory::slab::Slabs;
@@ -294,11 +294,8 @@ impl Shard {
         let chunk_class = Slabs::chunk_class_of(&self.memory, drawn);
         let capacity = self.slabs.chunk_class(chunk_class).capacity;
         let handle = self.head_of_chunk(drawn);
-        if item::kind_of(self.memory.chunk_header(handle)) != ChunkKind::Linked {
-            return None;
-        }
+        let header = item::linked_item(&self.memory, handle)?;
         let chunk = self.memory.at(handle);
-        let header = ItemHeader::read(chunk);
         if self.is_dead(&header, chunk, now) {
             return None;
         }

@@ -18,7 +18,7 @@ use crate::store::api::{HashedKey, KeyHash, Pin};
 use crate::store::evict::page_mover::{EvacuationPurpose, EvacuationStep, PageTarget};
 use crate::store::index::scan::ScanCursor;
 use crate::store::item;
-use crate::store::item::{ChunkKind, Flag, ItemHeader, ItemSpec, Queue, State, ValueForm};
+use crate::store::item::{Flag, ItemHeader, ItemSpec, Queue, State, ValueForm};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::{ChunkClassId, PageId};
 use crate::store::memory::slab::Slabs;
@@ -433,11 +433,9 @@ impl Shard {
             .used_chunks(page)
             .map(|chunk| self.head_of_chunk(chunk))
         {
-            let chunk = self.memory.at(head);
-            let header = ItemHeader::read(chunk);
-            let is_linked = item::kind_of(chunk) == ChunkKind::Linked;
+            let header = item::linked_item(&self.memory, head)?;
             let must_stay = header.has(State::PINNED) || header.has(State::COMPRESSED);
-            if !is_linked || must_stay || Self::is_kept(&header, now) {
+            if must_stay || Self::is_kept(&header, now) {
                 return None;
             }
             if !header.has(State::ON_FLASH) && !items.contains(&head) {
@@ -675,12 +673,11 @@ impl Shard {
     /// Whether the chunk holds a flash stub that may be moved. A flushed one must stay: in a page that the expiry scan
     /// has already passed, it would not be freed and would become visible again.
     fn is_movable_stub(&self, handle: ItemHandle) -> bool {
-        let chunk = self.memory.at(handle);
-        let header = ItemHeader::read(chunk);
-        item::kind_of(chunk) == ChunkKind::Linked
-            && header.has(State::ON_FLASH)
-            && !header.has(State::PINNED)
-            && !self.is_flushed(chunk)
+        item::linked_item(&self.memory, handle).is_some_and(|header| {
+            header.has(State::ON_FLASH)
+                && !header.has(State::PINNED)
+                && !self.is_flushed(self.memory.at(handle))
+        })
     }
 
     /// Moves a flash stub that still occupies the chunk of its former value to a smaller chunk, if one is free.

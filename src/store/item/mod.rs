@@ -51,7 +51,9 @@
 pub(super) mod compressed;
 pub(super) mod flash_place;
 
-use super::memory::arena::{CHUNK_HEADER_SIZE, ITEM_HEADER_SIZE, ItemHandle, set_word, word};
+use super::memory::arena::{
+    CHUNK_HEADER_SIZE, ITEM_HEADER_SIZE, ItemHandle, ShardMemory, set_word, word,
+};
 use super::uptime::Uptime;
 use crate::time::Expiry;
 pub(super) use LruQueue as Queue;
@@ -343,6 +345,14 @@ pub(super) fn kind_of(chunk: &[u8]) -> ChunkKind {
         (false, true) => ChunkKind::Continuation,
         (true, true) => ChunkKind::Detached,
     }
+}
+
+/// The header of the item that begins in this chunk, if it is linked. Whoever scans a page must use this before
+/// [`ShardMemory::at`], because a system call may be writing to any other chunk.
+#[inline]
+pub(super) fn linked_item(memory: &ShardMemory, chunk: ItemHandle) -> Option<ItemHeader> {
+    let is_linked = kind_of(memory.chunk_header(chunk)) == ChunkKind::Linked;
+    is_linked.then(|| ItemHeader::read(memory.at(chunk)))
 }
 
 /// Changes the kind of an item to [`ChunkKind::Linked`].

@@ -10,7 +10,7 @@ use parking_lot::MutexGuard;
 use super::MaintenanceState;
 use crate::store::Store;
 use crate::store::api::StoreEvent;
-use crate::store::item::{self, ChunkKind, ItemHeader};
+use crate::store::item;
 use crate::store::memory::ids::{ChunkClassId, PageId};
 use crate::store::memory::slab::{ChunksOf, NO_EXPIRY, Slabs};
 use crate::store::policy::Policy;
@@ -347,10 +347,9 @@ impl Shard {
                 return Progress::Done;
             };
             *work += 1;
-            if item::kind_of(self.memory.chunk_header(handle)) != ChunkKind::Linked {
+            let Some(header) = item::linked_item(&self.memory, handle) else {
                 continue;
-            }
-            let header = ItemHeader::read(self.memory.at(handle));
+            };
             self.counters_of(handle, &header).crawler_items_checked += 1;
             self.expiry_scan.forced_checked += 1;
             let chunk = self.memory.at(handle);

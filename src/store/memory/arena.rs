@@ -28,7 +28,8 @@
 //! *committed* part is accessible: with `vm.overcommit_memory=2`, the kernel charges every writable
 //! page to the host, used or not. A page is committed before it gets its first owner.
 //!
-//! This is the only file with unsafe code. Page 0 is never lent, so handle 0 means "none".
+//! This is the only file with unsafe code, apart from the calls in `ops/loans.rs` that lend bytes. Page 0 is never
+//! used, so handle 0 means "none".
 
 #![expect(
     unsafe_code,
@@ -515,25 +516,31 @@ impl ShardMemory {
 
     /// Lends part of a chunk for reading without the shard lock.
     ///
-    /// The bytes must not change while the result exists. A pinned item is not changed, moved or freed, and the only
-    /// caller, in `ops/pins.rs`, keeps the pin from being released until the result is gone.
-    pub(crate) fn lend<'a>(&self, handle: ItemHandle, part: Range<usize>) -> &'a [u8] {
+    /// # Safety
+    ///
+    /// While the result is in use, the arena must exist, and nothing may write to these bytes or borrow them mutably.
+    pub(crate) unsafe fn lend<'a>(&self, handle: ItemHandle, part: Range<usize>) -> &'a [u8] {
         let start = self.part(handle, &part);
         // JUSTIFICATION: without this, each byte of a large value is copied twice, see the values of
         // 20 KB and more in `make compare`.
-        // SAFETY: the bytes are inside the mapping, which lives as long as the store. Nothing writes to them, because
-        // the item is pinned and accesses to its neighbours are confined to their own chunks.
+        // SAFETY: the bytes are inside the mapping, and the caller guarantees the rest.
         unsafe { std::slice::from_raw_parts(start, part.len()) }
     }
 
     /// Lends part of a chunk for writing without the shard lock.
     ///
-    /// Nothing else may access these bytes while the result exists. The chunk belongs to an upload that is marked as
-    /// lent, so it cannot be used or dropped, and other threads read only its [`Self::chunk_header`].
-    pub(crate) fn lend_mut<'a>(&mut self, handle: ItemHandle, part: Range<usize>) -> &'a mut [u8] {
+    /// # Safety
+    ///
+    /// While the result is in use, the arena must exist, and nothing may access the chunk other than through
+    /// [`Self::chunk_header`].
+    pub(crate) unsafe fn lend_mut<'a>(
+        &mut self,
+        handle: ItemHandle,
+        part: Range<usize>,
+    ) -> &'a mut [u8] {
         let start = self.part(handle, &part);
         // JUSTIFICATION: as in `lend`.
-        // SAFETY: as in `lend`, and nothing else reads these bytes.
+        // SAFETY: as in `lend`.
         unsafe { std::slice::from_raw_parts_mut(start, part.len()) }
     }
 
@@ -727,8 +734,10 @@ mod tests {
         let sent = arena.handle_at(PageId::new(3), 64);
         let received = arena.handle_at(PageId::new(3), 160);
         memory.at_mut(sent)[16..].fill(1);
-        let source = memory.lend(sent, 16..96);
-        let target = memory.lend_mut(received, 16..96);
+        // SAFETY: nothing writes to this chunk any more.
+        let source = unsafe { memory.lend(sent, 16..96) };
+        // SAFETY: only the header of this chunk is read until the thread has ended.
+        let target = unsafe { memory.lend_mut(received, 16..96) };
         std::thread::scope(|scope| {
             scope.spawn(|| target.copy_from_slice(source));
             memory.at_mut(arena.handle_at(PageId::new(3), 256)).fill(2);
@@ -737,7 +746,7 @@ mod tests {
         });
         assert_eq!(&memory.at(received)[16..], [1; 80]);
         for part in [0..20, 16..97] {
-            let refused = std::panic::AssertUnwindSafe(|| memory.lend(sent, part).len());
+            let refused = std::panic::AssertUnwindSafe(|| memory.part(sent, &part));
             assert!(std::panic::catch_unwind(refused).is_err());
         }
     }

@@ -4,7 +4,7 @@
 //! memory limit. A shard uses a page for its index, or assigns it to a chunk class and splits it into chunks of that
 //! class's size. An item occupies one chunk, or a chain of them if it is large. Start reading at `arena.rs`.
 //!
-//! * `arena.rs`: the mapping and page ownership. This is the only file with `unsafe` code.
+//! * `arena.rs`: the mapping and page ownership. This is the only file that handles raw pointers.
 //! * `geometry.rs`: the shard count, page size and handle granularity for a memory limit.
 //! * `ids.rs`: the ids of pages and chunk classes.
 //! * `page_pool.rs`: the free pages and the memory limit.

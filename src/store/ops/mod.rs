@@ -8,6 +8,7 @@
 //! * `put.rs`: set, add, replace, cas, delete, incr, decr and touch.
 //! * `append.rs`: append and prepend.
 //! * `upload.rs` and `upload_state.rs`: large values that are received in parts.
+//! * `loans.rs`: lends pinned values and uploads to system calls.
 //! * `rewrite.rs`: converting a stored value to or from its compressed form or a flash stub.
 //! * `overdraft.rs`: a few pages above the limit, for larder's own items.
 //! * `scan.rs`: incremental scans for the largest items, the size histogram, and random samples.
@@ -16,6 +17,7 @@ pub(super) mod append;
 pub(super) mod get;
 #[cfg(test)]
 mod lending_tests;
+mod loans;
 mod overdraft;
 pub(super) mod pins;
 pub(super) mod put;

@@ -1,10 +1,5 @@
-//! Pins: keep a large value unchanged and in its place, so that it can be read or sent in parts.
-//!
-//! ```text
-//!   lock     the shard lends the next parts of the value (see `store/memory/arena.rs`)
-//!   unlock   one system call sends them
-//!   lock     the position moves by the number of bytes
-//! ```
+//! Pins: keep a large value unchanged and in its place, so that it can be read or sent in parts. `loans.rs`
+//! lends those parts to a system call.
 //!
 //! A pin always yields plain bytes. Those of a compressed value cannot be lent, so its blocks are copied under the lock
 //! and decompressed without it, one at a time.
@@ -17,7 +12,6 @@ use std::ops::Range;
 
 use parking_lot::MutexGuard;
 
-use super::upload::PART_COUNT_MAX;
 use crate::limits::{COPY_SIZE_MAX, OUTPUT_SIZE_HIGH};
 use crate::store::Store;
 use crate::store::api::Pin;
@@ -54,11 +48,11 @@ impl ReadPosition {
 /// The shard's side of a [`Pin`].
 #[derive(Clone, Debug)]
 pub(super) struct PinState {
-    position: ReadPosition,
+    pub(super) position: ReadPosition,
     /// Used instead of `position` if the value is compressed.
-    blocks: Option<BlockReader>,
+    pub(super) blocks: Option<BlockReader>,
     /// A caller holds references to the value, without the lock.
-    is_lent: bool,
+    pub(super) is_lent: bool,
 }
 
 impl PinState {
@@ -66,13 +60,13 @@ impl PinState {
         self.position.head
     }
 
-    fn assert_not_lent(&self) {
+    pub(super) fn assert_not_lent(&self) {
         assert!(!self.is_lent, "the pinned value is being sent");
     }
 }
 
 impl Store {
-    fn lock_shard_of(&self, pin: &Pin) -> MutexGuard<'_, Shard> {
+    pub(super) fn lock_shard_of(&self, pin: &Pin) -> MutexGuard<'_, Shard> {
         self.slots[pin.shard as usize].lock_without_flush(Exempt::Transfer)
     }
 
@@ -98,41 +92,9 @@ impl Store {
         self.lock_shard_of(&pin).unpin(pin.id as usize);
     }
 
-    /// Calls `send` with `output`, then the next parts of a pinned value, then `tail` if those parts complete the
-    /// value. `send` returns how many bytes it sent. Advances the pin, and removes the sent bytes from `output`. Once
-    /// nothing remains of the pin, `output` holds whatever is still unsent, including `tail`.
-    pub fn send_pinned(
-        &self,
-        pin: &mut Pin,
-        output: &mut Vec<u8>,
-        tail: &[u8],
-        send: impl FnOnce(&mut [IoSlice<'_>]) -> usize,
-    ) {
-        let mut parts = [IoSlice::new(&[]); PART_COUNT_MAX + 2];
-        let lent = self
-            .lock_shard_of(pin)
-            .lend_pinned(pin, &mut parts[1..=PART_COUNT_MAX]);
-        let Some((count, size)) = lent else {
-            return self.send_decompressed(pin, output, tail, send);
-        };
-        parts[0] = IoSlice::new(output);
-        let is_complete = size == pin.remaining as usize;
-        if is_complete {
-            parts[1 + count] = IoSlice::new(tail);
-        }
-        let sent = send(&mut parts[..count + 2]);
-        let past_output = sent.checked_sub(output.len());
-        output.drain(..sent.min(output.len()));
-        if is_complete && let Some(past_value) = past_output.and_then(|it| it.checked_sub(size)) {
-            output.extend_from_slice(&tail[past_value..]);
-        }
-        let sent_of_value = past_output.unwrap_or(0).min(size);
-        self.lock_shard_of(pin).end_loan(pin, sent_of_value);
-    }
-
     /// Sends a compressed value through `output`, which holds only a few of its blocks however slow the client is.
     #[inline(never)]
-    fn send_decompressed(
+    pub(super) fn send_decompressed(
         &self,
         pin: &mut Pin,
         output: &mut Vec<u8>,
@@ -232,7 +194,11 @@ impl Shard {
     }
 
     /// Returns the next contiguous range of a value, of at most `max` bytes, and advances the position past it.
-    fn next_part(&self, position: &mut ReadPosition, max: usize) -> (ItemHandle, Range<usize>) {
+    pub(super) fn next_part(
+        &self,
+        position: &mut ReadPosition,
+        max: usize,
+    ) -> (ItemHandle, Range<usize>) {
         if position.left == 0 {
             let chunk_class = Slabs::chunk_class_of(&self.memory, position.head);
             position.chunk = self.next_continuation(position.head, position.chunk);
@@ -254,42 +220,6 @@ impl Shard {
         } else {
             item::continuation_next(self.memory.chunk_header(chunk))
         }
-    }
-
-    /// Fills `parts` with slices of the unsent part of a pinned value, for a vectored write outside the lock. Returns
-    /// the number of slices and their total size, or `None` if the value is compressed. The slices are valid until
-    /// [`Self::end_loan`].
-    fn lend_pinned(&mut self, pin: &Pin, parts: &mut [IoSlice<'_>]) -> Option<(usize, usize)> {
-        let state = &mut self.transfers.pins[pin.id as usize];
-        if state.blocks.is_some() {
-            return None;
-        }
-        state.assert_not_lent();
-        state.is_lent = true;
-        let mut position = state.position;
-        let remaining = pin.remaining as usize;
-        let mut count = 0;
-        let mut size = 0;
-        while count < parts.len() && size < remaining {
-            let (chunk, part) = self.next_part(&mut position, remaining - size);
-            size += part.len();
-            parts[count] = IoSlice::new(self.memory.lend(chunk, part));
-            count += 1;
-        }
-        Some((count, size))
-    }
-
-    /// Advances a pin past the `sent` bytes that were sent of its lent parts.
-    fn end_loan(&mut self, pin: &mut Pin, sent: usize) {
-        pin.remaining -= u32::try_from(sent).expect("at most the rest of the value is lent");
-        let mut position = self.transfers.pins[pin.id as usize].position;
-        // The position is not needed after the last byte.
-        if pin.remaining > 0 {
-            self.skip_stored(&mut position, sent);
-        }
-        let state = &mut self.transfers.pins[pin.id as usize];
-        state.position = position;
-        state.is_lent = false;
     }
 
     /// Releases a pin. If it was the item's last pin and the item has been replaced or deleted, frees the item.

@@ -9,7 +9,6 @@ use crate::store::Store;
 use crate::store::api::{DumpCursor, ItemInfo};
 use crate::store::index::scan::ScanCursor;
 use crate::store::item;
-use crate::store::item::{ChunkKind, ItemHeader};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::PageId;
 use crate::store::memory::slab::Slabs;
@@ -363,11 +362,10 @@ impl Store {
 
 impl Shard {
     fn is_live(&self, handle: ItemHandle, now: Now) -> bool {
-        if item::kind_of(self.memory.chunk_header(handle)) != ChunkKind::Linked {
+        let Some(header) = item::linked_item(&self.memory, handle) else {
             return false;
-        }
+        };
         let chunk = self.memory.at(handle);
-        let header = ItemHeader::read(chunk);
         !self.is_dead(&header, chunk, now) && !self.is_lost(handle, &header)
     }
 }

@@ -1,10 +1,5 @@
-//! Uploads: large values that are received in parts, directly from the socket into the store's memory.
-//!
-//! ```text
-//!   lock     the shard lends the next parts of the value (see `store/memory/arena.rs`)
-//!   unlock   one system call fills them
-//!   lock     the position moves by the number of bytes
-//! ```
+//! Uploads: large values that are received in parts, directly from the socket into the store's memory. `loans.rs`
+//! lends that memory to a system call.
 //!
 //! **Invariant:** while the parts of an upload are lent, it is not dropped as idle, and any other use of it panics.
 //!
@@ -18,14 +13,12 @@
 //! [`UPLOAD_IDLE_TIMEOUT_S`] are dropped. That only frees their memory. The put fails when its client next sends data,
 //! because a failed set deletes the key's value, and only a request's own write path can report that.
 
-use std::io::IoSliceMut;
-
 use super::put::{AppendedPart, PutDecision};
-use super::upload_state::{PutTail, UploadState, UploadTarget};
+use super::upload_state::{UploadState, UploadTarget};
 use crate::store::Store;
 use crate::store::api::{HashedKey, Put, PutReply, PutStatus, Upload};
 use crate::store::item;
-use crate::store::item::{CONTINUATION_HEADER_SIZE, ItemHeader, State};
+use crate::store::item::{ItemHeader, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
 use crate::store::shard::Evict;
@@ -33,9 +26,6 @@ use crate::store::shard::{AllocError, Common, Shard};
 use crate::store::slot::Exempt;
 use crate::store::uptime::Uptime;
 use crate::time::Now;
-
-/// Maximum chunks that one call sends or fills. This also bounds the duration of the system call.
-pub(super) const PART_COUNT_MAX: usize = 64;
 
 impl Store {
     /// Begins to store a value of `size` bytes that arrives in parts.
@@ -91,7 +81,7 @@ impl Store {
     }
 
     /// Runs `step`, which adds memory to an upload. Drops idle uploads if it exceeds the budget.
-    fn try_grow_upload(
+    pub(super) fn try_grow_upload(
         &self,
         number: usize,
         now: Now,
@@ -164,45 +154,6 @@ impl Store {
         let shard = self.slots[upload.shard as usize].lock_without_flush(Exempt::Test);
         shard.upload_head(upload.id as usize).is_none()
     }
-
-    /// Calls `receive` with buffers for the next bytes of an upload, followed by `scratch`. `waiting` is the number of
-    /// bytes that are ready to be read, and `receive` returns how many it read.
-    ///
-    /// Returns how many of those bytes went into the upload, and how many into `scratch`. Returns `None` if the upload
-    /// cannot get more memory, which [`Self::fill_upload`] then reports as an error.
-    pub fn receive_upload(
-        &self,
-        upload: &mut Upload,
-        waiting: usize,
-        scratch: &mut [u8],
-        now: Now,
-        receive: impl FnOnce(&mut [IoSliceMut<'_>]) -> usize,
-    ) -> Option<(usize, usize)> {
-        let number = upload.shard as usize;
-        let id = upload.id as usize;
-        let reserve = |shard: &mut Shard| shard.reserve_upload(id, waiting, PART_COUNT_MAX, now);
-        if !self.try_grow_upload(number, now, reserve) {
-            return None;
-        }
-        let mut parts = Vec::with_capacity(PART_COUNT_MAX + 1);
-        if !self
-            .lock(number, now)
-            .try_lend_upload(id, waiting, &mut parts, PART_COUNT_MAX)
-        {
-            return None;
-        }
-        let lent_size: usize = parts.iter().map(|part| part.len()).sum();
-        parts.push(IoSliceMut::new(scratch));
-        // Prefetch the old item, which is about to be replaced.
-        let mut key = HashedKey::new(&[], upload.hash);
-        self.prefetch_index(&mut key);
-        self.prefetch_item(&mut key);
-        let received = receive(&mut parts);
-        drop(parts);
-        let uploaded = received.min(lent_size);
-        self.lock(number, now).upload_received(id, uploaded, now);
-        Some((uploaded, received - uploaded))
-    }
 }
 
 /// Maximum share of the memory limit that uploads may hold together, in percent.
@@ -230,12 +181,12 @@ impl Common {
 
 impl UploadState {
     /// Bytes to reserve when `waiting` bytes are ready in the socket.
-    fn expected(&self, waiting: usize) -> usize {
+    pub(super) fn expected(&self, waiting: usize) -> usize {
         (2 * waiting).clamp(1, self.missing.max(1) as usize)
     }
 
     /// Records that `size` more bytes of the value have arrived. `size` must not exceed `missing`.
-    fn count_received(&mut self, size: usize) {
+    pub(super) fn count_received(&mut self, size: usize) {
         self.missing -= u32::try_from(size).unwrap_or(self.missing);
     }
 }
@@ -351,7 +302,7 @@ impl Shard {
 
     /// Adds continuation chunks to an upload until it has room for the `waiting` bytes that are ready in the socket,
     /// plus a margin. Reserves at most `part_count` parts.
-    fn reserve_upload(
+    pub(super) fn reserve_upload(
         &mut self,
         id: usize,
         waiting: usize,
@@ -380,65 +331,6 @@ impl Shard {
             ready += room;
         }
         Ok(Admission::Granted)
-    }
-
-    /// Provides the upload's reserved memory as buffers for a socket read outside the lock. The upload cannot be
-    /// dropped until [`Self::upload_received`] is called. Returns false if it has already been dropped.
-    pub(crate) fn try_lend_upload<'a>(
-        &mut self,
-        id: usize,
-        waiting: usize,
-        parts: &mut Vec<IoSliceMut<'a>>,
-        part_count: usize,
-    ) -> bool {
-        let state = self.transfers.uploads.get_mut(id);
-        if state.head.is_none() {
-            return false;
-        }
-        state.progress_at = Uptime::MAX;
-        let state = *state;
-        let mut tail = state.tail;
-        let mut left = state.missing as usize;
-        let mut expected = state.expected(waiting);
-        let room = self.next_tail(state.head, tail.last).left;
-        let mut next = self.next_continuation(state.head, tail.last);
-        for _ in 0..part_count {
-            let size = tail.left.min(left);
-            let part = tail.offset..tail.offset + size;
-            parts.push(IoSliceMut::new(self.memory.lend_mut(tail.last, part)));
-            left -= size;
-            expected = expected.saturating_sub(size);
-            if expected == 0 || next.is_none() {
-                break;
-            }
-            tail = PutTail {
-                last: next,
-                offset: CONTINUATION_HEADER_SIZE,
-                left: room,
-            };
-            next = item::continuation_next(self.memory.chunk_header(next));
-        }
-        self.transfers.uploads.set_lent(id, true);
-        true
-    }
-
-    /// Advances an upload past the `size` bytes that were read into the buffers from `try_lend_upload`.
-    pub(crate) fn upload_received(&mut self, id: usize, size: usize, now: Now) {
-        self.transfers.uploads.set_lent(id, false);
-        let mut state = self.transfers.uploads.get(id);
-        let mut left = size;
-        while left > 0 {
-            if state.tail.left == 0 {
-                state.tail = self.next_tail(state.head, state.tail.last);
-            }
-            let taken = state.tail.left.min(left);
-            state.tail.offset += taken;
-            state.tail.left -= taken;
-            left -= taken;
-        }
-        state.count_received(size);
-        state.progress_at = now.uptime();
-        *self.transfers.uploads.get_mut(id) = state;
     }
 
     /// Ends an upload and returns its detached item, or `NONE` if it was dropped.

@@ -26,7 +26,7 @@ mod tests;
 
 use super::Store;
 use super::api::{HashedKey, Put, PutReply, PutStatus, Upload};
-use super::item::{self, ChunkKind, ItemHeader};
+use super::item::{self, ItemHeader};
 use super::memory::arena::ItemHandle;
 use super::memory::ids::PageId;
 use super::memory::slab::Slabs;
@@ -270,9 +270,7 @@ impl Shard {
     fn free_replicas_in(&mut self, page: PageId) {
         let mut replicas = Vec::new();
         for handle in self.used_chunks(page) {
-            if item::kind_of(self.memory.chunk_header(handle)) == ChunkKind::Linked
-                && ItemHeader::read(self.memory.at(handle)).is_replica()
-            {
+            if item::linked_item(&self.memory, handle).is_some_and(|header| header.is_replica()) {
                 let hash = self.hash_at(handle);
                 self.index.prefetch_line(hash);
                 replicas.push((hash, handle));

@@ -1,0 +1,213 @@
+//! Lends the bytes of a large value to a system call that runs without the shard lock.
+//!
+//! ```text
+//!   lock     the shard lends the next parts of the value
+//!   unlock   one system call sends or fills them
+//!   lock     the loan ends, and the position moves by the number of bytes
+//! ```
+//!
+//! The arena cannot know how long a loan lasts, so lending is `unsafe`. This file is its only caller. Each loan begins
+//! and ends within one function, which shows the bytes only to a closure.
+
+#![expect(unsafe_code, reason = "calls `lend` and `lend_mut` of the arena")]
+
+use std::io::{IoSlice, IoSliceMut};
+
+use super::upload_state::PutTail;
+use crate::store::Store;
+use crate::store::api::{HashedKey, Pin, Upload};
+use crate::store::item::{self, CONTINUATION_HEADER_SIZE};
+use crate::store::shard::Shard;
+use crate::store::uptime::Uptime;
+use crate::time::Now;
+
+/// Maximum chunks that one call sends or fills. This also bounds the duration of the system call.
+const PART_COUNT_MAX: usize = 64;
+
+impl Store {
+    /// Calls `send` with `output`, then the next parts of a pinned value, then `tail` if those parts complete the
+    /// value. `send` returns how many bytes it sent. Advances the pin, and removes the sent bytes from `output`. Once
+    /// nothing remains of the pin, `output` holds whatever is still unsent, including `tail`.
+    pub fn send_pinned(
+        &self,
+        pin: &mut Pin,
+        output: &mut Vec<u8>,
+        tail: &[u8],
+        send: impl FnOnce(&mut [IoSlice<'_>]) -> usize,
+    ) {
+        let mut parts = [IoSlice::new(&[]); PART_COUNT_MAX + 2];
+        // SAFETY: `send` cannot keep the parts, and returns before the loan ends.
+        let lent = unsafe {
+            self.lock_shard_of(pin)
+                .lend_pinned(pin, &mut parts[1..=PART_COUNT_MAX])
+        };
+        let Some((count, size)) = lent else {
+            return self.send_decompressed(pin, output, tail, send);
+        };
+        parts[0] = IoSlice::new(output);
+        let is_complete = size == pin.remaining as usize;
+        if is_complete {
+            parts[1 + count] = IoSlice::new(tail);
+        }
+        let sent = send(&mut parts[..count + 2]);
+        let past_output = sent.checked_sub(output.len());
+        output.drain(..sent.min(output.len()));
+        if is_complete && let Some(past_value) = past_output.and_then(|it| it.checked_sub(size)) {
+            output.extend_from_slice(&tail[past_value..]);
+        }
+        let sent_of_value = past_output.unwrap_or(0).min(size);
+        self.lock_shard_of(pin).end_loan(pin, sent_of_value);
+    }
+
+    /// Calls `receive` with buffers for the next bytes of an upload, followed by `scratch`. `waiting` is the number of
+    /// bytes that are ready to be read, and `receive` returns how many it read.
+    ///
+    /// Returns how many of those bytes went into the upload, and how many into `scratch`. Returns `None` if the upload
+    /// cannot get more memory, which [`Self::fill_upload`] then reports as an error.
+    pub fn receive_upload(
+        &self,
+        upload: &mut Upload,
+        waiting: usize,
+        scratch: &mut [u8],
+        now: Now,
+        receive: impl FnOnce(&mut [IoSliceMut<'_>]) -> usize,
+    ) -> Option<(usize, usize)> {
+        let number = upload.shard as usize;
+        let id = upload.id as usize;
+        let reserve = |shard: &mut Shard| shard.reserve_upload(id, waiting, PART_COUNT_MAX, now);
+        if !self.try_grow_upload(number, now, reserve) {
+            return None;
+        }
+        let mut parts = Vec::with_capacity(PART_COUNT_MAX + 1);
+        // SAFETY: `receive` cannot keep the parts, which are dropped before the loan ends.
+        if !unsafe {
+            self.lock(number, now)
+                .try_lend_upload(id, waiting, &mut parts)
+        } {
+            return None;
+        }
+        let lent_size: usize = parts.iter().map(|part| part.len()).sum();
+        parts.push(IoSliceMut::new(scratch));
+        // Prefetch the old item, which is about to be replaced.
+        let mut key = HashedKey::new(&[], upload.hash);
+        self.prefetch_index(&mut key);
+        self.prefetch_item(&mut key);
+        let received = receive(&mut parts);
+        drop(parts);
+        let uploaded = received.min(lent_size);
+        self.lock(number, now).upload_received(id, uploaded, now);
+        Some((uploaded, received - uploaded))
+    }
+}
+
+impl Shard {
+    /// Fills `parts` with slices of the unsent part of a pinned value, for a vectored write outside the lock. Returns
+    /// the number of slices and their total size, or `None` if the value is compressed.
+    ///
+    /// # Safety
+    ///
+    /// The slices must not be used after [`Self::end_loan`], or after the store is dropped.
+    unsafe fn lend_pinned(
+        &mut self,
+        pin: &Pin,
+        parts: &mut [IoSlice<'_>],
+    ) -> Option<(usize, usize)> {
+        let state = &mut self.transfers.pins[pin.id as usize];
+        if state.blocks.is_some() {
+            return None;
+        }
+        state.assert_not_lent();
+        state.is_lent = true;
+        let mut position = state.position;
+        let remaining = pin.remaining as usize;
+        let mut count = 0;
+        let mut size = 0;
+        while count < parts.len() && size < remaining {
+            let (chunk, part) = self.next_part(&mut position, remaining - size);
+            size += part.len();
+            // SAFETY: a pinned value is not changed, moved or freed, and `is_lent` keeps the pin from being released.
+            parts[count] = IoSlice::new(unsafe { self.memory.lend(chunk, part) });
+            count += 1;
+        }
+        Some((count, size))
+    }
+
+    /// Advances a pin past the `sent` bytes that were sent of its lent parts.
+    fn end_loan(&mut self, pin: &mut Pin, sent: usize) {
+        pin.remaining -= u32::try_from(sent).expect("at most the rest of the value is lent");
+        let mut position = self.transfers.pins[pin.id as usize].position;
+        // The position is not needed after the last byte.
+        if pin.remaining > 0 {
+            self.skip_stored(&mut position, sent);
+        }
+        let state = &mut self.transfers.pins[pin.id as usize];
+        state.position = position;
+        state.is_lent = false;
+    }
+
+    /// Provides the upload's reserved memory as buffers for a socket read outside the lock. The upload cannot be
+    /// dropped until [`Self::upload_received`] is called. Returns false if it has already been dropped.
+    ///
+    /// # Safety
+    ///
+    /// The buffers must not be used after that call, or after the store is dropped.
+    unsafe fn try_lend_upload(
+        &mut self,
+        id: usize,
+        waiting: usize,
+        parts: &mut Vec<IoSliceMut<'_>>,
+    ) -> bool {
+        let state = self.transfers.uploads.get_mut(id);
+        if state.head.is_none() {
+            return false;
+        }
+        state.progress_at = Uptime::MAX;
+        let state = *state;
+        let mut tail = state.tail;
+        let mut left = state.missing as usize;
+        let mut expected = state.expected(waiting);
+        let room = self.next_tail(state.head, tail.last).left;
+        let mut next = self.next_continuation(state.head, tail.last);
+        for _ in 0..PART_COUNT_MAX {
+            let size = tail.left.min(left);
+            let part = tail.offset..tail.offset + size;
+            // SAFETY: a lent upload cannot be used or dropped. Its item is in no index or queue, and scans of pages
+            // reach items through `linked_item`, which reads only chunk headers until it knows the kind.
+            parts.push(IoSliceMut::new(unsafe {
+                self.memory.lend_mut(tail.last, part)
+            }));
+            left -= size;
+            expected = expected.saturating_sub(size);
+            if expected == 0 || next.is_none() {
+                break;
+            }
+            tail = PutTail {
+                last: next,
+                offset: CONTINUATION_HEADER_SIZE,
+                left: room,
+            };
+            next = item::continuation_next(self.memory.chunk_header(next));
+        }
+        self.transfers.uploads.set_lent(id, true);
+        true
+    }
+
+    /// Advances an upload past the `size` bytes that were read into the buffers from `try_lend_upload`.
+    fn upload_received(&mut self, id: usize, size: usize, now: Now) {
+        self.transfers.uploads.set_lent(id, false);
+        let mut state = self.transfers.uploads.get(id);
+        let mut left = size;
+        while left > 0 {
+            if state.tail.left == 0 {
+                state.tail = self.next_tail(state.head, state.tail.last);
+            }
+            let taken = state.tail.left.min(left);
+            state.tail.offset += taken;
+            state.tail.left -= taken;
+            left -= taken;
+        }
+        state.count_received(size);
+        state.progress_at = now.uptime();
+        *self.transfers.uploads.get_mut(id) = state;
+    }
+}
