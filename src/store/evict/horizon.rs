@@ -4,7 +4,7 @@
 //! quarter if the operator prefers. Queues, size weights and shards only decide which of the other items goes first.
 //!
 //! One horizon serves all shards. It is measured in a random sample of the chunks, by adding up the sizes of the items
-//! from the most recently used one until they reach a [`Reach`]. Requests therefore keep no records besides the access
+//! from the most recently used one up to the end of a [`Reach`]. Requests therefore keep no records besides the access
 //! time of an item. An outdated horizon is safe, because it only protects more items.
 //!
 //! Access times have a resolution of one second, so the horizon normally lies between two seconds. In a cache that
@@ -35,19 +35,28 @@ struct Reach {
     occupied_percent: usize,
 }
 
-impl Reach {
-    /// Keeps more than the rule demands if values compress. With less, sessions beside compressible rows miss more
-    /// often than in memcached.
-    const HALF: Self = Self {
+/// The default. An item is recent if it lies within either reach.
+const HALF: &[Reach] = &[
+    // The rule itself. It can cover nearly all items, because some sizes fill only two thirds of their chunks, and
+    // small shards have many partly filled pages.
+    Reach {
+        limit_percent: 50,
+        occupied_percent: 95,
+    },
+    // Without this, sessions beside compressible rows miss more often than in memcached.
+    Reach {
         limit_percent: 100,
         occupied_percent: 65,
-    };
+    },
+];
 
-    const QUARTER: Self = Self {
-        limit_percent: 25,
-        occupied_percent: 50,
-    };
-}
+const QUARTER: &[Reach] = &[Reach {
+    limit_percent: 25,
+    occupied_percent: 50,
+}];
+
+/// Rounding the horizon to a whole second makes at most this percentage of the occupied memory recent.
+const ROUNDED_PERCENT_MAX: usize = 75;
 
 /// What the rule counts for an item besides its key and its uncompressed value, in bytes.
 const ITEM_OVERHEAD: u32 = 60;
@@ -139,28 +148,27 @@ impl Horizon {
     }
 }
 
-/// Finds the last use of the newest item that is not protected, given the memory limit.
-fn find_last_old(mut samples: Vec<Sample>, reach: Reach, memory_limit: u64) -> LastUse {
+/// Finds the last use of the newest item beyond a reach. The samples must be sorted from the most recent one.
+fn find_last_old(samples: &[Sample], reach: Reach, memory_limit: u64) -> LastUse {
     if samples.is_empty() {
         return LastUse::before(i64::MAX);
     }
-    let newest_first = |sample: &Sample| Reverse(sample.last_use);
-    let recent_count_max = samples.len() * reach.occupied_percent / 100;
+    let at_percent = |percent: usize| samples[samples.len() * percent / 100].last_use;
     let lru_size = (memory_limit * reach.limit_percent / 100) as f64;
-    let (newer, oldest_allowed, _) =
-        samples.select_nth_unstable_by_key(recent_count_max, newest_first);
-    newer.sort_unstable_by_key(newest_first);
     let mut size = 0.0;
     let mut variance = 0.0;
-    let last_needed = newer.iter().find(|sample| {
+    let last_needed = samples.iter().find(|sample| {
         size += sample.size;
         variance += sample.size * sample.size;
         size - SAFETY_MARGIN * variance.sqrt() >= lru_size
     });
     let needed = last_needed.map_or(LastUse::NEVER, |sample| {
-        LastUse::before(sample.last_use.second)
+        let rounded = LastUse::before(sample.last_use.second);
+        sample
+            .last_use
+            .min(rounded.max(at_percent(ROUNDED_PERCENT_MAX)))
     });
-    needed.max(oldest_allowed.last_use)
+    needed.max(at_percent(reach.occupied_percent))
 }
 
 impl Store {
@@ -225,11 +233,13 @@ impl Store {
             }
             sequences.push(sequence);
         }
-        let reach = match self.short_retention.load(Ordering::Relaxed) {
-            true => Reach::QUARTER,
-            false => Reach::HALF,
+        let reaches = match self.short_retention.load(Ordering::Relaxed) {
+            true => QUARTER,
+            false => HALF,
         };
-        let last_old = find_last_old(samples, reach, self.memory_limit());
+        samples.sort_unstable_by_key(|sample| Reverse(sample.last_use));
+        let beyond = |reach: &Reach| find_last_old(&samples, *reach, self.memory_limit());
+        let last_old = reaches.iter().map(beyond).min().expect("there is a reach");
         let has_only_permanent_items = self.slots.iter().all(|slot| {
             let shard = slot.inspect();
             shard.policy.keeps_permanent_items() && !shard.has_any_expiring_page()

@@ -100,3 +100,15 @@ fn one_read_saves_an_item_at_the_tail() {
         &[Phase::new(&[9.0, 1.0], 5.0, 30)],
     );
 }
+
+#[test]
+fn items_that_waste_a_third_of_their_chunks_get_their_half() {
+    check(
+        ONE_SHARD,
+        &[Group::new(Stream, 1400, 0.0), Group::new(Stream, 5500, 0.0)],
+        &[
+            Phase::new(&[1.0, 0.0], 1.3, 30),
+            Phase::new(&[0.0, 1.0], 1.0, 30),
+        ],
+    );
+}
