@@ -21,9 +21,8 @@ const BATCHES_PER_RUN: usize = 100_000;
 /// Batches per second of the cache's clock, which gives about 15,000 requests per second.
 const BATCHES_PER_S: usize = 470;
 
-/// Batches from one rewrite of a large key to the next.
-const BATCHES_PER_REWRITE: usize = 50;
-
+/// Large keys, such as an application's settings, that some workloads rewrite in turn and never read.
+const REWRITTEN_COUNT: usize = 3;
 const REWRITTEN_SIZE: usize = 500_000;
 
 /// A kind of value: its share of the keys in percent, its values by key number, and its TTL in seconds (0: none).
@@ -35,8 +34,8 @@ pub(crate) struct WebLoad {
     /// The store has one shard for each 32 MiB.
     memory_mib: u32,
     kinds: &'static [ValueKind],
-    /// Number of large keys, such as an application's settings, that are rewritten in turn and never read.
-    rewritten_count: usize,
+    /// Batches from one rewrite of a large key to the next.
+    batches_per_rewrite: Option<usize>,
 }
 
 const OBJECTS_AND_PAGES: &[ValueKind] = &[
@@ -61,26 +60,32 @@ pub(crate) const WEB_LOADS: &[WebLoad] = &[
         name: "web: small objects and 5 % pages",
         memory_mib: 64,
         kinds: OBJECTS_AND_PAGES,
-        rewritten_count: 0,
+        batches_per_rewrite: None,
     },
     WebLoad {
         name: "web: many sizes, TTL",
         memory_mib: 128,
         kinds: MANY_SIZES,
-        rewritten_count: 0,
+        batches_per_rewrite: None,
     },
-    // The last two rows should have about the same hit ratio.
+    // The differences between the last three rows show how far rewrites drain a shard.
     WebLoad {
         name: "web: 8 shards",
         memory_mib: 256,
         kinds: OBJECTS_AND_RESULTS,
-        rewritten_count: 0,
+        batches_per_rewrite: None,
     },
     WebLoad {
         name: "web: 8 shards, 3 large keys rewritten",
         memory_mib: 256,
         kinds: OBJECTS_AND_RESULTS,
-        rewritten_count: 3,
+        batches_per_rewrite: Some(50),
+    },
+    WebLoad {
+        name: "web: 8 shards, 3 large keys rewritten slowly",
+        memory_mib: 256,
+        kinds: OBJECTS_AND_RESULTS,
+        batches_per_rewrite: Some(250),
     },
 ];
 
@@ -96,9 +101,11 @@ impl WebLoad {
             if batch.is_multiple_of(BATCHES_PER_S) {
                 cache.tick()?;
             }
-            if self.rewritten_count > 0 && batch.is_multiple_of(BATCHES_PER_REWRITE) {
-                let rewrite = batch / BATCHES_PER_REWRITE;
-                let key = format!("settings:{}", rewrite % self.rewritten_count);
+            if let Some(period) = self.batches_per_rewrite
+                && batch.is_multiple_of(period)
+            {
+                let rewrite = batch / period;
+                let key = format!("settings:{}", rewrite % REWRITTEN_COUNT);
                 cache.store(key.as_bytes(), noise(rewrite, REWRITTEN_SIZE), 0);
             }
             let items = [(); BATCH_COUNT].map(|()| item(popularity.draw(&mut random)));

@@ -10,6 +10,8 @@
 //! * `shards.rs`: which shard gives up a page.
 //! * `page_mover.rs`: emptying (evacuating) that page, so that it can be used elsewhere.
 //! * `index_pages.rs`: the pages of the index, which competes with the items.
+//!
+//! Each heuristic names the load that needs it, usually a row of `make check-hit-ratios` or `make check-instructions`.
 
 mod donors;
 pub(super) mod horizon;
@@ -227,6 +229,7 @@ impl Shard {
             false => Evict::Any,
         };
         // Before it evicts a proven item, a class always looks for a staler class, which may have unread ones.
+        // This serves the same load as `PROVEN_DISCOUNT` in `donors.rs`.
         if self.try_evict_unproven(chunk_class, own, now)
             || self.try_evacuate_staler(chunk_class, evict, now)
             || self.try_evict_one(chunk_class, own, now)

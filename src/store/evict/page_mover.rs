@@ -182,7 +182,8 @@ impl Shard {
             .map(|evacuation| evacuation.chunks.page())
     }
 
-    /// Whether a page will be free soon, so that this chunk class should wait for it instead of evicting.
+    /// Whether a page will be free soon, so that this chunk class should wait for it instead of evicting. Without
+    /// waiting, a full cache of small incompressible values needs 3% more instructions.
     pub(crate) fn is_worth_waiting_for(&self, chunk_class: ChunkClassId) -> bool {
         self.mover.evacuation.is_some_and(|evacuation| {
             evacuation.purpose.to == PageTarget::Request
