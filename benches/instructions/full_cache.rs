@@ -4,18 +4,19 @@
 //! exactly, and its count includes what larderd does in other threads.
 
 use std::io;
+use std::sync::LazyLock;
 
 use larder::client::loadgen::random::{Random, Zipf};
 use larder::store::{Fetch, Fetched, Hit, Put, PutStatus, Store, StoreConfig};
 use larder::time::{Expiry, FIRST_UPTIME_S, Now};
 
-use crate::mix_values::{fragment, html_page, noise, row};
+use crate::mix_values::{fragment, html_page, row};
 
 /// Small, because callgrind runs about fifty times slower than the processor.
 const MEMORY_LIMIT: u64 = 16 << 20;
 
 /// An operation is a write, or a lookup together with the set that follows a miss.
-pub(crate) const COUNTED_OPERATIONS: usize = 150_000;
+pub(crate) const COUNTED_OPERATIONS: usize = 100_000;
 
 /// Operations between the first eviction and the count.
 const WARM_UP_OPERATIONS: usize = 100_000;
@@ -47,7 +48,7 @@ pub(crate) const WORKLOADS: &[Workload] = &[
     Workload {
         name: "full cache, small incompressible values",
         key_count: 200_000,
-        value: |number| noise(number, 50 + number % 800),
+        value: small_noise,
         is_compressible: false,
         ..COMPRESSIBLE
     },
@@ -67,7 +68,7 @@ pub(crate) const WORKLOADS: &[Workload] = &[
         zipf_exponent: 0.7,
         write_share: 0.7,
         value: |number| match number % 4 {
-            3 => noise(number, 50 + number % 800),
+            3 => small_noise(number),
             _ => small_text(number),
         },
         ttl_s: |number| 2 + number % 29,
@@ -80,6 +81,16 @@ fn small_text(number: usize) -> &'static [u8] {
         0 => fragment(number),
         _ => row(number),
     }
+}
+
+/// The values must rarely overlap, or the store would try to train a dictionary on them.
+fn small_noise(number: usize) -> &'static [u8] {
+    static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| {
+        let mut random = Random::new(2);
+        let words: Vec<_> = (0..1 << 21).map(|_| random.draw().to_le_bytes()).collect();
+        words.into_flattened()
+    });
+    &NOISE[number * 7919 % 16_000_000..][..50 + number % 800]
 }
 
 struct Operation {
@@ -99,6 +110,10 @@ impl Workload {
                 let number = unpopular.next().expect("more keys than the cache holds");
                 cache.execute(&self.operation(number, true));
             }
+        }
+        // A new store retries a failed dictionary training within seconds, and an older one only after minutes.
+        for seconds in [2, 4, 8, 16] {
+            cache.advance(seconds);
         }
         let popularity = Zipf::new(self.key_count, self.zipf_exponent);
         let mut random = Random::new(1);
@@ -164,13 +179,16 @@ impl Cache {
             self.set(operation);
         }
         self.operations += 1;
-        if self.operations.is_multiple_of(OPERATIONS_PER_S) {
-            self.now.uptime_s += 1;
-            self.now.unix_s += 1;
-        }
         if self.operations.is_multiple_of(OPERATIONS_PER_MAINTENANCE) {
-            while self.store.maintenance(self.now) {}
+            self.advance(self.operations.is_multiple_of(OPERATIONS_PER_S).into());
         }
+    }
+
+    /// Moves the clock, and completes the background work.
+    fn advance(&mut self, seconds: u32) {
+        self.now.uptime_s += seconds;
+        self.now.unix_s += i64::from(seconds);
+        while self.store.maintenance(self.now) {}
     }
 
     /// Reads a value as a session does, by the fast path if possible. Returns whether it was found.
