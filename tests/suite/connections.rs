@@ -11,6 +11,7 @@ use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 
 use crate::support::process::{descriptor_count, is_root, skip, test_timeout, wait_until};
 use crate::support::server::{larderd, run};
+use crate::support::third_party::needs;
 use crate::support::{Client, Server};
 use crate::systemd::StoppedThread;
 
@@ -495,6 +496,7 @@ fn keepalive_timer_s(address: SocketAddr) -> Option<u64> {
 
 #[test]
 fn tcp_keepalive_applies_to_own_and_inherited_listeners() {
+    needs!("python3");
     let is_configured = |address| keepalive_timer_s(address).is_some_and(|left_s| left_s <= 200);
     assert!(is_configured(
         Server::start(&["--tcp-keepalive", "200"]).address()
