@@ -10,7 +10,7 @@ AS_ROOT = $(if $(filter 0,$(shell id -u)),-u root)
 # Each part of `make soak` is a job in .github/workflows/soak.yml.
 SOAK_PARTS = soak-store soak-simulations soak-cluster soak-pair soak-traffic soak-cold-traffic soak-refill soak-retention
 SEED = $(or $(LARDER_SEED),$(shell date +%s))
-SOAK = LARDER_TIER=all LARDER_SEED=$(SEED) LARDER_SCALE=$(or $(LARDER_SCALE),full)
+SOAK = LARDER_TEST_TIER=all LARDER_SEED=$(SEED) LARDER_SCALE=$(or $(LARDER_SCALE),full)
 SOAK_TEST = $(SOAK) $(CARGO) test --locked --release
 # The targets of `make release-check`, quick ones first. PARTS selects some of them.
 RELEASE_PARTS = check-dependencies check-msrv check-semver test-sanitizer test-newest-haproxy test-frameworks test-upgrade \
@@ -219,7 +219,7 @@ test-frameworks: deps $(PAIR_CLIENTS)/.ready ## Install Django, Flask, Rails, PH
 test-newest-haproxy: deps ## Run the failover tests with the newest HAProxy that Debian has, instead of the installed one
 	$(APT) update
 	tests/package/newest-haproxy.sh $(NEWEST_HAPROXY)
-	LARDER_TIER=all LARDER_HAPROXY=$(CURDIR)/$(NEWEST_HAPROXY)/haproxy $(CARGO) test --locked --test suite -- \
+	LARDER_TEST_TIER=all LARDER_HAPROXY=$(CURDIR)/$(NEWEST_HAPROXY)/haproxy $(CARGO) test --locked --test suite -- \
 		cluster::pair package::pair discovery_clients::endpoint --include-ignored --skip full_cache --skip many_fault_episodes
 
 bench: ## Benchmark store, protocols and sessions in process

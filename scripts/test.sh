@@ -14,14 +14,14 @@ cargo=${CARGO:-cargo}
 left=target/tests-left.txt
 # Most tests wait for servers, not for the processor.
 export RUST_TEST_THREADS="${RUST_TEST_THREADS:-$(($(nproc) * 5 / 2))}"
-export LARDER_TIER=all
+export LARDER_TEST_TIER=all
 # The end-to-end tests share one process, and together need more than the usual soft limit of 1,024 open files.
 # shellcheck disable=SC3045 # dash, bash and BusyBox have these options.
 ulimit -Sn "$(ulimit -Hn)"
 
 case $tier in
     basic)
-        LARDER_TIER=basic
+        LARDER_TEST_TIER=basic
         rm -f "$left"
         ;;
     rest)

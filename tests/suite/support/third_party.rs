@@ -1,6 +1,6 @@
 //! Third-party programs: clients, memcached, etcd, Prometheus, OpenSSL.
 //!
-//! `make deps` installs them. A test lists the ones that it uses with [`needs!`], and `LARDER_TIER` decides what
+//! `make deps` installs them. A test lists the ones that it uses with [`needs!`], and `LARDER_TEST_TIER` decides what
 //! happens:
 //!
 //! * unset, as in `cargo test`: the test is skipped if one is missing.
@@ -51,7 +51,10 @@ pub(crate) fn is_missing(names: &[&str]) -> bool {
         return true;
     }
     let mut names = names.iter();
-    let reason = match std::env::var("LARDER_TIER").unwrap_or_default().as_str() {
+    let reason = match std::env::var("LARDER_TEST_TIER")
+        .unwrap_or_default()
+        .as_str()
+    {
         "" => names
             .find(|name| !is_installed(name))
             .map(|name| format!("{name} not installed, run `make deps`")),
@@ -60,7 +63,7 @@ pub(crate) fn is_missing(names: &[&str]) -> bool {
             .find(|name| !BASIC.contains(name) || !is_installed(name))
             .map(|name| format!("left to make test-all: {name}")),
         "all" => None,
-        other => panic!("LARDER_TIER must be `basic` or `all`, not `{other}`"),
+        other => panic!("LARDER_TEST_TIER must be `basic` or `all`, not `{other}`"),
     };
     if let Some(reason) = &reason {
         skip(reason);
