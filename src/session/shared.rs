@@ -165,6 +165,7 @@ impl Shared {
         config.stats_detail = self.hub.watched() & DETAIL != 0;
         config.store.lru = self.store.lru();
         config.store.balance = self.store.balance();
+        config.store.short_retention = self.store.has_short_retention();
         config.store.grace = self.store.grace();
         config.store.crawler = self.store.crawler();
         config.wait = (*self.wait()).clone();

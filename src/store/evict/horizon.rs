@@ -178,6 +178,10 @@ impl Store {
         self.short_retention.store(is_short, Ordering::Relaxed);
     }
 
+    pub(crate) fn has_short_retention(&self) -> bool {
+        self.short_retention.load(Ordering::Relaxed)
+    }
+
     /// Measures the horizon if that is due, unless another thread is doing so. Returns whether this call has.
     pub(in crate::store) fn try_update_horizon(&self, now: Now) -> bool {
         let count = &self.common.horizon_schedule.count;
@@ -233,7 +237,7 @@ impl Store {
             }
             sequences.push(sequence);
         }
-        let reaches = match self.short_retention.load(Ordering::Relaxed) {
+        let reaches = match self.has_short_retention() {
             true => QUARTER,
             false => HALF,
         };

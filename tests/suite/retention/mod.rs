@@ -8,6 +8,7 @@ mod cases;
 mod daemon;
 mod oracle;
 mod search;
+mod setting;
 mod store;
 mod workload;
 
