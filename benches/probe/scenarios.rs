@@ -50,7 +50,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "new items of 20 to 1019 bytes, memory full, 4 GiB in 128 shards",
-        flags: &["-m", "4096", "-t", "8", "-o", "no_compress"],
+        flags: &["-m", "4096", "-t", "8"],
         prepare: |server, divisor| fill(server, 8_000_000 / divisor, KeySizes::Uniform(20, 1019)),
         load: |server, length, _| sets(server, length, KeySizes::Uniform(20, 1019)),
     },
