@@ -240,6 +240,16 @@ groups:
           summary: "{{ $labels.instance }} cannot read its new certificate"
           description: "The previous certificate is still in use. See the log for the file name and the error."
 
+      - alert: LarderReloadFailed
+        expr: larder_reload_failed > 0
+        for: 5m
+        labels:
+          severity: warning
+          rule: reload
+        annotations:
+          summary: "The last reload of {{ $labels.instance }} failed"
+          description: "The previous credentials or settings still apply, and the next start may fail. Correct the error that `journalctl -t larderd -p err` shows, then `systemctl reload larderd`."
+
       - alert: LarderSnapshotFails
         expr: increase(larder_snapshot_failures_total[1h]) > 0
         labels:

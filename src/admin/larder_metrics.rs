@@ -31,9 +31,11 @@ pub(super) fn write(
 ) {
     let shared = &*state.shared;
     let now = daemon.now;
+    let has_reload_failed = !shared.runtime_config.failed_reload_parts.lock().is_empty();
     series! { page;
         Gauge "larder_build_info" "Version of larderd." { version = VERSION => 1 };
         Gauge "larder_ready" "1 if the daemon is serving clients, 0 during startup and shutdown." = u8::from(state.readiness().is_ok());
+        Gauge "larder_reload_failed" "1 from a failed reload until a reload succeeds." = u8::from(has_reload_failed);
         Counter "larder_admin_requests_total" "Requests to the admin listener, answered or refused." = state.requests.get();
         Counter "larder_admin_denied_total" "Admin requests refused because of a missing token or a wrong host." = state.denied.get();
     }

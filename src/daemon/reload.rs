@@ -1,6 +1,10 @@
 //! SIGHUP: reads the settings again, applies those that can change at run time, and logs those that need a restart.
+//!
+//! The parts of a reload are independent, so that a mistake in one file cannot keep a revoked credential valid. A part
+//! that fails keeps its previous state, and is reported in `stats larder` until the next reload.
 
 use std::ffi::OsString;
+use std::fmt::Display;
 use std::sync::Arc;
 
 use log::Level;
@@ -11,8 +15,17 @@ use crate::config::Config;
 use crate::config::flags;
 use crate::config::parse::{self, StartAction};
 use crate::config::value::show_bytes;
-use crate::server::{check_replication_credentials, fit_connection_limit};
+use crate::server::{check_cluster_files, check_replication_credentials, fit_connection_limit};
 use crate::session::Shared;
+
+/// A part of a reload has failed, and the reason has been logged.
+#[derive(Debug)]
+struct Failed;
+
+fn fail(reason: impl Display) -> Failed {
+    log::error!("{reason}");
+    Failed
+}
 
 pub(super) struct Reload {
     pub(super) arguments: Vec<OsString>,
@@ -27,23 +40,85 @@ pub(super) struct Reload {
 }
 
 impl Reload {
-    /// Reloads users, admin token and settings. An error in the configuration leaves all settings unchanged.
     pub(super) fn run(&mut self) {
-        self.reload_users();
-        if let Some(Err(error)) = self.admin.as_ref().map(AdminHandle::reload) {
-            log::error!("admin token not reloaded, keeping the old one: {error}");
+        let before = self.config.clone();
+        let parts = [
+            ("users", self.reload_users()),
+            ("admin-token", self.reload_admin_token()),
+            ("certificates", self.reload_certificates()),
+            ("settings", self.reload_settings()),
+            ("cluster", self.check_cluster()),
+        ];
+        let failed = parts.iter().filter(|(_, result)| result.is_err());
+        let failed: Vec<&str> = failed.map(|(name, _)| *name).collect();
+        let mut applied = Vec::new();
+        for (name, is_applied) in changes(&before, &self.config) {
+            if is_applied {
+                applied.push(name);
+            } else {
+                log::warn!("changed setting needs a restart  name={name}");
+            }
         }
+        let changed = applied.join(",");
+        let reported = &self.shared.runtime_config.failed_reload_parts;
+        let failed_before = std::mem::replace(&mut *reported.lock(), failed.clone());
+        if !failed.is_empty() {
+            log::error!(
+                "reload failed  parts={} changed={changed}",
+                failed.join(",")
+            );
+        } else if failed_before.is_empty() {
+            log::info!("settings reloaded  changed={changed}");
+        } else {
+            // Without `-v`, the failure would otherwise remain the last word in the log.
+            log::warn!("settings reloaded after a failed reload  changed={changed}");
+        }
+    }
+
+    fn reload_admin_token(&self) -> Result<(), Failed> {
+        let result = self.admin.as_ref().map_or(Ok(()), AdminHandle::reload);
+        result.map_err(|error| {
+            fail(format!(
+                "admin token not reloaded, keeping the old one: {error}"
+            ))
+        })
+    }
+
+    fn reload_certificates(&self) -> Result<(), Failed> {
+        let running = &self.shared.start_config;
+        if !running.tls.enabled && !running.admin_tls {
+            return Ok(());
+        }
+        let now = self.shared.clock.now();
+        // `refresh_certificates` logs its own result.
+        self.shared
+            .server
+            .refresh_certificates(now)
+            .map_err(|_| Failed)
+    }
+
+    /// The cluster thread applies these files. A reload cannot wait for its result, because that thread may be waiting
+    /// for etcd or a name server.
+    fn check_cluster(&self) -> Result<(), Failed> {
+        let view = self.shared.endpoint.view();
+        check_cluster_files(&self.shared.start_config.cluster, view.node_list())
+            .map_err(|error| fail(format!("cluster files not reloaded: {error}")))
+    }
+
+    /// An invalid configuration leaves all settings unchanged. If it is valid but a value is refused, the others apply.
+    /// The refused value is replaced by the previous one, so that the next reload tries it again.
+    fn reload_settings(&mut self) -> Result<(), Failed> {
         let mut loaded = match parse::parse(self.arguments.iter().cloned(), &environment()) {
             Ok(StartAction::Run(loaded)) => loaded,
             // Not possible: the same arguments started the daemon.
             Ok(
                 StartAction::Print(_) | StartAction::Check(_) | StartAction::HashPassword { .. },
-            ) => return,
+            ) => return Ok(()),
             Err(error) => {
                 for message in error.into_messages() {
                     log::error!("settings not reloaded: {message}");
                 }
-                return;
+                return Err(Failed);
             }
         };
         for warning in &loaded.warnings {
@@ -56,28 +131,18 @@ impl Reload {
         }
         let store = &mut loaded.config.store;
         store.memory_limit = running.fit_memory_limit(store.memory_limit);
-        self.apply_size_limits(&mut loaded.config);
-        self.apply_replication_credentials(&mut loaded.config);
-        let changed = changes(&self.config, &loaded.config);
-        for (name, is_applied) in &changed {
-            if !is_applied {
-                log::warn!("changed setting needs a restart  name={name}");
-            }
-        }
-        let applied: Vec<&str> = changed
-            .iter()
-            .filter(|(_, t)| *t)
-            .map(|(n, _)| *n)
-            .collect();
-        self.apply(&loaded.config);
-        if self.config.tls.enabled || self.config.admin_tls {
-            let now = self.shared.clock.now();
-            // `refresh_certificates` logs its own result.
-            let _ = self.shared.server.refresh_certificates(now);
-        }
+        let new = &mut loaded.config;
+        // `-m` comes before `-I`, which it bounds.
+        let results = [
+            self.apply_memory_limit(new),
+            self.apply_item_size(new),
+            self.apply_connection_limit(new),
+            self.apply_replication_credentials(new),
+        ];
+        self.apply(new);
         self.config = loaded.config;
         self.log_kept_values();
-        log::info!("settings reloaded  changed={}", applied.join(","));
+        results.into_iter().collect()
     }
 
     /// An operator may have reloaded in order to undo a command such as `cache_memlimit`.
@@ -95,20 +160,18 @@ impl Reload {
         }
     }
 
-    /// Must run first, so that an error in other settings cannot leave a deleted user with access.
-    fn reload_users(&self) {
+    fn reload_users(&self) -> Result<(), Failed> {
         let authenticator = &self.shared.authenticator;
         if !authenticator.is_locked() {
-            return;
+            return Ok(());
         }
-        match authenticator.reload() {
-            Ok(()) => {
-                log::info!("users reloaded");
-                self.shared.allow_compression();
-                self.log_compression();
-            }
-            Err(error) => log::error!("users not reloaded, keeping the old ones: {error}"),
-        }
+        authenticator
+            .reload()
+            .map_err(|error| fail(format!("users not reloaded, keeping the old ones: {error}")))?;
+        log::info!("users reloaded");
+        self.shared.allow_compression();
+        self.log_compression();
+        Ok(())
     }
 
     /// Logs a message if small values are not compressed because some users are limited to key prefixes.
@@ -127,66 +190,80 @@ impl Reload {
         }
     }
 
-    /// Applies `-m` and `-I`, which bound each other. A refused value is replaced in `new` by the previous one, so that
-    /// it is not logged as changed, and the next reload tries it again.
-    fn apply_size_limits(&self, new: &mut Config) {
+    fn apply_memory_limit(&self, new: &mut Config) -> Result<(), Failed> {
         let store = &self.shared.store;
-        let old = &self.config.store;
-        let memory_mb = new.store.memory_limit >> 20;
-        if new.store.memory_limit != old.memory_limit {
-            if u64::from(store.item_size_max()) > new.store.memory_limit / 2 {
-                let in_effect = show_bytes(store.item_size_max().into());
-                log::error!(
-                    "cannot apply the new memory limit: it must be at least twice the item size limit in effect, \
-                     -I {in_effect}  memory_mb={memory_mb}"
-                );
-                new.store.memory_limit = old.memory_limit;
-            } else if !store.set_memory_limit(new.store.memory_limit) {
-                let cause = store.explain_refused_limit(new.store.memory_limit);
-                log::error!("cannot apply the new memory limit: {cause}  memory_mb={memory_mb}");
-                new.store.memory_limit = old.memory_limit;
-            } else {
-                *self.shared.runtime_config.replaced_memory_limit.lock() = None;
-            }
+        let wanted = new.store.memory_limit;
+        if wanted == self.config.store.memory_limit {
+            return Ok(());
         }
-        if new.store.item_size_max != old.item_size_max {
-            match check_item_size(&self.shared.current_config(), new) {
-                Ok(()) => store.raise_item_size_max(new.store.item_size_max),
-                Err(cause) => {
-                    let wanted = show_bytes(new.store.item_size_max.into());
-                    let kept = show_bytes(old.item_size_max.into());
-                    log::error!("cannot apply -I {wanted}, keeping {kept}: {cause}");
-                    new.store.item_size_max = old.item_size_max;
-                }
-            }
-        }
+        let cause = if u64::from(store.item_size_max()) > wanted / 2 {
+            let in_effect = show_bytes(store.item_size_max().into());
+            format!("it must be at least twice the item size limit in effect, -I {in_effect}")
+        } else if store.set_memory_limit(wanted) {
+            *self.shared.runtime_config.replaced_memory_limit.lock() = None;
+            return Ok(());
+        } else {
+            store.explain_refused_limit(wanted)
+        };
+        new.store.memory_limit = self.config.store.memory_limit;
+        let memory_mb = wanted >> 20;
+        Err(fail(format!(
+            "cannot apply the new memory limit: {cause}  memory_mb={memory_mb}"
+        )))
     }
 
-    /// Refused credentials are replaced in `new` by the previous ones, as in [`Self::apply_size_limits`].
-    fn apply_replication_credentials(&self, new: &mut Config) {
+    fn apply_item_size(&self, new: &mut Config) -> Result<(), Failed> {
+        let old = self.config.store.item_size_max;
+        if new.store.item_size_max == old {
+            return Ok(());
+        }
+        if let Err(cause) = check_item_size(&self.shared.current_config(), new) {
+            let wanted = show_bytes(new.store.item_size_max.into());
+            let kept = show_bytes(old.into());
+            new.store.item_size_max = old;
+            return Err(fail(format!(
+                "cannot apply -I {wanted}, keeping {kept}: {cause}"
+            )));
+        }
+        self.shared
+            .store
+            .raise_item_size_max(new.store.item_size_max);
+        Ok(())
+    }
+
+    fn apply_connection_limit(&self, new: &mut Config) -> Result<(), Failed> {
+        if new.conn_limit == self.config.conn_limit {
+            return Ok(());
+        }
+        let mut fitting = new.clone();
+        if let Err(error) = fit_connection_limit(&mut fitting) {
+            new.conn_limit = self.config.conn_limit;
+            return Err(fail(format!(
+                "cannot apply the new connection limit: {error}"
+            )));
+        }
+        self.shared.change_conn_limit(fitting.conn_limit);
+        Ok(())
+    }
+
+    fn apply_replication_credentials(&self, new: &mut Config) -> Result<(), Failed> {
         let checked = check_replication_credentials(new);
         let settings = &mut new.cluster.copies_credentials;
-        match checked {
-            Ok(()) => self
-                .shared
-                .runtime_config
-                .set_replication_credentials(settings),
-            Err(error) => {
-                log::error!("replication credentials not reloaded, keeping the old ones: {error}");
-                settings.clone_from(&self.config.cluster.copies_credentials);
-            }
+        if let Err(error) = checked {
+            settings.clone_from(&self.config.cluster.copies_credentials);
+            return Err(fail(format!(
+                "replication credentials not reloaded, keeping the old ones: {error}"
+            )));
         }
+        self.shared
+            .runtime_config
+            .set_replication_credentials(settings);
+        Ok(())
     }
 
+    /// Applies the settings that cannot be refused.
     fn apply(&self, new: &Config) {
         let old = &self.config;
-        if new.conn_limit != old.conn_limit {
-            let mut fitting = new.clone();
-            match fit_connection_limit(&mut fitting) {
-                Ok(()) => self.shared.change_conn_limit(fitting.conn_limit),
-                Err(error) => log::error!("cannot apply the new connection limit: {error}"),
-            }
-        }
         if new.verbosity != old.verbosity {
             logging::set_verbosity(new.verbosity);
         }
@@ -283,7 +360,10 @@ mod tests {
     /// Returns `-m` and `-I` after the reload, in MiB.
     fn limits_after(reload: &mut Reload, flags: &str) -> (u64, u32) {
         let mut new = parsed(flags);
-        reload.apply_size_limits(&mut new);
+        let memory = reload.apply_memory_limit(&mut new);
+        let item_size = reload.apply_item_size(&mut new);
+        let is_applied = changes(&parsed(flags), &new).is_empty();
+        assert_eq!(memory.and(item_size).is_ok(), is_applied, "{flags}");
         reload.config = new;
         let store = reload.shared.current_config().store;
         (store.memory_limit >> 20, store.item_size_max >> 20)

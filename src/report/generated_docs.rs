@@ -55,6 +55,10 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
                 "the memory limit without the effect of `cache_memlimit`",
             ),
             (
+                "failed_reload_parts",
+                "what the last reload could not apply: `users`, `admin-token`, `certificates`, `settings` or `cluster`; otherwise `none`",
+            ),
+            (
                 "silenced_checks",
                 "the checks named by `--silence`, or `none`",
             ),

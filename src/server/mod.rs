@@ -44,6 +44,7 @@ use rustix::process::{Resource, Rlimit};
 
 pub(crate) use accept::listener::addresses_overlap;
 pub use accept::listener::{check_addresses, endpoints};
+pub(crate) use cluster::check_cluster_files;
 pub use control::{RunningServer, Stop};
 pub use startup::StartingServer;
 pub use watchdog::Watchdog;
@@ -171,7 +172,7 @@ impl Server {
         if let Some(path) = &config.memory_file {
             storage::warm_restart::check(path)?;
         }
-        ListUpdater::open(config)?;
+        ListUpdater::check(config)?;
         ReplicationCredentials::load(config)?;
         open_authenticator(config).map(drop)
     }

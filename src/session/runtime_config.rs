@@ -17,6 +17,8 @@ pub struct RuntimeConfig {
     silenced_checks: Mutex<Vec<String>>,
     /// The configured memory limit, once `cache_memlimit` has replaced it.
     pub(crate) replaced_memory_limit: Mutex<Option<u64>>,
+    /// The parts of the last reload that failed. The reasons are only logged, because they can quote private files.
+    pub(crate) failed_reload_parts: Mutex<Vec<&'static str>>,
     replication_credentials: Mutex<Arc<ClientCredentials>>,
 }
 
@@ -32,6 +34,7 @@ impl RuntimeConfig {
             crawler_sleep_us: AtomicU32::new(config.lru_crawler_sleep_us),
             crawler_tocrawl: AtomicU32::new(config.lru_crawler_tocrawl),
             replaced_memory_limit: Mutex::default(),
+            failed_reload_parts: Mutex::default(),
             silenced_checks: Mutex::new(config.silenced_checks.clone()),
             replication_credentials: Mutex::new(Arc::new(
                 config.cluster.copies_credentials.clone(),

@@ -78,6 +78,7 @@ start_changed_units() {
 have_items() {
     for name in groups:1301 account:1302 variables:1303 credentials:1304; do
         is_new "larderd@${name%:*}"
+        systemctl reload "larderd@${name%:*}"
         test "$(larder --server "127.0.0.1:${name#*:}" get name)" = "${name%:*}"
     done
 }
@@ -158,6 +159,13 @@ reloaded() {
     is larderd MainPID "$pid"
     test "$(larder get a)" = b
     larder stats | grep -q 'limit_maxbytes *83886080'
+    echo '-m many' >> /etc/larder/larderd.conf
+    fails systemctl reload larderd
+    await "logs larderd 'reload failed'"
+    is larderd MainPID "$pid"
+    sed -i '$d' /etc/larder/larderd.conf
+    systemctl reload larderd
+    await is larderd SubState running
     # The text must be true after each reload.
     is larderd StatusText "$status"
     fails expr "$status" : '.*64'

@@ -67,6 +67,7 @@ mod process;
 mod public_names;
 mod refill;
 mod released_answers;
+mod reload;
 mod replaces_memcached;
 mod retention;
 mod sasl;

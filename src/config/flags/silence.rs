@@ -25,6 +25,7 @@ named_enum! {
         Logins = "logins",
         Memory = "memory",
         Pair = "pair",
+        Reload = "reload",
         Restart = "restart",
         Reuse = "reuse",
         Settings = "settings",

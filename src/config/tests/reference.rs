@@ -197,7 +197,9 @@ On SIGHUP, which `systemctl reload larderd` sends, `larderd` reads the configura
 that are marked as reloadable below, and keeps its items and connections. If you have changed any other setting,
 `larderd` logs that the change needs a restart. What a command has changed stays, unless the file changes that setting.
 
-A reload also reads the users file, the certificates and the other files whose descriptions mention SIGHUP.
+A reload also reads the users file, the certificates and the other files whose descriptions mention SIGHUP. If one of
+them is invalid, the others still apply, and `systemctl reload` fails. That command cannot see a valid value that only
+the running server refuses, such as a lower `-I`. The log and `larder doctor` report both kinds of failure.
 ";
 
 const IGNORED: &str = "\

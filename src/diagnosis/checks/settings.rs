@@ -9,6 +9,17 @@ use crate::diagnosis::{Diagnoses, ServerMetrics};
 use crate::stats::recent::RecentCounter::StoreNoMemory;
 use crate::util::host_network::AddressScope;
 
+pub(super) fn reload(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    if let Some(setup) = &metrics.larder.setup
+        && !matches!(&*setup.failed_reload_parts, "" | "none")
+    {
+        let parts = setup.failed_reload_parts.replace(',', ", ");
+        report! { out, Warning; "the last reload failed for: {parts}";
+        "the previous credentials or settings still apply, and the next start may fail";
+        "correct the error that `journalctl -t larderd -p err` shows, then `systemctl reload larderd`" }
+    }
+}
+
 pub(super) fn access(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let Some(settings) = &metrics.settings else {
         return;

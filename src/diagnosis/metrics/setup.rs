@@ -9,6 +9,7 @@ stats_table! {
     struct SetupStats {
         silenced_checks: String,
         setting_conflicts: String,
+        failed_reload_parts: String,
         /// The memory limit without the effect of `cache_memlimit`.
         configured_maxbytes: u64,
         /// The least protected TCP listener that other hosts can reach.

@@ -89,6 +89,14 @@ fn metrics(alert: &str, value: f64) -> ServerMetrics {
             })
         }
         "LarderCertificateNotTaken" => metrics.events[TlsRefreshFailures] = recent(1.0),
+        "LarderReloadFailed" => {
+            let parts = if value > 0.0 { "users" } else { "none" };
+            metrics
+                .larder
+                .setup
+                .get_or_insert_default()
+                .failed_reload_parts = parts.to_owned();
+        }
         "LarderSnapshotFails" => metrics.events[SnapshotFailures] = recent(1.0),
         "LarderFlashFails" => metrics.events[FlashWriteErrors] = recent(1.0),
         "LarderNodeUnreachable" => {

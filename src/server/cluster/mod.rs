@@ -40,18 +40,22 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 
 use super::threads::{join, pause_and_receive, spawn};
-use crate::cluster::{ClusterEditor, ConfigEndpoint, ListChange, ListSource};
+use crate::cluster::dns::parse_names;
+use crate::cluster::nodes_file::NodesFile;
+use crate::cluster::{ClusterEditor, ConfigEndpoint, ListChange, ListSource, NodeList};
 use crate::config::Config;
-use crate::config::cluster::ClusterSource;
+use crate::config::cluster::{ClusterConfig, ClusterSource};
 use crate::session::Shared;
 use crate::start_error::StartError;
 use dns_source::DnsSource;
 use etcd::EtcdList;
+use etcd_client::EtcdClient;
 use file_source::FileSource;
 use node_source::StillListed;
 use node_source::{CHECK_INTERVAL, NodeSource};
 use served_list::ServedList;
 use stored_list::StoredList;
+use watched_file::WatchedFile;
 
 const MESSAGE_COUNT_MAX: usize = 256;
 
@@ -79,6 +83,26 @@ impl ClusterEditor for Sender<ClusterMessage> {
     }
 }
 
+/// Validates the files that a reload reads. `last` is the list that is being served. Unlike startup, this does not fall
+/// back to the state file.
+pub(crate) fn check_cluster_files(
+    config: &ClusterConfig,
+    last: Option<&NodeList>,
+) -> Result<(), StartError> {
+    if let Some(path) = &config.file {
+        let file = WatchedFile::new("--cluster-file", path.clone());
+        file.validate(|text, modified| NodesFile::parse(text)?.node_list(last, modified))?;
+    }
+    if let Some(path) = &config.dns_names {
+        let file = WatchedFile::new("--cluster-dns-names", path.clone());
+        file.validate(|text, _| parse_names(text))?;
+    }
+    if matches!(config.source(), ClusterSource::Etcd) {
+        EtcdClient::new(&config.etcd)?;
+    }
+    Ok(())
+}
+
 /// Keeps the node list up to date: first during startup, then as the body of the cluster thread.
 pub(super) struct ListUpdater {
     kind: ClusterSource,
@@ -97,8 +121,13 @@ impl ListUpdater {
         Self::open(config)
     }
 
-    /// Reads the files that the cluster options refer to, without writing any.
-    pub(super) fn open(config: &Config) -> Result<Option<Self>, StartError> {
+    /// Fails if startup or a reload would reject one of the files.
+    pub(super) fn check(config: &Config) -> Result<(), StartError> {
+        let list = ServedList::open(&config.cluster)?;
+        check_cluster_files(&config.cluster, list.last.as_ref())
+    }
+
+    fn open(config: &Config) -> Result<Option<Self>, StartError> {
         let cluster = &config.cluster;
         let kind = config.cluster.source();
         let mut list = ServedList::open(cluster)?;

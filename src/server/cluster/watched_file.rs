@@ -92,6 +92,14 @@ impl WatchedFile {
         Some(read)
     }
 
+    /// Validates the file as it is now. Its age does not matter, because the contents are discarded.
+    pub(super) fn validate<T>(
+        &self,
+        parse: impl FnOnce(&str, u64) -> Result<T, ListingError>,
+    ) -> Result<(), StartError> {
+        self.parse(self.stamp(), parse).map(drop)
+    }
+
     /// Makes the next check read the file even if it has not changed.
     pub(super) fn forget(&mut self) {
         self.read = None;

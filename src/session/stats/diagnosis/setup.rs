@@ -37,6 +37,7 @@ pub(crate) fn setup(shared: &Shared, config: &Config) -> SetupStats {
     SetupStats {
         silenced_checks: list(&checks),
         setting_conflicts: list(&conflicts),
+        failed_reload_parts: list(&shared.runtime_config.failed_reload_parts.lock()),
         configured_maxbytes: replaced_limit.unwrap_or(config.store.memory_limit),
         exposed_address: host.unwrap_or(NONE).to_owned(),
         exposure,

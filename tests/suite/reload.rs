@@ -1,0 +1,160 @@
+//! A failed reload fails, and is reported until a reload succeeds. The tests run the commands of the packaged units.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use crate::acl::log_in;
+use crate::admin::{admin_address, get, scrape, start};
+use crate::support::cli::larder;
+use crate::support::process::wait_until;
+use crate::support::server::{free_port, remove_test_variables};
+use crate::support::third_party::{root, run};
+use crate::support::{Authority, Server, path_text, text_file};
+
+fn reload_scripts(unit: &str) -> Vec<String> {
+    let text = fs::read_to_string(root().join("packaging").join(unit)).expect("a unit");
+    let commands = text
+        .lines()
+        .filter_map(|line| line.strip_prefix("ExecReload=/bin/sh -c "));
+    commands
+        .map(|it| it.trim_matches('\'').to_owned())
+        .collect()
+}
+
+/// Does what `systemctl reload` does, and waits for the daemon. The error is the output of the failed command.
+fn reload(server: &Server) -> Result<(), String> {
+    let finished = || {
+        let log = server.log();
+        log.matches("settings reloaded").count() + log.matches("reload failed").count()
+    };
+    let before = finished();
+    let scripts = reload_scripts("larderd.service");
+    assert_eq!(scripts, reload_scripts("larderd@.service"));
+    let result = scripts.iter().try_for_each(|script| {
+        let mut shell = Command::new("sh");
+        remove_test_variables(&mut shell);
+        shell
+            .args(["-c", script])
+            .env("MAINPID", server.pid().to_string());
+        let (code, output) = run(&mut shell, "");
+        if code == Some(0) { Ok(()) } else { Err(output) }
+    });
+    assert!(wait_until(|| finished() > before), "{}", server.log());
+    result
+}
+
+fn metric(server: &Server) -> String {
+    scrape(admin_address(server))
+        .value("larder_reload_failed")
+        .to_string()
+}
+
+#[track_caller]
+fn damage_and_repair(options: &str, file: &Path, part: &str) {
+    let options = format!("--public-metrics {options}").replace("FILE", path_text(file));
+    let (server, _) = start(&options.split(' ').collect::<Vec<_>>());
+    let valid = fs::read(file).expect("a file");
+    fs::remove_file(file).expect("a file");
+    let reason = reload(&server).expect_err(&options);
+    assert!(reason.contains(path_text(file)), "{reason}");
+    let log = server.log();
+    assert!(
+        log.contains(&format!("reload failed  parts={part} ")),
+        "{log}"
+    );
+    assert!(!log.contains("settings reloaded"), "{log}");
+    assert_eq!(metric(&server), "1", "{options}");
+
+    fs::write(file, valid).expect("a file");
+    assert_eq!(reload(&server), Ok(()), "{options}");
+    assert_eq!(metric(&server), "0", "{options}");
+}
+
+#[test]
+fn every_file_can_fail_a_reload() {
+    let port = free_port();
+    let node = format!("127.0.0.1:{port}");
+    let replication = "--copies a=dalli --cluster-state FILE.state --replication-user peer --replication-password-file FILE";
+    for (options, text, part) in [
+        ("--config FILE", "-m 32", "settings"),
+        ("-Y FILE", "app:secret", "users"),
+        ("--admin-token-file FILE", "0123456789abcdef", "admin-token"),
+        (
+            "--cluster-file FILE --cluster-state FILE.state",
+            &node,
+            "cluster",
+        ),
+        (
+            "--cluster-dns-names FILE --cluster-state FILE.state",
+            &node,
+            "cluster",
+        ),
+        (replication, "secret", "settings"),
+    ] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let file = directory.path().join("file");
+        fs::write(&file, format!("{text}\n")).expect("a file");
+        damage_and_repair(options, &file, part);
+    }
+    let authority = Authority::new();
+    let options = format!("-Z -o {}", authority.words());
+    damage_and_repair(&options, &authority.path("server", "key"), "certificates");
+}
+
+#[test]
+fn credentials_are_reloaded_despite_a_mistake_in_the_settings() {
+    let config = text_file("-m 32\n");
+    let users = text_file("old:secret\n");
+    let flags = [
+        "-v",
+        "--config",
+        path_text(config.path()),
+        "-Y",
+        path_text(users.path()),
+    ];
+    let authority = Authority::new();
+    let (server, _) = Server::start_with_tls_port(&authority, &flags);
+    fs::write(config.path(), "-m many\n").expect("a file");
+    fs::write(users.path(), "new:secret\n").expect("a file");
+    assert!(reload(&server).is_err_and(|reason| reason.contains("-m")));
+    log_in(&mut server.connect(), "new", "secret");
+    assert_ne!(
+        server.connect().command("set _ 0 0 10\r\nold secret"),
+        "STORED"
+    );
+    assert!(server.log().contains("certificates refreshed"));
+}
+
+#[test]
+fn doctor_and_the_dashboard_report_a_refused_value_until_it_is_corrected() {
+    let config = text_file("-c 100\n");
+    let flags = [
+        "-v",
+        "--admin=127.0.0.1:0",
+        "--config",
+        path_text(config.path()),
+    ];
+    let server = Server::start(&flags);
+    let files_max = fs::read_to_string("/proc/sys/fs/nr_open").expect("a limit");
+    let lacks_files = files_max.trim().parse::<u64>().expect("a number") < 5_000_000;
+    // A second reload must not take a refused value for applied.
+    for (setting, is_refused) in [
+        ("-I 512k", true),
+        ("-c 10000000", lacks_files),
+        ("-c 10000000", lacks_files),
+        ("-c 200", false),
+    ] {
+        fs::write(config.path(), format!("{setting}\n")).expect("a file");
+        assert_eq!(reload(&server), Ok(()));
+        let doctor = larder(&server.address().to_string(), &["doctor"], b"");
+        let doctor = String::from_utf8(doctor.stdout).expect("text");
+        for text in [doctor, get(admin_address(&server), "/").body] {
+            assert_eq!(
+                text.contains("the last reload failed for: settings"),
+                is_refused,
+                "{text}"
+            );
+        }
+    }
+}
