@@ -216,7 +216,7 @@ groups:
           rule: certificate
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanize }} days"
-          description: "Clients reject an expired certificate. Replace the certificate file, then send SIGHUP."
+          description: "Clients reject an expired certificate. Replace the certificate file, then send SIGHUP with `systemctl reload larderd`."
 
       - alert: LarderCertificateEnds
         expr: |
@@ -229,7 +229,7 @@ groups:
           rule: certificate
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanize }} days"
-          description: "Clients reject an expired certificate. Replace the certificate file, then send SIGHUP."
+          description: "Clients reject an expired certificate. Replace the certificate file, then send SIGHUP with `systemctl reload larderd`."
 
       - alert: LarderCertificateNotTaken
         expr: increase(larder_tls_refresh_failures_total[1h]) > 0
@@ -238,7 +238,7 @@ groups:
           rule: certificate
         annotations:
           summary: "{{ $labels.instance }} cannot read its new certificate"
-          description: "The previous certificate is still in use. See the log for the file name and the error."
+          description: "The previous certificate is still in use. Correct the file that `journalctl -t larderd` names, then `systemctl reload larderd`."
 
       - alert: LarderReloadFailed
         expr: larder_reload_failed > 0
@@ -257,7 +257,7 @@ groups:
           rule: snapshot
         annotations:
           summary: "{{ $labels.instance }} cannot write its snapshot"
-          description: "After a crash, only the items in the last successful snapshot are restored. See the log for the error, and check the free disk space."
+          description: "After a crash, only the items in the last successful snapshot are restored. Find the error with `journalctl -t larderd`, and check the free disk space."
 
       - alert: LarderFlashFails
         expr: increase(larder_flash_write_errors_total[1h]) + increase(larder_flash_lost_values_total[1h]) > 0
@@ -266,7 +266,7 @@ groups:
           rule: flash
         annotations:
           summary: "{{ $labels.instance }} cannot read or write its flash file"
-          description: "Values that cannot be written remain in memory, which causes evictions. See the log for the error, and check the free space on the ext_path disk."
+          description: "Values that cannot be written remain in memory, which causes evictions. Find the error with `journalctl -t larderd`, and check the free space on the ext_path disk."
 
       - alert: LarderNodeUnreachable
         expr: larder_cluster_nodes{state="unreachable"} > 0
@@ -341,7 +341,7 @@ groups:
           rule: copies
         annotations:
           summary: "{{ $labels.instance }} could not keep all deletions for a peer"
-          description: "If that peer still has its items, deleted keys such as ended sessions come back. Start the peer empty, without its memory file or snapshot, so that it recovers from the replicas. If it is already back, flush the replicated prefixes on all nodes to remove the stale values."
+          description: "If that peer still has its items, deleted keys such as ended sessions come back. Start the peer empty, without its memory file or snapshot, so that it recovers from the replicas. If it is already back, and stale values are worse than losing the replicated items, run `larder flush --cluster --prefix PREFIX` for each rule."
 
   # For a primary and its standby (--pair). A minute of lag allows for the restart of a node.
   - name: larder-pair
@@ -444,4 +444,4 @@ groups:
           rule: pair
         annotations:
           summary: "{{ $labels.instance }} could not keep all deletions for its primary"
-          description: "If the primary still has its items, deleted keys such as ended sessions come back. Start the primary empty, without its memory file or snapshot, so that it recovers from the standby. If it is already back, run `larder flush` to remove the stale values."
+          description: "If the primary still has its items, deleted keys such as ended sessions come back. Start the primary empty, without its memory file or snapshot, so that it recovers from the standby. If it is already back, and stale values are worse than losing every item, run `larder flush`."

@@ -35,6 +35,7 @@ named_enum! {
         LockMemory = "-k",
         LruPolicy = "--lru-policy",
         Memory = "-m",
+        NoCas = "-C",
         NoCrawler = "-o no_lru_crawler",
         NoEvictions = "-M",
         NoFlushAll = "-F",

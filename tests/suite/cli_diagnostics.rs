@@ -408,3 +408,23 @@ fn top_restores_the_terminal() {
     }
     assert_eq!(terminal.wait(), Some(0));
 }
+
+#[test]
+fn tune_sends_one_command_and_fails_if_the_server_refuses_it() {
+    let server = Server::start(&[]);
+    let address = server.address().to_string();
+    larder_ok(&address, &["tune", "cache_memlimit", "32"]);
+    larder_fails(
+        &address,
+        &["tune", "cache_memlimit", "1"],
+        1,
+        "MEMLIMIT_TOO_SMALL",
+    );
+    larder_fails(
+        &address,
+        &["tune", "cache_memlimit", "16\nmn"],
+        2,
+        "single word",
+    );
+    assert_eq!(server.connect().stat("limit_maxbytes"), 32 << 20);
+}

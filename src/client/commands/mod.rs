@@ -8,6 +8,7 @@
 //! * `keys.rs`: `keys` and `inspect`.
 //! * `backup/`: `dump`, `load` and `snapshot`.
 //! * `inspect/`: commands that report on a server, such as `stats`, `top` and `doctor`.
+//! * `tune.rs`: `tune`.
 //! * `bench.rs`: the front end of the load generator.
 //! * `cluster/`: the subcommands of `larder cluster`.
 
@@ -17,6 +18,7 @@ pub(super) mod cluster;
 pub(super) mod inspect;
 pub(super) mod items;
 pub(super) mod keys;
+mod tune;
 
 use std::ffi::OsString;
 use std::fmt::Write;
@@ -355,6 +357,15 @@ Examples:
   larder doctor --silence access
   larder doctor --json")]
     Doctor(diagnosis::DoctorArgs),
+    /// Change the memory limit, or a setting of the LRU or the slabs
+    #[command(after_help = "\
+The change lasts until the server restarts. To make it permanent, edit the configuration file.
+
+Examples:
+  larder tune cache_memlimit 64
+  larder tune slabs automove 1
+  larder tune lru mode segmented")]
+    Tune(tune::Tune),
     /// Print all statistics, or a group of them
     #[command(after_help = "Examples:\n  larder stats\n  larder stats settings --json")]
     Stats(stats::StatsArgs),
@@ -445,6 +456,7 @@ impl CliCommand {
             Self::Info => info::info(context),
             Self::Top(top) => top::run(context, &top),
             Self::Doctor(options) => diagnosis::run(context, &options),
+            Self::Tune(tune) => tune::run(context, &tune),
             Self::Hotkeys(hotkeys) => stats::hotkeys(context, &hotkeys),
             Self::Bigkeys => stats::bigkeys(context),
             Self::Size(options) => size::run(context, &options),

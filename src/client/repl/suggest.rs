@@ -45,6 +45,7 @@ save, bgsave: use `larder snapshot`
 auth, -a, -U: use `larder --user NAME`, which asks for the password
 exit, quit, q, \\q: it leaves the prompt, which `larder` opens
 ?, h: use `larder help`
+cache_memlimit: use `larder tune cache_memlimit 64`
 reload: use `systemctl reload larderd`
 -t: use `larderd --check-config`
 -m, --maxmemory, --memory-limit: it is an option of the server: `larderd -m 64`";

@@ -13,7 +13,7 @@ const DAY_S: u64 = 86_400;
 
 fn expiry(certificate: &CertificateValidity, now_unix_s: i64, out: &mut Diagnoses<'_>) {
     let meaning = "clients reject an expired certificate";
-    let fix = "replace the certificate file, then send SIGHUP";
+    let fix = "replace the certificate file, then send SIGHUP with `systemctl reload larderd`";
     let left_s = certificate.ends.abs_diff(now_unix_s);
     let left = duration_words(left_s);
     if certificate.ends <= now_unix_s {
@@ -46,7 +46,7 @@ pub(super) fn certificate(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     if metrics.events[TlsRefreshFailures].is_unresolved(metrics.general.tls_refreshed_s) {
         let failures = metrics.events[TlsRefreshFailures].describe(metrics.period_s);
         report! { out, Warning; "failed reloads of the TLS certificate: {failures}"; "the previous certificate is still in use";
-        "see the log for the file name and the error" }
+        "correct the file that `journalctl -t larderd` names, then `systemctl reload larderd`" }
     }
 }
 
@@ -54,7 +54,7 @@ pub(super) fn snapshot(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     if metrics.events[SnapshotFailures].is_unresolved(metrics.events[Snapshots].last_s) {
         let failures = metrics.events[SnapshotFailures].describe(metrics.period_s);
         report! { out, Warning; "failed snapshots: {failures}"; "after a crash, only the items in the last successful snapshot are restored";
-        "see the log for the error, and check the free disk space" }
+        "find the error with `journalctl -t larderd`, and check the free disk space" }
     }
 }
 
@@ -64,7 +64,7 @@ pub(super) fn flash(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
             severity,
             format!("failed writes to flash: {writes}"),
             "values that cannot be written remain in memory, which causes evictions",
-            "see the log for the error, and check the free space on the ext_path disk",
+            "find the error with `journalctl -t larderd`, and check the free space on the ext_path disk",
         );
     }
     if let Some((severity, reads)) = events(metrics, &metrics.events[FlashBadReads], Warning) {
@@ -72,7 +72,7 @@ pub(super) fn flash(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
             severity,
             format!("failed reads from flash: {reads}"),
             "clients got misses for these values; corrupted data is a sign of a failing disk",
-            "see the log for the error, and check the health of the ext_path disk",
+            "find the error with `journalctl -t larderd`, and check the health of the ext_path disk",
         );
     }
 }

@@ -86,7 +86,7 @@ impl Holder {
         let is_mostly_idle = host.idle >= HOARDED_MIN && host.idle > host.open / 2;
         let is_hoarding = share >= 50 && is_mostly_idle && metrics.cluster.pair.is_none();
         let trend = match (is_growing(metrics), is_hoarding) {
-            (true, true) => ", and their number keeps growing, which indicates a connection leak",
+            (true, true) => ", and their number keeps growing, which suggests a connection leak",
             (true, false) => ", and the total keeps growing",
             (false, _) => "",
         };
@@ -255,7 +255,7 @@ pub(super) fn files(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let limit = process.backlog_max;
     if limit > 0 && limit < backlog {
         report! { out, Note; "-b is {backlog}, but the kernel limits the listen backlog to {limit}";
-        "in a burst of new connections, some clients have to retry"; format!("sysctl net.core.somaxconn={backlog}") }
+        "in a burst of new connections, some clients have to retry"; format!("run `sysctl net.core.somaxconn={backlog}`") }
     }
 }
 

@@ -134,7 +134,7 @@ fn report_misrouting(cluster: &ClusterMetrics, out: &mut Diagnoses<'_>) {
     let hosts = list(&hosts, ", ");
     let scheme = &worst.scheme;
     report! { out, Warning; "reads from {hosts} do not match the node list";
-    "such a client has an outdated node list, a single node or another hashing scheme, so it misses what other clients store, and can read stale values";
+    "such a client probably has an outdated node list, a single node or another hashing scheme, so it misses what other clients store, and can read stale values";
     format!("give it all nodes of `larder cluster nodes`, in that order, and the hashing scheme of the other clients ({scheme}); then restart it") }
 }
 

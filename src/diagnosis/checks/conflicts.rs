@@ -37,7 +37,7 @@ pub(super) fn compression(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         )
     };
     let fix = "if the applications may see each other's data, remove the ~PREFIX* patterns from the users file and \
-               reload larderd; otherwise give each application its own larderd";
+               `systemctl reload larderd`; otherwise give each application its own larderd";
     out.add(severity, block.describe(), meaning, fix);
 }
 
@@ -59,7 +59,10 @@ fn explain(conflict: SettingConflict) -> (&'static str, &'static str, Fix) {
         SettingConflict::S3FifoWithoutQueues => (
             "--lru-policy s3fifo has no effect, because the segmented LRU is disabled",
             "S3-FIFO needs the HOT and WARM queues, so items are evicted in plain LRU order",
-            fix!("remove {}, or undo `lru mode flat`", NoMaintainer),
+            fix!(
+                "remove {}, or run `larder tune lru mode segmented`",
+                NoMaintainer
+            ),
         ),
         SettingConflict::TemporaryTtlWithVolatileTtl => (
             "-o temporary_ttl has no effect with --lru-policy volatile-ttl",

@@ -4,12 +4,13 @@
 use super::clients::{QUEUE_OVERFLOWS_MIN, top_opener};
 use super::latency;
 use crate::diagnosis::Severity::{Note, Warning};
-use crate::diagnosis::fix::FixSetting::Threads;
+use crate::diagnosis::fix::FixSetting::{IdleTimeout, Threads};
 use crate::diagnosis::fix::{Fix, fix};
 use crate::diagnosis::metrics::hot_keys::KeyTraffic;
 use crate::diagnosis::metrics::trends::LoadSurge;
 use crate::diagnosis::{Diagnoses, ServerMetrics};
 use crate::report::units::{count, duration_us, duration_words, rounded, size};
+use crate::stats::failures::FailureKind;
 use crate::stats::recent::RecentCounter::{ConnectionsOpened, GetHits, GetMisses, Requests};
 
 /// Minimum requests per second at which a dominant client or key is worth reporting.
@@ -56,7 +57,7 @@ pub(super) fn source(metrics: &ServerMetrics) -> Option<Source> {
         };
         seen.push(format!("{percent} % are for the key `{key}`{bytes}"));
         fixes.push(
-            "cache this key in the application for a few seconds; see `larder hotkeys`".to_owned(),
+            "cache this key in the application for a few seconds if it may be that stale; see `larder hotkeys`".to_owned(),
         );
     }
     (!seen.is_empty()).then(|| Source {
@@ -182,6 +183,19 @@ fn storm_harm(metrics: &ServerMetrics) -> Option<String> {
     saturation(metrics)
 }
 
+/// Clients cannot reuse the connections that the idle timeout closes.
+fn reuse_fix(metrics: &ServerMetrics) -> Fix {
+    let idle = metrics
+        .failures
+        .as_ref()
+        .and_then(|it| it.of(FailureKind::Idle));
+    if idle.is_some_and(|idle| idle.count > metrics.events[ConnectionsOpened].recent / 2) {
+        fix!("raise {}, which has closed most of them", IdleTimeout)
+    } else {
+        "configure clients to use persistent connections".into()
+    }
+}
+
 pub(super) fn reuse(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let opened = metrics.events[ConnectionsOpened].recent;
     let requests = metrics.events[Requests].recent;
@@ -197,7 +211,7 @@ pub(super) fn reuse(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         };
         report! { out, severity;
         "{opened} connections were opened for {requests} requests in the last {period}{opener}{harm}";
-        "opening a connection takes longer than a request"; "configure clients to use persistent connections" }
+        "opening a connection takes longer than a request"; reuse_fix(metrics) }
     }
 }
 

@@ -49,12 +49,16 @@ fn memory_limit_max(metrics: &ServerMetrics) -> Option<u64> {
 /// A reload can apply any memory limit below this size, or below twice the limit at startup.
 const RELOADABLE_LIMIT: u64 = 4 << 30;
 
+/// Returns the configured memory limit, if `cache_memlimit` has lowered it.
+pub(super) fn limit_before_lowering_mib(metrics: &ServerMetrics) -> Option<u64> {
+    let configured = metrics.larder.setup.as_ref()?.configured_maxbytes >> 20;
+    (configured > metrics.general.memory_limit >> 20).then_some(configured)
+}
+
 /// Suggests how to get more memory for items: raise `-m` if the host has room, otherwise add hardware.
 pub(super) fn more_memory(metrics: &ServerMetrics) -> Fix {
-    let setup = metrics.larder.setup.as_ref();
-    let configured = setup.map_or(0, |setup| setup.configured_maxbytes >> 20);
-    if configured > metrics.general.memory_limit >> 20 {
-        return format!("send `cache_memlimit {configured}`, because that command has lowered the limit and a reload does not undo it").into();
+    if let Some(configured) = limit_before_lowering_mib(metrics) {
+        return format!("run `larder tune cache_memlimit {configured}`, because cache_memlimit has lowered the limit and a reload does not undo it").into();
     }
     let process = metrics.process.clone().unwrap_or_default();
     // Leave a tenth of the available memory free.
@@ -245,7 +249,8 @@ pub(super) fn top_writer(metrics: &ServerMetrics) -> Option<TopWriter> {
     // Each finding comes with its fix, and the first one decides.
     let mut findings = Vec::new();
     if 10.0 * now.gets() < now.sets {
-        let fix = format!("stop storing {values}, or give them a short TTL");
+        let fix =
+            format!("if nothing needs them later, stop storing {values}, or give them a short TTL");
         findings.push(("its values are almost never read".to_owned(), fix));
     }
     let throttle =
@@ -257,7 +262,10 @@ pub(super) fn top_writer(metrics: &ServerMetrics) -> Option<TopWriter> {
             let [before, now] =
                 [before.value_size, now.value_size].map(|it| units::size(it.round()));
             let fix = format!("find out why {values} have grown, and shrink or compress them");
-            findings.push((format!("its values grew from {before} to {now}"), fix));
+            findings.push((
+                format!("its mean value size grew from {before} to {now}"),
+                fix,
+            ));
         }
         // Sets that only refill misses are a consequence of the evictions, and not their cause.
         if now.sets - now.misses >= WRITER_GROWTH_MIN * before.sets.max(now.misses / 2.0) {
@@ -277,7 +285,10 @@ pub(super) fn top_writer(metrics: &ServerMetrics) -> Option<TopWriter> {
         } else {
             "its values have no TTL"
         };
-        findings.push((finding.to_owned(), format!("give {values} a TTL")));
+        findings.push((
+            finding.to_owned(),
+            format!("give {values} a TTL if they may expire"),
+        ));
     }
     let (findings, fixes): (Vec<String>, Vec<String>) = findings.into_iter().unzip();
     if !findings.is_empty() {
@@ -352,7 +363,7 @@ pub(super) fn evictions(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let is_short = memory_need(metrics) == MemoryNeed::More;
     if unread >= 50 && evictions.total >= 1000 && !is_short {
         report! { out, Note; "{unread} % of the evicted items had never been read"; "clients store many items that they never read";
-        "store an item only on its second miss, or give it a short TTL" }
+        "if an item can be recomputed, store it only on its second miss, or give it a short TTL" }
     }
 }
 
@@ -424,11 +435,11 @@ pub(super) fn size(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         } else {
             format!("fall from {before} to {smaller} %")
         };
-        report! { out, Note; "with {half} MiB instead of {now} MiB, the hit ratio would {change}";
+        report! { out, Note; "with {half} MiB instead of {now} MiB, the estimated hit ratio would {change}";
         "the rest of the memory is unused, or holds items that are rarely read again";
         fix!("lower {} if this host needs the memory for something else", Memory).with_goal(Goal::ReleaseMemory) }
     } else if need == MemoryNeed::More && twice.hit_percent >= now.hit_percent + SIZE_GAIN {
-        report! { out, Note; "doubling the memory would save {saved} misses per second: the hit ratio would rise from {before} to {larger} %";
+        report! { out, Note; "doubling the memory would save {saved} misses per second: the estimated hit ratio would rise from {before} to {larger} %";
         "every miss adds load to the database behind the cache"; more_memory(metrics) }
     } else if matches!(need, MemoryNeed::Enough | MemoryNeed::Less) {
         out.fine("more memory would barely raise the hit ratio".to_owned());
@@ -487,12 +498,19 @@ pub(super) fn stores(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         // With evictions, values without a TTL make room like any others.
         if settings.is_some_and(|settings| !settings.eviction) {
             seen += "; evictions are disabled (-M)";
-            fix = fix!("allow evictions (remove {}), or {}", NoEvictions, more);
+            fix = fix!(
+                "allow evictions (remove {}) if clients can cope with losing any item, or {}",
+                NoEvictions,
+                more
+            );
             if let Some(values) = permanent_values(metrics) {
                 seen += &format!(
                     ", and most {values} are stored without a TTL, so they fill any amount of memory"
                 );
-                fix = fix!("give the {values} a TTL; to make room now, {}", fix);
+                fix = fix!(
+                    "give the {values} a TTL if they may expire; to make room now, {}",
+                    fix
+                );
             }
         }
         out.add(severity, seen, meaning, fix);

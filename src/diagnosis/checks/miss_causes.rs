@@ -3,7 +3,10 @@
 //! larderd measures why a sample of the missing keys left the store. Without that measurement, as with memcached or
 //! with very few keys, the cause is inferred from counters and timing.
 
-use super::memory::{MemoryNeed, SETTLED_AFTER_S, memory_for_working_set, memory_need, top_writer};
+use super::memory::{
+    MemoryNeed, SETTLED_AFTER_S, limit_before_lowering_mib, memory_for_working_set, memory_need,
+    top_writer,
+};
 use super::percent;
 use crate::diagnosis::fix::FixSetting::{Grace, NoFlushAll, SlabReassign, Wait};
 use crate::diagnosis::fix::{Fix, Goal, fix};
@@ -39,6 +42,8 @@ const WRITE_FAILURES: [FailureKind; 6] = [
     FailureKind::OutOfMemory,
     FailureKind::Malformed,
 ];
+
+const EXPIRY_FIX: &str = "use longer TTLs, unless clients rely on this expiry, for example to end sessions or to see fresh data";
 
 /// The fix for items that are already expired when they are stored.
 pub(super) fn past_expiry_fix() -> Fix {
@@ -84,6 +89,9 @@ impl CauseKind {
 /// Explains the misses of the whole cache.
 pub(super) fn explain(metrics: &ServerMetrics) -> Explanation {
     let Some(traffic) = &metrics.traffic else {
+        if are_writes_rejected(metrics) {
+            return failed_writes(&KeyGroup::default());
+        }
         return infer(metrics, None);
     };
     // After a drop, the misses of interest are the additional ones.
@@ -93,6 +101,9 @@ pub(super) fn explain(metrics: &ServerMetrics) -> Explanation {
             _ => group.now.misses,
         },
     );
+    if are_writes_failing(metrics, group) {
+        return failed_writes(group);
+    }
     let cause = group.main_cause().or_else(|| traffic.total.main_cause());
     let has_no_hits = metrics
         .trends
@@ -120,10 +131,24 @@ pub(super) fn explain_prefix(
     traffic: &TrafficMetrics,
     group: &KeyGroup,
 ) -> Explanation {
+    if are_writes_failing(metrics, group) {
+        return failed_writes(group);
+    }
     let cause = group.main_cause();
     explain_loss(metrics, traffic, group, cause)
         .or_else(|| explain_unstored(metrics, traffic, group, cause))
         .unwrap_or_else(|| unexplained(group.prefix.as_deref()))
+}
+
+/// This comes before any other explanation: however an item has left the cache, it keeps missing if it cannot be stored
+/// again.
+fn failed_writes(group: &KeyGroup) -> Explanation {
+    let keys = keys(group);
+    let client = mostly_from(group.miss_client.as_deref());
+    CauseKind::FailedWrites.with(
+        format!("{keys} miss{client}, probably because their writes are rejected"),
+        "fix the rejected writes first; the check `failures` or `stores` names the error",
+    )
 }
 
 /// Explains misses of items that were in the cache.
@@ -159,10 +184,6 @@ fn explain_unstored(
 ) -> Option<Explanation> {
     let keys = keys(group);
     let client = mostly_from(group.miss_client.as_deref());
-    if are_writes_failing(metrics, group) {
-        let seen = format!("{keys} miss because their writes are rejected{client}");
-        return Some(CauseKind::FailedWrites.with(seen, "fix the rejected writes first"));
-    }
     // A prefix with few keys may have none in the sample of attributed misses.
     let Some(cause) = cause else {
         return stopped_writer(group);
@@ -203,7 +224,7 @@ fn explain_unstored(
     }
     Some(CauseKind::AbsentKeys.with(
         format!("most misses are for {keys} that nobody stores{client}"),
-        "check that whatever should store these keys is running; if they do not exist, cache that fact with a short TTL",
+        "check that whatever should store these keys is running; if they do not exist, and clients may learn late that one was created, cache their absence with a short TTL",
     ))
 }
 
@@ -223,22 +244,27 @@ fn stopped_writer(group: &KeyGroup) -> Option<Explanation> {
         _ => "are gone",
     };
     let ttl = if has_ttl {
-        format!("with a TTL of {} s", rounded(before.ttl_s))
+        format!("with a mean TTL of {} s", rounded(before.ttl_s))
     } else {
         "without a TTL".to_owned()
     };
     let keys = keys(group);
     let writer = mostly_from(group.before_set_client.as_deref());
     Some(CauseKind::Invalidation.with(
-        format!("{keys} {state}, and no client stores them any more; they used to be stored {ttl}{writer}"),
+        format!("{keys} {state}, and no sampled request stores them any more; they used to be stored {ttl}{writer}"),
         "check that whatever used to store these keys is still running, and that it refreshes them before they expire",
     ))
 }
 
+/// Whether the rejected writes that memcached counts too explain most misses.
+fn are_writes_rejected(metrics: &ServerMetrics) -> bool {
+    let rejected = metrics.events[StoreTooLarge].recent + metrics.events[StoreNoMemory].recent;
+    rejected > 0 && 2 * rejected >= metrics.events[GetMisses].recent
+}
+
 /// Whether enough requests fail to explain why the missing keys of `group` are not stored.
 pub(super) fn are_writes_failing(metrics: &ServerMetrics, group: &KeyGroup) -> bool {
-    let rejected = metrics.events[StoreTooLarge].recent + metrics.events[StoreNoMemory].recent;
-    if rejected > 0 && 2 * rejected >= metrics.events[GetMisses].recent {
+    if are_writes_rejected(metrics) {
         return true;
     }
     let Some(failures) = &metrics.failures else {
@@ -302,7 +328,7 @@ fn infer(metrics: &ServerMetrics, group: Option<&KeyGroup>) -> Explanation {
         let share = percent(metrics.events[GetExpired].recent, misses);
         let ttl = group.map(ttl).unwrap_or_default();
         let seen = format!("{share} % of the misses are for expired items{ttl}");
-        return CauseKind::Invalidation.with(seen, expiry_fix());
+        return CauseKind::Invalidation.with(seen, EXPIRY_FIX);
     }
     let prefix = prefix.map(|prefix| prefix.prefix.as_str());
     let mut explanation = crawler.unwrap_or_else(|| unexplained(prefix));
@@ -377,7 +403,7 @@ fn flush_all(metrics: &ServerMetrics) -> Explanation {
     };
     if flushes.recent >= REPEATED_FLUSHES_MIN {
         let fix = fix!(
-            "stop the client that sends flush_all; {} disables the command",
+            "unless the application relies on it to remove stale values, stop the client that sends flush_all; {} disables the command",
             NoFlushAll
         );
         return CauseKind::Loss.with(seen, fix);
@@ -387,7 +413,7 @@ fn flush_all(metrics: &ServerMetrics) -> Explanation {
         group,
         &seen,
         fix!(
-            "wait for the cache to warm up; {} disables flush_all",
+            "wait for the cache to warm up; if no application relies on flush_all, {} disables it",
             NoFlushAll
         ),
     )
@@ -425,14 +451,15 @@ fn flush_prefix(traffic: &TrafficMetrics, group: &KeyGroup) -> Explanation {
     let rate = rounded(60.0 * (flushes.count - 1) as f64 / span_s as f64);
     CauseKind::Loss.with(
         format!("flush_prefix{target} is sent {rate} times a minute, most recently {last} ago{client}"),
-        "stop the client that sends flush_prefix, or have it flush a longer prefix or delete single keys",
+        "if not all of these items are stale, stop the client that sends flush_prefix, or have it flush a longer prefix or delete single keys",
     )
 }
 
 /// A single flush needs no action as long as clients store the items again.
 fn single_flush(group: Option<&KeyGroup>, seen: &str, fix: impl Into<Fix>) -> Explanation {
     if group.is_some_and(|group| 10.0 * group.now.sets > group.now.misses) {
-        let seen = format!("{seen}; the hit ratio is recovering as clients store the items again");
+        let seen =
+            format!("{seen}; clients are storing items again, so the hit ratio should recover");
         return CauseKind::Refill.with(seen, fix);
     }
     CauseKind::Uncertain.with(seen, fix)
@@ -447,13 +474,20 @@ pub(super) fn eviction(metrics: &ServerMetrics) -> Explanation {
         let seen = format!("evicted items: {evicted}; page moves are disabled{classes}");
         return loss(seen, fix!("{}; otherwise {}", fix, memory));
     }
+    let limit = count(metrics.general.memory_limit >> 20);
+    if let Some(configured) = limit_before_lowering_mib(metrics) {
+        let configured = count(configured);
+        let seen = format!(
+            "evicted items: {evicted}; cache_memlimit has lowered the limit from {configured} to {limit} MiB"
+        );
+        return loss(seen, memory);
+    }
     if let Some(writer) = top_writer(metrics)
         && let Some(fix) = writer.fix
     {
         let seen = format!("evicted items: {evicted}; {}", writer.seen);
         return loss(seen, fix!("{}; otherwise {}", fix, memory));
     }
-    let limit = count(metrics.general.memory_limit >> 20);
     let mut seen =
         format!("the working set no longer fits in {limit} MiB (evicted items: {evicted})");
     if let Some(traffic) = &metrics.traffic
@@ -496,17 +530,13 @@ pub(super) fn fix_for_frozen_pages(metrics: &ServerMetrics) -> Option<Fix> {
             SlabReassign
         ))
     } else if !settings.slab_automove {
-        Some("send `slabs automove 1`, and remove slab_automove=0 from the configuration".into())
+        Some(
+            "run `larder tune slabs automove 1`, and remove slab_automove=0 from the configuration"
+                .into(),
+        )
     } else {
         None
     }
-}
-
-fn expiry_fix() -> Fix {
-    fix!(
-        "use longer TTLs, or set {} PREFIX=SECONDS to serve stale values while two clients recompute them",
-        Grace
-    )
 }
 
 fn expiry(metrics: &ServerMetrics, group: &KeyGroup) -> Explanation {
@@ -522,14 +552,17 @@ fn expiry(metrics: &ServerMetrics, group: &KeyGroup) -> Explanation {
     if let Some(explanation) = stopped_writer(group) {
         return explanation;
     }
-    let mut seen = format!("{keys} have expired when they are requested{}", ttl(group));
+    let seen = format!("{keys} have expired when they are requested{}", ttl(group));
     if let Some(key) = &metrics.stampede {
-        seen = format!("{seen}; {}", stampede(key).seen);
+        let stampede = stampede(key);
+        let fix = fix!("{EXPIRY_FIX}; {}", stampede.fix);
+        return CauseKind::Invalidation.with(format!("{seen}; {}", stampede.seen), fix);
     }
-    CauseKind::Invalidation.with(seen, expiry_fix())
+    CauseKind::Invalidation.with(seen, EXPIRY_FIX)
 }
 
-/// Describes the TTL that the keys are stored with, and the earlier one if that was much longer.
+/// Describes the TTL that the keys are stored with, and whether it used to be much longer. The earlier mean is not
+/// shown, because its window can include the change.
 fn ttl(group: &KeyGroup) -> String {
     if group.now.ttl_s == 0.0 {
         return String::new();
@@ -537,13 +570,13 @@ fn ttl(group: &KeyGroup) -> String {
     let before = match group.before {
         Some(before) if before.no_ttl_percent >= 50.0 => " instead of none".to_owned(),
         Some(before) if before.ttl_s >= 2.0 * group.now.ttl_s => {
-            format!(" instead of {} s", rounded(before.ttl_s))
+            ", which is shorter than before".to_owned()
         }
         _ => String::new(),
     };
     let client = mostly_from(group.set_client.as_deref());
     format!(
-        "; they are stored with a TTL of {} s{before}{client}",
+        "; they are stored with a mean TTL of {} s{before}{client}",
         rounded(group.now.ttl_s)
     )
 }
@@ -589,8 +622,17 @@ pub(super) fn stampede(key: &KeyTraffic) -> Explanation {
     let name = &key.key;
     let misses = rounded(key.rates.misses_per_s);
     CauseKind::Uncertain.with(
-        format!("cache stampede on `{name}`, with {misses} misses per second: when it expires, many clients recompute it at once"),
-        fix!("serve the stale value with {} PREFIX=SECONDS, or coalesce requests with {} PREFIX=MILLISECONDS", Grace, Wait),
+        format!("cache stampede on `{name}`, with {misses} misses per second: many clients miss it at once, and probably all recompute it"),
+        stampede_fix(),
+    )
+}
+
+pub(super) fn stampede_fix() -> Fix {
+    fix!(
+        "for a prefix without sessions, locks, counters or rate limits, coalesce requests with {} PREFIX=MILLISECONDS, or \
+         set {} PREFIX=SECONDS if clients may read expired values",
+        Wait,
+        Grace
     )
 }
 

@@ -166,7 +166,7 @@ fn report_routing(pair: &PairMetrics, primary: &MemberMetrics, out: &mut Diagnos
         let (cause, fix) = missing_checks_cause(primary);
         if is_standby_serving {
             report! { out, Warning; "there is no failover: clients are using the standby although the primary is ready, because {cause}";
-            "HAProxy considers the primary down, so all requests fail if the standby does"; fix }
+            "HAProxy probably considers the primary down, so all requests fail if the standby does"; fix }
         } else if primary.unchecked_s > RESTART_MAX_S {
             report! { out, Warning; "there is no failover: {cause}";
             "HAProxy is not running or cannot check the primary, so clients depend on a single node"; fix }
@@ -236,14 +236,14 @@ fn report_missing_reports(
         Some(standby_s) if is_recent(primary_s) && !is_recent(standby_s) => (
             "standby",
             standby_s,
-            "HAProxy considers the standby down, so a restarted primary does not wait for it, and a failover after a link failure can serve stale values",
+            "HAProxy probably considers the standby down, so a restarted primary does not wait for it, and a failover after a link failure can serve stale values",
             unchecked_standby_fix(standby.admin),
         ),
         _ if is_recent(primary_s) => return,
         Some(standby_s) if is_recent(standby_s) => (
             "primary",
             primary_s,
-            "its health checks come from something else, so HAProxy considers the primary down",
+            "its health checks come from something else, so HAProxy probably considers the primary down",
             "make sure that no firewall blocks the primary's admin port. To test it, run `curl http://PRIMARY:9150/readyz` on an HAProxy host",
         ),
         _ => (
@@ -318,7 +318,7 @@ fn report_losses(pair: &PairMetrics, out: &mut Diagnoses<'_>) {
         let lost = count(lost);
         report! { out, Warning; "{lost} deletions since startup could not be kept for the primary while it was away";
         "if the primary still has its items, deleted keys such as ended sessions come back";
-        "start the primary empty, without its memory file or snapshot, so that it recovers from the standby. If it is already back, run `larder flush` to remove the stale values" }
+        "start the primary empty, without its memory file or snapshot, so that it recovers from the standby. If it is already back, and stale values are worse than losing every item, run `larder flush`" }
     }
     let skipped = pair.total(|node| node.skipped);
     if skipped > 0 {

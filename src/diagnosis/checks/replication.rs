@@ -35,7 +35,7 @@ pub(super) fn replication(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         let lost = count(lost);
         report! { out, Warning; "{lost} deletions since startup could not be kept for a peer that was away or lagging";
         "if that peer still has its items, deleted keys such as ended sessions come back";
-        "start the peer empty, without its memory file or snapshot, so that it recovers from the replicas. If it is already back, flush the replicated prefixes on all nodes to remove the stale values" }
+        "start the peer empty, without its memory file or snapshot, so that it recovers from the replicas. If it is already back, and stale values are worse than losing the replicated items, run `larder flush --cluster --prefix PREFIX` for each rule" }
     }
     if replication.skipped > 0 {
         let skipped = count(replication.skipped);

@@ -94,14 +94,14 @@ pub(super) fn settings(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     };
     // If values are being refused, the `stores` check already reports this.
     if !settings.eviction && metrics.events[StoreNoMemory].recent == 0 {
-        report! { out, Note; "evictions are disabled (-M)"; "once the cache is full, writes fail with an out-of-memory error"; fix!("remove {} unless clients expect such errors", NoEvictions) }
+        report! { out, Note; "evictions are disabled (-M)"; "once the cache is full, writes fail with an out-of-memory error"; fix!("remove {} unless clients prefer such errors to losing items", NoEvictions) }
     }
     if !settings.lru_threads {
         report! { out, Note; "the LRU crawler or the LRU maintainer is disabled";
         "expired items use memory until they are next requested";
-        fix!("send `lru_crawler enable`, and remove {},no_lru_maintainer", NoCrawler) }
+        fix!("run `larder tune lru_crawler enable`, and remove {},no_lru_maintainer", NoCrawler) }
     }
     if settings.flush_all && settings.public_address.is_some() {
-        report! { out, Note; "any client can delete all items with flush_all"; "one mistake empties the cache"; fix!("disable the command: {}", NoFlushAll) }
+        report! { out, Note; "any client can delete all items with flush_all"; "one mistake empties the cache"; fix!("if no application relies on it, disable the command: {}", NoFlushAll) }
     }
 }

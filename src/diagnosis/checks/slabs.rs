@@ -67,7 +67,7 @@ pub(super) fn slabs(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     // Many slab pages move between classes while a new cache fills up, so report this only after the warm-up.
     if moved > metrics.general.uptime_s && metrics.general.uptime_s >= SETTLED_AFTER_S {
         let moved = count(moved);
-        report! { out, Note; "{moved} pages moved between classes, more than one per second"; "the distribution of value sizes keeps changing";
+        report! { out, Note; "{moved} pages moved between classes, more than one per second"; "the distribution of value sizes probably keeps changing";
         "keep values of very different sizes on separate servers" }
     }
 }
@@ -87,7 +87,7 @@ fn idle_memory(
         }
         Some(settings) if !settings.slab_automove => {
             report! { out, Warning; "class {id} holds {free} of its {memory} in free chunks"; meaning;
-            format!("send `slabs automove 1`, or `slabs reassign {id} 0` to move one page") }
+            format!("run `larder tune slabs automove 1`, or `larder tune slabs reassign {id} 0` to move one page") }
         }
         _ => {
             report! { out, Note; "class {id} holds {free} of its {memory} in free chunks"; meaning;

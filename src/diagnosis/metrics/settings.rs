@@ -17,6 +17,7 @@ stats_table! {
         ssl_enabled: bool,
         ssl_verify_mode: u64,
         evictions: String,
+        cas_enabled: String,
         flush_enabled: bool,
         lru_crawler: String,
         lru_maintainer_thread: String,
@@ -42,6 +43,7 @@ pub(crate) struct ServerSettings {
     pub(crate) tls: bool,
     /// False with `-M`.
     pub(crate) eviction: bool,
+    pub(crate) is_cas_disabled: bool,
     /// Any client can flush the whole cache. False with `-F`, or if an ACL prevents it.
     pub(crate) flush_all: bool,
     /// The LRU crawler and the LRU maintainer both run.
@@ -78,6 +80,7 @@ impl ServerSettings {
                 || wants_certificate,
             tls: stats.ssl_enabled,
             eviction: stats.evictions != "off",
+            is_cas_disabled: stats.cas_enabled == "no",
             flush_all: stats.flush_enabled,
             lru_threads: stats.lru_crawler != "no" && stats.lru_maintainer_thread != "no",
             slab_reassign: stats.slab_reassign != "no",

@@ -10,7 +10,7 @@ use crate::diagnosis::metrics::trends::{HitLevels, HitRatioDrop};
 use crate::diagnosis::{ServerMetrics, ServerSettings, Severity, SlabClassMetrics};
 use crate::stats::failures::FailureKind;
 use crate::stats::recent::RecentCounter::{
-    Evictions, GetHits, GetMisses, StoreExpired, StoreNoMemory,
+    ConnectionsOpened, Evictions, GetHits, GetMisses, Requests, StoreExpired, StoreNoMemory,
 };
 use crate::store::miss_cause::MissCause;
 
@@ -85,7 +85,7 @@ fn expect(metrics: &ServerMetrics, check: &str, severity: Severity, words: &[&st
 fn repeated_prefix_flushes_are_an_incident_and_a_single_one_is_not() {
     for (count, severity, words) in [
         (41, Critical, "for `shop:` is sent 60 times a minute"),
-        (1, Note, "the hit ratio is recovering"),
+        (1, Note, "the hit ratio should recover"),
     ] {
         let mut metrics = server(99, 30, MissCause::FlushPrefix);
         let flushes = PrefixFlushes {
@@ -172,7 +172,10 @@ fn a_drop_of_one_prefix_names_its_shorter_ttl() {
         &metrics,
         "hits",
         Warning,
-        &["of `shop` fell", "TTL of 2 s instead of 3,600 s"],
+        &[
+            "of `shop` fell",
+            "mean TTL of 2 s, which is shorter than before",
+        ],
     );
     traffic(&mut metrics).prefixes[0].causes = Default::default();
     expect(
@@ -403,22 +406,7 @@ fn writes_that_fail_or_expire_at_once_give_one_warning() {
     expect(&expired, "stores", Note, &[]);
 
     let mut malformed = with_new_prefix(0.0);
-    let share = FailedShare {
-        period_s: 60,
-        requests: 120_000,
-        failed: 18_000,
-    };
-    let kind = KindMetrics {
-        kind: FailureKind::Malformed,
-        count: share.failed,
-        short_count: share.failed,
-        ..KindMetrics::default()
-    };
-    malformed.failures = Some(FailureMetrics {
-        long: share,
-        short: share,
-        kinds: vec![kind],
-    });
+    malformed.failures = Some(failing(FailureKind::Malformed));
     expect(&malformed, "failures", Warning, &[]);
     expect(&malformed, "hits", Note, &["writes are rejected"]);
 }
@@ -516,4 +504,77 @@ fn out_of_memory_errors_name_the_values_that_never_expire() {
     all.total.now = Rates::default();
     let words = ["(-M)", "without a TTL", "give the `shop` values a TTL"];
     expect(&metrics, "stores", Critical, &words);
+}
+
+/// 300 failures per second.
+fn failing(kind: FailureKind) -> FailureMetrics {
+    let share = FailedShare {
+        period_s: 60,
+        requests: 120_000,
+        failed: 18_000,
+    };
+    let kind = KindMetrics {
+        kind,
+        count: share.failed,
+        short_count: share.failed,
+        ..KindMetrics::default()
+    };
+    FailureMetrics {
+        long: share,
+        short: share,
+        kinds: vec![kind],
+    }
+}
+
+#[test]
+fn failing_writes_explain_misses_however_the_items_have_left() {
+    for cause in MissCause::ALL {
+        // The second hit ratio hides the drop of the prefix.
+        for overall in [30, 95] {
+            let mut metrics = server(99, overall, cause);
+            traffic(&mut metrics).prefixes[0].now = Rates {
+                sets: 0.0,
+                ..rates(30)
+            };
+            metrics.failures = Some(failing(FailureKind::Denied));
+            expect(&metrics, "hits", Note, &["writes are rejected"]);
+        }
+    }
+    let mut memcached = server(99, 30, MissCause::Expired);
+    memcached.traffic = None;
+    memcached.events[StoreNoMemory] = recent(200_000);
+    expect(&memcached, "hits", Note, &["writes are rejected"]);
+}
+
+#[test]
+fn the_settings_of_the_server_are_blamed_before_its_clients() {
+    let mut lowered = server(99, 60, MissCause::Evicted);
+    traffic(&mut lowered).prefixes[0].now.value_size = 5000.0;
+    lowered
+        .larder
+        .setup
+        .get_or_insert_default()
+        .configured_maxbytes = 2 << 30;
+    let words = ["from 2,048 to 1,024 MiB: run `larder tune cache_memlimit 2048`"];
+    expect(&lowered, "hits", Warning, &words);
+
+    let mut reconnecting = settled();
+    reconnecting.events[ConnectionsOpened] = recent(20_000);
+    reconnecting.events[Requests] = recent(20_000);
+    expect(&reconnecting, "reuse", Note, &["persistent connections"]);
+    reconnecting.failures = Some(failing(FailureKind::Idle));
+    expect(&reconnecting, "reuse", Note, &["raise -o idle_timeout"]);
+}
+
+#[test]
+fn grace_is_advised_only_for_a_stampede_and_with_its_condition() {
+    let mut metrics = server(99, 60, MissCause::Expired);
+    assert!(!super::advice(&metrics, "hits").contains("--grace"));
+    metrics.stampede = Some(super::hot_key(50.0, 0.0));
+    expect(
+        &metrics,
+        "hits",
+        Warning,
+        &["--grace", "without sessions, locks"],
+    );
 }

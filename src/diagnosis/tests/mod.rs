@@ -315,7 +315,11 @@ fn misses_have_the_cause_that_left_a_trace() {
     });
     expect(&metrics, "for the prefix `v2`", "check that TTLs");
     metrics.events[GetExpired] = recent(5000);
-    expect(&metrics, "50 % of the misses are for expired", "--grace");
+    expect(
+        &metrics,
+        "50 % of the misses are for expired",
+        "use longer TTLs, unless",
+    );
     metrics.events[Evictions] = recent(5000);
     metrics.sizing.sizes = sizes([10.0, 20.0, 30.0]);
     expect(&metrics, "evicted items: 5,000", "raise -m");
@@ -608,7 +612,10 @@ fn memory_without_items_is_reported_when_memory_is_short() {
     assert_eq!(worst(&idle, "slabs"), Some(Note));
     change_settings(&mut idle, |all| all.slab_automove = false);
     assert_eq!(worst(&idle, "slabs"), Some(Warning));
-    assert!(advice(&idle, "slabs").contains("`slabs automove 1`, or `slabs reassign 8 0`"));
+    assert!(
+        advice(&idle, "slabs")
+            .contains("`larder tune slabs automove 1`, or `larder tune slabs reassign 8 0`")
+    );
     change_settings(&mut idle, |all| all.slab_reassign = false);
     assert!(advice(&idle, "slabs").starts_with("set -o slab_reassign"));
 }

@@ -118,7 +118,7 @@ fn key_source(growth: &ReplyGrowth, keys: &ReplyKeys, mean: &str) -> Source {
         None => format!("; the mean size of the values read {mean}"),
     };
     let fix = "shrink this value, split it so that clients read only what they need, or cache it in the application \
-               for a few seconds";
+               for a few seconds if it may be that stale";
     Source {
         seen: format!(
             "{percent} % of the bytes are for {key}, whose value has {value_size}{change}"

@@ -4,9 +4,10 @@
 #[cfg(test)]
 mod tests;
 
+use super::miss_causes::stampede_fix;
 use super::percent;
 use crate::diagnosis::Severity::{Note, Warning};
-use crate::diagnosis::fix::FixSetting::{Grace, Wait};
+use crate::diagnosis::fix::FixSetting::NoCas;
 use crate::diagnosis::fix::fix;
 use crate::diagnosis::metrics::contention::locks::StuckLock;
 use crate::diagnosis::metrics::contention::{CasConflicts, Stampede};
@@ -26,10 +27,10 @@ const DUPLICATE_MISSES_MIN: u64 = 60;
 pub(super) fn contention(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let keys = &metrics.contended_keys;
     if let Some(lock) = &metrics.contention.lock {
-        stuck_lock(lock, &name(keys.lock.as_deref()), out);
+        stuck_lock(lock, keys.lock.as_deref(), out);
     }
     if let Some(cas) = metrics.contention.cas {
-        cas_conflicts(cas, keys.cas.as_deref(), out);
+        cas_conflicts(metrics, cas, out);
     }
     // The check `hits` reports a stampede that is continuous enough for the request sampler to see it.
     let sampled_key = metrics.stampede.as_ref().map(|sampled| &sampled.key);
@@ -44,7 +45,17 @@ fn name(key: Option<&str>) -> String {
     key.map_or_else(|| "one key".to_owned(), |key| format!("`{key}`"))
 }
 
-fn stuck_lock(lock: &StuckLock, key: &str, out: &mut Diagnoses<'_>) {
+/// Whether a key, which a client has chosen, means only itself when it is pasted into a shell.
+fn is_plain_word(key: &str) -> bool {
+    !key.starts_with('-')
+        && key
+            .chars()
+            .all(|it| it.is_ascii_alphanumeric() || "-_.:/".contains(it))
+}
+
+fn stuck_lock(lock: &StuckLock, key: Option<&str>, out: &mut Diagnoses<'_>) {
+    let argument = key.filter(|key| is_plain_word(key)).unwrap_or("KEY");
+    let key = name(key);
     let held = duration_s(lock.held_s);
     let failures = count(lock.failed_adds);
     let (expiry, ttl_fix) = match lock.ttl_s {
@@ -55,8 +66,8 @@ fn stuck_lock(lock: &StuckLock, key: &str, out: &mut Diagnoses<'_>) {
         ),
     };
     let fix = format!(
-        "make sure that the holder is no longer running, and release the lock with `larder delete KEY`; give locks \
-         {ttl_fix}, so that they expire when their holder dies"
+        "make sure that the holder is no longer running, and release the lock with `larder delete {argument}`; give locks \
+         {ttl_fix} that still outlasts their work, so that they expire when their holder dies"
     );
     if lock.was_released > 0 {
         report! { out, Warning;
@@ -71,7 +82,7 @@ fn stuck_lock(lock: &StuckLock, key: &str, out: &mut Diagnoses<'_>) {
     }
 }
 
-fn cas_conflicts(cas: CasConflicts, key: Option<&str>, out: &mut Diagnoses<'_>) {
+fn cas_conflicts(metrics: &ServerMetrics, cas: CasConflicts, out: &mut Diagnoses<'_>) {
     let conflicts = cas.conflicts;
     let attempts = conflicts.saturating_add(cas.stored);
     let share = percent(conflicts, attempts);
@@ -80,12 +91,20 @@ fn cas_conflicts(cas: CasConflicts, key: Option<&str>, out: &mut Diagnoses<'_>) 
         return;
     }
     let attempts = count(attempts);
-    let key = match key {
+    if metrics
+        .settings
+        .as_ref()
+        .is_some_and(|it| it.is_cas_disabled)
+    {
+        return report! { out, Warning; "{share} % of {attempts} cas commands in the last minute failed (EXISTS), and CAS is disabled (-C)";
+        "without CAS values, no cas command succeeds, however often the client retries"; fix!("remove {}", NoCas) };
+    }
+    let key = match &metrics.contended_keys.cas {
         Some(key) => format!("; the most contended key is `{key}`"),
         None => String::new(),
     };
     report! { out, Warning; "{share} % of {attempts} cas commands in the last minute ended in a conflict (EXISTS){key}";
-    "clients update the same key concurrently, so they have to retry, and an update is lost when they give up";
+    "clients probably update the same key concurrently, or reuse old CAS values; an update is lost unless they retry";
     "use incr or decr for counters, split the key into several, or retry with a random backoff" }
 }
 
@@ -98,5 +117,5 @@ fn stampede(stampede: Stampede, key: &str, out: &mut Diagnoses<'_>) {
     report! { out, Warning;
     "cache stampede on {key}: {misses} duplicate misses in {bursts} bursts in the last 3 minutes";
     "until the key is stored again, every client that misses it may recompute the same value";
-    fix!("coalesce requests with {} PREFIX=MILLISECONDS, or serve the stale value with {} PREFIX=SECONDS", Wait, Grace) }
+    stampede_fix() }
 }

@@ -46,3 +46,24 @@ fn a_stampede_is_reported_with_or_without_its_key() {
     assert!(stampede(156, None).unwrap().contains("one key: 156"));
     assert_eq!(stampede(30, None), None);
 }
+
+#[test]
+fn conflicts_without_cas_values_are_blamed_on_the_setting() {
+    let seen = warning(|it| {
+        it.contention.cas = Some(CasConflicts {
+            stored: 0,
+            conflicts: 900,
+            conflict_s: 30,
+        });
+        it.settings.get_or_insert_default().is_cas_disabled = true;
+    });
+    assert!(seen.unwrap().ends_with("CAS is disabled (-C)"));
+}
+
+#[test]
+fn a_key_is_part_of_a_command_only_if_a_shell_leaves_it_alone() {
+    assert!(is_plain_word("lock:report-7"));
+    for key in ["a;b", "$(a)", "a*", "--cluster", "a\\x20b"] {
+        assert!(!is_plain_word(key), "{key}");
+    }
+}

@@ -20,8 +20,8 @@ pub(super) fn texts(kind: FailureKind) -> KindTexts {
         FailureKind::Denied => KindTexts {
             what: "permission denied by an ACL",
             meaning: "the user may not use this command or key, so the client gets an error",
-            fix: "grant the user the command or key prefix in the users file and reload, or correct the \
-                client's keys".into(),
+            fix: "if it should have that access, grant the user the command or key prefix in the users file, then \
+                `systemctl reload larderd`; otherwise correct the client".into(),
         },
         FailureKind::Disabled => KindTexts {
             what: "commands that an option has disabled",
@@ -32,7 +32,7 @@ pub(super) fn texts(kind: FailureKind) -> KindTexts {
         FailureKind::RateLimited => KindTexts {
             what: "refused by a user's rate limit",
             meaning: "requests above the limit get an error",
-            fix: "raise the user's rate= in the users file and reload, or reduce the client's request rate".into(),
+            fix: "raise the user's rate= in the users file and `systemctl reload larderd`, or reduce the client's request rate".into(),
         },
         FailureKind::Unauthenticated => KindTexts {
             what: "requests without authentication",
@@ -48,7 +48,7 @@ pub(super) fn texts(kind: FailureKind) -> KindTexts {
         FailureKind::UserConnectionLimit => KindTexts {
             what: "refused at a user's connection limit",
             meaning: "the user cannot open more connections",
-            fix: "raise the user's conns= in the users file and reload, or shrink the client's connection pool".into(),
+            fix: "raise the user's conns= in the users file and `systemctl reload larderd`, or shrink the client's connection pool".into(),
         },
         FailureKind::TooLarge => KindTexts {
             what: "values larger than -I",
@@ -130,12 +130,12 @@ pub(super) fn texts(kind: FailureKind) -> KindTexts {
         FailureKind::Revoked => KindTexts {
             what: "closed because the users file changed",
             meaning: "the client's password or permissions are no longer valid",
-            fix: "give the client its new credentials, or restore the user".into(),
+            fix: "give the client its new credentials, or restore the user if it was removed by mistake".into(),
         },
         FailureKind::Killed => KindTexts {
             what: "closed by `client kill`",
             meaning: "requests in progress were lost, and the client has to reconnect",
-            fix: "if this was not intended, find the sender of the command in the log".into(),
+            fix: "if this was not intended, find the sender of the command with `journalctl -t larderd`".into(),
         },
         FailureKind::Idle => KindTexts {
             what: "closed by the idle timeout",

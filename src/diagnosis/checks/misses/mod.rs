@@ -70,7 +70,7 @@ fn drop_of_all_keys(metrics: &ServerMetrics, fall: HitRatioDrop, out: &mut Diagn
         let keys = keys(group);
         return report! { out, Note; "{seen}: clients look up {keys} that nobody stores, and the other keys hit as before";
         "this is normal for a denylist or a lock, where a miss is the answer";
-        "nothing, unless these misses reach a database: then store the results, including empty ones" };
+        "nothing, unless these misses reach a database: then store the results, and also empty ones if clients may learn late of a new entry, which rules out denylists and locks" };
     }
     if let Some(group) = added_traffic(metrics).first() {
         return report_added_traffic(&seen, group, out);
@@ -140,7 +140,8 @@ fn steady_ratio(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     }
     if let Some(key) = &metrics.stampede {
         let cause = explain(metrics);
-        let cause = if cause.kind == CauseKind::Loss && share < 80 {
+        let cause = if matches!(cause.kind, CauseKind::Loss | CauseKind::FailedWrites) && share < 80
+        {
             cause
         } else {
             stampede(key)

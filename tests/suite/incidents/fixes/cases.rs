@@ -1,6 +1,6 @@
 //! The fixes that name a setting or a command of a single server, and the loads that call for them.
 
-use super::Action::{Configure, Larder, Permit, Send};
+use super::Action::{Configure, Larder, Permit};
 use super::{Case, Trial, follow};
 use crate::acl::log_in;
 use crate::support::Client;
@@ -20,7 +20,7 @@ cases! {
     more_memory: "-m 8", nothing, working_set;
         "raise -m" => Configure("-m 64");
     undoing_cache_memlimit: "-m 64", |it| it.ask("cache_memlimit 8\r\n", "OK\r\n"), working_set;
-        "send `cache_memlimit 64`" => Send("cache_memlimit 64");
+        "`larder tune cache_memlimit 64`" => Larder("tune cache_memlimit 64");
     compression: "-m 8; -o no_compress", nothing, compressible_working_set;
         "set `-o compress`" => Configure("-m 8; -o compress");
     larger_items: "", nothing, oversized_values;
@@ -40,15 +40,15 @@ cases! {
     page_moves: "-m 16; -o no_slab_reassign", fill_another_class, working_set;
         "set -o slab_reassign,slab_automove=1" => Configure("-m 16; -o slab_reassign,slab_automove=1");
     automatic_page_moves: "-m 16; -o slab_automove=0", fill_another_class, working_set;
-        "send `slabs automove 1`" => Send("slabs automove 1");
+        "`larder tune slabs automove 1`" => Larder("tune slabs automove 1");
     lru_threads: "-o no_lru_crawler,no_lru_maintainer", nothing, nothing;
         "remove -o no_lru_crawler,no_lru_maintainer" => Configure("");
     undoing_lru_crawler_disable: "", |it| it.ask("lru_crawler disable\r\n", "OK\r\n"), nothing;
-        "send `lru_crawler enable`" => Send("lru_crawler enable");
+        "`larder tune lru_crawler enable`" => Larder("tune lru_crawler enable");
     queues_for_s3fifo: "--lru-policy s3fifo; -o no_lru_maintainer", nothing, nothing;
         "remove -o no_lru_maintainer, or" => Configure("--lru-policy s3fifo");
     undoing_lru_mode_flat: "--lru-policy s3fifo", |it| it.ask("lru mode flat\r\n", "OK\r\n"), nothing;
-        "undo `lru mode flat`" => Send("lru mode segmented");
+        "`larder tune lru mode segmented`" => Larder("tune lru mode segmented");
     no_temporary_ttl: "--lru-policy volatile-ttl; -o temporary_ttl=5", nothing, nothing;
         "remove -o temporary_ttl" => Configure("--lru-policy volatile-ttl");
     another_policy: "--lru-policy volatile-ttl; -o temporary_ttl=5", nothing, nothing;
@@ -74,7 +74,7 @@ cases! {
     request_coalescing: "", nothing, stampede;
         "--wait PREFIX=MILLISECONDS" => Configure("--wait page:=60000");
     releasing_a_lock: "", |it| it.ask("add lock 0 0 1\r\nx\r\n", "STORED\r\n"), locking;
-        "`larder delete KEY`" => Larder("delete lock");
+        "`larder delete lock`" => Larder("delete lock");
     no_remote_flushes: "-l 0.0.0.0:PORT", nothing, nothing;
         "disable the command: -F" => Configure("-l 0.0.0.0:PORT; -F");
     no_udp: "-l 0.0.0.0:PORT; -U -1", nothing, nothing;

@@ -34,7 +34,6 @@ struct Case {
 enum Action {
     /// Replaces the options. `NUMBER` is the number after the words of the fix.
     Configure(&'static str),
-    Send(&'static str),
     Larder(&'static str),
     /// Replaces the rules in the users file, and reloads.
     Permit(&'static str),
@@ -182,7 +181,6 @@ fn follow(case: &Case) {
                 fix,
             );
         }
-        Action::Send(command) => assert_eq!(trial.site.client.command(command), "OK"),
         Action::Larder(words) => {
             let address = trial.site.server.address().to_string();
             larder_ok(&address, &words.split(' ').collect::<Vec<_>>());
