@@ -249,7 +249,7 @@ pub(crate) const SIZES: List = List {
         let sampled = match report.number("sampled_one_in") {
             0 => String::new(),
             one_in => format!(
-                "Estimated from the last few hours of requests, sampling one key in {}.",
+                "Estimated from recent requests, sampling one key in {}.",
                 count(one_in)
             ),
         };

@@ -208,6 +208,19 @@ def the_chart_has_latency_and_events(browser):
     store(3)
 
 
+def a_new_server_fills_its_charts(browser):
+    with browser.page() as page:
+        page.open(OPEN)
+        is_live(page)
+        history = "fetch('/api/v1/history?span=15m').then(answer => answer.json())"
+        page.await_true(history + ".then(history => history.series.time.length >= 15)")
+        line = "document.querySelector('#%s-plot path.one')"
+        assert page.eval(line % "chart" + ".getBBox().width") > 500
+        colour = f"getComputedStyle({line}).color"
+        assert page.eval(colour % "errors") != page.eval(colour % "requests")
+        assert page.eval("document.querySelector('.view:has(#memory) section').id") == "sizes"
+
+
 def every_section_fits_every_screen(browser):
     with socket.create_connection(("127.0.0.1", PORT), 20) as client:
         client.sendall(b"get " + b"key:1 " * 40 + b"\r\n")
@@ -572,6 +585,7 @@ CASES = [
     changes_are_offered_only_with_the_token,
     keys_can_be_looked_up,
     the_page_works_over_tls,
+    a_new_server_fills_its_charts,
     # From here on, the first server has a problem.
     an_outage_colours_an_open_page,
     every_section_fits_every_screen,

@@ -4,8 +4,11 @@ use std::net::SocketAddr;
 
 use crate::acl::log_in;
 use crate::admin::{HttpResponse, admin_address, get, json, request, start, table};
+use crate::support::cli::larder_ok;
+use crate::support::code_block::code_blocks;
 use crate::support::process::wait_until;
 use crate::support::third_party::{needs, python, run};
+use crate::support::values::document;
 use crate::support::{Authority, Server, path_text, text_file};
 
 /// Markup in settings and names. The page must escape it.
@@ -363,4 +366,34 @@ fn the_history_has_one_value_per_second_and_can_be_continued() {
     assert!(rest.iter().all(|time| time.as_i64() > Some(*newest)));
     assert_eq!(get(address, "/api/v1/history?span=2h").status, 400);
     assert_eq!(get(address, "/api/v1/history?since=x").status, 400);
+}
+
+#[test]
+fn the_overview_and_info_show_what_compression_saves() {
+    let (server, admin) = start(&["-m", "8"]);
+    let address = server.address().to_string();
+    let shown = || {
+        let texts = [get(admin, "/").body, larder_ok(&address, &["info"])];
+        texts.map(|text| text.contains("; compression saves "))
+    };
+    assert_eq!(shown(), [false; 2]);
+    let mut client = server.connect();
+    for number in 0..1280 {
+        let value = document(number, 8192);
+        client.ask(
+            format!("ms page:{number} {}\r\n{value}\r\n", value.len()),
+            "HD\r\n",
+        );
+    }
+    assert!(wait_until(|| shown() == [true; 2]));
+}
+
+#[test]
+fn the_guide_to_a_pair_leaves_a_working_dashboard() {
+    let blocks = code_blocks("docs/high-availability.md");
+    let settings = blocks.iter().find(|it| it.text.contains("public-metrics"));
+    let mut lines = settings.expect("the settings of a node").text.lines();
+    let file = lines.find_map(|line| line.strip_prefix("admin-token-file "));
+    let creation = format!("> {}", file.expect("a token"));
+    assert!(blocks.iter().any(|it| it.text.contains(&creation)));
 }

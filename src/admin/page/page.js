@@ -7,6 +7,7 @@
   const HIDDEN_PAUSE_MS = 10000;
   const INSIGHT_PAUSE_MS = 10000;
   const PATIENCE_MS = 5000;
+  const SPAN_MIN_S = 20;
   const NONE = '-';
   const COLOURS = ['one', 'two', 'three'];
   // Events that are listed, and distance of the cursor that shows one.
@@ -31,7 +32,7 @@
   };
 
   // Possible distances between labels on the time axis, in seconds.
-  const TIME_STEPS = [15, 20, 30, 60, 120, 300, 600, 900, 1800, 3600, 10800, 21600, 43200];
+  const TIME_STEPS = [5, 10, 15, 20, 30, 60, 120, 300, 600, 900, 1800, 3600, 10800, 21600, 43200];
 
   const find = (id) => document.getElementById(id);
   const state = {
@@ -272,6 +273,17 @@
     return [1, 2, 3, 4, 5, 6, 8, 10].find((factor) => factor * unit >= number) * unit;
   }
 
+  // The selected span, or less while the history is shorter. The margin keeps the mark of the startup in the chart.
+  function shownSpanS() {
+    const time = state.past ? state.past.series.time : [];
+    if (time.length === 0) {
+      return SPAN_MIN_S;
+    }
+    const first = Math.min(time[0], ...state.events.map((event) => event.time));
+    const knownS = time[time.length - 1] - first + state.past.intervalS;
+    return Math.min(state.past.spanS, Math.max(SPAN_MIN_S, knownS));
+  }
+
   function drawAll() {
     charts.forEach(draw);
   }
@@ -289,7 +301,7 @@
     const highest = Math.max(0, ...lines.flat().filter((value) => value !== null));
     const top = name === 'hits' ? 100 : roundUp(highest, step);
     const end = time.length > 0 ? time[time.length - 1] : 0;
-    const spanS = state.past ? state.past.spanS : 60;
+    const spanS = shownSpanS();
     const x = (at) => box.width - ((end - at) / spanS) * Math.max(0, box.width - MARGIN.left);
     const y = (value) => box.height - (value / top) * (box.height - MARGIN.top);
     const parts = [...valueAxis(top, form, y, box), ...timeAxis(end, spanS, x, box)];
@@ -405,7 +417,7 @@
     }
     const { left, width } = plot.getBoundingClientRect();
     const share = (clientX - left - MARGIN.left) / Math.max(1, width - MARGIN.left);
-    const wanted = time[time.length - 1] - (1 - share) * state.past.spanS;
+    const wanted = time[time.length - 1] - (1 - share) * shownSpanS();
     let best = 0;
     time.forEach((at, index) => {
       if (Math.abs(at - wanted) < Math.abs(time[best] - wanted)) {

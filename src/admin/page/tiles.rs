@@ -119,8 +119,12 @@ fn signals(history: &History, minute: &[&Point]) -> [Reading; 4] {
 
 fn resources(history: &History, shared: &Shared) -> [Reading; 6] {
     let store = shared.store.totals();
-    let config = &shared.start_config;
+    let config = shared.current_config();
     let used = store.malloced_bytes - store.free_pages * store.page_size;
+    let saved = match store.compression_saves {
+        0 => String::new(),
+        bytes => format!("; compression saves {}", units::size(bytes as f64)),
+    };
     let size_per_s = |bytes: f64| format!("{}/s", units::size(bytes.round()));
     let received = latest(history, Received);
     let sent = latest(history, Sent);
@@ -129,7 +133,7 @@ fn resources(history: &History, shared: &Shared) -> [Reading; 6] {
             tile: Tile::Memory,
             label: "Memory",
             value: units::size(used as f64),
-            caption: format!("of {}", units::size(store.memory_limit as f64)),
+            caption: format!("of {}{saved}", units::size(store.memory_limit as f64)),
             trend: |point| point.of(Used),
         },
         Reading {

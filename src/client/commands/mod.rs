@@ -258,7 +258,7 @@ Examples:
     Bigkeys,
     /// Predict the hit ratio at other memory sizes, or show memory use by prefix
     #[command(after_help = help(&lists::SIZES, &format!("With --by-prefix:\n\n{}", help(&lists::PREFIX_MEMORY, "\
-larderd estimates the hit ratios from the requests that it has served in the last few hours. With several servers or \
+larderd estimates the hit ratios from the requests that it has served recently, over a few hours at most. With several servers or \
 --cluster, the results are combined.
 
 Examples:

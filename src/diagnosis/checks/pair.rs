@@ -208,11 +208,11 @@ fn missing_checks_cause(primary: &MemberMetrics) -> (String, &'static str) {
     match primary.admin {
         AdminReach::None => (
             "the primary has no admin listener to answer health checks".to_owned(),
-            "set `admin 0.0.0.0:9150` and `public-metrics` on the primary, and restart it",
+            "set `admin 0.0.0.0:9150`, `public-metrics` and, for the dashboard, `admin-token-file` on the primary, and restart it",
         ),
         AdminReach::Loopback => (
             format!("{unchecked}, and its admin listener is bound to a loopback address"),
-            "set `admin 0.0.0.0:9150` and `public-metrics` on the primary, and restart it. If HAProxy is on the same host, make sure that it is running and checks the admin port",
+            "set `admin 0.0.0.0:9150`, `public-metrics` and, for the dashboard, `admin-token-file` on the primary, and restart it. If HAProxy is on the same host, make sure that it is running and checks the admin port",
         ),
         AdminReach::Network => (
             unchecked,
@@ -261,7 +261,7 @@ fn report_missing_reports(
 const fn unchecked_standby_fix(admin: AdminReach) -> &'static str {
     match admin {
         AdminReach::None | AdminReach::Loopback => {
-            "set `admin 0.0.0.0:9150` and `public-metrics` on the standby, and restart it"
+            "set `admin 0.0.0.0:9150`, `public-metrics` and, for the dashboard, `admin-token-file` on the standby, and restart it"
         }
         AdminReach::Network => {
             "make sure that no firewall blocks the standby's admin port. To test it, run `curl http://STANDBY:9150/readyz` on an HAProxy host"

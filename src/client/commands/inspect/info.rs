@@ -55,7 +55,11 @@ pub(crate) fn info(context: &CliContext) -> ClientResult<()> {
         let size = |bytes: u64| units::size(bytes as f64);
         let count = |name| units::count(number(name));
         let used = percent(memory, limit).unwrap_or(0.0);
-        let memory_text = format!("{} of {}, {used:.1} %", size(memory), size(limit));
+        let mut memory_text = format!("{} of {}, {used:.1} %", size(memory), size(limit));
+        let saved = larder.number("compression_saves");
+        if saved > 0 {
+            memory_text += &format!("; compression saves {}", size(saved));
+        }
         let items = format!("{}, {}", count("curr_items"), size(number("bytes")));
         let connections = format!(
             "{} of {}",
@@ -91,6 +95,7 @@ pub(crate) fn info(context: &CliContext) -> ClientResult<()> {
             "items": number("curr_items"),
             "memory_bytes": memory,
             "memory_limit_bytes": limit,
+            "compression_saves_bytes": saved,
             "evictions": number("evictions"),
             "hit_percent": hit_percent,
             "hits": hits,

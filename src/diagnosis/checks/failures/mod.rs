@@ -155,6 +155,7 @@ pub(super) fn failures(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     kinds.retain(|kind| is_reported(metrics, failures, kind));
     kinds.sort_by_key(|kind| Reverse(weight(kind)));
     let mut is_explained = false;
+    let mut occasional = Vec::new();
     for kind in kinds {
         let severity = match kind.kind.unit() {
             FailureUnit::Connection => connection_severity(metrics, kind),
@@ -172,15 +173,19 @@ pub(super) fn failures(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
                 }
             }
         };
-        if !has_other_warning(metrics, kind.kind) {
-            let texts = texts(kind.kind);
-            out.add(
-                severity,
-                describe(metrics, failures, kind),
-                texts.meaning,
-                texts.fix,
-            );
+        if has_other_warning(metrics, kind.kind) {
+            continue;
         }
+        if severity == Note && kind.count < PERSISTENT_COUNT_MIN {
+            occasional.push(kind);
+        } else {
+            report_kind(metrics, failures, kind, severity, out);
+        }
+    }
+    match occasional[..] {
+        [] => {}
+        [kind] => report_kind(metrics, failures, kind, Note, out),
+        _ => report_occasional(failures, &occasional, out),
     }
     let failed = count(window.failed);
     let requests = count(window.requests);
@@ -193,6 +198,29 @@ pub(super) fn failures(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     }
 }
 
+fn report_kind(
+    metrics: &ServerMetrics,
+    failures: &FailureMetrics,
+    kind: &KindMetrics,
+    severity: Severity,
+    out: &mut Diagnoses<'_>,
+) {
+    let texts = texts(kind.kind);
+    let seen = describe(metrics, failures, kind);
+    out.add(severity, seen, texts.meaning, texts.fix);
+}
+
+/// Sums up several kinds with a few failures each, such as the typos of a telnet session.
+fn report_occasional(failures: &FailureMetrics, kinds: &[&KindMetrics], out: &mut Diagnoses<'_>) {
+    let kinds = kinds
+        .iter()
+        .map(|it| format!("{} ({})", texts(it.kind).what, it.count));
+    let kinds = kinds.collect::<Vec<_>>().join(", ");
+    let period = duration_words(failures.long.period_s.max(1));
+    report! { out, Note; "occasional failures in the last {period}: {kinds}";
+    "clients got an error or had to reconnect"; "nothing, unless they recur: `larder stats failures` names the clients" }
+}
+
 /// Describes the failures, as in `120 requests (12 %) were denied by an ACL in the last minute; user app, client ...`.
 fn describe(metrics: &ServerMetrics, failures: &FailureMetrics, kind: &KindMetrics) -> String {
     let (failed, window) = match kind.short_count {
@@ -201,7 +229,11 @@ fn describe(metrics: &ServerMetrics, failures: &FailureMetrics, kind: &KindMetri
     };
     let amount = match kind.kind.unit() {
         FailureUnit::Request => {
-            let share = units::percent(failed as f64, window.requests as f64).unwrap_or_default();
+            let share = if failed.saturating_mul(1000) < window.requests {
+                "under 0.1 %".to_owned()
+            } else {
+                units::percent(failed as f64, window.requests as f64).unwrap_or_default()
+            };
             format!(
                 "{} of {} requests ({share})",
                 count(failed),
@@ -308,6 +340,23 @@ mod tests {
         let all = examine(&metrics).into_iter();
         let found = all.filter(|it| it.subject == "failures" && it.severity >= Note);
         found.map(|it| (it.severity, it.seen)).collect()
+    }
+
+    #[test]
+    fn a_few_failures_of_several_kinds_make_one_note() {
+        let mut kinds = vec![
+            kind(FailureKind::UnknownCommand, "192.0.2.7", 3, 10),
+            kind(FailureKind::NonNumeric, "192.0.2.7", 1, 10),
+        ];
+        let found = reported(kinds.clone(), 1);
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert!(
+            found[0].1.contains("unknown commands (3), incr"),
+            "{found:?}"
+        );
+        kinds.push(kind(FailureKind::Denied, "192.0.2.8", 100, 60));
+        let severities = reported(kinds, 1).into_iter().map(|(severity, _)| severity);
+        assert_eq!(severities.collect::<Vec<_>>(), [Warning, Note]);
     }
 
     #[test]
