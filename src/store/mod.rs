@@ -381,6 +381,7 @@ impl Store {
             return false;
         }
         self.memory_limit.store(bytes, Ordering::Relaxed);
+        self.update_memory_pressure();
         // An index that was no burden under the old limit may have to shrink now.
         self.slots.iter().for_each(ShardSlot::mark_all);
         true

@@ -156,8 +156,6 @@ pub(super) enum AllocError {
     OutOfMemory,
     /// A page is being emptied, which takes too long to finish under the lock. The caller must unlock and retry.
     PagePending,
-    /// No memory is free, and the caller has passed [`Evict::No`].
-    WouldEvict,
     /// The item exceeds the item size limit, or it needs a dictionary and does not fit into one chunk.
     TooLarge,
 }

@@ -1,6 +1,6 @@
 //! Bulk loads: refill a store with more items than would fit uncompressed, from a snapshot or another node.
 //!
-//! Ordinary sets leave compression to background threads, which a bulk load outruns. A bulk load therefore does the
+//! Ordinary sets leave much of the compression to background threads, which a bulk load outruns. It therefore does the
 //! work itself, and slows down accordingly. Before each batch, the loader calls [`BulkLoad::announce`], and then
 //! [`Store::make_room`] until that is done. Start reading at `make_room`, which goes through these phases:
 //!
@@ -34,12 +34,11 @@ use super::Store;
 use super::api::{HashedKey, Put, PutReply};
 use super::compress::codec::lz4::Effort;
 use super::compress::convert::large::is_eligible;
-use super::compress::state::{ActiveDictionaries, COMPRESSOR, Compressed, SIZES};
+use super::compress::convert::small::CopiedItem;
+use super::compress::state::{ActiveDictionaries, SIZES};
 use super::evict::page_mover::{EvacuationStep, PageTarget};
 use super::index::scan::ScanCursor;
-use super::item::{Flag, ItemHeader, ValueForm};
-use super::memory::slab::Slabs;
-use super::ops::rewrite::Rewritten;
+use super::item::{Flag, ItemHeader};
 use super::progress::Progress;
 use super::shard::Shard;
 use crate::time::Now;
@@ -126,16 +125,8 @@ struct Visit {
     active_items: ActiveItems,
     has_dictionaries: bool,
     size_max: u32,
-    small: Vec<VisitedItem>,
+    small: Vec<CopiedItem>,
     large: Vec<(Vec<u8>, u32)>,
-}
-
-/// A small item that is compressed while its shard is unlocked.
-#[derive(Debug)]
-struct VisitedItem {
-    key: Vec<u8>,
-    client_flags: u32,
-    value: Vec<u8>,
 }
 
 impl BulkLoadState {
@@ -205,11 +196,7 @@ impl Store {
         value: &[u8],
         now: Now,
     ) -> PutReply {
-        self.with_compressed(put, value, |compressed| {
-            self.put_by(key, put, value, now, |shard| {
-                shard.put_precompressed(key, put, value, compressed, now)
-            })
-        })
+        self.put_with_effort(key, put, value, Effort::Thorough, now)
     }
 
     /// Compresses a value of this size that a bulk load has just stored, if it is too large for
@@ -220,25 +207,6 @@ impl Store {
             self.compress_large(key, now);
             self.release_spare_pages(self.shard_number(key.hash), EVACUATION_STEPS, now);
         }
-    }
-
-    /// Calls `store` with the compressed form of a value, or with `None` if the value is to be stored as it is.
-    pub(super) fn with_compressed(
-        &self,
-        put: &Put,
-        value: &[u8],
-        store: impl FnOnce(Option<&Compressed<'_>>) -> PutReply,
-    ) -> PutReply {
-        if !self.may_compress(put, value) {
-            return store(None);
-        }
-        let active = self.compression.active();
-        COMPRESSOR.with_borrow_mut(|compressor| {
-            let compressed = active.best_for(value).and_then(|dictionary| {
-                compressor.compress(value, put.client_flags, dictionary, Effort::Thorough)
-            });
-            store(compressed.as_ref())
-        })
     }
 
     /// Runs the first step of a pass, regardless of how much memory is free.
@@ -271,7 +239,9 @@ impl Store {
             return RoomStep::Done;
         };
         drop(state);
-        self.compress_visited(shard, &items, &active, now);
+        for item in &items {
+            self.compress_small(item, Effort::Thorough, now);
+        }
         self.release_spare_pages(shard, EVACUATION_STEPS, now);
         RoomStep::More
     }
@@ -322,7 +292,7 @@ impl Store {
         active: &Arc<ActiveDictionaries>,
         load: &BulkLoad,
         now: Now,
-    ) -> Option<(usize, Vec<VisitedItem>)> {
+    ) -> Option<(usize, Vec<CopiedItem>)> {
         let last = state.pass_dictionaries.as_ref();
         let is_new = last.is_none_or(|last| !Arc::ptr_eq(last, active));
         if state.cursor.is_none() && is_new {
@@ -352,35 +322,6 @@ impl Store {
         state.charge(work);
         state.large = visit.large;
         Some((number, visit.small))
-    }
-
-    fn compress_visited(
-        &self,
-        shard: usize,
-        items: &[VisitedItem],
-        active: &ActiveDictionaries,
-        now: Now,
-    ) {
-        COMPRESSOR.with_borrow_mut(|compressor| {
-            for item in items {
-                let Some(dictionary) = active.best_for(&item.value) else {
-                    continue;
-                };
-                let compressed = compressor.compress(
-                    &item.value,
-                    item.client_flags,
-                    dictionary,
-                    Effort::Thorough,
-                );
-                let Some(compressed) = compressed else {
-                    continue;
-                };
-                let mut shard = self.lock(shard, now);
-                if shard.compression.dictionaries().has(dictionary) {
-                    shard.shrink_item(item, compressed.bytes, now);
-                }
-            }
-        });
     }
 
     /// Compacts a shard's items and returns the emptied pages to the pool, in at most `steps` steps. Evicts nothing.
@@ -418,56 +359,9 @@ impl Shard {
                 return;
             }
             work += u64::from(size);
-            let mut value = Vec::with_capacity(size as usize);
-            self.read_value(handle, &header, &mut value);
-            visit.small.push(VisitedItem {
-                key: header.key(chunk).to_vec(),
-                client_flags: header.client_flags(chunk),
-                value,
-            });
+            visit.small.push(self.copy_item(handle, &header));
         });
         work
-    }
-
-    /// Stores the compressed value of an item, if the item still has the same value and then fits a smaller chunk.
-    fn shrink_item(&mut self, item: &VisitedItem, compressed: &[u8], now: Now) {
-        let Some(found) = self.find(&item.key, self.common.hash(&item.key)) else {
-            return;
-        };
-        let chunk = self.memory.at(found.handle);
-        // Do not move an expired or flushed item. In a page that the background expiry scan has already passed, it
-        // would not be freed and could become visible again.
-        if !found.header.is_replaceable_by_compressed()
-            || found.header.plain_size(chunk) as usize != item.value.len()
-            || self.is_dead(&found.header, chunk, now)
-        {
-            return;
-        }
-        let mut spec = found.header.spec(chunk);
-        spec.value_size = super::value_size(compressed);
-        let classes = &self.common.classes;
-        let chunk_size = |chunk_class| classes.chunk_class(chunk_class).chunk_size;
-        let old_size = chunk_size(Slabs::chunk_class_of(&self.memory, found.handle));
-        let new_size = classes.chunk_class_for(&spec).map(chunk_size);
-        if new_size.is_none_or(|size| size >= old_size) || !classes.stays_in_one_chunk(&spec) {
-            return;
-        }
-        let mut value = Vec::with_capacity(item.value.len());
-        self.read_value(found.handle, &found.header, &mut value);
-        if value != item.value {
-            return;
-        }
-        match self.change_form(
-            found.handle,
-            &item.key,
-            compressed,
-            ValueForm::Compressed,
-            now,
-        ) {
-            Ok(Rewritten::Moved(_) | Rewritten::Evicted) => {}
-            // No chunk could be freed, for example because eviction is disabled. The item keeps its old form.
-            Err(_) => {}
-        }
     }
 
     /// Runs one step of emptying a page and returning it to the pool. Unlike [`Self::spare_page`], this takes a page

@@ -1,11 +1,11 @@
 //! Tests of bulk loads without a maintenance thread, or with maintenance running at the worst moments.
 
 use super::*;
-use crate::store::PutStatus;
 use crate::store::flash::{FlashBucket, FlashPages};
 use crate::store::slot::Exempt;
 use crate::store::testing::{self, NOW};
 use crate::store::tests::{SET, later, set, store, value};
+use crate::store::{Delete, PutStatus};
 
 pub(super) fn compressing(megabytes: u64) -> Store {
     store(&testing::config(megabytes))
@@ -146,15 +146,19 @@ fn a_load_that_outruns_the_flash_tier_compresses_above_its_threshold() {
 fn an_item_that_changes_during_a_step_keeps_its_new_value() {
     let store = compressing(2);
     store.compress_with(record(0, 0));
-    let active = store.compression.active();
-    let visited = |number| VisitedItem {
-        key: key(number),
-        client_flags: 0,
-        value: record(0, 0),
-    };
-    set(&store, &key(0), &record(0, 0), NOW);
+    let copied = [0, 1, 2].map(|number| {
+        set(&store, &key(number), &record(0, 0), NOW);
+        let shard = store.lock(0, NOW);
+        let found = shard
+            .find(&key(number), store.hash(&key(number)).0)
+            .unwrap();
+        shard.copy_item(found.handle, &found.header)
+    });
     set(&store, &key(1), &record(0, 1), NOW);
-    store.compress_visited(0, &[0, 1, 2].map(visited), &active, NOW);
+    store.delete(&store.key(&key(2)), &Delete::default(), NOW);
+    for item in &copied {
+        store.compress_small(item, Effort::Thorough, NOW);
+    }
     assert_eq!(store.totals().compressed_items, 1);
     assert_eq!(value(&store, &key(1), NOW), Ok(record(0, 1)));
     assert!(value(&store, &key(2), NOW).is_err());

@@ -1,6 +1,6 @@
 //! The compression state of a store, a shard and a thread.
 //!
-//! A value is usually compressed in the background, and is decompressed straight into the reply. Most of the saving
+//! A small value is usually compressed by its set, and is decompressed straight into the reply. Most of the saving
 //! comes from text that it shares with other values, which is kept in a dictionary (see `dictionary/training.rs`).
 //!
 //! **Invariant:** a value is decompressed with the dictionary that compressed it. With any other, LZ4 would return
@@ -40,12 +40,6 @@ pub(crate) const DICTIONARY_COUNT: usize = 16;
 /// Backoff for incompressible values. After this many similar values in a row have failed to shrink, only one in this
 /// many is still tried. `Compressor::failures` defines which values count as similar.
 const FAILURES_MAX: u8 = 32;
-
-/// Rate limit for compression during sets: a thread may produce `BUDGET_PER_SET` compressed bytes per set on average,
-/// and `DEBT_MAX` in a burst. Each byte costs nearly 3 ns regardless of the value size, so this keeps sets faster than
-/// memcached's (`make compare`).
-const BUDGET_PER_SET: usize = 128;
-const DEBT_MAX: usize = 1 << 20;
 
 const _: () = assert!(*SIZES.end() < 1 << 12, "sizes have 12 bits");
 
@@ -138,7 +132,6 @@ impl Dictionaries {
     }
 
     /// Updates the counters when a compressed item is linked or unlinked.
-    #[cold]
     pub(crate) fn count(&mut self, compressed: &[u8], change: LinkChange) {
         let saves = u64::from(size_of(compressed)) - compressed.len() as u64;
         let slot = self.slots[number_of(compressed)].as_mut();
@@ -192,8 +185,6 @@ pub(crate) struct Compressor {
     /// and the first two bytes of the value, because that is where clients mark values that they have compressed
     /// themselves.
     failures: Vec<u8>,
-    /// Used part of the thread's compression budget: compressed bytes produced, minus [`BUDGET_PER_SET`] for each set.
-    debt: usize,
     pub(super) large_backoff: Backoff,
 }
 
@@ -202,14 +193,20 @@ thread_local! {
 }
 
 impl Compressor {
-    /// Adds the allowance of one set to this thread's compression budget. Must be called once per set.
-    pub(crate) fn refill_budget(&mut self) {
-        self.debt = self.debt.saturating_sub(BUDGET_PER_SET);
+    fn failures_of(&mut self, value: &[u8], client_flags: u32) -> &mut u8 {
+        let kind = client_flags.wrapping_mul(31) ^ u32::from(value[0]) ^ u32::from(value[1]) << 3;
+        self.failures.resize(256, 0);
+        &mut self.failures[usize::from(kind.to_le_bytes()[0])]
     }
 
-    /// Whether this thread may compress a value during a set without exceeding its rate limit.
-    pub(super) fn has_budget(&self) -> bool {
-        self.debt < DEBT_MAX
+    /// Whether a value is not worth an attempt, because similar ones did not shrink. If so, it counts as a failure.
+    pub(super) fn skips(&mut self, value: &[u8], client_flags: u32) -> bool {
+        let failures = self.failures_of(value, client_flags);
+        let is_skipped = *failures >= FAILURES_MAX && !failures.is_multiple_of(FAILURES_MAX);
+        if is_skipped {
+            *failures = failures.checked_add(1).unwrap_or(FAILURES_MAX);
+        }
+        is_skipped
     }
 
     /// Compresses a value. Returns `None` if that saves too little, or if the value is skipped because similar ones did
@@ -221,11 +218,7 @@ impl Compressor {
         dictionary: &'v Arc<NumberedDictionary>,
         effort: Effort,
     ) -> Option<Compressed<'v>> {
-        let kind = client_flags.wrapping_mul(31) ^ u32::from(value[0]) ^ u32::from(value[1]) << 3;
-        self.failures.resize(256, 0);
-        let failures = &mut self.failures[usize::from(kind.to_le_bytes()[0])];
-        if *failures >= FAILURES_MAX && !failures.is_multiple_of(FAILURES_MAX) {
-            *failures = failures.checked_add(1).unwrap_or(FAILURES_MAX);
+        if self.skips(value, client_flags) {
             return None;
         }
         self.compressed.clear();
@@ -235,16 +228,7 @@ impl Compressor {
         let is_smaller = dictionary
             .dictionary
             .compress(value, effort, limit, &mut self.compressed);
-        // Only the fast encoder is charged. Bulk loads use the thorough one, and must not use up the compression budget
-        // of ordinary sets on the same worker.
-        if effort == Effort::Fast {
-            self.debt = self.debt.min(DEBT_MAX)
-                + if is_smaller {
-                    self.compressed.len()
-                } else {
-                    limit
-                };
-        }
+        let failures = self.failures_of(value, client_flags);
         *failures = match is_smaller {
             true => 0,
             false => failures.checked_add(1).unwrap_or(FAILURES_MAX),
@@ -263,7 +247,7 @@ pub(crate) struct CompressionState {
     pub(super) size_max: AtomicU32,
     /// The same for values that need a dictionary. Zero if dictionaries are not allowed.
     pub(super) dictionary_size_max: AtomicU32,
-    /// Set while memory is short: a set then compresses its value if no chunk is free for it.
+    /// Set while memory is short: a set then compresses its value.
     pub(super) is_memory_short: AtomicBool,
     /// The dictionary that sets and background compression use.
     pub(super) current: ArcSwapOption<NumberedDictionary>,
@@ -291,7 +275,7 @@ impl CompressionState {
         self.dictionary_size_max.load(Ordering::Relaxed)
     }
 
-    /// Whether free memory is so short that a set compresses its value if no chunk is free for it.
+    /// Whether free memory is so short that a set compresses its value.
     #[inline(always)]
     pub(crate) fn is_memory_short(&self) -> bool {
         self.is_memory_short.load(Ordering::Relaxed)
@@ -300,6 +284,41 @@ impl CompressionState {
     #[cfg(any(test, fuzzing))]
     pub(crate) fn set_memory_short(&self, is_short: bool) {
         self.is_memory_short.store(is_short, Ordering::Relaxed);
+    }
+
+    /// Compresses a small value, and calls `visit` with the result, or with `None` if it has not shrunk. A thorough
+    /// effort also looks for the best dictionary. The caller must not hold a shard lock.
+    #[inline(always)]
+    pub(super) fn with_compressed<R>(
+        &self,
+        value: &[u8],
+        client_flags: u32,
+        effort: Effort,
+        visit: impl FnOnce(Option<&Compressed<'_>>) -> R,
+    ) -> R {
+        // Unlike clones, these guards write to no counter that all workers share.
+        let current;
+        let active;
+        let dictionary = match effort {
+            Effort::Fast => {
+                current = self.current.load();
+                current.as_ref()
+            }
+            Effort::Thorough => {
+                active = self.active.load();
+                active.best_for(value)
+            }
+        };
+        let Some(dictionary) = dictionary else {
+            return visit(None);
+        };
+        COMPRESSOR.with_borrow_mut(|compressor| {
+            visit(
+                compressor
+                    .compress(value, client_flags, dictionary, effort)
+                    .as_ref(),
+            )
+        })
     }
 
     /// The current dictionary, if one has been trained.
@@ -345,8 +364,6 @@ pub(crate) struct ShardCompression {
     /// The chunk class that background compression visits next.
     pub(super) next_cold_class: ChunkClassId,
     pub(super) skip_marks: SkipMarks,
-    /// The same as `CompressionState::current`. A set reads it from here, under the lock that it holds anyway.
-    pub(super) current: Option<Arc<NumberedDictionary>>,
     /// Reads have only a shared reference to the shard. The mutex is never contended, but a `RefCell` would keep the
     /// public type `Hit` from being `Send`.
     pub(super) reads: Mutex<CompressedReads>,
@@ -361,7 +378,6 @@ impl ShardCompression {
             census: CompressedCensus::new(classes.max()),
             next_cold_class: ChunkClassId::FIRST,
             skip_marks: SkipMarks::default(),
-            current: None,
             reads: Mutex::default(),
         }
     }

@@ -480,3 +480,22 @@ fn a_minority_of_compressible_values_is_compressed() {
     assert!(load.suits(0));
     assert!(load.store.totals().compressed_items > 300);
 }
+
+#[test]
+fn a_set_compresses_while_memory_is_short_unless_the_key_is_popular() {
+    let store = compressing(8);
+    store.compress_with((0..20).flat_map(page).collect());
+    for key in [b"often", b"never"] {
+        set(&store, key, &page(0), NOW);
+    }
+    assert_eq!(store.totals().compressed_items, 0);
+    store.compression.set_memory_short(true);
+    for _ in 0..2 {
+        value(&store, b"often", NOW).unwrap();
+    }
+    for (key, compressed_items) in [(b"often", 0), (b"never", 1), (b"fresh", 2)] {
+        set(&store, key, &page(1), NOW);
+        assert_eq!(store.totals().compressed_items, compressed_items);
+        assert_eq!(value(&store, key, NOW), Ok(page(1)));
+    }
+}

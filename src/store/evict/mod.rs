@@ -117,12 +117,10 @@ impl Shard {
         self.eviction.fruitless_sweeps = 0;
     }
 
-    /// Allocates a chunk. With [`Evict::No`], uses only a chunk or page that is already free. Otherwise frees memory if
-    /// necessary, as far as the eviction policy allows.
+    /// Allocates a chunk. Frees memory if necessary, as far as the eviction policy allows.
     pub(super) fn allocate(
         &mut self,
         chunk_class: ChunkClassId,
-        evict: Evict,
         now: Now,
     ) -> Result<ItemHandle, AllocError> {
         #[cfg(any(test, fuzzing))]
@@ -138,8 +136,6 @@ impl Shard {
         for attempt in 0..ATTEMPTS_MAX {
             if let Some(page) = self.ready_page() {
                 self.slabs.add_page(&mut self.memory, chunk_class, page);
-            } else if evict == Evict::No {
-                return Err(AllocError::WouldEvict);
             } else {
                 match self.reclaim(chunk_class, attempt, now) {
                     Reclaimed::Made => {}

@@ -75,7 +75,7 @@ impl Store {
             }
             match step(&mut shard) {
                 Err(AllocError::OutOfMemory | AllocError::PagePending) => drop(shard),
-                result @ (Ok(_) | Err(AllocError::WouldEvict | AllocError::TooLarge)) => {
+                result @ (Ok(_) | Err(AllocError::TooLarge)) => {
                     return result;
                 }
             }

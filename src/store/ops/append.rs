@@ -16,7 +16,6 @@ use crate::store::item::{CONTINUATION_HEADER_SIZE, Flag, ItemHeader, ItemSpec, S
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::ChunkClassId;
 use crate::store::memory::slab::Slabs;
-use crate::store::shard::Evict;
 use crate::store::shard::{AllocError, FoundItem, LinkChange, Shard};
 use crate::time::Now;
 
@@ -82,7 +81,7 @@ impl Shard {
             self.overwrite(old, &spec, chunk_class, key.bytes, &joined, now);
             return Ok(self.stored(old.handle, class));
         }
-        let build = |shard: &mut Self| shard.build(&spec, key.bytes, &joined, Evict::Old, now);
+        let build = |shard: &mut Self| shard.build(&spec, key.bytes, &joined, now);
         let handle = self.while_pinned(old, build)?;
         let header = self.memory.item_header_mut(handle);
         item::set_state(header, State::COMPRESSED, stays_compressed);

@@ -5,13 +5,13 @@ use crate::store::api::{
     Arithmetic, ArithmeticError, Counted, Delete, DeleteStatus, HashedKey, Put, PutMode, PutReply,
     PutStatus,
 };
+use crate::store::compress::codec::lz4::Effort;
 use crate::store::compress::state::Compressed;
 use crate::store::item;
 use crate::store::item::{CONTINUATION_HEADER_SIZE, Flag, ItemHeader, ItemSpec, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::ChunkClassId;
 use crate::store::memory::slab::Slabs;
-use crate::store::shard::Evict;
 use crate::store::shard::{AllocError, FoundItem, Shard};
 use crate::store::sizing::simulation::AccessKind;
 use crate::store::{Store, value_size};
@@ -44,7 +44,7 @@ impl Store {
     #[inline(always)]
     pub fn put(&self, key: &HashedKey<'_>, put: &Put, value: &[u8], now: Now) -> PutReply {
         if self.compression.is_memory_short() {
-            return self.put_under_memory_pressure(key, put, value, now);
+            return self.put_with_effort(key, put, value, Effort::Fast, now);
         }
         self.put_by(key, put, value, now, move |shard| {
             shard.put(key, put, value, now)
@@ -130,11 +130,10 @@ impl Shard {
         value: &[u8],
         now: Now,
     ) -> Result<PutReply, AllocError> {
-        self.put_as(key, put, value, None, Evict::Old, now)
+        self.put_as(key, put, value, None, now)
     }
 
     /// Like [`Self::put`], but stores the compressed form in `compressed` if one is given and the shard accepts it.
-    /// `evict` applies only to a value that is stored uncompressed, and not to an append or prepend.
     #[inline(always)]
     pub(crate) fn put_as(
         &mut self,
@@ -142,7 +141,6 @@ impl Shard {
         put: &Put,
         value: &[u8],
         compressed: Option<&Compressed<'_>>,
-        evict: Evict,
         now: Now,
     ) -> Result<PutReply, AllocError> {
         let mut spec = self.put_spec(key, put, value_size(value));
@@ -167,7 +165,11 @@ impl Shard {
         if stale && let Some(old) = old {
             spec.set_expiry(old.header.expiry(self.memory.at(old.handle)));
         }
-        let compressed = compressed.filter(|compressed| self.accepts_compressed(&spec, compressed));
+        // A popular value stays plain. Otherwise each write would make its readers decompress it for a while.
+        let is_popular = |old: FoundItem| old.header.is_settled();
+        let compressed = compressed.filter(|compressed| {
+            !old.is_some_and(is_popular) && self.accepts_compressed(&spec, chunk_class, compressed)
+        });
         let (handle, sequence) = match (compressed, old) {
             (None, Some(old)) if self.fits_in_place(&old, &spec, chunk_class, now) => {
                 self.overwrite(&old, &spec, chunk_class, key.bytes, value, now);
@@ -178,11 +180,11 @@ impl Shard {
                 (handle, self.sequence_at(handle))
             }
             (None, Some(_)) => {
-                let handle = self.store_over(&spec, key.bytes, key.hash.0, value, evict, now)?;
+                let handle = self.store_over(&spec, key.bytes, key.hash.0, value, now)?;
                 (handle, self.sequence_at(handle))
             }
             (None, None) => {
-                let handle = self.store_new(&spec, key.bytes, key.hash.0, value, evict, now)?;
+                let handle = self.store_new(&spec, key.bytes, key.hash.0, value, now)?;
                 (handle, self.sequence_at(handle))
             }
         };
@@ -369,7 +371,7 @@ impl Shard {
             ..Put::SET
         };
         let spec = self.put_spec(key, &put, value_size(value));
-        self.store_new(&spec, key.bytes, key.hash.0, value, Evict::Old, now)
+        self.store_new(&spec, key.bytes, key.hash.0, value, now)
     }
 
     /// Stores an item whose key has no live item.
@@ -379,14 +381,13 @@ impl Shard {
         key: &[u8],
         hash: u64,
         value: &[u8],
-        evict: Evict,
         now: Now,
     ) -> Result<ItemHandle, AllocError> {
         if self.grace.covers(key) {
             // The new item may replace one that is in its grace period.
-            return self.store_over(spec, key, hash, value, evict, now);
+            return self.store_over(spec, key, hash, value, now);
         }
-        let handle = self.build(spec, key, value, evict, now)?;
+        let handle = self.build(spec, key, value, now)?;
         self.link_new(handle, hash, now)?;
         Ok(handle)
     }
@@ -415,10 +416,9 @@ impl Shard {
         key: &[u8],
         hash: u64,
         value: &[u8],
-        evict: Evict,
         now: Now,
     ) -> Result<ItemHandle, AllocError> {
-        let handle = self.build(spec, key, value, evict, now)?;
+        let handle = self.build(spec, key, value, now)?;
         self.link_over(handle, key, hash, now)?;
         Ok(handle)
     }
@@ -447,20 +447,15 @@ impl Shard {
         self.link(handle, now);
     }
 
-    /// Writes a detached item with its value. [`Evict::No`] requires a value that fits into one chunk.
+    /// Writes a detached item with its value.
     pub(crate) fn build(
         &mut self,
         spec: &ItemSpec,
         key: &[u8],
         value: &[u8],
-        evict: Evict,
         now: Now,
     ) -> Result<ItemHandle, AllocError> {
-        let (handle, mut tail) = self.build_head(spec, key, evict, now)?;
-        debug_assert!(
-            evict != Evict::No || value.len() <= tail.left,
-            "further chunks may evict"
-        );
+        let (handle, mut tail) = self.build_head(spec, key, now)?;
         if let (_, Err(error)) = self.fill(handle, &mut tail, value, now) {
             self.free_chunks(handle);
             return Err(error);
@@ -504,7 +499,6 @@ impl Shard {
         &mut self,
         spec: &ItemSpec,
         key: &[u8],
-        evict: Evict,
         now: Now,
     ) -> Result<(ItemHandle, PutTail), AllocError> {
         #[cfg(any(test, fuzzing))]
@@ -514,7 +508,7 @@ impl Shard {
             .classes
             .chunk_class_for(spec)
             .ok_or(AllocError::TooLarge)?;
-        let handle = self.allocate(chunk_class, evict, now)?;
+        let handle = self.allocate(chunk_class, now)?;
         let chunk_size = self.common.classes.chunk_class(chunk_class).chunk_size;
         let inline_size = if spec.physical_size() <= chunk_size {
             spec.value_size as usize
@@ -554,7 +548,7 @@ impl Shard {
         let chunk_class = Slabs::chunk_class_of(&self.memory, head);
         let room = self.common.classes.continuation_room(chunk_class);
         self.take_pages_for(chunk_class, wanted.div_ceil(room));
-        let continuation = self.allocate(chunk_class, Evict::Old, now)?;
+        let continuation = self.allocate(chunk_class, now)?;
         item::write_continuation(self.memory.at_mut(continuation), last, head);
         if last == head {
             let header = ItemHeader::read(self.memory.at(head));
@@ -629,7 +623,7 @@ impl Shard {
             return Ok(handle);
         }
         // With the added fields, the item may no longer fit in a single chunk.
-        let to = self.build(spec, &key, &value, Evict::Old, now)?;
+        let to = self.build(spec, &key, &value, now)?;
         item::copy_state(self.memory.at_mut(to), &header);
         self.link_over(to, &key, hash, now)?;
         self.totals.total_items -= 1;
@@ -689,7 +683,7 @@ impl Shard {
             assigned_cas: Some(delete.assign_cas.filter(|cas| *cas != 0).unwrap_or(cas)),
             binary_key: old.header.has(State::BINARY_KEY),
         };
-        self.store_over(&spec, key.bytes, key.hash.0, &[], Evict::Old, now)
+        self.store_over(&spec, key.bytes, key.hash.0, &[], now)
     }
 
     /// Marks an item stale and gives it a new cas. An item written by [`Self::drop_value`] already has the fields that
@@ -815,7 +809,7 @@ impl Shard {
                     self.overwrite(old, &spec, chunk_class, key.bytes, &padded, now);
                     old.handle
                 }
-                _ => self.store_over(&spec, key.bytes, key.hash.0, &padded, Evict::Old, now)?,
+                _ => self.store_over(&spec, key.bytes, key.hash.0, &padded, now)?,
             };
             let header = self.memory.item_header_mut(handle);
             item::set_flag(header, Flag::FETCHED, old.header.is(Flag::FETCHED));

@@ -14,7 +14,6 @@ use crate::store::item;
 use crate::store::item::{ItemHeader, State, ValueForm};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
-use crate::store::shard::Evict;
 use crate::store::shard::{AllocError, FoundItem, Shard};
 use crate::time::{Expiry, Now};
 
@@ -52,7 +51,7 @@ impl Shard {
         {
             self.reserve_chunk(chunk_class, Slabs::chunk_class_of(&self.memory, old))?;
         }
-        let handle = self.build(&spec, key, value, Evict::Old, now)?;
+        let handle = self.build(&spec, key, value, now)?;
         // The shard has been locked throughout, so an item with this key is the same one, wherever it is now.
         let Some(current) = self.find(key, hash) else {
             self.free_chunks(handle);

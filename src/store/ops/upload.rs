@@ -21,7 +21,6 @@ use crate::store::item;
 use crate::store::item::{ItemHeader, State};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::slab::Slabs;
-use crate::store::shard::Evict;
 use crate::store::shard::{AllocError, Common, Shard};
 use crate::store::slot::Exempt;
 use crate::store::uptime::Uptime;
@@ -201,7 +200,7 @@ impl Shard {
         now: Now,
     ) -> Result<usize, AllocError> {
         let spec = self.put_spec(key, put, size);
-        let (head, tail) = self.build_head(&spec, key.bytes, Evict::Old, now)?;
+        let (head, tail) = self.build_head(&spec, key.bytes, now)?;
         let chunk_class = Slabs::chunk_class_of(&self.memory, head);
         self.slabs.prefetch_next(&self.memory, chunk_class);
         Ok(self.transfers.uploads.add(UploadState {

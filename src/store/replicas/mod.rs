@@ -26,6 +26,8 @@ mod tests;
 
 use super::Store;
 use super::api::{HashedKey, Put, PutReply, PutStatus, Upload};
+use super::compress::codec::lz4::Effort;
+use super::compress::state::Compressed;
 use super::item::{self, ItemHeader};
 use super::memory::arena::ItemHandle;
 use super::memory::ids::PageId;
@@ -135,27 +137,19 @@ impl Store {
         compress: Compress,
         now: Now,
     ) -> PutReply {
-        match compress {
-            Compress::Now => self.with_compressed(put, value, |compressed| {
-                self.put_by(key, put, value, now, |shard| {
-                    let reply = shard.put_precompressed(key, put, value, compressed, now)?;
-                    shard.mark_if_stored(key, &reply);
-                    Ok(reply)
-                })
-            }),
-            Compress::Later => {
-                let may_shrink = self.compression.is_memory_short() && self.may_shrink(put, value);
-                self.put_by(key, put, value, now, |shard| {
-                    let reply = if may_shrink {
-                        shard.put_or_compress(key, put, value, now)?
-                    } else {
-                        shard.put(key, put, value, now)?
-                    };
-                    shard.mark_if_stored(key, &reply);
-                    Ok(reply)
-                })
-            }
-        }
+        let store = |compressed: Option<&Compressed<'_>>| {
+            self.put_by(key, put, value, now, |shard| {
+                let reply = shard.put_precompressed(key, put, value, compressed, now)?;
+                shard.mark_if_stored(key, &reply);
+                Ok(reply)
+            })
+        };
+        let effort = match compress {
+            Compress::Now => Effort::Thorough,
+            Compress::Later if self.compression.is_memory_short() => Effort::Fast,
+            Compress::Later => return store(None),
+        };
+        self.with_compressed(put, value, effort, store)
     }
 
     /// Like [`Self::finish_upload`], but the item is a replica from the moment that it is visible.

@@ -1,7 +1,7 @@
 //! Background compression of cold items while free memory is short.
 //!
-//! Requests normally store values uncompressed, so compression adds no latency. A background thread walks the queues
-//! that the policy calls cold, starting at the tail, and rewrites the items with a compressed value:
+//! Sets do not compress large values, or any value while memory is plentiful. A background thread therefore walks the
+//! queues that the policy calls cold, starting at the tail, and rewrites the plain items with a compressed value:
 //!
 //! ```text
 //!   tail: next to be evicted                                  head: new in the queue
@@ -9,26 +9,18 @@
 //!                                           ^ Queues::visit_next
 //! ```
 //!
-//! If background compression falls behind, `put` compresses a small value itself instead of evicting an item for it:
-//! see [`Store::put_under_memory_pressure`]. Start reading at [`Store::compress_share`].
-//!
-//! The threads compress without the shard lock, whereas `put` does so under it. Both have a CPU budget, so that a set
-//! remains as fast as in memcached. Once the budget is spent, values are left uncompressed.
-//!
-//! **Invariant:** an expired or flushed item is freed, never moved. The background expiry scan frees such items page by
-//! page. If one moved to a page that the expiry scan has already passed, it would not be freed and could become visible
-//! again.
+//! Start reading at [`Store::compress_share`].
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::backoff::{Backoff, ValueKind};
+use super::backoff::ValueKind;
 use super::large::{Attempt, is_eligible};
+use super::small::CopiedItem;
 use crate::store::Store;
 use crate::store::compress::codec::lz4::Effort;
-use crate::store::compress::state::{COMPRESSOR, Compressor, NumberedDictionary, SIZES};
+use crate::store::compress::state::{COMPRESSOR, CompressionState, Compressor, SIZES};
 use crate::store::item;
-use crate::store::item::{ChunkKind, Flag, ItemHeader, ValueForm};
+use crate::store::item::{ChunkKind, Flag, ItemHeader};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::ChunkClassId;
 use crate::store::progress::Progress;
@@ -89,20 +81,10 @@ impl Default for ShardShare {
     }
 }
 
-/// A cold item whose value was copied out, so that it can be compressed while its shard is unlocked.
-#[derive(Debug)]
-struct ColdItem {
-    handle: ItemHandle,
-    chunk_class: ChunkClassId,
-    client_flags: u32,
-    value: Vec<u8>,
-    compressed: Vec<u8>,
-}
-
 /// The items that were collected under one lock.
 #[derive(Debug, Default)]
 struct Batch {
-    small: Vec<ColdItem>,
+    small: Vec<CopiedItem>,
     /// The keys of large values, and the total size of those values.
     large: Vec<(Vec<u8>, ValueKind)>,
     large_size: u32,
@@ -182,8 +164,7 @@ impl Store {
             if !slot.is_marked(Job::Compression) {
                 continue;
             }
-            let compress = |compressor: &mut _| self.compress_batch(slot, compressor, now);
-            let Some(progress) = COMPRESSOR.with_borrow_mut(compress) else {
+            let Some(progress) = self.compress_batch(slot, now) else {
                 continue;
             };
             batches += 1;
@@ -196,39 +177,24 @@ impl Store {
     }
 
     /// Compresses the next cold items of a shard. Returns `None` if it had nothing to do.
-    fn compress_batch(
-        &self,
-        slot: &ShardSlot,
-        compressor: &mut Compressor,
-        now: Now,
-    ) -> Option<Progress> {
-        let size_max = self.compression.size_max();
-        let mut shard = slot.lock_for(Job::Compression, now);
-        let (mut batch, progress) = shard.next_batch(size_max, &mut compressor.large_backoff);
+    fn compress_batch(&self, slot: &ShardSlot, now: Now) -> Option<Progress> {
+        let (batch, progress) = COMPRESSOR.with_borrow_mut(|compressor| {
+            slot.lock_for(Job::Compression, now)
+                .next_batch(&self.compression, compressor)
+        });
         if batch.is_empty() {
             return progress.has_more().then_some(progress);
         }
-        let dictionary = shard.compression.current.clone();
-        drop(shard);
-        if let Some(dictionary) = &dictionary {
-            for item in &mut batch.small {
-                let compressed =
-                    compressor.compress(&item.value, item.client_flags, dictionary, Effort::Fast);
-                if let Some(compressed) = compressed {
-                    item.compressed.extend_from_slice(compressed.bytes);
-                }
-            }
-            batch.small.retain(|item| !item.compressed.is_empty());
-            if !batch.small.is_empty() {
-                slot.lock(now).compress_items(&batch.small, dictionary, now);
-            }
+        for item in &batch.small {
+            self.compress_small(item, Effort::Fast, now);
         }
         for (key, kind) in batch.large {
-            match self.compress_large(&self.key(&key), now) {
+            let attempt = self.compress_large(&self.key(&key), now);
+            COMPRESSOR.with_borrow_mut(|compressor| match attempt {
                 Attempt::Shrunk => compressor.large_backoff.record_success(kind),
                 Attempt::Incompressible => compressor.large_backoff.record_failure(kind),
                 Attempt::Skipped => {}
-            }
+            });
         }
         Some(progress)
     }
@@ -236,11 +202,16 @@ impl Store {
 
 impl Shard {
     /// Collects the next candidates for compression. The work is done if all cold items have been visited.
-    fn next_batch(&mut self, size_max: u32, backoff: &mut Backoff) -> (Batch, Progress) {
+    fn next_batch(
+        &mut self,
+        state: &CompressionState,
+        compressor: &mut Compressor,
+    ) -> (Batch, Progress) {
+        let size_max = state.size_max();
         let mut batch = Batch::default();
         let mut visited = 0;
         let classes = &self.common.classes;
-        let has_dictionary = self.compression.current.is_some();
+        let has_dictionary = state.current.load().is_some();
         let first = if has_dictionary {
             ChunkClassId::FIRST
         } else {
@@ -269,7 +240,7 @@ impl Shard {
                 let size = header.stored_size(chunk);
                 if is_eligible(&header, chunk, size_max) {
                     let kind = ValueKind::of(&header, chunk);
-                    if backoff.admits(kind) {
+                    if compressor.large_backoff.admits(kind) {
                         batch.large.push((header.key(chunk).to_vec(), kind));
                         batch.large_size += header.plain_size(chunk);
                     }
@@ -277,14 +248,9 @@ impl Shard {
                     && header.is_replaceable()
                     && SIZES.contains(&(size as usize))
                     && size <= size_max
+                    && !compressor.skips(header.inline_value(chunk), header.client_flags(chunk))
                 {
-                    batch.small.push(ColdItem {
-                        handle,
-                        chunk_class,
-                        client_flags: header.client_flags(chunk),
-                        value: header.inline_value(chunk).to_vec(),
-                        compressed: Vec::new(),
-                    });
+                    batch.small.push(self.copy_item(handle, &header));
                 }
             }
         }
@@ -305,46 +271,5 @@ impl Shard {
         !handle.is_none()
             && self.slabs.is_chunk(&self.memory, handle, chunk_class)
             && item::kind_of(self.memory.chunk_header(handle)) == ChunkKind::Linked
-    }
-
-    fn compress_items(
-        &mut self,
-        items: &[ColdItem],
-        dictionary: &Arc<NumberedDictionary>,
-        now: Now,
-    ) {
-        for item in items {
-            if self.compression.dictionaries.has(dictionary)
-                && self.is_linked_item(item.handle, item.chunk_class)
-            {
-                self.compress_item(item, now);
-            }
-        }
-    }
-
-    /// Rewrites an item with its compressed value, in the same queue. Does nothing if the item has changed since it was
-    /// collected, if it would stay in the same chunk class, or if there is no memory.
-    fn compress_item(&mut self, item: &ColdItem, now: Now) {
-        let chunk = self.memory.at(item.handle);
-        let header = ItemHeader::read(chunk);
-        if !header.is_replaceable() || header.inline_value(chunk) != item.value {
-            return;
-        }
-        if self.is_dead(&header, chunk, now) {
-            return self.free_expired_at(item.handle, header);
-        }
-        let key = header.key(chunk).to_vec();
-        let mut spec = header.spec(chunk);
-        spec.value_size = crate::store::value_size(&item.compressed);
-        if self.common.classes.chunk_class_for(&spec) != Some(item.chunk_class) {
-            // The handle is not used again, so the fate of the item does not matter.
-            let _ = self.change_form(
-                item.handle,
-                &key,
-                &item.compressed,
-                ValueForm::Compressed,
-                now,
-            );
-        }
     }
 }

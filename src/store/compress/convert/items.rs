@@ -3,96 +3,57 @@
 use crate::store::api::{HashedKey, Put, PutReply};
 use crate::store::compress::census::CensusEntry;
 use crate::store::compress::codec::lz4::Effort;
-use crate::store::compress::state::{COMPRESSOR, Compressed, SIZES};
+use crate::store::compress::state::{Compressed, SIZES};
 use crate::store::item::compressed::{PREFIX_SIZE, number_of, size_of};
 use crate::store::item::{self, ItemHeader, ItemSpec, Queue, State, ValueForm};
 use crate::store::memory::arena::ItemHandle;
+use crate::store::memory::ids::ChunkClassId;
 use crate::store::memory::slab::Slabs;
 use crate::store::ops::rewrite::Rewritten;
-use crate::store::shard::{AllocError, Evict, FoundItem, LinkChange, Shard};
+use crate::store::shard::{AllocError, FoundItem, LinkChange, Shard};
 use crate::store::{Store, value_size};
 use crate::time::Now;
 
-/// Largest value that is compressed during a set. Compressing a larger one would add too much latency.
-const PUT_SIZE_MAX: usize = 1 << 10;
-
 impl Store {
-    /// Whether the value of this put is eligible for compression with a dictionary.
-    #[inline]
-    pub(in crate::store) fn may_compress(&self, put: &Put, value: &[u8]) -> bool {
-        SIZES.contains(&value.len())
-            && value_size(value) <= self.compression.dictionary_size_max()
-            && !put.mode.appends()
-    }
-
-    /// Whether the value of this put may be compressed during the put, if memory is short.
-    #[inline]
-    pub(in crate::store) fn may_shrink(&self, put: &Put, value: &[u8]) -> bool {
-        value.len() <= PUT_SIZE_MAX && self.may_compress(put, value)
-    }
-
-    /// The variant of [`Self::put`] used while memory is short. If no chunk is free for the value, it is compressed
-    /// right away: otherwise it would evict a recent item that background compression has not reached yet.
+    /// The variant of [`Self::put`] for when memory is short. It compresses a small value before it locks the shard.
+    /// Nearly every such value would be compressed sooner or later, and would then be stored twice.
     #[inline(never)]
-    pub(in crate::store) fn put_under_memory_pressure(
+    pub(in crate::store) fn put_with_effort(
         &self,
         key: &HashedKey<'_>,
         put: &Put,
         value: &[u8],
+        effort: Effort,
         now: Now,
     ) -> PutReply {
-        let may_shrink = self.may_shrink(put, value);
-        self.put_by(key, put, value, now, |shard| {
-            if may_shrink {
-                shard.put_or_compress(key, put, value, now)
-            } else {
-                shard.put(key, put, value, now)
-            }
+        self.with_compressed(put, value, effort, |compressed| {
+            self.put_by(key, put, value, now, |shard| {
+                shard.put_precompressed(key, put, value, compressed, now)
+            })
         })
+    }
+
+    /// Calls `store` with the compressed value of a put, or with `None` if the value is to be stored as it is.
+    #[inline(always)]
+    pub(in crate::store) fn with_compressed(
+        &self,
+        put: &Put,
+        value: &[u8],
+        effort: Effort,
+        store: impl FnOnce(Option<&Compressed<'_>>) -> PutReply,
+    ) -> PutReply {
+        let is_eligible = SIZES.contains(&value.len())
+            && value_size(value) <= self.compression.dictionary_size_max()
+            && !put.mode.appends();
+        if !is_eligible {
+            return store(None);
+        }
+        self.compression
+            .with_compressed(value, put.client_flags, effort, store)
     }
 }
 
 impl Shard {
-    /// Like [`Self::put`], but compresses the value if it would otherwise evict an item. That happens under the lock,
-    /// so that a set takes the lock only once. The thread's budget limits it to a fraction of a microsecond per set.
-    pub(crate) fn put_or_compress(
-        &mut self,
-        key: &HashedKey<'_>,
-        put: &Put,
-        value: &[u8],
-        now: Now,
-    ) -> Result<PutReply, AllocError> {
-        COMPRESSOR.with_borrow_mut(|compressor| {
-            compressor.refill_budget();
-            if self.compression.current.is_none() || !compressor.has_budget() {
-                return self.put(key, put, value, now);
-            }
-            if let Ok(reply) = self.put_without_evicting(key, put, value, now) {
-                return Ok(reply);
-            }
-            // Borrow the dictionary for the duration of the put. A clone would write to a counter that all workers
-            // share.
-            let current = self.compression.current.take();
-            let compressed = current.as_ref().and_then(|dictionary| {
-                compressor.compress(value, put.client_flags, dictionary, Effort::Fast)
-            });
-            let result = self.put_precompressed(key, put, value, compressed.as_ref(), now);
-            self.compression.current = current;
-            result
-        })
-    }
-
-    #[inline(never)]
-    fn put_without_evicting(
-        &mut self,
-        key: &HashedKey<'_>,
-        put: &Put,
-        value: &[u8],
-        now: Now,
-    ) -> Result<PutReply, AllocError> {
-        self.put_as(key, put, value, None, Evict::No, now)
-    }
-
     #[inline(never)]
     pub(crate) fn put_precompressed(
         &mut self,
@@ -102,18 +63,29 @@ impl Shard {
         compressed: Option<&Compressed<'_>>,
         now: Now,
     ) -> Result<PutReply, AllocError> {
-        self.put_as(key, put, value, compressed, Evict::Old, now)
+        self.put_as(key, put, value, compressed, now)
     }
 
-    /// Whether this shard can store the compressed value: its dictionary must still be installed, and the item must fit
-    /// into one chunk. `spec` describes the item without compression.
-    pub(crate) fn accepts_compressed(&self, spec: &ItemSpec, compressed: &Compressed<'_>) -> bool {
+    /// Whether this shard stores the compressed value: its dictionary must still be installed, and the item must fit
+    /// into one chunk that is smaller than those of `chunk_class`. `spec` describes the item in that class.
+    #[inline]
+    pub(crate) fn accepts_compressed(
+        &self,
+        spec: &ItemSpec,
+        chunk_class: ChunkClassId,
+        compressed: &Compressed<'_>,
+    ) -> bool {
         let spec = ItemSpec {
             value_size: value_size(compressed.bytes),
             ..*spec
         };
+        let classes = &self.common.classes;
+        let before = classes.chunk_class(chunk_class);
+        let is_smaller =
+            |id| before.chunked || classes.chunk_class(id).chunk_size < before.chunk_size;
         self.compression.dictionaries.has(compressed.dictionary)
-            && self.common.classes.stays_in_one_chunk(&spec)
+            && classes.chunk_class_for(&spec).is_some_and(is_smaller)
+            && classes.stays_in_one_chunk(&spec)
     }
 
     /// Stores a compressed value. `spec` describes the item without compression.
@@ -151,14 +123,19 @@ impl Shard {
                 stats.mem_requested + self.compression.saved_bytes() - saves_before;
             return Ok(old.handle);
         }
-        let handle = self.build(&spec, key.bytes, compressed.bytes, Evict::Old, now)?;
+        let handle = self.build(&spec, key.bytes, compressed.bytes, now)?;
         item::set_state(self.memory.item_header_mut(handle), State::COMPRESSED, true);
-        self.link_over(handle, key.bytes, key.hash.0, now)?;
+        // The new item may also replace one that is in its grace period.
+        if old.is_some() || self.grace.covers(key.bytes) {
+            self.link_over(handle, key.bytes, key.hash.0, now)?;
+        } else {
+            self.link_new(handle, key.hash.0, now)?;
+        }
         Ok(handle)
     }
 
     /// Updates the counters when a compressed item is linked or unlinked.
-    #[cold]
+    #[inline(never)]
     pub(crate) fn count_compressed(&mut self, handle: ItemHandle, change: LinkChange) {
         let entry = self.census_entry(handle);
         if change == LinkChange::Linked {

@@ -3,8 +3,10 @@
 //! * `background.rs`: chooses the cold items to compress.
 //! * `popular.rs`: chooses the values to decompress, because they are read often.
 //! * `skip.rs`: marks those values, so that they are not compressed again.
-//! * `items.rs`: stores small compressed values.
+//! * `items.rs`: compresses small values in their sets, and stores them.
+//! * `small.rs`: compresses small values that are already stored.
 //! * `large/`: converts and reads large values.
+//! * `source.rs`: finds an item again once its value is converted.
 //! * `backoff.rs`: avoids most attempts on large values that do not shrink.
 
 pub(crate) mod background;
@@ -13,3 +15,5 @@ mod items;
 pub(crate) mod large;
 pub(super) mod popular;
 pub(super) mod skip;
+pub(crate) mod small;
+mod source;

@@ -48,26 +48,20 @@ impl Store {
     /// Makes this the current dictionary. Its slot must be free.
     pub(super) fn adopt(&self, dictionary: Arc<NumberedDictionary>) {
         self.activate(&dictionary);
+        self.compression.current.store(Some(dictionary));
         for slot in &self.slots {
             let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
-            shard.compression.current = Some(Arc::clone(&dictionary));
             // Restart background compression, because items that did not shrink with the old dictionary may shrink with
             // the new one.
             for queues in shard.queues.iter_mut() {
                 queues.forget_visits();
             }
         }
-        self.compression.current.store(Some(dictionary));
     }
 
     /// Stops compressing with any dictionary. Each shard frees a dictionary once none of its items uses it.
     pub(crate) fn retire_dictionaries(&self) {
-        if self.compression.current.swap(None).is_some() {
-            for slot in &self.slots {
-                let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
-                shard.compression.current = None;
-            }
-        }
+        self.compression.current.store(None);
         self.retire_other_dictionaries();
     }
 

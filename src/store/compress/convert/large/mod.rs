@@ -16,13 +16,14 @@ pub(crate) mod read;
 #[cfg(test)]
 mod tests;
 
+use super::source::Source;
 use crate::store::api::{HashedKey, Pin, Put};
 use crate::store::compress::codec::blocks::Encoder;
 use crate::store::compress::state::SIZES;
 use crate::store::item::compressed::BLOCK_SIZE;
-use crate::store::item::{ItemHeader, State, ValueForm};
+use crate::store::item::{ItemHeader, ValueForm};
 use crate::store::ops::upload::Admission;
-use crate::store::shard::{AllocError, FoundItem, Shard};
+use crate::store::shard::{AllocError, Shard};
 use crate::store::{Store, value_size};
 use crate::time::Now;
 
@@ -37,13 +38,6 @@ pub(crate) enum Attempt {
     Incompressible,
     /// The key has no value that is eligible.
     Skipped,
-}
-
-/// The write of a key whose value is being converted.
-#[derive(Clone, Copy, Debug)]
-struct Source<'k> {
-    key: &'k HashedKey<'k>,
-    sequence: u32,
 }
 
 /// Whether an item has a large value that is worth an attempt: a plain one, or one whose stored size has doubled
@@ -174,19 +168,6 @@ impl Store {
 }
 
 impl Shard {
-    /// Finds an item whose value is in memory. A dead item must not move: see the invariant in `background.rs`.
-    fn find_convertible(&self, key: &HashedKey<'_>, now: Now) -> Option<FoundItem> {
-        self.find(key.bytes, key.hash.0).filter(|found| {
-            !found.header.has(State::ON_FLASH)
-                && !self.is_dead(&found.header, self.memory.at(found.handle), now)
-        })
-    }
-
-    fn find_source(&self, source: Source<'_>, now: Now) -> Option<FoundItem> {
-        self.find_convertible(source.key, now)
-            .filter(|found| found.header.sequence == source.sequence)
-    }
-
     /// Begins the upload of the new form. Returns `None` if the source is gone.
     fn begin_conversion(
         &mut self,

@@ -1,0 +1,31 @@
+//! Finds an item again after its value was converted without the shard lock.
+//!
+//! **Invariant:** an expired or flushed item is never converted, because that would move it. The expiry scan frees such
+//! items page by page. In a page that the scan has already passed, the item would stay, and could become visible again.
+
+use crate::store::api::HashedKey;
+use crate::store::item::State;
+use crate::store::shard::{FoundItem, Shard};
+use crate::time::Now;
+
+/// The write of a key whose value is being converted.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Source<'k> {
+    pub(super) key: &'k HashedKey<'k>,
+    pub(super) sequence: u32,
+}
+
+impl Shard {
+    /// Finds a live item whose value is in memory.
+    pub(super) fn find_convertible(&self, key: &HashedKey<'_>, now: Now) -> Option<FoundItem> {
+        self.find(key.bytes, key.hash.0).filter(|found| {
+            !found.header.has(State::ON_FLASH)
+                && !self.is_dead(&found.header, self.memory.at(found.handle), now)
+        })
+    }
+
+    pub(super) fn find_source(&self, source: Source<'_>, now: Now) -> Option<FoundItem> {
+        self.find_convertible(source.key, now)
+            .filter(|found| found.header.sequence == source.sequence)
+    }
+}
