@@ -2,22 +2,26 @@
 
 use std::ops::Range;
 
-use crate::store::item::compressed::{LAYOUT_SIZE, Layout};
+use super::long_matches;
+use super::lz4::Effort;
+use crate::store::item::compressed::{BLOCK_HEADER_SIZE, LAYOUT_SIZE, Layout};
 
 /// Builds the stored form of a value, block by block.
 #[derive(Debug)]
 pub(crate) struct Encoder {
     stored: Vec<u8>,
+    effort: Effort,
     /// Bytes of the value that have been added.
     consumed: usize,
 }
 
 impl Encoder {
-    pub(crate) fn new(plain_size: u32) -> Self {
+    pub(crate) fn new(plain_size: u32, effort: Effort) -> Self {
         let mut stored = vec![0; LAYOUT_SIZE];
         Layout::new(plain_size).write(&mut stored);
         Self {
             stored,
+            effort,
             consumed: 0,
         }
     }
@@ -25,10 +29,22 @@ impl Encoder {
     /// Adds the next block of the value. Returns whether the value has shrunk by a fifth so far. Less would not be
     /// worth the time to decompress it.
     pub(crate) fn add_block(&mut self, plain: &[u8]) -> bool {
-        let block = lz4_flex::block::compress(plain);
-        let size = u16::try_from(block.len()).expect("LZ4 does not double a block");
-        self.stored.extend(size.to_le_bytes());
-        self.stored.extend(block);
+        let header_at = self.stored.len();
+        let start = header_at + BLOCK_HEADER_SIZE;
+        self.stored.resize(start + plain.len() * 2 / 3, 0);
+        let size = long_matches::encode(plain, &mut self.stored[start..]);
+        self.stored.truncate(start + size.unwrap_or(0));
+        // Some values, such as lists of numbers, have mostly short matches. A bulk load takes the better result, so
+        // that it needs no more memory than its source, whichever encoder that has used.
+        if size.is_none() || self.effort == Effort::Thorough {
+            let other = lz4_flex::block::compress(plain);
+            if size.is_none_or(|size| other.len() < size) {
+                self.stored.truncate(start);
+                self.stored.extend(other);
+            }
+        }
+        let size = u16::try_from(self.stored.len() - start).expect("LZ4 does not double a block");
+        self.stored[header_at..start].copy_from_slice(&size.to_le_bytes());
         self.consumed += plain.len();
         self.stored.len() <= self.consumed - self.consumed / 5
     }
@@ -40,7 +56,7 @@ impl Encoder {
 
 /// The size that a value of one block would be stored with: its own size if it shrinks too little.
 pub(crate) fn stored_size_of(block: &[u8]) -> usize {
-    let mut encoder = Encoder::new(crate::store::value_size(block));
+    let mut encoder = Encoder::new(crate::store::value_size(block), Effort::Fast);
     match encoder.add_block(block) {
         true => encoder.stored.len(),
         false => block.len(),

@@ -12,16 +12,12 @@
 //!
 //! **Invariant:** a block is decompressed with the dictionary that compressed it. Any other would yield wrong bytes.
 
-use std::ops::Range;
 use std::sync::OnceLock;
 
-/// Upper bound of match offsets. Fixed by the LZ4 block format, like the next two constants.
+use super::sequences::{END_SIZE, HASH_FACTOR, MARGIN, write_literals, write_sequence};
+
+/// Upper bound of match offsets. Fixed by the LZ4 block format.
 pub(crate) const WINDOW_SIZE: usize = 1 << 16;
-const MATCH_SIZE_MIN: usize = 4;
-/// The LZ4 format requires a block to end with `END_SIZE` literal bytes, and its last match to start at least 12 bytes
-/// before the end. `MARGIN` satisfies both rules, and leaves room to compare 8 bytes at once.
-const END_SIZE: usize = 5;
-const MARGIN: usize = END_SIZE + 8;
 
 /// Base-2 logarithms of the sizes of the fast encoder's hash tables. Larger tables find a few more matches, but spill
 /// into a slower CPU cache.
@@ -178,7 +174,7 @@ impl Dictionary {
                 found.size += skipped;
                 at -= skipped;
             }
-            written = write_sequence(out, written, value, literals..at, &found)?;
+            written = write_sequence(out, written, value, literals..at, found.size, found.offset)?;
             at = end;
             literals = end;
         }
@@ -250,7 +246,7 @@ impl HashChains {
     /// Hashes the first [`CHAINED_SIZE_MIN`] bytes of a word.
     fn slot(&self, word: u64) -> usize {
         let start = word << (64 - 8 * CHAINED_SIZE_MIN);
-        let hash = start.wrapping_mul(0x9E37_79B1_85EB_CA87) >> (64 - self.bits);
+        let hash = start.wrapping_mul(HASH_FACTOR) >> (64 - self.bits);
         usize::try_from(hash).expect("a hash has at most 16 bits")
     }
 
@@ -354,7 +350,7 @@ fn write_thorough_block(dictionary: &Dictionary, value: &[u8], out: &mut [u8]) -
             found = longer;
             at += 1;
         }
-        written = write_sequence(out, written, value, literals..at, &found)?;
+        written = write_sequence(out, written, value, literals..at, found.size, found.offset)?;
         at += found.size;
         literals = at;
     }
@@ -367,9 +363,8 @@ fn word_at(bytes: &[u8], at: usize) -> u64 {
         .map_or(0, |word| u64::from_le_bytes(*word))
 }
 
-/// Uses the same multiplier as the LZ4 C library.
 fn hash(word: u64) -> usize {
-    (word.wrapping_mul(0x9E37_79B1_85EB_CA87) >> (64 - TABLE_BITS)) as usize
+    (word.wrapping_mul(HASH_FACTOR) >> (64 - TABLE_BITS)) as usize
 }
 
 /// Length of the common prefix of `a` and `b`.
@@ -384,68 +379,6 @@ fn common_size(a: &[u8], b: &[u8]) -> usize {
     }
     let pairs = a[size..].iter().zip(&b[size..]);
     size + pairs.take_while(|(x, y)| x == y).count()
-}
-
-/// Writes literals and a match at `at`. Returns the position after them.
-#[inline(always)]
-fn write_sequence(
-    out: &mut [u8],
-    at: usize,
-    value: &[u8],
-    literals: Range<usize>,
-    found: &Match,
-) -> Option<usize> {
-    let count = literals.len();
-    let rest = found.size - MATCH_SIZE_MIN;
-    let offset = u16::try_from(found.offset).ok()?.to_le_bytes();
-    // Fast path for short sequences, the common case. Fixed-size writes are faster, and the next sequence overwrites
-    // the excess.
-    if count <= 32 && rest < 15 + 255 {
-        let from = value[literals.start..].first_chunk::<32>();
-        if let (Some(from), Some(to)) = (from, out[at..].first_chunk_mut::<37>()) {
-            let long = usize::from(count >= 15);
-            to[0] = low_byte(count.min(15) << 4 | rest.min(15));
-            to[1] = low_byte(count.wrapping_sub(15));
-            to[1 + long..33 + long].copy_from_slice(from);
-            let end = 1 + long + count;
-            to[end..end + 2].copy_from_slice(&offset);
-            to[end + 2] = low_byte(rest.wrapping_sub(15));
-            return Some(at + end + 2 + usize::from(rest >= 15));
-        }
-    }
-    let end = write_literals(out, at, &value[literals])?;
-    out.get_mut(end..end + 2)?.copy_from_slice(&offset);
-    out[at] |= low_byte(rest.min(15));
-    write_size(out, end + 2, rest)
-}
-
-/// Writes literals with their length. Marked cold because it is rarely needed, and inlining it slows the fast path by
-/// 10%.
-#[cold]
-fn write_literals(out: &mut [u8], at: usize, literals: &[u8]) -> Option<usize> {
-    *out.get_mut(at)? = low_byte(literals.len().min(15) << 4);
-    let start = write_size(out, at + 1, literals.len())?;
-    let end = start + literals.len();
-    out.get_mut(start..end)?.copy_from_slice(literals);
-    Some(end)
-}
-
-/// Writes the part of a length that does not fit into its 4 bits in the sequence's token.
-fn write_size(out: &mut [u8], mut at: usize, size: usize) -> Option<usize> {
-    let Some(mut rest) = size.checked_sub(15) else {
-        return Some(at);
-    };
-    while rest >= 255 {
-        *out.get_mut(at)? = 255;
-        at += 1;
-        rest -= 255;
-    }
-    *out.get_mut(at)? = low_byte(rest);
-    Some(at + 1)
-}
-
-fn low_byte(number: usize) -> u8 {
-    number.to_le_bytes()[0]
 }
 
 #[cfg(test)]

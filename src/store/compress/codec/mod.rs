@@ -2,6 +2,10 @@
 //!
 //! * `lz4.rs`: small values, with a dictionary.
 //! * `blocks.rs`: large values, in independent blocks.
+//! * `long_matches.rs`: the usual encoder of those blocks.
+//! * `sequences.rs`: the LZ4 format, which all encoders write.
 
 pub(crate) mod blocks;
+mod long_matches;
 pub(crate) mod lz4;
+mod sequences;

@@ -72,7 +72,7 @@ impl Store {
         loading_until_s.store(until_s, Ordering::Relaxed);
     }
 
-    pub(super) fn is_loading(&self, now: Now) -> bool {
+    pub(in crate::store) fn is_loading(&self, now: Now) -> bool {
         now.uptime_s < self.compression.loading_until_s.load(Ordering::Relaxed)
     }
 

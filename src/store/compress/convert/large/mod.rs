@@ -19,6 +19,7 @@ mod tests;
 use super::source::Source;
 use crate::store::api::{HashedKey, Pin, Put};
 use crate::store::compress::codec::blocks::Encoder;
+use crate::store::compress::codec::lz4::Effort;
 use crate::store::compress::state::SIZES;
 use crate::store::item::compressed::BLOCK_SIZE;
 use crate::store::item::{ItemHeader, ValueForm};
@@ -59,7 +60,12 @@ impl Store {
         let Some((source, mut pin)) = self.pin_source(key, now, is_wanted) else {
             return Attempt::Skipped;
         };
-        let compressed = self.encode(&mut pin);
+        let effort = if self.is_loading(now) {
+            Effort::Thorough
+        } else {
+            Effort::Fast
+        };
+        let compressed = self.encode(&mut pin, effort);
         self.unpin(pin);
         let Some(compressed) = compressed else {
             let mut shard = self.slot(key.hash).lock(now);
@@ -115,8 +121,8 @@ impl Store {
     }
 
     /// Gives up at the first block after which the value has shrunk too little.
-    fn encode(&self, pin: &mut Pin) -> Option<Vec<u8>> {
-        let mut encoder = Encoder::new(pin.remaining);
+    fn encode(&self, pin: &mut Pin, effort: Effort) -> Option<Vec<u8>> {
+        let mut encoder = Encoder::new(pin.remaining, effort);
         let has_shrunk = self
             .plain_blocks(pin)
             .all(|block| encoder.add_block(&block));

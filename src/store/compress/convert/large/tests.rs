@@ -191,7 +191,7 @@ fn a_request_during_a_conversion_has_the_same_effect_as_without_it() {
             set(&store, b"k", &text(0, size), NOW);
             let key = store.key(b"k");
             let (source, mut pin) = store.pin_source(&key, NOW, |_, _| true).unwrap();
-            let compressed = store.encode(&mut pin).unwrap();
+            let compressed = store.encode(&mut pin, super::Effort::Fast).unwrap();
             store.unpin(pin);
             let parts = std::iter::once(&compressed).inspect(|_| request(&store));
             store.convert(
