@@ -270,7 +270,15 @@ fn fetch_slow_path(
         let prefixes = &ctx.shared().prefix_stats;
         prefixes.get(key.bytes, found.is_ok());
     }
-    found.ok().flatten()
+    let mut pin = found.ok().flatten()?;
+    if pin.remaining as usize > copy_size_max {
+        return Some(pin);
+    }
+    // The value was pinned only to decompress it without the lock, and needs no system call of its own.
+    store.read_pin(&mut pin, copy_size_max, ctx.out);
+    store.unpin(pin);
+    request.reply.end_value(ctx.out);
+    None
 }
 
 /// True for `mg` with the `p` flag, the only request that neither counts as an access nor takes part in
@@ -396,7 +404,7 @@ fn answer_hit(
     }
     if hit.is_on_flash() {
         push_flash_value(hit.value_size(), read, out);
-    } else if hit.value_size() as usize > copy_size_max {
+    } else if hit.value_size() as usize > copy_size_max || hit.is_slow_to_copy() {
         return Some(hit.pin());
     } else {
         hit.copy_value(out);

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 
+use crate::limits::COMPRESSED_VALUE_SIZE_MAX;
 use crate::store::Store;
 use crate::store::api::{Fetch, FlashValue, GraceRole, HashedKey, ItemInfo, Miss, Pin};
 use crate::store::compress::convert::large::read::BlockReader;
@@ -133,6 +134,12 @@ impl Hit<'_> {
         } else {
             self.shard.read_for_hit(self.handle, self.is_bumped, out);
         }
+    }
+
+    /// Whether the value is compressed, and so large that it should be pinned and decompressed without the lock.
+    #[inline(always)]
+    pub(crate) fn is_slow_to_copy(&self) -> bool {
+        self.header.has(State::COMPRESSED) && self.value_size() as usize > COMPRESSED_VALUE_SIZE_MAX
     }
 
     /// Pins the value: keeps it unchanged, so that it can be read in parts after the lock is released. The value must

@@ -20,6 +20,12 @@ use crate::time::Now;
 /// item now and compressing it again later.
 const POPULAR_READS: u8 = 24;
 
+/// The cost of a read is in its bytes, so it counts once for each of this many.
+const READ_SIZE: u32 = 32 << 10;
+
+/// Even the largest value needs this many reads, or a single pass over the cache would decompress it.
+const LARGE_POPULAR_READS: u8 = 4;
+
 const COUNTER_BITS: u32 = 12;
 
 /// Clients do not choose the handles, so the seeds need not be secret.
@@ -46,16 +52,18 @@ pub(crate) struct CompressedReads {
 }
 
 impl CompressedReads {
-    fn count(&mut self, handle: ItemHandle, chunk_class: impl FnOnce() -> ChunkClassId) {
-        if self.period_reads == PERIOD_READS {
+    fn count(&mut self, handle: ItemHandle, size: u32, chunk_class: impl FnOnce() -> ChunkClassId) {
+        if self.period_reads >= PERIOD_READS {
             self.end_period();
         }
-        self.period_reads += 1;
+        let reads = u8::try_from(size.div_ceil(READ_SIZE)).unwrap_or(u8::MAX);
+        let reads = reads.min(POPULAR_READS / LARGE_POPULAR_READS);
+        self.period_reads += u32::from(reads);
         self.counters.resize(1 << COUNTER_BITS, 0);
         let index = HASHER.hash_one(handle) >> (u64::BITS - COUNTER_BITS);
         let counter = &mut self.counters[usize::try_from(index).expect("12 bits")];
-        *counter += 1;
-        if *counter == POPULAR_READS {
+        *counter += reads;
+        if *counter >= POPULAR_READS {
             *counter = 0;
             let item = (handle, chunk_class());
             if self.popular.len() < WAITING_MAX && !self.popular.contains(&item) {
@@ -86,7 +94,11 @@ impl Shard {
         if header.has(State::COMPRESSED) {
             let chunk_class = || Slabs::chunk_class_of(&self.memory, handle);
             let mut reads = self.compression.reads.lock();
-            reads.count(handle, chunk_class);
+            reads.count(
+                handle,
+                header.plain_size(self.memory.at(handle)),
+                chunk_class,
+            );
         }
     }
 

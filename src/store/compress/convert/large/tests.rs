@@ -208,3 +208,18 @@ fn a_request_during_a_conversion_has_the_same_effect_as_without_it() {
         }
     }
 }
+
+#[test]
+fn a_larger_value_becomes_plain_after_fewer_reads() {
+    for (size, reads) in [(20_000, 24), (200_000, 4), (900_000, 4)] {
+        let whole = text(0, size);
+        let store = store_with_compressed(&whole);
+        run_maintenance(&store, NOW);
+        for _ in 0..reads {
+            assert_eq!(store.totals().compressed_items, 1, "{size}");
+            assert!(value(&store, b"k", NOW).unwrap() == whole);
+            run_maintenance(&store, NOW);
+        }
+        assert_eq!(store.totals().compressed_items, 0, "{size}");
+    }
+}
