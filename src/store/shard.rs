@@ -499,7 +499,8 @@ impl Shard {
         header: &ItemHeader,
     ) -> &mut SlabCounters {
         let chunk_class = if header.has(State::COMPRESSED) {
-            let class = self.census_entry(handle).class;
+            let size = self.logical_size(header, self.memory.at(handle));
+            let class = self.common.classes.class_of(size);
             self.common.classes.chunk_classes_of(class).start
         } else {
             Slabs::chunk_class_of(&self.memory, handle)

@@ -344,8 +344,11 @@ impl Shard {
         let mut chunks = self.slabs.chunks_of(&self.memory, page);
         chunks.skip((first * SWEPT_CHUNKS_MAX) as usize);
         for _ in 0..SWEPT_CHUNKS_MAX {
-            // An eviction may have returned the page to the pool.
-            let Some(chunk) = chunks.next(&self.memory).filter(|_| self.memory.owns(page)) else {
+            // An eviction may have freed the page.
+            if self.memory.class_of_data_page(page).is_none() {
+                break;
+            }
+            let Some(chunk) = chunks.next(&self.memory) else {
                 break;
             };
             let handle = self.head_of_chunk(chunk);

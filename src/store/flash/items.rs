@@ -247,6 +247,7 @@ impl Shard {
     }
 
     /// Whether the item's value was on a flash page that has been dropped.
+    #[inline]
     pub(crate) fn is_lost(&self, handle: ItemHandle, header: &ItemHeader) -> bool {
         let is_current =
             |pages: &FlashPages| pages.is_current(&self.flash_place_at(handle, header));

@@ -1,18 +1,20 @@
 //! The expiry scan, which does the job of memcached's LRU crawler: it frees expired and flushed items.
 //!
-//! The scan visits memory pages, not LRU queues. Each page and each shard records the earliest expiry of its items, so
-//! the scan skips those in which nothing has expired. Start reading at [`Store::expiry_scan_step`].
+//! The scan visits memory pages, not LRU queues. Each shard, and each section of a page, records the earliest expiry of
+//! its items, so the scan skips those in which nothing has expired. Start reading at [`Shard::scan_for_expired`].
 
 use std::sync::atomic::Ordering;
 
+use arrayvec::ArrayVec;
 use parking_lot::MutexGuard;
 
 use super::MaintenanceState;
 use crate::store::Store;
 use crate::store::api::StoreEvent;
-use crate::store::item;
+use crate::store::item::{self, ItemHeader};
+use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::{ChunkClassId, PageId};
-use crate::store::memory::slab::{ChunksOf, NO_EXPIRY, Slabs};
+use crate::store::memory::slab::{ChunksOf, Slabs};
 use crate::store::policy::Policy;
 use crate::store::progress::Progress;
 use crate::store::shard::Shard;
@@ -34,8 +36,11 @@ const FREE_WORK: usize = 8;
 /// Freeing this many bytes of a chunked value costs as much as visiting one chunk.
 const FREE_SIZE: usize = 8 << 10;
 
-/// Page headers checked per step.
-const EXPIRY_SCAN_PAGES_MAX: usize = 256;
+/// Cost of reading the header of a page, in visited chunks.
+const PAGE_WORK: usize = 2;
+
+/// Chunks that are prefetched at the start of a section. The CPU recognizes the stride of further ones.
+const PREFETCHED_CHUNKS: usize = 16;
 
 /// What the expiry scan did in one maintenance call.
 #[derive(Debug, Default)]
@@ -58,8 +63,9 @@ pub(crate) struct ExpiryScan {
     chunk_class: ChunkClassId,
     /// The next page to scan. [`PageId::NONE`] means the first page of the chunk class.
     page: PageId,
-    /// Progress within that page, if it is partly scanned.
-    partial: Option<PartlyScannedPage>,
+    /// The next section of that page, and its remaining chunks if the scan has entered it.
+    section: usize,
+    unvisited: Option<ChunksOf>,
     /// How many flash pages had been dropped at the start of this pass, and at the start of the last completed pass. If
     /// the counts differ, some items have lost their values. This pass then visits every memory page to find them.
     flash_drops_at_start: u64,
@@ -73,14 +79,27 @@ pub(crate) struct ExpiryScan {
     forced_reclaimed: u64,
 }
 
-/// A page that the expiry scan has not finished.
-#[derive(Clone, Copy, Debug)]
-struct PartlyScannedPage {
-    chunks: ChunksOf,
-    /// The earliest expiry in the page header when the expiry scan entered the page.
-    header_expiry: Uptime,
-    /// The earliest expiry of the visited items.
-    earliest: Uptime,
+impl ExpiryScan {
+    /// Continues with this page, or with the next chunk class if there is none.
+    fn advance_to(&mut self, page: PageId) {
+        if page.is_none() {
+            self.chunk_class = self.chunk_class.next();
+        }
+        self.start_page(page);
+    }
+
+    fn start_page(&mut self, page: PageId) {
+        self.page = page;
+        self.section = 0;
+        self.unvisited = None;
+    }
+}
+
+/// One step of the scan. It frees items only at its end, so that their CPU cache misses overlap.
+#[derive(Debug, Default)]
+struct ScanStep {
+    work: usize,
+    dead: ArrayVec<ItemHandle, { EXPIRY_SCAN_WORK / FREE_WORK }>,
 }
 
 impl Store {
@@ -240,7 +259,6 @@ impl Shard {
     /// Frees expired items in the next few pages. The result is [`Progress::Done`] when a pass over all pages of the
     /// shard is complete.
     pub(crate) fn scan_for_expired(&mut self, now: Now) -> Progress {
-        let mut work = 0;
         if !self.expiry_scan.is_in_pass {
             self.expiry_scan.is_in_pass = true;
             self.slabs.reset_shard_expiry();
@@ -251,55 +269,77 @@ impl Shard {
                 self.expiry_scan.flash_drops_at_start = self.flash_drops();
             }
         }
-        for _ in 0..EXPIRY_SCAN_PAGES_MAX {
-            if work >= EXPIRY_SCAN_WORK {
-                return Progress::More;
-            }
+        let mut step = ScanStep::default();
+        while step.work < EXPIRY_SCAN_WORK && self.queues.has(self.expiry_scan.chunk_class) {
             // The saved page may have been reassigned since the last step. In that case, restart at the first page of
             // the chunk class.
-            let page = match self.expiry_scan.page {
-                page if !page.is_none() && self.owns(page, self.expiry_scan.chunk_class) => page,
-                _ => {
-                    self.expiry_scan.partial = None;
-                    self.slabs.newest_page(self.expiry_scan.chunk_class)
-                }
-            };
-            let mut next = PageId::NONE;
-            if !page.is_none() {
-                self.expiry_scan.page = page;
-                next = Slabs::older_page(&self.memory, page);
-                if self.scan_page(page, &mut work, now).has_more() {
-                    return Progress::More;
-                }
+            if self.scanned_page().is_none() {
+                let first = self.slabs.newest_page(self.expiry_scan.chunk_class);
+                self.expiry_scan.advance_to(first);
+                continue;
             }
-            self.expiry_scan.page = next;
-            if next.is_none() {
-                self.expiry_scan.chunk_class = self.expiry_scan.chunk_class.next();
-                if !self.queues.has(self.expiry_scan.chunk_class) {
-                    self.end_pass(now);
-                    return Progress::Done;
-                }
+            let older = Slabs::older_page(&self.memory, self.expiry_scan.page);
+            self.memory.arena().prefetch_in_page(older, 0);
+            if self.scan_page(&mut step, now).is_done() {
+                self.expiry_scan.advance_to(older);
             }
         }
-        Progress::More
+        self.free_scanned(&step.dead);
+        if self.queues.has(self.expiry_scan.chunk_class) {
+            return Progress::More;
+        }
+        self.end_pass(now);
+        Progress::Done
+    }
+
+    /// The page at which the scan stands, if it still belongs to its chunk class.
+    fn scanned_page(&self) -> Option<PageId> {
+        let ExpiryScan {
+            page, chunk_class, ..
+        } = self.expiry_scan;
+        self.owns(page, chunk_class).then_some(page)
+    }
+
+    fn free_scanned(&mut self, dead: &[ItemHandle]) {
+        for &handle in dead {
+            self.index.prefetch_line(self.hash_at(handle));
+        }
+        for &handle in dead {
+            let older = self
+                .scanned_page()
+                .map(|page| Slabs::older_page(&self.memory, page));
+            let header = ItemHeader::read(self.memory.at(handle));
+            self.counters_of(handle, &header).crawler_reclaimed += 1;
+            self.expiry_scan.forced_reclaimed += 1;
+            self.free_expired_at(handle, header);
+            if let Some(older) = older
+                && self.scanned_page().is_none()
+            {
+                // The page has become empty, and has left its class.
+                self.expiry_scan.advance_to(older);
+            }
+        }
     }
 
     /// Restarts the expiry scan of this shard from the beginning, so that it finds all flushed items.
     pub(crate) fn restart_expiry_scan(&mut self) {
-        if let Some(partial) = self.expiry_scan.partial.take()
-            && self.owns(partial.chunks.page(), self.expiry_scan.chunk_class)
+        if self.expiry_scan.unvisited.is_some()
+            && let Some(page) = self.scanned_page()
         {
-            // The scan reset this page's earliest expiry when it entered the page. Restore it, because the items that
-            // were not visited may expire that early.
-            let earliest = partial.header_expiry.min(partial.earliest);
-            Slabs::lower_earliest_expiry(&mut self.memory, partial.chunks.page(), earliest);
+            // The earliest expiry of this section does not cover the items that were not visited.
+            Slabs::lower_earliest_expiry(
+                &mut self.memory,
+                page,
+                self.expiry_scan.section,
+                Uptime::MIN,
+            );
         }
         if std::mem::take(&mut self.expiry_scan.is_in_pass) {
             // The interrupted pass has recomputed the shard's earliest expiry from only some of its pages.
             self.slabs.lower_shard_expiry(Uptime::MIN);
         }
         self.expiry_scan.chunk_class = ChunkClassId::FIRST;
-        self.expiry_scan.page = PageId::NONE;
+        self.expiry_scan.start_page(PageId::NONE);
     }
 
     fn end_pass(&mut self, now: Now) {
@@ -310,72 +350,71 @@ impl Shard {
         self.flushes.end_pass(now);
     }
 
-    /// Frees the expired items of a page and adds the cost to `work`. Stops early if the work budget of the step is
-    /// used up.
-    fn scan_page(&mut self, page: PageId, work: &mut usize, now: Now) -> Progress {
-        let chunk_class = self.expiry_scan.chunk_class;
-        let mut partial = match self.expiry_scan.partial.take() {
-            Some(partial) => partial,
-            None => {
-                let class = self.common.classes.chunk_classes()[chunk_class].class;
-                let forced = self.expiry_scan.forced.unwrap_or(0) & (1 << class) != 0
-                    || self.expiry_scan.flash_drops != self.expiry_scan.flash_drops_at_start;
-                let header_expiry = Slabs::earliest_expiry(&self.memory, page);
-                if header_expiry > now.uptime() && !self.flushes.is_ending() && !forced {
-                    self.slabs.lower_shard_expiry(header_expiry);
-                    *work += 1;
-                    return Progress::Done;
-                }
-                // Reset the earliest expiry in the page header. Items stored during the scan will lower it again.
-                Slabs::set_earliest_expiry(&mut self.memory, page, NO_EXPIRY);
-                PartlyScannedPage {
-                    chunks: self.slabs.chunks_of(&self.memory, page),
-                    header_expiry,
-                    earliest: NO_EXPIRY,
-                }
-            }
-        };
-        // Since the last step, the page may have been freed and reused. Stop at the last chunk that its current use has
-        // initialized.
-        partial
-            .chunks
-            .end_with(&self.slabs.chunks_of(&self.memory, page));
-        while *work < EXPIRY_SCAN_WORK {
-            let Some(handle) = partial.chunks.next(&self.memory) else {
-                Slabs::lower_earliest_expiry(&mut self.memory, page, partial.earliest);
-                self.slabs.lower_shard_expiry(partial.earliest);
-                return Progress::Done;
-            };
-            *work += 1;
-            let Some(header) = item::linked_item(&self.memory, handle) else {
+    /// Collects the expired items of the current page. Stops early if the work budget of the step is used up.
+    fn scan_page(&mut self, step: &mut ScanStep, now: Now) -> Progress {
+        let scan = &self.expiry_scan;
+        let page = scan.page;
+        let class = self.common.classes.chunk_classes()[scan.chunk_class].class;
+        let visits_all = scan.forced.unwrap_or(0) & (1 << class) != 0
+            || scan.flash_drops != scan.flash_drops_at_start
+            || self.flushes.is_ending();
+        step.work += PAGE_WORK;
+        let sections = Slabs::earliest_expiries(&self.memory, page)
+            .into_iter()
+            .enumerate();
+        for (section, earliest) in sections.skip(scan.section) {
+            let unvisited = self.expiry_scan.unvisited.take();
+            if unvisited.is_none() && earliest > now.uptime() && !visits_all {
+                self.slabs.lower_shard_expiry(earliest);
                 continue;
-            };
-            self.counters_of(handle, &header).crawler_items_checked += 1;
-            self.expiry_scan.forced_checked += 1;
-            let chunk = self.memory.at(handle);
-            let expiry = self.expiry_with_grace(&header, chunk);
-            if self.is_dead(&header, chunk, now) || self.is_lost(handle, &header) {
-                *work += FREE_WORK + header.stored_size(chunk) as usize / FREE_SIZE;
-                self.counters_of(handle, &header).crawler_reclaimed += 1;
-                self.expiry_scan.forced_reclaimed += 1;
-                self.free_expired_at(handle, header);
-                if !self.owns(page, self.expiry_scan.chunk_class) {
-                    // The page became empty and is in the pool.
-                    return Progress::Done;
-                }
-            } else {
-                if let Some(end) = Uptime::of_expiry(expiry) {
-                    partial.earliest = partial.earliest.min(end);
-                }
-                self.requeue(handle, now);
+            }
+            let all = self.slabs.chunks_of_section(&self.memory, page, section);
+            let mut chunks = unvisited.unwrap_or_else(|| {
+                Slabs::reset_earliest_expiry(&mut self.memory, page, section);
+                all
+            });
+            // Since the last step, the page may have been freed and reused. Stop at the last chunk that its current
+            // use has initialized.
+            chunks.end_with(&all);
+            chunks.prefetch(&self.memory, PREFETCHED_CHUNKS);
+            while step.work < EXPIRY_SCAN_WORK
+                && let Some(handle) = chunks.next(&self.memory)
+            {
+                self.scan_chunk(handle, step, now);
+            }
+            if step.work >= EXPIRY_SCAN_WORK {
+                self.expiry_scan.section = section;
+                self.expiry_scan.unvisited = Some(chunks);
+                return Progress::More;
             }
         }
-        self.expiry_scan.partial = Some(partial);
-        Progress::More
+        Progress::Done
+    }
+
+    #[inline(always)]
+    fn scan_chunk(&mut self, handle: ItemHandle, step: &mut ScanStep, now: Now) {
+        step.work += 1;
+        let Some(header) = item::linked_item(&self.memory, handle) else {
+            return;
+        };
+        self.counters_of(handle, &header).crawler_items_checked += 1;
+        self.expiry_scan.forced_checked += 1;
+        let chunk = self.memory.at(handle);
+        let expiry = self.expiry_with_grace(&header, chunk);
+        if self.is_dead(&header, chunk, now) || self.is_lost(handle, &header) {
+            step.work += FREE_WORK + header.stored_size(chunk) as usize / FREE_SIZE;
+            step.dead.push(handle);
+            for neighbour in [header.next, header.prev] {
+                self.memory.arena().prefetch_links(neighbour);
+            }
+        } else {
+            self.slabs.record_expiry(&mut self.memory, handle, expiry);
+            self.requeue(handle, now);
+        }
     }
 
     pub(crate) fn owns(&self, page: PageId, chunk_class: ChunkClassId) -> bool {
-        self.memory.owns(page) && self.memory.chunk_class(page) == chunk_class
+        self.memory.class_of_data_page(page) == Some(chunk_class)
     }
 
     /// Makes the next pass of the expiry scan visit every item of these slab classes, without skipping pages.
@@ -386,8 +425,7 @@ impl Shard {
         self.restart_expiry_scan();
     }
 
-    /// Panics if the shard's earliest expiry is later than that of one of its pages, which would hide expired items
-    /// from the scan.
+    /// Panics if an earliest expiry is too late, which would hide expired items from the scan.
     #[cfg(any(test, fuzzing))]
     pub(crate) fn check_shard_expiry(&self) {
         if self.expiry_scan.is_in_pass {
@@ -396,8 +434,27 @@ impl Shard {
         for chunk_class in self.chunk_class_ids() {
             let mut page = self.slabs.newest_page(chunk_class);
             while !page.is_none() {
-                let earliest = Slabs::earliest_expiry(&self.memory, page);
-                assert!(self.slabs.shard_expiry() <= earliest, "earliest expiry");
+                for (section, earliest) in Slabs::earliest_expiries(&self.memory, page)
+                    .into_iter()
+                    .enumerate()
+                {
+                    assert!(
+                        self.slabs.shard_expiry() <= earliest,
+                        "earliest expiry of the shard"
+                    );
+                    let mut chunks = self.slabs.chunks_of_section(&self.memory, page, section);
+                    while let Some(handle) = chunks.next(&self.memory) {
+                        let expiry = item::linked_item(&self.memory, handle).and_then(|header| {
+                            Uptime::of_expiry(
+                                self.expiry_with_grace(&header, self.memory.at(handle)),
+                            )
+                        });
+                        assert!(
+                            expiry.is_none_or(|at| earliest <= at),
+                            "earliest expiry of a section"
+                        );
+                    }
+                }
                 page = Slabs::older_page(&self.memory, page);
             }
         }

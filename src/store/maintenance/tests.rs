@@ -149,3 +149,27 @@ fn only_a_scan_that_frees_most_items_counts_as_freeing_in_bulk() {
         assert!(!store.is_freeing_in_bulk());
     }
 }
+
+#[test]
+fn the_expiry_scan_frees_items_on_time_and_checks_only_their_neighbours() {
+    let store = Store::new(&testing::config(64)).unwrap();
+    for number in 0..50_000_u32 {
+        set_until(
+            &store,
+            &number.to_be_bytes(),
+            later(1 + number * 7 % 1000),
+            NOW,
+        );
+    }
+    run(&store, 0..21);
+    let totals = store.totals();
+    assert_eq!(
+        (totals.crawler_reclaimed, totals.curr_items),
+        (1000, 49_000)
+    );
+    let per_page = 50_000 * totals.page_size / totals.malloced_bytes;
+    assert!(
+        totals.crawler_items_checked < 1000 * per_page / 4,
+        "{totals:?}"
+    );
+}

@@ -281,6 +281,14 @@ impl Arena {
         }
     }
 
+    /// Like [`Self::prefetch`], but covers only the end of the header, which has the links of the queue.
+    #[inline]
+    pub(crate) fn prefetch_links(&self, handle: ItemHandle) {
+        self.prefetch_address(
+            ((handle.0 as usize) << self.geometry.grain_shift) + CHUNK_HEADER_SIZE,
+        );
+    }
+
     /// Like [`Self::prefetch`], but covers only the header and a key of typical length.
     #[inline]
     pub(crate) fn prefetch_key(&self, handle: ItemHandle) {
@@ -639,6 +647,11 @@ impl ShardMemory {
             chunk_size: u32::try_from(chunk_size).expect("a chunk is smaller than a page"),
         };
         self.arena.pages[page.index()].store(entry.pack(), Ordering::Relaxed);
+    }
+
+    /// Reverses [`Self::split_page`].
+    pub(crate) fn unsplit_page(&mut self, page: PageId) {
+        self.split_page(page, ChunkClassId::FIRST, 0);
     }
 
     #[inline]

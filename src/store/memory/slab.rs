@@ -5,9 +5,9 @@
 //!
 //! ```text
 //!    0          4          8          12                16                   24
-//!    | used     | free     | fresh    | earliest expiry | partial neighbours | page neighbours     |
+//!    | used     | free     | fresh    | listed          | partial neighbours | page neighbours     |
 //!    32
-//!    | listed   |
+//!    | earliest expiry of each section |
 //! ```
 //!
 //! `fresh` is the offset of the first chunk that has never been used. Freed chunks form a list that starts at `free`
@@ -26,20 +26,24 @@ use crate::time::Expiry;
 const USED: usize = 0;
 const FREE: usize = 4;
 pub(crate) const FRESH: usize = 8;
-const EXPIRY: usize = 12;
+const LISTED: usize = 12;
 const PARTIAL_NEXT: usize = 16;
 const PARTIAL_PREV: usize = 20;
 const PAGE_NEXT: usize = 24;
 const PAGE_PREV: usize = 28;
-const LISTED: usize = 32;
+const EXPIRIES: usize = 32;
+
+/// A page is divided into this many equal sections, each with a lower bound on the expiry of the items that start in
+/// it. The expiry scan then reads only a section for an item that has expired, and not its whole page.
+const SECTION_COUNT: usize = (PAGE_HEADER_SIZE - EXPIRIES) / 4;
 
 const PREFETCHED_CHUNKS_MAX: usize = 8;
 
 /// Value of `LISTED` while a page is being emptied.
 const CLOSED: u32 = 2;
 
-/// Value of `EXPIRY` if no item of the page expires.
-pub(crate) const NO_EXPIRY: Uptime = Uptime::MAX;
+/// The earliest expiry of items that do not expire.
+const NO_EXPIRY: Uptime = Uptime::MAX;
 
 /// The pages of one chunk class.
 #[derive(Clone, Copy, Debug, Default)]
@@ -99,6 +103,12 @@ fn field(memory: &ShardMemory, page: PageId, at: usize) -> u32 {
 /// Reads a header field that links to another page.
 fn link(memory: &ShardMemory, page: PageId, at: usize) -> PageId {
     PageId::new(field(memory, page, at))
+}
+
+fn clear_expiries(header: &mut [u8]) {
+    for section in 0..SECTION_COUNT {
+        set_word(header, EXPIRIES + 4 * section, NO_EXPIRY.seconds());
+    }
 }
 
 fn set_link(memory: &mut ShardMemory, page: PageId, at: usize, to: PageId) {
@@ -261,7 +271,7 @@ impl Slabs {
         header.fill(0);
         set_word(header, FREE, list.all_free());
         set_word(header, FRESH, narrow(PAGE_HEADER_SIZE));
-        set_word(header, EXPIRY, NO_EXPIRY.seconds());
+        clear_expiries(header);
         self.enter_page(memory, page);
         self.list(memory, page);
     }
@@ -324,7 +334,7 @@ impl Slabs {
         set_word(header, USED, used);
         set_word(header, FREE, free);
         set_word(header, FRESH, narrow(fresh));
-        set_word(header, EXPIRY, NO_EXPIRY.seconds());
+        clear_expiries(header);
         let full = used == list.capacity;
         self.enter_page(memory, page);
         if !full {
@@ -344,8 +354,7 @@ impl Slabs {
         let arena = memory.arena();
         let page = arena.page_of(handle);
         if page.number() >= arena.geometry().page_count
-            || !memory.owns(page)
-            || memory.chunk_class(page) != chunk_class
+            || memory.class_of_data_page(page) != Some(chunk_class)
         {
             return false;
         }
@@ -376,6 +385,8 @@ impl Slabs {
         } else {
             set_link(memory, next, PAGE_PREV, prev);
         }
+        // The shard may keep the page for a while. A scan or a stale handle must not take it for one of this class.
+        memory.unsplit_page(page);
     }
 
     /// Stops allocation from a page that is about to be emptied. Only one page is closed at a time.
@@ -437,13 +448,15 @@ impl Slabs {
         field(memory, page, USED)
     }
 
-    /// A lower bound on the expiry of the items in a page.
-    pub(crate) fn earliest_expiry(memory: &ShardMemory, page: PageId) -> Uptime {
-        Uptime::at(field(memory, page, EXPIRY))
+    /// For each section of a page, a lower bound on the expiry of its items.
+    pub(crate) fn earliest_expiries(memory: &ShardMemory, page: PageId) -> [Uptime; SECTION_COUNT] {
+        let header = memory.page_header(page);
+        std::array::from_fn(|section| Uptime::at(word(header, EXPIRIES + 4 * section)))
     }
 
-    pub(crate) fn set_earliest_expiry(memory: &mut ShardMemory, page: PageId, time: Uptime) {
-        set_field(memory, page, EXPIRY, time.seconds());
+    /// The caller must then record the expiry of each item of the section again.
+    pub(crate) fn reset_earliest_expiry(memory: &mut ShardMemory, page: PageId, section: usize) {
+        set_field(memory, page, EXPIRIES + 4 * section, NO_EXPIRY.seconds());
     }
 
     #[inline(always)]
@@ -456,8 +469,10 @@ impl Slabs {
         let Some(time) = Uptime::of_expiry(expiry) else {
             return;
         };
-        let page = memory.arena().page_of(handle);
-        Self::lower_earliest_expiry(memory, page, time);
+        let arena = memory.arena();
+        let page = arena.page_of(handle);
+        let section = (arena.offset_of(handle) * SECTION_COUNT) >> arena.geometry().page_shift;
+        Self::lower_earliest_expiry(memory, page, section % SECTION_COUNT, time);
         self.lower_shard_expiry(time);
     }
 
@@ -477,9 +492,16 @@ impl Slabs {
     }
 
     #[inline]
-    pub(crate) fn lower_earliest_expiry(memory: &mut ShardMemory, page: PageId, time: Uptime) {
-        if time < Self::earliest_expiry(memory, page) {
-            set_field(memory, page, EXPIRY, time.seconds());
+    pub(crate) fn lower_earliest_expiry(
+        memory: &mut ShardMemory,
+        page: PageId,
+        section: usize,
+        time: Uptime,
+    ) {
+        let header = memory.page_header_mut(page);
+        let at = EXPIRIES + 4 * section;
+        if time.seconds() < word(header, at) {
+            set_word(header, at, time.seconds());
         }
     }
 
@@ -492,6 +514,24 @@ impl Slabs {
             end: field(memory, page, FRESH) as usize,
             step: self.chunk_classes[chunk_class].chunk_size,
         }
+    }
+
+    /// Those of [`Self::chunks_of`] that start in a section.
+    pub(crate) fn chunks_of_section(
+        &self,
+        memory: &ShardMemory,
+        page: PageId,
+        section: usize,
+    ) -> ChunksOf {
+        let size = memory.arena().page_size() / SECTION_COUNT;
+        let mut chunks = self.chunks_of(memory, page);
+        chunks.skip(
+            (section * size)
+                .saturating_sub(PAGE_HEADER_SIZE)
+                .div_ceil(chunks.step),
+        );
+        chunks.end = chunks.end.min((section + 1) * size);
+        chunks
     }
 
     fn list(&mut self, memory: &mut ShardMemory, page: PageId) {
@@ -538,6 +578,18 @@ impl ChunksOf {
     /// Makes the iteration stop at the same chunk as `other`.
     pub(crate) fn end_with(&mut self, other: &Self) {
         self.end = other.end;
+    }
+
+    /// Prefetches the headers and keys of the next `count` chunks.
+    pub(crate) fn prefetch(&self, memory: &ShardMemory, count: usize) {
+        let end = self.end.min(self.offset + count * self.step);
+        let mut offset = self.offset;
+        while offset < end {
+            memory
+                .arena()
+                .prefetch_key(memory.arena().handle_at(self.page, offset));
+            offset += self.step;
+        }
     }
 
     pub(crate) fn skip(&mut self, count: usize) {

@@ -88,19 +88,24 @@ impl Shard {
     /// Two kinds of item get no grace period. One had already expired when it was stored, as with a negative expiry,
     /// which is a way for a client to delete it. The other is an empty placeholder created by `mg` with `N`, which has
     /// no stale value to serve.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn expiry_with_grace(&self, header: &ItemHeader, chunk: &[u8]) -> Expiry {
         let expiry = header.expiry(chunk);
+        if self.grace.config.is_none() || expiry <= Expiry::PAST_DATE {
+            return expiry;
+        }
+        Expiry::at(expiry.uptime_s().saturating_add(self.grace_s_of(chunk)))
+    }
+
+    #[inline(never)]
+    fn grace_s_of(&self, chunk: &[u8]) -> u32 {
+        let header = ItemHeader::read(chunk);
+        let is_placeholder = header.has(State::TOKEN_SENT)
+            && !header.has(State::STALE)
+            && header.stored_size(chunk) == 0;
         match &self.grace.config {
-            Some(grace) if expiry > Expiry::PAST_DATE => {
-                let is_placeholder = header.has(State::TOKEN_SENT)
-                    && !header.has(State::STALE)
-                    && header.stored_size(chunk) == 0;
-                let grace_s = grace.grace_s(header.key(chunk));
-                let grace_s = if is_placeholder { 0 } else { grace_s };
-                Expiry::at(expiry.uptime_s().saturating_add(grace_s))
-            }
-            _ => expiry,
+            Some(grace) if !is_placeholder => grace.grace_s(header.key(chunk)),
+            _ => 0,
         }
     }
 

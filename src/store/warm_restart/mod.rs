@@ -39,7 +39,7 @@ use super::memory::classes::{ChunkSizes, Classes};
 use super::memory::geometry::Geometry;
 use super::memory::ids::{ChunkClassId, PageId};
 use super::memory::slab;
-use super::memory::slab::{NO_EXPIRY, Slabs};
+use super::memory::slab::Slabs;
 use super::shard::LinkChange;
 use super::shard::{Shard, hash_of};
 use super::slot::Exempt;
@@ -405,7 +405,6 @@ impl Shard {
     /// Validates the items of a page and adds them to the index. Returns the total number of continuation chunks that
     /// belong to these items.
     fn restore_page(&mut self, page: &SavedPage, shards: usize) -> Result<u64, Corruption> {
-        let mut earliest = NO_EXPIRY;
         let mut continuations = 0;
         let mut chunks = self.slabs.chunks_of(&self.memory, page.page);
         while let Some(handle) = chunks.next(&self.memory) {
@@ -420,9 +419,8 @@ impl Shard {
             if super::shard_of(hash, shards) != self.number as usize {
                 return Err(Corruption::Item);
             }
-            if let Some(expiry) = Uptime::of_expiry(header.expiry(chunk)) {
-                earliest = earliest.min(expiry);
-            }
+            let expiry = header.expiry(chunk);
+            self.slabs.record_expiry(&mut self.memory, handle, expiry);
             if header.has(State::COMPRESSED) {
                 if !self.can_decompress(handle, &header) {
                     return Err(Corruption::Item);
@@ -440,7 +438,6 @@ impl Shard {
             }
             self.enter(hash, handle)?;
         }
-        Slabs::set_earliest_expiry(&mut self.memory, page.page, earliest);
         Ok(continuations)
     }
 
