@@ -54,7 +54,7 @@ pub const COPY_ALONE_MAX: usize = 3 << 10;
 /// Longest value that is compressed with a dictionary, in bytes. Such a value cannot be pinned.
 pub const COMPRESSED_VALUE_SIZE_MAX: usize = COPY_ALONE_MAX;
 
-/// Default of `--compress-size-max`, in bytes. It bounds the buffer of a compression thread, and the time for which a
+/// Default of `--compress-size-max`, in bytes. It bounds the buffer of a background thread, and the time for which a
 /// bulk load keeps a worker from its other clients.
 pub(crate) const COMPRESS_SIZE_MAX_DEFAULT: u32 = 4 << 20;
 

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
-use super::compression::CompressionThreads;
 use super::control::RunningServer;
 use super::pressure::PressureSampler;
+use super::shard_threads::ShardThreads;
 use super::threads::spawn;
 use super::{MAINTENANCE, StartingServer};
 use crate::process_facts::ProcessInfo;
@@ -35,7 +35,7 @@ const STEP_PAUSE_MAX: Duration = Duration::from_millis(5);
 const WATCH_PAUSE: Duration = Duration::from_millis(10);
 
 impl StartingServer {
-    /// Starts the thread that ticks the clock and maintains the store, and the compression threads that it wakes.
+    /// Starts the thread that ticks the clock and maintains the store, and the shard threads that it wakes.
     pub(super) fn start_maintenance(&mut self) -> Result<(), StartError> {
         let server = &mut self.server;
         let shared = Arc::clone(&server.shared);
@@ -43,7 +43,7 @@ impl StartingServer {
         let heartbeat = Arc::clone(&server.maintenance_beat);
         let stopped = self.stopped.clone();
         *shared.host_network.lock() = HostNetwork::of_process("self");
-        let compression = CompressionThreads::start(&shared, &mut server.helpers)?;
+        let shard_threads = ShardThreads::start(&shared, &mut server.helpers)?;
         // The baseline of the first interval must precede all requests, however late the thread starts.
         shared.record_history();
         let started_s = shared.clock.now().uptime_s;
@@ -51,7 +51,7 @@ impl StartingServer {
             run(
                 &shared,
                 &control,
-                &compression,
+                &shard_threads,
                 &heartbeat,
                 started_s,
                 &stopped,
@@ -66,7 +66,7 @@ impl StartingServer {
 fn run(
     shared: &Shared,
     server: &RunningServer,
-    compression: &CompressionThreads,
+    shard_threads: &ShardThreads,
     heartbeat: &Counter,
     started_s: u32,
     stop: &Receiver<()>,
@@ -74,7 +74,7 @@ fn run(
     let mut pause = PAUSE_MIN;
     let mut counted_s = started_s;
     let mut minute = counted_s / 60;
-    compression.wake_trainer();
+    shard_threads.wake_trainer();
     let mut health_log = HealthLog::default();
     let mut sampler = None;
     let mut wait = Duration::ZERO;
@@ -95,7 +95,7 @@ fn run(
         let began = Instant::now();
         let more = shared.store.maintain(now).has_more();
         let step = began.elapsed();
-        compression.wake_for_work(&shared.store);
+        shard_threads.wake_for_work(&shared.store, now);
         if now.uptime_s > counted_s {
             let totals = shared.record_history();
             shared.record_clients();
@@ -104,7 +104,7 @@ fn run(
             let hits = totals.get_hits;
             shared.store.count_gets(gets, hits, seconds);
             counted_s = now.uptime_s;
-            compression.wake_trainer();
+            shard_threads.wake_trainer();
         }
         if now.uptime_s / 60 > minute {
             minute = now.uptime_s / 60;

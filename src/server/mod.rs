@@ -21,11 +21,11 @@
 mod accept;
 mod auth;
 mod cluster;
-mod compression;
 mod control;
 mod maintenance;
 mod pressure;
 mod replication;
+mod shard_threads;
 mod startup;
 mod storage;
 mod threads;

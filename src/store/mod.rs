@@ -81,10 +81,10 @@ use parking_lot::{Mutex, MutexGuard};
 pub use api::*;
 pub(crate) use bulk_load::{ActiveItems, BulkLoad, RoomStep};
 pub(crate) use compress::SharedDictionaries;
-pub(crate) use compress::convert::background::ShardShare;
 pub use compress::state::SavedDictionary;
 pub use config::*;
 pub(crate) use index::scan::ScanCursor;
+pub(crate) use maintenance::share::ShardShare;
 pub use ops::get::{Fetched, Hit};
 pub use ops::scan::{BigKeyScan, ClassWalk, LargeItem, Largest, SizeWalk};
 pub(crate) use replicas::{Compress, ItemStamp, ReplicaStats};
@@ -142,8 +142,8 @@ pub struct Store {
 
     compression: CompressionState,
     maintenance: Mutex<MaintenanceState>,
-    /// See [`Self::is_freeing_in_bulk`].
-    is_freeing_in_bulk: AtomicBool,
+    /// The progress of [`Self::maintenance`]. The threads of a server keep their own.
+    all_shards: Mutex<ShardShare>,
     sizing: Mutex<Sizing>,
 }
 
@@ -305,7 +305,7 @@ impl Store {
             grace: StoreGrace::default(),
             compression: CompressionState::default(),
             maintenance: Mutex::new(MaintenanceState::default()),
-            is_freeing_in_bulk: AtomicBool::new(false),
+            all_shards: Mutex::new(ShardShare::new(0, 1, shards)),
             sizing: Mutex::default(),
         };
         store.set_grace(&config.grace);

@@ -182,7 +182,7 @@ pub(super) const MEMORY: &[Setting] = &[
         name: "compress-size-max",
         extended: Some("compress_size_max"),
         help: "Largest value that is compressed, in bytes or with a unit. 3k limits compression to small values, \
-               which cost little CPU time. Each compression thread needs a buffer of up to this size.",
+               which cost little CPU time. Each background thread needs a buffer of up to this size.",
         ..field! { "SIZE", compress_size_max,
             |text| value::bytes_in(text, 1, ITEM_SIZE_MAX_LOW..=ITEM_SIZE_MAX_HIGH, "a size from 1k to 1g")?,
             |size| show_bytes(u64::from(*size))

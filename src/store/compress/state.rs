@@ -20,7 +20,6 @@ use serde::{Deserialize, Serialize};
 
 use super::census::CompressedCensus;
 use super::codec::lz4::{Dictionary, Effort};
-use super::convert::background::ShardShare;
 use super::convert::backoff::Backoff;
 use super::convert::popular::CompressedReads;
 use super::convert::skip::SkipMarks;
@@ -261,8 +260,6 @@ pub(crate) struct CompressionState {
     /// Each step of background compression holds this lock for reading, so that a change of the settings can wait for
     /// the steps that still use the old ones.
     pub(super) steps: RwLock<()>,
-    /// Progress of [`Store::maintenance`](crate::store::Store::maintenance). Compression threads keep their own.
-    pub(super) cold: Mutex<ColdProgress>,
 }
 
 impl CompressionState {
@@ -329,13 +326,6 @@ impl CompressionState {
     pub(crate) fn active(&self) -> Arc<ActiveDictionaries> {
         self.active.load_full()
     }
-}
-
-/// Progress of background compression over all shards; see `convert/background.rs`.
-#[derive(Debug, Default)]
-pub(super) struct ColdProgress {
-    pub(super) has_more: bool,
-    pub(super) share: ShardShare,
 }
 
 /// Size limit for the LZ4 block of this value. A larger block saves too little to be worth storing.

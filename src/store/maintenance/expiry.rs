@@ -3,35 +3,22 @@
 //! The scan visits memory pages, not LRU queues. Each shard, and each section of a page, records the earliest expiry of
 //! its items, so the scan skips those in which nothing has expired. Start reading at [`Shard::scan_for_expired`].
 
-use std::sync::atomic::Ordering;
-
 use arrayvec::ArrayVec;
-use parking_lot::MutexGuard;
 
-use super::MaintenanceState;
-use crate::store::Store;
-use crate::store::api::StoreEvent;
 use crate::store::item::{self, ItemHeader};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::{ChunkClassId, PageId};
 use crate::store::memory::slab::{ChunksOf, Slabs};
-use crate::store::policy::Policy;
 use crate::store::progress::Progress;
 use crate::store::shard::Shard;
-use crate::store::slot::{Exempt, Job};
 use crate::store::uptime::Uptime;
 use crate::time::Now;
 
-/// Steps of the expiry scan per maintenance call: this many for each shard of the store, up to the maximum. The other
-/// jobs of a call also grow with the number of shards, and must not crowd out the scan. Each step takes a lock once.
-const STEPS_PER_SHARD: usize = 4;
-const STEPS_MAX: usize = 128;
-
 /// Work budget of one step of the expiry scan, in visited chunks. A step takes tens of microseconds.
-const EXPIRY_SCAN_WORK: usize = 512;
+pub(super) const EXPIRY_SCAN_WORK: usize = 512;
 
 /// Cost of freeing an item, in visited chunks.
-const FREE_WORK: usize = 8;
+pub(super) const FREE_WORK: usize = 8;
 
 /// Freeing this many bytes of a chunked value costs as much as visiting one chunk.
 const FREE_SIZE: usize = 8 << 10;
@@ -41,21 +28,6 @@ const PAGE_WORK: usize = 2;
 
 /// Chunks that are prefetched at the start of a section. The CPU recognizes the stride of further ones.
 const PREFETCHED_CHUNKS: usize = 16;
-
-/// What the expiry scan did in one maintenance call.
-#[derive(Debug, Default)]
-struct ScanEffort {
-    steps: usize,
-    /// Items freed.
-    freed: usize,
-}
-
-impl ScanEffort {
-    /// Whether freeing items took more than half of the budget of the steps.
-    fn is_mostly_freeing(&self) -> bool {
-        2 * self.freed * FREE_WORK > self.steps * EXPIRY_SCAN_WORK
-    }
-}
 
 /// Progress of the expiry scan within one shard.
 #[derive(Debug, Default)]
@@ -74,9 +46,9 @@ pub(crate) struct ExpiryScan {
     is_in_pass: bool,
     /// Bitmask of the slab classes in which this pass must visit every item, as for `lru_crawler crawl`. In other
     /// classes it skips pages in which nothing has expired. `None` in an ordinary pass.
-    forced: Option<u64>,
-    forced_checked: u64,
-    forced_reclaimed: u64,
+    pub(super) forced: Option<u64>,
+    pub(super) forced_checked: u64,
+    pub(super) forced_reclaimed: u64,
 }
 
 impl ExpiryScan {
@@ -102,143 +74,8 @@ struct ScanStep {
     dead: ArrayVec<ItemHandle, { EXPIRY_SCAN_WORK / FREE_WORK }>,
 }
 
-impl Store {
-    pub fn set_crawler(&self, enabled: bool) {
-        self.crawler.store(enabled, Ordering::Relaxed);
-    }
-
-    pub fn crawler(&self) -> bool {
-        self.crawler.load(Ordering::Relaxed)
-    }
-
-    /// Requests a scan for expired items in these slab classes (bit n is class n), to start as soon as possible.
-    /// Returns false if a previously requested scan is still running.
-    pub fn crawl(&self, classes: u64) -> bool {
-        let mut maintenance = self.maintenance.lock();
-        let is_idle = maintenance.crawl.is_none();
-        if is_idle {
-            self.begin_crawl(&mut maintenance, classes);
-        }
-        is_idle
-    }
-
-    /// Starts a background scan that separates the items with a TTL from those without into different LRU queues, if
-    /// the policy requires that. The scan takes about as long as a restart.
-    pub(in crate::store) fn requeue_all_by_expiry(&self) {
-        if Policy::new(&self.lru()).keeps_permanent_items() {
-            self.begin_crawl(&mut self.maintenance.lock(), u64::MAX);
-        }
-    }
-
-    fn begin_crawl(&self, maintenance: &mut MaintenanceState, classes: u64) {
-        for slot in &self.slots {
-            slot.lock_without_flush(Exempt::Bookkeeping)
-                .force_full_scan(classes);
-        }
-        maintenance.crawler_starts += 1;
-        if self.common.record.load(Ordering::Relaxed) {
-            let started = classes_in(classes).map(|class| StoreEvent::CrawlStarted { class });
-            maintenance.events.extend(started);
-        }
-        maintenance.crawl = Some(classes);
-        maintenance.restart_expiry_scan();
-    }
-
-    /// Whether the expiry scan has a backlog that consists mostly of expired or flushed items. Freeing those gains
-    /// memory at a fraction of the cost of compression. Takes no lock.
-    pub(crate) fn is_freeing_in_bulk(&self) -> bool {
-        self.is_freeing_in_bulk.load(Ordering::Relaxed)
-    }
-
-    /// Continues the expiry scan. A new round over the shards starts at most once per second, unless a client requests
-    /// one.
-    pub(super) fn expiry_scan_step(&self, now: Now) -> Progress {
-        let mut effort = ScanEffort::default();
-        let progress = self.continue_scan(&mut effort, now);
-        let is_bulk = progress.has_more() && effort.is_mostly_freeing();
-        // The flag may share a cache line with fields that requests read.
-        if is_bulk != self.is_freeing_in_bulk() {
-            self.is_freeing_in_bulk.store(is_bulk, Ordering::Relaxed);
-        }
-        progress
-    }
-
-    fn continue_scan(&self, effort: &mut ScanEffort, now: Now) -> Progress {
-        let mut maintenance = self.maintenance.lock();
-        if !self.crawler() && !maintenance.is_crawling() && self.common.prefixes.is_empty() {
-            maintenance.scanning = None;
-            return Progress::Done;
-        }
-        if maintenance.scanning.is_none() && maintenance.scanned_at != now.uptime() {
-            maintenance.scanned_at = now.uptime();
-            maintenance.restart_expiry_scan();
-        }
-        let Some(first) = maintenance.scanning else {
-            return Progress::Done;
-        };
-        maintenance.scanning = self.scan_shards(first, effort, now);
-        if maintenance.scanning.is_some() {
-            return Progress::More;
-        }
-        if let Some(classes) = maintenance.crawl.take() {
-            self.end_crawl(&mut maintenance, classes);
-        }
-        self.forget_prefixes();
-        Progress::Done
-    }
-
-    /// Runs a few steps of the scan, from this shard on. Returns the shard at which to continue, or `None` at the end
-    /// of the round.
-    fn scan_shards(&self, mut first: usize, effort: &mut ScanEffort, now: Now) -> Option<usize> {
-        let steps_max = (STEPS_PER_SHARD * self.slots.len()).min(STEPS_MAX);
-        loop {
-            let number = self.next_with_work(Job::Expiry, first, now)?;
-            if effort.steps == steps_max {
-                return Some(number);
-            }
-            let slot = &self.slots[number];
-            let mut shard = slot.lock_for(Job::Expiry, now);
-            first = number + 1;
-            if shard.needs_expiry_scan(now) {
-                let item_count = shard.index.len();
-                if shard.scan_for_expired(now).has_more() {
-                    first = number;
-                }
-                effort.steps += 1;
-                effort.freed += item_count - shard.index.len();
-                slot.mark_all();
-            }
-            slot.revisit_by(Job::Expiry, shard.next_expiry_scan(now));
-            // The next step may lock the same shard again at once, so hand the lock to a waiting request first.
-            MutexGuard::unlock_fair(shard);
-        }
-    }
-
-    fn end_crawl(&self, maintenance: &mut MaintenanceState, classes: u64) {
-        let mut checked = 0;
-        let mut reclaimed = 0;
-        for slot in &self.slots {
-            let shard = slot.inspect();
-            checked += shard.expiry_scan.forced_checked;
-            reclaimed += shard.expiry_scan.forced_reclaimed;
-        }
-        if self.common.record.load(Ordering::Relaxed) {
-            let finished = classes_in(classes).map(|class| StoreEvent::CrawlFinished {
-                class,
-                checked,
-                reclaimed,
-            });
-            maintenance.events.extend(finished);
-        }
-    }
-}
-
-fn classes_in(classes: u64) -> impl Iterator<Item = u8> {
-    (0..64).filter(move |class| classes & (1 << class) != 0)
-}
-
 impl Shard {
-    fn needs_expiry_scan(&self, now: Now) -> bool {
+    pub(super) fn needs_expiry_scan(&self, now: Now) -> bool {
         let scan = &self.expiry_scan;
         scan.is_in_pass
             || scan.forced.is_some()
@@ -248,7 +85,7 @@ impl Shard {
     }
 
     /// When [`Self::needs_expiry_scan`] may become true although no request has changed the shard.
-    fn next_expiry_scan(&self, now: Now) -> Uptime {
+    pub(super) fn next_expiry_scan(&self, now: Now) -> Uptime {
         // The flash tier drops its pages without telling the shards.
         if self.flushes.is_pending() || self.common.flash.get().is_some() {
             return now.uptime().plus_s(1);

@@ -1,18 +1,23 @@
 //! Background maintenance: expiry, LRU balancing, page moves and the memory limit.
 //!
-//! The maintenance thread decides how often to call [`Store::maintain`]; start reading there. Each call does a bounded
-//! amount of work and locks one shard at a time. It skips the shards that have no work (see `store/slot.rs`), so an
-//! idle store costs next to nothing, however many shards it has.
+//! One thread calls [`Store::maintain`], and one or more call [`Store::maintain_share`]; start reading there. Each call
+//! does a bounded amount of work and locks one shard at a time. It skips the shards that have no work (see
+//! `store/slot.rs`), so an idle store costs next to nothing, however many shards it has.
 //!
-//! * `expiry.rs`: frees expired and flushed items.
+//! * `share.rs`: divides the shards among threads.
+//! * `expiry.rs` and `crawler.rs`: free expired and flushed items.
 //! * `queues.rs`: moves items between the LRU queues.
 //! * `pages.rs`: returns spare pages to the pool, enforces the memory limit, and runs `slabs reassign`.
 
+mod crawler;
 pub(super) mod expiry;
 mod pages;
 pub(super) mod queues;
+pub(super) mod share;
 #[cfg(test)]
 mod tests;
+
+use std::ops::Range;
 
 use super::api::StoreEvent;
 use super::progress::Progress;
@@ -31,15 +36,12 @@ const DISCARD_STEP: u32 = 8;
 /// Progress of the maintenance of a store.
 #[derive(Debug, Default)]
 pub(super) struct MaintenanceState {
-    /// When the last expiry scan and the last round of page balancing ran.
-    scanned_at: Uptime,
+    /// When the last round of page balancing ran.
     balanced_at: Uptime,
     /// The shard that is returning its spare pages to the pool, and how many it has returned in this second.
     balancing: Option<(usize, u32)>,
-    /// The first shard that the expiry scan has yet to finish. `None` between passes.
-    scanning: Option<usize>,
-    /// The shard whose LRU queues will be balanced next.
-    juggling: usize,
+    /// How often a flush or a client has asked the expiry scan to start again.
+    scan_requests: u64,
     /// The slab classes of the scan that a client has requested (`lru_crawler crawl`), if one is running.
     crawl: Option<u64>,
     crawler_starts: u64,
@@ -49,7 +51,7 @@ pub(super) struct MaintenanceState {
 impl MaintenanceState {
     /// Starts a new pass of the expiry scan at the first shard, without waiting for the next second.
     pub(super) fn restart_expiry_scan(&mut self) {
-        self.scanning = Some(0);
+        self.scan_requests += 1;
     }
 
     /// Whether a scan that a client has requested with `lru_crawler crawl` is running.
@@ -73,12 +75,17 @@ impl Store {
     pub fn maintenance(&self, now: Now) -> bool {
         self.update_memory_pressure();
         let mut progress = self.renew_dictionary(now);
-        progress |= self.compress_all_shards(now);
+        progress |= self.maintain_share(&mut self.all_shards.lock(), now);
         progress |= self.maintain(now);
         progress.has_more()
     }
 
-    /// Like [`Self::maintenance`], for a server that has threads for compression.
+    /// Whether the last call of [`Self::maintenance`] left cold items to compress.
+    pub fn is_compressing(&self) -> bool {
+        self.all_shards.lock().compression.has_more()
+    }
+
+    /// The part of [`Self::maintenance`] that concerns the store as a whole, except for training.
     pub(crate) fn maintain(&self, now: Now) -> Progress {
         self.flush_due_prefixes(now.uptime());
         self.try_update_horizon(now);
@@ -92,14 +99,12 @@ impl Store {
         }
         self.update_memory_pressure();
         progress |= self.simulate(now);
-        progress |= self.expiry_scan_step(now);
-        progress |= self.juggle_step(now);
         progress |= self.balance_step(now);
         progress
     }
 
-    /// The first shard from `first` on that the job has to visit.
-    fn next_with_work(&self, job: Job, first: usize, now: Now) -> Option<usize> {
-        (first..self.slots.len()).find(|number| self.slots[*number].has_work(job, now))
+    /// The first of these shards that the job has to visit.
+    fn next_with_work(&self, job: Job, mut shards: Range<usize>, now: Now) -> Option<usize> {
+        shards.find(|number| self.slots[*number].has_work(job, now))
     }
 }

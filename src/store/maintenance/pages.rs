@@ -118,7 +118,7 @@ impl Store {
     /// Starts the work of this second in the first shard from `first` on that has any. Returns the new value of
     /// `MaintenanceState::balancing`.
     fn begin_balancing(&self, first: usize, now: Now) -> Option<(usize, u32)> {
-        let number = self.next_with_work(Job::Pages, first, now)?;
+        let number = self.next_with_work(Job::Pages, first..self.slots.len(), now)?;
         self.slots[number].lock_for(Job::Pages, now).begin_second();
         Some((number, 0))
     }

@@ -1,6 +1,7 @@
 //! LRU balancing, the job of memcached's LRU maintainer: keeps HOT and WARM within their limits, so that a request
 //! finds an item to evict at the tail of COLD. Start reading at [`Store::juggle_step`].
 
+use super::share::ShardShare;
 use crate::store::Store;
 use crate::store::item::{ItemHeader, Queue};
 use crate::store::memory::arena::ItemHandle;
@@ -60,21 +61,21 @@ impl From<Progress> for JuggleStep {
 impl Store {
     /// Balances the LRU queues, finishes page moves that requests have started, decompresses popular values, and
     /// shrinks indexes. Visits each shard that has work at most once.
-    pub(super) fn juggle_step(&self, now: Now) -> Progress {
-        let shard_count = self.slots.len();
+    pub(super) fn juggle_step(&self, share: &mut ShardShare, now: Now) -> Progress {
+        let shard_count = share.shards.len();
         // A shard with a backlog gets several steps in a row, because each call has a fixed cost. That cost grows with
         // the number of shards.
         let steps_per_shard = shard_count.div_ceil(JUGGLE_STEPS).max(SHARD_STEPS_MIN);
-        let first = self.maintenance.lock().juggling;
+        let first = share.juggling;
         let mut progress = Progress::Done;
         let mut steps = 0;
-        for number in (first..shard_count).chain(0..first) {
+        for number in (first..share.shards.end).chain(share.shards.start..first) {
             let slot = &self.slots[number];
             if !slot.has_work(Job::Queues, now) {
                 continue;
             }
             if steps >= JUGGLE_STEPS {
-                self.maintenance.lock().juggling = number;
+                share.juggling = number;
                 return Progress::More;
             }
             let mut step = JuggleStep::More;

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use super::crawler::ScanBacklog;
 use crate::store::testing::{self, NOW};
 use crate::store::tests::{later, set};
 use crate::store::{Put, ShardShare, Store, StoreConfig};
@@ -84,7 +85,7 @@ fn a_full_store_without_requests_visits_each_shard_about_once_a_minute() {
     run(&store, 0..SETTLING_S);
     let totals = store.totals();
     assert!(totals.compressed_items > 10_000, "{totals:?}");
-    assert!(!store.has_compression_work(ShardShare::default()));
+    assert!(!store.has_work_for(&store.all_shards.lock(), later(SETTLING_S - 1)));
 
     let cost = run(&store, SETTLING_S..SETTLING_S + 64);
     assert_eq!(cost.urgent_calls, 0);
@@ -137,16 +138,20 @@ fn resting_shards_apply_a_delayed_flush_and_finish_a_crawl() {
 /// Compression yields to the expiry scan in the first case only. With mixed TTLs, a large store scans all the time.
 #[test]
 fn only_a_scan_that_frees_most_items_counts_as_freeing_in_bulk() {
-    for (expiring_one_in, is_bulk) in [(1, true), (50, false)] {
+    for (expiring_one_in, backlog) in [(1, ScanBacklog::MostlyDead), (50, ScanBacklog::MostlyLive)]
+    {
         let store = Store::new(&testing::config(64)).unwrap();
         for number in 0..50_000_u32 {
             let expiry = if number % expiring_one_in == 0 { 5 } else { 99 };
             set_until(&store, &number.to_be_bytes(), later(expiry), NOW);
         }
-        assert!(store.expiry_scan_step(later(6)).has_more());
-        assert_eq!(store.is_freeing_in_bulk(), is_bulk);
-        while store.expiry_scan_step(later(6)).has_more() {}
-        assert!(!store.is_freeing_in_bulk());
+        let share = &mut store.all_shards.lock();
+        assert_eq!(store.expiry_scan_step(share, later(6)), backlog);
+        while store.expiry_scan_step(share, later(6)) != ScanBacklog::None {}
+        assert_eq!(
+            store.totals().crawler_reclaimed,
+            u64::from(50_000 / expiring_one_in)
+        );
     }
 }
 
@@ -172,4 +177,20 @@ fn the_expiry_scan_frees_items_on_time_and_checks_only_their_neighbours() {
         totals.crawler_items_checked < 1000 * per_page / 4,
         "{totals:?}"
     );
+}
+
+#[test]
+fn each_share_scans_its_own_shards_and_the_last_one_ends_a_crawl() {
+    let store = large_store();
+    for number in 0..3000_u32 {
+        set_until(&store, &number.to_be_bytes(), later(1), NOW);
+    }
+    assert!(store.crawl(u64::MAX));
+    for (index, left) in [(2, 1800..2200), (0, 800..1200), (1, 0..1)] {
+        let mut share = ShardShare::new(index, 3, store.shard_count());
+        assert!(store.totals().crawler_running && store.has_work_for(&share, later(2)));
+        while store.maintain_share(&mut share, later(2)).has_more() {}
+        assert!(left.contains(&store.totals().curr_items));
+    }
+    assert!(!store.totals().crawler_running);
 }

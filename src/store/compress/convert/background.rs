@@ -21,6 +21,7 @@ use crate::store::compress::codec::lz4::Effort;
 use crate::store::compress::state::{COMPRESSOR, CompressionState, Compressor, SIZES};
 use crate::store::item;
 use crate::store::item::{ChunkKind, Flag, ItemHeader};
+use crate::store::maintenance::share::ShardShare;
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::ChunkClassId;
 use crate::store::progress::Progress;
@@ -39,47 +40,6 @@ const VISITED_MAX: usize = 256;
 
 /// Number of batches that one step may compress. Each batch comes from the next shard in turn.
 const BATCHES_MAX: usize = 16;
-
-/// The shards that one thread compresses: those whose number is `first` plus a multiple of `stride`.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ShardShare {
-    first: usize,
-    stride: usize,
-    /// The shard to visit next.
-    next: usize,
-}
-
-impl ShardShare {
-    /// The share of thread `index` out of `thread_count`, which must not exceed the number of shards.
-    pub(crate) const fn new(index: usize, thread_count: usize) -> Self {
-        Self {
-            first: index,
-            stride: thread_count,
-            next: index,
-        }
-    }
-
-    /// Returns the shard to visit now, and advances to the one after it.
-    fn advance(&mut self, shard_count: usize) -> usize {
-        let number = self.next;
-        self.next += self.stride;
-        if self.next >= shard_count {
-            self.next = self.first;
-        }
-        number
-    }
-
-    fn slots(self, slots: &[ShardSlot]) -> impl ExactSizeIterator<Item = &ShardSlot> {
-        slots[self.first..].iter().step_by(self.stride)
-    }
-}
-
-impl Default for ShardShare {
-    /// All shards.
-    fn default() -> Self {
-        Self::new(0, 1)
-    }
-}
 
 /// The items that were collected under one lock.
 #[derive(Debug, Default)]
@@ -116,50 +76,32 @@ impl Store {
         }
     }
 
-    /// Whether [`Self::compress_share`] may find something to do. Takes no lock.
-    pub(crate) fn has_compression_work(&self, share: ShardShare) -> bool {
-        let is_marked = |slot: &ShardSlot| slot.is_marked(Job::Compression);
-        self.compression.is_memory_short() && share.slots(&self.slots).any(is_marked)
-    }
-
     /// Compresses some cold items of these shards, if free memory is short.
-    pub(crate) fn compress_share(&self, share: &mut ShardShare, now: Now) -> Progress {
+    pub(in crate::store) fn compress_share(&self, share: &mut ShardShare, now: Now) -> Progress {
         if !self.compression.is_memory_short() {
             return Progress::Done;
         }
         self.compress_step(share, now)
     }
 
-    /// [`Self::compress_share`] for a store without compression threads.
-    pub(in crate::store) fn compress_all_shards(&self, now: Now) -> Progress {
-        let mut cold = self.compression.cold.lock();
-        let progress = self.compress_share(&mut cold.share, now);
-        cold.has_more = progress.has_more();
-        progress
-    }
-
-    /// Whether the last call of [`Self::maintenance`] left cold items to compress.
-    pub fn is_compressing(&self) -> bool {
-        self.compression.cold.lock().has_more
-    }
-
     /// Runs one step of background compression, regardless of how much memory is free.
     #[cfg(any(test, fuzzing))]
     pub(in crate::store) fn force_compress_step(&self, now: Now) -> Progress {
-        self.compress_step(&mut self.compression.cold.lock().share, now)
+        self.compress_step(&mut self.all_shards.lock(), now)
     }
 
     /// Compresses up to [`BATCHES_MAX`] batches. The work is done after a round in which no shard had a full one.
     fn compress_step(&self, share: &mut ShardShare, now: Now) -> Progress {
         let _step = self.compression.steps.read();
-        let shard_count = share.slots(&self.slots).len();
+        let shard_count = share.shards.len();
         let mut finished = 0;
         let mut batches = 0;
         while finished < shard_count {
             if batches == BATCHES_MAX {
                 return Progress::More;
             }
-            let slot = &self.slots[share.advance(self.slots.len())];
+            let slot = &self.slots[share.compressing];
+            share.compressing = share.after(share.compressing);
             finished += 1;
             if !slot.is_marked(Job::Compression) {
                 continue;
