@@ -334,6 +334,14 @@ impl Shard {
         self.common.hash_at(&self.memory, handle)
     }
 
+    /// Prefetches what refers to an item that is about to be moved or freed: its neighbours and its index line.
+    #[inline]
+    pub(super) fn prefetch_references(&self, handle: ItemHandle, header: &ItemHeader) {
+        self.memory.arena().prefetch_links(header.next);
+        self.memory.arena().prefetch_links(header.prev);
+        self.index.prefetch_line(self.hash_at(handle));
+    }
+
     /// Visits the items of the next bucket of a scan that is in this shard. See [`Index::scan`].
     pub(super) fn scan_bucket(
         &self,

@@ -103,6 +103,16 @@ impl CompressedCensus {
         }
     }
 
+    #[inline]
+    pub(crate) fn change_queue(&mut self, entry: &CensusEntry, to: LruQueue) {
+        let change = |sums: &mut CompressedSums| {
+            sums.queued[entry.queue as usize] -= 1;
+            sums.queued[to as usize] += 1;
+        };
+        change(&mut self.classes[usize::from(entry.host)].hosted);
+        change(&mut self.classes[usize::from(entry.class)].owned);
+    }
+
     pub(crate) fn owned(&self, class: u8) -> &CompressedSums {
         &self.classes[usize::from(class)].owned
     }

@@ -371,6 +371,8 @@ impl Shard {
     /// Moves an item to the head of a queue, resets its activity, and counts the move.
     pub(super) fn move_to_queue(&mut self, handle: ItemHandle, to: Queue) {
         let header = ItemHeader::read(self.memory.at(handle));
+        // The caller usually works its way from the tail.
+        self.memory.arena().prefetch_key(header.prev);
         let from = header.queue();
         self.change_queue(handle, to);
         item::set_flag(self.memory.item_header_mut(handle), Flag::ACTIVE, false);

@@ -301,6 +301,7 @@ impl Shard {
         let Some(mut evacuation) = self.mover.evacuation else {
             return EvacuationStep::Idle;
         };
+        self.prefetch_items(evacuation.chunks);
         let mut work = 0;
         while work < STEP_WORK {
             let unvisited = evacuation.chunks;
@@ -333,6 +334,17 @@ impl Shard {
         }
         self.mover.evacuation = Some(evacuation);
         EvacuationStep::Unfinished
+    }
+
+    /// Prefetches the items that one step can move or evict, and then their neighbours and index lines.
+    fn prefetch_items(&self, mut chunks: ChunksOf) {
+        let count = STEP_WORK / MOVE_WORK / 2;
+        chunks.prefetch(&self.memory, count);
+        for handle in std::iter::from_fn(|| chunks.next(&self.memory)).take(count) {
+            if let Some(header) = item::linked_item(&self.memory, handle) {
+                self.prefetch_references(handle, &header);
+            }
+        }
     }
 
     fn end_evacuation(&mut self, evacuation: Evacuation) -> EvacuationStep {

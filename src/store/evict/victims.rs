@@ -88,12 +88,23 @@ impl Shard {
                 let ahead = header(handle).prev;
                 self.evict(chunk_class, handle, now);
                 if !ahead.is_none() {
-                    // Prefetch the index line that the next eviction will need.
-                    self.index.prefetch_line(self.hash_at(ahead));
+                    self.prefetch_victim(ahead);
                 }
             }
         }
         true
+    }
+
+    /// Prefetches what the eviction of this item will touch, and what the next set of its class will overwrite.
+    fn prefetch_victim(&self, handle: ItemHandle) {
+        let arena = self.memory.arena();
+        let chunk = self.memory.at(handle);
+        let header = ItemHeader::read(chunk);
+        arena.prefetch_key(header.prev);
+        arena.prefetch_in_page(arena.page_of(handle), 0);
+        self.index
+            .prefetch_line(self.common.hash(header.key(chunk)));
+        arena.prefetch_chunk(handle);
     }
 
     /// Frees an expired item near an LRU tail. Used when eviction is disabled (`-M`).

@@ -120,7 +120,7 @@ impl Root {
     }
 
     /// Prefetches the items whose tag matches `hash` in the line that [`Self::prefetch_line`] returned. Returns the
-    /// last matching slot, as a hint for [`Index::at`].
+    /// last matching slot, as a hint for [`Index::at`], or [`Slot::NONE`] if the key is probably missing.
     #[inline(always)]
     pub(super) fn prefetch_item(&self, hash: u64, first: Slot) -> Slot {
         if first == Slot::NONE {
@@ -129,6 +129,11 @@ impl Root {
         let line = self.arena.line(first.line);
         let mut slot = first;
         let mut matches = matches(line, tag_of(hash));
+        if matches.is_empty() {
+            self.arena
+                .prefetch_line(line[OVERFLOW_WORD].load(Ordering::Relaxed));
+            return Slot::NONE;
+        }
         while let Some(position) = matches.next() {
             slot.position = position;
             self.arena
@@ -162,6 +167,11 @@ fn matches(line: &[AtomicU32; LINE_WORDS], tag: u8) -> Matches {
 }
 
 impl Matches {
+    #[inline]
+    fn is_empty(self) -> bool {
+        self.low == 0 && self.high == 0
+    }
+
     #[inline]
     fn next(&mut self) -> Option<u32> {
         if self.low != 0 {
@@ -518,6 +528,7 @@ impl Index {
         let first = self.root.line_of(old);
         // Collect the items, free the overflow lines, and insert everything again.
         let mut scratch = std::mem::take(&mut self.scratch);
+        self.for_each_in_bucket(old, |handle| self.root.arena.prefetch_key(handle));
         self.for_each_in_bucket(old, |handle| scratch.push((hash_of(handle), handle)));
         self.clear_bucket(first);
         self.clear(self.root.line_of(self.buckets));

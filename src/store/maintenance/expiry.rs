@@ -139,9 +139,6 @@ impl Shard {
 
     fn free_scanned(&mut self, dead: &[ItemHandle]) {
         for &handle in dead {
-            self.index.prefetch_line(self.hash_at(handle));
-        }
-        for &handle in dead {
             let older = self
                 .scanned_page()
                 .map(|page| Slabs::older_page(&self.memory, page));
@@ -241,9 +238,7 @@ impl Shard {
         if self.is_dead(&header, chunk, now) || self.is_lost(handle, &header) {
             step.work += FREE_WORK + header.stored_size(chunk) as usize / FREE_SIZE;
             step.dead.push(handle);
-            for neighbour in [header.next, header.prev] {
-                self.memory.arena().prefetch_links(neighbour);
-            }
+            self.prefetch_references(handle, &header);
         } else {
             self.slabs.record_expiry(&mut self.memory, handle, expiry);
             self.requeue(handle, now);

@@ -197,6 +197,17 @@ impl Slabs {
         }
         if full {
             self.unlist(memory, page);
+        } else {
+            let next = match next_free {
+                _ if list.has_free_bits() => {
+                    PAGE_HEADER_SIZE + next_free.trailing_zeros() as usize * list.chunk_size
+                }
+                0 => word(header, FRESH) as usize,
+                freed => freed as usize,
+            };
+            memory
+                .arena()
+                .prefetch(memory.arena().handle_at(page, next));
         }
         Some(handle)
     }

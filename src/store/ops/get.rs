@@ -7,6 +7,7 @@ use crate::store::Store;
 use crate::store::api::{Fetch, FlashValue, GraceRole, HashedKey, ItemInfo, Miss, Pin};
 use crate::store::compress::convert::large::read::BlockReader;
 use crate::store::evict::shards::OUT_OF_MEMORY_ATTEMPTS_MAX;
+use crate::store::index::Slot;
 use crate::store::item;
 use crate::store::item::{Flag, ItemHeader, Queue, State};
 use crate::store::memory::arena::ItemHandle;
@@ -262,6 +263,9 @@ impl Store {
         now: Now,
         visit: impl FnOnce(&Hit<'_>) -> R,
     ) -> Option<R> {
+        if key.seen_at == Slot::NONE {
+            return None;
+        }
         let mut shard = self.slot(key.hash).lock_without_flush(Exempt::FastRead);
         let hit = shard.settled_hit(key, now)?;
         let result = visit(&hit);

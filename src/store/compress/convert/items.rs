@@ -162,7 +162,7 @@ impl Shard {
     }
 
     /// Describes a compressed item for the per-class stats of compression.
-    #[inline(never)]
+    #[inline(always)]
     pub(crate) fn census_entry(&self, handle: ItemHandle) -> CensusEntry {
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
@@ -180,13 +180,10 @@ impl Shard {
     }
 
     /// Updates the counters when a compressed item is about to move to the queue `to`.
-    #[inline]
+    #[inline(never)]
     pub(crate) fn count_compressed_move(&mut self, handle: ItemHandle, to: Queue) {
         let entry = self.census_entry(handle);
-        self.compression.census.remove(&entry);
-        self.compression
-            .census
-            .add(&CensusEntry { queue: to, ..entry });
+        self.compression.census.change_queue(&entry, to);
     }
 
     /// Stores a small compressed value uncompressed, if there is memory for it.
