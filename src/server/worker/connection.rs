@@ -25,6 +25,9 @@ use crate::stats::Counters;
 /// next large set.
 const SHORT_READ_COUNT: u8 = 8;
 
+/// A short read costs two more system calls, so it must save copying at least this many bytes.
+const SHORT_READ_SAVING_MIN: usize = 32 << 10;
+
 pub(crate) struct Connection {
     pub(crate) stream: Stream,
     pub(crate) session: Session,
@@ -245,11 +248,15 @@ impl Connection {
     /// Receives once and updates `readable`.
     pub(crate) fn receive(&mut self, mut room: &mut [u8]) -> Received {
         if self.short_reads > 0 {
-            self.short_reads -= 1;
             let size = room.len().min(LINE_SIZE_MAX);
             room = &mut room[..size];
         }
         let received = self.stream.receive(room);
+        self.short_reads = match received {
+            // Either a large value follows, which renews the count, or a pipeline, which must not be read in bits.
+            Received::Bytes { count, .. } if count == room.len() => 0,
+            _ => self.short_reads.saturating_sub(1),
+        };
         self.update_readable(received);
         received
     }
@@ -286,7 +293,11 @@ impl Connection {
             .session
             .receive_value(context, waiting, scratch, &mut receive)?;
         self.update_readable(received);
-        self.short_reads = SHORT_READ_COUNT;
+        if let Received::Bytes { count, .. } = received
+            && count - input_size >= SHORT_READ_SAVING_MIN
+        {
+            self.short_reads = SHORT_READ_COUNT;
+        }
         Some((received, input_size))
     }
 
