@@ -430,7 +430,7 @@ impl Shard {
             emptied.extend(self.free_chunk_and_detach_page(continuation));
             continuation = next;
             if emptied.is_full() || continuation.is_none() {
-                self.common.pool.give_batch(&mut self.memory, &emptied);
+                self.release_pages(&emptied);
                 emptied.clear();
             }
         }
@@ -438,12 +438,12 @@ impl Shard {
 
     pub(super) fn free_chunk(&mut self, handle: ItemHandle) {
         if let Some(page) = self.free_chunk_and_detach_page(handle) {
-            self.common.pool.give(&mut self.memory, page);
+            self.release_pages(&[page]);
         }
     }
 
     /// Frees a chunk. If that leaves a page that its chunk class does not need, removes the page from the class. The
-    /// caller must give it to the pool.
+    /// caller must release it.
     #[inline(always)]
     fn free_chunk_and_detach_page(&mut self, handle: ItemHandle) -> Option<PageId> {
         let chunk_class = Slabs::chunk_class_of(&self.memory, handle);

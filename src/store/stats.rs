@@ -96,11 +96,12 @@ impl Store {
         for slot in &self.slots {
             let shard = slot.inspect_with_sums();
             shard.add_totals(&mut totals);
+            totals.free_pages += shard.mover.held_page_count() as u64;
             buckets += u64::from(shard.index.buckets());
         }
         let pool = self.common.pool.state();
         totals.page_size = self.common.pool.page_size();
-        totals.free_pages = u64::from(pool.warm);
+        totals.free_pages += u64::from(pool.warm);
         totals.malloced_bytes = (u64::from(pool.lent) + u64::from(pool.warm)) * totals.page_size;
         // `mem_requested` counts sizes as memcached would. That overstates small and compressed items, so cap it at the
         // memory in use.

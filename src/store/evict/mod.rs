@@ -50,6 +50,9 @@ const ATTEMPTS_MAX: usize = 64;
 /// other requests can run.
 const EVACUATION_ATTEMPTS_MAX: usize = 4;
 
+/// Maximum free memory that a shard holds for its next requests, in units of 64 KiB.
+const HELD_PAGES_MAX: u32 = 4;
+
 /// Result of an attempt to free memory.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Reclaimed {
@@ -162,6 +165,22 @@ impl Shard {
             self.report_shortage_to_flash();
         }
         page
+    }
+
+    /// Gives free pages to the pool. The shard holds a few until its next maintenance, so that one large value can
+    /// replace another without the lock of the pool.
+    pub(super) fn release_pages(&mut self, pages: &[PageId]) {
+        // Without evictions no other shard could take them, and a flash tier goes by the free pages of the pool.
+        let held_max = match self.evicts() && self.common.flash.get().is_none() {
+            true => self.common.pool.geometry().scaled(HELD_PAGES_MAX) as usize,
+            false => 0,
+        };
+        let room = held_max.saturating_sub(self.mover.held_page_count());
+        let (held, rest) = pages.split_at(room.min(pages.len()));
+        for page in held {
+            self.mover.hold(*page);
+        }
+        self.common.pool.give_batch(&mut self.memory, rest);
     }
 
     /// Prepares for `count` allocations in a chunk class that has no free chunk, by taking the pages for all of them

@@ -127,7 +127,7 @@ pub(crate) struct PageMover {
     evacuation: Option<Evacuation>,
     /// The last page that could not be emptied, because one of its items could not be moved.
     stuck_page: PageId,
-    /// Pages that were freed for a request that ran out of memory. They are held until that request is retried.
+    /// Free pages for the next requests, such as the retry of one that ran out of memory.
     held_pages: Vec<PageId>,
 }
 
@@ -143,7 +143,7 @@ impl PageMover {
         self.evacuation.map(|evacuation| evacuation.chunk_class)
     }
 
-    /// Whether a page is reserved for the retry of a request that ran out of memory.
+    /// Whether a page is reserved for the next request that needs one.
     #[inline]
     pub(crate) fn has_held_page(&self) -> bool {
         !self.held_pages.is_empty()
@@ -158,7 +158,7 @@ impl PageMover {
         self.held_pages.push(page);
     }
 
-    /// Takes a page that is reserved for the retry of a request that ran out of memory.
+    /// Takes a page that is reserved for the next request that needs one.
     #[inline]
     pub(crate) fn take_held_page(&mut self) -> Option<PageId> {
         self.held_pages.pop()
@@ -628,7 +628,7 @@ impl Shard {
         EvacuationStep::Unfinished
     }
 
-    /// Cleans up after requests: releases the pages that are still reserved for a retry, and continues to empty a page
+    /// Cleans up after requests: releases the pages that are still reserved for them, and continues to empty a page
     /// that a request has left unfinished.
     pub(crate) fn tidy(&mut self, now: Now) -> Progress {
         let held = std::mem::take(&mut self.mover.held_pages);

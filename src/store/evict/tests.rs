@@ -773,3 +773,21 @@ fn a_search_for_a_page_examines_few_classes() {
     assert!(store.totals().evicted > 100_000);
     assert!(examined < 10 * stored_pages, "{examined} {stored_pages}");
 }
+
+#[test]
+fn one_large_value_replaces_another_without_the_pool() {
+    let store = store(&testing::config(64));
+    let lent: Vec<u32> = [100_000, 100_000, 100_000, 0, 100_000]
+        .into_iter()
+        .map(|size| {
+            match size {
+                0 => _ = store.delete(&store.key(b"k"), &Delete::default(), NOW),
+                _ => _ = set(&store, b"k", &noise(size), NOW),
+            }
+            store.common.pool.state().lent
+        })
+        .collect();
+    assert!(lent[2..].iter().all(|pages| *pages == lent[2]), "{lent:?}");
+    run_maintenance(&store, NOW);
+    assert!(store.common.pool.state().lent < lent[2]);
+}

@@ -158,6 +158,9 @@ impl Store {
 /// Maximum share of the memory limit that uploads may hold together, in percent.
 const SHARE_PERCENT: u64 = 75;
 
+/// Uploads may hold this fraction of a shard's memory without writing to the budget, which all workers share.
+const ALLOWANCE_SHARE: u64 = 64;
+
 /// Idle time after which an upload may be dropped, in seconds.
 const UPLOAD_IDLE_TIMEOUT_S: u32 = 2;
 
@@ -232,9 +235,10 @@ impl Shard {
         let received = ItemHeader::read(chunk).stored_size(chunk) - state.missing;
         let size = received.saturating_add(u32::try_from(size).unwrap_or(u32::MAX));
         let limit = self.common.upload_size_max();
+        let allowance = self.common.memory_per_shard() / ALLOWANCE_SHARE;
         self.transfers
             .uploads
-            .try_reserve(id, size, &self.common.upload_budget, limit)
+            .try_reserve(id, size, &self.common.upload_budget, limit, allowance)
     }
 
     /// Drops idle uploads. Returns false if there are none.

@@ -1,8 +1,7 @@
 //! The large values that a shard is sending or receiving, and the accounting of the memory of uploads. `pins.rs` and
 //! `upload.rs` do the transfers.
 //!
-//! **Invariant:** the [`UploadBudget`] holds the sum of what [`Uploads::try_reserve`] has charged to the uploads of all
-//! shards that still have their item.
+//! **Invariant:** the [`UploadBudget`] holds the sum of `Uploads::charged` of all shards.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -61,14 +60,15 @@ impl CountedUpload {
     }
 }
 
-/// The bytes that the uploads of all shards hold. It has a cache line of its own, because workers write to it.
+/// The bytes that the uploads of all shards hold beyond their allowances. It has a cache line of its own, because
+/// workers write to it.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub(crate) struct UploadBudget(AtomicU64);
 
 impl UploadBudget {
-    fn try_charge(&self, size: u32, limit: u64) -> bool {
-        let add = |held: u64| Some(held + u64::from(size)).filter(|held| *held <= limit);
+    fn try_charge(&self, size: u64, limit: u64) -> bool {
+        let add = |held: u64| Some(held + size).filter(|held| *held <= limit);
         size == 0
             || self
                 .0
@@ -76,14 +76,19 @@ impl UploadBudget {
                 .is_ok()
     }
 
-    fn refund(&self, size: u32) {
-        self.0.fetch_sub(size.into(), Ordering::Relaxed);
+    fn refund(&self, size: u64) {
+        if size > 0 {
+            self.0.fetch_sub(size, Ordering::Relaxed);
+        }
     }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Uploads {
     all: Slab<CountedUpload>,
+    /// The sum of what is counted for them, and the part of it that is charged to the budget.
+    counted: u64,
+    charged: u64,
 }
 
 impl Uploads {
@@ -113,7 +118,7 @@ impl Uploads {
     pub(super) fn remove(&mut self, id: usize, budget: &UploadBudget) -> UploadState {
         self.all[id].assert_not_lent();
         let upload = self.all.remove(id);
-        budget.refund(upload.counted);
+        self.uncount(upload.counted, budget);
         upload.state
     }
 
@@ -127,8 +132,17 @@ impl Uploads {
     ) -> ItemHandle {
         let upload = &mut self.all[id];
         upload.dropped_target = Some(target);
-        budget.refund(std::mem::take(&mut upload.counted));
-        std::mem::replace(&mut upload.state.head, ItemHandle::NONE)
+        let counted = std::mem::take(&mut upload.counted);
+        let head = std::mem::replace(&mut upload.state.head, ItemHandle::NONE);
+        self.uncount(counted, budget);
+        head
+    }
+
+    fn uncount(&mut self, size: u32, budget: &UploadBudget) {
+        let refund = self.charged.min(size.into());
+        self.counted -= u64::from(size);
+        self.charged -= refund;
+        budget.refund(refund);
     }
 
     /// `None` unless the upload has been dropped.
@@ -137,19 +151,23 @@ impl Uploads {
     }
 
     /// Raises the memory accounted to an upload to a total of `size` bytes. Returns false if all uploads together would
-    /// exceed `limit`.
+    /// exceed `limit`. The first `allowance` bytes of a shard are not visible to the others.
     pub(super) fn try_reserve(
         &mut self,
         id: usize,
         size: u32,
         budget: &UploadBudget,
         limit: u64,
+        allowance: u64,
     ) -> bool {
         let counted = &mut self.all[id].counted;
         let more = size.saturating_sub(*counted);
-        let has_room = budget.try_charge(more, limit);
+        let charge = (self.counted + u64::from(more)).saturating_sub(allowance + self.charged);
+        let has_room = budget.try_charge(charge, limit.saturating_sub(allowance));
         if has_room {
             *counted += more;
+            self.counted += u64::from(more);
+            self.charged += charge;
         }
         has_room
     }
