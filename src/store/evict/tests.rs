@@ -791,3 +791,28 @@ fn one_large_value_replaces_another_without_the_pool() {
     run_maintenance(&store, NOW);
     assert!(store.common.pool.state().lent < lent[2]);
 }
+
+#[test]
+fn one_read_of_an_upload_evicts_a_bounded_number_of_small_items() {
+    for size in [10, 400] {
+        let store = store(&testing::config(4));
+        fill(&store, size, NOW);
+        let mut missing = 900_000;
+        let mut upload = store
+            .begin_upload(&store.key(b"k"), &SET, 900_000, later(1))
+            .unwrap();
+        while missing > 0 {
+            let before = store.totals().evicted;
+            let received = store.receive_upload(&mut upload, missing, &mut [], later(1), |parts| {
+                parts.iter().map(|part| part.len()).sum()
+            });
+            missing -= received.unwrap().0;
+            let evicted = store.totals().evicted - before;
+            assert!(evicted < 800, "{evicted} items of {size} bytes");
+        }
+        assert_eq!(
+            store.finish_upload(upload, later(1)).status,
+            PutStatus::Stored
+        );
+    }
+}

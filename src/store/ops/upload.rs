@@ -161,6 +161,11 @@ const SHARE_PERCENT: u64 = 75;
 /// Uploads may hold this fraction of a shard's memory without writing to the budget, which all workers share.
 const ALLOWANCE_SHARE: u64 = 64;
 
+/// The reservation for one read ends after this many evictions, or at a page that takes several steps to empty once
+/// it has this many bytes.
+const RESERVE_EVICTIONS_MAX: usize = 256;
+const RESERVED_SIZE_MIN: usize = 16 << 10;
+
 /// Idle time after which an upload may be dropped, in seconds.
 const UPLOAD_IDLE_TIMEOUT_S: u32 = 2;
 
@@ -304,7 +309,8 @@ impl Shard {
     }
 
     /// Adds continuation chunks to an upload until it has room for the `waiting` bytes that are ready in the socket,
-    /// plus a margin. Reserves at most `part_count` parts.
+    /// plus a margin. Reserves at most `part_count` parts. It stops early if the memory has to come from many small
+    /// items, so that the worker serves its other clients before the next read.
     pub(super) fn reserve_upload(
         &mut self,
         id: usize,
@@ -326,9 +332,13 @@ impl Shard {
         let mut ready = state.tail.left;
         let room = self.next_tail(state.head, last).left;
         let expected = expected.min(ready + (part_count - 1) * room);
-        while ready < expected {
+        let item_count = self.index.len();
+        while ready < expected && item_count - self.index.len() < RESERVE_EVICTIONS_MAX {
             if self.next_continuation(state.head, last).is_none() {
-                self.extend(state.head, last, expected - ready, now)?;
+                match self.extend(state.head, last, expected - ready, now) {
+                    Err(AllocError::PagePending) if ready >= RESERVED_SIZE_MIN => break,
+                    result => result?,
+                }
             }
             last = self.next_continuation(state.head, last);
             ready += room;
