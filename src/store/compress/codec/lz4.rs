@@ -24,8 +24,9 @@ pub(crate) const WINDOW_SIZE: usize = 1 << 16;
 const TABLE_BITS: u32 = 13;
 const SEEN_BITS: u32 = 8;
 
-/// The hash table of a dictionary is filled in this many passes.
-const TABLE_PARTS: usize = 5;
+/// The words of a dictionary are counted by this many bits of their hash.
+const COUNTER_BITS: u32 = 18;
+
 /// The fast encoder looks for a match at every third position. While it finds none, the step grows by one for every
 /// `LITERALS_PER_STEP` unmatched bytes. Skipping loses little, because matches are also extended backwards.
 const STEP: usize = 3;
@@ -86,23 +87,17 @@ impl Dictionary {
         let mut table = Box::new([0; 1 << TABLE_BITS]);
         // The encoder also reads the 8 bytes before a match, so leave room for them.
         let positions = (8..=u16::MAX - 7).filter(|position| usize::from(*position) >= start + 8);
-        let word = |position: u16| word_at(&text[..], position.into());
-        let mut counts = vec![0; 1 << TABLE_BITS];
-        // A list of all words would take 1 MiB, so fill the table in parts.
-        for part in 0..TABLE_PARTS {
-            let mut words: Vec<_> = positions
-                .clone()
-                .map(|position| (word(position), position))
-                .filter(|(word, _)| hash(*word) % TABLE_PARTS == part)
-                .collect();
-            words.sort_unstable();
-            for same in words.chunk_by(|a, b| a.0 == b.0) {
-                let (word, position) = same[same.len() - 1];
-                let slot = hash(word);
-                if same.len() > counts[slot] {
-                    counts[slot] = same.len();
-                    table[slot] = position;
-                }
+        let mut counts = vec![0_u8; 1 << COUNTER_BITS];
+        let mut best_counts = vec![0_u8; 1 << TABLE_BITS];
+        for position in positions {
+            let word = word_at(&text[..], position.into());
+            let count =
+                &mut counts[(word.wrapping_mul(HASH_FACTOR) >> (64 - COUNTER_BITS)) as usize];
+            *count = count.saturating_add(1);
+            let slot = hash(word);
+            if *count >= best_counts[slot] {
+                best_counts[slot] = *count;
+                table[slot] = position;
             }
         }
         Self {

@@ -26,12 +26,16 @@ const WORD_SIZE: usize = 8;
 
 const PARTS: u64 = 8;
 
+const COUNTER_BITS: u32 = 17;
+
 #[derive(Debug)]
 pub(super) struct DictionaryTrainer {
     /// The sample, deduplicated because the same item can be sampled several times.
     values: Vec<Vec<u8>>,
     /// Words that occur in at least `SHARED_BY` values.
     shared: HashSet<u64, ahash::RandomState>,
+    /// Upper bounds on how often words occur, by hash. They spare the sorting of nearly all incompressible text.
+    counts: Vec<u8>,
     counted_parts: u64,
 }
 
@@ -39,7 +43,13 @@ impl DictionaryTrainer {
     pub(crate) fn new(mut values: Vec<Vec<u8>>) -> Self {
         values.sort_unstable();
         values.dedup();
+        let mut counts = vec![0_u8; 1 << COUNTER_BITS];
+        for word in values.iter().flat_map(|value| words_of(value)) {
+            let count = &mut counts[counter_of(word)];
+            *count = count.saturating_add(1);
+        }
         Self {
+            counts,
             values,
             shared: HashSet::default(),
             counted_parts: 0,
@@ -52,7 +62,10 @@ impl DictionaryTrainer {
         let mut words = Vec::new();
         let mut own_words = Vec::new();
         for value in &self.values {
-            own_words.extend(words_of(value).filter(|word| part_of(*word) == part));
+            let is_candidate = |word: &u64| {
+                usize::from(self.counts[counter_of(*word)]) >= SHARED_BY && part_of(*word) == part
+            };
+            own_words.extend(words_of(value).filter(is_candidate));
             own_words.sort_unstable();
             own_words.dedup();
             words.append(&mut own_words);
@@ -94,6 +107,10 @@ impl DictionaryTrainer {
 pub(super) fn words_of(value: &[u8]) -> impl Iterator<Item = u64> {
     let words = value.windows(WORD_SIZE).filter_map(<[u8]>::first_chunk);
     words.map(|word| u64::from_le_bytes(*word))
+}
+
+fn counter_of(word: u64) -> usize {
+    (word.wrapping_mul(0x9E37_79B9_85EB_CA87) >> (64 - COUNTER_BITS)) as usize
 }
 
 fn part_of(word: u64) -> u64 {
