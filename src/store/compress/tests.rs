@@ -345,7 +345,7 @@ fn a_value_that_becomes_popular_is_stored_uncompressed() {
             testing::value_of(hit)
         });
     }
-    store.maintain(now);
+    store.maintenance(now);
     assert!(is_compressed(unbumped) && handle_of_unbumped() == handle_before);
     for second in 100..130 {
         run_maintenance(&store, later(second));

@@ -7,12 +7,14 @@
 //! * `horizon.rs`: the retention rule, which decides whether an item is old enough to be evicted.
 //! * `victims.rs`: asks the policy (`store/policy`) which of the old items of a chunk class goes first.
 //! * `donors.rs` and `savings_trend.rs`: which chunk class gives up a page.
+//! * `cooldown.rs`: keeps that class from taking one back.
 //! * `shards.rs`: which shard gives up a page.
 //! * `page_mover.rs`: emptying (evacuating) that page, so that it can be used elsewhere.
 //! * `index_pages.rs`: the pages of the index, which competes with the items.
 //!
 //! Each heuristic names the load that needs it, usually a row of `make check-hit-ratios` or `make check-instructions`.
 
+mod cooldown;
 mod donors;
 pub(super) mod horizon;
 mod index_pages;
@@ -38,6 +40,7 @@ use super::policy::ghosts::Ghosts;
 use super::shard::{AllocError, Evict, Shard};
 use crate::store::miss_cause::MissCause;
 use crate::time::{Expiry, Now};
+use cooldown::Cooldowns;
 use donors::{StalenessBounds, size_weights};
 use horizon::Horizon;
 use page_mover::{EvacuationPurpose, EvacuationStep};
@@ -76,6 +79,7 @@ pub(super) struct EvictionState {
     /// For each chunk class, the value of the write counter before which it does not search for a staler class again.
     next_searches: ByChunkClass<u64>,
     bounds: StalenessBounds,
+    cooldowns: Cooldowns,
     /// How often the tails of a chunk class were read to find its staleness.
     #[cfg(test)]
     examined_classes: std::cell::Cell<u64>,
@@ -96,6 +100,7 @@ impl EvictionState {
             wants_rebalancing: false,
             next_searches: classes.chunk_classes().with_each(0),
             bounds: StalenessBounds::new(classes),
+            cooldowns: Cooldowns::new(classes),
             #[cfg(test)]
             examined_classes: std::cell::Cell::new(0),
             sweeps: 0,
@@ -116,6 +121,7 @@ impl Shard {
     fn begin_horizon(&mut self, horizon: Horizon) {
         self.eviction.horizon = horizon;
         self.eviction.bounds.invalidate();
+        self.eviction.cooldowns.shorten_all();
         self.eviction.missing_pages = self.missing_pages();
         self.eviction.fruitless_sweeps = 0;
     }
@@ -137,7 +143,9 @@ impl Shard {
             self.reserve_index(now)?;
         }
         for attempt in 0..ATTEMPTS_MAX {
-            if let Some(page) = self.ready_page() {
+            if !self.is_cooling_down(chunk_class)
+                && let Some(page) = self.ready_page()
+            {
                 self.slabs.add_page(&mut self.memory, chunk_class, page);
             } else {
                 match self.reclaim(chunk_class, attempt, now) {
@@ -212,9 +220,13 @@ impl Shard {
     /// that work. Until the page is free, the chunk class evicts its own items.
     fn reclaim(&mut self, chunk_class: ChunkClassId, attempt: usize, now: Now) -> Reclaimed {
         let evict = self.evictable(Some(chunk_class), now);
+        let is_cooling_down = self.is_cooling_down(chunk_class);
         // Use spare pages of other chunk classes before evicting.
-        if !self.is_evacuating()
-            && !self.try_evacuate_spare(Some(chunk_class))
+        let is_page_coming = self.is_evacuating()
+            || (!is_cooling_down || self.has_ample_spare())
+                && self.try_evacuate_spare(Some(chunk_class));
+        if !is_page_coming
+            && !is_cooling_down
             && self.sequence >= self.eviction.next_searches[chunk_class]
             && self.evicts()
         {
@@ -243,10 +255,17 @@ impl Shard {
             true => evict,
             false => Evict::Any,
         };
+        if self.try_evict_unproven(chunk_class, own, now) {
+            return Reclaimed::Made;
+        }
+        self.eviction.cooldowns.shorten(chunk_class);
+        if is_cooling_down && let Some(page) = self.ready_page() {
+            self.slabs.add_page(&mut self.memory, chunk_class, page);
+            return Reclaimed::Made;
+        }
         // Before it evicts a proven item, a class always looks for a staler class, which may have unread ones.
         // This serves the same load as `PROVEN_DISCOUNT` in `donors.rs`.
-        if self.try_evict_unproven(chunk_class, own, now)
-            || self.try_evacuate_staler(chunk_class, evict, now)
+        if self.try_evacuate_staler(chunk_class, evict, now)
             || self.try_evict_one(chunk_class, own, now)
         {
             return Reclaimed::Made;

@@ -122,7 +122,7 @@ pub(crate) enum EvacuationStep {
 pub(crate) struct PageMover {
     /// A chunk class that can probably give up a page without evicting anything. This hint is updated when a chunk is
     /// freed.
-    spare_chunk_class: Option<ChunkClassId>,
+    pub(super) spare_chunk_class: Option<ChunkClassId>,
     /// The page that is being emptied.
     evacuation: Option<Evacuation>,
     /// The last page that could not be emptied, because one of its items could not be moved.
@@ -208,6 +208,9 @@ impl Shard {
         };
         if page == self.mover.stuck_page || is_busy {
             return false;
+        }
+        if purpose.evict != Evict::No {
+            self.eviction.cooldowns.begin(chunk_class);
         }
         self.slabs.close_page(&mut self.memory, page);
         self.mover.evacuation = Some(Evacuation {

@@ -816,3 +816,24 @@ fn one_read_of_an_upload_evicts_a_bounded_number_of_small_items() {
         );
     }
 }
+
+#[test]
+fn a_steady_mix_of_sizes_relocates_few_items() {
+    let store = store(&testing::config(16));
+    store.set_packing(0);
+    let bytes = noise(30_000);
+    for number in 0..200_000_u32 {
+        if number == 100_000 {
+            store.reset_stats();
+        }
+        let size_max = if number % 20 == 0 { 30_000 } else { 1000 };
+        let size = store.common.draw(number, size_max) as usize;
+        let now = later(number / 1000);
+        set(&store, &number.to_le_bytes(), &bytes[..size], now);
+        if number % 500 == 0 {
+            run_maintenance(&store, now);
+        }
+    }
+    let relocated = store.totals().general.reassign_rescues;
+    assert!(relocated < 25_000, "{relocated} items in 100,000 sets");
+}
