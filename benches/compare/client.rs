@@ -67,7 +67,12 @@ impl Client {
     ) -> io::Result<()> {
         write!(self.output, "{verb} ")?;
         items.write_key(number, &mut self.output);
-        write!(self.output, " 0 {} {}\r\n", items.ttl_s(), value.len())?;
+        write!(
+            self.output,
+            " 0 {} {}\r\n",
+            items.ttl_s(number),
+            value.len()
+        )?;
         self.output.extend_from_slice(value);
         self.output.extend_from_slice(b"\r\n");
         self.queued += 1;
@@ -122,8 +127,13 @@ impl Client {
         numbers: &[u64],
         is_correct: impl Fn(u64, &[u8]) -> bool,
     ) -> io::Result<Vec<u64>> {
-        let mut multigets = numbers.chunks(MULTIGET_COUNT);
-        for multiget in multigets.clone() {
+        self.queue_get(items, numbers);
+        self.receive_values(items, numbers, is_correct)
+    }
+
+    /// Queues multigets for [`Self::receive_values`].
+    pub(crate) fn queue_get(&mut self, items: &impl Items, numbers: &[u64]) {
+        for multiget in numbers.chunks(MULTIGET_COUNT) {
             self.output.extend_from_slice(b"get");
             for &number in multiget {
                 self.output.push(b' ');
@@ -131,6 +141,23 @@ impl Client {
             }
             self.output.extend_from_slice(b"\r\n");
         }
+    }
+
+    /// Sends what is queued, without waiting for the replies.
+    pub(crate) fn flush(&mut self) -> io::Result<()> {
+        self.stream.write_all(&self.output)?;
+        self.output.clear();
+        Ok(())
+    }
+
+    /// Verifies the replies to the queued multigets, and returns the items that were missing.
+    pub(crate) fn receive_values(
+        &mut self,
+        items: &impl Items,
+        numbers: &[u64],
+        is_correct: impl Fn(u64, &[u8]) -> bool,
+    ) -> io::Result<Vec<u64>> {
+        let mut multigets = numbers.chunks(MULTIGET_COUNT);
         let count = multigets.len();
         let mut unanswered = multigets.next().unwrap_or_default().iter();
         let mut expected_key = std::mem::take(&mut self.key);
@@ -167,8 +194,7 @@ impl Client {
         count: usize,
         mut completes: impl FnMut(ClientReply<'_>) -> io::Result<bool>,
     ) -> io::Result<()> {
-        self.stream.write_all(&self.output)?;
-        self.output.clear();
+        self.flush()?;
         let mut left = count;
         let mut unparsed = 0..0;
         while left > 0 {

@@ -21,7 +21,7 @@ pub(crate) trait Items {
     fn value(&self, number: u64) -> &[u8];
 
     /// Zero means no expiry.
-    fn ttl_s(&self) -> u32 {
+    fn ttl_s(&self, _number: u64) -> u32 {
         0
     }
 }
@@ -55,7 +55,7 @@ impl Items for Dataset {
         cyclic(values, number / self.kinds.len() as u64).as_slice()
     }
 
-    fn ttl_s(&self) -> u32 {
+    fn ttl_s(&self, _number: u64) -> u32 {
         self.ttl_s
     }
 }

@@ -14,6 +14,7 @@ mod cpu;
 mod dataset;
 mod density;
 mod flash;
+mod full_cache;
 mod idle;
 #[path = "../load/mod.rs"]
 #[expect(dead_code, reason = "other benches use the rest")]
@@ -45,6 +46,9 @@ fn compare(arguments: &[String]) -> io::Result<()> {
     let options = Options::parse(arguments)?;
     report::introduce("compare", arguments, Some(&options.peer), options.quick)?;
     let cores = load::cores::allowed()?;
+    if options.full_cache {
+        full_cache::compare(&options, &cores)?;
+    }
     if options.cpu {
         cpu::compare(&options, &cores)?;
     }

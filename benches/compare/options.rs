@@ -25,7 +25,8 @@ usage: make compare [PEER=FILE] [ARGS='OPTION...']
   --values FILE   values for the rows of a full cache: an archive of `larder dump`, or a folder
                   of such files (default: those that benches/compare/values.py makes).
                   `--only 'item counts'` fills the servers with them, and skips the other rows
-  --no-cpu        leave out processor time
+  --no-full-cache leave out the rows named `full cache`: hits and CPU time of seven workloads
+  --no-cpu        leave out CPU time with free memory
   --no-replication
                   leave out the rows named `replicated`: CPU time of a pair and of HAProxy
   --no-flash      leave out values on flash
@@ -52,6 +53,7 @@ pub(crate) struct Options {
     pub(crate) large_memory_mib: u64,
     pub(crate) values_memory_mib: u64,
     pub(crate) only: String,
+    pub(crate) full_cache: bool,
     pub(crate) cpu: bool,
     pub(crate) replication: bool,
     pub(crate) flash: bool,
@@ -78,6 +80,7 @@ impl Options {
             large_memory_mib: 8192,
             values_memory_mib: 64,
             only: String::new(),
+            full_cache: PathBuf::from(VALUES).exists(),
             cpu: true,
             replication: true,
             flash: true,
@@ -101,6 +104,7 @@ impl Options {
                 "--large-memory" => options.large_memory_mib = value(&mut words)?,
                 "--values-memory" => options.values_memory_mib = value(&mut words)?,
                 "--only" => options.only = value(&mut words)?,
+                "--no-full-cache" => options.full_cache = false,
                 "--no-cpu" => options.cpu = false,
                 "--no-replication" => options.replication = false,
                 "--no-flash" => options.flash = false,
