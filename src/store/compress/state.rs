@@ -354,9 +354,7 @@ pub(crate) struct ShardCompression {
     /// The chunk class that background compression visits next.
     pub(super) next_cold_class: ChunkClassId,
     pub(super) skip_marks: SkipMarks,
-    /// Reads have only a shared reference to the shard. The mutex is never contended, but a `RefCell` would keep the
-    /// public type `Hit` from being `Send`.
-    pub(super) reads: Mutex<CompressedReads>,
+    pub(super) reads: CompressedReads,
 }
 
 impl ShardCompression {
@@ -368,14 +366,14 @@ impl ShardCompression {
             census: CompressedCensus::new(classes.max()),
             next_cold_class: ChunkClassId::FIRST,
             skip_marks: SkipMarks::default(),
-            reads: Mutex::default(),
+            reads: CompressedReads::default(),
         }
     }
 
     /// Must be called once a second while the shard is in use.
     pub(crate) fn begin_second(&mut self) {
         self.dictionaries.free_unused();
-        self.reads.get_mut().end_period();
+        self.reads.end_period();
     }
 
     pub(crate) fn dictionaries(&self) -> &Dictionaries {

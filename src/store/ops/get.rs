@@ -52,8 +52,6 @@ pub struct Hit<'s> {
     now: Uptime,
     created: bool,
     won: bool,
-    /// Reading the value counts toward its popularity, if it is compressed.
-    is_bumped: bool,
     /// Pin the item after this fetch.
     pinned: Cell<bool>,
 }
@@ -83,7 +81,6 @@ impl<'s> Hit<'s> {
             now: now.uptime(),
             created: false,
             won: false,
-            is_bumped: false,
             pinned: Cell::new(false),
         }
     }
@@ -133,7 +130,7 @@ impl Hit<'_> {
         if self.header.is_plain() {
             out.extend_from_slice(self.header.inline_value(self.chunk));
         } else {
-            self.shard.read_for_hit(self.handle, self.is_bumped, out);
+            self.shard.read_at(self.handle, out);
         }
     }
 
@@ -299,7 +296,7 @@ impl Store {
             if let Ok(mut fetched) = shard.fetch(key, now, fetch, may_create) {
                 let result = visit(&mut fetched);
                 if let Some(handle) = fetched.pinned() {
-                    shard.pin_hit(handle, !fetch.no_bump);
+                    shard.pin_value(handle);
                 }
                 let is_access = !fetch.no_bump || fetch.flash_value != FlashValue::Unneeded;
                 if shard.is_sampled(key.hash) && is_access {
@@ -571,6 +568,12 @@ impl Shard {
         if !fetch.no_bump && !is_recorded {
             self.bump(handle, &before, now);
         }
+        if before.has(State::COMPRESSED)
+            && !fetch.no_bump
+            && fetch.flash_value != FlashValue::Unneeded
+        {
+            self.count_compressed_read(handle);
+        }
         if self.reads.is_some() && !fetch.no_bump {
             self.report_hit(handle, before, now);
         }
@@ -578,7 +581,6 @@ impl Shard {
             before,
             fields_before,
             won,
-            is_bumped: !fetch.no_bump,
             ..Hit::new(self, handle, now)
         }))
     }

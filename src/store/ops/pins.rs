@@ -130,14 +130,6 @@ impl Shard {
         pin
     }
 
-    /// Pins the value of a hit, which counts toward its popularity if the hit has bumped the item.
-    pub(super) fn pin_hit(&mut self, handle: ItemHandle, is_bumped: bool) {
-        if is_bumped {
-            self.count_read(handle, &ItemHeader::read(self.memory.at(handle)));
-        }
-        self.pin_value(handle);
-    }
-
     pub(super) fn pin_value(&mut self, handle: ItemHandle) {
         let header = ItemHeader::read(self.memory.at(handle));
         let blocks = header.has(State::COMPRESSED).then(|| {

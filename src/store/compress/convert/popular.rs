@@ -79,31 +79,17 @@ impl CompressedReads {
 }
 
 impl Shard {
-    /// Appends a value to `out` for a client. `is_bumped` says whether the read counts as a use of the item.
+    /// Counts a client's read of a compressed value.
     #[inline(never)]
-    pub(crate) fn read_for_hit(&self, handle: ItemHandle, is_bumped: bool, out: &mut Vec<u8>) {
-        let header = ItemHeader::read(self.memory.at(handle));
-        if is_bumped {
-            self.count_read(handle, &header);
-        }
-        self.read_value(handle, &header, out);
-    }
-
-    #[inline]
-    pub(crate) fn count_read(&self, handle: ItemHandle, header: &ItemHeader) {
-        if header.has(State::COMPRESSED) {
-            let chunk_class = || Slabs::chunk_class_of(&self.memory, handle);
-            let mut reads = self.compression.reads.lock();
-            reads.count(
-                handle,
-                header.plain_size(self.memory.at(handle)),
-                chunk_class,
-            );
-        }
+    pub(crate) fn count_compressed_read(&mut self, handle: ItemHandle) {
+        let chunk = self.memory.at(handle);
+        let size = ItemHeader::read(chunk).plain_size(chunk);
+        let chunk_class = || Slabs::chunk_class_of(&self.memory, handle);
+        self.compression.reads.count(handle, size, chunk_class);
     }
 
     pub(crate) fn has_popular_compressed_items(&self) -> bool {
-        !self.compression.reads.lock().popular.is_empty()
+        !self.compression.reads.popular.is_empty()
     }
 
     /// Decompresses some of the items that have become popular. Stops at a large one and returns its key, because the
@@ -111,7 +97,7 @@ impl Shard {
     #[must_use]
     pub(crate) fn decompress_popular_items(&mut self, now: Now) -> Option<Vec<u8>> {
         for _ in 0..STEP_ITEMS {
-            let Some((handle, chunk_class)) = self.compression.reads.get_mut().popular.pop() else {
+            let Some((handle, chunk_class)) = self.compression.reads.popular.pop() else {
                 break;
             };
             if !self.is_linked_item(handle, chunk_class) {
