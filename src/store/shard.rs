@@ -352,6 +352,7 @@ impl Shard {
             .scan(cursor, |handle| self.hash_at(handle), visit)
     }
 
+    #[inline(always)]
     pub(super) fn logical_size(&self, header: &ItemHeader, chunk: &[u8]) -> u64 {
         item::logical_size(
             header.key_size(),
@@ -500,7 +501,7 @@ impl Shard {
 
     /// The counters to update for this item: those of the slab class in which clients see it. For a compressed item,
     /// that class can be larger than the class of its chunk.
-    #[inline]
+    #[inline(always)]
     pub(super) fn counters_of(
         &mut self,
         handle: ItemHandle,

@@ -230,6 +230,9 @@ impl Store {
             for part in pages.chunks(128) {
                 let shard = slot.inspect();
                 // All chunks are drawn before the first is read, so that the CPU's cache misses overlap.
+                for page in part {
+                    shard.memory.arena().prefetch_in_page(*page, 0);
+                }
                 let draw = |page: &PageId| shard.draw_chunk(*page, round);
                 let chunks: Vec<_> = part.iter().filter_map(draw).collect();
                 let sample = |chunk| shard.sample(chunk, stride, sequence, now);

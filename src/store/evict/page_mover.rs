@@ -280,23 +280,15 @@ impl Shard {
             )
     }
 
-    /// The page with the fewest items, among the first [`PAGES_COMPARED_MAX`].
+    /// The page with the fewest items, among the first [`PAGES_COMPARED_MAX`] that have a free chunk.
     fn emptiest_page(&self, chunk_class: ChunkClassId) -> PageId {
-        let mut page = self.slabs.newest_page(chunk_class);
-        let mut best = PageId::NONE;
-        let mut best_used = u32::MAX;
-        for _ in 0..PAGES_COMPARED_MAX {
-            if page.is_none() {
-                break;
-            }
-            let used = Slabs::used_in(&self.memory, page);
-            if used < best_used {
-                best = page;
-                best_used = used;
-            }
-            page = Slabs::older_page(&self.memory, page);
-        }
-        best
+        let pages = self
+            .slabs
+            .partial_pages(&self.memory, chunk_class)
+            .take(PAGES_COMPARED_MAX);
+        pages
+            .min_by_key(|page| Slabs::used_in(&self.memory, *page))
+            .unwrap_or(PageId::NONE)
     }
 
     /// Continues to empty the current page: moves items to other pages, or evicts them.

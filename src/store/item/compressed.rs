@@ -114,11 +114,17 @@ impl Layout {
 }
 
 /// The uncompressed size of a compressed value.
+#[inline(always)]
 pub(crate) fn size_of(compressed: &[u8]) -> u32 {
     match prefix_of(compressed) {
-        0 => Layout::read(compressed).map_or(0, |layout| layout.plain_size),
+        0 => size_of_large(compressed),
         prefix => u32::from(prefix & 0xfff),
     }
+}
+
+#[inline(never)]
+fn size_of_large(compressed: &[u8]) -> u32 {
+    Layout::read(compressed).map_or(0, |layout| layout.plain_size)
 }
 
 pub(crate) fn number_of(compressed: &[u8]) -> usize {

@@ -349,7 +349,7 @@ pub(super) fn kind_of(chunk: &[u8]) -> ChunkKind {
 
 /// The header of the item that begins in this chunk, if it is linked. Whoever scans a page must use this before
 /// [`ShardMemory::at`], because a system call may be writing to any other chunk.
-#[inline]
+#[inline(always)]
 pub(super) fn linked_item(memory: &ShardMemory, chunk: ItemHandle) -> Option<ItemHeader> {
     let is_linked = kind_of(memory.chunk_header(chunk)) == ChunkKind::Linked;
     is_linked.then(|| ItemHeader::read(memory.at(chunk)))
@@ -655,6 +655,7 @@ impl ItemHeader {
     }
 
     /// Size of the value in memory, after decompression if it is compressed.
+    #[inline(always)]
     pub(super) fn plain_size(&self, chunk: &[u8]) -> u32 {
         if self.has(State::COMPRESSED) {
             compressed::size_of(self.inline_value(chunk))

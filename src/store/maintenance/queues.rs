@@ -6,6 +6,7 @@ use crate::store::Store;
 use crate::store::item::{ItemHeader, Queue};
 use crate::store::memory::arena::ItemHandle;
 use crate::store::memory::ids::ChunkClassId;
+use crate::store::policy::EVICTION_ORDER;
 use crate::store::progress::Progress;
 use crate::store::shard::Shard;
 use crate::store::slot::{Job, ShardSlot};
@@ -151,6 +152,10 @@ impl Shard {
         while self.queue_balancing.remaining > 0 {
             let chunk_class = self.queue_balancing.next;
             if self.queues[chunk_class].total() > 0 {
+                let following = &self.queues[self.queues.next_wrapping(chunk_class)];
+                for queue in EVICTION_ORDER {
+                    self.memory.arena().prefetch_key(following.tail(queue));
+                }
                 let mut moves = self.balance_queues(chunk_class, budget, now);
                 moves += self.expire_temp(chunk_class, budget - moves, now);
                 if moves > 0 {

@@ -454,6 +454,18 @@ impl Slabs {
         link(memory, page, PAGE_PREV)
     }
 
+    /// The pages of a chunk class that have a free chunk.
+    pub(crate) fn partial_pages(
+        &self,
+        memory: &ShardMemory,
+        chunk_class: ChunkClassId,
+    ) -> impl Iterator<Item = PageId> {
+        let some = |page: PageId| (!page.is_none()).then_some(page);
+        std::iter::successors(some(self.chunk_class(chunk_class).partial), move |page| {
+            some(link(memory, *page, PARTIAL_NEXT))
+        })
+    }
+
     /// Chunks in use.
     pub(crate) fn used_in(memory: &ShardMemory, page: PageId) -> u32 {
         field(memory, page, USED)
@@ -502,7 +514,7 @@ impl Slabs {
         self.earliest_expiry = NO_EXPIRY;
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn lower_earliest_expiry(
         memory: &mut ShardMemory,
         page: PageId,

@@ -57,6 +57,8 @@ pub(crate) struct Dictionary {
     /// Maps the hash of an 8-byte word to the word's last position. On a collision, the most frequent word wins. Zero
     /// means no entry.
     table: Box<[u16; 1 << TABLE_BITS]>,
+    /// Eight more bits of the hash of each entry. They spare most failed lookups a CPU cache miss in `text`.
+    tags: Box<[u8; 1 << TABLE_BITS]>,
     /// Built on the first use of [`Effort::Thorough`].
     chains: OnceLock<HashChains>,
 }
@@ -88,6 +90,7 @@ impl Dictionary {
         // The encoder also reads the 8 bytes before a match, so leave room for them.
         let positions = (8..=u16::MAX - 7).filter(|position| usize::from(*position) >= start + 8);
         let mut counts = vec![0_u8; 1 << COUNTER_BITS];
+        let mut tags = Box::new([0; 1 << TABLE_BITS]);
         let mut best_counts = vec![0_u8; 1 << TABLE_BITS];
         for position in positions {
             let word = word_at(&text[..], position.into());
@@ -98,12 +101,14 @@ impl Dictionary {
             if *count >= best_counts[slot] {
                 best_counts[slot] = *count;
                 table[slot] = position;
+                tags[slot] = tag(word);
             }
         }
         Self {
             text,
             start,
             table,
+            tags,
             chains: OnceLock::new(),
         }
     }
@@ -183,9 +188,12 @@ impl Dictionary {
         let rest = &value[at + 8..value.len() - END_SIZE];
         let word = word_at(value, at);
         let hashed = hash(word);
-        let from = usize::from(self.table[hashed]);
         // `from > at` ensures that the match offset is smaller than the LZ4 window.
-        if self.word(from) == word && from > at {
+        if self.tags[hashed] == tag(word)
+            && let from = usize::from(self.table[hashed])
+            && self.word(from) == word
+            && from > at
+        {
             return Some(Match {
                 size: 8 + common_size(&self.text[from + 8..WINDOW_SIZE], rest),
                 offset: at + WINDOW_SIZE - from,
@@ -360,6 +368,10 @@ fn word_at(bytes: &[u8], at: usize) -> u64 {
 
 fn hash(word: u64) -> usize {
     (word.wrapping_mul(HASH_FACTOR) >> (64 - TABLE_BITS)) as usize
+}
+
+fn tag(word: u64) -> u8 {
+    word.wrapping_mul(HASH_FACTOR).to_be_bytes()[2]
 }
 
 /// Length of the common prefix of `a` and `b`.
