@@ -29,10 +29,13 @@ const PAUSE_MIN: Duration = Duration::from_micros(50);
 
 /// Pause after the work is done, in which new work accumulates. Every visit to a shard looks at all its chunk classes,
 /// so many small batches would cost more than the work itself.
-const REST_MIN: Duration = Duration::from_millis(4);
+const REST_MIN: Duration = Duration::from_millis(8);
 
 /// After a backlog, a thread returns without being woken. Its rest doubles each time that it finds none, up to this.
 const REST_MAX: Duration = Duration::from_millis(64);
+
+/// A thread yields its core to a waiting worker several times in each step, unless its backlog has lasted this long.
+const YIELDING_MAX: Duration = Duration::from_millis(50);
 
 /// The means to wake the shard threads. They exit when it is dropped.
 pub(super) struct ShardThreads {
@@ -100,12 +103,22 @@ impl ShardThread {
     fn work(&mut self) -> ControlFlow<()> {
         let store = &self.shared.store;
         let mut rest = None;
+        let mut behind_since = None;
         loop {
             let began = Instant::now();
             let cpu_before = cpu_time();
             let now = self.shared.clock.now();
             let is_training = self.trains && store.renew_dictionary(now).has_more();
-            let is_behind = store.maintain_share(&mut self.share, now).has_more();
+            let is_urgent = behind_since.is_some_and(|since| began - since > YIELDING_MAX);
+            let give_way: fn() = if is_urgent {
+                || ()
+            } else {
+                std::thread::yield_now
+            };
+            let is_behind = store
+                .maintain_share(&mut self.share, give_way, now)
+                .has_more();
+            behind_since = is_behind.then(|| behind_since.unwrap_or(began));
             // Time in which the thread waited for a core or a lock counts toward its pause.
             let cost = cpu_time() - cpu_before;
             let pause = (PERIOD * cost).saturating_sub(began.elapsed());

@@ -75,7 +75,7 @@ impl Store {
     pub fn maintenance(&self, now: Now) -> bool {
         self.update_memory_pressure();
         let mut progress = self.renew_dictionary(now);
-        progress |= self.maintain_share(&mut self.all_shards.lock(), now);
+        progress |= self.maintain_share(&mut self.all_shards.lock(), || (), now);
         progress |= self.maintain(now);
         progress.has_more()
     }

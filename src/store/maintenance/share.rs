@@ -56,9 +56,11 @@ impl Store {
         })
     }
 
-    /// Runs one bounded step of each job in these shards.
-    pub(crate) fn maintain_share(&self, share: &mut ShardShare, now: Now) -> Progress {
-        self.try_update_horizon(now);
+    /// Runs one bounded step of each job in these shards. Calls `pause` between pieces of work, with no shard locked.
+    pub(crate) fn maintain_share(&self, share: &mut ShardShare, pause: fn(), now: Now) -> Progress {
+        if self.try_update_horizon(now) {
+            pause();
+        }
         self.update_memory_pressure();
         let backlog = self.expiry_scan_step(share, now);
         let mut progress = Progress::more_if(backlog != ScanBacklog::None);
@@ -66,7 +68,7 @@ impl Store {
         // Freeing dead items gains memory at a fraction of the cost of compression.
         if backlog != ScanBacklog::MostlyDead {
             // The items that have just become cold are still in the CPU cache.
-            share.compression = self.compress_share(share, now);
+            share.compression = self.compress_share(share, pause, now);
             progress |= share.compression;
         }
         progress

@@ -189,7 +189,7 @@ fn each_share_scans_its_own_shards_and_the_last_one_ends_a_crawl() {
     for (index, left) in [(2, 1800..2200), (0, 800..1200), (1, 0..1)] {
         let mut share = ShardShare::new(index, 3, store.shard_count());
         assert!(store.totals().crawler_running && store.has_work_for(&share, later(2)));
-        while store.maintain_share(&mut share, later(2)).has_more() {}
+        while store.maintain_share(&mut share, || (), later(2)).has_more() {}
         assert!(left.contains(&store.totals().curr_items));
     }
     assert!(!store.totals().crawler_running);

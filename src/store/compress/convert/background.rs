@@ -77,21 +77,26 @@ impl Store {
     }
 
     /// Compresses some cold items of these shards, if free memory is short.
-    pub(in crate::store) fn compress_share(&self, share: &mut ShardShare, now: Now) -> Progress {
+    pub(in crate::store) fn compress_share(
+        &self,
+        share: &mut ShardShare,
+        pause: fn(),
+        now: Now,
+    ) -> Progress {
         if !self.compression.is_memory_short() {
             return Progress::Done;
         }
-        self.compress_step(share, now)
+        self.compress_step(share, pause, now)
     }
 
     /// Runs one step of background compression, regardless of how much memory is free.
     #[cfg(any(test, fuzzing))]
     pub(in crate::store) fn force_compress_step(&self, now: Now) -> Progress {
-        self.compress_step(&mut self.all_shards.lock(), now)
+        self.compress_step(&mut self.all_shards.lock(), || (), now)
     }
 
     /// Compresses up to [`BATCHES_MAX`] batches. The work is done after a round in which no shard had a full one.
-    fn compress_step(&self, share: &mut ShardShare, now: Now) -> Progress {
+    fn compress_step(&self, share: &mut ShardShare, pause: fn(), now: Now) -> Progress {
         let _step = self.compression.steps.read();
         let shard_count = share.shards.len();
         let mut finished = 0;
@@ -109,6 +114,7 @@ impl Store {
             let Some(progress) = self.compress_batch(slot, now) else {
                 continue;
             };
+            pause();
             batches += 1;
             if progress.has_more() {
                 slot.mark(Job::Compression);
