@@ -172,7 +172,7 @@ impl Server {
         if let Some(path) = &config.memory_file {
             storage::warm_restart::check(path)?;
         }
-        ListUpdater::check(config)?;
+        ListUpdater::open(config)?;
         ReplicationCredentials::load(config)?;
         open_authenticator(config).map(drop)
     }

@@ -80,16 +80,8 @@ fn every_file_can_fail_a_reload() {
         ("--config FILE", "-m 32", "settings"),
         ("-Y FILE", "app:secret", "users"),
         ("--admin-token-file FILE", "0123456789abcdef", "admin-token"),
-        (
-            "--cluster-file FILE --cluster-state FILE.state",
-            &node,
-            "cluster",
-        ),
-        (
-            "--cluster-dns-names FILE --cluster-state FILE.state",
-            &node,
-            "cluster",
-        ),
+        ("--cluster-file FILE", &node, "cluster"),
+        ("--cluster-dns-names FILE", &node, "cluster"),
         (replication, "secret", "settings"),
     ] {
         let directory = tempfile::tempdir().expect("a directory");
@@ -100,6 +92,25 @@ fn every_file_can_fail_a_reload() {
     let authority = Authority::new();
     let options = format!("-Z -o {}", authority.words());
     damage_and_repair(&options, &authority.path("server", "key"), "certificates");
+}
+
+#[test]
+fn check_config_accepts_a_missing_node_list_if_the_node_can_start_from_its_state() {
+    for option in ["--cluster-file", "--cluster-dns-names"] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let file = directory.path().join("nodes");
+        let state = directory.path().join("state");
+        fs::write(&file, format!("127.0.0.1:{}\n", free_port())).expect("a file");
+        let (server, _) = start(&[
+            option,
+            path_text(&file),
+            "--cluster-state",
+            path_text(&state),
+        ]);
+        fs::remove_file(&file).expect("a file");
+        assert_eq!(reload(&server), Ok(()));
+        assert_eq!(metric(&server), "1");
+    }
 }
 
 #[test]

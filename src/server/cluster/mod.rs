@@ -121,13 +121,8 @@ impl ListUpdater {
         Self::open(config)
     }
 
-    /// Fails if startup or a reload would reject one of the files.
-    pub(super) fn check(config: &Config) -> Result<(), StartError> {
-        let list = ServedList::open(&config.cluster)?;
-        check_cluster_files(&config.cluster, list.last.as_ref())
-    }
-
-    fn open(config: &Config) -> Result<Option<Self>, StartError> {
+    /// Reads the files that the cluster options refer to, without writing any.
+    pub(super) fn open(config: &Config) -> Result<Option<Self>, StartError> {
         let cluster = &config.cluster;
         let kind = config.cluster.source();
         let mut list = ServedList::open(cluster)?;
