@@ -506,7 +506,7 @@ settings() {
 }
 
 # Units of the previous release, with changed settings, run the new version and have their items. So they do after the way back,
-# from their snapshots: the release cannot read the memory of this version.
+# from their kept memory: the release cannot read the snapshots of this version.
 released() {
     install_release
     echo keep-memory >> /etc/larder/larderd.conf

@@ -15,7 +15,8 @@ use crate::support::cli::{larder_fails, larder_json, larder_ok};
 use crate::support::process::wait_until;
 use crate::support::server::run;
 use crate::support::third_party::needs;
-use crate::support::{Client, Server, path_text};
+use crate::support::values::{document, incompressible};
+use crate::support::{Client, Server, path_text, text_file};
 
 /// A temporary folder for a snapshot.
 struct Setup {
@@ -283,6 +284,38 @@ fn values_are_intact_after_sigkill_under_load() {
 }
 
 #[test]
+fn a_snapshot_is_compressed_with_and_without_encryption() {
+    let key = text_file(&"k".repeat(32));
+    let encryption = format!("-oext_key_file={}", path_text(key.path()));
+    let value = |number: usize| document(number, [500, 20_000, 100_000][number % 3]);
+    for flags in [&[][..], &[encryption.as_str()]] {
+        let setup = Setup::new();
+        let server = setup.start(flags);
+        let mut client = server.connect();
+        for number in 0..90 {
+            let value = value(number);
+            client.ask(
+                format!("ms k{number} {}\r\n{value}\r\n", value.len()),
+                "HD\r\n",
+            );
+        }
+        let plain_size = client.stat("bytes");
+        stop(server, Signal::TERM);
+        let size = std::fs::metadata(&setup.file).expect("a snapshot").len();
+        assert!(size < plain_size / 2, "{size} of {plain_size}");
+        let server = setup.start(flags);
+        let mut client = server.connect();
+        for number in 0..90 {
+            let value = value(number);
+            client.ask(
+                format!("mg k{number} v\r\n"),
+                format!("VA {}\r\n{value}\r\n", value.len()),
+            );
+        }
+    }
+}
+
+#[test]
 fn a_full_disk_keeps_the_previous_snapshot() {
     let setup = Setup::new();
     // Blocks of 512 bytes.
@@ -292,7 +325,7 @@ fn a_full_disk_keeps_the_previous_snapshot() {
     write_snapshot(&server);
     let first = std::fs::read(&setup.file).expect("a snapshot");
     client.ask("set k 0 0 5\r\nnewer\r\n", "STORED\r\n");
-    let value = "v".repeat(300_000);
+    let value = incompressible(300_000);
     client.ask(format!("set large 0 0 300000\r\n{value}\r\n"), "STORED\r\n");
     server.signal(Signal::USR2);
     assert!(wait_until(|| own_stat(&server, "snapshot_failures") == 1));
@@ -323,7 +356,7 @@ fn a_snapshot_that_became_outdated_is_removed() {
     client.ask("set k 0 0 3\r\nold\r\n", "STORED\r\n");
     write_snapshot(&server);
     client.ask("delete k\r\n", "DELETED\r\n");
-    let value = "v".repeat(300_000);
+    let value = incompressible(300_000);
     client.ask(format!("set large 0 0 300000\r\n{value}\r\n"), "STORED\r\n");
     server.signal(Signal::TERM);
     assert!(server.await_exit().success(), "{}", server.log());

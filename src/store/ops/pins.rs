@@ -88,6 +88,15 @@ impl Store {
         }
     }
 
+    /// Advances a pin by one part. Appends the part to `out` if it is stored plain, and otherwise returns its block.
+    pub(crate) fn read_pin_as_stored(
+        &self,
+        pin: &mut Pin,
+        out: &mut Vec<u8>,
+    ) -> Option<CopiedBlock> {
+        self.lock_shard_of(pin).read_pinned(pin, COPY_SIZE_MAX, out)
+    }
+
     pub fn unpin(&self, pin: Pin) {
         self.lock_shard_of(&pin).unpin(pin.id as usize);
     }

@@ -20,31 +20,41 @@
 //! during the snapshot. Versions that predate prefix flushes reject an `end 2` block, instead of restoring flushed
 //! items.
 //!
+//! The high bit of the kind marks compressed contents (`compression.rs`). Version 3 sets it in every block except the
+//! trailer. A block's size and checksum are those of the compressed bytes.
+//!
+//! Items may come in any order. Their headers record their recency: the idle time, the queue and the flags of hits.
+//!
 //! Nothing in a file is trusted: sizes are checked before memory is allocated, and a block is the
-//! largest allocation.
+//! largest allocation, also after decompression.
 
+use std::borrow::Cow;
 use std::io::{self, Read, Seek, SeekFrom};
 
 use serde::{Deserialize, Serialize};
 
+use super::compression::decompress;
 use crate::limits::{FLUSHED_PREFIX_COUNT_MAX, KEY_SIZE_MAX};
 
 /// Magic bytes at the start of a snapshot. The number is the format version.
-const MAGIC: &[u8; MARK_SIZE] = b"larder snap 001\n";
+const MAGIC: &[u8; MARK_SIZE] = b"larder snap 003\n";
 
-/// Magic bytes for a store with a flash tier. Its items can have [`ItemFlags::ON_FLASH`], which early versions of
-/// larderd do not know: they would return the flash location as the value.
-const FLASH_MAGIC: &[u8; MARK_SIZE] = b"larder snap 002\n";
+/// The uncompressed formats of releases up to 0.7.0. Stores with a flash tier wrote the second one, but both can have
+/// items with [`ItemFlags::ON_FLASH`].
+const EARLIER_MAGICS: [&[u8; MARK_SIZE]; 2] = [b"larder snap 001\n", b"larder snap 002\n"];
+
+/// The bit that marks a compressed block, in the word with its kind and shard.
+const COMPRESSED: u32 = 1 << 31;
 
 pub const MARK_SIZE: usize = 16;
 
 /// The part of the magic bytes that is the same in every format version.
 const MAGIC_OF_ANY: &[u8] = b"larder snap ";
 
-/// A block is sealed once its payload reaches this many bytes.
+/// A block is sealed once its uncompressed payload reaches this many bytes.
 pub(super) const BLOCK_SIZE: usize = 128 << 10;
 
-/// Largest payload of a block, in bytes.
+/// Largest payload of a block, in bytes, both before and after decompression.
 pub(super) const BLOCK_SIZE_MAX: usize = 256 << 10;
 
 /// Largest payload of the trailer block, in bytes. Each prefix needs a few extra bytes for its length and write
@@ -73,6 +83,8 @@ pub enum SnapshotError {
     Contents,
     #[error("{0}")]
     System(io::Error),
+    #[error("a compressed block is damaged")]
+    Compression,
 }
 
 impl From<io::Error> for SnapshotError {
@@ -124,6 +136,7 @@ impl RecordKind {
 pub struct Block {
     pub(super) kind: RecordKind,
     pub(super) shard: u32,
+    pub(super) is_compressed: bool,
     pub(super) contents: Vec<u8>,
 }
 
@@ -131,6 +144,24 @@ impl Block {
     /// Whether this block continues the value of the previous one.
     pub fn is_rest(&self) -> bool {
         self.kind == RecordKind::Rest
+    }
+
+    pub(super) fn plain_contents(&self) -> Result<Cow<'_, [u8]>, SnapshotError> {
+        if !self.is_compressed {
+            return Ok(Cow::Borrowed(&self.contents));
+        }
+        let plain = decompress(&self.contents).ok_or(SnapshotError::Compression)?;
+        Ok(Cow::Owned(plain))
+    }
+
+    /// Encodes the block header, except for its checksum.
+    fn head(&self) -> [u8; 8] {
+        let size = u32::try_from(self.contents.len()).expect("a block has a bounded size");
+        let mut tag = (self.kind as u32) << 24 | self.shard & 0x00ff_ffff;
+        if self.is_compressed {
+            tag |= COMPRESSED;
+        }
+        (u64::from(tag) << 32 | u64::from(size)).to_le_bytes()
     }
 }
 
@@ -249,8 +280,9 @@ impl Trailer {
 
     fn of(block: &Block) -> Result<Self, SnapshotError> {
         let invalid = |_| SnapshotError::Contents;
+        let contents = block.plain_contents()?;
         let (mut end, prefixes): (Self, _) =
-            postcard::take_from_bytes(&block.contents).map_err(invalid)?;
+            postcard::take_from_bytes(&contents).map_err(invalid)?;
         if block.kind == RecordKind::EndWithPrefixes {
             end.prefixes = postcard::from_bytes(prefixes).map_err(invalid)?;
         }
@@ -271,27 +303,25 @@ pub(super) struct Blocks {
 }
 
 impl Blocks {
-    pub(super) fn new(has_flash: bool) -> Self {
-        let magic = if has_flash { FLASH_MAGIC } else { MAGIC };
+    pub(super) fn new() -> Self {
         Self {
-            ready: magic.to_vec(),
+            ready: MAGIC.to_vec(),
             count: 0,
             checksums: crc32fast::Hasher::new(),
         }
     }
 
-    /// Appends `contents` as a block and clears it. Does nothing if it is empty.
-    pub(super) fn seal(&mut self, kind: RecordKind, shard: u32, contents: &mut Vec<u8>) {
-        debug_assert!(contents.len() <= kind.size_max(), "a block can be read");
-        if contents.is_empty() {
-            return;
-        }
-        let size = u32::try_from(contents.len()).expect("a block has a bounded size");
-        let head = block_head(size, kind, shard);
+    pub(super) fn append(&mut self, block: &Block) {
+        let contents = &block.contents;
+        debug_assert!(
+            contents.len() <= block.kind.size_max(),
+            "a block can be read"
+        );
+        let head = block.head();
         let checksum = checksum(head, contents);
         self.ready.extend_from_slice(&head);
         self.ready.extend_from_slice(&checksum.to_le_bytes());
-        self.ready.append(contents);
+        self.ready.extend_from_slice(contents);
         self.checksums.update(&checksum.to_le_bytes());
         self.count += 1;
     }
@@ -307,17 +337,15 @@ impl Blocks {
             contents.extend(postcard::to_allocvec(&end.prefixes).unwrap_or_default());
         }
         let size = contents.len() + BLOCK_HEAD_SIZE;
-        self.seal(kind, 0, &mut contents);
+        self.append(&Block {
+            kind,
+            shard: 0,
+            is_compressed: false,
+            contents,
+        });
         let size = u32::try_from(size).expect("a block has a bounded size");
         self.ready.extend_from_slice(&size.to_le_bytes());
     }
-}
-
-/// Encodes a block header, except for its checksum.
-fn block_head(size: u32, kind: RecordKind, shard: u32) -> [u8; 8] {
-    let tag = (kind as u32) << 24 | shard & 0x00ff_ffff;
-    let head = u64::from(tag) << 32 | u64::from(size);
-    head.to_le_bytes()
 }
 
 fn checksum(head: [u8; 8], contents: &[u8]) -> u32 {
@@ -330,8 +358,7 @@ fn checksum(head: [u8; 8], contents: &[u8]) -> u32 {
 fn read_magic(input: &mut impl Read) -> Result<(), SnapshotError> {
     let mut magic = [0; MARK_SIZE];
     input.read_exact(&mut magic)?;
-    // Early snapshots use `MAGIC` even if they contain flash stubs.
-    if magic == *MAGIC || magic == *FLASH_MAGIC {
+    if magic == *MAGIC || EARLIER_MAGICS.contains(&&magic) {
         Ok(())
     } else {
         Err(SnapshotError::Version)
@@ -346,7 +373,7 @@ fn read_block(input: &mut impl Read) -> Result<(Block, u32), SnapshotError> {
     let word = |bytes: &[u8]| bytes.iter().rev().fold(0, |n, b| n << 8 | u32::from(*b));
     let size = word(size) as usize;
     let tag = word(tag);
-    let kind = RecordKind::ALL.get((tag >> 24) as usize);
+    let kind = RecordKind::ALL.get(((tag & !COMPRESSED) >> 24) as usize);
     let Some(&kind) = kind.filter(|kind| size <= kind.size_max()) else {
         return Err(SnapshotError::Block);
     };
@@ -360,6 +387,7 @@ fn read_block(input: &mut impl Read) -> Result<(Block, u32), SnapshotError> {
     let block = Block {
         kind,
         shard,
+        is_compressed: tag & COMPRESSED != 0,
         contents,
     };
     Ok((block, stated))

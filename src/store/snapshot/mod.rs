@@ -4,7 +4,8 @@
 //! store with any configuration can load it.
 //!
 //! This file writes snapshots; start reading at `Store::snapshot_step`. `format.rs` defines the file format,
-//! `restore.rs` loads it, and `overflow.rs` decides which items to keep if not all fit into memory.
+//! `compression.rs` compresses its blocks, `restore.rs` loads it, and `overflow.rs` decides which items to keep if not
+//! all fit into memory.
 //!
 //! ```text
 //!   write   begin_snapshot -> snapshot_step ... -> end_snapshot      blocks: format.rs
@@ -21,6 +22,7 @@
 //! snapshot, assuming `WRITES_PER_S_MAX` for each elapsed second. If that gap exceeds the 32 bits that an item stores,
 //! items get a new CAS value: a `cas` command may then fail spuriously, but never succeeds wrongly.
 
+mod compression;
 mod format;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -29,6 +31,9 @@ mod restore;
 #[cfg(test)]
 mod tests;
 
+use std::collections::VecDeque;
+
+pub(crate) use compression::PendingBlock;
 pub use format::{Block, BlockReader, MARK_SIZE, SnapshotError, Trailer, is_snapshot};
 pub(super) use format::{ItemFlags, SnapshotHeader};
 pub use restore::{Restored, Restorer, TimeShift};
@@ -43,6 +48,7 @@ use super::shard::Shard;
 use super::uptime::Uptime;
 use crate::limits::COPY_SIZE_MAX;
 use crate::time::Now;
+use compression::{Contents, SEGMENT_HEADER_SIZE};
 use format::{BLOCK_SIZE, BLOCK_SIZE_MAX, Blocks, HEAD_SIZE_MAX, RecordKind};
 
 /// Largest value that is copied under the lock, in bytes.
@@ -66,9 +72,10 @@ const WRITES_PER_S_MAX: u64 = 1 << 20;
 const _: () = {
     // An almost full block must have room for one more item.
     let item = HEAD_SIZE_MAX + crate::limits::KEY_SIZE_MAX;
-    assert!(FULL_SIZE + item + UNPINNED_VALUE_SIZE_MAX <= BLOCK_SIZE_MAX);
-    assert!(FULL_SIZE + item + UNPINNED_VALUE_SIZE_MAX + item + WHOLE_SIZE_MAX <= BLOCK_SIZE_MAX);
-    assert!(BLOCK_SIZE + item + COPY_SIZE_MAX <= BLOCK_SIZE_MAX);
+    let room = BLOCK_SIZE_MAX - SEGMENT_HEADER_SIZE;
+    assert!(FULL_SIZE + item + UNPINNED_VALUE_SIZE_MAX <= room);
+    assert!(FULL_SIZE + item + UNPINNED_VALUE_SIZE_MAX + item + WHOLE_SIZE_MAX <= room);
+    assert!(BLOCK_SIZE + item + COPY_SIZE_MAX <= room);
 };
 
 /// An item whose value is not copied yet.
@@ -87,7 +94,7 @@ pub(super) struct Pinned {
 #[derive(Debug, Default)]
 pub(super) struct Gathered {
     /// Content of the current block.
-    pub(super) contents: Vec<u8>,
+    contents: Contents,
     /// Items copied so far.
     pub(super) items: u64,
     pub(super) pinned: Vec<Pinned>,
@@ -107,13 +114,34 @@ pub struct SnapshotWalk {
     /// The shard of the gathered items. The cursor may be at the next one already.
     shard: u32,
     gathered: Gathered,
+    /// Sealed blocks that wait for compression.
+    pending: VecDeque<PendingBlock>,
+    /// Uncompressed size of all blocks that have been sealed, in bytes.
+    sealed_size: u64,
     blocks: Blocks,
 }
 
 impl SnapshotWalk {
     /// Complete blocks. The caller writes them and clears the buffer.
     pub fn ready(&mut self) -> &mut Vec<u8> {
+        self.compress_pending();
         &mut self.blocks.ready
+    }
+
+    /// Takes a block to compress it on another thread. Pass the results to [`Self::append`] in the same order, and
+    /// take all blocks of a step before calling [`Self::ready`].
+    pub(crate) fn take_pending(&mut self) -> Option<PendingBlock> {
+        self.pending.pop_front()
+    }
+
+    pub(crate) fn append(&mut self, block: &Block) {
+        self.blocks.append(block);
+    }
+
+    fn compress_pending(&mut self) {
+        while let Some(block) = self.take_pending() {
+            self.append(&block.compress());
+        }
     }
 
     pub fn items(&self) -> u64 {
@@ -122,12 +150,26 @@ impl SnapshotWalk {
 
     /// Number of bytes that are buffered but not yet written.
     pub fn size(&self) -> u64 {
-        (self.blocks.ready.len() + self.gathered.contents.len()) as u64
+        let pending: usize = self.pending.iter().map(|block| block.contents.size()).sum();
+        (self.blocks.ready.len() + pending + self.gathered.contents.size()) as u64
     }
 
+    /// Uncompressed size of the items so far, in bytes.
+    pub(crate) fn plain_size(&self) -> u64 {
+        self.sealed_size + self.gathered.contents.size() as u64
+    }
+
+    /// Ends the current block, unless it is empty.
     fn seal(&mut self, kind: RecordKind) {
-        let contents = &mut self.gathered.contents;
-        self.blocks.seal(kind, self.shard, contents);
+        if self.gathered.contents.size() == 0 {
+            return;
+        }
+        self.sealed_size = self.plain_size();
+        self.pending.push_back(PendingBlock {
+            kind,
+            shard: self.shard,
+            contents: std::mem::take(&mut self.gathered.contents),
+        });
     }
 }
 
@@ -146,7 +188,9 @@ impl Store {
                 began_at: now.uptime(),
                 ..Gathered::default()
             },
-            blocks: Blocks::new(self.has_flash()),
+            pending: VecDeque::new(),
+            sealed_size: 0,
+            blocks: Blocks::new(),
         }
     }
 
@@ -166,20 +210,20 @@ impl Store {
         let cursor = &mut walk.cursor;
         let gathered = &mut walk.gathered;
         let items = gathered.items;
-        let size = gathered.contents.len();
+        let size = gathered.contents.size();
         let mut shard = slot.lock(now);
         let mut looked = 0;
         while shard.gather(cursor, now, gathered).has_more() {
             looked += 1;
             let found = gathered.items - items + gathered.pinned.len() as u64;
-            let copied = gathered.contents.len() - size;
+            let copied = gathered.contents.size() - size;
             if looked + found >= ITEM_COUNT_MAX || copied >= COPIED_SIZE_MAX {
                 break;
             }
         }
         // Unlock fairly, or the next step would take the lock again before a waiting worker gets it.
         parking_lot::MutexGuard::unlock_fair(shard);
-        if walk.gathered.contents.len() >= BLOCK_SIZE {
+        if walk.gathered.contents.size() >= BLOCK_SIZE {
             walk.seal(RecordKind::Items);
         }
         false
@@ -193,12 +237,15 @@ impl Store {
                 walk.seal(RecordKind::Items);
             }
             pinned.begun = true;
-            pinned.head.push(&mut walk.gathered.contents);
-            walk.gathered.contents.extend_from_slice(&pinned.key);
+            pinned.head.push(&mut walk.gathered.contents.plain);
+            walk.gathered.contents.plain.extend_from_slice(&pinned.key);
         }
-        self.read_pin(&mut pinned.pin, COPY_SIZE_MAX, &mut walk.gathered.contents);
+        let contents = &mut walk.gathered.contents;
+        if let Some(block) = self.read_pin_as_stored(&mut pinned.pin, &mut contents.plain) {
+            contents.push_compressed(block);
+        }
         let is_done = pinned.pin.remaining == 0;
-        let full = walk.gathered.contents.len() >= BLOCK_SIZE;
+        let full = walk.gathered.contents.size() >= BLOCK_SIZE;
         match (is_large, is_done) {
             (true, _) if is_done || full => {
                 walk.seal(match pinned.blocks {
@@ -237,6 +284,7 @@ impl Store {
         }
         end.prefixes = self.common.prefixes.listed();
         self.common.prefixes.end_snapshot();
+        walk.compress_pending();
         walk.blocks.end(end.clone());
         (end, walk.blocks.ready)
     }
@@ -278,10 +326,10 @@ impl Shard {
                 header.dictionary_number(chunk).is_some()
             } else {
                 head.value_size as usize <= UNPINNED_VALUE_SIZE_MAX
-                    && gathered.contents.len() < FULL_SIZE
+                    && gathered.contents.size() < FULL_SIZE
             };
             if is_copied {
-                let contents = &mut gathered.contents;
+                let contents = &mut gathered.contents.plain;
                 head.push(contents);
                 contents.extend_from_slice(header.key(chunk));
                 self.read_value(handle, &header, contents);

@@ -206,10 +206,11 @@ impl<'s> Restorer<'s> {
         if block.is_rest() != self.large.is_some() {
             return Err(SnapshotError::Contents);
         }
+        let contents = block.plain_contents()?;
         let taken = match block.kind {
-            RecordKind::Items => self.take_items(block, now),
-            RecordKind::Begin => self.begin_large(block, now),
-            RecordKind::Rest => self.fill_large(&block.contents, now),
+            RecordKind::Items => self.take_items(&contents, block.shard, now),
+            RecordKind::Begin => self.begin_large(&contents, block.shard, now),
+            RecordKind::Rest => self.fill_large(&contents, now),
             RecordKind::End | RecordKind::EndWithPrefixes => None,
         };
         taken.ok_or(SnapshotError::Contents)
@@ -243,13 +244,12 @@ impl<'s> Restorer<'s> {
         }
     }
 
-    fn take_items(&mut self, block: &Block, now: Now) -> Option<()> {
-        let mut input = &*block.contents;
+    fn take_items(&mut self, mut input: &[u8], shard: u32, now: Now) -> Option<()> {
         while !input.is_empty() {
             let (head, key, rest) = SnapshotHeader::read(input)?;
             let (value, rest) = rest.split_at_checked(head.value_size as usize)?;
             input = rest;
-            let Some((key, put)) = self.put(&head, key, block.shard, now)? else {
+            let Some((key, put)) = self.put(&head, key, shard, now)? else {
                 continue;
             };
             if head.flags.has(ItemFlags::ON_FLASH) && !self.is_on_flash(value)? {
@@ -374,8 +374,8 @@ impl<'s> Restorer<'s> {
         self.recent.refused += u64::from(status == PutStatus::NoMemory);
     }
 
-    fn begin_large(&mut self, block: &Block, now: Now) -> Option<()> {
-        let (head, key, value) = SnapshotHeader::read(&block.contents)?;
+    fn begin_large(&mut self, input: &[u8], shard: u32, now: Now) -> Option<()> {
+        let (head, key, value) = SnapshotHeader::read(input)?;
         if head.flags.has(ItemFlags::ON_FLASH) {
             // A flash stub is never a large item, so the block is invalid.
             return None;
@@ -386,7 +386,7 @@ impl<'s> Restorer<'s> {
             left: head.value_size as usize,
             upload: None,
         };
-        if let Some((key, put)) = self.put(&head, key, block.shard, now)?
+        if let Some((key, put)) = self.put(&head, key, shard, now)?
             && self.admit(&head, &key, now)
         {
             match self.store.begin_upload(&key, &put, head.value_size, now) {

@@ -3,7 +3,8 @@
 
 use proptest::prelude::*;
 
-use super::fuzz::{read, snapshot};
+use super::format::{Block, RecordKind};
+use super::fuzz::{file_of, read, snapshot};
 use super::{Restored, SnapshotError};
 use crate::store::testing::{self, NOW};
 use crate::store::{Delete, Fetch, Fetched, Put, PutMode, PutStatus, Store, StoreConfig};
@@ -451,6 +452,49 @@ fn truncated_and_changed_snapshots_are_rejected() {
 }
 
 #[test]
+fn a_mix_of_plain_and_compressed_values_shrinks_and_is_restored() {
+    let config = testing::config(64);
+    let store = filled(&config, 90);
+    for number in (0..90).step_by(2) {
+        let key = key_of(number);
+        let key = store.key(&key);
+        store.compress_loaded(&key, value_of(number).len(), NOW);
+        if number % 4 == 0 {
+            for mode in [PutMode::Append, PutMode::Prepend] {
+                store.put(&key, &Put { mode, ..Put::SET }, b"plain", NOW);
+            }
+        }
+    }
+    assert!(store.totals().compressed_items >= 20);
+    let before = all(&store, 90, NOW);
+    let plain_size: usize = before.iter().flatten().map(|seen| seen.value.len()).sum();
+    let bytes = taken(&store, |_| ());
+    assert!(bytes.len() < plain_size / 50, "{}", bytes.len());
+    let (other, _) = restored(&config, &bytes, LATER);
+    assert!(all(&other, 90, LATER) == before);
+
+    // The rate limit counts uncompressed bytes.
+    let mut walk = store.begin_snapshot(NOW);
+    while !store.snapshot_step(&mut walk, NOW) {}
+    assert!(walk.plain_size() > plain_size as u64);
+    assert!(store.end_snapshot(walk, NOW).1 == bytes);
+}
+
+#[test]
+fn a_damaged_compressed_block_is_rejected_despite_a_valid_checksum() {
+    let file = file_of(&[Block {
+        kind: RecordKind::Items,
+        shard: 0,
+        is_compressed: true,
+        // One byte that claims to expand to 4 GiB.
+        contents: vec![0xff, 0xff, 0xff, 0xff, 1, 0, 0, 0, 0],
+    }]);
+    let store = Store::new(&testing::config(4)).unwrap();
+    let error = read(&store, &file).unwrap_err();
+    assert_eq!(error.to_string(), "a compressed block is damaged");
+}
+
+#[test]
 fn missing_and_repeated_blocks_are_detected() {
     let store = filled(&testing::config(64), 100);
     let bytes = taken(&store, |_| ());
@@ -480,6 +524,7 @@ fn any_bytes_are_read_or_rejected() {
         b"larder snap 001\n",
         b"larder snap 002\n",
         b"larder snap 003\n",
+        b"larder snap 004\n",
         &[0; 64],
         &[0xff; 300],
     ] {

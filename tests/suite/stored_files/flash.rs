@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use super::snapshot::beginning;
-use super::{CHANGED, ITEMS, expect_items, stop, store_items, unpacked};
+use super::{CHANGED, ITEMS, expect_items, stop, store_items, stored_file, unpacked};
 use crate::support::{Server, path_text};
 
 /// All values go to flash when they are idle for a second.
@@ -77,13 +77,10 @@ fn fixed_parts_of_a_flash_file_change_only_with_its_number() {
         fixed_parts(stored.path()),
         "{CHANGED}"
     );
-    let snapshot = |folder: &Path| {
-        let bytes = fs::read(folder.join("snapshot")).expect("a snapshot");
-        beginning(&bytes)
-    };
+    let snapshot = |file| beginning(&fs::read(file).expect("a snapshot"));
     assert_eq!(
-        snapshot(folder.path()),
-        snapshot(stored.path()),
+        snapshot(folder.path().join("snapshot")),
+        snapshot(stored_file("snapshot-003")),
         "{CHANGED}"
     );
 }

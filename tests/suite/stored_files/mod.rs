@@ -7,7 +7,8 @@
 //!
 //! Some files are named after the number of their format: `memory-002` and `flash-01` are the formats of 0.3.0, and
 //! `memory-003` is that of 0.4.0 to 0.6.0. In `memory-004`, the format of 0.7.0, the value of `long` is compressed:
-//! other items made memory short, and were deleted before the shutdown.
+//! other items made memory short, and were deleted before the shutdown. The same holds for `snapshot-003`, the format
+//! of 0.8.0.
 
 mod dump;
 mod flash;

@@ -15,7 +15,7 @@ pub(super) fn beginning(snapshot: &[u8]) -> Vec<u8> {
 
 #[test]
 fn snapshots_of_all_releases_open_whole() {
-    for release in ["0.1.0", "0.2.0"] {
+    for release in ["0.1.0", "0.2.0", "003"] {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("snapshot");
         fs::copy(stored_file(&format!("snapshot-{release}")), &file).expect("a copy");
@@ -33,7 +33,7 @@ fn the_beginning_of_a_snapshot_changes_only_with_its_number() {
     server.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
     stop(server);
     let written = fs::read(file).expect("a snapshot");
-    let stored = fs::read(stored_file("snapshot-0.2.0")).expect("a snapshot");
+    let stored = fs::read(stored_file("snapshot-003")).expect("a snapshot");
     assert_eq!(beginning(&written), beginning(&stored), "{CHANGED}");
 }
 

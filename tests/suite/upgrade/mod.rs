@@ -16,6 +16,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::process::Signal;
 
+use crate::support::cli::larder_ok;
 use crate::support::process::{skip, wait_until};
 use crate::support::server::{run, use_program};
 use crate::support::{Client, Server, Supervisor, path_text, text_file};
@@ -236,22 +237,23 @@ fn a_snapshot_keeps_all_items() {
     });
 }
 
-/// Releases before 0.7.0 cannot read the memory of this version.
+/// Releases before 0.8.0 cannot read the snapshot of this version.
 #[test]
 #[ignore = "make test-upgrade"]
-fn a_downgrade_falls_back_from_kept_memory_to_the_snapshot() {
+fn a_dump_keeps_the_items_through_a_downgrade() {
     let directory = tempfile::tempdir().expect("a directory");
-    let file = directory.path().join("snapshot");
-    let snapshot = format!("--snapshot={}", path_text(&file));
-    let flags = ["-l", "127.0.0.1", "-p", "-1", "--keep-memory", &snapshot];
-    let manager = Supervisor::new();
-    let server = manager.start(&flags, Vec::new());
+    let [snapshot, dump] = ["snapshot", "dump"].map(|name| directory.path().join(name));
+    let flags = ["-v", "--snapshot", path_text(&snapshot)];
+    let server = Server::start(&flags);
     server.connect().ask("ms k 1\r\nv\r\n", "HD\r\n");
+    larder_ok(&server.address().to_string(), &["dump", path_text(&dump)]);
     stop(server);
 
     use_program(Some(release()));
-    let server = manager.start(&flags, Vec::new());
+    let server = Server::start(&flags);
     use_program(None);
+    server.connect().ask("mg k v\r\n", "EN\r\n");
+    larder_ok(&server.address().to_string(), &["load", path_text(&dump)]);
     server.connect().ask("mg k v\r\n", "VA 1\r\nv\r\n");
 }
 

@@ -7,6 +7,7 @@ use larder::cluster::Node;
 use larder::cluster::placement::{Client as HashingScheme, Placement};
 
 use super::{BATCH, release, release_has, stop};
+use crate::support::cli::larder_ok;
 use crate::support::process::wait_until;
 use crate::support::server::{free_port, use_program};
 use crate::support::{Server, path_text};
@@ -81,6 +82,16 @@ impl<'a> Cluster<'a> {
 
     fn stop(&mut self, index: usize) {
         stop(self.servers[index].take().expect("a running node"));
+    }
+
+    /// Runs `larder dump` or `larder load` with the archive of a node.
+    fn transfer(&self, index: usize, command: &str) {
+        let port = self.ports[index];
+        let archive = self.directory.join(format!("{port}.dump"));
+        larder_ok(
+            &format!("127.0.0.1:{port}"),
+            &[command, path_text(&archive)],
+        );
     }
 
     fn server(&self, index: usize) -> &Server {
@@ -159,7 +170,6 @@ fn a_rolling_upgrade_loses_no_session_and_undoes_no_logout() {
     if !release_has("--copies") {
         return;
     }
-    // Releases before 0.7.0 cannot read the memory file of this version, so the downgrade needs the snapshot.
     for persistence in [&["snapshot"][..], &["memory-file", "snapshot"]] {
         let directory = tempfile::tempdir().expect("a directory");
         let mut cluster = Cluster::new(directory.path(), persistence);
@@ -174,10 +184,12 @@ fn a_rolling_upgrade_loses_no_session_and_undoes_no_logout() {
         }
         cluster.expect_on_all_nodes();
 
-        // The release may discard the state of this version, but it keeps the items.
+        // Releases before 0.8.0 cannot read the snapshot, and those before 0.7.0 cannot read the memory file either.
         for index in [0, 1] {
+            cluster.transfer(index, "dump");
             cluster.stop(index);
             cluster.start(index, Some(release()));
+            cluster.transfer(index, "load");
         }
         for index in [0, 1] {
             cluster.expect(index, |number| cluster.primary(number) == index);

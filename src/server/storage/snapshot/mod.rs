@@ -15,6 +15,7 @@
 //!
 //! The file format is in `store/snapshot`. Start reading at the `ItemFile` implementation of `Snapshots`.
 
+mod compressor;
 mod load;
 mod save;
 

@@ -11,6 +11,7 @@ use rustix::fs::{Advice, fadvise};
 
 use super::super::encryption::{PartWriter, StorageSecret};
 use super::super::store_lease::StoreLease;
+use super::compressor::Compressor;
 use crate::server::threads::pause_and_receive;
 use crate::session::SnapshotTaken;
 use crate::store::Store;
@@ -101,7 +102,7 @@ impl<'a> Pace<'a> {
     }
 
     /// Sleeps as long as the rate limit requires, after a batch of items whose encoding started at `step_began`. `size`
-    /// is the size of the snapshot so far, in bytes.
+    /// is the uncompressed size of the snapshot so far, in bytes.
     fn pause(&mut self, step_began: Instant, size: u64) -> Result<(), SaveError> {
         let now = Instant::now();
         match self {
@@ -239,16 +240,29 @@ fn write_items(
     output: &mut SnapshotOutput<'_>,
     pace: &mut Pace<'_>,
 ) -> Result<(), SaveError> {
-    loop {
-        let began = Instant::now();
-        if store.snapshot_step(walk, clock.now()) {
-            return Ok(());
+    std::thread::scope(|scope| {
+        let mut compressor = match pace {
+            Pace::Serving { .. } => None,
+            Pace::Unbounded(_) => Compressor::start(scope),
+        };
+        loop {
+            let began = Instant::now();
+            if store.snapshot_step(walk, clock.now()) {
+                break;
+            }
+            if let Some(compressor) = &mut compressor {
+                compressor.exchange(walk);
+            }
+            if walk.ready().len() >= WRITE_SIZE {
+                output.write(walk.ready())?;
+            }
+            pace.pause(began, walk.plain_size())?;
         }
-        if walk.ready().len() >= WRITE_SIZE {
-            output.write(walk.ready())?;
+        if let Some(compressor) = compressor {
+            compressor.finish(walk);
         }
-        pace.pause(began, output.size + walk.size())?;
-    }
+        Ok(())
+    })
 }
 
 #[cfg(test)]
