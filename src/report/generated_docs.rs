@@ -138,6 +138,10 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
                 "Unix time, duration, items and size of the last snapshot",
             ),
             (
+                "snapshot_directory`, `snapshot_free_bytes`, `snapshot_expected_bytes",
+                "directory of the snapshot, its free disk space, and the space to keep free: the larger of `bytes` and the current snapshot",
+            ),
+            (
                 "tls_certificate_starts",
                 "start of the certificate's validity, in Unix time",
             ),

@@ -73,6 +73,7 @@ pub use flash::tier as flash_tier;
 pub use prefetch::FirstRequest;
 pub(crate) use replication::state::NodeReplication;
 pub use runtime_config::RuntimeConfig;
+pub(crate) use shared::SnapshotDisk;
 pub use shared::{
     CURSOR_START, Choice, Chosen, Context, Killed, ServerControl, ServerStats, Shared,
     SnapshotFacts, SnapshotReply, SnapshotTaken, TlsFacts,

@@ -334,6 +334,15 @@ pub struct SnapshotFacts {
     pub restored_items: u64,
     /// All zero before the first snapshot.
     pub last: SnapshotTaken,
+    pub(crate) disk: Option<SnapshotDisk>,
+}
+
+/// The disk of the snapshot, measured while no snapshot is being written. Sizes are in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SnapshotDisk {
+    pub(crate) free_size: u64,
+    /// Size of the current snapshot, which may be from an earlier run.
+    pub(crate) file_size: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -11,8 +11,8 @@ use rustix::process::Signal;
 
 use crate::admin::{admin_address, get, request};
 use crate::flash::faults::start_with_fault;
-use crate::support::cli::{larder_fails, larder_json, larder_ok};
-use crate::support::process::wait_until;
+use crate::support::cli::{larder, larder_fails, larder_json, larder_ok};
+use crate::support::process::{skip, wait_until};
 use crate::support::server::run;
 use crate::support::third_party::needs;
 use crate::support::values::{document, incompressible};
@@ -313,6 +313,37 @@ fn a_snapshot_is_compressed_with_and_without_encryption() {
             );
         }
     }
+}
+
+#[test]
+fn doctor_warns_before_a_snapshot_fails_for_lack_of_space() {
+    let setup = Setup::new();
+    let directory = path_text(setup.folder.path());
+    let mount = format!("mount -t tmpfs -o size=1m larder {directory}");
+    let mut probe = std::process::Command::new("unshare");
+    probe.args(["-m", "sh", "-c", &mount]);
+    if !probe.output().is_ok_and(|probe| probe.status.success()) {
+        return skip("mounts are not permitted");
+    }
+    let script = format!("set -- unshare -m sh -c '{mount}; exec \"$@\"' sh \"$@\"");
+    let server = Server::start_after(&script, &setup.flags(&["-o", "drop_privileges"]));
+    let address = server.address().to_string();
+    let warns = || {
+        let report = larder(&address, &["doctor", "--json"], b"").stdout;
+        String::from_utf8_lossy(&report).contains(&format!("`df -h {directory}`"))
+    };
+    let value = incompressible(600_000);
+    server
+        .connect()
+        .ask(format!("ms k 600000\r\n{value}\r\n"), "HD\r\n");
+    assert!(!warns());
+    // The disk has room for one snapshot, but not for the next one beside it.
+    write_snapshot(&server);
+    assert!(wait_until(warns));
+    larder_fails(&address, &["snapshot"], 1, "the snapshot failed");
+    server.connect().ask("md k\r\n", "HD\r\n");
+    write_snapshot(&server);
+    assert!(wait_until(|| !warns()));
 }
 
 #[test]

@@ -2,9 +2,9 @@
 
 use super::events;
 use crate::diagnosis::Severity::{Critical, Warning};
-use crate::diagnosis::metrics::setup::CertificateValidity;
+use crate::diagnosis::metrics::setup::{CertificateValidity, SnapshotSpace};
 use crate::diagnosis::{Diagnoses, ServerMetrics};
-use crate::report::units::duration_words;
+use crate::report::units::{duration_words, size};
 use crate::stats::recent::RecentCounter::{
     FlashBadReads, FlashWriteErrors, SnapshotFailures, Snapshots, TlsRefreshFailures,
 };
@@ -50,7 +50,32 @@ pub(super) fn certificate(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     }
 }
 
+/// The current snapshot stays until the next one is complete, so its space does not count as free.
+fn snapshot_space(space: &SnapshotSpace, out: &mut Diagnoses<'_>) {
+    if space.free_bytes >= space.expected_bytes {
+        return;
+    }
+    let expected = size(space.expected_bytes as f64);
+    let free = size(space.free_bytes as f64);
+    // The name comes from the server, and the operator pastes it into a shell.
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-@".contains(&byte);
+    let directory = if space.directory.bytes().all(is_plain) {
+        &space.directory
+    } else {
+        "SNAPSHOT_DIRECTORY"
+    };
+    out.add(
+        Warning,
+        format!("the next snapshot may need {expected}, but its disk has {free} free"),
+        "if the snapshot at shutdown fails, the previous one is deleted too",
+        format!("delete other files or enlarge the disk, until `df -h {directory}` shows more than {expected} available"),
+    );
+}
+
 pub(super) fn snapshot(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    if let Some(space) = &metrics.larder.snapshot_space {
+        snapshot_space(space, out);
+    }
     if metrics.events[SnapshotFailures].is_unresolved(metrics.events[Snapshots].last_s) {
         let failures = metrics.events[SnapshotFailures].describe(metrics.period_s);
         report! { out, Warning; "failed snapshots: {failures}"; "after a crash, only the items in the last successful snapshot are restored";

@@ -31,7 +31,7 @@ use self::hot_keys::{HotKeyStats, KeyTraffic, PrefixTraffic};
 use self::pressure::PressureMetrics;
 use self::recent::{Events, RecentStats, TrafficStats};
 use self::settings::{ServerSettings, SettingStats};
-use self::setup::{CertificateValidity, SetupStats};
+use self::setup::{CertificateValidity, SetupStats, SnapshotSpace};
 use self::sizing::SizingStats;
 use self::startup::StartupMetrics;
 use self::table::{Field, parse, stats_table};
@@ -69,6 +69,7 @@ stats_table! {
         wait_futile_prefixes: u64,
         slab_sizes: bool,
         snapshot_restored_items: u64,
+        snapshot_space: Option<SnapshotSpace> = "",
         certificate: Option<CertificateValidity> = "",
         setup: Option<SetupStats> = "",
     }

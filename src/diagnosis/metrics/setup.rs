@@ -29,6 +29,12 @@ stats_table! {
         is_flush_open: bool = "flush_all",
     }
 
+    struct SnapshotSpace {
+        directory: String = "snapshot_directory",
+        free_bytes: u64 = "snapshot_free_bytes",
+        expected_bytes: u64 = "snapshot_expected_bytes",
+    }
+
     struct CertificateValidity {
         /// Unix times. Older servers do not report the start.
         starts: Option<i64> = "tls_certificate_starts",

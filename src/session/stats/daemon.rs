@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::VERSION;
 use crate::config::Config;
 use crate::config::render::stats_settings;
-use crate::diagnosis::metrics::setup::CertificateValidity;
+use crate::diagnosis::metrics::setup::{CertificateValidity, SnapshotSpace};
 use crate::session::stats::flash::FlashReport;
 use crate::session::stats::workers::workers;
 use crate::session::stats::writer::{StatValue, StatsWriter, add_fields, yes_no};
@@ -16,6 +16,7 @@ use crate::session::{MissLockCounts, ServerStats, Shared};
 use crate::stats::{Counters, Totals};
 use crate::store::StoreTotals;
 use crate::time::Now;
+use crate::util::key_text::key_word;
 
 pub(crate) use crate::protocol::text::reply::VERSION_COMPATIBLE;
 
@@ -194,6 +195,17 @@ impl DaemonReport {
         [self.totals.described(), self.store.described()].concat()
     }
 
+    fn snapshot_space(&self) -> Option<SnapshotSpace> {
+        let disk = self.server.snapshot?.disk?;
+        let file = std::path::absolute(self.config.snapshot_file.as_ref()?).ok()?;
+        Some(SnapshotSpace {
+            directory: key_word(file.parent()?.as_os_str().as_encoded_bytes()).into_owned(),
+            free_bytes: disk.free_size,
+            // A snapshot usually compresses as well as a full cache does. Where it does not, the last one shows that.
+            expected_bytes: self.store.bytes.max(disk.file_size),
+        })
+    }
+
     /// `stats larder`: the stats that memcached does not have.
     pub(crate) fn larder(&self, out: &mut StatsWriter<'_>) {
         out.add("version", VERSION);
@@ -222,6 +234,7 @@ impl DaemonReport {
             out.add("snapshot_last_ms", snapshot.last.took_ms);
             out.add("snapshot_last_items", snapshot.last.items);
             out.add("snapshot_last_bytes", snapshot.last.size);
+            out.table(&self.snapshot_space());
         }
         if let Some(tls) = &self.server.tls {
             // Negative after the certificate has expired.

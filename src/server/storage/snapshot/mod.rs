@@ -38,7 +38,7 @@ use super::item_file::ItemFile;
 use super::store_lease::StoreLease;
 use crate::config::Config;
 use crate::server::threads::spawn;
-use crate::session::{Shared, SnapshotFacts, SnapshotReply};
+use crate::session::{Shared, SnapshotDisk, SnapshotFacts, SnapshotReply};
 use crate::start_error::StartError;
 use crate::store::Store;
 use crate::store::snapshot::{MARK_SIZE, is_snapshot};
@@ -53,6 +53,9 @@ pub(in crate::server) use save::ProgressReporter;
 
 /// How long shutdown waits for a hung write. Syncing a file can take minutes on a busy disk.
 const SHUTDOWN_IO_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// How often the snapshot thread measures the free disk space. Workers must not do that, because a disk can hang.
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct Snapshots {
     path: PathBuf,
@@ -102,7 +105,10 @@ impl Snapshots {
             rate: (config.snapshot_rate != 0).then_some(config.snapshot_rate),
             commands,
             received_commands,
-            stats: Mutex::default(),
+            stats: Mutex::new(SnapshotFacts {
+                disk: measure_disk(path),
+                ..SnapshotFacts::default()
+            }),
             outcome: OnceLock::new(),
             needed: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
@@ -134,11 +140,12 @@ impl Snapshots {
         let commands = &self.received_commands;
         let mut due = self.due(Instant::now());
         loop {
-            let command = match due {
-                Some(due) => commands.recv_deadline(due),
-                None => commands.recv().map_err(|_| RecvTimeoutError::Disconnected),
-            };
-            match command {
+            let disk = self.lease.during_io(|| measure_disk(&self.path));
+            self.stats.lock().disk = disk;
+            let check_at = Instant::now() + DISK_CHECK_INTERVAL;
+            let snapshot_at = due.filter(|due| *due <= check_at);
+            match commands.recv_deadline(snapshot_at.unwrap_or(check_at)) {
+                Err(RecvTimeoutError::Timeout) if snapshot_at.is_none() => continue,
                 Ok(SnapshotCommand::Take) | Err(RecvTimeoutError::Timeout) => {}
                 Ok(SnapshotCommand::Stop) | Err(RecvTimeoutError::Disconnected) => return,
             }
@@ -360,6 +367,15 @@ impl ItemFile for Snapshots {
             atomic_file::unlock(&file);
         }
     }
+}
+
+/// Returns `None` if the file system does not report its size.
+fn measure_disk(path: &Path) -> Option<SnapshotDisk> {
+    let system = rustix::fs::statvfs(path.with_file_name(".")).ok()?;
+    (system.f_blocks > 0).then(|| SnapshotDisk {
+        free_size: system.f_bavail.saturating_mul(system.f_frsize),
+        file_size: path.metadata().map_or(0, |file| file.len()),
+    })
 }
 
 fn is_full(error: &io::Error) -> bool {
