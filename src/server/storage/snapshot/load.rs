@@ -13,13 +13,16 @@ use crate::store::Store;
 use crate::store::snapshot::{Block, BlockReader, Restored, Restorer, SnapshotError, TimeShift};
 use crate::time::{Clock, unix_us};
 
-const READ_SIZE: usize = 1 << 20;
+const READ_SIZE: usize = 64 << 10;
 
 /// Maximum number of threads that insert items. With more, the single reading thread is the bottleneck.
 const THREAD_COUNT_MAX: usize = 8;
 
+/// Each thread takes about 2 MiB outside the memory limit, so a cache below this size has half as many.
+const SMALL_CACHE_SIZE: u64 = 512 << 20;
+
 /// Queue length of each thread, in blocks.
-const BLOCKS_PER_THREAD: usize = 4;
+const BLOCKS_PER_THREAD: usize = 2;
 
 /// A snapshot, encrypted or not.
 trait ReadSeek: Read + Seek {}
@@ -233,9 +236,14 @@ fn restore(
     may_continue: &dyn Fn() -> bool,
 ) -> Result<Restored, LoadError> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let count_max = if store.memory_limit() < SMALL_CACHE_SIZE {
+        THREAD_COUNT_MAX / 2
+    } else {
+        THREAD_COUNT_MAX
+    };
     let mut restorer = Restorer::new(store, shift);
     let stored = std::thread::scope(|scope| {
-        let threads = (0..cores.min(THREAD_COUNT_MAX)).map_while(|_| {
+        let threads = (0..cores.min(count_max)).map_while(|_| {
             let (sender, received) = crossbeam_channel::bounded::<Block>(BLOCKS_PER_THREAD);
             let mut fork = restorer.fork();
             let work = move || {

@@ -63,16 +63,17 @@ impl Store {
         renewal.bulk_training = match std::mem::take(&mut renewal.bulk_training) {
             BulkTraining::Sampling { mut search, step } if step < SAMPLE_STEPS => {
                 let population = POPULATIONS[step as usize % POPULATIONS.len()];
-                for value in self.sample_values(population, SAMPLE_STEP, &mut renewal.random, now) {
-                    search.add(value);
-                }
+                let add = |key, value: Vec<u8>| search.add(key, &value);
+                self.visit_sample(population, SAMPLE_STEP, &mut renewal.random, now, add);
                 BulkTraining::Sampling {
                     search,
                     step: step + 1,
                 }
             }
             BulkTraining::Sampling { search, .. } => {
-                let values = search.select(self.compression.active().dictionaries());
+                let active = self.compression.active();
+                let values =
+                    search.select(active.dictionaries(), |key| self.sample_again(key, now));
                 BulkTraining::Counting(DictionaryTrainer::new(values))
             }
             BulkTraining::Counting(mut trainer) => {

@@ -21,36 +21,45 @@ const ANCHOR_BITS: u32 = 4;
 /// do not all have the text around it.
 const SELECTED_PER_ANCHOR: usize = SHARED_BY * 3 / 2;
 
+/// Limits a search to 2.5 MiB. A whole sample of typical values has four fifths as many anchors.
+const OCCURRENCE_COUNT_MAX: usize = 5 << 16;
+
 #[derive(Debug, Default)]
 pub(super) struct GapSearch {
-    values: Vec<Vec<u8>>,
-    /// Checksums of `values`. The same item can be sampled several times, and must count only once.
+    /// Keys of the sampled values. The values themselves would take megabytes, so the selected ones are read again.
+    keys: Vec<Box<[u8]>>,
+    /// Checksums of the values. The same item can be sampled several times, and must count only once.
     checksums: HashSet<u32, ahash::RandomState>,
     /// Each anchor of each value, with the index of that value.
     occurrences: Vec<(u32, u32)>,
 }
 
 impl GapSearch {
-    pub(crate) fn add(&mut self, value: Vec<u8>) {
-        if !self.checksums.insert(crc32fast::hash(&value)) {
+    pub(crate) fn add(&mut self, key: Box<[u8]>, value: &[u8]) {
+        if !self.checksums.insert(crc32fast::hash(value)) {
             return;
         }
-        let index = u32::try_from(self.values.len()).expect("a sample is small");
-        let occurrences = anchors_of(&value).map(|anchor| (anchor, index));
-        self.occurrences.extend(occurrences);
-        self.values.push(value);
+        let index = u32::try_from(self.keys.len()).expect("a sample is small");
+        let mut anchors: Vec<u32> = anchors_of(value).collect();
+        anchors.sort_unstable();
+        anchors.dedup();
+        let room = OCCURRENCE_COUNT_MAX - self.occurrences.len();
+        self.occurrences.reserve_exact(room);
+        let occurrences = anchors.into_iter().map(|anchor| (anchor, index));
+        self.occurrences.extend(occurrences.take(room));
+        self.keys.push(key);
     }
 
     /// Selects up to [`SAMPLED_SIZE`] bytes of values that share the most frequent text that `dictionaries` lack.
     pub(super) fn select<'d>(
         mut self,
         dictionaries: impl Iterator<Item = &'d Dictionary>,
+        value_of: impl Fn(&[u8]) -> Option<Vec<u8>>,
     ) -> Vec<Vec<u8>> {
         let known: HashSet<u32, ahash::RandomState> = dictionaries
             .flat_map(|dictionary| anchors_of(dictionary.bytes()))
             .collect();
         self.occurrences.sort_unstable();
-        self.occurrences.dedup();
         let mut gaps: Vec<_> = self
             .occurrences
             .chunk_by(|a, b| a.0 == b.0)
@@ -58,7 +67,7 @@ impl GapSearch {
             .collect();
         gaps.sort_by_key(|gap| Reverse(gap.len()));
 
-        let mut unselected: Vec<_> = self.values.into_iter().map(Some).collect();
+        let mut unselected: Vec<_> = self.keys.iter().map(Some).collect();
         let mut selected = Vec::new();
         let mut size = 0;
         // If there is room left, take the other values of the gaps too: they bring text that only some of them share.
@@ -66,7 +75,7 @@ impl GapSearch {
             for gap in &gaps {
                 let indexes = || gap.iter().map(|(_, index)| *index as usize);
                 let count = indexes().filter(|at| unselected[*at].is_none()).count();
-                let values = indexes().filter_map(|at| unselected[at].take());
+                let values = indexes().filter_map(|at| value_of(unselected[at].take()?));
                 for value in values.take(wanted.saturating_sub(count)) {
                     size += value.len();
                     selected.push(value);
@@ -77,6 +86,15 @@ impl GapSearch {
             }
         }
         selected
+    }
+}
+
+impl Drop for GapSearch {
+    fn drop(&mut self) {
+        // Freeing the whole buffer would raise glibc's mmap threshold, and each thread that trains later would then
+        // keep that much memory in its malloc arena.
+        self.occurrences.clear();
+        self.occurrences.shrink_to(1);
     }
 }
 
@@ -98,15 +116,31 @@ mod tests {
     }
 
     #[test]
+    fn the_memory_of_a_search_is_bounded() {
+        let mut search = GapSearch::default();
+        // Every word of this value is an anchor.
+        search.add(Box::default(), &[0; 3000]);
+        assert_eq!(search.occurrences.len(), 1);
+        let text: Vec<u8> = (0..9).flat_map(text).collect();
+        for number in 0..3000_u32 {
+            search.add(Box::default(), &[&text[..], &number.to_le_bytes()].concat());
+        }
+        assert_eq!(search.occurrences.len(), OCCURRENCE_COUNT_MAX);
+        assert_eq!(search.occurrences.capacity(), OCCURRENCE_COUNT_MAX);
+    }
+
+    #[test]
     fn only_values_with_shared_text_that_no_dictionary_has_are_selected() {
         let [known, missing, rare] = [1, 2, 3].map(text);
         let mut search = GapSearch::default();
         for number in 0..40 {
             for (shared, count) in [(&known, 40), (&missing, 40), (&rare, 7)] {
-                search.add([&shared[..], &[number % count]].concat());
+                let value = [&shared[..], &[number % count]].concat();
+                // Each value is its own key.
+                search.add(value.clone().into(), &value);
             }
         }
-        let selected = search.select([Dictionary::new(known)].iter());
+        let selected = search.select([Dictionary::new(known)].iter(), |key| Some(key.to_vec()));
         assert_eq!(selected.len(), 40);
         assert!(selected.iter().all(|value| value.starts_with(&missing)));
     }

@@ -89,6 +89,22 @@ impl Store {
         now: Now,
     ) -> Vec<Vec<u8>> {
         let mut values = Vec::new();
+        self.visit_sample(population, limits, random, now, |_, value| {
+            values.push(value)
+        });
+        values
+    }
+
+    /// Like [`Self::sample_values`], but passes each key and value to `visit`, without holding a lock.
+    pub(super) fn visit_sample(
+        &self,
+        population: Population,
+        limits: SampleLimits,
+        random: &mut u64,
+        now: Now,
+        mut visit: impl FnMut(Box<[u8]>, Vec<u8>),
+    ) {
+        let mut count = 0;
         let mut size = 0;
         for _ in 0..limits.steps {
             let hash = self.random_hash(random);
@@ -100,14 +116,28 @@ impl Store {
             if let Some((handle, header)) = found
                 && let Some(value) = shard.sampled_value(handle, &header)
             {
+                let key = header.key(shard.memory.at(handle)).into();
+                drop(shard);
+                count += 1;
                 size += value.len();
-                values.push(value);
+                visit(key, value);
             }
-            if values.len() >= limits.count || size >= limits.size {
+            if count >= limits.count || size >= limits.size {
                 break;
             }
         }
-        values
+    }
+
+    /// The current value of a key that was sampled earlier, if it could still be sampled.
+    pub(super) fn sample_again(&self, key: &[u8], now: Now) -> Option<Vec<u8>> {
+        let hash = self.common.hash(key);
+        let shard = self.slot(KeyHash(hash)).inspect();
+        let found = shard.find(key, hash)?;
+        let chunk = shard.memory.at(found.handle);
+        if shard.flushes.is_due(now) || shard.is_dead(&found.header, chunk, now) {
+            return None;
+        }
+        shard.sampled_value(found.handle, &found.header)
     }
 
     pub(crate) fn random_hash(&self, random: &mut u64) -> u64 {
