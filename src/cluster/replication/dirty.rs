@@ -12,8 +12,8 @@
 //! # Limits
 //!
 //! During an outage, undelivered changes pile up in the dirty sets. A node has two dirty sets for each combination of
-//! rule and peer, one for each direction. A pair counts as one rule. All dirty sets of a node share 1% of `-m`. On a
-//! small server they can use more, because each set is allowed at least 4 MiB.
+//! rule and peer, one for each direction. A pair counts as one rule. A set is full when its entries reach its
+//! [`Capacity`], or when the sets of its stripe have used up their shared [`Budget`]. `limits.rs` sizes both.
 //!
 //! If a set overflows, the node later finds the changed items by scanning its keys. After an overflow on the primary,
 //! the nodes cannot tell which of them has the newer value. The keys that clients wrote on the failover node during the
@@ -22,8 +22,7 @@
 //! A set can grow to twice its limit to record shortened lives, and to four times to record deletions. Further ones
 //! are lost, as are the touches that extend a life.
 
-use std::collections::btree_map::{BTreeMap, Entry};
-use std::ops::Bound;
+use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,10 +31,10 @@ use serde::{Deserialize, Serialize};
 use twox_hash::XxHash64;
 
 use super::items::Stamp;
-use super::routing::{LinkId, Routing};
-use crate::util::owned_key::Key;
+use super::packed::PackedMap;
+use super::routing::{LinkId, Role, Routing};
 
-/// Bytes that an entry takes in addition to its key, about.
+/// Bytes that an entry counts towards a [`Capacity`] in addition to its key. It takes fewer.
 pub(super) const ENTRY_OVERHEAD: usize = 56;
 
 /// What a client has done to a key.
@@ -48,9 +47,16 @@ pub(crate) enum Change {
     Deleted,
 }
 
+impl Change {
+    /// The inverse of `as u8`.
+    pub(super) const fn unpack(byte: u8) -> Self {
+        [Self::Touched, Self::Stored, Self::Deleted][byte as usize]
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DirtyKey {
-    change: Change,
+    pub(super) change: Change,
     /// The key's current state is in a batch.
     is_offered: bool,
     /// For a touch, when the item expires by [`Items::now`](super::Items::now). It may be gone before it is sent.
@@ -58,10 +64,17 @@ pub(super) struct DirtyKey {
 }
 
 impl DirtyKey {
-    /// Records that the key's current state is being put into a batch.
-    pub(super) const fn offer(&mut self) -> Change {
-        self.is_offered = true;
-        self.change
+    const fn pack(self) -> [u8; 5] {
+        let [a, b, c, d] = self.expires_at_s.to_le_bytes();
+        [(self.change as u8) << 1 | self.is_offered as u8, a, b, c, d]
+    }
+
+    const fn unpack([state, expiry @ ..]: [u8; 5]) -> Self {
+        Self {
+            change: Change::unpack(state >> 1),
+            is_offered: state & 1 == 1,
+            expires_at_s: u32::from_le_bytes(expiry),
+        }
     }
 
     /// See [`DirtySet::touched_ttl_s`].
@@ -79,12 +92,25 @@ pub(super) struct Capacity {
     pub(super) tombstones: usize,
 }
 
+/// The memory that the dirty sets of one stripe share, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Budget {
+    pub(super) total: usize,
+    /// The most that the sets of primaries may take. A resync makes up for their overflow, whereas a tombstone that a
+    /// replica node cannot record is lost.
+    pub(super) primaries: usize,
+    /// What each set may take beyond the total, so that absent peers do not make the other links overflow.
+    pub(super) floor: usize,
+}
+
 /// One stripe of the dirty set of a link.
 #[derive(Debug, Default)]
 pub(super) struct DirtySet {
-    keys: BTreeMap<Key, DirtyKey>,
+    keys: PackedMap<5>,
     size: usize,
     capacity: Capacity,
+    /// The budget was used up at the last [`Stripe::set_for_change`].
+    is_over_budget: bool,
     /// The serial number at an overflow that no scan covers yet, and at one that the running scan covers.
     overflow: Option<u64>,
     scanned_overflow: Option<u64>,
@@ -104,6 +130,10 @@ impl DirtySet {
         self.keys.len()
     }
 
+    fn get(&self, key: &[u8]) -> Option<DirtyKey> {
+        self.keys.get(key).map(DirtyKey::unpack)
+    }
+
     /// Forgets all changes, and that any are missing.
     pub(super) fn clear(&mut self) {
         *self = Self::new(self.capacity);
@@ -114,12 +144,12 @@ impl DirtySet {
             Change::Deleted => self.capacity.tombstones,
             Change::Stored | Change::Touched => self.capacity.writes,
         };
-        self.size < capacity || self.keys.contains_key(key)
+        self.size < capacity && !self.is_over_budget || self.get(key).is_some()
     }
 
     /// Whether a change that shortens the life of an item fits, although the set is full.
     pub(super) const fn has_reserve(&self) -> bool {
-        self.size < self.capacity.shortened
+        self.size < self.capacity.shortened && !self.is_over_budget
     }
 
     /// Marks a key dirty, regardless of the capacity.
@@ -134,17 +164,14 @@ impl DirtySet {
             is_offered: false,
             expires_at_s,
         };
-        match self.keys.entry(Key::new(key)) {
-            Entry::Occupied(mut entry) => {
-                if change == Change::Touched {
-                    new.change = entry.get().change;
-                }
-                entry.insert(new);
+        let is_new = self.keys.upsert(key, |old| {
+            if let (Some(old), Change::Touched) = (old, change) {
+                new.change = DirtyKey::unpack(old).change;
             }
-            Entry::Vacant(entry) => {
-                self.size += key.len() + ENTRY_OVERHEAD;
-                entry.insert(new);
-            }
+            new.pack()
+        });
+        if is_new {
+            self.size += key.len() + ENTRY_OVERHEAD;
         }
     }
 
@@ -164,58 +191,62 @@ impl DirtySet {
 
     /// Whether a client has stored or deleted the key. A touch conflicts with nothing.
     pub(super) fn has_changed(&self, key: &[u8]) -> bool {
-        let dirty = self.keys.get(key);
+        let dirty = self.get(key);
         dirty.is_some_and(|dirty| dirty.change != Change::Touched)
     }
 
     /// Whether a client has touched the key, and has not otherwise changed it.
     pub(super) fn is_touched(&self, key: &[u8]) -> bool {
-        let dirty = self.keys.get(key);
+        let dirty = self.get(key);
         dirty.is_some_and(|dirty| dirty.change == Change::Touched)
     }
 
     /// The time to live that is left of a touch, even if its item is gone. `None` if it is unlimited or unknown.
     pub(super) fn touched_ttl_s(&self, key: &[u8], now: Duration) -> Option<u32> {
-        self.keys.get(key)?.touched_ttl_s(now)
+        self.get(key)?.touched_ttl_s(now)
     }
 
     /// Declares that every touched item has been loaded, so that a missing one has expired.
     pub(super) fn trust_touches(&mut self) {
-        self.keys
-            .values_mut()
-            .for_each(|dirty| dirty.expires_at_s = 0);
+        self.keys.update_all(|packed| {
+            let mut dirty = DirtyKey::unpack(packed);
+            dirty.expires_at_s = 0;
+            dirty.pack()
+        });
     }
 
     /// The keys in a range, in ascending order.
     pub(super) fn range(
         &self,
-        range: (Bound<&[u8]>, Bound<&[u8]>),
+        (start, end): (Bound<&[u8]>, Bound<&[u8]>),
     ) -> impl Iterator<Item = (&[u8], Change)> {
-        let keys = self.keys.range::<[u8], _>(range);
-        keys.map(|(key, dirty)| (&**key, dirty.change))
+        self.keys
+            .iter_from(start)
+            .take_while(move |(key, _)| {
+                RangeBounds::<[u8]>::contains(&(Bound::Unbounded, end), *key)
+            })
+            .map(|(key, packed)| (key, DirtyKey::unpack(packed).change))
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], Change)> {
         self.range((Bound::Unbounded, Bound::Unbounded))
     }
 
-    /// Like [`Self::range`], for offering the keys.
-    pub(super) fn range_mut(
-        &mut self,
-        range: (Bound<&[u8]>, Bound<&[u8]>),
-    ) -> impl Iterator<Item = (&Key, &mut DirtyKey)> + use<'_> {
-        self.keys.range_mut::<[u8], _>(range)
+    /// Records that the current state of a dirty key is being put into a batch.
+    pub(super) fn offer(&mut self, key: &[u8]) -> DirtyKey {
+        let packed = self.keys.get_mut(key).expect("the key is dirty");
+        let mut dirty = DirtyKey::unpack(*packed);
+        dirty.is_offered = true;
+        *packed = dirty.pack();
+        dirty
     }
 
     /// Removes an offered key, unless it has changed again.
-    pub(super) fn confirm(&mut self, key: &Key) -> Option<Change> {
-        match self.keys.entry(key.clone()) {
-            Entry::Occupied(entry) if entry.get().is_offered => {
-                self.size -= key.len() + ENTRY_OVERHEAD;
-                Some(entry.remove().change)
-            }
-            Entry::Occupied(_) | Entry::Vacant(_) => None,
-        }
+    pub(super) fn confirm(&mut self, key: &[u8]) -> Option<Change> {
+        let is_offered = |packed| DirtyKey::unpack(packed).is_offered;
+        let packed = self.keys.remove_if(key, is_offered)?;
+        self.size -= key.len() + ENTRY_OVERHEAD;
+        Some(DirtyKey::unpack(packed).change)
     }
 
     /// Whether changes are missing that the running scan will not send.
@@ -267,6 +298,7 @@ pub(super) struct Stripe {
     pub(super) routing: Option<Arc<Routing>>,
     /// By [`LinkId::index`].
     pub(super) sets: Vec<DirtySet>,
+    pub(super) budget: Budget,
     /// The changes that were made without peers. They are assigned to links once there are some.
     pub(super) unrouted: DirtySet,
     pub(super) is_paused: bool,
@@ -277,6 +309,44 @@ pub(super) struct Stripe {
 impl Stripe {
     pub(super) fn set(&mut self, link: LinkId) -> &mut DirtySet {
         &mut self.sets[link.index()]
+    }
+
+    pub(super) fn set_or_unrouted(&mut self, link: Option<LinkId>) -> &mut DirtySet {
+        match link {
+            Some(link) => self.set(link),
+            None => &mut self.unrouted,
+        }
+    }
+
+    /// Like [`Self::set`], but lets [`DirtySet::has_room`] and [`DirtySet::has_reserve`] take the budget into account.
+    pub(super) fn set_for_change(&mut self, link: LinkId) -> &mut DirtySet {
+        let is_over_budget =
+            self.set(link).keys.memory() > self.budget.floor && !self.make_room(link.role);
+        let set = self.set(link);
+        set.is_over_budget = is_over_budget;
+        set
+    }
+
+    /// Frees garbage until the budget lets a set with this role grow. Returns false if there is not enough.
+    fn make_room(&mut self, role: Role) -> bool {
+        while self.memory() >= self.budget.total
+            || role == Role::Primary && self.memory_of(role) >= self.budget.primaries
+        {
+            if !self.sets.iter_mut().any(|set| set.keys.compact()) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// The bytes that the sets of all links take.
+    pub(super) fn memory(&self) -> usize {
+        self.sets.iter().map(|set| set.keys.memory()).sum()
+    }
+
+    fn memory_of(&self, role: Role) -> usize {
+        let sets = self.sets.iter().skip(role as usize).step_by(2);
+        sets.map(|set| set.keys.memory()).sum()
     }
 }
 

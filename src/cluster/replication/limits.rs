@@ -1,10 +1,69 @@
 //! The limits and timeouts of replication.
+//!
+//! # Memory
+//!
+//! All links share one budget, which holds the full dirty sets for one absent peer even if all keys have the maximum
+//! size. That is one set for a pair. With `--copies`, it is one for each rule as the replica node, and one as the
+//! primary. Keys of 40 bytes need 60% of that. The histories of delivered deletions use what the dirty sets leave.
 
 use std::time::Duration;
 
+use super::dirty::Budget;
 use super::message::ENTRY_COUNT_MAX;
 #[cfg(test)]
 use super::policy::Safeguard;
+
+/// Bytes that all links together queue of each kind of key: scanned, read, and wanted by the peer.
+const QUEUES_SIZE: usize = 768 << 10;
+
+/// A queue holds the keys for at most this many batches.
+const QUEUED_BATCHES_MAX: usize = 16;
+
+/// A batch is closed once its keys and values reach this many bytes.
+const BATCH_SIZE: usize = 256 << 10;
+
+/// With more peerings than this, batches get smaller.
+const FULL_BATCHES_MAX: usize = 2;
+
+/// Queues and batches do not shrink below this many bytes, however many links there are.
+const SHARE_MIN: usize = 32 << 10;
+
+/// Bytes for the three kinds of queue, and for the batches in flight. Each of those exists as entries, as a message and
+/// in the buffer of a connection.
+const BUFFERS_SIZE: usize =
+    (3 * QUEUES_SIZE + 3 * FULL_BATCHES_MAX * BATCH_SIZE).next_multiple_of(1 << 20);
+
+/// The bytes that replication may use outside the memory limit. `rule_count` is the number of rules of `--copies`, and
+/// zero for a pair.
+pub(crate) fn memory_bound(memory_limit: usize, rule_count: usize) -> usize {
+    let limits = Limits::for_memory(memory_limit as u64);
+    let floors = if rule_count == 0 {
+        0
+    } else {
+        limits.floors_size
+    };
+    limits
+        .shared_memory(rule_count)
+        .saturating_add(floors + BUFFERS_SIZE)
+}
+
+/// The most memory that a dirty set of this capacity takes. An entry with the longest key counts 306 bytes and takes
+/// 261. The rest is for garbage and partly used pages.
+const fn packed_size(capacity: usize) -> usize {
+    capacity / 32 * 29
+}
+
+/// The bytes at which a batch is closed.
+pub(super) fn batch_size(peering_count: usize) -> usize {
+    (FULL_BATCHES_MAX * BATCH_SIZE / peering_count).clamp(SHARE_MIN, BATCH_SIZE)
+}
+
+/// The keys and bytes at which a queue of one link is full.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct QueueLimit {
+    pub(super) count: usize,
+    pub(super) size: usize,
+}
 
 /// The limits of replication. They are not constants because the simulation uses smaller values.
 #[derive(Clone, Copy, Debug)]
@@ -17,6 +76,10 @@ pub(crate) struct Limits {
     pub(crate) link_dirty_size_min: usize,
     /// Tombstones may fill a dirty set to this multiple of its size, because no scan can find a deleted key.
     pub(crate) tombstone_factor: usize,
+    /// The memory that a full dirty set of the minimum size takes, in bytes.
+    pub(crate) set_memory_min: usize,
+    /// Bytes that the dirty sets of `--copies` may take beyond their budget. See [`Budget::floor`].
+    pub(crate) floors_size: usize,
     /// Entries per batch. There can be one more, because a touched key may take two.
     pub(crate) batch_count: usize,
     /// Undelivered flushes per link.
@@ -49,11 +112,15 @@ pub(crate) struct Limits {
 impl Limits {
     /// The limits for a node with this memory limit, in bytes.
     pub(crate) fn for_memory(memory_limit: u64) -> Self {
+        let link_dirty_size_min = 4 << 20;
+        let tombstone_factor = 4;
         Self {
             stripe_count: 64,
             dirty_size: usize::try_from(memory_limit / 100).unwrap_or(usize::MAX),
-            link_dirty_size_min: 4 << 20,
-            tombstone_factor: 4,
+            link_dirty_size_min,
+            tombstone_factor,
+            set_memory_min: packed_size(link_dirty_size_min * tombstone_factor),
+            floors_size: 1 << 20,
             batch_count: ENTRY_COUNT_MAX - 1,
             flush_count: 4096,
             simultaneous: Duration::from_millis(50),
@@ -73,5 +140,36 @@ impl Limits {
     /// Bytes that one of `link_count` dirty sets may use for writes.
     pub(super) fn link_dirty_size(&self, link_count: usize) -> usize {
         (self.dirty_size / link_count.max(1)).max(self.link_dirty_size_min)
+    }
+
+    /// The memory that `set_count` full dirty sets take if this node has the same role in all of them.
+    pub(super) fn role_memory(&self, set_count: usize) -> usize {
+        let capacity = (self.dirty_size / 2).saturating_mul(self.tombstone_factor);
+        packed_size(capacity).max(self.set_memory_min.saturating_mul(set_count))
+    }
+
+    /// The memory that all dirty sets and histories share. A pair has no rules, and only one set with keys.
+    pub(super) fn shared_memory(&self, rule_count: usize) -> usize {
+        match rule_count {
+            0 => self.role_memory(1),
+            _ => self
+                .role_memory(1)
+                .saturating_add(self.role_memory(rule_count)),
+        }
+    }
+
+    pub(super) fn stripe_budget(&self, rule_count: usize, link_count: usize) -> Budget {
+        Budget {
+            total: self.shared_memory(rule_count) / self.stripe_count,
+            primaries: self.role_memory(1) / self.stripe_count,
+            floor: self.floors_size / link_count.max(1) / self.stripe_count,
+        }
+    }
+
+    pub(super) fn queue(&self, peering_count: usize) -> QueueLimit {
+        QueueLimit {
+            count: QUEUED_BATCHES_MAX * self.batch_count,
+            size: (QUEUES_SIZE / peering_count).max(SHARE_MIN),
+        }
     }
 }

@@ -10,12 +10,14 @@
 //!   maintain ------> topology.rs, scanner.rs ------+
 //! ```
 //!
-//! * `tracking.rs` records what clients do, in the dirty sets of `dirty.rs`.
+//! * `tracking.rs` records what clients do, in the dirty sets of `dirty.rs`. `packed.rs` stores their keys, and
+//!   `limits.rs` bounds their memory.
 //! * `link/` has the rules of the exchange, and `message.rs` its messages. Start reading there.
 //! * `topology.rs` creates the links for a node list, and pauses them during a rebalance. `routing.rs` maps keys to
 //!   them.
 //! * `scanner.rs` finds the keys for resyncs and recoveries.
-//! * `readiness.rs` decides when a node may serve and stop, and `saved.rs` what survives a restart.
+//! * `readiness.rs` decides when a node may serve and stop, and `saved.rs` what survives a restart. `saved_keys.rs`
+//!   streams the dirty keys of that state.
 //! * `policy.rs` lists the safeguards of the protocol, and says which of them apply in each mode.
 //! * `pair/` has the state of a pair, whose two nodes are fixed and whose single rule covers every key.
 //! * `status.rs` and `survey.rs` report on all of this.
@@ -36,12 +38,14 @@ mod items;
 mod limits;
 mod link;
 mod message;
+mod packed;
 mod pair;
 mod policy;
 mod readiness;
 mod routing;
 mod rule;
 mod saved;
+mod saved_keys;
 mod scanner;
 mod status;
 mod survey;
@@ -50,13 +54,14 @@ mod tests;
 mod topology;
 mod tracking;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 
 pub(crate) use dirty::Change;
 pub(crate) use items::{Cause, DelayedFlush, ItemFilter, Items, Mark, ScanStep, Stamp, Value};
-pub(crate) use limits::Limits;
+pub(crate) use limits::{Limits, memory_bound};
 pub(crate) use message::{Failure, Reply, Request};
 pub(crate) use pair::{
     AdminReach, MemberStatus, PairMember, PairRole, PairStatus, PromoteError, Promotion, Report,
@@ -138,7 +143,7 @@ pub(crate) struct Replication<C> {
     limits: Limits,
     policy: Policy,
     file: Option<FileItems>,
-    stripes: Stripes,
+    stripes: Arc<Stripes>,
     topology: RwLock<Topology<C>>,
     /// A rebalance was observed, and maintenance has yet to pause the links. The rebalance may already be over.
     saw_rebalance: AtomicBool,
@@ -173,7 +178,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
             write_counts: vec![0; rule_count],
             ..Stripe::default()
         };
-        let stripes = Stripes::new(limits.stripe_count, stripe);
+        let stripes = Arc::new(Stripes::new(limits.stripe_count, stripe));
         let file = startup.file.map(|file| FileItems {
             saved_at_ms: file.saved_at_ms,
             serial,

@@ -28,12 +28,13 @@
 //! past failover. In the next failover, clients read those stale items, unless the keys have been rewritten since.
 
 use std::ops::DerefMut;
+use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::Replication;
-use super::dirty::{Change, DirtySet, Stripe, Stripes, stripe_of};
+use super::dirty::{Change, Stripe, Stripes, stripe_of};
 use super::items::Items;
 use super::link::flushes::Flushes;
 use super::link::primary::{Contact, SessionIds};
@@ -41,6 +42,7 @@ use super::link::replica::PromotedCopy;
 use super::message::LinkName;
 use super::policy::{Policy, Safeguard};
 use super::routing::{LinkId, Role};
+use super::saved_keys::{SavedKeys, read};
 use super::topology::Links;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -66,7 +68,7 @@ pub(crate) struct Startup {
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum SaveKind {
-    /// No request follows.
+    /// No request or maintenance follows, so the state can refer to the dirty sets instead of copying them.
     Final,
     /// For the snapshots of a running node.
     Periodic,
@@ -75,42 +77,41 @@ pub(crate) enum SaveKind {
 /// A dirty set.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct SavedChanges {
-    keys: Vec<(Vec<u8>, Change)>,
+    keys: SavedKeys,
     /// The stripes that have overflowed, each with the serial number at that time.
     overflows: Vec<(usize, u64)>,
 }
 
 impl SavedChanges {
-    const fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.overflows.is_empty()
+    fn is_empty(&self) -> bool {
+        self.keys.len() == 0 && self.overflows.is_empty()
     }
 
-    fn of(stripes: &Stripes, set_of: impl Fn(&mut Stripe) -> &mut DirtySet) -> Self {
-        let mut changes = Self::default();
-        for (index, mut stripe) in stripes.each().enumerate() {
-            let set = set_of(&mut stripe);
-            changes
-                .keys
-                .extend(set.iter().map(|(key, change)| (key.to_vec(), change)));
-            changes
-                .overflows
-                .extend(set.inferred_above().map(|serial| (index, serial)));
+    fn of(stripes: &Arc<Stripes>, link: Option<LinkId>) -> Self {
+        let serials = stripes
+            .each()
+            .map(|mut stripe| stripe.set_or_unrouted(link).inferred_above());
+        let overflows = serials
+            .enumerate()
+            .filter_map(|(index, serial)| Some((index, serial?)));
+        Self {
+            keys: SavedKeys::InStripes(Arc::clone(stripes), link),
+            overflows: overflows.collect(),
         }
-        changes
     }
 
     pub(super) fn restore(
-        &self,
+        self,
         stripes: &mut [impl DerefMut<Target = Stripe>],
-        set_of: impl Fn(&mut Stripe) -> &mut DirtySet,
+        link: Option<LinkId>,
     ) {
-        for (key, change) in &self.keys {
+        self.keys.drain(|key, change| {
             let index = stripe_of(key, stripes.len());
-            set_of(&mut stripes[index]).insert(key, *change);
-        }
-        for (index, serial) in &self.overflows {
-            if let Some(stripe) = stripes.get_mut(*index) {
-                set_of(stripe).overflow_at(*serial);
+            stripes[index].set_or_unrouted(link).insert(key, change);
+        });
+        for (index, serial) in self.overflows {
+            if let Some(stripe) = stripes.get_mut(index) {
+                stripe.set_or_unrouted(link).overflow_at(serial);
             }
         }
     }
@@ -121,7 +122,7 @@ pub(super) struct SavedLink {
     name: LinkName,
     /// False for a primary that had not finished its recovery.
     pub(super) is_complete: bool,
-    pub(super) changes: SavedChanges,
+    changes: SavedChanges,
     pub(super) flushes: Option<Flushes>,
 }
 
@@ -179,6 +180,11 @@ impl Prior {
         self.links.iter().find(|link| link.name == name)
     }
 
+    pub(super) fn take_changes(&mut self, name: LinkName) -> Option<SavedChanges> {
+        let link = self.links.iter_mut().find(|link| link.name == name)?;
+        Some(std::mem::take(&mut link.changes))
+    }
+
     pub(super) fn add_flush(&mut self, prefix: &[u8], unix_ms: u64, count_max: usize) {
         self.flushes
             .retain(|(earlier, _)| !earlier.starts_with(prefix));
@@ -210,13 +216,16 @@ impl SavedState {
     }
 
     /// Serializes the state together with some of the caller's own.
-    pub(crate) fn encode(&self, other: &impl Serialize) -> Vec<u8> {
-        postcard::to_allocvec(&(self, other, self.prior.member)).expect("all lengths are known")
+    pub(crate) fn encode<W: Extend<u8>>(&self, other: &impl Serialize, to: W) -> W {
+        postcard::to_extend(&(self, other, self.prior.member), to).expect("all lengths are known")
     }
 
-    pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<(Self, T)> {
-        let ((mut state, other), tail) = postcard::take_from_bytes::<(Self, T)>(bytes).ok()?;
-        state.prior.member = postcard::from_bytes(tail).unwrap_or(None);
+    pub(crate) fn decode<T: DeserializeOwned>(
+        bytes: impl IntoIterator<Item = u8>,
+    ) -> Option<(Self, T)> {
+        let mut bytes = bytes.into_iter();
+        let (mut state, other): (Self, T) = read(&mut bytes)?;
+        state.prior.member = read(&mut bytes).flatten();
         Some((state, other))
     }
 
@@ -250,11 +259,16 @@ impl SavedState {
         self.final_at_ms
     }
 
+    pub(crate) fn dirty_key_count(&self) -> usize {
+        let counts = self.prior.links.iter().map(|link| link.changes.keys.len());
+        self.unrouted.keys.len() + counts.sum::<usize>()
+    }
+
     /// Makes the state small, at the cost of the changes that were not delivered.
     pub(crate) fn without_dirty_keys(mut self) -> Self {
-        self.unrouted.keys.clear();
+        self.unrouted.keys = SavedKeys::default();
         for link in &mut self.prior.links {
-            link.changes.keys.clear();
+            link.changes.keys = SavedKeys::default();
         }
         self
     }
@@ -287,9 +301,7 @@ impl Startup {
             (None, _) => SavedState::with_dirty_keys(Vec::new()),
         };
         let mut stripes: Vec<_> = stripes.each().collect();
-        saved
-            .unrouted
-            .restore(&mut stripes, |stripe| &mut stripe.unrouted);
+        saved.unrouted.restore(&mut stripes, None);
         Prior {
             has_file: true,
             ..saved.prior
@@ -324,8 +336,8 @@ impl<C: Clone + Default + Eq> Replication<C> {
 
     pub(crate) fn save(&self, kind: SaveKind, items: &dyn Items<Cursor = C>) -> SavedState {
         let topology = self.topology.read();
-        let changes = |set_of: &dyn Fn(&mut Stripe) -> &mut DirtySet| match kind {
-            SaveKind::Final => SavedChanges::of(&self.stripes, set_of),
+        let changes = |link| match kind {
+            SaveKind::Final => SavedChanges::of(&self.stripes, link),
             SaveKind::Periodic => SavedChanges::default(),
         };
         let mut prior = topology.prior.clone();
@@ -343,7 +355,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
                     prior.links.push(SavedLink {
                         name: links.routing.saved_name(link),
                         is_complete,
-                        changes: changes(&|stripe| stripe.set(link)),
+                        changes: changes(Some(link)),
                         flushes: Some(flushes.clone()),
                     });
                 };
@@ -375,7 +387,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let state = SavedState {
             final_at_ms: (kind == SaveKind::Final).then(|| items.unix_ms()),
             prior,
-            unrouted: changes(&|stripe| &mut stripe.unrouted),
+            unrouted: changes(None),
         };
         match kind {
             SaveKind::Final => state,

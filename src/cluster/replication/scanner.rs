@@ -65,7 +65,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
             for role in [Role::Primary, Role::Replica] {
                 let link = LinkId { peering, role };
                 let state = links.with_scan(link, |scan| {
-                    let has_room = scan.has_room(self.limits.batch_count);
+                    let has_room = scan.has_room(self.limits.queue(links.peerings.len()));
                     let cursor = scan.cursor.clone().filter(|_| has_room)?;
                     Some((
                         cursor,

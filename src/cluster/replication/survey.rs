@@ -1,5 +1,6 @@
 //! Collects the write counts of the stripes a few times a second. They keep replicas from aging while clients use them,
-//! and show whether a rule names the client library that is really in use.
+//! and show whether a rule names the client library that is really in use. The same pass fits the histories of
+//! deletions into the memory budget.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -79,7 +80,9 @@ impl<C: Clone + Default + Eq> Replication<C> {
             .map_or(0, |links| links.peerings.len());
         let mut by_rule = vec![0; survey.rules.len()];
         let mut by_link = vec![0; 2 * peering_count];
+        let mut dirty_memory = 0;
         for mut stripe in self.stripes.each() {
+            dirty_memory += stripe.memory();
             for (sum, count) in by_rule.iter_mut().zip(&mut stripe.write_counts) {
                 *sum += std::mem::take(count);
             }
@@ -94,6 +97,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let Some(links) = &topology.links else {
             return;
         };
+        self.shrink_histories(links, dirty_memory);
         for (peering, (rule, _)) in links.routing.peerings().enumerate() {
             let count = |role| by_link[LinkId { peering, role }.index()];
             misplaced[rule] = misplaced[rule].saturating_sub(count(Role::Primary));
@@ -108,6 +112,20 @@ impl<C: Clone + Default + Eq> Replication<C> {
             if now >= writes.excused_until && now > links.began + INTERVAL {
                 writes.judge(by_rule[rule], misplaced[rule]);
             }
+        }
+    }
+
+    /// Divides the memory that the dirty sets leave among the histories that are in use.
+    fn shrink_histories(&self, links: &Links<C>, dirty_memory: usize) {
+        let left = self
+            .limits
+            .shared_memory(self.rules().len())
+            .saturating_sub(dirty_memory);
+        let replicas = || links.peerings.iter().map(|peering| peering.replica.lock());
+        let used_count = replicas().filter(|it| it.history.memory() > 0).count();
+        let share = left.min(self.limits.role_memory(1)) / used_count.max(1);
+        for mut replica in replicas() {
+            replica.history.shrink_to(share);
         }
     }
 

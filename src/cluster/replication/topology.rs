@@ -289,7 +289,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         if let Some(own) = own.filter(|_| nodes.len() > 1) {
             let routing = Arc::new(Routing::new(&self.rules, nodes, own));
             let prior = std::mem::replace(&mut topology.prior, Prior::after_list_change());
-            topology.links = Some(self.create_links(routing, &prior, topology.prior_serial, items));
+            topology.links = Some(self.create_links(routing, prior, topology.prior_serial, items));
         }
         self.readiness
             .follow(topology.links.as_ref().map(|links| &links.routing));
@@ -326,13 +326,14 @@ impl<C: Clone + Default + Eq> Replication<C> {
     fn create_links(
         &self,
         routing: Arc<Routing>,
-        prior: &Prior,
+        mut prior: Prior,
         prior_serial: u64,
         items: &dyn Items<Cursor = C>,
     ) -> Links<C> {
         // Without links, this node could not tell the deletions of a rebalance from those of clients. They are harmless
         // for keys whose primary it is, because a rebalance leaves those keys here.
-        let inherits = |link: &LinkId| link.role == Role::Primary || !prior.has_rebalanced;
+        let has_rebalanced = prior.has_rebalanced;
+        let inherits = |link: &LinkId| link.role == Role::Primary || !has_rebalanced;
         let link_ids: Vec<LinkId> = (0..routing.peering_count())
             .flat_map(|peering| [Role::Primary, Role::Replica].map(|role| LinkId { peering, role }))
             .collect();
@@ -340,13 +341,14 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let mut stripes: Vec<_> = self.stripes.each().collect();
         for stripe in &mut stripes {
             stripe.routing = Some(Arc::clone(&routing));
+            stripe.budget = self
+                .limits
+                .stripe_budget(self.rules().len(), link_ids.len());
             stripe.sets = link_ids.iter().map(|_| DirtySet::new(capacity)).collect();
         }
         for link in &link_ids {
-            if let Some(saved) = prior.link(routing.saved_name(*link)) {
-                saved
-                    .changes
-                    .restore(&mut stripes, |stripe| stripe.set(*link));
+            if let Some(changes) = prior.take_changes(routing.saved_name(*link)) {
+                changes.restore(&mut stripes, Some(*link));
                 if link.role == Role::Replica
                     && prior.member.is_some()
                     && self.policy.has(Safeguard::PairSavesNoCopy)

@@ -96,7 +96,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         if link.role == Role::Replica && (stripe.is_paused || self.notices_rebalance(items)) {
             return None;
         }
-        Some((stripe.set(link), Some(link.role)))
+        Some((stripe.set_for_change(link), Some(link.role)))
     }
 
     /// Whether a rebalance is running, or has run since maintenance last looked.
@@ -177,7 +177,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
             Role::Primary => peering
                 .primary
                 .lock()
-                .note_read(key, self.limits.batch_count),
+                .note_read(key, self.limits.queue(links.peerings.len())),
             Role::Replica => peering.was_read.store(true, Ordering::Relaxed),
         }
     }

@@ -8,6 +8,7 @@
 //!   items  = NAME, NAME:1, NAME:2, ...
 //! ```
 
+use std::hash::Hasher;
 use std::iter;
 use std::sync::atomic::Ordering;
 
@@ -63,17 +64,45 @@ fn still_pending(mut due_flushes: DueFlushes) -> DueFlushes {
     due_flushes
 }
 
-fn encode(state: &SavedState, due_flushes: &DueFlushes) -> Vec<u8> {
-    let body = state.encode(due_flushes);
-    [MAGIC, &XxHash64::oneshot(0, &body).to_le_bytes(), &body].concat()
+/// Hands a stream of bytes to `take` in parts of `size` bytes, so that a large record is never in memory as a whole.
+struct Parts<F> {
+    part: Vec<u8>,
+    size: usize,
+    take: F,
 }
 
-fn decode(record: &[u8]) -> Option<(SavedState, DueFlushes)> {
-    let (checksum, body) = record.strip_prefix(MAGIC)?.split_first_chunk()?;
-    if u64::from_le_bytes(*checksum) != XxHash64::oneshot(0, body) {
-        return None;
+impl<F: FnMut(&[u8])> Parts<F> {
+    fn new(size: usize, take: F) -> Self {
+        Self {
+            part: Vec::new(),
+            size,
+            take,
+        }
     }
-    SavedState::decode(body)
+
+    fn finish(mut self) {
+        (self.take)(&self.part);
+    }
+}
+
+impl<F: FnMut(&[u8])> Extend<u8> for Parts<F> {
+    fn extend<I: IntoIterator<Item = u8>>(&mut self, bytes: I) {
+        for byte in bytes {
+            if self.part.len() == self.size {
+                (self.take)(&self.part);
+                self.part.clear();
+            }
+            self.part.push(byte);
+        }
+    }
+}
+
+fn encode<W: Extend<u8>>(state: &SavedState, due_flushes: &DueFlushes, mut to: W) -> W {
+    let mut checksum = XxHash64::with_seed(0);
+    let parts = Parts::new(PART_SIZE_MAX, |part| checksum.write(part));
+    state.encode(due_flushes, parts).finish();
+    to.extend([MAGIC, &checksum.finish().to_le_bytes()].concat());
+    state.encode(due_flushes, to)
 }
 
 fn part_keys(name: &[u8]) -> impl Iterator<Item = Vec<u8>> {
@@ -89,16 +118,13 @@ impl Shared {
         };
         let state = replication.engine.save(SaveKind::Final, self);
         let due_flushes = replication.due_flushes.lock().clone();
-        let full = encode(&state, &due_flushes);
-        let summary = encode(&state.without_dirty_keys(), &due_flushes);
+        let key_count = state.dirty_key_count();
+        let summary = state.clone().without_dirty_keys();
         self.delete_record(SAVED_DIRTY_SET);
-        if !self.store_record(SAVED_LINKS, &summary) {
+        if !self.store_record(SAVED_LINKS, &summary, &due_flushes) {
             log::warn!("replication: no memory to save its state");
-        } else if full != summary && !self.store_record(SAVED_DIRTY_SET, &full) {
-            log::warn!(
-                "replication: no memory to save the undelivered changes  bytes={}",
-                full.len()
-            );
+        } else if key_count > 0 && !self.store_record(SAVED_DIRTY_SET, &state, &due_flushes) {
+            log::warn!("replication: no memory to save the undelivered changes  keys={key_count}");
         }
     }
 
@@ -111,10 +137,10 @@ impl Shared {
         let has_state = &replication.has_periodic_state;
         if !replication.engine.is_complete() {
             let state = replication.engine.save(SaveKind::Periodic, self);
-            let record = encode(&state, &DueFlushes::new());
+            let record = encode(&state, &DueFlushes::new(), Vec::new());
             // Compare with the store, because a flush or an eviction may have removed the record.
-            if self.read_record(SAVED_LINKS) != record {
-                self.store_record(SAVED_LINKS, &record);
+            if self.read_record(SAVED_LINKS).ne(record) {
+                self.store_record(SAVED_LINKS, &state, &DueFlushes::new());
             }
             has_state.store(true, Ordering::Relaxed);
         } else if has_state.load(Ordering::Relaxed) {
@@ -136,13 +162,14 @@ impl Shared {
 
     /// Reads and deletes the state that was loaded with the items of `file`.
     pub(super) fn take_saved_state(&self, mut file: Option<LoadedFile>) -> Restored {
+        let summary_bytes: Vec<u8> = self.read_record(SAVED_LINKS).collect();
         let [summary, full] = [SAVED_LINKS, SAVED_DIRTY_SET].map(|name| {
-            let record = self.read_record(name);
+            let record = self.decode_record(name);
             self.delete_record(name);
             record
         });
-        let Some(summary) = decode(&summary) else {
-            return self.upgrade_saved_links(&summary, file);
+        let Some(summary) = summary else {
+            return self.upgrade_saved_links(&summary_bytes, file);
         };
         let final_at_ms = summary.0.final_at_ms();
         if let (Some(at_ms), Some(loaded)) = (final_at_ms, &mut file) {
@@ -152,7 +179,7 @@ impl Shared {
             // The file's own time is rounded to seconds.
             loaded.saved_at_ms = at_ms;
         }
-        let full = decode(&full).filter(|(state, _)| state.final_at_ms() == final_at_ms);
+        let full = full.filter(|(state, _)| state.final_at_ms() == final_at_ms);
         let (state, due_flushes) = full.unwrap_or(summary);
         // A shutdown writes the snapshot even if the next start loads a memory file instead.
         let needs_snapshot = state.applies_once() && self.start_config.snapshot_file.is_some();
@@ -198,20 +225,23 @@ impl Shared {
     }
 
     /// Returns false, and leaves nothing behind, if the record does not fit.
-    fn store_record(&self, name: &[u8], record: &[u8]) -> bool {
+    fn store_record(&self, name: &[u8], state: &SavedState, due_flushes: &DueFlushes) -> bool {
         self.delete_record(name);
         let part_size = PART_SIZE_MAX.min(self.start_config.store.item_size_max as usize / 2);
-        let is_stored = part_keys(name)
-            .zip(record.chunks(part_size))
-            .all(|(key, part)| {
-                let value = Value {
-                    data: part.to_vec(),
-                    client_flags: 0,
-                    ttl_s: Some(TTL_S),
-                    binary_key: false,
-                };
-                self.store_value(&key, &value, PutMode::Set, Mark::None, Compress::Later)
-            });
+        let mut keys = part_keys(name);
+        let mut is_stored = true;
+        let parts = Parts::new(part_size, |part| {
+            let key = keys.next().expect("the keys are endless");
+            let value = Value {
+                data: part.to_vec(),
+                client_flags: 0,
+                ttl_s: Some(TTL_S),
+                binary_key: false,
+            };
+            is_stored = is_stored
+                && self.store_value(&key, &value, PutMode::Set, Mark::None, Compress::Later);
+        });
+        encode(state, due_flushes, parts).finish();
         if !is_stored {
             self.delete_record(name);
         }
@@ -219,9 +249,25 @@ impl Shared {
     }
 
     /// Joins the parts of a record, up to the first one that is missing.
-    fn read_record(&self, name: &[u8]) -> Vec<u8> {
+    fn read_record(&self, name: &[u8]) -> impl Iterator<Item = u8> {
         let parts = part_keys(name).map_while(|key| self.read_value(&key, None));
-        parts.flat_map(|part| part.data).collect()
+        parts.flat_map(|part| part.data)
+    }
+
+    fn decode_record(&self, name: &[u8]) -> Option<(SavedState, DueFlushes)> {
+        let mut bytes = self.read_record(name);
+        let header: Vec<u8> = bytes
+            .by_ref()
+            .take(MAGIC.len() + size_of::<u64>())
+            .collect();
+        let mut checksum = XxHash64::with_seed(0);
+        let mut parts = Parts::new(PART_SIZE_MAX, |part| checksum.write(part));
+        parts.extend(bytes);
+        parts.finish();
+        if header.strip_prefix(MAGIC)? != checksum.finish().to_le_bytes() {
+            return None;
+        }
+        SavedState::decode(self.read_record(name).skip(header.len()))
     }
 
     fn delete_record(&self, name: &[u8]) {

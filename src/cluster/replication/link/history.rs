@@ -3,10 +3,11 @@
 //! A primary that crashes and loads an old snapshot gets deleted items back. The replica node repeats the deletions
 //! during the recovery, as far as its bounded history reaches.
 
-use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use crate::cluster::replication::dirty::ENTRY_OVERHEAD;
 use crate::cluster::replication::message::{Content, FLUSH_COUNT_MAX, Flush};
+use crate::cluster::replication::packed::PackedMap;
 
 #[derive(Clone, Copy, Debug)]
 struct Tombstone {
@@ -15,10 +16,21 @@ struct Tombstone {
     unix_ms: u64,
 }
 
+impl Tombstone {
+    fn pack(self) -> [u8; 16] {
+        zerocopy::transmute!([self.number, self.unix_ms])
+    }
+
+    fn unpack(bytes: [u8; 16]) -> Self {
+        let [number, unix_ms]: [u64; 2] = zerocopy::transmute!(bytes);
+        Self { number, unix_ms }
+    }
+}
+
 #[derive(Debug, Default)]
-pub(super) struct History {
+pub(crate) struct History {
     /// Deleted keys, in two generations. The older one is dropped when the newer one is full.
-    tombstones: [BTreeMap<Vec<u8>, Tombstone>; 2],
+    tombstones: [PackedMap<16>; 2],
     newer_size: usize,
     last_number: u64,
     /// The keys of the tombstones up to this number may have been written again on the primary.
@@ -30,15 +42,32 @@ impl History {
     /// `size_max` bounds the bytes of all tombstones.
     pub(super) fn add_tombstone(&mut self, key: &[u8], unix_ms: u64, size_max: usize) {
         self.forget(key);
-        let [older, newer] = &mut self.tombstones;
         if self.newer_size >= size_max / 2 {
-            *older = std::mem::take(newer);
-            self.newer_size = 0;
+            self.drop_older();
         }
         self.last_number += 1;
         self.newer_size += key.len() + ENTRY_OVERHEAD;
         let number = self.last_number;
-        newer.insert(key.to_vec(), Tombstone { number, unix_ms });
+        self.tombstones[1].upsert(key, |_| Tombstone { number, unix_ms }.pack());
+    }
+
+    fn drop_older(&mut self) {
+        self.tombstones[0] = std::mem::take(&mut self.tombstones[1]);
+        self.newer_size = 0;
+    }
+
+    /// The bytes that the tombstones take.
+    pub(crate) fn memory(&self) -> usize {
+        self.tombstones.iter().map(PackedMap::memory).sum()
+    }
+
+    /// Drops the oldest tombstones until the rest take at most this many bytes.
+    pub(crate) fn shrink_to(&mut self, memory: usize) {
+        while self.memory() > memory || self.tombstones[1].memory() > memory / 2 {
+            if !self.tombstones.iter_mut().any(PackedMap::compact) {
+                self.drop_older();
+            }
+        }
     }
 
     /// Must be called when a key is written again.
@@ -62,15 +91,18 @@ impl History {
 
     /// The entry that repeats the deletion of a key.
     pub(super) fn past_tombstone(&self, key: &[u8]) -> Option<Content> {
-        let tombstone = self.tombstones.iter().find_map(|keys| keys.get(key))?;
+        let tombstone = Tombstone::unpack(self.tombstones.iter().find_map(|keys| keys.get(key))?);
         let is_doubted = tombstone.number <= self.doubted_number;
         Some(Content::PastTombstone(
             is_doubted.then_some(tombstone.unix_ms),
         ))
     }
 
-    pub(super) fn deleted_keys(&self) -> impl Iterator<Item = Vec<u8>> {
-        self.tombstones.iter().flat_map(BTreeMap::keys).cloned()
+    /// The deleted key that follows `key` in ascending order.
+    pub(super) fn key_after(&self, key: &[u8]) -> Option<&[u8]> {
+        let generations = self.tombstones.iter();
+        let next = generations.filter_map(|keys| keys.iter_from(Bound::Excluded(key)).next());
+        next.map(|(key, _)| key).min()
     }
 
     pub(super) fn add_flush(&mut self, flush: Flush) {

@@ -5,6 +5,7 @@
 //!
 //! * `primary.rs` and `replica.rs`: the rules of the two ends. Start reading there.
 //! * `outbox.rs`: builds batches from the dirty set and from a scan, and handles their acknowledgement.
+//! * `queue.rs`: the keys that wait for a batch without being dirty.
 //! * `flushes.rs`: the flushes that the peer has yet to receive.
 //! * `deadlines.rs`: the flushes that are not due yet.
 //! * `history.rs`: the deletions that a replica node remembers for a primary that loads an old snapshot.
@@ -18,9 +19,10 @@ mod history;
 mod outage;
 pub(super) mod outbox;
 pub(super) mod primary;
+mod queue;
 pub(super) mod replica;
 
-use std::collections::BTreeSet;
+use std::hash::{BuildHasher, RandomState};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +32,7 @@ use twox_hash::XxHash64;
 use super::Replication;
 use super::dirty::{Change, DirtySet, is_inferred, stripe_of};
 use super::items::{Items, Stamp, Value};
+use super::limits::QueueLimit;
 use super::message::{Batch, Flush, LinkName, Source};
 use super::policy::Safeguard;
 use super::routing::{LinkId, Role, Routing, overlap};
@@ -87,6 +90,10 @@ impl<C: Clone + Default + Eq> Context<'_, C> {
 
     fn any_set(&self, test: impl Fn(&DirtySet) -> bool) -> bool {
         self.node.stripes.any_set(self.link, test)
+    }
+
+    fn queue_limit(&self) -> QueueLimit {
+        self.node.limits.queue(self.routing.peering_count())
     }
 
     fn rule(&self) -> usize {
@@ -179,7 +186,9 @@ impl<C: Clone + Default + Eq> Context<'_, C> {
         }
         // No client may write between the look at the dirty set and the flush.
         let mut stripes: Vec<_> = self.node.stripes.each().collect();
-        let mut changed = BTreeSet::new();
+        // A copy of the keys could be as large as the dirty set. Clients cannot make their keyed 64-bit hashes collide.
+        let hasher = RandomState::new();
+        let mut changed = Vec::new();
         let mut overflows = Vec::new();
         for stripe in &mut stripes {
             let set = stripe.set(self.link);
@@ -187,13 +196,14 @@ impl<C: Clone + Default + Eq> Context<'_, C> {
                 let keys = set.range((Bound::Included(prefix), Bound::Unbounded));
                 let keys = keys.take_while(|(key, _)| key.starts_with(prefix));
                 let keys = keys.filter(|(_, change)| is_spared(*change));
-                changed.extend(keys.map(|(key, _)| key.to_vec()));
+                changed.extend(keys.map(|(key, _)| hasher.hash_one(key)));
             }
             overflows.push(set.inferred_above());
         }
+        changed.sort_unstable();
         self.flush_each(prefixes, None, move |key, stamp| {
             stamp.serial <= serial_max
-                && !changed.contains(key)
+                && changed.binary_search(&hasher.hash_one(key)).is_err()
                 && !is_inferred(overflows[stripe_of(key, overflows.len())], stamp)
         });
     }

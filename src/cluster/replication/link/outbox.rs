@@ -1,6 +1,5 @@
 //! What one end of a link has to send: flushes first, then dirty keys, then the keys that a scan has found.
 
-use std::collections::VecDeque;
 use std::ops::Bound;
 use std::time::Duration;
 
@@ -8,20 +7,17 @@ use arrayvec::ArrayVec;
 
 use super::Context;
 use super::flushes::Flushes;
+use super::history::History;
+use super::queue::KeyQueue;
 use crate::cluster::replication::dirty::{Change, DirtyKey, DirtySet, Stripes};
 use crate::cluster::replication::items::Stamp;
+use crate::cluster::replication::limits::{QueueLimit, batch_size};
 use crate::cluster::replication::message::{Batch, Content, Entry, Flush, Source};
 use crate::cluster::replication::policy::Safeguard;
 use crate::cluster::replication::routing::LinkId;
 use crate::cluster::replication::status::count;
 use crate::limits::BATCH_COUNT_MAX;
 use crate::util::owned_key::Key;
-
-/// A batch is closed once its keys and values reach this many bytes.
-const BATCH_SIZE: usize = 256 << 10;
-
-/// A scan waits while it has found the keys for this many batches.
-const QUEUED_BATCHES_MAX: usize = 16;
 
 /// A scan for the keys of one link. `scanner.rs` advances it.
 #[derive(Debug)]
@@ -32,19 +28,40 @@ pub(crate) struct Scan<C> {
     pub(crate) created: Duration,
     /// If there are any, only keys with one of these prefixes are wanted.
     prefixes: Vec<Vec<u8>>,
-    found: VecDeque<Vec<u8>>,
+    found: KeyQueue,
+    /// The last key that was taken from the history. `None` unless more of them are wanted.
+    history_cursor: Option<Key>,
 }
 
 impl<C> Scan<C> {
-    pub(crate) fn has_room(&self, batch_count: usize) -> bool {
-        self.found.len() < QUEUED_BATCHES_MAX * batch_count
+    pub(crate) fn has_room(&self, limit: QueueLimit) -> bool {
+        self.found.has_room(limit)
+    }
+
+    /// Makes the scan cover the deleted keys of a history too. It then ends only through [`Self::advance_history`].
+    pub(super) fn include_history(&mut self) {
+        self.history_cursor = Some(Key::EMPTY);
+    }
+
+    pub(super) fn advance_history(&mut self, history: &History, limit: QueueLimit) {
+        while self.has_room(limit)
+            && let Some(last) = &self.history_cursor
+        {
+            let next = history.key_after(last);
+            self.history_cursor = next.map(Key::new);
+            if let Some(key) = next {
+                self.found.push(key.to_vec());
+            }
+        }
     }
 
     pub(crate) fn add(&mut self, keys: impl Iterator<Item = Vec<u8>>) {
         let prefixes = &self.prefixes;
         let is_wanted =
             |key: &Vec<u8>| prefixes.is_empty() || prefixes.iter().any(|it| key.starts_with(it));
-        self.found.extend(keys.filter(is_wanted));
+        for key in keys.filter(is_wanted) {
+            self.found.push(key);
+        }
     }
 }
 
@@ -83,13 +100,14 @@ pub(crate) struct Outbox<C> {
 pub(super) struct Builder {
     pub(super) batch: Batch,
     size: usize,
+    size_max: usize,
     count_max: usize,
 }
 
 impl Builder {
     /// How many more entries fit, at most.
     pub(super) fn room(&self) -> usize {
-        if self.size >= BATCH_SIZE {
+        if self.size >= self.size_max {
             return 0;
         }
         self.count_max.saturating_sub(self.batch.entries.len())
@@ -147,7 +165,8 @@ impl<C: Clone + Default + Eq> Outbox<C> {
             cursor: cx.has_keys().then(C::default),
             created: cx.now,
             prefixes,
-            found: VecDeque::new(),
+            found: KeyQueue::default(),
+            history_cursor: None,
         });
     }
 
@@ -175,6 +194,7 @@ impl<C: Clone + Default + Eq> Outbox<C> {
         let mut builder = Builder {
             batch: Batch::default(),
             size: 0,
+            size_max: batch_size(cx.routing.peering_count()),
             count_max: cx.node.limits.batch_count,
         };
         self.flushes.offer(&mut builder.batch, builder.count_max);
@@ -186,17 +206,20 @@ impl<C: Clone + Default + Eq> Outbox<C> {
         // A scan gets a quarter of each batch and what the changes leave, so that neither starves the other. It waits
         // while flushes are left over, which could delete its items again.
         if has_all_flushes {
-            let share = (builder.count_max / 4, BATCH_SIZE / 4);
+            let share = (builder.count_max / 4, builder.size_max / 4);
             self.offer_scanned(share, &mut builder, &mut offered, cx, &fill);
         }
         let has_all_changes = self.offer_changes(&mut builder, &mut offered, cx, &restore);
         if has_all_flushes {
-            let rest = (builder.room(), BATCH_SIZE);
+            let rest = (builder.room(), builder.size_max);
             self.offer_scanned(rest, &mut builder, &mut offered, cx, &fill);
         }
 
         let is_exhausted = |scan: &Scan<C>| {
-            scan.cursor.is_none() && scan.found.len() == offered.scanned_count && has_all_flushes
+            scan.cursor.is_none()
+                && scan.history_cursor.is_none()
+                && scan.found.len() == offered.scanned_count
+                && has_all_flushes
         };
         offered.ends_scan = self.scan.as_ref().is_some_and(is_exhausted);
         builder.batch.ends_scan = self.scan.is_none() || offered.ends_scan;
@@ -239,18 +262,19 @@ impl<C: Clone + Default + Eq> Outbox<C> {
                 if set.len() == 0 {
                     break;
                 }
-                let keys = set.range_mut((start.as_ref().map(|key| &**key), end));
+                let keys = set.range((start.as_ref().map(|key| &**key), end));
+                let keys = keys.map(|(key, _)| Key::new(key));
                 let group: ArrayVec<_, BATCH_COUNT_MAX> = keys.take(BATCH_COUNT_MAX).collect();
                 let is_last = !group.is_full();
-                cx.items.prefetch(&mut group.iter().map(|&(key, _)| &**key));
-                for (key, dirty) in group {
+                cx.items.prefetch(&mut group.iter().map(|key| &**key));
+                for key in &group {
                     if fitting_count == 0 || builder.room() == 0 {
                         return false;
                     }
                     fitting_count -= 1;
                     self.position = (index, key.clone());
                     if !self.flushes.covers_after(builder.batch.flushes.len(), key) {
-                        offer_key(key, dirty, builder, cx, restore);
+                        offer_key(key, set.offer(key), builder, cx, restore);
                         offered.dirty_keys.push((index, key.clone()));
                     }
                 }
@@ -302,10 +326,10 @@ impl<C: Clone + Default + Eq> Outbox<C> {
         let sent_count = offered.dirty_keys.len() + offered.scanned_count;
         count(&cx.node.counters.rules[cx.rule()].sent, sent_count);
         if let Some(scan) = &mut self.scan {
-            scan.found.drain(..offered.scanned_count);
+            scan.found.take(offered.scanned_count);
         }
         self.was_drained = offered.is_drained;
-        let confirm = |(index, key)| {
+        let confirm = |(index, key): (usize, Key)| {
             let change = cx.node.stripes.lock(index).set(cx.link).confirm(&key)?;
             Some((key, change))
         };
@@ -320,12 +344,12 @@ impl<C: Clone + Default + Eq> Outbox<C> {
 /// Adds the current state of a dirty key to a batch.
 fn offer_key<C: Clone + Default + Eq>(
     key: &Key,
-    dirty: &mut DirtyKey,
+    dirty: DirtyKey,
     builder: &mut Builder,
     cx: &Context<'_, C>,
     restore: &impl Fn(&[u8]) -> Option<Content>,
 ) {
-    let content = match dirty.offer() {
+    let content = match dirty.change {
         Change::Touched => {
             builder.push(key, restore(key));
             match cx.items.ttl_s(key) {

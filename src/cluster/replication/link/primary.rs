@@ -1,16 +1,17 @@
 //! The primary's end of a link. It drives the exchange, and decides on the [`Phase`].
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::deadlines;
 use super::flushes::Flushes;
 use super::outage::Outage;
 use super::outbox::Outbox;
+use super::queue::KeyQueue;
 use super::{Context, Verdict};
 use crate::cluster::replication::Pace;
 use crate::cluster::replication::dirty::{DirtySet, Stripes};
 use crate::cluster::replication::items::{Cause, DelayedFlush, Mark, Value};
+use crate::cluster::replication::limits::QueueLimit;
 use crate::cluster::replication::message::{
     Batch, Content, Entry, FLUSH_COUNT_MAX, Failure, Flush, HelloTail, Obstacle, Phase, Reply,
     Request, RequestTail, Source, Turn,
@@ -20,9 +21,6 @@ use crate::cluster::replication::policy::Safeguard;
 use crate::cluster::replication::routing::LinkId;
 use crate::cluster::replication::status::count;
 use crate::util::owned_key::Key;
-
-/// Reads and missing replicas are queued for at most this many batches. Further ones are dropped.
-const HINT_BATCHES_MAX: usize = 16;
 
 /// With more prefixes to refill than this, all keys are sent again.
 const REFILL_PREFIXES_MAX: usize = 64;
@@ -119,9 +117,9 @@ pub(crate) struct Primary<C> {
     /// Prefixes that were flushed on the replica node only, and the earliest time to send their keys again.
     refills: Vec<Vec<u8>>,
     refill_at: Duration,
-    /// Keys that clients have read, and keys of which the peer has no replica.
-    reads: VecDeque<Vec<u8>>,
-    wanted: VecDeque<Vec<u8>>,
+    /// Keys that clients have read, and keys of which the peer has no replica. A full queue drops further ones.
+    reads: KeyQueue,
+    wanted: KeyQueue,
     /// The number of items that recoveries have stored.
     pub(crate) recovered_count: u64,
 }
@@ -162,8 +160,8 @@ impl<C: Clone + Default + Eq> Primary<C> {
             needs_resync: false,
             refills: Vec::new(),
             refill_at: Duration::ZERO,
-            reads: VecDeque::new(),
-            wanted: VecDeque::new(),
+            reads: KeyQueue::default(),
+            wanted: KeyQueue::default(),
             recovered_count: 0,
         }
     }
@@ -242,10 +240,9 @@ impl<C: Clone + Default + Eq> Primary<C> {
             && self.outbox.has_caught_up(stripes, link)
     }
 
-    pub(crate) fn note_read(&mut self, key: &[u8], batch_count: usize) {
-        let has_room = self.reads.len() < HINT_BATCHES_MAX * batch_count;
-        if has_room && self.contact == Contact::Connected {
-            self.reads.push_back(key.to_vec());
+    pub(crate) fn note_read(&mut self, key: &[u8], limit: QueueLimit) {
+        if self.reads.has_room(limit) && self.contact == Contact::Connected {
+            self.reads.push(key.to_vec());
         }
     }
 
@@ -301,7 +298,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
         let mut builder = self.outbox.offer(cx, fill, |_| None);
         while session.phase == Phase::Streaming
             && builder.room() > 0
-            && let Some(key) = self.wanted.pop_front()
+            && let Some(key) = self.wanted.pop()
         {
             let content = cx.with_key(&key, |set| {
                 // A change, recorded or not, is sent as a change.
@@ -317,8 +314,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
                 *source = Source::BeforeFailover;
             }
         }
-        let read_count = self.reads.len().min(cx.node.limits.batch_count);
-        builder.batch.hints = self.reads.drain(..read_count).collect();
+        builder.batch.hints = self.reads.take(cx.node.limits.batch_count);
         self.number += 1;
         self.sent_at = cx.now;
         Some(Turn {
@@ -527,10 +523,11 @@ impl<C: Clone + Default + Eq> Primary<C> {
         for entry in batch.entries.iter().filter(|entry| cx.carries(&entry.key)) {
             cx.with_key(&entry.key, |set| self.take_entry(set, entry, cx));
         }
-        let room =
-            (HINT_BATCHES_MAX * cx.node.limits.batch_count).saturating_sub(self.wanted.len());
-        let wanted = batch.hints.into_iter().filter(|key| cx.carries(key));
-        self.wanted.extend(wanted.take(room));
+        for key in batch.hints {
+            if self.wanted.has_room(cx.queue_limit()) && cx.carries(&key) {
+                self.wanted.push(key);
+            }
+        }
 
         let Some(session) = &mut self.session else {
             return Pace::Streaming;

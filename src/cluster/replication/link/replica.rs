@@ -67,7 +67,7 @@ pub(crate) struct Replica<C> {
     session: Option<Session>,
     /// This node's epoch in the last session in which it has applied a batch.
     last_session: Option<u64>,
-    history: History,
+    pub(crate) history: History,
     deadlines: Deadlines,
     /// When the last request arrived.
     pub(crate) heard_at: Option<Duration>,
@@ -378,8 +378,11 @@ impl<C: Clone + Default + Eq> Replica<C> {
         if begins_recovery || self.outbox.scan.is_none() && cx.any_set(DirtySet::needs_scan) {
             self.outbox.begin_scan(Vec::new(), cx);
         }
-        if let Some(scan) = self.outbox.scan.as_mut().filter(|_| begins_recovery) {
-            scan.add(self.history.deleted_keys());
+        if let Some(scan) = &mut self.outbox.scan {
+            if begins_recovery {
+                scan.include_history();
+            }
+            scan.advance_history(&self.history, cx.queue_limit());
         }
         let mut batch = self.offer(turn.phase, cx);
         batch.hints = wanted;

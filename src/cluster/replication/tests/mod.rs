@@ -17,6 +17,7 @@ mod hostile;
 mod layout;
 mod list_changes;
 mod load;
+mod memory;
 mod mixed_versions;
 mod network;
 mod node;

@@ -106,7 +106,7 @@ impl SimulatedNode {
         self.baseline = file.baseline;
         self.store.items.replace(file.items);
         self.store.serial.set(file.serial);
-        let decode = |state: Vec<u8>| SavedState::decode::<()>(&state).unwrap().0;
+        let decode = |state: Vec<u8>| SavedState::decode::<()>(state).unwrap().0;
         Startup {
             file: Some(file.loaded),
             saved: file.state.map(decode),
@@ -127,13 +127,18 @@ impl SimulatedNode {
     /// Whether the last final snapshot must be replaced after a start.
     pub(super) fn has_single_use_snapshot(&self) -> bool {
         let state = self.snapshot.as_ref().and_then(|file| file.state.as_ref());
-        state.is_some_and(|state| SavedState::decode::<()>(state).unwrap().0.applies_once())
+        state.is_some_and(|state| {
+            SavedState::decode::<()>(state.clone())
+                .unwrap()
+                .0
+                .applies_once()
+        })
     }
 
     pub(super) fn save(&mut self, kind: FileKind, moment: SaveKind, omitted: Option<Omission>) {
         let engine = self.engine();
         let has_state = moment == SaveKind::Final || !engine.is_complete();
-        let encode = || engine.save(moment, &self.store).encode(&());
+        let encode = || engine.save(moment, &self.store).encode(&(), Vec::new());
         let state = has_state.then(encode);
         let keeps_replicas = match kind {
             FileKind::Memory => omitted == Some(Omission::DropAtStop),
