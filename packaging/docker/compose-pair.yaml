@@ -17,8 +17,8 @@ x-node: &node
     - "--conn-limit=4096"
     - "--pair=cache-1.example,cache-2.example"
   mem_limit: 432m
-  # Shutdown waits up to 60 seconds for replication to catch up.
-  stop_grace_period: 90s
+  # Shutdown waits up to 10 minutes for replication to catch up.
+  stop_grace_period: 630s
   healthcheck:
     test: ["CMD", "busybox", "wget", "-q", "-O", "/dev/null", "http://127.0.0.1:9150/readyz"]
     interval: 5s

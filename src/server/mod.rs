@@ -266,7 +266,7 @@ impl Server {
         self.shared.replication()?.errors.lock().first().cloned()
     }
 
-    /// With replication, keeps serving clients until the reachable peers are in sync, for at most a minute. This is the
+    /// With replication, keeps serving clients until the reachable peers are in sync, for a limited time. This is the
     /// first step of a graceful shutdown. Calls `progress` many times a second.
     pub(crate) fn hand_over(&self, progress: &dyn Fn()) {
         let Some(replication) = &self.replication else {
@@ -310,7 +310,7 @@ impl Server {
 
     /// Stops accepting, finishes requests, closes all connections and joins all threads that modify items. A graceful
     /// shutdown waits up to `drain_timeout_s` for requests in progress and for clients to read their replies. With
-    /// replication, it first keeps serving until the reachable peers are in sync, for at most a minute.
+    /// replication, it first keeps serving until the reachable peers are in sync, for a limited time.
     pub fn stop(self, graceful: bool) -> StoppedServer {
         if graceful {
             self.hand_over(&|| ());

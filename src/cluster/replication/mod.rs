@@ -15,7 +15,7 @@
 //! * `link/` has the rules of the exchange, and `message.rs` its messages. Start reading there.
 //! * `topology.rs` creates the links for a node list, and pauses them during a rebalance. `routing.rs` maps keys to
 //!   them.
-//! * `scanner.rs` finds the keys for resyncs and recoveries.
+//! * `scanner.rs` finds the keys for resyncs and recoveries, and `sync_timeout.rs` limits the waits for them.
 //! * `readiness.rs` decides when a node may serve and stop, and `saved.rs` what survives a restart. `saved_keys.rs`
 //!   streams the dirty keys of that state.
 //! * `policy.rs` lists the safeguards of the protocol, and says which of them apply in each mode.
@@ -49,6 +49,7 @@ mod saved_keys;
 mod scanner;
 mod status;
 mod survey;
+mod sync_timeout;
 #[cfg(test)]
 mod tests;
 mod topology;
@@ -72,6 +73,7 @@ pub use rule::CopyRule;
 pub(crate) use saved::{FileKind, LoadedFile, SaveKind, SavedState, Startup};
 pub use status::{CopyState, CopyStatus};
 pub(crate) use status::{Counters, Membership, RuleStatus};
+pub(crate) use sync_timeout::SyncTimeout;
 
 use super::Node;
 use dirty::{DirtySet, Stripe, Stripes};

@@ -7,6 +7,7 @@ use super::Replication;
 use super::items::{Items, ScanStep};
 use super::link::outbox::Scan;
 use super::routing::{LinkId, Role};
+use super::status::count;
 use super::topology::{Links, Topology};
 
 /// Steps of the store per cursor and call.
@@ -52,6 +53,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
                     }
                 });
             }
+            count(&self.counters.scanned, 1);
             result = ScanStep::More;
         }
         result

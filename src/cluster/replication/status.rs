@@ -97,6 +97,8 @@ pub(super) struct SharedCounters {
     pub(super) resyncs: AtomicU64,
     pub(super) discarded_files: AtomicU64,
     pub(super) dropped_copies: AtomicU64,
+    /// The steps of scans, and their keys that peers have acknowledged.
+    pub(super) scanned: AtomicU64,
     pub(super) rules: Vec<RuleCounters>,
 }
 
@@ -192,6 +194,11 @@ impl<C: Clone + Default + Eq> Replication<C> {
         peerings
             .map(|peering| peering.primary.lock().recovered_count)
             .sum()
+    }
+
+    /// A number that changes while a resync or a recovery advances, but not with the changes that are streamed.
+    pub(crate) fn sync_progress(&self) -> u64 {
+        self.counters.scanned.load(Ordering::Relaxed) + self.recovered_count()
     }
 
     pub(crate) fn rule_status(&self) -> Vec<RuleStatus> {

@@ -176,7 +176,7 @@ pub(super) const ROWS: &[Setting] = &[
                client adds. For example, `shop:_session_id:=dalli` covers the sessions of a Rails application with the \
                namespace shop. `larder keys` shows your keys, and `larder cluster owner --help` lists the client \
                libraries. A restarted or replaced node recovers its items from the replicas. In a rolling restart, \
-               wait for /readyz after each node. Shutdown waits up to 60 seconds for replication to catch up. Can be \
+               wait for /readyz after each node. Shutdown waits up to 10 minutes for replication to catch up. Can be \
                repeated; the longest matching prefix applies. Use the same rules on all nodes.",
         apply: |config, text| {
             text.split(',')

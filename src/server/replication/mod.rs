@@ -33,12 +33,12 @@ pub(super) use error::is_timeout_message;
 pub(super) use membership::PairMembership;
 
 use super::threads::{POLL_INTERVAL, join, spawn};
-use crate::cluster::replication::{HOLD_MAX, LoadedFile, PairStatus, PeerWait};
+use crate::cluster::replication::{HOLD_MAX, LoadedFile, PairStatus, PeerWait, SyncTimeout};
 use crate::session::{NodeReplication, Shared};
 use crate::start_error::StartError;
 use maintainer::Maintainer;
 
-/// Longest time for which a graceful shutdown keeps serving clients while links catch up.
+/// How long a graceful shutdown keeps serving clients while links catch up. The progress of a resync extends it.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time that HAProxy needs to notice that a primary is unready. Its packaged configuration takes 400 ms.
@@ -117,8 +117,10 @@ impl ReplicationThreads {
         engine.begin_shutdown();
         let begun = Instant::now();
         let may_stop = || engine.may_stop(self.shared.clock.uptime());
-        let may_continue = || begun.elapsed() < HANDOVER_TIMEOUT && may_continue();
-        if wait_until(&may_stop, &may_continue).is_break() {
+        let mut timeout = SyncTimeout::new(HANDOVER_TIMEOUT);
+        let may_continue =
+            || !timeout.has_expired(begun.elapsed(), engine.sync_progress()) && may_continue();
+        if wait_until(&may_stop, may_continue).is_break() {
             let seconds = begun.elapsed().as_secs_f64();
             log::warn!("replication: stopping before all peers are in sync  seconds={seconds:.1}");
         }
@@ -158,7 +160,10 @@ impl Drop for ReplicationThreads {
 }
 
 /// Polls `is_done`. Breaks if `may_continue` aborts the wait.
-fn wait_until(is_done: &dyn Fn() -> bool, may_continue: &dyn Fn() -> bool) -> ControlFlow<()> {
+fn wait_until(
+    is_done: &dyn Fn() -> bool,
+    mut may_continue: impl FnMut() -> bool,
+) -> ControlFlow<()> {
     while !is_done() {
         if !may_continue() {
             return ControlFlow::Break(());

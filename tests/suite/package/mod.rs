@@ -541,7 +541,7 @@ fn a_replicating_pod_has_the_same_name_for_itself_its_peers_and_its_clients() {
             "- \"--copies=shop:_session_id:=dalli\"\n",
             &format!("- \"--advertise=$(POD_NAME).{domain}\"\n"),
             "- name: POD_NAME\n",
-            "terminationGracePeriodSeconds: 150\n",
+            "terminationGracePeriodSeconds: 690\n",
             "command: [sleep, \"60\"]\n",
             "memory: 1192Mi\n",
         ] {

@@ -161,8 +161,8 @@ spec:
       automountServiceAccountToken: false
       {{- $stopDelay := ternary 30 60 $isPair }}
       {{- if or $isPair $replicates }}
-      # The preStop hook, up to 60 seconds for replication to catch up, and the default of 30 for the rest.
-      terminationGracePeriodSeconds: {{ add $stopDelay 90 }}
+      # The preStop hook, up to ten minutes for replication to catch up, and the default of 30 for the rest.
+      terminationGracePeriodSeconds: {{ add $stopDelay 630 }}
       {{- end }}
       {{- include "larder.podSettings" . | nindent 6 }}
       affinity:

@@ -10,10 +10,10 @@ use super::node_lists;
 use crate::client::rebalance::replicas::ReplicationRules;
 use crate::client::{Address, CliContext, ClientError, ClientResult};
 use crate::cluster::Node;
-use crate::cluster::replication::CopyState;
+use crate::cluster::replication::{CopyState, SyncTimeout};
 use crate::report::figures::{Report, ReportRow};
 
-/// How long to wait for resyncs to finish, and for nodes to notice a failure.
+/// How long to wait for resyncs to finish, and for nodes to notice a failure. Progress extends it.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -54,9 +54,11 @@ pub(in crate::client::rebalance) fn wait_until_settled(
     list: &[Node],
     running: &[&Node],
 ) -> ClientResult<()> {
-    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    let begun = Instant::now();
+    let mut timeout = SyncTimeout::new(SETTLE_TIMEOUT);
     loop {
         let mut worst = None;
+        let mut progress = 0_u64;
         for node in running {
             let mut connection = context.connect_to(&node_lists::address(node))?;
             let report = connection.stats_if_any(&[b"cluster"])?;
@@ -73,11 +75,14 @@ pub(in crate::client::rebalance) fn wait_until_settled(
                 // The node will get the list from etcd, a file or DNS.
                 (false, _) => Some(Obstacle::Recovery),
             };
+            if obstacle >= Some(Obstacle::Resync) {
+                progress = progress.wrapping_add(received_count(&report));
+            }
             worst = worst.max(obstacle.map(|obstacle| (obstacle, node)));
         }
         match worst {
             None => return Ok(()),
-            Some((_, node)) if Instant::now() < deadline => {
+            Some((_, node)) if !timeout.has_expired(begun.elapsed(), progress) => {
                 context
                     .progress
                     .show(format!("{node}: waiting for replication"));
@@ -102,13 +107,16 @@ pub(in crate::client::rebalance) fn wait_until_settled(
 
 /// Waits while a node is receiving its items from their replicas, and warns if it may still lack some.
 pub(crate) fn wait_for_recovery(context: &CliContext, server: &Address) {
-    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    let begun = Instant::now();
+    let mut timeout = SyncTimeout::new(SETTLE_TIMEOUT);
     while let Ok(report) = context.ask(server, |it| it.stats_if_any(&[b"cluster"]))
         && is_recovering(&report)
     {
         let is_filling =
             |peer: &ReportRow<'_>| peer.get("copies") == Some(CopyState::Filling.name());
-        if Instant::now() >= deadline || !report.rows("node").iter().any(is_filling) {
+        if timeout.has_expired(begun.elapsed(), received_count(&report))
+            || !report.rows("node").iter().any(is_filling)
+        {
             return context.warn(&format!(
                 "{server} has not recovered its items from all replica nodes, so some may be missing"
             ));
@@ -118,6 +126,15 @@ pub(crate) fn wait_for_recovery(context: &CliContext, server: &Address) {
             .show(format!("{server}: waiting for its recovery"));
         sleep(POLL_INTERVAL);
     }
+}
+
+/// The keys that a node has received from its peers. They include the changes that clients make meanwhile.
+fn received_count(report: &Report) -> u64 {
+    let rules = report.rows("rule");
+    let counts = rules
+        .iter()
+        .filter_map(|rule| rule.get("received")?.parse().ok());
+    counts.fold(0, u64::wrapping_add)
 }
 
 fn is_recovering(report: &Report) -> bool {
@@ -163,6 +180,15 @@ mod tests {
             report.add(name, value);
         }
         obstacle(&report, &[&"running||1".parse().unwrap()])
+    }
+
+    #[test]
+    fn the_received_keys_of_all_rules_count_as_progress() {
+        let mut report = Report::default();
+        report.add("rule:0:writes", 100);
+        report.add("rule:0:received", 3);
+        report.add("rule:1:received", 4);
+        assert_eq!(received_count(&report), 7);
     }
 
     #[test]

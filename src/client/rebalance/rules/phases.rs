@@ -623,6 +623,8 @@ impl<'p> Rebalance<'p> {
     /// Forwards client writes until the time `until`, if one is given, and then until the migration has caught up.
     async fn catch_up(&mut self, until: Option<Duration>) -> ClientResult<()> {
         let until = until.unwrap_or_else(|| self.channel.now.get());
+        // A full resync of a large cache takes longer than the timeout, so the timeout starts after the first one.
+        let mut resynced_at = None;
         loop {
             let begun = self.channel.now.get();
             let left = until.saturating_sub(begun);
@@ -631,9 +633,12 @@ impl<'p> Rebalance<'p> {
             while std::mem::take(&mut self.is_incomplete) {
                 self.compared_from = self.cas_range.next;
                 self.sync_all(ListFrom::NewListing).await?;
+                if self.channel.now.get() > until {
+                    resynced_at.get_or_insert(self.channel.now.get());
+                }
             }
             let now = self.channel.now.get();
-            let is_late = now > until + CATCH_UP_TIMEOUT;
+            let is_late = now > resynced_at.unwrap_or(until) + CATCH_UP_TIMEOUT;
             if !left.is_zero() || !self.pending.is_empty() && !is_late {
                 continue;
             }
@@ -760,5 +765,58 @@ impl<'p> Rebalance<'p> {
         }
         self.release().await;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::rebalance::nodes::change_feed::Changes;
+    use crate::client::rebalance::rules::channel::ClusterRequest;
+    use crate::client::rebalance::rules::routes::Failover;
+    use crate::cluster::placement::{Client, PlacementRules};
+
+    /// Catches up with a change feed that loses events this many times. Each full resync outlasts the timeout.
+    fn catch_up_after_losses(mut loss_count: u32) -> ClientResult<()> {
+        let rules = PlacementRules {
+            clients: vec![Client::Gomemcache],
+            unhashed: Vec::new(),
+        };
+        let nodes = ["a||1", "b||1"].map(|node| node.parse().unwrap());
+        let routes = Routes::new(&rules, &nodes[..1], &nodes, Failover::default());
+        let options = RebalanceOptions {
+            refresh: Duration::ZERO,
+            rate: None,
+            unix_us: 0,
+            lists: Vec::new(),
+            reachable: vec![0],
+            listed: vec![0],
+            found: None,
+        };
+        let channel = RequestChannel::default();
+        let mut rebalance = Rebalance::new(&channel, Arc::new(routes), Certainty::Named, options);
+        channel.drive(rebalance.catch_up(None), |request| {
+            match request {
+                ClusterRequest::Changes(_, reply) => {
+                    reply.set(Changes {
+                        incomplete: loss_count > 0,
+                        ..Changes::default()
+                    });
+                    loss_count = loss_count.saturating_sub(1);
+                }
+                ClusterRequest::List(_, _, reply) => {
+                    channel.now.set(channel.now.get() + 9 * CATCH_UP_TIMEOUT);
+                    reply.set(Vec::new());
+                }
+                _ => unreachable!("another request"),
+            }
+            Ok(())
+        })
+    }
+
+    #[test]
+    fn one_long_resync_does_not_count_as_falling_behind() {
+        assert!(catch_up_after_losses(1).is_ok());
+        assert!(catch_up_after_losses(2).is_err());
     }
 }

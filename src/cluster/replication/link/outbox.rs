@@ -327,6 +327,7 @@ impl<C: Clone + Default + Eq> Outbox<C> {
         count(&cx.node.counters.rules[cx.rule()].sent, sent_count);
         if let Some(scan) = &mut self.scan {
             scan.found.take(offered.scanned_count);
+            count(&cx.node.counters.scanned, offered.scanned_count);
         }
         self.was_drained = offered.is_drained;
         let confirm = |(index, key): (usize, Key)| {

@@ -188,3 +188,22 @@ fn a_resync_makes_up_for_flushes_that_do_not_fit_into_the_queue() {
     cluster.expect_on_both(4, Some(values[4]));
     cluster.verdict().unwrap();
 }
+
+#[test]
+fn a_resync_counts_as_progress_on_both_nodes_but_client_writes_do_not() {
+    let mut cluster = Cluster::linked(2, 20, Limits::for_memory(0), None);
+    let progress =
+        |cluster: &Cluster| [0, 1].map(|node| cluster.nodes[node].engine().sync_progress());
+    let before = progress(&cluster);
+    for key in 0..20 {
+        cluster.set(0, key);
+    }
+    cluster.converge();
+    assert_eq!(progress(&cluster), before);
+    cluster.stop(0, Exit::Crash);
+    cluster.start(0, Origin::Empty);
+    cluster.converge();
+    // The primary has recovered its items, and has sent them back.
+    let [primary, replica] = progress(&cluster);
+    assert!(primary >= 40 && replica >= before[1] + 20);
+}
