@@ -36,6 +36,9 @@ pub const FLASH_READ_SIZE_MAX: u64 = 4 << 20;
 /// read one value, even above this limit.
 pub const FLASH_READ_AHEAD_MAX: u64 = 32 << 20;
 
+/// Bytes of a flash page that one step of compaction reads and relocates, which takes about a millisecond.
+pub(crate) const FLASH_WINDOW_SIZE: u64 = 256 << 10;
+
 /// Timeout for a flash read, in seconds. A request whose value has not arrived by then is answered as a miss.
 pub const FLASH_READ_MAX_S: u32 = 10;
 

@@ -274,11 +274,15 @@ impl Shard {
         }
         let mut handles = Vec::new();
         let mut cursor = ScanCursor::default();
-        let mut collect = |handle| handles.push(handle);
-        while self.scan_bucket(&mut cursor, &mut collect).has_more() {}
-        for handle in handles {
-            if ItemHeader::read(self.memory.at(handle)).has(State::ON_FLASH) {
-                self.adopt_on_flash(handle);
+        loop {
+            let progress = self.scan_bucket(&mut cursor, |handle| handles.push(handle));
+            for handle in handles.drain(..) {
+                if ItemHeader::read(self.memory.at(handle)).has(State::ON_FLASH) {
+                    self.adopt_on_flash(handle);
+                }
+            }
+            if !progress.has_more() {
+                return;
             }
         }
     }

@@ -28,9 +28,6 @@ const COMPACTED: [FlashBucket; 3] = [
     FlashBucket::Chunked,
 ];
 
-/// Bytes of a flash page that one call to `FlashWriter::compact` reads or relocates, which takes about a millisecond.
-const STEP_SIZE: u64 = 256 << 10;
-
 /// A bucket with at least this many flash pages always keeps one of them free, for compaction to write to.
 const RESERVED_PAGE_MIN: u32 = 16;
 
@@ -323,45 +320,38 @@ impl FlashWriter {
         self.compaction = Some(begun);
     }
 
-    /// Runs one compaction step: reads the next part of the page or, once all of it is read, relocates some of its live
-    /// values. Frees the page after the last value. A write error abandons the compaction.
+    /// Runs one compaction step: reads the next part of the page and relocates its live values. Frees the page after
+    /// the last value. A write error abandons the compaction.
     fn compact(&mut self, now: Now) -> Progress {
         let Some(mut running) = self.compaction else {
             return Progress::Idle;
         };
         let page = running.page;
-        let read = self.content.len() as u64;
-        let left = self.fills[page].written - read;
-        if left > 0 {
-            let read_part = || self.files.read_part(page, read, left.min(STEP_SIZE));
-            match self.lease.during_io(read_part) {
-                Ok(part) => self.content.extend(part),
-                Err(error) => {
-                    let lost = self.tier.counts.bad_reads.fetch_add(1, Ordering::Relaxed) + 1;
-                    self.files.warn_unreadable(page, &error, lost);
-                    self.content = Vec::new();
-                    self.compaction = None;
-                    self.free(page);
-                }
-            }
+        let unread = running.offset..self.fills[page].written;
+        if unread.is_empty() {
+            self.end_compaction(&running);
             return Progress::More;
         }
-        let content = std::mem::take(&mut self.content);
-        let step_end = running.offset + STEP_SIZE;
-        while running.offset < step_end {
-            let next = self.files.next_record(page, running.offset, &content);
-            let Some((record, next)) = next else {
-                self.end_compaction(&running);
+        let size_max = self.shared.store.item_size_max();
+        let read = || self.files.read_records(page, unread, size_max);
+        let (records, next) = match self.lease.during_io(read) {
+            Ok(found) => found,
+            Err(error) => {
+                let lost = self.tier.counts.bad_reads.fetch_add(1, Ordering::Relaxed) + 1;
+                self.files.warn_unreadable(page, &error, lost);
+                self.compaction = None;
+                self.free(page);
                 return Progress::More;
-            };
-            running.offset = next;
+            }
+        };
+        running.offset = next;
+        for record in records {
             if self.rescue(&record, &mut running, now).is_err() {
                 // Abandon the compaction. The remaining values stay in their page.
                 self.compaction = None;
                 return Progress::Idle;
             }
         }
-        self.content = content;
         self.compaction = Some(running);
         Progress::More
     }
@@ -448,9 +438,10 @@ impl FlashWriter {
         let place = files
             .pages
             .reference(open.page, open.offset, record.place.size);
-        let mut bytes = Vec::with_capacity(size);
-        files.push_record(&mut bytes, &place, key, |out| out.extend_from_slice(value));
-        self.write_page(open, &bytes)?;
+        files.push_record(&mut self.buffer, &place, key, |out| {
+            out.extend_from_slice(value)
+        });
+        self.write_buffer(open)?;
         self.fills[open.page].values += u64::from(record.place.size);
         let (from, _) = files.pages.position(&record.place);
         self.ages[open.page] = match open.offset {

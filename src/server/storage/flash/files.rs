@@ -20,6 +20,7 @@
 
 use std::fs::File;
 use std::io::{self, IoSliceMut};
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -33,6 +34,7 @@ use super::super::encryption::{Cipher, KeyId, NONCE_SIZE, StorageSecret, TAG_SIZ
 use super::super::memcached_files;
 use super::super::sparse_file::first_data;
 use crate::config::flash::FlashConfig;
+use crate::limits::FLASH_WINDOW_SIZE;
 use crate::server::accept::connection_limit::LogLimit;
 use crate::start_error::StartError;
 use crate::store::flash::{FlashBucket, FlashPages, FlashPlace};
@@ -311,7 +313,7 @@ impl FlashFiles {
     }
 
     /// Reads a part of a page.
-    pub(super) fn read_part(&self, page: usize, offset: u64, size: u64) -> io::Result<Vec<u8>> {
+    fn read_part(&self, page: usize, offset: u64, size: u64) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; usize::try_from(size).unwrap_or(0)];
         let (file, at) = self.position(page, offset);
         file.read_exact_at(&mut bytes, at)?;
@@ -377,38 +379,50 @@ impl FlashFiles {
         }
     }
 
-    /// Returns the first intact record of a page at or after `offset`, and the offset that follows it. Skips damaged
-    /// records, and gaps left by failed writes.
-    pub(super) fn next_record(
+    /// Reads the records that start in the first [`FLASH_WINDOW_SIZE`] bytes of `unread`, which is a part of a page.
+    /// Also returns the offset at which to continue. Skips damaged records, and gaps left by failed writes. A value
+    /// above `value_size_max` counts as damaged, so that a wrong header cannot cause a large allocation.
+    pub(super) fn read_records(
         &self,
         page: usize,
-        mut offset: u64,
-        content: &[u8],
-    ) -> Option<(FoundRecord, u64)> {
-        loop {
-            let rest = content.get(usize::try_from(offset).ok()?..)?;
-            let header = Header::read(rest.get(..RECORD_HEADER_SIZE)?);
+        unread: Range<u64>,
+        value_size_max: u32,
+    ) -> io::Result<(Vec<FoundRecord>, u64)> {
+        let window_size = (unread.end - unread.start).min(FLASH_WINDOW_SIZE);
+        let window = self.read_part(page, unread.start, window_size)?;
+        let mut found = Vec::new();
+        let mut next = unread.start;
+        while next < unread.start + window_size {
+            let offset = next;
+            next += self.pages.padded(1);
+            let rest =
+                &window[usize::try_from(offset - unread.start).expect("within the window")..];
+            // Records are aligned, so the end of a window never splits a header.
+            let Some(header) = rest.get(..RECORD_HEADER_SIZE).map(Header::read) else {
+                continue;
+            };
             let place = self.pages.reference(page, offset, header.value_size);
-            let key_size = usize::from(header.key_size);
-            let no_key = &[0; u8::MAX as usize][..key_size];
-            let size = self.record_size(no_key, header.value_size as usize);
-            let record = rest.get(..size);
-            if let Some(record) = record
-                && place.version == header.version
-            {
-                let mut record = record.to_vec();
-                if let Some(content_size) = self.open_record(&mut record, &place) {
-                    record.truncate(content_size);
-                    let found = FoundRecord {
-                        place,
-                        key_size,
-                        record,
-                    };
-                    return Some((found, offset + self.pages.padded(size as u64)));
-                }
+            if place.version != header.version || header.value_size > value_size_max {
+                continue;
             }
-            offset += self.pages.padded(1);
+            let key_size = usize::from(header.key_size);
+            let size = self.record_size(b"", header.value_size as usize) + key_size;
+            let mut record = match rest.get(..size) {
+                Some(record) => record.to_vec(),
+                None if offset + size as u64 > unread.end => continue,
+                None => self.read_part(page, offset, size as u64)?,
+            };
+            if let Some(content_size) = self.open_record(&mut record, &place) {
+                record.truncate(content_size);
+                found.push(FoundRecord {
+                    place,
+                    key_size,
+                    record,
+                });
+                next = offset + self.pages.padded(size as u64);
+            }
         }
+        Ok((found, next))
     }
 
     /// Appends a record. `fill` appends the value.
@@ -567,11 +581,21 @@ fn read_pages(file: &File, at: u64) -> Option<SavedPages> {
     file.read_exact_at(&mut head, at).ok()?;
     let word = |at: usize| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
     let size = u64::from(word(0)).min(SAVED_SIZE_MAX);
-    let mut bytes = vec![0; usize::try_from(size).ok()?];
-    file.read_exact_at(&mut bytes, at + 8).ok()?;
-    if crc32fast::hash(&bytes) != word(4) {
+    let size = usize::try_from(size).ok()?;
+    // After the file has been resized, `head` is a part of some value. Allocate nothing before the checksum matches.
+    let mut checksum = crc32fast::Hasher::new();
+    let mut buffer = [0; 16 << 10];
+    for start in (0..size).step_by(buffer.len()) {
+        let part_size = buffer.len().min(size - start);
+        let part = &mut buffer[..part_size];
+        file.read_exact_at(part, at + 8 + start as u64).ok()?;
+        checksum.update(part);
+    }
+    if checksum.finalize() != word(4) {
         return None;
     }
+    let mut bytes = vec![0; size];
+    file.read_exact_at(&mut bytes, at + 8).ok()?;
     postcard::from_bytes(&bytes).ok()
 }
 

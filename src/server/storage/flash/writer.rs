@@ -93,9 +93,8 @@ pub(super) struct FlashWriter {
     /// Set if values have reached `ext_item_age` but could not be written, because this bucket had no free page. Each
     /// call to [`Self::write_cold`] resets it.
     pub(super) overdue: Option<FlashBucket>,
-    /// What has been read so far of the page being compacted.
-    pub(super) content: Vec<u8>,
-    buffer: Vec<u8>,
+    /// Records that have not been written yet.
+    pub(super) buffer: Vec<u8>,
     /// Shards are served round-robin, so that all keep the same fraction of their values in memory.
     next_shard: usize,
     failed_at: Option<Instant>,
@@ -146,7 +145,6 @@ impl FlashWriter {
             compaction: None,
             was_compaction_futile: false,
             overdue: None,
-            content: Vec::new(),
             last_version: saved.map_or_else(random, |saved| saved.last_version),
             open: last_pages(&files),
             shared,
@@ -315,10 +313,7 @@ impl FlashWriter {
         let Some(begin) = begin else {
             return 0;
         };
-        let buffer = std::mem::take(&mut self.buffer);
-        let written = self.write_page(begin, &buffer);
-        self.buffer = buffer;
-        self.buffer.clear();
+        let written = self.write_buffer(begin);
         let counts = &self.tier.counts;
         let mut moved_count = 0;
         let store = &self.shared.store;
@@ -342,12 +337,15 @@ impl FlashWriter {
         moved_count
     }
 
-    /// Writes to a reserved location in a flash page. If the disk is full, later writes go to other pages. Any other
-    /// error pauses writing.
-    pub(super) fn write_page(&mut self, place: OpenPage, bytes: &[u8]) -> io::Result<()> {
+    /// Writes the buffer to a reserved location in a flash page, and clears it. If the disk is full, later writes go to
+    /// other pages. Any other error pauses writing.
+    pub(super) fn write_buffer(&mut self, place: OpenPage) -> io::Result<()> {
         let OpenPage { page, offset } = place;
         let files = &self.files;
-        let written = self.lease.during_io(|| files.write(page, offset, bytes));
+        let written = self
+            .lease
+            .during_io(|| files.write(page, offset, &self.buffer));
+        self.buffer.clear();
         if let Err(error) = &written {
             FlashCounters::add(&self.tier.counts.write_errors, 1);
             self.files.warn_unwritable(page, error);
