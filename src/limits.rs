@@ -32,8 +32,8 @@ pub const FLASH_READ_COUNT_MAX: usize = 16;
 /// Maximum total size of one connection's concurrent flash reads, in bytes. A larger value is read on its own.
 pub const FLASH_READ_SIZE_MAX: u64 = 4 << 20;
 
-/// Maximum total size of the values that all connections read ahead from flash, in bytes. Each connection may always
-/// read one value, even above this limit.
+/// Maximum total size of the values that all connections have read from flash and not sent yet, in bytes. A small cache
+/// has a lower limit.
 pub const FLASH_READ_AHEAD_MAX: u64 = 32 << 20;
 
 /// Bytes of a flash page that one step of compaction reads and relocates, which takes about a millisecond.

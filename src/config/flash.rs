@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use super::defaults::with_defaults;
 use super::value::{Result, bytes, choice, expected, or_expected, show_bytes};
+use crate::limits::{FLASH_READ_AHEAD_MAX, FLASH_WINDOW_SIZE};
 use crate::store::flash::FlashBucket;
 
 /// A file that stores the values of the flash tier.
@@ -86,7 +87,34 @@ with_defaults! {
     }
 }
 
+/// The size of each of the two pools for values that are read from flash, in bytes. See `session/flash/read_pool.rs`.
+pub(crate) fn read_pool_size(memory_limit: u64) -> u64 {
+    (memory_limit / 128).clamp(2 << 20, FLASH_READ_AHEAD_MAX / 2)
+}
+
 impl FlashConfig {
+    /// The number of reader threads. They spend most of their time waiting for the SSD.
+    pub(crate) fn reader_count(&self) -> u32 {
+        self.threads.max(4)
+    }
+
+    /// The memory that the flash tier takes outside the memory limit, in bytes, with any number of clients.
+    #[cfg_attr(not(test), expect(dead_code, reason = "for the memory budget"))]
+    pub(crate) fn memory_overhead(&self, memory_limit: u64, item_size_max: u32) -> u64 {
+        if self.files.is_empty() {
+            return 0;
+        }
+        let item = u64::from(item_size_max);
+        let pool = read_pool_size(memory_limit);
+        let writing = self.write_buffer_size + item;
+        // The window, and the records that start in it.
+        let compaction = 2 * FLASH_WINDOW_SIZE + item;
+        let reading = 2 * pool.max(item);
+        // The allocator keeps some freed buffers for each thread. Measured: 6 MiB with the smallest pools.
+        let retained = 2 * pool + (u64::from(self.reader_count()) << 20);
+        writing + compaction + reading + retained
+    }
+
     /// Rejects files that are smaller than a page, and pages that are too small for the largest item.
     pub fn check(&self, item_size_max: u32) -> std::result::Result<(), String> {
         if self.files.is_empty() {
@@ -105,5 +133,20 @@ impl FlashConfig {
             )),
             None => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_overhead_suits_a_small_container_and_is_capped() {
+        let mut config = FlashConfig::default();
+        assert_eq!(config.memory_overhead(128 << 20, 1 << 20), 0);
+        config.files.push(FlashFile::parse("flash:1g").unwrap());
+        let overhead = |limit| config.memory_overhead(limit, 1 << 20);
+        assert!(overhead(128 << 20) <= 20 << 20);
+        assert_eq!(overhead(4 << 30), overhead(1 << 40));
     }
 }

@@ -12,7 +12,7 @@ use super::auth::login::Revoked;
 use super::execute::{self, hashed_key};
 use super::failures::classify;
 use super::flash::FlashQuery;
-use super::flash::tier::FlashContext;
+use super::flash::tier::{FlashContext, FlashInterrupt};
 use super::prefetch::FirstRequest;
 use super::replication::held::needs_item;
 use super::request_context::RequestContext;
@@ -64,6 +64,16 @@ fn prefetch_items(store: &Store, requests: &mut [(HashedKey<'_>, KeyRequest<'_>)
     for (key, _) in requests {
         store.prefetch_item(key);
     }
+}
+
+/// The number of leading requests that need not wait for the flash tier.
+#[inline(always)]
+fn await_flash_values(
+    ctx: &mut RequestContext<'_>,
+    batch: &[(HashedKey<'_>, KeyRequest<'_>)],
+) -> usize {
+    let requests = batch.iter();
+    ctx.await_flash(requests.map(|(key, request)| FlashQuery::of(request, key.hash)))
 }
 
 /// The position of the first request that must wait for the recovery of its key. `incomplete` follows the batch.
@@ -160,8 +170,8 @@ impl Session {
             if ctx.has_failed.get() {
                 self.attribute_failures(context);
             }
-            if let Some(flash) = ctx.flash {
-                self.flash_reads = flash.reads;
+            if ctx.flash.is_some() {
+                self.flash_reads = ctx.take_flash_reads(next);
             }
             return DriveResult {
                 consumed,
@@ -288,16 +298,12 @@ impl Session {
         }
         let mut batch = batch.as_slice();
         if ctx.flash.is_some() {
-            let queries = batch
-                .iter()
-                .map(|(key, request)| FlashQuery::of(request, key.hash));
-            let ready = ctx.await_flash(queries);
+            let ready = await_flash_values(ctx, batch);
             if ready == 0 && count > 0 {
                 return SessionStep::wait(0, WaitLimit::a_second(ctx.now()));
             }
             if ready < count {
-                batch = &batch[..ready];
-                last = None;
+                (batch, last) = (&batch[..ready], None);
             }
         }
         let mut consumed = 0;
@@ -309,7 +315,12 @@ impl Session {
             }
             let before = ctx.out.len();
             let pin = execute::execute(ctx, request, key, &input[consumed..]);
-            if ctx.take_retry_flag() {
+            if let Some(interrupt) = ctx.take_flash_interrupt() {
+                if interrupt == FlashInterrupt::LargeValue {
+                    self.last_command = request.name;
+                    let next = self.send_from_flash(ctx, key, request.reply.value_end(), None);
+                    return SessionStep::new(consumed + request.size(), served + 1, Some(next));
+                }
                 ctx.out.truncate(before);
                 ctx.release_reply();
                 return SessionStep::new(consumed, served, None);

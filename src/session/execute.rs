@@ -9,7 +9,7 @@ use super::auth::acl::RateLimit;
 use super::command::legacy_cluster_item::legacy_cluster_item;
 use super::failures::classify;
 use super::flash::OnMiss;
-use super::flash::tier::FlashRead;
+use super::flash::tier::{FlashInterrupt, FlashRead};
 use super::request_context::RequestContext;
 use super::stampede::table::ClientNumber;
 use super::watch::DETAIL;
@@ -227,7 +227,9 @@ fn fetch_slow_path(
     let out = &mut *ctx.out;
     let copy_size_max = ctx.copy_size_max;
     let reads = ctx.flash.as_ref().and_then(|flash| flash.reads.as_deref());
-    let read = reads.and_then(|reads| reads.find(key.hash));
+    let read = reads
+        .and_then(|reads| reads.find(key.hash))
+        .map(AsRef::as_ref);
     let adjusted;
     let mut how = how;
     let is_plain = read.is_none() && how.vivify.is_none() && !store.has_grace();
@@ -237,6 +239,7 @@ fn fetch_slow_path(
     }
     let touches = how.touch.is_some();
     let mut seen = Err(Miss::Absent);
+    let mut sends_from_flash = false;
     let found = writer.fetch(how, |fetched| match fetched {
         Fetched::Hit(hit) => {
             count_hit(counters, hit, how, touches);
@@ -244,10 +247,17 @@ fn fetch_slow_path(
             if !hit.created() {
                 seen = Ok((hit.class(), hit.value_size()));
             }
+            if read.is_some() && hit.is_on_flash() && hit.value_size() as usize > copy_size_max {
+                sends_from_flash = request.reply.hit(out, key, hit, now);
+                return Ok(None);
+            }
             Ok(answer_hit(out, request, key, hit, read, copy_size_max, now))
         }
         Fetched::Miss(miss) => Err(*miss),
     });
+    if sends_from_flash && let Some(flash) = &mut ctx.flash {
+        flash.interrupt = Some(FlashInterrupt::LargeValue);
+    }
     if let Err(miss) = found {
         let on_miss = if how.vivify.is_some() {
             OnMiss::Create

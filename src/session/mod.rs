@@ -58,7 +58,7 @@ pub mod watch;
 mod write;
 
 use std::fmt;
-use std::io::IoSliceMut;
+use std::io::{IoSlice, IoSliceMut};
 use std::sync::Arc;
 
 pub use auth::authenticator::{Authenticator, HashJob};
@@ -195,6 +195,9 @@ enum SessionState {
     Watching,
 }
 
+/// Writes to the socket, and returns the number of bytes sent.
+type SendParts<'a> = Box<dyn FnOnce(&mut [IoSlice<'_>]) -> usize + 'a>;
+
 /// A command that spans several `drive` calls, because its reply is long or its value is still arriving.
 trait LongCommand: fmt::Debug + Send {
     /// Does one piece of work. An unfinished command puts itself back into `session.state`.
@@ -212,6 +215,12 @@ trait LongCommand: fmt::Debug + Send {
 
     fn datagram_reply(&self) -> DatagramReply {
         DatagramReply::Separate
+    }
+
+    /// See [`Session::send_value`]. Returns the session's next state once the whole value has been sent.
+    fn send_value(&mut self, _output: &mut Vec<u8>, _send: SendParts<'_>) -> Option<SessionState> {
+        debug_assert!(false, "no value to send");
+        None
     }
 
     /// See [`Session::receives_value`].

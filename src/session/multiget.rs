@@ -9,7 +9,7 @@ use memchr::memchr2;
 use super::auth::acl::RateLimit;
 use super::execute;
 use super::flash::FlashQuery;
-use super::flash::tier::FlashCounters;
+use super::flash::tier::{FlashCounters, FlashInterrupt};
 use super::request_context::RequestContext;
 use super::watch::RECOVERY;
 use super::{Next, Session, SessionState, SessionStep, WaitLimit};
@@ -108,7 +108,11 @@ impl Session {
             }
             let before = ctx.out.len();
             let pin = execute::get(ctx, &request, &found.key);
-            if ctx.take_retry_flag() {
+            if let Some(interrupt) = ctx.take_flash_interrupt() {
+                if interrupt == FlashInterrupt::LargeValue {
+                    let next = self.send_from_flash(ctx, &found.key, reply::CRLF, Some(keys));
+                    return SessionStep::leave(found.end, next);
+                }
                 ctx.out.truncate(before);
                 self.state = SessionState::Keys(keys);
                 return SessionStep::go(consumed);
@@ -133,9 +137,7 @@ impl Session {
                 SessionStep::go(consumed)
             }
             KeyListEnd::LineEnd(end) => {
-                if ctx.flash.is_some() {
-                    ctx.end_flash_reads();
-                }
+                ctx.end_flash_reads();
                 ctx.write(reply::END);
                 SessionStep::go(end)
             }

@@ -8,26 +8,27 @@
 //!
 //! When eviction is disabled (`-M`), sets wait for memory in the same way, until older values have moved to flash.
 //!
-//! `tier.rs` has the state that sessions share with the I/O threads.
+//! `tier.rs` has the state that sessions share with the I/O threads. `read_pool.rs` bounds the memory of the reads, and
+//! `sending.rs` sends large values.
 
+mod read_pool;
+mod sending;
 pub mod tier;
 
 use std::borrow::Cow;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
 
-use super::Session;
 use super::request_context::RequestContext;
 use super::shared::Context;
+use super::{Next, Session, WaitLimit};
 use crate::auth::{Permission, UserQuota};
-use crate::limits::{
-    FLASH_READ_AHEAD_MAX, FLASH_READ_COUNT_MAX, FLASH_READ_MAX_S, FLASH_READ_SIZE_MAX,
-};
+use crate::limits::{FLASH_READ_COUNT_MAX, FLASH_READ_SIZE_MAX};
 use crate::protocol::request::{KeyRequest, Operation};
 use crate::store::flash::FlashPlace;
 use crate::store::{FlashValue, HashedKey, KeyHash};
-use tier::{FlashContext, FlashRead, FlashTier, SessionReads};
+use tier::{FlashContext, FlashInterrupt, FlashRead, FlashTier, SessionReads};
 
 /// Maximum number of retries for a request whose value moves to flash while it is being answered. After that, the reply
 /// is sent as it is.
@@ -88,6 +89,18 @@ impl Session {
 }
 
 impl<'a> RequestContext<'a> {
+    /// Takes the reads that the session keeps until it is driven again. It keeps an urgent read only while it waits for
+    /// flash and has no output, because otherwise the client decides when it continues.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn take_flash_reads(&mut self, next: Next) -> Option<Box<SessionReads>> {
+        let mut all = self.flash.as_mut()?.reads.take()?;
+        if next != Next::Wait(WaitLimit::a_second(self.now())) || !self.out.is_empty() {
+            all.reads.retain(|read| !read.is_urgent);
+        }
+        Some(all)
+    }
+
     /// Returns the number of leading queries that can be answered now, and starts reads for the others. A `None` entry
     /// stands for a request that needs no value.
     #[cold]
@@ -109,9 +122,10 @@ impl<'a> RequestContext<'a> {
         let queries: Vec<_> = queries.map(|query| query.filter(is_permitted)).collect();
         let flash = self.flash.as_mut();
         if let Some(all) = flash.and_then(|flash| flash.reads.as_mut()) {
-            // Values of answered requests are no longer needed.
+            // Values of answered requests are no longer needed. Only the first request may have an urgent read.
             let is_wanted = |read: &Arc<FlashRead>| {
-                let mut wanted = queries.iter().flatten();
+                let count = if read.is_urgent { 1 } else { queries.len() };
+                let mut wanted = queries.iter().take(count).flatten();
                 wanted.any(|query| query.hash == read.hash)
             };
             all.reads.retain(is_wanted);
@@ -150,31 +164,27 @@ impl<'a> RequestContext<'a> {
         // This also removes the item if its flash page has been overwritten.
         let is_on_flash = store.flash_place(key.bytes, key.hash, false, now).is_some();
         // Without a retry limit, the request would loop forever when memory is too full to load the value from flash.
-        flash.must_repeat =
-            flash.repeated < REPEATED_MAX && (is_on_flash || on_miss == OnMiss::Create);
-        if flash.must_repeat {
+        if flash.repeated < REPEATED_MAX && (is_on_flash || on_miss == OnMiss::Create) {
+            flash.interrupt = Some(FlashInterrupt::Retry);
             ControlFlow::Break(())
         } else {
             ControlFlow::Continue(())
         }
     }
 
-    /// Returns and clears the retry flag set by [`Self::retry_for_flash`].
-    pub(super) fn take_retry_flag(&mut self) -> bool {
-        let Some(flash) = &mut self.flash else {
-            return false;
-        };
-        flash.repeated = if flash.must_repeat {
+    /// Must be called after each request.
+    pub(super) fn take_flash_interrupt(&mut self) -> Option<FlashInterrupt> {
+        let flash = self.flash.as_mut()?;
+        flash.repeated = if flash.interrupt == Some(FlashInterrupt::Retry) {
             flash.repeated + 1
         } else {
             0
         };
-        std::mem::take(&mut flash.must_repeat)
+        flash.interrupt.take()
     }
 
     /// Drops the values of requests that have been answered.
-    #[cold]
-    #[inline(never)]
+    #[inline]
     pub(super) fn end_flash_reads(&mut self) {
         if let Some(flash) = &mut self.flash {
             flash.reads = None;
@@ -219,7 +229,15 @@ impl<'a> RequestContext<'a> {
                 let Some(read) = begin_read(self.context, tier, all, query, is_first, place) else {
                     return false;
                 };
-                if !self.context.shared.server.read_flash_now(&read) {
+                let is_read = self.context.shared.server.read_flash_now(&read);
+                if !is_read && read.is_urgent && !self.out.is_empty() {
+                    // The client may not accept the earlier replies. Try again as soon as they have been sent.
+                    read.waker.wake_by_ref();
+                    return false;
+                }
+                all.reads.push(Arc::clone(&read));
+                tier.counts.gets.fetch_add(1, Ordering::Relaxed);
+                if !is_read {
                     all.unfinished.fetch_add(1, Ordering::AcqRel);
                     begun.push(read);
                     return false;
@@ -229,7 +247,7 @@ impl<'a> RequestContext<'a> {
         };
         match read.record.get() {
             // Once the read times out, the request is answered as a miss.
-            None => now.uptime_s.saturating_sub(read.began_s) > FLASH_READ_MAX_S,
+            None => read.is_overdue(now),
             // The read failed, so remove the item and answer the request as a miss.
             Some(None) => {
                 store.relocate_on_flash(&query.key, &place, None, now);
@@ -272,10 +290,7 @@ fn begin_read(
         .iter()
         .map(|read| u64::from(read.place.size))
         .sum();
-    let full = all.reads.len() >= FLASH_READ_COUNT_MAX
-        || size > FLASH_READ_SIZE_MAX
-        || tier.unanswered_bytes.load(Ordering::Relaxed) > FLASH_READ_AHEAD_MAX;
-    if full && !all.reads.is_empty() {
+    if all.reads.len() >= FLASH_READ_COUNT_MAX || size > FLASH_READ_SIZE_MAX {
         // At the read limit, only the first waiting request may start another read, so that the connection always makes
         // progress. A finished read is dropped to make room, and its request will read that value again.
         if !is_first {
@@ -285,19 +300,11 @@ fn begin_read(
         let finished = all.reads.iter().rposition(is_finished)?;
         all.reads.swap_remove(finished);
     }
-    let read = Arc::new(FlashRead {
-        key: query.key.as_ref().into(),
-        place,
-        hash: query.hash,
-        began_s: context.now.uptime_s,
-        record: OnceLock::new(),
-        unfinished: Arc::clone(&all.unfinished),
-        waker: context.waker(),
-        unanswered_bytes: Arc::clone(&tier.unanswered_bytes),
-    });
-    let size = u64::from(place.size);
-    tier.unanswered_bytes.fetch_add(size, Ordering::Relaxed);
-    all.reads.push(Arc::clone(&read));
-    tier.counts.gets.fetch_add(1, Ordering::Relaxed);
+    let permit = tier.try_reserve(context, place);
+    if permit.is_none() && !is_first {
+        return None;
+    }
+    let unfinished = Arc::clone(&all.unfinished);
+    let read = FlashRead::new(context, &query.key, query.hash, place, permit, unfinished);
     Some(read)
 }

@@ -6,11 +6,15 @@ use std::task::Waker;
 
 use parking_lot::Mutex;
 
-use crate::config::flash::FlashTuning;
+use super::read_pool::{ReadPermit, ReadPool};
+use crate::config::flash::{FlashTuning, read_pool_size};
+use crate::limits::FLASH_READ_MAX_S;
+use crate::session::Context;
 #[expect(deprecated, reason = "released names")]
 pub use crate::session::compat::FlashCounts;
 use crate::store::KeyHash;
 use crate::store::flash::{FlashPages, FlashPlace};
+use crate::time::Now;
 
 macro_rules! flash_counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
@@ -79,8 +83,9 @@ pub struct FlashTier {
     recache_candidates: AtomicU64,
     /// Number of reads queued for an I/O thread.
     pub queued: AtomicUsize,
-    /// Total size of the values that have been read, or are being read, for requests that are not answered yet.
-    pub(in crate::session) unanswered_bytes: Arc<AtomicU64>,
+    read_ahead_pool: Arc<ReadPool>,
+    /// A reader thread holds the lock while it waits, so that small values cannot starve a large one.
+    urgent_pool: Mutex<Arc<ReadPool>>,
     /// Clients whose sets wait for memory.
     pub(in crate::session) memory_waiters: Mutex<Vec<Waker>>,
 }
@@ -93,9 +98,30 @@ impl FlashTier {
             counts: FlashCounters::default(),
             recache_candidates: AtomicU64::new(0),
             queued: AtomicUsize::new(0),
-            unanswered_bytes: Arc::default(),
+            read_ahead_pool: ReadPool::new(),
+            urgent_pool: Mutex::new(ReadPool::new()),
             memory_waiters: Mutex::default(),
         }
+    }
+
+    /// Reserves memory for a value in the read-ahead pool.
+    pub(super) fn try_reserve(
+        &self,
+        context: &Context<'_>,
+        place: FlashPlace,
+    ) -> Option<ReadPermit> {
+        let limit = read_pool_size(context.shared.store.memory_limit());
+        self.read_ahead_pool.try_reserve(place.size.into(), limit)
+    }
+
+    /// Blocks until a read has its memory. A reader thread must call this before it allocates the record.
+    pub(crate) fn await_permit(&self, read: &FlashRead) {
+        let reserve = || {
+            self.urgent_pool
+                .lock()
+                .reserve(read.place.size.into(), read.pool_size)
+        };
+        read.permit.get_or_init(reserve);
     }
 
     /// Must be called when memory becomes available again.
@@ -124,27 +150,56 @@ pub struct FlashRead {
     /// Number of this session's reads that the I/O threads have not finished.
     pub(in crate::session) unfinished: Arc<AtomicUsize>,
     pub(in crate::session) waker: Waker,
-    /// See [`FlashTier::unanswered_bytes`].
-    pub(in crate::session) unanswered_bytes: Arc<AtomicU64>,
+    /// The read-ahead pool had no room for the value, see `read_pool.rs`.
+    pub(super) is_urgent: bool,
+    pool_size: u64,
+    permit: OnceLock<ReadPermit>,
 }
 
 impl Drop for FlashRead {
+    /// Frees the record before its permit lets another read allocate one.
     fn drop(&mut self) {
-        let size = u64::from(self.place.size);
-        self.unanswered_bytes.fetch_sub(size, Ordering::Relaxed);
+        self.record.take();
     }
 }
 
 impl FlashRead {
+    /// A read without a permit is urgent.
+    pub(super) fn new(
+        context: &Context<'_>,
+        key: &[u8],
+        hash: KeyHash,
+        place: FlashPlace,
+        permit: Option<ReadPermit>,
+        unfinished: Arc<AtomicUsize>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            key: key.into(),
+            place,
+            hash,
+            began_s: context.now.uptime_s,
+            record: OnceLock::new(),
+            unfinished,
+            waker: context.waker(),
+            is_urgent: permit.is_none(),
+            pool_size: read_pool_size(context.shared.store.memory_limit()),
+            permit: permit.map(OnceLock::from).unwrap_or_default(),
+        })
+    }
+
+    pub(super) fn is_overdue(&self, now: Now) -> bool {
+        now.uptime_s.saturating_sub(self.began_s) > FLASH_READ_MAX_S
+    }
+
     /// Stores the result of the read. The value is at the end of `record`.
     pub fn set_record(&self, record: Option<Vec<u8>>) {
         let _ = self.record.set(record);
     }
 
-    /// Like [`Self::set_record`], for I/O threads. Wakes the client if this was its last outstanding read.
+    /// Like [`Self::set_record`], for I/O threads. Wakes the client after an urgent read, and after its last one.
     pub fn finish(&self, record: Option<Vec<u8>>) {
         self.set_record(record);
-        if self.unfinished.fetch_sub(1, Ordering::AcqRel) == 1 {
+        if self.unfinished.fetch_sub(1, Ordering::AcqRel) == 1 || self.is_urgent {
             self.waker.wake_by_ref();
         }
     }
@@ -162,13 +217,21 @@ pub(in crate::session) struct SessionReads {
     pub(crate) unfinished: Arc<AtomicUsize>,
 }
 
+/// Why the reply to the request that has just been executed is incomplete.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::session) enum FlashInterrupt {
+    /// The value moved to flash after `RequestContext::await_flash`. The reply must be discarded and the request
+    /// retried.
+    Retry,
+    /// The value is too large for the output buffer, and must follow with `Session::send_from_flash`.
+    LargeValue,
+}
+
 /// The part of `RequestContext` for the flash tier.
 pub(in crate::session) struct FlashContext<'a> {
     pub(crate) tier: &'a FlashTier,
     pub(crate) reads: Option<Box<SessionReads>>,
-    /// Set if the value moved to flash after `RequestContext::await_flash`. The reply must then be discarded and the
-    /// request retried.
-    pub(crate) must_repeat: bool,
+    pub(crate) interrupt: Option<FlashInterrupt>,
     /// Number of times that the current request has been retried.
     pub(crate) repeated: u32,
 }
@@ -178,7 +241,7 @@ impl<'a> FlashContext<'a> {
         Self {
             tier,
             reads,
-            must_repeat: false,
+            interrupt: None,
             repeated: 0,
         }
     }
@@ -187,9 +250,8 @@ impl<'a> FlashContext<'a> {
 impl SessionReads {
     /// The value of a key, if it has arrived.
     #[cold]
-    pub(crate) fn find(&self, hash: KeyHash) -> Option<&FlashRead> {
+    pub(crate) fn find(&self, hash: KeyHash) -> Option<&Arc<FlashRead>> {
         let mut reads = self.reads.iter();
-        let found = reads.find(|read| read.hash == hash && read.value().is_some());
-        found.map(|read| &**read)
+        reads.find(|read| read.hash == hash && read.value().is_some())
     }
 }

@@ -18,7 +18,15 @@ impl Session {
         send: impl FnOnce(&mut [IoSlice<'_>]) -> usize,
     ) {
         let SessionState::Sending { pin, tail, .. } = &mut self.state else {
-            debug_assert!(false, "no value to send");
+            debug_assert!(
+                matches!(self.state, SessionState::Long(_)),
+                "no value to send"
+            );
+            if let SessionState::Long(command) = &mut self.state
+                && let Some(next) = command.send_value(output, Box::new(send))
+            {
+                self.state = next;
+            }
             return;
         };
         let store = &context.shared.store;

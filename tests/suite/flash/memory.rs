@@ -57,3 +57,62 @@ fn compaction_does_not_hold_a_whole_page() {
         );
     }
 }
+
+/// Much more than a Unix socket buffers. Two such values fill the read-ahead pool.
+const LARGE: usize = 1_000_000;
+
+fn start_with_large_values() -> (Server, Client) {
+    let flags = "ext_page_size=2,ext_item_age=0,ext_recache_rate=0,ext_path=FOLDER/flash:32m";
+    let server = Server::start(&["-t", "2", "-s", "FOLDER/socket", "-o", flags]);
+    let mut client = connect(&server);
+    store(&mut client, 0..2, |_| LARGE);
+    (server, client)
+}
+
+fn connect(server: &Server) -> Client {
+    Client::unix(&server.folder().join("socket"))
+}
+
+/// Requests values, and reads only the first line of the reply.
+fn stall(server: &Server, keys: &str) -> Client {
+    let mut client = connect(server);
+    assert!(client.command(&format!("get {keys}")).starts_with("VALUE"));
+    client
+}
+
+#[test]
+fn slow_readers_hold_little_memory_and_block_nobody() {
+    let (server, mut client) = start_with_large_values();
+    store(&mut client, 2..4, |_| 2_000);
+    let before = peak_mib(&server);
+    let slow: Vec<Client> = (0..100).map(|_| stall(&server, "0 2 1 3")).collect();
+    let rest = [reply(2, 2_000), reply(1, LARGE), reply(3, 2_000)].concat() + "END\r\n";
+    client.ask("get 2 1 3\r\n", &rest);
+    let pipelined = format!("VA {LARGE}\r\n{}\r\nHD\r\n", value(0, LARGE));
+    client.ask("mg 0 v\r\nmg 0\r\n".repeat(2), pipelined.repeat(2));
+    for mut client in slow.into_iter().rev() {
+        client.expect(format!("{}\r\n{rest}", value(0, LARGE)));
+    }
+    let growth = peak_mib(&server).saturating_sub(before);
+    assert!(growth < 16, "grew by {growth} MiB");
+}
+
+#[test]
+fn a_slow_reader_follows_compaction_and_never_gets_a_torn_value() {
+    let (server, mut client) = start_with_large_values();
+    let [mut buffered, _also_buffered, mut relocated, mut replaced] =
+        ["1", "1", "0", "1"].map(|key| stall(&server, key));
+    client.ask(
+        format!("set 1 0 0 {LARGE}\r\n{}\r\n", value(7, LARGE)),
+        "STORED\r\n",
+    );
+    client.await_stat("extstore_objects_written", |count| count == 3);
+    client.ask("extstore compact_under 99\r\n", "OK\r\n");
+    client.await_stat("extstore_compact_rescues", |count| count == 1);
+    // These values overwrite the first page.
+    store(&mut client, 2..6, |_| LARGE);
+    relocated.expect(value(0, LARGE) + "\r\nEND\r\n");
+    let part = replaced.rest();
+    assert!(part.len() < LARGE && value(1, LARGE).as_bytes().starts_with(&part));
+    buffered.expect(value(1, LARGE) + "\r\nEND\r\n");
+}

@@ -59,9 +59,6 @@ pub(in crate::server) use files::check;
 /// How long shutdown waits for a hung read or write. Saving the items in memory matters more than the values on flash.
 const SHUTDOWN_IO_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Minimum number of reader threads; `ext_threads` can raise it. They spend most of their time waiting for the SSD.
-const READER_COUNT_MIN: u32 = 4;
-
 /// Larger values go to a reader thread even if they are in the page cache, because copying them in a
 /// worker would delay other clients.
 const CACHED_SIZE_MAX: u32 = 128 << 10;
@@ -108,7 +105,7 @@ impl FlashReader {
             lease: Arc::new(StoreLease::new(SHUTDOWN_IO_TIMEOUT)),
             sender,
             requests,
-            thread_count: config.flash.threads.max(READER_COUNT_MIN) as usize,
+            thread_count: config.flash.reader_count() as usize,
         }))
     }
 
@@ -150,6 +147,7 @@ impl FlashReader {
             };
             for read in request {
                 self.tier.queued.fetch_sub(1, Ordering::Relaxed);
+                self.tier.await_permit(&read);
                 let record = self.files.read(&read.place, &read.key);
                 read.finish(self.count_read(&read, record));
             }
