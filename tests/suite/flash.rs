@@ -1,6 +1,7 @@
 //! Flash tier (`ext_path`): values in a file are as good as values in memory, and faults of the file cost only these.
 
 pub(crate) mod faults;
+mod load;
 mod memory;
 
 use std::fs;

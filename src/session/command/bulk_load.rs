@@ -7,22 +7,32 @@
 //! If more than a quarter of the memory would still be free after the batch, the command has no effect. Otherwise, the
 //! server first compresses some stored items, skipping those that clients read repeatedly. It serves other connections
 //! in the meantime. From then on, the server compresses the values from this connection as it stores them.
+//!
+//! With a flash tier, the reply also waits until enough values have moved to flash.
+
+use std::sync::Arc;
 
 use crate::protocol::text::reply;
+use crate::session::flash::room::RoomRequest;
 use crate::session::request_context::RequestContext;
-use crate::session::{LongCommand, Next, Session, SessionState, SessionStep};
+use crate::session::{LongCommand, Next, Session, SessionState, SessionStep, WaitLimit};
 use crate::store::{ActiveItems, BulkLoad, RoomStep};
 
 /// A `bulk_load` that has not been answered yet.
 #[derive(Debug)]
-struct MakingRoom;
+struct MakingRoom {
+    /// Size of the batch, in bytes.
+    size: u64,
+    /// Set once compression is done, if the batch must wait for the flash tier.
+    flash: Option<Arc<RoomRequest>>,
+}
 
 impl Session {
     pub(in crate::session) fn announce_batch(&mut self, size: u64) {
         let new_load = || BulkLoad::new(ActiveItems::Skip);
         let rare = self.rare.get_or_insert_default();
         rare.bulk_load.get_or_insert_with(new_load).announce(size);
-        self.start(MakingRoom);
+        self.start(MakingRoom { size, flash: None });
     }
 
     /// Whether this connection is a bulk load whose values are compressed as they are stored.
@@ -39,16 +49,25 @@ impl Session {
 
 impl LongCommand for MakingRoom {
     fn resume(
-        self: Box<Self>,
+        mut self: Box<Self>,
         session: &mut Session,
         ctx: &mut RequestContext<'_>,
         _input: &[u8],
     ) -> SessionStep {
-        if let Some(load) = session.bulk_load()
-            && ctx.store().make_room(load, ctx.now()) == RoomStep::More
+        if self.flash.is_none() {
+            if let Some(load) = session.bulk_load()
+                && ctx.store().make_room(load, ctx.now()) == RoomStep::More
+            {
+                session.state = SessionState::Long(self);
+                return SessionStep::leave(0, Next::Flush);
+            }
+            self.flash = RoomRequest::send(ctx.context, self.size);
+        }
+        if let Some(request) = &self.flash
+            && request.is_waiting(ctx.now())
         {
             session.state = SessionState::Long(self);
-            return SessionStep::leave(0, Next::Flush);
+            return SessionStep::wait(0, WaitLimit::a_second(ctx.now()));
         }
         ctx.compresses_puts |= session.compresses_puts();
         ctx.write(reply::OK);

@@ -7,11 +7,13 @@
 //! input buffer until their values have arrived, so replies keep their order and each request is counted once.
 //!
 //! When eviction is disabled (`-M`), sets wait for memory in the same way, until older values have moved to flash.
+//! Bulk loads wait even if it is enabled, see `room.rs`.
 //!
 //! `tier.rs` has the state that sessions share with the I/O threads. `read_pool.rs` bounds the memory of the reads, and
 //! `sending.rs` sends large values.
 
 mod read_pool;
+pub(crate) mod room;
 mod sending;
 pub mod tier;
 

@@ -7,6 +7,7 @@ use std::task::Waker;
 use parking_lot::Mutex;
 
 use super::read_pool::{ReadPermit, ReadPool};
+use super::room::RoomRequests;
 use crate::config::flash::{FlashTuning, read_pool_size};
 use crate::limits::FLASH_READ_MAX_S;
 use crate::session::Context;
@@ -88,6 +89,7 @@ pub struct FlashTier {
     urgent_pool: Mutex<Arc<ReadPool>>,
     /// Clients whose sets wait for memory.
     pub(in crate::session) memory_waiters: Mutex<Vec<Waker>>,
+    pub(crate) room_requests: RoomRequests,
 }
 
 impl FlashTier {
@@ -101,6 +103,7 @@ impl FlashTier {
             read_ahead_pool: ReadPool::new(),
             urgent_pool: Mutex::new(ReadPool::new()),
             memory_waiters: Mutex::default(),
+            room_requests: RoomRequests::default(),
         }
     }
 

@@ -89,7 +89,8 @@ impl Store {
     /// If free memory is short, returns one page to the pool from the space that was freed by moving values to flash.
     /// The result is true if a page was released.
     pub fn return_flash_pages(&self, shard: usize, now: Now) -> bool {
-        self.try_fill_pool(|| self.lock(shard, now).spare_page(now))
+        let demand = self.common.flash.get().map_or(0, |pages| pages.demand());
+        self.try_fill_pool(demand, || self.lock(shard, now).spare_page(now))
     }
 
     /// Whether enough memory pages are free for new items, so that the flash tier need not free any more.
@@ -97,18 +98,24 @@ impl Store {
         !self.common.pool.is_short()
     }
 
+    /// Like [`Self::has_free_memory`], after storing `size` more bytes.
+    pub(crate) fn has_free_memory_after(&self, size: u64) -> bool {
+        !self.common.pool.is_short_after(size)
+    }
+
     /// If flash stubs fill the memory, evicts some to make room for new items. Returns true if a memory page
     /// was released.
     pub fn evict_from_flash(&self, now: Now) -> bool {
         let shards = 0..self.shard_count();
         shards.fold(false, |has_evicted, shard| {
-            has_evicted | self.try_fill_pool(|| self.lock(shard, now).evict_stubs(now))
+            has_evicted | self.try_fill_pool(0, || self.lock(shard, now).evict_stubs(now))
         })
     }
 
-    /// While there are too few free memory pages, calls `step` until it has released one page. Returns true if it has.
-    fn try_fill_pool(&self, mut step: impl FnMut() -> EvacuationStep) -> bool {
-        while self.common.pool.is_short() {
+    /// While the free memory is below the reserve plus `demand` bytes, calls `step` until it has released one page.
+    /// Returns true if it has.
+    fn try_fill_pool(&self, demand: u64, mut step: impl FnMut() -> EvacuationStep) -> bool {
+        while self.common.pool.is_short_after(demand) {
             match step() {
                 EvacuationStep::Idle => break,
                 EvacuationStep::Unfinished => {}
@@ -328,7 +335,8 @@ impl Shard {
         size_max: u64,
         now: Now,
     ) -> Vec<(PickedItem, Pin)> {
-        let short = self.common.pool.is_short() && !self.is_full_of_stubs();
+        let demand = self.flash_pages().map_or(0, FlashPages::demand);
+        let short = self.common.pool.is_short_after(demand) && !self.is_full_of_stubs();
         if let Some(pages) = self.flash_pages() {
             pages.set_vacated_page(PageId::NONE);
             pages.set_short(short);

@@ -101,6 +101,8 @@ pub struct FlashPages {
     /// Wakes the flash writer when memory becomes short.
     shortage: (Sender<()>, Receiver<()>),
     short: AtomicBool,
+    /// Bytes that a bulk load is waiting for. The writer frees them in addition to the reserve.
+    demand: AtomicU64,
     /// The last second of uptime in which the flash writer made progress, or in which there was enough memory. Zero
     /// tells sets not to wait for the writer: either the writer is stuck, or eviction is enabled and frees memory
     /// instead.
@@ -124,6 +126,7 @@ impl FlashPages {
             vacated_page: AtomicU32::new(0),
             shortage: crossbeam_channel::bounded(1),
             short: AtomicBool::new(false),
+            demand: AtomicU64::new(0),
             freed_s: AtomicU32::new(0),
         }
     }
@@ -134,6 +137,18 @@ impl FlashPages {
 
     pub(super) fn report_shortage(&self) {
         self.set_short(true);
+        self.wake_writer();
+    }
+
+    pub(crate) fn set_demand(&self, size: u64) {
+        self.demand.store(size, Ordering::Relaxed);
+    }
+
+    fn demand(&self) -> u64 {
+        self.demand.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn wake_writer(&self) {
         // If the channel is full, a wakeup is already pending.
         let _ = self.shortage.0.try_send(());
     }

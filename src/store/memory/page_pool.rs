@@ -412,8 +412,16 @@ impl Pool {
 
     /// Whether the free pages are down to the reserve that the flash tier keeps for new items.
     pub(crate) fn is_short(&self) -> bool {
+        self.is_short_after(0)
+    }
+
+    /// Like [`Self::is_short`], after lending `size` more bytes.
+    pub(crate) fn is_short_after(&self, size: u64) -> bool {
         let state = self.state();
-        state.lent + state.limit / FLASH_RESERVE_SHARE >= state.limit
+        let free = state
+            .limit
+            .saturating_sub(state.lent + state.limit / FLASH_RESERVE_SHARE);
+        u64::from(free) * self.page_size() <= size
     }
 
     /// Pages lent above the limit that must be taken back.

@@ -1,13 +1,14 @@
 //! Writer of the flash tier: moves cold values from memory to pages of the files.
 //!
-//! A value stays in memory until its record is written, so a request never waits for the writer. If the writer is too
-//! slow, items are evicted as without flash.
+//! A value stays in memory until its record is written, so a get never waits for the writer. If the writer is too
+//! slow, items are evicted as without flash. Only bulk loads, and sets with `-M`, wait for it to free memory.
 //!
 //! **Full disk:** pages that have been written before already have their disk space, and can be reused. The other pages
 //! are skipped until the file system has room again, so the tier behaves as if its file were smaller.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, select};
@@ -170,9 +171,22 @@ impl FlashWriter {
         loop {
             let now = self.shared.clock.now();
             self.retry_full_disks();
+            let request = self.tier.room_requests.first();
+            pages.set_demand(request.as_ref().map_or(0, |request| request.size));
             let progress = self.step(now);
             let has_moved = progress.writing == Progress::More;
             let has_compacted = progress.reclaiming == Progress::More;
+            if let Some(request) = &request {
+                let is_freeing = has_moved || self.full && has_compacted;
+                let written = self.tier.counts.bytes_written.load(Ordering::Relaxed);
+                if !is_freeing
+                    || self.shared.store.has_free_memory_after(request.size)
+                    || request.is_outpaced(written)
+                    || !request.is_waiting(now)
+                {
+                    self.tier.room_requests.answer_first();
+                }
+            }
             if self.full && !has_compacted || self.shared.store.evicts() {
                 pages.set_freed(None);
             } else if has_moved || has_compacted || !pages.is_short() {
@@ -183,7 +197,7 @@ impl FlashWriter {
             }
             let longest = Duration::from_micros(self.tier.tuning.lock().max_sleep_us.into());
             let longest = longest.clamp(PAUSE_MIN, PAUSE_MAX);
-            pause = if has_moved || has_compacted {
+            pause = if has_moved || has_compacted || request.is_some() {
                 Duration::ZERO
             } else {
                 (pause * 2).clamp(PAUSE_MIN, longest)
