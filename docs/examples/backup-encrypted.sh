@@ -8,12 +8,12 @@
 #     ExecStart=
 #     ExecStart=/usr/local/bin/larder-backup-encrypted
 #
-# Then delete any earlier .larder files, because they are not encrypted. If a node is down, the script fails and leaves
+# Then delete any earlier backups, because they are not encrypted. If a node is down, the script fails and leaves
 # the items of the other nodes in encrypted.new.
 set -euo pipefail
 cd /var/lib/larder/backup
 read -ra options <<< "$LARDER_BACKUP_OPTIONS"
-larder "${options[@]}" dump | gzip |
+larder "${options[@]}" dump --gzip |
   openssl enc -aes-256-cbc -pbkdf2 -pass file:/etc/larder/backup.key -out encrypted.new
 mv encrypted.new "backup-$(date -u +%FT%H%M%SZ).larder.gz.enc"
 printf '%s\n' backup-*.enc | head -n "-$LARDER_BACKUP_KEEP" | xargs -r rm

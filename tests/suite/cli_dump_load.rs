@@ -173,6 +173,86 @@ fn an_interrupted_dump_is_resumed() {
     assert_same(&items(&from), &items(&to));
 }
 
+/// Decompresses a file with the system's gzip.
+fn gunzip(path: &Path) -> Vec<u8> {
+    let output = Command::new("gzip")
+        .arg("-dc")
+        .arg(path)
+        .output()
+        .expect("gzip");
+    assert!(output.status.success(), "{:?}", output.stderr);
+    output.stdout
+}
+
+#[test]
+fn a_compressed_dump_is_resumed_wherever_it_was_cut() {
+    let from = Server::start(&[]);
+    fill(&from, 30);
+    let address = from.address().to_string();
+    let directory = tempfile::tempdir().expect("a directory");
+    let [path, part] = ["items", "items.new"].map(|name| directory.path().join(name));
+    let plain = larder(&address, &["dump"], b"").stdout;
+    let mut whole = larder(&address, &["dump", "--gzip"], b"").stdout;
+    let size = whole.len();
+    assert!(size < plain.len() / 10);
+    let resume = ["dump", "--gzip", "--resume", path_text(&path), "--json"];
+    for (bytes, kept) in [
+        (&whole[..0], 0..=0),
+        (&whole[..5], 0..=0),
+        (&whole[..size * 3 / 4], 1..=32),
+        (&whole[..size - 3], 33..=33),
+        (&whole[..], 33..=33),
+        (&plain[..plain.len() / 2], 1..=32),
+    ] {
+        fs::write(&part, bytes).expect("a file");
+        // The second run starts from the complete archive, which has two gzip members.
+        for kept in [kept, 33..=33] {
+            let output = larder(&address, &resume, b"");
+            assert!(output.status.success(), "{output:?}");
+            let json: serde_json::Value = serde_json::from_slice(&output.stderr).expect("JSON");
+            assert!(
+                kept.contains(&json["kept"].as_u64().expect("a count")),
+                "{json}"
+            );
+            assert_eq!(gunzip(&path).len(), plain.len());
+        }
+        let to = Server::start(&[]);
+        larder_ok(&to.address().to_string(), &["load", path_text(&path)]);
+        assert_same(&items(&from), &items(&to));
+    }
+    larder_fails(
+        &address,
+        &["dump", "--resume", path_text(&path)],
+        5,
+        "with --gzip",
+    );
+    whole[size - 8] ^= 1;
+    fs::write(&part, whole).expect("a file");
+    larder_fails(&address, &resume[..4], 5, "checksum");
+    larder_fails(&address, &["dump", "--gzip", "/dev/full"], 5, "/dev/full");
+}
+
+#[test]
+fn only_a_compressed_dump_rotates_compressed_backups() {
+    let server = Server::start(&[]);
+    let address = server.address().to_string();
+    let directory = tempfile::tempdir().expect("a directory");
+    let directory = directory.path();
+    let old = directory.join("backup-2000-01-01T000000Z.larder.gz");
+    fs::write(&old, "").expect("a file");
+    larder_ok(&address, &["dump", "--keep", "1", path_text(directory)]);
+    assert!(old.exists());
+    larder_ok(
+        &address,
+        &["dump", "--gzip", "--keep", "1", path_text(directory)],
+    );
+    let mut files = fs::read_dir(directory).expect("a directory").flatten();
+    let newest = files.next().expect("a backup").path();
+    assert!(files.next().is_none());
+    assert!(path_text(&newest).ends_with("Z.larder.gz"));
+    assert_eq!(gunzip(&newest), b"mn\r\n");
+}
+
 /// Starts a server that answers `stats`, and no other command.
 fn stalling_server() -> SocketAddr {
     let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a listener");

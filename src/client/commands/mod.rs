@@ -282,13 +282,16 @@ the items that a rebalance migrates during the dump.
 FILE is replaced when the dump is complete. An interrupted dump leaves a partial archive in FILE.new, which --resume \
 completes. In a directory, each dump is a new file, such as backup-2026-12-31T235959Z.larder.
 
+With --gzip, that name ends in .larder.gz, and --keep counts both kinds of backups. --resume then needs space beside \
+FILE to compress its items again.
+
 If some of several servers fail, they are reported and the items of the others are saved. The exit code is then \
 nonzero, and --keep deletes nothing.
 
 Examples:
   larder dump items.larder
   larder dump --resume items.larder
-  larder dump --keep 7 .
+  larder dump --gzip --keep 7 .
   larder dump --prefix user: | larder load --add")]
     Dump(dump::Dump),
     /// Restore items from a file or from standard input

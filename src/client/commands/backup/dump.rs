@@ -24,7 +24,7 @@
 
 use std::collections::HashSet;
 use std::fs::{self, File};
-use std::io::{self, BufReader, BufWriter, Seek, SeekFrom, Write};
+use std::io::{self, Write};
 use std::num::NonZeroUsize;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -34,7 +34,9 @@ use clap::Args;
 use rustix::fs::{Access, access};
 use serde_json::json;
 
-use super::load::{Archive, named_file};
+use super::encoding::{ArchiveEncoder, ArchiveFormat};
+use super::load::named_file;
+use super::resume;
 use crate::client::connection::error_text;
 use crate::client::connection::server_clock::ServerClock;
 use crate::client::key::{is_nameable, key_prefix, shown};
@@ -77,6 +79,9 @@ const BACKUP_UNDATED: &str = "backup.larder";
 /// Pattern of backup file names, with the date in UTC. A `0` stands for any digit.
 const BACKUP_NAME: &str = "backup-0000-00-00T000000Z.larder";
 
+/// Follows [`BACKUP_NAME`] if the backup is compressed.
+const GZIP_SUFFIX: &str = ".gz";
+
 /// Maximum number of symlinks to follow, the same as in Linux.
 const LINK_COUNT_MAX: usize = 40;
 
@@ -93,6 +98,18 @@ pub(crate) struct Dump {
     /// If FILE is a directory, delete all but the newest COUNT backups after the dump
     #[arg(long, requires = "file", value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
+    /// Compress the archive with gzip
+    #[arg(long)]
+    gzip: bool,
+}
+
+impl Dump {
+    fn format(&self) -> ArchiveFormat {
+        match self.gzip {
+            true => ArchiveFormat::Gzip,
+            false => ArchiveFormat::Plain,
+        }
+    }
 }
 
 #[derive(Default)]
@@ -139,7 +156,7 @@ pub(crate) fn run(context: &CliContext, options: &Dump) -> ClientResult<()> {
         context,
         prefix: options.prefix.as_deref().unwrap_or_default().as_bytes(),
         known,
-        out: BufWriter::with_capacity(256 << 10, out),
+        out: ArchiveEncoder::new(out, options.format()),
         dumped: DumpedItems::default(),
     };
     let ended = dump.write_all();
@@ -201,7 +218,9 @@ pub(crate) fn run(context: &CliContext, options: &Dump) -> ClientResult<()> {
     }
     match (missing, options.keep, path) {
         (Some(error), ..) => Err(error),
-        (None, Some(count), Some(newest)) => remove_old_backups(&newest, count.get()),
+        (None, Some(count), Some(newest)) => {
+            remove_old_backups(&newest, count.get(), options.format())
+        }
         _ => Ok(()),
     }
 }
@@ -221,7 +240,7 @@ fn open_archive(
         // The partial file is removed on error, so that a failed backup does not take up disk space until the next one.
         let mut archive =
             AtomicFile::begin(&path.join(BACKUP_UNDATED), ARCHIVE_MODE).map_err(local)?;
-        archive.path = new_backup(path, SystemTime::now());
+        archive.path = new_backup(path, SystemTime::now(), options.format());
         return Ok(Some(archive));
     }
     if options.keep.is_some() {
@@ -238,19 +257,19 @@ fn open_archive(
     let is_interrupted = unfinished(&target).exists();
     // The partial file is kept on error, for `--resume`.
     let mut archive = AtomicFile::resume(&target, ARCHIVE_MODE).map_err(local)?;
-    let mut end = 0;
     if options.resume {
         if !is_interrupted && target.exists() {
             // The previous dump finished, so there is no partial file to resume. Start from a duplicate of its archive.
             File::open(&target)
                 .and_then(|mut old| io::copy(&mut old, &mut archive.file))
-                .and_then(|_| archive.file.rewind())
                 .map_err(local)?;
         }
-        end = read_known(&archive.file, known)?;
+        resume::keep_records(&archive, options.format(), |key| {
+            known.insert(fingerprint(key));
+        })?;
+    } else {
+        archive.file.set_len(0).map_err(local)?;
     }
-    archive.file.set_len(end).map_err(local)?;
-    archive.file.seek(SeekFrom::Start(end)).map_err(local)?;
     Ok(Some(archive))
 }
 
@@ -288,11 +307,15 @@ fn replaced_file(path: &Path) -> io::Result<Option<PathBuf>> {
 }
 
 /// Returns the path for a new backup, named after `time` or the first later second whose name is not taken.
-fn new_backup(directory: &Path, mut time: SystemTime) -> PathBuf {
+fn new_backup(directory: &Path, mut time: SystemTime, format: ArchiveFormat) -> PathBuf {
+    let suffix = match format {
+        ArchiveFormat::Plain => "",
+        ArchiveFormat::Gzip => GZIP_SUFFIX,
+    };
     loop {
         let date = humantime::format_rfc3339_seconds(time).to_string();
         // scp and rsync would parse a file name with a colon as `host:path`.
-        let path = directory.join(format!("backup-{}.larder", date.replace(':', "")));
+        let path = directory.join(format!("backup-{}.larder{suffix}", date.replace(':', "")));
         if !path.exists() {
             return path;
         }
@@ -300,18 +323,26 @@ fn new_backup(directory: &Path, mut time: SystemTime) -> PathBuf {
     }
 }
 
-fn is_backup_name(name: &str) -> bool {
+/// Compressed files count only for a compressed dump. Otherwise they are backups that an operator has put aside.
+fn is_backup_name(name: &str, format: ArchiveFormat) -> bool {
+    let name = match format {
+        ArchiveFormat::Plain => name,
+        ArchiveFormat::Gzip => name.strip_suffix(GZIP_SUFFIX).unwrap_or(name),
+    };
     name.replace(|letter: char| letter.is_ascii_digit(), "0") == BACKUP_NAME
 }
 
 /// Keeps `count` backups in the directory of `newest` and deletes the older ones. `newest` is always kept, even if
 /// another backup has a later date in its name. Files that are not backups are left alone.
-fn remove_old_backups(newest: &Path, count: usize) -> ClientResult<()> {
+fn remove_old_backups(newest: &Path, count: usize, format: ArchiveFormat) -> ClientResult<()> {
     let directory = directory(newest);
     let mut old = Vec::new();
     for entry in fs::read_dir(&directory).map_err(ClientError::file(&directory))? {
         let entry = entry.map_err(ClientError::file(&directory))?;
-        let is_backup = entry.file_name().to_str().is_some_and(is_backup_name)
+        let is_backup = entry
+            .file_name()
+            .to_str()
+            .is_some_and(|name| is_backup_name(name, format))
             && entry.file_type().is_ok_and(|kind| kind.is_file());
         if is_backup && Some(&*entry.file_name()) != newest.file_name() {
             old.push(entry.path());
@@ -383,7 +414,7 @@ struct ArchiveWriter<'a> {
     prefix: &'a [u8],
     /// Items that are in the archive already.
     known: HashSet<Fingerprint>,
-    out: BufWriter<Box<dyn Write + 'a>>,
+    out: ArchiveEncoder<Box<dyn Write + 'a>>,
     dumped: DumpedItems,
 }
 
@@ -398,7 +429,7 @@ impl ArchiveWriter<'_> {
             false => self.write_servers()?,
         };
         self.out.write_all(ARCHIVE_END)?;
-        self.out.flush()?;
+        self.out.finish()?;
         Ok(missing)
     }
 
@@ -575,26 +606,6 @@ fn have_changed(before: &[Option<ClusterView>], after: &[Option<ClusterView>]) -
 fn fingerprint(key: &[u8]) -> Fingerprint {
     let digest = sha256(key);
     std::array::from_fn(|at| digest[at])
-}
-
-/// Collects the keys of an archive, complete or interrupted, and returns the offset after its last record.
-fn read_known(file: &File, known: &mut HashSet<Fingerprint>) -> ClientResult<u64> {
-    let mut archive = Archive::new(BufReader::new(file));
-    let mut value = Vec::new();
-    let mut end = 0;
-    loop {
-        match archive.next(&mut value) {
-            Ok(Some(record)) => {
-                known.insert(fingerprint(&record.key));
-                end = archive.offset;
-            }
-            Ok(None) => return Ok(end),
-            Err(ClientError::Local(cause)) if cause.kind() == io::ErrorKind::UnexpectedEof => {
-                return Ok(end);
-            }
-            Err(error) => return Err(error),
-        }
-    }
 }
 
 /// Fetches items in pipelined batches: the next batch is sent before the replies to the previous one are read.

@@ -52,7 +52,7 @@ const INPUT_SIZE: usize = 256 << 10;
 const VALUE_SIZE_MAX: usize = 1 << 30;
 
 /// First byte of a gzip file (RFC 1952). An uncompressed archive never starts with it.
-const GZIP_MAGIC: u8 = 0x1f;
+pub(super) const GZIP_MAGIC: u8 = 0x1f;
 
 pub(crate) struct Archive<R> {
     input: R,

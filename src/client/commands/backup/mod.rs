@@ -4,5 +4,7 @@
 //! memcached. `snapshot.rs` only asks larderd to write its own snapshot file. Start reading at `dump.rs`.
 
 pub(super) mod dump;
+mod encoding;
 pub(super) mod load;
+mod resume;
 pub(super) mod snapshot;
