@@ -31,7 +31,9 @@ impl Session {
     pub(in crate::session) fn announce_batch(&mut self, size: u64) {
         let new_load = || BulkLoad::new(ActiveItems::Skip);
         let rare = self.rare.get_or_insert_default();
-        rare.bulk_load.get_or_insert_with(new_load).announce(size);
+        let load = rare.bulk_load.get_or_insert_with(new_load);
+        load.waits_for_flash = true;
+        load.announce(size);
         self.start(MakingRoom { size, flash: None });
     }
 

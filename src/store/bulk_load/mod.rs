@@ -93,6 +93,8 @@ pub(crate) enum RoomStep {
 #[derive(Debug)]
 pub(crate) struct BulkLoad {
     active_items: ActiveItems,
+    /// The loader waits for a flash tier, so values that can move to flash must stay uncompressed.
+    pub(crate) waits_for_flash: bool,
     is_compressing: AtomicBool,
     state: Mutex<BulkLoadState>,
 }
@@ -123,6 +125,7 @@ struct BulkLoadState {
 #[derive(Debug)]
 struct Visit {
     active_items: ActiveItems,
+    outruns_flash: bool,
     has_dictionaries: bool,
     size_max: u32,
     small: Vec<CopiedItem>,
@@ -140,6 +143,7 @@ impl BulkLoad {
     pub(crate) fn new(active_items: ActiveItems) -> Self {
         Self {
             active_items,
+            waits_for_flash: false,
             is_compressing: AtomicBool::new(false),
             state: Mutex::default(),
         }
@@ -307,6 +311,7 @@ impl Store {
         let shard = self.lock(number, now);
         let mut visit = Visit {
             active_items: load.active_items,
+            outruns_flash: self.has_flash() && !load.waits_for_flash,
             has_dictionaries: !active.is_empty(),
             size_max: self.compression.size_max(),
             small: Vec::new(),
@@ -347,8 +352,8 @@ impl Shard {
             if !is_skipped && is_eligible(&header, chunk, visit.size_max) {
                 visit.large.push((header.key(chunk).to_vec(), size));
             }
-            // A flash tier lowers the limit, but a load can outrun the SSD, and would then evict what it leaves plain.
-            let is_above_limit = size > visit.size_max && self.common.flash.get().is_none();
+            // A flash tier lowers the limit, but a load that does not wait for it would evict what it leaves plain.
+            let is_above_limit = size > visit.size_max && !visit.outruns_flash;
             if is_skipped
                 || !visit.has_dictionaries
                 || !header.is_replaceable_by_compressed()

@@ -36,3 +36,12 @@ fn a_load_does_not_wait_for_a_full_file() {
     assert!(client.stat("extstore_objects_evicted") > 0);
     client.ask("mg 2399\r\n", "HD\r\n");
 }
+
+#[test]
+fn all_loaded_values_can_move_to_flash() {
+    const COUNT: u64 = 12_000;
+    let server = load("128m", COUNT, 2_000);
+    let mut client = server.connect();
+    client.ask("extstore item_age 0\r\n", "OK\r\n");
+    client.await_stat("extstore_objects_used", |count| count == COUNT);
+}
