@@ -101,7 +101,8 @@ impl Store {
         self.lock_shard_of(&pin).unpin(pin.id as usize);
     }
 
-    /// Sends a compressed value through `output`, which holds only a few of its blocks however slow the client is.
+    /// Sends the next blocks of a compressed value through `output`. Bytes of the value that `send` refuses are
+    /// discarded and decompressed again later, so that a slow client holds no memory.
     #[inline(never)]
     pub(super) fn send_decompressed(
         &self,
@@ -110,14 +111,35 @@ impl Store {
         tail: &[u8],
         send: impl FnOnce(&mut [IoSlice<'_>]) -> usize,
     ) {
+        let id = pin.id as usize;
+        let checkpoint = self.lock_shard_of(pin).transfers.pins[id].clone();
+        let remaining = pin.remaining;
+        let value_start = output.len();
         while pin.remaining > 0 && output.len() < OUTPUT_SIZE_HIGH {
             self.read_segment(pin, COPY_SIZE_MAX, output);
         }
+        let value_end = output.len();
         if pin.remaining == 0 {
             output.extend_from_slice(tail);
         }
         let sent = send(&mut [IoSlice::new(output)]);
+        if sent < value_end {
+            output.truncate(sent.max(value_start));
+            self.lock_shard_of(pin).transfers.pins[id] = checkpoint;
+            pin.remaining = remaining;
+            self.skip_pinned(pin, sent.saturating_sub(value_start));
+        }
         output.drain(..sent);
+    }
+
+    /// Advances a pin by `size` bytes without decompressing them.
+    fn skip_pinned(&self, pin: &mut Pin, size: usize) {
+        let end = pin.remaining as usize - size;
+        while pin.remaining as usize > end {
+            let step = (pin.remaining as usize - end).min(COPY_SIZE_MAX);
+            self.lock_shard_of(pin)
+                .read_pinned(pin, step, &mut Vec::new());
+        }
     }
 }
 

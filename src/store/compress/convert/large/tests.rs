@@ -1,7 +1,6 @@
 //! The model test covers the operations on large compressed values. These tests cover their limits and their races.
 
 use super::Attempt;
-use crate::limits::OUTPUT_SIZE_HIGH;
 use crate::store::compress::tests::{compressing, page};
 use crate::store::item::ValueForm;
 use crate::store::item::compressed::BLOCK_SIZE;
@@ -104,23 +103,30 @@ fn a_pin_yields_the_plain_bytes_in_parts_of_any_size() {
 }
 
 #[test]
-fn a_slow_client_holds_only_a_few_blocks() {
-    let whole = text(0, 1_000_000);
-    let store = store_with_compressed(&whole);
-    let mut pin = pin(&store, b"k", NOW).unwrap();
-    set(&store, b"k", b"replaced", NOW);
-    let mut output = b"head".to_vec();
-    let mut sent = Vec::new();
-    while pin.remaining > 0 {
-        store.send_pinned(&mut pin, &mut output, b"tail", |parts| {
-            sent.extend_from_slice(&parts[0][..5000]);
-            5000
-        });
-        assert!(output.len() < OUTPUT_SIZE_HIGH + BLOCK_SIZE);
+fn a_slow_client_holds_no_bytes_of_the_value() {
+    let whole = text(0, 300_000);
+    // The socket stops within the head, a block, the plain parts and the tail, and at the end of a block.
+    for accepted in [[2, 0, 5000], [1004, BLOCK_SIZE, BLOCK_SIZE], [50_001; 3]] {
+        let store = store_with_compressed(&whole[1000..290_000]);
+        add(&store, PutMode::Prepend, &whole[..1000]);
+        add(&store, PutMode::Append, &whole[290_000..]);
+        let mut pin = pin(&store, b"k", NOW).unwrap();
+        set(&store, b"k", b"replaced", NOW);
+        let mut output = b"head".to_vec();
+        let mut sent = Vec::new();
+        let mut accepted = accepted.into_iter().cycle();
+        while pin.remaining > 0 {
+            store.send_pinned(&mut pin, &mut output, b"tail", |parts| {
+                let size = accepted.next().unwrap().min(parts[0].len());
+                sent.extend_from_slice(&parts[0][..size]);
+                size
+            });
+            assert!(b"head".ends_with(&output) || b"tail".ends_with(&output));
+        }
+        store.unpin(pin);
+        assert!([sent, output].concat() == [b"head", &whole[..], b"tail"].concat());
+        assert_eq!(used_chunks(&store), 1);
     }
-    store.unpin(pin);
-    assert!([sent, output].concat() == [b"head", &whole[..], b"tail"].concat());
-    assert_eq!(used_chunks(&store), 1);
 }
 
 #[test]
