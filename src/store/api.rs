@@ -151,7 +151,7 @@ pub struct Put {
     /// Append and prepend create the item on a miss, with this expiry (`N`).
     pub vivify: Option<Expiry>,
     /// Delete the old item if the value is too large or memory is full. Otherwise readers would get a value that the
-    /// client meant to overwrite.
+    /// client meant to overwrite. With eviction disabled, an old value of the same size stays.
     pub drop_on_failure: bool,
 }
 

@@ -200,7 +200,8 @@ pub(super) const EVICTION: &[Setting] = &[
     Setting {
         name: "disable-evictions",
         short: Some('M'),
-        help: "Return an error instead of evicting items when memory is full.",
+        help: "Return an error instead of evicting items when memory is full. A `set` that fails deletes the old \
+               value, unless that has the same size.",
         stat: stat_as("evictions", |config| {
             if config.store.has_eviction() {
                 "on"

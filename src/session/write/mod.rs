@@ -53,7 +53,7 @@ enum Effect {
     Declined,
     /// The value was too large, or memory ran out. Clients that are waiting for this value will not get it.
     Rejected {
-        deletes_old_item: bool,
+        may_delete: bool,
     },
 }
 
@@ -65,7 +65,7 @@ impl Effect {
             PutStatus::NotStored | PutStatus::NotFound => Self::Declined,
             PutStatus::Exists => Self::Unchanged,
             PutStatus::TooLarge | PutStatus::NoMemory => Self::Rejected {
-                deletes_old_item: put.drop_on_failure,
+                may_delete: put.drop_on_failure,
             },
         }
     }
@@ -79,12 +79,12 @@ impl Effect {
     }
 
     /// The change that replication and watchers are told about.
-    const fn action(self) -> Option<ItemAction> {
+    fn action(self, shared: &Shared, key: &[u8]) -> Option<ItemAction> {
         match self {
             Self::Changed(action) => Some(action),
-            Self::Rejected {
-                deletes_old_item: true,
-            } => Some(ItemAction::Deleted),
+            Self::Rejected { may_delete: true } if shared.stamp(key).is_none() => {
+                Some(ItemAction::Deleted)
+            }
             Self::Rejected { .. } | Self::Declined | Self::Unchanged => None,
         }
     }
@@ -139,7 +139,7 @@ impl<'a> Writer<'a> {
             shared.release_miss_lock(key, self.now);
         }
         if observers & streams::CHANGES != 0
-            && let Some(action) = effect_of(&result).action()
+            && let Some(action) = effect_of(&result).action(shared, key.bytes)
         {
             let origin = self.origin;
             out_of_line(move || log_change(shared, key.bytes, origin, action));
@@ -327,7 +327,7 @@ fn replicate<R>(
     let Some(replication) = shared.replication() else {
         return shared.change_copy(key, || {
             let (result, effect) = operation();
-            (result, effect.action().is_some())
+            (result, effect.action(shared, key).is_some())
         });
     };
     let Some(intent) = intent else {
@@ -338,11 +338,13 @@ fn replicate<R>(
         if effect == Effect::Declined && shared.stamp(key).is_none() {
             return (result, Some(Change::Deleted));
         }
-        let change = effect.action().map(|action| match (intent, action) {
-            (Change::Deleted, _) | (_, ItemAction::Deleted) => Change::Deleted,
-            (_, ItemAction::Stored) => Change::Stored,
-            (_, ItemAction::Touched) => Change::Touched,
-        });
+        let change = effect
+            .action(shared, key)
+            .map(|action| match (intent, action) {
+                (Change::Deleted, _) | (_, ItemAction::Deleted) => Change::Deleted,
+                (_, ItemAction::Stored) => Change::Stored,
+                (_, ItemAction::Touched) => Change::Touched,
+            });
         (result, change)
     })
 }

@@ -250,6 +250,9 @@ impl Shard {
 
     /// Builds the reply to a failed put. With `drop_on_failure`, also deletes the old item that the client meant to
     /// overwrite.
+    ///
+    /// With eviction disabled, a rewrite at the same size leaves the old item. Its client has not asked for more
+    /// memory, although the store needs some until the new value is complete and compressed.
     pub(crate) fn put_failed(
         &mut self,
         key: &HashedKey<'_>,
@@ -267,7 +270,12 @@ impl Shard {
         if put.drop_on_failure
             && let Some(old) = self.find(key.bytes, key.hash.0)
         {
-            self.remove(key.hash.0, old);
+            let is_kept = !self.common.evict
+                && status == PutStatus::NoMemory
+                && old.header.value_size(self.memory.at(old.handle)) == value_size;
+            if !is_kept {
+                self.remove(key.hash.0, old);
+            }
         }
         PutReply::rejected(status, value_size, class)
     }

@@ -726,7 +726,11 @@ impl Model {
                 (mode, _) => panic!("{mode:?} was refused without a reason"),
             },
             PutStatus::TooLarge | PutStatus::NoMemory => {
-                if storing.mode == PutMode::Set {
+                let old_size = self.entries.get(&storing.key).map(|old| old.value.len());
+                let is_kept = !self.evict
+                    && status == PutStatus::NoMemory
+                    && old_size == Some(storing.value.len());
+                if storing.mode == PutMode::Set && !is_kept {
                     self.entries.remove(&storing.key);
                 }
             }

@@ -377,3 +377,25 @@ fn a_higher_memory_limit_brings_back_the_evicted_replicas() {
     both.settle();
     assert_eq!(both.has(&key), [true; 2]);
 }
+
+#[test]
+fn a_refused_rewrite_without_evictions_deletes_the_item_only_if_its_size_changes() {
+    let mut small = config();
+    small.store.memory_limit = 4 << 20;
+    small.store.evict = false;
+    let both = TwoNodes::of([started(unstarted(0, small)), node(1)]);
+    let is_stored = |key: &str, size: usize| {
+        let request = format!("set {key} 0 0 {size}\r\n{}\r\n", "v".repeat(size));
+        let mut client = both.0[0].client(1);
+        let parts = request.as_bytes().chunks(10_000);
+        parts.flat_map(|part| client.send(part)).collect::<Vec<_>>() == b"STORED\r\n"
+    };
+    let key = first_key();
+    assert!(is_stored(&key, 300_000));
+    assert!((0..100).any(|number| !is_stored(&format!("other:{number}"), 100_000)));
+    for (size, is_kept) in [(300_000, true), (300_001, false)] {
+        assert!(!is_stored(&key, size));
+        both.settle();
+        assert_eq!(both.has(&key), [is_kept; 2]);
+    }
+}
