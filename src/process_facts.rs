@@ -86,7 +86,7 @@ impl ProcessInfo {
             swapped: kib(&status, "VmSwap:") << 10,
             locked: kib(&status, "VmLck:") << 10,
             host_cores: std::thread::available_parallelism().map_or(1, usize::from) as u64,
-            host_memory: usable_memory(&pid.to_string()),
+            host_memory: usable_memory(&pid.to_string()).size,
             host_available: kib(&memory, "MemAvailable:") << 10,
             backlog_max: read("sys/net/core/somaxconn")
                 .and_then(|text| text.trim().parse().ok())

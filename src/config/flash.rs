@@ -99,7 +99,6 @@ impl FlashConfig {
     }
 
     /// The memory that the flash tier takes outside the memory limit, in bytes, with any number of clients.
-    #[cfg_attr(not(test), expect(dead_code, reason = "for the memory budget"))]
     pub(crate) fn memory_overhead(&self, memory_limit: u64, item_size_max: u32) -> u64 {
         if self.files.is_empty() {
             return 0;

@@ -6,6 +6,7 @@
 //!
 //! * `admin`, `cluster`, `flash`, `tls`: the settings structs of those features.
 //! * `value`, `validate`: parsers for single values, and checks that involve several settings.
+//! * `budget`: the memory that a server needs beyond `-m`.
 //! * `container`: the number of workers and the memory limit that fit a container.
 //! * `loaded`: the result of parsing, with the source of each value.
 //! * `abbreviation`, `sysconfig`: memcached's abbreviated options, and its `/etc/sysconfig/memcached` format.
@@ -14,6 +15,7 @@
 
 mod abbreviation;
 pub mod admin;
+mod budget;
 pub mod cluster;
 mod compat;
 pub(crate) mod container;

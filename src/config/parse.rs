@@ -731,9 +731,9 @@ impl LoadedConfig {
         let usable = host_memory::usable_memory("self");
         let config = &mut self.config;
         if !threads_given {
-            let memory = match usable {
+            let memory = match usable.size {
                 0 => config.store.memory_limit,
-                _ => config.store.memory_limit.min(usable),
+                size => config.store.memory_limit.min(size),
             };
             config.store.workers = container::default_workers(memory, usable_cores());
         }

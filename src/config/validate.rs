@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use super::cluster::ClusterSource;
-use super::container::useful_limit;
 use super::tls::{ListenTls, verify};
 use super::value::show_bytes;
 use super::{BindingProtocol, Config, Listen};
+use crate::util::host_memory::UsableMemory;
 
 /// Returns an error for each combination of settings that contradict each other.
 pub(super) fn errors(config: &Config) -> Vec<String> {
@@ -288,17 +288,16 @@ fn replication_warning(config: &Config) -> Option<String> {
 }
 
 /// Warns if the memory limit leaves too little of the usable memory for connections and the system. The wording matches
-/// `larder doctor`. `usable` is 0 if it is unknown.
-pub(super) fn memory_warning(config: &Config, usable: u64) -> Option<String> {
+/// `larder doctor`.
+pub(super) fn memory_warning(config: &Config, usable: UsableMemory) -> Option<String> {
     let memory_limit = config.store.memory_limit;
-    let replicates = config.cluster.replication_option().is_some();
-    let most = useful_limit(usable, config.store.workers as u64, replicates);
+    let most = config.advisable_limit(usable);
     (most > 0 && memory_limit > most).then(|| {
         format!(
             "-m is {} MiB, and this host or container has {} MiB: connections and the system need memory too; \
              lower -m to {} or less",
             memory_limit >> 20,
-            usable >> 20,
+            usable.size >> 20,
             most >> 20
         )
     })

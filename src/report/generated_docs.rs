@@ -55,6 +55,10 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
                 "the memory limit without the effect of `cache_memlimit`",
             ),
             (
+                "advisable_maxbytes",
+                "the highest memory limit that leaves room for the overhead in this host or container",
+            ),
+            (
                 "failed_reload_parts",
                 "what the last reload could not apply: `users`, `admin-token`, `certificates`, `settings` or `cluster`; otherwise `none`",
             ),

@@ -3,12 +3,25 @@
 use std::fs;
 use std::path::Path;
 
-/// Returns the memory that a process can use, in bytes, or 0 if it is unknown. `pid` can be `self`.
-pub(crate) fn usable_memory(pid: &str) -> u64 {
+/// The memory that a process can use.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UsableMemory {
+    /// In bytes, or 0 if it is unknown.
+    pub(crate) size: u64,
+    /// A cgroup sets the size, so the rest of the system needs no part of it.
+    pub(crate) is_container: bool,
+}
+
+/// `pid` can be `self`.
+pub(crate) fn usable_memory(pid: &str) -> UsableMemory {
     // Get the total from `sysinfo` as a fallback, because a sandbox can hide /proc/meminfo.
     let host = rustix::system::sysinfo();
     let total = host.totalram * u64::from(host.mem_unit);
-    usable_memory_in(Path::new("/"), pid, total)
+    let size = usable_memory_in(Path::new("/"), pid, total);
+    UsableMemory {
+        size,
+        is_container: size < total,
+    }
 }
 
 /// `root` is the directory that contains `proc` and `sys`. `total` is the host's memory, used if `meminfo` is hidden.
@@ -191,6 +204,6 @@ mod tests {
 
     #[test]
     fn this_host_has_memory() {
-        assert!(usable_memory("self") > 1 << 20);
+        assert!(usable_memory("self").size > 1 << 20);
     }
 }

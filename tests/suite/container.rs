@@ -1,7 +1,7 @@
 //! Containers on large hosts: the default number of workers, and a `-m` that does not fit.
 //!
 //! larderd runs in a mount namespace in which a directory stands in for `/sys/fs/cgroup`. The tests therefore change
-//! no real cgroup, and nothing enforces the limit. `memory_of_the_unit` in `tests/package/units.sh` has a real one.
+//! no real cgroup, and nothing enforces the limit. `tests/package/memory.py` has a real one.
 
 use std::fs;
 use std::process::Command;
@@ -9,8 +9,10 @@ use std::process::Command;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
+use crate::package::manifests;
 use crate::support::process::{skip, wait_until};
 use crate::support::server::{larderd, remove_test_variables};
+use crate::support::third_party::needs;
 use crate::support::{Server, path_text};
 
 const LOWERED: &str = "lowering the memory limit";
@@ -101,6 +103,13 @@ fn limit_mib(server: &Server) -> u64 {
     server.connect().stat("limit_maxbytes") >> 20
 }
 
+fn advisable_mib(server: &Server) -> u64 {
+    let bytes = server
+        .connect()
+        .find_stat("stats larder", "advisable_maxbytes");
+    bytes.expect("the field").parse::<u64>().expect("a number") >> 20
+}
+
 fn stop(mut server: Server) {
     server.signal(Signal::TERM);
     assert!(server.await_exit().success(), "{}", server.log());
@@ -177,17 +186,20 @@ fn a_limit_that_does_not_fit_is_lowered_and_reported_as_such() {
         return;
     };
     // A `-I` above half of the lowered limit does not prevent startup.
-    for flags in [&["-m", "118"][..], &["-m", "1024", "-I", "128m"]] {
+    for (flags, mib) in [
+        (&["-m", "118"][..], 95),
+        (&["-m", "1024", "-I", "128m"], 92),
+    ] {
         let server = container.start(&[flags, &["-v"]].concat());
-        assert_eq!(limit_mib(&server), 117);
+        assert_eq!(limit_mib(&server), mib);
         let mut client = server.connect();
         let setting = client.find_stat("stats settings", "maxbytes");
-        assert_eq!(setting, Some((117 << 20).to_string()));
+        assert_eq!(setting, Some((mib << 20).to_string()));
         client.ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
         assert!(wait_until(|| server.log().contains("serving  ")));
         let log = server.log();
-        assert!(log.contains(&format!("{LOWERED} to 117 MiB")), "{log}");
-        assert!(log.contains("memory_mb=117 "), "{log}");
+        assert!(log.contains(&format!("{LOWERED} to {mib} MiB")), "{log}");
+        assert!(log.contains(&format!("memory_mb={mib} ")), "{log}");
     }
 }
 
@@ -212,7 +224,7 @@ fn a_reload_follows_the_option_and_the_size_of_the_container() {
         return;
     };
     let server = container.start_with_file("-m 64\n");
-    for (container_mib, expected_mib) in [(128, 117), (128, 117), (1024, 512), (64, 53)] {
+    for (container_mib, expected_mib) in [(128, 95), (128, 95), (1024, 512), (64, 35)] {
         container.resize(container_mib);
         container.reload(&server, "-m 512\n");
         assert_eq!(limit_mib(&server), expected_mib, "{}", server.log());
@@ -230,7 +242,7 @@ fn cache_memlimit_stops_at_what_fits() {
     assert_eq!(limit_mib(&server), 100);
     assert!(!server.log().contains(LOWERED), "{}", server.log());
     server.connect().ask("cache_memlimit 1000\r\n", "OK\r\n");
-    assert_eq!(limit_mib(&server), 117);
+    assert_eq!(limit_mib(&server), 95);
     assert!(server.log().contains(LOWERED), "{}", server.log());
 }
 
@@ -245,7 +257,7 @@ fn a_warm_restart_keeps_the_items_while_the_limit_is_lowered_and_restored() {
     let server = container.start(&flags);
     server.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
     stop(server);
-    for (container_mib, expected_mib) in [(128, 117), (128, 117), (1024, 512)] {
+    for (container_mib, expected_mib) in [(128, 95), (128, 95), (1024, 512)] {
         container.resize(container_mib);
         let server = container.start(&flags);
         assert_eq!(limit_mib(&server), expected_mib);
@@ -268,4 +280,74 @@ fn a_memory_file_on_disk_may_be_larger_than_the_container() {
     let file = directory.path().join("memory");
     let server = container.start(&["-m", "512", "-e", path_text(&file)]);
     assert_eq!(limit_mib(&server), 512);
+}
+
+#[test]
+fn features_take_their_memory_from_a_limit_that_is_too_tight() {
+    let Some(container) = Container::with_mib(128) else {
+        return;
+    };
+    let state = format!("--cluster-state={}", container.path("nodes"));
+    let snapshot = container.path("snapshot");
+    let flash = format!("ext_path={}:256m", container.path("flash"));
+    for feature in [
+        ["--snapshot", &snapshot],
+        ["-o", &flash],
+        ["--copies=s:=dalli", &state],
+    ] {
+        let start = |limit| container.start(&[&["-m", limit], &feature[..]].concat());
+        container.resize(128);
+        assert_eq!(limit_mib(&start("64")), 64, "{feature:?}");
+        let server = start("117");
+        assert!(limit_mib(&server) <= 95, "{feature:?}");
+        assert_eq!(limit_mib(&server), advisable_mib(&server), "{feature:?}");
+        stop(server);
+        container.resize(16);
+        assert_eq!(limit_mib(&start("64")), 8, "{feature:?}");
+    }
+}
+
+#[test]
+fn the_containers_of_the_chart_hold_the_budget() {
+    needs!("helm");
+    let Some(container) = Container::with_mib(128) else {
+        return;
+    };
+    for limit in [64, 1024, 2048, 4096, 16_384] {
+        for (value, flags) in [
+            ("connLimit=100", &[][..]),
+            (
+                "replication.rules={a=dalli,b=dalli,c=dalli}",
+                &["--copies=a=dalli", "--copies=b=dalli", "--copies=c=dalli"],
+            ),
+            ("replication.rules={s:=dalli}", &["--copies", "s:=dalli"]),
+        ] {
+            let all = manifests(&[&format!("memoryLimit={limit}"), value]);
+            let (_, nodes) = all.split_once("\nkind: StatefulSet\n").expect("nodes");
+            let (_, size) = nodes.split_once(" memory: ").expect("resources");
+            container.resize(
+                size.split_once("Mi")
+                    .expect("a unit")
+                    .0
+                    .parse()
+                    .expect("a size"),
+            );
+            let mut check = container.command();
+            remove_test_variables(&mut check);
+            check
+                .arg(larderd())
+                .args(flags)
+                .args(["--cluster-state", &container.path("nodes")])
+                .args(["--check-config", "-m", &limit.to_string()]);
+            let output = check.output().expect("larderd to run");
+            let warnings = String::from_utf8_lossy(&output.stderr);
+            let fits = !warnings.contains("lower -m");
+            // A container that is larger than this host is not what limits the server.
+            let is_too_large = limit > rustix::system::sysinfo().totalram >> 21;
+            assert!(
+                output.status.success() && (fits || is_too_large),
+                "{value}: {output:?}"
+            );
+        }
+    }
 }

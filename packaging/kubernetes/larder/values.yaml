@@ -36,8 +36,8 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Memory of each node for items, in MiB or with a unit, such as 2Gi. The container may use 64 MiB and 8 KiB per connection more,
-# and with replication another 32 MiB and 4 %.
+# Memory of each node for items, in MiB or with a unit, such as 2Gi. The container gets more, for the overhead that
+# docs/memory.md describes.
 memoryLimit: 1024
 
 # Connections of each node. 4k are 4000.

@@ -126,9 +126,13 @@ fn the_short_option_prints_the_full_help_under_the_names_of_memcached() {
 
 #[test]
 fn a_limit_above_the_memory_of_the_host_is_warned_of_as_by_larder_doctor() {
-    let memory_warning = |limit, usable| {
+    let memory_warning = |limit, size| {
         let mut config = Config::default();
         config.store.memory_limit = limit;
+        let usable = crate::util::host_memory::UsableMemory {
+            size,
+            is_container: false,
+        };
         crate::config::validate::memory_warning(&config, usable)
     };
     let warned = |limit_mib: u64| memory_warning(limit_mib << 20, 1000 << 20);

@@ -2,7 +2,7 @@
 
 use super::miss_causes::{eviction, mostly_from, past_expiry_fix};
 use super::{events, latest_sender, mib, percent};
-use crate::config::container::useful_limit;
+use crate::config::container::share_of_host;
 use crate::diagnosis::Severity::{Critical, Note, Warning};
 use crate::diagnosis::fix::FixSetting::{
     Compress, ItemSize, LockMemory, Memory, NoEvictions, SizeBias,
@@ -37,13 +37,13 @@ const FRESH_S: u64 = 60;
 /// Largest useful `-m`. Returns `None` if the memory of the host is unknown.
 fn memory_limit_max(metrics: &ServerMetrics) -> Option<u64> {
     let memory = metrics.process.as_ref()?.host_memory;
-    (memory > 0).then(|| {
-        useful_limit(
-            memory,
-            metrics.general.threads,
-            metrics.cluster.pair.is_some(),
-        )
-    })
+    // Only the server knows its budget, and memcached reports none.
+    let advisable = metrics
+        .larder
+        .setup
+        .as_ref()
+        .and_then(|setup| setup.advisable_maxbytes);
+    (memory > 0).then(|| advisable.unwrap_or(share_of_host(memory)))
 }
 
 /// A reload can apply any memory limit below this size, or below twice the limit at startup.

@@ -12,6 +12,8 @@ stats_table! {
         failed_reload_parts: String,
         /// The memory limit without the effect of `cache_memlimit`.
         configured_maxbytes: u64,
+        /// The highest memory limit whose budget fits the host or container.
+        advisable_maxbytes: Option<u64>,
         /// The least protected TCP listener that other hosts can reach.
         exposed_address: String,
         exposure: Option<Exposure> = "exposed_",

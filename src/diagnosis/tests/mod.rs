@@ -190,7 +190,11 @@ fn no_two_diagnoses_ask_for_more_and_for_less_memory() {
         all_advise(&metrics, "add nodes, or add memory to this host");
     }
     // larderd has lowered the limit to what fits, so raising -m would have no effect.
-    metrics.general.threads = 4;
+    metrics
+        .larder
+        .setup
+        .get_or_insert_default()
+        .advisable_maxbytes = Some(21 << 20);
     metrics.general.memory_limit = 21 << 20;
     metrics.process = process(32 << 20, 0);
     assert_eq!(worst(&metrics, "memory"), None);

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use socket2::{Domain, Socket, Type};
 
 use crate::config::{BindingProtocol, Config, Listen};
+use crate::limits::UNSENT_SIZE_MAX;
 use crate::net::fd_store::{Endpoint, FdStore};
 use crate::net::keepalive;
 use crate::net::socket::bind_when_free;
@@ -19,6 +20,7 @@ use crate::server::worker::connection_table::{BoundAddress, ListenerInfo};
 use crate::session::Dialect;
 use crate::start_error::StartError;
 use crate::util::atomic_file;
+use crate::util::host_memory;
 
 /// Send buffer size of UDP sockets, in bytes. It is large enough for a reply with a large value.
 const DATAGRAM_SEND_BUFFER_SIZE: usize = 4 << 20;
@@ -324,9 +326,7 @@ fn bind_ip(
         if !is_new {
             keepalive::reset(&socket)?;
         }
-        // Accepted sockets inherit these two options.
-        keepalive::configure(&socket, config.tcp_keepalive_s)?;
-        socket.set_tcp_nodelay(true)?;
+        configure_tcp(&socket, config)?;
         // Also updates the backlog of a socket that already listens.
         socket.listen(i32::try_from(config.backlog).unwrap_or(i32::MAX))?;
     }
@@ -335,6 +335,15 @@ fn bind_ip(
     }
     let bound = socket.local_addr()?.as_socket().unwrap_or(address);
     Ok((socket, bound))
+}
+
+/// Sets the options that accepted sockets inherit from their listener.
+pub(super) fn configure_tcp(socket: &Socket, config: &Config) -> io::Result<()> {
+    keepalive::configure(socket, config.tcp_keepalive_s)?;
+    // 0 restores the system's default on a socket that systemd has kept. Some sandboxes lack the option.
+    let unsent_max = host_memory::limit_without_swap().map_or(0, |_| UNSENT_SIZE_MAX);
+    let _ = socket.set_tcp_notsent_lowat(unsent_max);
+    socket.set_tcp_nodelay(true)
 }
 
 /// Binds a new socket. IPv6 sockets do not accept IPv4.

@@ -8,11 +8,10 @@ use std::net::SocketAddr;
 
 use socket2::{Socket, Type};
 
-use super::listener::{Listener, Sockets, dialect, resolve};
+use super::listener::{Listener, Sockets, configure_tcp, dialect, resolve};
 use crate::config::tls::verify;
 use crate::config::{Config, Listen};
 use crate::net::fd_store::StoredSocket;
-use crate::net::keepalive;
 use crate::server::worker::connection_table::{BoundAddress, ListenerInfo};
 use crate::start_error::StartError;
 
@@ -90,9 +89,7 @@ fn add(
     let mut tls = None;
     let bound_address = match bound.as_socket() {
         Some(address) if is_stream => {
-            // Accepted sockets inherit these two options.
-            keepalive::configure(&socket, config.tcp_keepalive_s)?;
-            socket.set_tcp_nodelay(true)?;
+            configure_tcp(&socket, config)?;
             tls = config.tls_of(&Listen::default());
             let mut entries = entries.iter_mut();
             if let Some(entry) = entries.find(|entry| entry.addresses.contains(&address)) {

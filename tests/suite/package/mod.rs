@@ -395,7 +395,7 @@ fn render_chart(chart: &Path, values: &[&str]) -> Result<String, String> {
     }
 }
 
-fn manifests(values: &[&str]) -> String {
+pub(crate) fn manifests(values: &[&str]) -> String {
     render(values).unwrap_or_else(|error| panic!("{values:?}: {error}"))
 }
 
@@ -454,7 +454,7 @@ fn the_helm_chart_is_valid() {
         &*image,
         // The nodes may connect to each other.
         "            matchLabels:\n              app.kubernetes.io/name: larder\n",
-        "memory: 2000096Mi\n",
+        "memory: 2006748Mi\n",
         "cache-larder-client: \"true\"\n",
         "runAsUser: 11211\n",
         // Lists of keys need a folder that can be written.

@@ -236,11 +236,14 @@ spec:
               containerPort: 11211
             - name: metrics
               containerPort: 9150
-          {{- $memory := add $memoryLimit 64 (div $connLimit 128) }}
+          {{- /* The memory budget of larderd on a host with 64 cores. Only a large cache needs more than the flat allowance. */}}
+          {{- $budget := add 34 (min 48 (div $memoryLimit 42)) (div $memoryLimit 300) }}
+          {{- $allowance := add 64 (div $connLimit 128) }}
           {{- if $replicates }}
-          {{- /* Changes and deletions that wait for an absent peer do not count against the memory limit of larderd. */}}
-          {{- $memory = add $memory 32 (div $memoryLimit 25) }}
+          {{- $budget = add $budget 20 (mul 15 (max 1 (len ($replication.rules | default list)))) (div $memoryLimit 27) }}
+          {{- $allowance = add $allowance 32 (div $memoryLimit 25) }}
           {{- end }}
+          {{- $memory := add $memoryLimit (max $budget $allowance) }}
           resources:
             {{- with .Values.resources }}
             {{- toYaml . | nindent 12 }}

@@ -7,6 +7,7 @@ use crate::config::{Config, Listen};
 use crate::diagnosis::metrics::setup::{Exposure, SettingConflict, SetupStats};
 use crate::session::Shared;
 use crate::store::{LruPolicy, StoreConfig};
+use crate::util::host_memory::usable_memory;
 use crate::util::host_network::HostNetwork;
 use crate::util::host_port;
 
@@ -39,6 +40,7 @@ pub(crate) fn setup(shared: &Shared, config: &Config) -> SetupStats {
         setting_conflicts: list(&conflicts),
         failed_reload_parts: list(&shared.runtime_config.failed_reload_parts.lock()),
         configured_maxbytes: replaced_limit.unwrap_or(config.store.memory_limit),
+        advisable_maxbytes: Some(config.advisable_limit(usable_memory("self"))),
         exposed_address: host.unwrap_or(NONE).to_owned(),
         exposure,
         exposed_udp_port: udp.map(|udp| udp.port.unwrap_or(0)),

@@ -1,0 +1,177 @@
+//! The memory budget: what a full server needs beyond `-m`.
+//!
+//! Startup and doctor use it, and the manual and the Helm chart are tested against it. It has two parts:
+//!
+//! * The **required** terms are what a server comes to use whatever its number of clients. A limit that leaves no room
+//!   for them is lowered.
+//! * The **headroom** is for peaks that a quiet server never sees. A limit without it only causes a warning.
+
+use super::Config;
+use crate::cluster::replication::memory_bound;
+use crate::limits::UNSENT_SIZE_MAX;
+
+/// Measured: 3.5 MiB of heap, and the code that runs.
+const PROCESS: u64 = 8 << 20;
+
+/// Measured: 0.45 MiB of buffers and stack.
+const WORKER: u64 = 512 << 10;
+
+/// One byte in this many goes to tables that grow with the cache. Measured: 0.2 % for page tables, 0.07 % for the heap.
+const TABLES_ONE_IN: u64 = 300;
+
+/// The buffers of a bulk load, and the samples and tables with which it trains its dictionaries.
+const TRAINING: u64 = 6 << 20;
+
+/// The number of connections that may wait for their client to read a large reply at the same time.
+const BUSY_CONNECTIONS: u64 = 200;
+
+/// The kernel completes a segment of 64 KiB before it looks at the limit of unsent bytes.
+const BUSY_CONNECTION: u64 = UNSENT_SIZE_MAX as u64 + (64 << 10);
+
+/// A memory limit is never lowered below this, which is also the minimum of `cache_memlimit`.
+const LIMIT_MIN_MIB: u64 = 8;
+
+/// The terms for one memory limit, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Budget {
+    limit: u64,
+    process: u64,
+    workers: u64,
+    flash: u64,
+    replication: u64,
+    training: u64,
+    compression: u64,
+    connections: u64,
+    /// Every start is a bulk load, which makes training a required term.
+    loads_snapshot: bool,
+}
+
+impl Budget {
+    pub(super) fn new(config: &Config, limit: u64) -> Self {
+        let workers = config.store.workers as u64;
+        let mut budget = Self {
+            limit,
+            process: PROCESS + limit / TABLES_ONE_IN,
+            workers: workers * WORKER,
+            flash: config
+                .flash
+                .memory_overhead(limit, config.store.item_size_max),
+            replication: 0,
+            training: 0,
+            compression: 0,
+            connections: BUSY_CONNECTIONS * BUSY_CONNECTION,
+            loads_snapshot: config.snapshot_file.is_some(),
+        };
+        if config.cluster.replication_option().is_some() {
+            let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+            budget.replication = memory_bound(limit, config.cluster.copies.len()) as u64;
+        }
+        if config.store.compress {
+            budget.training = TRAINING;
+            // Two workers share a thread, which holds one value at about half of its size.
+            let size_max = config.store.item_size_max.min(config.compress_size_max);
+            budget.compression = workers * u64::from(size_max) / 4;
+        }
+        budget
+    }
+
+    /// The limit and the required terms.
+    pub(super) fn required(&self) -> u64 {
+        let training = if self.loads_snapshot {
+            self.training
+        } else {
+            0
+        };
+        let terms = self.process + self.workers + self.flash + self.replication + training;
+        self.limit.saturating_add(terms)
+    }
+
+    /// The limit and all terms. The headroom is at most half of the limit, so that a tiny container still has a cache.
+    fn total(&self) -> u64 {
+        let training = if self.loads_snapshot {
+            0
+        } else {
+            self.training
+        };
+        let headroom = self.connections + self.compression + training;
+        self.required() + headroom.min(self.limit / 2)
+    }
+}
+
+/// The highest memory limit whose whole budget fits into `memory` bytes. It is a whole number of MiB.
+pub(super) fn highest_limit(config: &Config, memory: u64) -> u64 {
+    let mut fitting_mib = LIMIT_MIN_MIB;
+    let mut excessive_mib = memory >> 20;
+    while fitting_mib + 1 < excessive_mib {
+        let middle = fitting_mib.midpoint(excessive_mib);
+        if Budget::new(config, middle << 20).total() <= memory {
+            fitting_mib = middle;
+        } else {
+            excessive_mib = middle;
+        }
+    }
+    fitting_mib << 20
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::tests::load_with;
+
+    fn config(options: &str) -> Config {
+        load_with(&format!("-t 4 {options}"), &[]).unwrap().config
+    }
+
+    const PAIR: &str = "--pair 127.0.0.1,127.0.0.2";
+    const FLASH: &str = "-o ext_path=/var/lib/larder/flash:1g";
+
+    #[test]
+    fn the_highest_limit_is_the_last_one_that_fits() {
+        for options in [
+            "",
+            "-t 64",
+            "--snapshot /var/lib/larder/snapshot",
+            PAIR,
+            FLASH,
+        ] {
+            let config = config(options);
+            for memory in [96 << 20, 128 << 20, 10_000_000_000] {
+                let limit = highest_limit(&config, memory);
+                assert!(Budget::new(&config, limit).total() <= memory, "{options}");
+                assert!(
+                    Budget::new(&config, limit + (1 << 20)).total() > memory,
+                    "{options}"
+                );
+            }
+            assert_eq!(highest_limit(&config, 6 << 20), 8 << 20);
+        }
+    }
+
+    #[test]
+    fn the_manual_has_each_term() {
+        let manual = include_str!("../../docs/memory.md");
+        let check = |name: &str, options: &str, term: fn(&Budget) -> u64| {
+            let [small, medium, large] = [128 << 20, 1 << 30, 16 << 30]
+                .map(|limit| term(&Budget::new(&config(options), limit)).div_ceil(1 << 20));
+            let row = format!("| {name} | {small} | {medium} | {large} |");
+            assert!(manual.contains(&row), "docs/memory.md lacks the row {row}");
+        };
+        check("The process and its page tables", "", |it| it.process);
+        check(
+            "Every four [workers](#threads-shards-and-connections)",
+            "",
+            |it| it.workers + it.compression,
+        );
+        check("Loading and dictionary training", "", |it| it.training);
+        check(&format!("{BUSY_CONNECTIONS} busy connections"), "", |it| {
+            it.connections
+        });
+        check("A pair", PAIR, |it| it.replication);
+        check(
+            "`copies` with one rule, and any number of peers",
+            "--copies s:=dalli --cluster-state /var/lib/larder/nodes",
+            |it| it.replication,
+        );
+        check("A [flash tier](flash.md)", FLASH, |it| it.flash);
+    }
+}
