@@ -67,7 +67,7 @@ describe_api = rm -rf target/doc/larder && mkdir -p target/api && sed -n '/^\[pr
 	mv target/doc/larder.json $(2)
 # Virtual machine of `make package-test`: release of Debian, and disk. Raise the number when the disk's packages change.
 DEBIAN ?= bookworm
-DEBIAN_DISK = target/$(DEBIAN)-2.ext4
+DEBIAN_DISK = target/$(DEBIAN)-3.ext4
 # Stands in for the base image of the Dockerfile in `make image-test`.
 IMAGE_ROOT = target/bookworm.tar
 # Docker Compose for `make image-test`. Debian 12 has only version 1, so the default comes from conda-forge.
@@ -387,10 +387,10 @@ $(DEBIAN_DISK):
 		$(call install,$$missing); \
 	fi
 	$(SUDO) rm -rf $@.folder
-	$(SUDO) debootstrap --variant=minbase --include=haproxy,iproute2,memcached,rpm,systemd-sysv $(DEBIAN) $@.folder
+	$(SUDO) debootstrap --variant=minbase --include=haproxy,iproute2,memcached,python3,rpm,systemd-sysv $(DEBIAN) $@.folder
 	$(SUDO) mkdir $@.folder/shared
 	echo 'none /shared hostfs' | $(SUDO) tee $@.folder/etc/fstab
-	$(SUDO) mke2fs -q -t ext4 -d $@.folder $@.new 1G
+	$(SUDO) mke2fs -q -t ext4 -d $@.folder $@.new 2G
 	$(SUDO) rm -r $@.folder
 	mv $@.new $@
 

@@ -350,6 +350,23 @@ memory_of_the_host() {
     logs larderd '^warn .*-m is 102400 MiB'
 }
 
+# The kernel never kills a full daemon whose unit has a memory limit.
+memory_with_readers() {
+    python3 /shared/memory.py readers > /dev/ttyS0
+}
+memory_with_flash() {
+    python3 /shared/memory.py flash > /dev/ttyS0
+}
+memory_with_snapshot() {
+    python3 /shared/memory.py snapshot > /dev/ttyS0
+}
+memory_with_lone_primary() {
+    python3 /shared/memory.py lone_primary > /dev/ttyS0
+}
+memory_with_lone_standby() {
+    python3 /shared/memory.py lone_standby > /dev/ttyS0
+}
+
 # Disabled by default, complete, and failed without a server.
 backups() {
     fails systemctl is-enabled larder-backup.timer
