@@ -120,6 +120,10 @@ impl Shared {
         let due_flushes = replication.due_flushes.lock().clone();
         let key_count = state.dirty_key_count();
         let summary = state.clone().without_dirty_keys();
+        if key_count > 0 {
+            // The parts of the record can be the only live items of a full standby, and would then evict each other.
+            self.store.free_unsaved_items(self.clock.now());
+        }
         self.delete_record(SAVED_DIRTY_SET);
         if !self.store_record(SAVED_LINKS, &summary, &due_flushes) {
             log::warn!("replication: no memory to save its state");

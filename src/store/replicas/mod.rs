@@ -178,6 +178,17 @@ impl Store {
         true
     }
 
+    /// Frees the replicas and the flushed items, which no file keeps. Must be called only after the last request.
+    pub(crate) fn free_unsaved_items(&self, now: Now) {
+        for number in 0..self.shard_count() {
+            let mut shard = self.lock(number, now);
+            shard.free_replicas();
+            shard.finish_prefix_flushes(now);
+            drop(shard);
+            self.release_spare_pages(number, usize::MAX, now);
+        }
+    }
+
     /// Sums the replica counters of all shards, locking one at a time.
     pub(crate) fn replica_stats(&self) -> ReplicaStats {
         let mut stats = ReplicaStats::default();

@@ -109,6 +109,21 @@ fn the_state_is_saved_in_a_full_cache() {
 }
 
 #[test]
+fn a_large_state_takes_the_memory_of_items_that_are_not_saved() {
+    for evict in [true, false] {
+        let mut full = small_config();
+        full.store.evict = evict;
+        let old = with_tombstones(full, 60_000);
+        fill(&old);
+        old.shared
+            .flush_where(b"t:", None, std::sync::Arc::new(|_, _| true));
+        old.shared.save_replication();
+        let new = restarted(&old, config(), FileKind::Memory, 0);
+        assert_eq!(waiting_count(&new), 60_000, "{evict}");
+    }
+}
+
+#[test]
 fn an_unfinished_recovery_is_remembered_even_if_the_dirty_set_is_lost() {
     let mut full = small_config();
     full.store.evict = false;
