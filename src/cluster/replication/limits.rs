@@ -104,6 +104,9 @@ pub(crate) struct Limits {
     /// How long replication stays paused after a rebalance was last seen. A flush can delete the lock item of a running
     /// rebalance, which takes up to 10 seconds to store it again.
     pub(crate) pause: Duration,
+    /// How long a standby that has started without a copy refuses clients. It is `None` without persistence, because
+    /// the primary then has nothing to come back with.
+    pub(crate) reboot_wait: Option<Duration>,
     /// A safeguard that the simulation leaves out.
     #[cfg(test)]
     pub(crate) omitted: Option<Safeguard>,
@@ -132,6 +135,7 @@ impl Limits {
             scan_delay: Duration::from_millis(20),
             refill_interval: Duration::from_secs(10),
             pause: Duration::from_secs(12),
+            reboot_wait: None,
             #[cfg(test)]
             omitted: None,
         }

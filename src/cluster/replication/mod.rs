@@ -68,7 +68,7 @@ pub(crate) use pair::{
     AdminReach, MemberStatus, PairMember, PairRole, PairStatus, PromoteError, Promotion, Report,
 };
 pub(crate) use policy::Safeguard;
-pub(crate) use readiness::{HOLD_MAX, PeerWait};
+pub(crate) use readiness::{HOLD_MAX, PEER_WAIT_MAX, PeerWait};
 pub use rule::CopyRule;
 pub(crate) use saved::{FileKind, LoadedFile, SaveKind, SavedState, Startup};
 pub use status::{CopyState, CopyStatus};

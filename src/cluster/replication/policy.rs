@@ -143,7 +143,8 @@ pub(crate) enum Safeguard {
     PairKeeps,
     /// The primary of a pair is not ready while the changes of a failover arrive.
     PairFailback,
-    /// A new standby holds requests until it has all items.
+    /// A new standby answers no request until it has all items. Otherwise a client misses its session there and stores
+    /// an empty one, which then replaces the real one on the primary.
     PairHolds,
     /// A standby does not stop before the load balancer has failed back.
     PairLingers,

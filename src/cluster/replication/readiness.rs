@@ -7,6 +7,9 @@
 //! On the primary of a pair, requests wait until the node is ready, however long that takes. A load balancer sends it
 //! clients only by mistake then, as after a quick restart, and soon moves them to the standby, which has their items.
 //!
+//! A standby with persistence that starts before its primary refuses requests for up to 90 seconds, by closing their
+//! connections. Holding them for that long would tie up the workers of the application.
+//!
 //! A `delete` runs at once, unless such a primary is out of contact, or an earlier request on its connection is
 //! blocked. If the client then disconnects, all its queued requests are discarded, and the key is not deleted.
 //!
@@ -40,7 +43,7 @@ const MUTE_HOLD_MAX: Duration = Duration::from_secs(10);
 
 /// The longest time for which a starting node waits for a peer that is running, but does not replicate with it. It
 /// outlasts the caching of DNS, which can keep the peer from finding this node.
-const PEER_WAIT_MAX: Duration = Duration::from_secs(90);
+pub(crate) const PEER_WAIT_MAX: Duration = Duration::from_secs(90);
 
 /// A link that carries no batch for this long is stuck, even if its handshakes succeed. It exceeds any batch's timeout.
 const BATCH_GAP_MAX: Duration = Duration::from_secs(40);
@@ -84,6 +87,7 @@ pub(super) struct Readiness {
     is_holding_requests: AtomicBool,
     /// See [`Replication::is_holding_deletes`].
     is_holding_deletes: AtomicBool,
+    is_awaiting_reboot: AtomicBool,
     /// The node has been ready while it had peers. It then stays ready.
     has_synced: AtomicBool,
     is_stopping: AtomicBool,
@@ -96,6 +100,7 @@ impl Readiness {
             gates: ArcSwapOption::empty(),
             is_holding_requests: AtomicBool::new(true),
             is_holding_deletes: AtomicBool::new(policy.has(Safeguard::PairAwaitsStandby)),
+            is_awaiting_reboot: AtomicBool::new(false),
             has_synced: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             settling: Mutex::new(Settling {
@@ -164,7 +169,14 @@ impl<C: Clone + Default + Eq> Replication<C> {
                     .store(!is_connected, Ordering::Relaxed);
                 !is_ready
             } else {
-                is_running && now < links.began + HOLD_MAX && self.awaits_items(links, peering, now)
+                let waits = is_running
+                    && now < links.began + HOLD_MAX
+                    && self.awaits_items(links, peering, now);
+                let refuses = !waits && self.awaits_reboot(links, peering, now);
+                readiness
+                    .is_awaiting_reboot
+                    .store(refuses, Ordering::Relaxed);
+                waits || refuses
             };
             // A gate that has opened stays open.
             is_holding |= gates.holds_requests[number].fetch_and(holds, Ordering::SeqCst) && holds;
@@ -194,6 +206,31 @@ impl<C: Clone + Default + Eq> Replication<C> {
             !has_failed_back
         };
         lacks_items && matches!(contact, Contact::Unknown | Contact::Connected)
+    }
+
+    /// Whether this node is a new standby whose primary may yet return with the items of its file.
+    fn awaits_reboot(&self, links: &Links<C>, peering: &Peering<C>, now: Duration) -> bool {
+        let Some(mut wait) = self.limits.reboot_wait else {
+            return false;
+        };
+        if !self.policy.has(Safeguard::PairHolds) || !self.is_holding_requests() {
+            return false;
+        }
+        let replica = peering.replica.lock();
+        // A primary that returns at the last moment still needs time to take the clients over.
+        if replica.was_heard_within(self.limits.silence, now) {
+            wait += HOLD_MAX;
+        }
+        now < links.began + wait && !replica.has_complete_copy()
+    }
+
+    pub(crate) fn is_awaiting_reboot(&self) -> bool {
+        self.readiness.is_awaiting_reboot.load(Ordering::Relaxed)
+    }
+
+    /// Whether a request that [must wait](Self::must_wait) ends its connection instead, because no item is on its way.
+    pub(crate) fn refuses_requests(&self) -> bool {
+        self.is_awaiting_reboot()
     }
 
     /// Whether [`Self::must_wait`] is true for any key.

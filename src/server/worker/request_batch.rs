@@ -253,7 +253,7 @@ impl RequestBatch<'_> {
                 Next::Wait(wait) => {
                     connection.wait = Some(wait);
                     connection.at_least = 1;
-                    if connection.is_abandoned() {
+                    if connection.is_abandoned() || self.context.shared.refuses_wait(wait) {
                         AfterBatch::Close(CloseReason::Normal)
                     } else {
                         AfterBatch::Wait

@@ -9,6 +9,7 @@
 use super::state::{HeldRequest, NodeReplication};
 use crate::protocol::request::Operation;
 use crate::session::request_context::RequestContext;
+use crate::session::{Shared, WaitLimit};
 
 /// Whether an operation waits for the recovery of its key. An unconditional delete does not: its tombstone keeps the
 /// recovery from restoring the item, whereas a held delete would be lost if its client closed the connection.
@@ -47,14 +48,27 @@ impl RequestContext<'_> {
     }
 }
 
+impl Shared {
+    /// Whether the connection of a session that has returned this wait must be closed instead.
+    #[cold]
+    pub(crate) fn refuses_wait(&self, wait: WaitLimit) -> bool {
+        wait == WaitLimit::FOR_RECOVERY
+            && self
+                .replication()
+                .is_some_and(|it| it.engine.refuses_requests())
+    }
+}
+
 impl NodeReplication {
-    /// Wakes the sessions whose key can now be served. This is also called after the recovery, because a session may
-    /// register just as the recovery ends.
+    /// Wakes the sessions whose key can now be served or is refused. This is also called after the recovery, because a
+    /// session may register just as the recovery ends.
     pub(super) fn wake_held_requests(&self) {
         let released: Vec<_> = self
             .held
             .lock()
-            .extract_if(|_, request| !self.engine.must_wait(&request.key))
+            .extract_if(|_, request| {
+                self.engine.refuses_requests() || !self.engine.must_wait(&request.key)
+            })
             .collect();
         for (_, request) in released {
             request.waker.wake();

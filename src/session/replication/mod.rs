@@ -27,8 +27,8 @@ use std::time::Duration;
 use super::Shared;
 use super::watch::RECOVERY;
 use crate::cluster::replication::{
-    Failure, Limits, LoadedFile, Mode, OutgoingLink, Pace, Replication, Reply, Request, ScanStep,
-    Settings,
+    Failure, Limits, LoadedFile, Mode, OutgoingLink, PEER_WAIT_MAX, Pace, Replication, Reply,
+    Request, ScanStep, Settings,
 };
 use crate::store::RoomStep;
 use state::NodeReplication;
@@ -54,7 +54,10 @@ impl Shared {
         let restored = self.take_saved_state(file);
         let settings = Settings {
             mode: self.replication_mode()?,
-            limits: Limits::for_memory(self.start_config.store.memory_limit),
+            limits: Limits {
+                reboot_wait: self.is_persistent().then_some(PEER_WAIT_MAX),
+                ..Limits::for_memory(self.start_config.store.memory_limit)
+            },
             seed,
         };
         let engine = Replication::new(settings, restored.startup, self);

@@ -86,15 +86,17 @@ impl Shared {
         self.replication()?.engine.pair_status(self.clock.uptime())
     }
 
+    pub(super) fn is_persistent(&self) -> bool {
+        let config = &self.start_config;
+        config.keep_memory || config.memory_file.is_some() || config.snapshot_file.is_some()
+    }
+
     /// Begins to turn the replicas of a standby into ordinary items. Call [`Self::promote_step`] until it is done.
     pub(crate) fn begin_promotion(&self) -> Result<Promotion<ScanCursor>, PromoteError> {
         let replication = self.replication().ok_or(PromoteError::NotStandby)?;
-        let config = &self.start_config;
-        let is_persistent =
-            config.keep_memory || config.memory_file.is_some() || config.snapshot_file.is_some();
         replication
             .engine
-            .begin_promotion(is_persistent, self.clock.uptime())
+            .begin_promotion(self.is_persistent(), self.clock.uptime())
     }
 
     pub(crate) fn promote_step(&self, promotion: &mut Promotion<ScanCursor>) -> ScanStep {

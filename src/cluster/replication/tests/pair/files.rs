@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::super::super::{DelayedFlush, FileKind, Safeguard};
+use super::super::super::{DelayedFlush, FileKind, PEER_WAIT_MAX, Safeguard};
 use super::super::cluster::Exit;
 use super::super::node::Origin;
 use super::deployment::{Command, Deployment};
@@ -230,4 +230,62 @@ fn a_restarted_primary_inherits_a_delayed_flush_unless_a_client_has_replaced_it(
         let inherited = primary.engine().take_inherited_flushes(&link);
         assert_eq!(inherited.len(), usize::from(!is_replaced));
     }
+}
+
+/// Stops both nodes, and starts only the standby again.
+fn reboot_standby_first(pair: &mut Deployment) {
+    pair.cluster.limits.reboot_wait = Some(PEER_WAIT_MAX);
+    pair.needs_service = false;
+    pair.stop(STANDBY, SNAPSHOT);
+    pair.stop(PRIMARY, SNAPSHOT);
+    pair.launch(STANDBY, Origin::Snapshot);
+}
+
+#[test]
+fn a_miss_on_a_standby_that_has_booted_first_deletes_no_saved_item() {
+    for delay_ms in [7000, 89_700] {
+        assert_needs(Safeguard::PairHolds, 20, |pair| {
+            reboot_standby_first(pair);
+            pair.run(delay_ms);
+            pair.send(Command::Replace(0));
+            pair.exchange_ms = 100;
+            pair.launch(PRIMARY, Origin::Snapshot);
+            for key in pair.keys().rev() {
+                pair.run(100);
+                pair.send(Command::Replace(key));
+            }
+            pair.exchange_ms = 0;
+            pair.settle();
+            if pair
+                .keys()
+                .any(|key| pair.cluster.value(PRIMARY, key).is_none())
+            {
+                pair.cluster.fail("a saved item is lost".to_owned());
+            }
+        });
+    }
+}
+
+#[test]
+fn a_standby_refuses_clients_for_90_seconds_and_only_after_its_start() {
+    let state = |pair: &Deployment| {
+        let engine = pair.cluster.nodes[STANDBY].engine();
+        [engine.is_holding_requests(), engine.refuses_requests()]
+    };
+    let mut pair = filled_pair(3, None);
+    reboot_standby_first(&mut pair);
+    pair.run(89_000);
+    assert_eq!(state(&pair), [true; 2]);
+    pair.run(1100);
+    assert_eq!(state(&pair), [false; 2]);
+
+    let mut pair = filled_pair(3, None);
+    reboot_standby_first(&mut pair);
+    pair.start(PRIMARY, Origin::Snapshot);
+    pair.settle();
+    pair.run(1000);
+    pair.break_link(false);
+    pair.run(15_000);
+    assert_eq!(pair.cluster.value(STANDBY, 0), None);
+    assert_eq!(state(&pair), [false; 2]);
 }
