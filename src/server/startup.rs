@@ -93,7 +93,8 @@ impl StartingServer {
         }
         let file = server.storage.loaded_file();
         let credentials = self.replication_credentials.clone();
-        server.replication = ReplicationThreads::start(&server.shared, file, credentials)?;
+        server.replication =
+            ReplicationThreads::start(&server.shared, &server.control.workers, file, credentials)?;
         Ok(())
     }
 

@@ -13,6 +13,7 @@ use super::link::{LinkFailure, LinkThread};
 use super::pair_log::PairLog;
 use crate::cluster::Node;
 use crate::cluster::replication::ScanStep;
+use crate::server::worker::mailbox::{Mailbox, WorkerMessage};
 use crate::session::{NodeReplication, Shared};
 
 /// Interval between two rounds of background work, unless a scan is in progress or a pair is idle.
@@ -23,6 +24,7 @@ const WAIT_WARNING_DELAY: Duration = Duration::from_secs(3);
 
 pub(super) struct Maintainer {
     shared: Arc<Shared>,
+    workers: Vec<Arc<Mailbox>>,
     credentials: Arc<Mutex<ReplicationCredentials>>,
     links: Vec<LinkThread>,
     /// The peers whose current failure has been logged.
@@ -40,9 +42,14 @@ pub(super) struct Maintainer {
 }
 
 impl Maintainer {
-    pub(super) fn new(shared: Arc<Shared>, credentials: ReplicationCredentials) -> Self {
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        workers: Vec<Arc<Mailbox>>,
+        credentials: ReplicationCredentials,
+    ) -> Self {
         Self {
             shared,
+            workers,
             credentials: Arc::new(Mutex::new(credentials)),
             links: Vec::new(),
             failing_peers: Vec::new(),
@@ -77,9 +84,22 @@ impl Maintainer {
                 *replication.errors.lock() = messages.collect();
                 self.log_readiness(replication);
                 self.pair_log.update(&shared);
+                if replication.engine.take_failback() {
+                    self.disconnect_clients();
+                }
             }
             // The pause is short, and waiting on the channel would yield the core several times first.
             thread::sleep(pause);
+        }
+    }
+
+    fn disconnect_clients(&self) {
+        log::info!(
+            "pair: closing any remaining client connections, because HAProxy has failed back"
+        );
+        for worker in &self.workers {
+            // A worker that has exited has no connections.
+            let _ = worker.post(WorkerMessage::FailBack);
         }
     }
 

@@ -33,6 +33,7 @@ pub(super) use error::is_timeout_message;
 pub(super) use membership::PairMembership;
 
 use super::threads::{POLL_INTERVAL, join, spawn};
+use super::worker::mailbox::Mailbox;
 use crate::cluster::replication::{HOLD_MAX, LoadedFile, PairStatus, PeerWait, SyncTimeout};
 use crate::session::{NodeReplication, Shared};
 use crate::start_error::StartError;
@@ -69,6 +70,7 @@ impl ReplicationThreads {
     /// Starts replication. `file` says where the items in the store came from. Returns `None` if it is disabled.
     pub(super) fn start(
         shared: &Arc<Shared>,
+        workers: &[Arc<Mailbox>],
         file: Option<LoadedFile>,
         credentials: ReplicationCredentials,
     ) -> Result<Option<Self>, StartError> {
@@ -76,7 +78,7 @@ impl ReplicationThreads {
         if shared.start_replication(file, seed).is_none() {
             return Ok(None);
         }
-        let maintainer = Maintainer::new(Arc::clone(shared), credentials);
+        let maintainer = Maintainer::new(Arc::clone(shared), workers.to_vec(), credentials);
         let (stop, stopped) = crossbeam_channel::bounded(0);
         let thread = spawn("larder-copies".to_owned(), move || maintainer.run(&stopped))?;
         Ok(Some(Self {

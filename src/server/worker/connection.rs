@@ -17,6 +17,7 @@ use super::connection_table::{ConnectionInfo, PackedState};
 use crate::limits::{LINE_SIZE_MAX, LOGIN_HASH_MAX_S, LOGIN_MAX_S, WRITE_TIMEOUT_S};
 use crate::net::socket::{Received, Sending, Sent};
 use crate::net::stream::Stream;
+use crate::protocol::request::CommandName;
 use crate::session::{CloseReason, ConnState, Context, Session, WaitLimit};
 use crate::stats::Counters;
 
@@ -405,6 +406,13 @@ impl Connection {
             && !self.watching
             && elapsed_s(self.active_s) > idle_timeout_s;
         is_idle.then_some(TimeoutKind::Input)
+    }
+
+    /// Whether this can be the connection of an application through a load balancer.
+    pub(crate) fn may_be_proxied(&self) -> bool {
+        self.info.is_remote()
+            && !self.watching
+            && self.session.last_command() != CommandName::Replicate
     }
 
     pub(crate) fn holds_input(&self) -> bool {

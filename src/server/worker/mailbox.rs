@@ -33,6 +33,8 @@ pub(crate) enum WorkerMessage {
     Kill(usize),
     /// Resume the session of the connection with this slab key, if it is waiting.
     Wake(usize),
+    /// Close the TCP connections of clients, so that they reconnect to the primary of the pair.
+    FailBack,
     /// Finish the requests in progress, close all connections and exit. `until` is the deadline for clients that do not
     /// read their replies.
     Stop { until: Instant },

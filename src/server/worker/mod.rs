@@ -254,6 +254,7 @@ impl Worker {
                 WorkerMessage::Move(connection) => self.insert_connection(*connection),
                 WorkerMessage::Kill(key) => self.kill(key),
                 WorkerMessage::Wake(key) => self.wake(key),
+                WorkerMessage::FailBack => self.close_if(Connection::may_be_proxied),
                 WorkerMessage::Stop { until } => self.stop_deadline = Some(until),
             }
         }

@@ -141,7 +141,10 @@ impl ThreadContext {
             match message {
                 WorkerMessage::Add(stream, info) => self.server.release(stream, &info),
                 WorkerMessage::Move(moved) => self.server.release(moved.stream, &moved.info),
-                WorkerMessage::Kill(_) | WorkerMessage::Wake(_) | WorkerMessage::Stop { .. } => {}
+                WorkerMessage::Kill(_)
+                | WorkerMessage::Wake(_)
+                | WorkerMessage::FailBack
+                | WorkerMessage::Stop { .. } => {}
             }
         }
     }

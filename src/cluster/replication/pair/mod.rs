@@ -278,6 +278,14 @@ impl<C: Clone + Default + Eq> Replication<C> {
         !pair.lacks_copy.load(Ordering::Relaxed)
     }
 
+    /// Returns true, once, when this node is a standby and the load balancers have failed back. Its remaining clients
+    /// must then be disconnected. They come through a process of HAProxy that has been reloaded and checks nothing.
+    pub(crate) fn take_failback(&self) -> bool {
+        self.pair.as_ref().is_some_and(|pair| {
+            pair.member.role == PairRole::Standby && pair.reports.lock().take_failback()
+        })
+    }
+
     /// Must be called when a part of a large request has arrived.
     pub(crate) fn note_transfer(&self, now: Duration) {
         if let Some(pair) = &self.pair {

@@ -50,6 +50,8 @@ pub(super) struct Reports {
     up_at: Option<Duration>,
     /// The first report since then that it is down.
     down_since: Option<Duration>,
+    /// The last such report, until [`Self::take_failback`] has seen its outage end.
+    down_at: Option<Duration>,
     watch: Option<Watch>,
 }
 
@@ -64,6 +66,7 @@ impl Reports {
             self.down_since = None;
         } else {
             self.down_since.get_or_insert(now);
+            self.down_at = Some(now);
             self.watch = None;
         }
     }
@@ -115,6 +118,12 @@ impl Reports {
             .watch
             .take_if(|watch| now >= watch.since + WATCH_TIME)?;
         Some(watch.outcome)
+    }
+
+    /// Returns true, once, when all load balancers that had reported the peer down have stopped doing so.
+    pub(super) fn take_failback(&mut self) -> bool {
+        let is_over = |down_at: &mut Duration| self.up_at > Some(*down_at + REPORT_GAP);
+        self.down_at.take_if(is_over).is_some()
     }
 
     /// Whether a load balancer has just said that the peer is up.

@@ -4,6 +4,7 @@ use super::super::super::{CopyState, Safeguard};
 use super::super::Dice;
 use super::super::cluster::Exit;
 use super::super::node::{Omission, Origin};
+use super::balancer::Balancer;
 use super::deployment::{Command, Deployment};
 use super::outages::pair_limits;
 use super::{PRIMARY, STANDBY};
@@ -245,4 +246,21 @@ fn prefix_flushes_need_no_filter_on_either_node() {
         .for_each(|key| pair.cluster.expect_on_both(key, None));
     assert_eq!(pair.cluster.verdict(), Ok(()));
     assert_eq!(filter_counts(&pair), before);
+}
+
+#[test]
+fn the_standby_disconnects_its_clients_once_after_the_last_load_balancer_has_failed_back() {
+    let mut pair = filled_pair(3, None);
+    pair.balancers.push(Balancer::new(pair.cluster.now + 100));
+    let disconnects_after = |pair: &mut Deployment, duration_ms| {
+        pair.run(duration_ms);
+        pair.cluster.nodes[STANDBY].engine().take_failback()
+    };
+    assert!(!disconnects_after(&mut pair, 2000));
+    for balancer in 0..2 {
+        pair.balancers[balancer].fail_over();
+        assert!(!disconnects_after(&mut pair, 2500));
+    }
+    assert!(disconnects_after(&mut pair, 2500));
+    assert!(!disconnects_after(&mut pair, 2500));
 }
