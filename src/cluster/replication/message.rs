@@ -157,6 +157,13 @@ pub(crate) enum Obstacle {
     Rebalance,
     /// The request may be repeated in a moment.
     Busy,
+    /// The node replicates with another process under the sender's name. Releases before 0.8.0 cannot decode this
+    /// variant and the following ones, which they also take for a refusal.
+    OtherProcess,
+    /// That process has taken over from the sender for good.
+    Superseded,
+    /// The node itself has been superseded.
+    Retired,
 }
 
 /// The payload of one message. The peer's next message acknowledges all of it.

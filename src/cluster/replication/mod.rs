@@ -18,6 +18,7 @@
 //! * `scanner.rs` finds the keys for resyncs and recoveries, and `sync_timeout.rs` limits the waits for them.
 //! * `readiness.rs` decides when a node may serve and stop, and `saved.rs` what survives a restart. `saved_keys.rs`
 //!   streams the dirty keys of that state.
+//! * `succession.rs` decides between two processes that claim to be the same peer.
 //! * `policy.rs` lists the safeguards of the protocol, and says which of them apply in each mode.
 //! * `pair/` has the state of a pair, whose two nodes are fixed and whose single rule covers every key.
 //! * `status.rs` and `survey.rs` report on all of this.
@@ -31,7 +32,7 @@
 //! * No read returns a value that a client has overwritten or deleted, except as `docs/reference/failover.md` says.
 //! * If a node is lost while its links are current, only the writes of the last moment are lost.
 //!
-//! **Lock order:** topology, a link, stripes in ascending order, the store.
+//! **Lock order:** topology, a succession, a link, stripes in ascending order, the store.
 
 mod dirty;
 mod items;
@@ -48,6 +49,7 @@ mod saved;
 mod saved_keys;
 mod scanner;
 mod status;
+mod succession;
 mod survey;
 mod sync_timeout;
 #[cfg(test)]
@@ -63,7 +65,7 @@ use parking_lot::{Mutex, RwLock};
 pub(crate) use dirty::Change;
 pub(crate) use items::{Cause, DelayedFlush, ItemFilter, Items, Mark, ScanStep, Stamp, Value};
 pub(crate) use limits::{Limits, memory_bound};
-pub(crate) use message::{Failure, Reply, Request};
+pub(crate) use message::{Failure, Obstacle, Reply, Request};
 pub(crate) use pair::{
     AdminReach, MemberStatus, PairMember, PairRole, PairStatus, PromoteError, Promotion, Report,
 };
@@ -77,12 +79,12 @@ pub(crate) use sync_timeout::SyncTimeout;
 
 use super::Node;
 use dirty::{DirtySet, Stripe, Stripes};
-use message::Obstacle;
 use pair::PairState;
 use policy::Policy;
 use readiness::Readiness;
 use routing::{Role, Rules};
 use status::SharedCounters;
+use succession::Process;
 use survey::Survey;
 use topology::Topology;
 
@@ -149,6 +151,7 @@ pub(crate) struct Replication<C> {
     topology: RwLock<Topology<C>>,
     /// A rebalance was observed, and maintenance has yet to pause the links. The rebalance may already be over.
     saw_rebalance: AtomicBool,
+    is_superseded: AtomicBool,
     readiness: Readiness,
     survey: Mutex<Survey>,
     counters: SharedCounters,
@@ -194,6 +197,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
             readiness: Readiness::new(policy, items.now()),
             survey: Mutex::new(Survey::new(rule_count)),
             counters: SharedCounters::new(rule_count),
+            is_superseded: AtomicBool::new(false),
             saw_rebalance: AtomicBool::new(false),
             last_id: AtomicU64::new(settings.seed),
             node,
@@ -216,7 +220,13 @@ impl<C: Clone + Default + Eq> Replication<C> {
         (0..self.rules.count()).map(|rule| self.rules.prefix(rule))
     }
 
-    /// Returns a number that no other call returns, in this process or another.
+    /// Whether a peer has said that another process has taken this one's place. Only a restart ends that.
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.is_superseded.load(Ordering::SeqCst)
+    }
+
+    /// Returns a number that no other call returns, in this process or another. The numbers must stay consecutive,
+    /// because peers recognize a [`Process`] by them.
     fn new_id(&self) -> u64 {
         self.last_id.fetch_add(1, Ordering::Relaxed).wrapping_add(1)
     }
@@ -265,7 +275,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         items: &dyn Items<Cursor = C>,
     ) -> Option<Request> {
         let topology = self.topology.read();
-        if self.is_rebalancing(&topology, items) {
+        if self.is_rebalancing(&topology, items) || self.is_superseded() {
             return None;
         }
         let (links, peering) = topology.find(link)?;
@@ -288,6 +298,9 @@ impl<C: Clone + Default + Eq> Replication<C> {
         };
         if self.is_rebalancing(&topology, items) {
             return Pace::Idle;
+        }
+        if matches!(reply, Ok(Reply::Waiting(Obstacle::Superseded))) {
+            self.is_superseded.store(true, Ordering::SeqCst);
         }
         let is_untracked = match reply {
             Ok(Reply::NoSuchRule) => self.policy.has(Safeguard::NoRuleDrops),
@@ -337,6 +350,9 @@ impl<C: Clone + Default + Eq> Replication<C> {
 
     /// Answers the request of a primary.
     pub(crate) fn answer(&self, request: Request, items: &dyn Items<Cursor = C>) -> Reply {
+        if self.is_superseded() {
+            return Reply::Waiting(Obstacle::Retired);
+        }
         let name = request.link;
         let Some(rule) = self.rules.by_hash(name.rule) else {
             return Reply::NoSuchRule;
@@ -359,12 +375,30 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let Some((links, peering)) = found else {
             return Reply::Waiting(Obstacle::OtherList);
         };
+        let now = items.now();
+        let sender = Process(request.epoch);
+        let named = || {
+            links.peerings[peering]
+                .primary
+                .lock()
+                .answering_epoch(now)
+                .map(Process)
+        };
+        let mut succession = links.peerings[peering].succession.lock();
+        if self.policy.has(Safeguard::Succession)
+            && let Err(obstacle) = succession.admit(sender, request.is_ready, named, now)
+        {
+            return Reply::Waiting(obstacle);
+        }
         if let Some(pair) = &self.pair {
-            pair.note_request(&request, self.is_serving(), items.now());
+            pair.note_request(&request, self.is_serving(), now);
         }
         let mut replica = links.peerings[peering].replica.lock();
         let cx = links.context(self, peering, Role::Replica, items);
         let reply = replica.answer(request, &cx);
+        if matches!(reply, Reply::Batch { .. }) {
+            succession.note_batch(sender, now);
+        }
         if let Some(pair) = self.watching_pair() {
             pair.note_contact(replica.is_peer_complete(), cx.now);
         }

@@ -127,6 +127,8 @@ pub(crate) enum Safeguard {
     Conflict,
     /// A request that arrives after a newer one is ignored.
     Order,
+    /// A replaced host that returns is refused. Otherwise its resync undoes everything that its successor has done.
+    Succession,
     /// After a stall, queued client requests run before the peer's changes are applied.
     Settling,
     /// Replicas are dropped after their primary has been unreachable for a long time.

@@ -230,24 +230,27 @@ impl<C: Clone + Default + Eq> Replication<C> {
 
     /// Whether a request that [must wait](Self::must_wait) ends its connection instead, because no item is on its way.
     pub(crate) fn refuses_requests(&self) -> bool {
-        self.is_awaiting_reboot()
+        self.is_awaiting_reboot() || self.is_superseded()
     }
 
     /// Whether [`Self::must_wait`] is true for any key.
     pub(crate) fn is_holding_requests(&self) -> bool {
-        self.readiness.is_holding_requests.load(Ordering::SeqCst)
+        self.readiness.is_holding_requests.load(Ordering::SeqCst) || self.is_superseded()
     }
 
     /// Whether deletes must wait like other requests. A primary that cannot reach its standby would acknowledge them,
     /// while clients go on reading the item there.
     pub(crate) fn is_holding_deletes(&self) -> bool {
-        self.readiness.is_holding_deletes.load(Ordering::Relaxed)
+        self.readiness.is_holding_deletes.load(Ordering::Relaxed) || self.is_superseded()
     }
 
     /// Whether the current value of a key may still be on its way from the replica node. Takes no lock.
     pub(crate) fn must_wait(&self, key: &[u8]) -> bool {
         if !self.is_holding_requests() || !self.covers(key) {
             return false;
+        }
+        if self.is_superseded() {
+            return true;
         }
         let Some(gates) = &*self.readiness.gates.load() else {
             return true;
@@ -274,7 +277,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
     pub(crate) fn is_ready(&self, now: Duration) -> bool {
         let has_synced = self.readiness.has_synced.load(Ordering::Relaxed)
             || self.is_ready_in(&self.topology.read(), now);
-        has_synced && !self.is_failing_back()
+        has_synced && !self.is_failing_back() && !self.is_superseded()
     }
 
     fn is_failing_back(&self) -> bool {
@@ -467,7 +470,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let topology = self.topology.read();
         let links = topology.links.iter().filter(|_| topology.pause.is_none());
         let mut peerings = links.flat_map(|links| links.peerings.iter().enumerate());
-        peerings.all(|(number, peering)| test(number, peering))
+        self.is_superseded() || peerings.all(|(number, peering)| test(number, peering))
     }
 }
 

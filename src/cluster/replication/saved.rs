@@ -335,6 +335,17 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     pub(crate) fn save(&self, kind: SaveKind, items: &dyn Items<Cursor = C>) -> SavedState {
+        if self.is_superseded() && kind == SaveKind::Final {
+            // The file would look newer than the replicas, so the next process starts without these items.
+            for prefix in self.prefixes() {
+                items.flush_where(prefix, None, Arc::new(|_, _| true));
+            }
+            return SavedState {
+                final_at_ms: Some(items.unix_ms()),
+                prior: Prior::new(false),
+                unrouted: SavedChanges::default(),
+            };
+        }
         let topology = self.topology.read();
         let changes = |link| match kind {
             SaveKind::Final => SavedChanges::of(&self.stripes, link),

@@ -20,6 +20,7 @@ use super::link::replica::Replica;
 use super::policy::Safeguard;
 use super::routing::{LinkId, Role, Routing, overlap};
 use super::saved::Prior;
+use super::succession::Succession;
 use super::{OutgoingLink, Replication};
 use crate::cluster::Node;
 
@@ -28,6 +29,7 @@ use crate::cluster::Node;
 pub(super) struct Peering<C> {
     pub(super) primary: Mutex<Primary<C>>,
     pub(super) replica: Mutex<Replica<C>>,
+    pub(super) succession: Mutex<Succession>,
     /// A client has read one of the peer's keys here since the last survey.
     pub(super) was_read: AtomicBool,
 }
@@ -408,6 +410,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
             Peering {
                 primary: Mutex::new(primary),
                 replica: Mutex::new(replica),
+                succession: Mutex::default(),
                 was_read: AtomicBool::new(false),
             }
         };

@@ -1,7 +1,7 @@
 //! The addresses of a peer that is known by its name.
 //!
-//! Lookups run in the background, and only while the link is failing. A slow or failing name server therefore never
-//! delays a connection to the last known address, and a peer that has moved is found within a second or two.
+//! Lookups run in the background, so a slow or failing name server never delays a connection to the last known address.
+//! A peer that has moved is found within seconds, even if its old host still answers.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,6 +12,9 @@ use crate::net::lookup::{self, PendingLookup, SLOW_LOOKUP_TIMEOUT};
 
 /// Shortest time between the end of a lookup and the start of the next one.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The same while there is a connection. A large cluster has many links, which must not flood the name server.
+const CONNECTED_LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A lookup vouches for its addresses for this long.
 const CONFIRMATION_TIME: Duration = Duration::from_secs(3);
@@ -25,7 +28,8 @@ pub(super) struct PeerAddresses {
     confirmed_at: Option<Instant>,
     /// The running lookup, and until when it is worth waiting for.
     pending: Option<(PendingLookup, Instant)>,
-    next_lookup: Instant,
+    /// When the last lookup has ended.
+    looked_up_at: Option<Instant>,
 }
 
 impl PeerAddresses {
@@ -36,13 +40,13 @@ impl PeerAddresses {
             known: Err(lookup::timed_out()),
             confirmed_at: None,
             pending: None,
-            next_lookup: Instant::now(),
+            looked_up_at: None,
         }
     }
 
     /// Returns the addresses for a new connection. Waits for a lookup only if the name has never been resolved.
     pub(super) fn get(&mut self) -> io::Result<&[SocketAddr]> {
-        self.refresh();
+        self.refresh(LOOKUP_INTERVAL);
         match &self.known {
             Ok(addresses) => Ok(addresses),
             Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
@@ -51,20 +55,23 @@ impl PeerAddresses {
 
     /// Whether the name no longer resolves to this address. Starts another lookup if one is due.
     pub(super) fn has_moved_from(&mut self, address: SocketAddr) -> bool {
-        self.get().is_ok_and(|known| !known.contains(&address))
+        self.refresh(CONNECTED_LOOKUP_INTERVAL);
+        self.known
+            .as_ref()
+            .is_ok_and(|known| !known.contains(&address))
     }
 
     /// Whether the name has just resolved to this address. One that is merely the last known may have been reused.
     pub(super) fn confirms(&mut self, address: SocketAddr) -> bool {
-        !self.has_moved_from(address)
+        self.get().is_ok_and(|known| known.contains(&address))
             && self
                 .confirmed_at
                 .is_some_and(|time| time.elapsed() < CONFIRMATION_TIME)
     }
 
-    fn refresh(&mut self) {
+    fn refresh(&mut self, interval: Duration) {
         let now = Instant::now();
-        if self.pending.is_none() && now >= self.next_lookup {
+        if self.pending.is_none() && self.looked_up_at.is_none_or(|time| now >= time + interval) {
             let lookup = PendingLookup::start(&self.host, self.port);
             self.pending = Some((lookup, now + SLOW_LOOKUP_TIMEOUT));
         }
@@ -76,7 +83,7 @@ impl PeerAddresses {
             return;
         };
         self.pending = None;
-        self.next_lookup = Instant::now() + LOOKUP_INTERVAL;
+        self.looked_up_at = Some(Instant::now());
         self.confirmed_at = found.is_ok().then(Instant::now);
         if found.is_ok() || self.known.is_err() {
             self.known = found;

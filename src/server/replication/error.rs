@@ -3,7 +3,7 @@
 
 use std::{fmt, io};
 
-use crate::cluster::replication::Failure;
+use crate::cluster::replication::{Failure, Obstacle, Reply};
 use crate::net::outgoing::{self, TlsProblem};
 use crate::protocol::ProtocolError;
 
@@ -14,6 +14,22 @@ pub(super) const TLS_ALERT: &[u8] = b"\x15\x03";
 pub(crate) fn is_timeout_message(message: &str) -> bool {
     let timeouts = [PeerError::TimedOut, PeerError::TlsTimedOut];
     timeouts.iter().any(|error| error.to_string() == message)
+}
+
+/// Explains a reply which says that two processes claim one name.
+pub(super) const fn name_conflict(reply: &Reply) -> Option<&'static str> {
+    Some(match reply {
+        Reply::Waiting(Obstacle::OtherProcess) => {
+            "it cannot reach this process by its name; if this host has been replaced, stop it"
+        }
+        Reply::Waiting(Obstacle::Superseded) => {
+            "another process has replaced this one, which now refuses clients; stop it, or restart it to go back"
+        }
+        Reply::Waiting(Obstacle::Retired) => {
+            "its name leads to a process that has been replaced; correct the name, or restart that node"
+        }
+        _ => return None,
+    })
 }
 
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use super::address::PeerAddresses;
 use super::credentials::ReplicationCredentials;
-use super::error::PeerError;
+use super::error::{PeerError, name_conflict};
 use super::peer::{HANDSHAKE_TIMEOUT, PeerConnection, PeerProtocol};
 use super::timeout::BatchTimeout;
 use crate::cluster::replication::{OutgoingLink, Pace, Reply, Request};
@@ -137,10 +137,16 @@ impl LinkSender {
             self.grace_until = None;
         }
         let is_in_grace = self.grace_until.is_some_and(|end| Instant::now() < end);
-        *self.access.failure.lock() = reply.as_ref().err().map(|error| LinkFailure {
-            message: error.to_string(),
-            is_expected: is_in_grace && error.may_be_starting(),
-        });
+        *self.access.failure.lock() = match &reply {
+            Ok(reply) => name_conflict(reply).map(|message| LinkFailure {
+                message: message.to_owned(),
+                is_expected: false,
+            }),
+            Err(error) => Some(LinkFailure {
+                message: error.to_string(),
+                is_expected: is_in_grace && error.may_be_starting(),
+            }),
+        };
         self.access.with_engine(|_, shared| {
             shared.take_replication_reply(
                 &self.link,
@@ -171,9 +177,11 @@ impl LinkSender {
         {
             reply = Err(PeerError::Stranger);
         }
-        // Another server may have taken over the peer's old address, and would never close this connection.
-        let may_be_stranger = matches!(reply, Err(_) | Ok(Reply::NoSuchRule | Reply::Waiting(_)));
-        if !(may_be_stranger && self.addresses.has_moved_from(connection.address()?)) {
+        // A replaced host that keeps running, or another server at its address, would never close this connection.
+        if connection
+            .address()
+            .is_ok_and(|address| !self.addresses.has_moved_from(address))
+        {
             self.connection = Some(connection);
         }
         reply

@@ -35,6 +35,7 @@ pub(super) struct Maintainer {
     /// The node has been holding requests or waiting for a peer ever since it got its links.
     was_waiting: bool,
     has_logged_wait: bool,
+    has_logged_successor: bool,
     /// When the node last became unready. `None` while it is ready.
     unready_since: Option<Instant>,
     /// The engine's count of recovered items when the node was last ready.
@@ -57,6 +58,7 @@ impl Maintainer {
             pair_log: PairLog::default(),
             was_waiting: true,
             has_logged_wait: false,
+            has_logged_successor: false,
             unready_since: Some(Instant::now()),
             recovered_count: 0,
         }
@@ -158,6 +160,11 @@ impl Maintainer {
     /// recovered once the node is ready.
     fn log_readiness(&mut self, replication: &NodeReplication) {
         let engine = &replication.engine;
+        if engine.is_superseded() && !std::mem::replace(&mut self.has_logged_successor, true) {
+            log::error!(
+                "replication: another process has taken this node's name; refusing clients until a restart"
+            );
+        }
         let awaits_peer = engine.peer_wait(self.shared.clock.uptime()).is_some();
         let is_slow = self
             .unready_since

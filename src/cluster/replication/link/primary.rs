@@ -204,6 +204,16 @@ impl<C: Clone + Default + Eq> Primary<C> {
         self.contact == Contact::Connected && self.failed_at.is_some_and(|it| now < it + time)
     }
 
+    /// An epoch of the process that has just answered under the peer's name.
+    pub(crate) fn answering_epoch(&self, now: Duration) -> Option<u64> {
+        let is_answering = self.contact == Contact::Connected
+            && !self.is_failing()
+            && self
+                .answered_at
+                .is_some_and(|time| now < time + CONTACT_GAP);
+        is_answering.then_some(self.session.as_ref()?.peer_epoch)
+    }
+
     /// Whether the last request has failed.
     pub(crate) const fn is_failing(&self) -> bool {
         self.failure_count > 0
@@ -422,6 +432,9 @@ impl<C: Clone + Default + Eq> Primary<C> {
                 (Contact::Connected, Pace::Streaming)
             }
             Reply::Waiting(Obstacle::Busy) => (Contact::Connected, Pace::Streaming),
+            Reply::Waiting(Obstacle::OtherProcess | Obstacle::Superseded | Obstacle::Retired) => {
+                (Contact::Unreachable, Pace::Idle)
+            }
             Reply::Waiting(Obstacle::Rebalance) => (Contact::Rebalancing, Pace::Idle),
             Reply::Waiting(Obstacle::OtherList) | Reply::NoSuchRule => {
                 (Contact::OtherSettings, Pace::Idle)

@@ -85,7 +85,7 @@ fn a_resync_does_not_undo_a_touch() {
         cluster.start(0, Origin::MemoryFile);
         while !cluster.network.is_filling(0) {
             assert!(cluster.now < 1000, "the resync sends the item");
-            cluster.wait(1);
+            cluster.exchange(1);
             cluster.step(0, Fate::Delivered);
         }
         cluster.touch(1, 0, 60);

@@ -1,6 +1,7 @@
 //! A standby that is known by its name, with a resolver that is slow, fails or changes its answer.
 
-use std::net::Ipv4Addr;
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, TcpStream};
 use std::process::Command;
 
 use super::set;
@@ -142,4 +143,32 @@ fn a_server_without_replication_counts_as_the_peer_only_while_the_name_resolves_
         let has_state = wait_until(|| state().as_deref() == Some(expected));
         assert!(has_state, "{expected}: {}", primary.log());
     }
+}
+
+#[test]
+fn a_healthy_link_follows_the_name_and_the_replaced_node_refuses_its_clients() {
+    let pair = NamedPair::new();
+    let [old, new] = [(); 2].map(|()| fresh_address());
+    pair.resolve(0, Some(old));
+    let replaced = pair.start_standby(old);
+    let primary = pair.start_primary();
+    pair.await_replication(&primary, old);
+    let mut client = pair.connect_to_standby(old);
+    assert!(wait_until(|| client
+        .find_stat("stats cluster", "pair_state")
+        .as_deref()
+        == Some("current")));
+
+    let _standby = pair.start_standby(new);
+    pair.resolve(0, Some(new));
+    pair.await_replication(&primary, new);
+    let is_refused = || {
+        let mut socket = TcpStream::connect((old, pair.standby_port)).expect("a listener");
+        socket.write_all(b"mg k\r\n").expect("a connection");
+        !socket.read(&mut [0]).is_ok_and(|size| size > 0)
+    };
+    assert!(wait_until(is_refused), "{}", replaced.log());
+    assert!(wait_until(|| replaced
+        .log()
+        .contains("another process has taken this node's name")));
 }

@@ -289,3 +289,30 @@ fn a_standby_refuses_clients_for_90_seconds_and_only_after_its_start() {
     assert_eq!(pair.cluster.value(STANDBY, 0), None);
     assert_eq!(state(&pair), [false; 2]);
 }
+
+#[test]
+fn a_replaced_primary_that_returns_undoes_nothing_even_with_its_file() {
+    assert_needs(Safeguard::Succession, 3, |pair| {
+        let node = &mut pair.cluster.nodes[PRIMARY];
+        let engine = node.engine.take();
+        let store = std::mem::take(&mut node.store);
+        pair.crash(PRIMARY);
+        pair.await_failover();
+        pair.start(PRIMARY, Origin::Empty);
+        pair.settle();
+        pair.send(Command::Delete(0));
+        pair.send(Command::Set(1));
+        pair.run(200);
+        pair.crash(PRIMARY);
+        pair.await_failover();
+
+        let node = &mut pair.cluster.nodes[PRIMARY];
+        node.engine = engine;
+        node.store = store;
+        pair.run(5000);
+        pair.stop(PRIMARY, SNAPSHOT);
+        pair.start(PRIMARY, Origin::Snapshot);
+        pair.settle();
+        pair.cluster.expect_on_both(0, None);
+    });
+}
