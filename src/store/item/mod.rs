@@ -442,6 +442,15 @@ pub(super) fn set_access(chunk: &mut [u8], time: Uptime) {
     set_word(chunk, 4, access & !TIME_MASK | time.seconds() & TIME_MASK);
 }
 
+/// Longest idle time of a restored or moved item, in seconds: half the range of the access time.
+pub(super) const IDLE_MAX_S: u32 = 1 << 23;
+
+/// Dates the last access to `idle_s` before `now`, which may be before the start of the process.
+pub(super) fn set_idle(chunk: &mut [u8], idle_s: u32, now: Uptime) {
+    let time_s = now.seconds().wrapping_sub(idle_s.min(IDLE_MAX_S));
+    set_access(chunk, Uptime::at(time_s));
+}
+
 /// Copies the write sequence number, the mark of a replica, the access time, the hit flags and the state flags from
 /// another item's header.
 pub(super) fn copy_state(chunk: &mut [u8], from: &ItemHeader) {

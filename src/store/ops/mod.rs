@@ -7,6 +7,7 @@
 //! * `pins.rs`: pins, which keep a large value unchanged while it is sent in parts.
 //! * `put.rs`: set, add, replace, cas, delete, incr, decr and touch.
 //! * `append.rs`: append and prepend.
+//! * `backdate.rs`: the idle time of items that come from another node.
 //! * `upload.rs` and `upload_state.rs`: large values that are received in parts.
 //! * `loans.rs`: lends pinned values and uploads to system calls.
 //! * `rewrite.rs`: converting a stored value to or from its compressed form or a flash stub.
@@ -14,6 +15,7 @@
 //! * `scan.rs`: incremental scans for the largest items, the size histogram, and random samples.
 
 pub(super) mod append;
+mod backdate;
 pub(super) mod get;
 #[cfg(test)]
 mod lending_tests;

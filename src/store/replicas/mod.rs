@@ -237,7 +237,7 @@ impl Shard {
     }
 
     /// Like [`Self::find_live`], but frees nothing and changes no counter.
-    fn peek_live(&self, key: &HashedKey<'_>, now: Now) -> Option<FoundItem> {
+    pub(super) fn peek_live(&self, key: &HashedKey<'_>, now: Now) -> Option<FoundItem> {
         let found = self.find(key.bytes, key.hash.0)?;
         self.is_served(found.handle, &found.header, now)
             .then_some(found)

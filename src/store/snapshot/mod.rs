@@ -298,9 +298,6 @@ impl Store {
     }
 }
 
-/// Longest idle time of a restored item, in seconds: half the range of the access time in the item header.
-const IDLE_MAX_S: u32 = 1 << 23;
-
 impl Shard {
     /// Collects the live items of the next bucket. Small values are copied at once, and the others are pinned to be
     /// copied later.
@@ -383,7 +380,13 @@ impl Shard {
 
     /// Restores the state of an item that was just stored from a snapshot: write sequence number if possible, time of
     /// the last access, flags and queue.
-    fn settle(&mut self, head: &SnapshotHeader, key: &HashedKey<'_>, accessed_at: Uptime) {
+    fn settle(
+        &mut self,
+        head: &SnapshotHeader,
+        key: &HashedKey<'_>,
+        idle_s: u32,
+        started_at: Uptime,
+    ) {
         let Some(found) = self.find(key.bytes, key.hash.0) else {
             // The item has been evicted since it was stored.
             return;
@@ -397,7 +400,7 @@ impl Shard {
         if has_sequence {
             item::set_sequence(chunk, low);
         }
-        item::set_access(chunk, accessed_at);
+        item::set_idle(chunk, idle_s, started_at);
         item::set_flag(chunk, Flag::FETCHED, head.flags.has(ItemFlags::FETCHED));
         item::set_flag(chunk, Flag::ACTIVE, head.flags.has(ItemFlags::ACTIVE));
         item::set_state(chunk, State::STALE, head.flags.has(ItemFlags::STALE));

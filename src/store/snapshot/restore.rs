@@ -8,11 +8,11 @@ use super::super::Store;
 use super::super::api::{HashedKey, Put, PutMode, PutStatus, Upload};
 use super::super::bulk_load::{ActiveItems, BulkLoad, RoomStep};
 use super::super::flash::{FlashPages, FlashPlace};
-use super::super::item::ItemHeader;
+use super::super::item::{IDLE_MAX_S, ItemHeader};
 use super::super::shard::Shard;
+use super::WRITES_PER_S_MAX;
 use super::format::{Block, ItemFlags, RecordKind, SnapshotError, SnapshotHeader, Trailer};
 use super::overflow::{Overflow, Recency, RecentItems};
-use super::{IDLE_MAX_S, WRITES_PER_S_MAX};
 use crate::store::GraceConfig;
 use crate::store::flush::prefixes::PrefixSet;
 use crate::store::index::scan::ScanCursor;
@@ -356,17 +356,11 @@ impl<'s> Restorer<'s> {
             self.store
                 .compress_loaded(key, head.value_size as usize, now);
         }
-        let accessed_at = Uptime::at(
-            self.shift
-                .started_at
-                .seconds()
-                .wrapping_sub(self.shift.idle_s(head)),
-        );
         let mut shard = self
             .store
             .slot(key.hash)
             .lock_without_flush(Exempt::Restore);
-        shard.settle(head, key, accessed_at);
+        shard.settle(head, key, self.shift.idle_s(head), self.shift.started_at);
     }
 
     fn refused(&mut self, status: PutStatus) {
