@@ -15,6 +15,9 @@ pub(crate) struct Value {
     pub(crate) ttl_s: Option<u32>,
     /// The key was sent as base64.
     pub(crate) binary_key: bool,
+    /// Seconds since the last use, or zero if unknown. It travels in the tail of a message.
+    #[serde(skip)]
+    pub(crate) idle_s: u32,
 }
 
 impl Value {
@@ -81,6 +84,7 @@ pub(crate) trait Items {
     /// Returns `None` if the key does not exist, or if its item cannot be replicated.
     fn read(&self, key: &[u8]) -> Option<Value>;
     /// Stores an item with a new serial number. The old item is deleted even if the new one cannot be stored.
+    /// The shorter of their idle times applies, because clients may have used the key on either node.
     fn write(&self, key: &[u8], value: &Value, mark: Mark, cause: Cause);
     fn delete(&self, key: &[u8]);
     /// Sets the expiry of an item. Returns false if the key does not exist.

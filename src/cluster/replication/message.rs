@@ -4,7 +4,7 @@
 //! carries a [`Batch`] and acknowledges the previous message.
 //!
 //! Release 0.6.0 rejects unknown variants, but ignores bytes after the end of a message. New fields therefore go into a
-//! *tail*, which is missing from the messages of that release.
+//! *tail*, which is missing from the messages of earlier releases. A tail can end in another one.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -72,6 +72,8 @@ pub(super) struct RequestTail {
     /// Those that clients have scheduled on the sender.
     #[serde(deserialize_with = "limited")]
     pub(super) delayed_flushes: Vec<DelayedFlush>,
+    #[serde(deserialize_with = "tail")]
+    pub(super) idle_times: Option<IdleTimes>,
 }
 
 impl Request {
@@ -122,6 +124,8 @@ pub(crate) enum Reply {
         /// At the start of a recovery: flushes that were delivered earlier, for a primary that has loaded an old file.
         #[serde(deserialize_with = "limited")]
         past_flushes: Vec<Flush>,
+        #[serde(deserialize_with = "tail")]
+        idle_times: Option<IdleTimes>,
     },
     /// The request belongs to a session that has ended.
     UnknownSession,
@@ -189,9 +193,33 @@ pub(crate) struct Batch {
     pub(super) is_holding: bool,
 }
 
+/// The [`Value::idle_s`] of each value in a batch, in their order. Releases up to 0.7.0 do not send it.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct IdleTimes(#[serde(deserialize_with = "limited")] Vec<u32>);
+
 impl Batch {
     pub(super) const fn has_payload(&self) -> bool {
         !self.entries.is_empty() || !self.flushes.is_empty()
+    }
+
+    /// `None` if all values have just been used, as is usual outside of a resync.
+    pub(super) fn idle_times(&self) -> Option<IdleTimes> {
+        let times = self
+            .entries
+            .iter()
+            .filter_map(Entry::value)
+            .map(|value| value.idle_s);
+        times
+            .clone()
+            .any(|idle_s| idle_s > 0)
+            .then(|| IdleTimes(times.collect()))
+    }
+
+    pub(super) fn set_idle_times(&mut self, times: Option<IdleTimes>) {
+        let values = self.entries.iter_mut().filter_map(Entry::value_mut);
+        for (idle_s, value) in times.into_iter().flat_map(|times| times.0).zip(values) {
+            value.idle_s = idle_s;
+        }
     }
 }
 
@@ -240,12 +268,23 @@ pub(super) enum Source {
 impl Entry {
     /// Bytes of the key and the value.
     pub(super) fn size(&self) -> usize {
-        let value = match &self.content {
+        self.key.len() + self.value().map_or(0, |value| value.data.len())
+    }
+
+    const fn value(&self) -> Option<&Value> {
+        match &self.content {
             Content::Change(_, value) => value.as_ref(),
             Content::Fill(value) => Some(value),
             Content::Touch(_) | Content::PastTombstone(_) => None,
-        };
-        self.key.len() + value.map_or(0, |value| value.data.len())
+        }
+    }
+
+    const fn value_mut(&mut self) -> Option<&mut Value> {
+        match &mut self.content {
+            Content::Change(_, value) => value.as_mut(),
+            Content::Fill(value) => Some(value),
+            Content::Touch(_) | Content::PastTombstone(_) => None,
+        }
     }
 }
 

@@ -180,6 +180,7 @@ impl Shared {
             client_flags: item.client_flags,
             ttl_s: item.ttl_s,
             binary_key: item.binary_key,
+            idle_s: 0,
         };
         self.store_value(key, &value, mode, Mark::None, Compress::Later)
     }

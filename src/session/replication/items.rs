@@ -86,6 +86,7 @@ impl Shared {
                 client_flags: hit.client_flags(),
                 ttl_s: hit.expiry().ttl_s(now),
                 binary_key: hit.binary_key(),
+                idle_s: hit.idle_before_s(),
             };
             let pin = (size > COPY_SIZE_MAX).then(|| hit.pin());
             if pin.is_none() {
@@ -123,6 +124,12 @@ impl Shared {
             ..Put::SET
         };
         let data = &value.data;
+        let mut idle_s = value.idle_s;
+        if idle_s > 0
+            && let Some(own_s) = self.store.idle_s(&key, writer.now)
+        {
+            idle_s = idle_s.min(own_s);
+        }
         let status = match (mark, compress) {
             _ if data.len() > COPY_SIZE_MAX => upload(writer, &put, data, mark),
             (Mark::Replica, _) => writer.put_replica(&put, data, compress).status,
@@ -131,6 +138,10 @@ impl Shared {
         };
         if matches!(compress, Compress::Now) {
             self.store.compress_loaded(&key, data.len(), writer.now);
+        }
+        if status == PutStatus::Stored && idle_s > 0 {
+            // The engine's lock for this key keeps clients from writing it meanwhile.
+            self.store.backdate(&key, None, idle_s, writer.now);
         }
         status == PutStatus::Stored
     }

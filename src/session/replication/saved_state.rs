@@ -241,6 +241,7 @@ impl Shared {
                 client_flags: 0,
                 ttl_s: Some(TTL_S),
                 binary_key: false,
+                idle_s: 0,
             };
             is_stored = is_stored
                 && self.store_value(&key, &value, PutMode::Set, Mark::None, Compress::Later);

@@ -82,6 +82,7 @@ impl Items for NodeAt<'_> {
             client_flags: 0,
             ttl_s: None,
             binary_key: false,
+            idle_s: 0,
         })
     }
 

@@ -286,16 +286,19 @@ impl<C: Clone + Default + Eq> Primary<C> {
         let is_settled = cx.now >= self.resume_at && !cx.node.is_settling(cx.now);
         let may_send = is_settled && self.contact == Contact::Connected && !self.is_failing();
         let member = cx.node.pair.as_ref().map(PairState::own_status);
+        let turn = if may_send { self.turn(cx) } else { None };
+        let idle_times = turn.as_ref().and_then(|turn| turn.batch.idle_times());
         Request {
             link: cx.routing.name(cx.link),
             epoch: self.epoch,
             is_ready,
             member,
-            turn: if may_send { self.turn(cx) } else { None },
+            turn,
             tail: Some(RequestTail {
                 unreported_for: member.and_then(|it| it.unreported_for),
                 item_count: member.and_then(|it| it.item_count),
                 delayed_flushes: cx.items.delayed_flushes(FLUSH_COUNT_MAX),
+                idle_times,
             }),
         }
     }
@@ -411,9 +414,11 @@ impl<C: Clone + Default + Eq> Primary<C> {
                 (Contact::Connected, Pace::Streaming)
             }
             Reply::Batch {
-                batch,
+                mut batch,
                 past_flushes,
+                idle_times,
             } => {
+                batch.set_idle_times(idle_times);
                 let turn = request
                     .turn
                     .as_ref()

@@ -313,14 +313,16 @@ impl<C: Clone + Default + Eq> Replica<C> {
                 });
                 self.hello(epoch, cx)
             }
-            (Some(turn), Some(session)) if turn.peer_epoch == session.epoch => {
+            (Some(mut turn), Some(session)) if turn.peer_epoch == session.epoch => {
                 if turn.number <= session.last_number && cx.has(Safeguard::Order) {
                     return Reply::Waiting(Obstacle::Busy);
                 }
                 if cx.has_room_for(&turn.batch) && !cx.node.is_settling(cx.now) {
+                    let tail = request.tail.map(|it| (it.delayed_flushes, it.idle_times));
+                    let (delayed_flushes, idle_times) = tail.unwrap_or_default();
+                    turn.batch.set_idle_times(idle_times);
                     // Only a batch shows that the primary has seen the list in the reply to its handshake.
-                    let delayed_flushes = request.tail.map(|tail| tail.delayed_flushes);
-                    self.deadlines = Deadlines::new(delayed_flushes.unwrap_or_default(), cx.now);
+                    self.deadlines = Deadlines::new(delayed_flushes, cx.now);
                     self.take_turn(turn, cx)
                 } else {
                     Reply::Waiting(Obstacle::Busy)
@@ -395,6 +397,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
             Recovery::NotRequested | Recovery::Acknowledged => Vec::new(),
         };
         Reply::Batch {
+            idle_times: batch.idle_times(),
             batch,
             past_flushes,
         }

@@ -31,7 +31,8 @@ fn corrupt<T: Serialize + DeserializeOwned>(message: &T, dice: &mut Dice) -> Opt
 
 /// A batch that changes, deletes and flushes these keys in every possible way.
 fn batch_for(keys: &[Vec<u8>]) -> Batch {
-    let value = value_of(Version::default());
+    let mut value = value_of(Version::default());
+    value.idle_s = u32::MAX;
     let contents = [
         Content::Touch(Some(0)),
         Content::Fill(value.clone()),
@@ -78,6 +79,7 @@ fn inject(
     let reply = alter_reply(Reply::Batch {
         batch: batch.clone(),
         past_flushes: batch.flushes.clone(),
+        idle_times: batch.idle_times(),
     });
     primary.engine().take_reply(
         &link,

@@ -366,10 +366,12 @@ impl Cluster {
                 Reply::Batch {
                     batch,
                     past_flushes,
+                    ..
                 } if past_flushes.is_empty() => describe(batch, &self.layout),
                 Reply::Batch {
                     batch,
                     past_flushes,
+                    ..
                 } => format!("{} {past_flushes:?}", describe(batch, &self.layout)),
                 other => format!("{other:?}"),
             };

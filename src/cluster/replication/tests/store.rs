@@ -101,6 +101,7 @@ pub(super) fn value_of(version: Version) -> Value {
         client_flags: 0,
         ttl_s: None,
         binary_key: false,
+        idle_s: 0,
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::{TwoNodes, config, first_key, keys_of, lose_peer, node, set, started, unstarted};
-use crate::cluster::replication::Items;
+use crate::cluster::replication::{Cause, Items, Mark, Value};
 use crate::limits::{COPIED_VALUE_SIZE_MAX, COPY_SIZE_MAX};
 use crate::session::testing::{TestServer, packet};
 use crate::store::PrefixTimes;
@@ -397,5 +397,26 @@ fn a_refused_rewrite_without_evictions_deletes_the_item_only_if_its_size_changes
         assert!(!is_stored(&key, size));
         both.settle();
         assert_eq!(both.has(&key), [is_kept; 2]);
+    }
+}
+
+#[test]
+fn a_fill_brings_its_idle_time_unless_the_replica_was_used_later() {
+    let server = node(1);
+    let key = first_key();
+    for size in [1, COPY_SIZE_MAX + 1] {
+        server.shared.delete(key.as_bytes());
+        for (idle_s, expected_s) in [(500, 500), (900, 500), (20, 20), (0, 0), (u32::MAX, 0)] {
+            let value = Value {
+                data: vec![b'v'; size],
+                client_flags: 0,
+                ttl_s: None,
+                binary_key: false,
+                idle_s,
+            };
+            let shared = &server.shared;
+            shared.write(key.as_bytes(), &value, Mark::Replica, Cause::Fill);
+            assert_eq!(shared.read(key.as_bytes()).unwrap().idle_s, expected_s);
+        }
     }
 }
