@@ -152,6 +152,8 @@ pub(crate) fn command_rule(command: &OtherCommand<'_>) -> AccessRule {
         ),
         OtherCommand::Config(ConfigRequest::Get { .. }) => LOOK,
         OtherCommand::Config(ConfigRequest::Set { .. } | ConfigRequest::Delete { .. }) => ADMIN,
+        // The reply reveals whether a key exists. A rebalance has this permission, because it lists all keys.
+        OtherCommand::Backdate { .. } => AccessRule::plain(Permission::List),
         OtherCommand::BulkLoad { .. } => AccessRule::plain(Permission::Write),
         OtherCommand::Copies { .. } | OtherCommand::Replicate { .. } => {
             AccessRule::plain(Permission::All)

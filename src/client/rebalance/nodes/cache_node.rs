@@ -41,6 +41,8 @@ pub(crate) struct CacheNode {
     list: Option<KeyFile>,
     clock: ServerClock,
     accepts_bulk_load: bool,
+    /// `None` until the first item needs `backdate`, which releases up to 0.7.0 lack.
+    accepts_backdate: Option<bool>,
     /// The node's eviction counter before it received the first migrated item.
     evictions: Option<u64>,
     /// The cached result of [`Self::own_address`].
@@ -53,6 +55,7 @@ impl CacheNode {
         Ok(Self {
             clock: ServerClock::read(&mut connection),
             accepts_bulk_load: connection.accepts_bulk_load()?,
+            accepts_backdate: None,
             connection,
             address,
             evictions: None,
@@ -171,7 +174,7 @@ impl CacheNode {
         let mut batch = MigrationBatch::default();
         let time_s = target.clock.now();
         let keys = items.iter().map(|item| &item.key);
-        self.fetch_each(keys, "p f t c v", |connection, line, reply| {
+        self.fetch_each(keys, "p f t c l v", |connection, line, reply| {
             let Reply::MetaValue(value_size, flags) = reply else {
                 return Ok(());
             };
@@ -194,6 +197,12 @@ impl CacheNode {
                 false => MigrationResult::Stored(flags.number(b'c').unwrap_or(0)),
             };
             batch.push(index, &items[index], record, &value);
+            // An item that replaces another stays recent, because clients may have used that one.
+            if items[index].replaces_cas.is_none() {
+                batch
+                    .backdates
+                    .push(&items[index].key, items[index].cas, flags.number(b'l'));
+            }
             if batch.request.len() >= WRITE_SIZE {
                 target.store_migrated(std::mem::take(&mut batch), &mut results)?;
             }
@@ -233,6 +242,28 @@ impl CacheNode {
                 _ => MigrationResult::Refused(error_text(&line)),
             };
         }
+        self.backdate(&batch.backdates)
+    }
+
+    /// Gives items that have just been written their earlier idle times, if the node supports that.
+    fn backdate(&mut self, backdates: &Backdates) -> ClientResult<()> {
+        if backdates.count == 0 {
+            return Ok(());
+        }
+        if self.accepts_backdate.is_none() {
+            // Ask with a single request, because a node counts each unknown command as a failure.
+            let mut probe = Vec::new();
+            push_request(&mut probe, "backdate KEY 0 0", b"-");
+            self.connection.send(&probe)?;
+            self.accepts_backdate = Some(!self.connection.line()?.starts_with(b"ERROR"));
+        }
+        if self.accepts_backdate == Some(true) {
+            self.connection.send(&backdates.request)?;
+            for _ in 0..backdates.count {
+                // Ignore the reply: after a failure, the item is only kept for longer.
+                self.connection.line()?;
+            }
+        }
         Ok(())
     }
 
@@ -255,13 +286,15 @@ impl CacheNode {
     /// Clears the replica mark of these items, as any write by a client does.
     pub(crate) fn promote(&mut self, keys: &[Vec<u8>]) -> ClientResult<()> {
         let mut updates = Vec::new();
-        self.fetch_each(keys.iter(), "p c", |_, _, reply| {
+        let mut backdates = Backdates::default();
+        self.fetch_each(keys.iter(), "p c l", |_, _, reply| {
             // An item with memcached's stale flag is never a replica, and the write would clear that flag.
             if let Reply::Head(flags) = reply
                 && !flags.has(b'X')
                 && let Some(key) = flags.opaque().and_then(|index| keys.get(index))
                 && let Some(cas) = flags.number(b'c')
             {
+                backdates.push(key, cas, flags.number(b'l'));
                 updates.push(CasUpdate {
                     key: key.clone(),
                     expected_cas: cas,
@@ -270,7 +303,8 @@ impl CacheNode {
             }
             Ok(())
         })?;
-        self.set_cas(&updates)
+        self.set_cas(&updates)?;
+        self.backdate(&backdates)
     }
 
     /// Deletes each item if its CAS value still matches. Returns how many were deleted.
@@ -340,6 +374,26 @@ impl CacheNode {
     }
 }
 
+/// Pipelined `backdate` requests.
+#[derive(Default)]
+struct Backdates {
+    request: Vec<u8>,
+    count: usize,
+}
+
+impl Backdates {
+    fn push(&mut self, key: &[u8], cas: u64, idle_s: Option<u64>) {
+        if let Some(idle_s @ 1..) = idle_s {
+            push_request(
+                &mut self.request,
+                &format!("backdate KEY {cas} {idle_s}"),
+                key,
+            );
+            self.count += 1;
+        }
+    }
+}
+
 /// Pipelined writes that have not been sent to the target yet.
 #[derive(Default)]
 struct MigrationBatch {
@@ -348,6 +402,7 @@ struct MigrationBatch {
     sent: Vec<usize>,
     /// When the first item was read.
     read: Option<Duration>,
+    backdates: Backdates,
 }
 
 impl MigrationBatch {

@@ -1,7 +1,7 @@
 //! A histogram of item sizes by idle time, used to decide which items to migrate to a node that is nearly full.
 //!
-//! A migrated item enters the target's LRU as the most recently used, so it evicts the target's own items. That is only
-//! worthwhile if the evicted items have been idle for longer than the migrated one.
+//! A migrated item makes a full target evict other items. That is only worthwhile if the evicted items
+//! have been idle for longer than the migrated one.
 
 /// The number of buckets per doubling of the idle time.
 const BUCKETS_PER_DOUBLING: usize = 8;

@@ -229,6 +229,7 @@ const LINES: &[(&str, Expect)] = &[
     ("debugtime p", Denied),
     ("debugtime r", Denied),
     ("extstore item_age 5", Denied),
+    ("backdate key 1 1", Denied),
     ("bulk_load 1000", Denied),
     ("copies", Denied),
     ("copies 2\r\nhi", Denied),
@@ -254,6 +255,7 @@ macro_rules! names {
 }
 
 names! {
+    OtherCommand::Backdate { .. } => "backdate",
     OtherCommand::BulkLoad { .. } => "bulk_load",
     OtherCommand::Copies { .. } => "copies",
     OtherCommand::Flush { prefix: None, .. } => "flush_all",
@@ -334,7 +336,8 @@ const fn is_about_key(name: CommandName) -> bool {
         | Name::MetaGet
         | Name::MetaSet => true,
         Name::Touch => true,
-        Name::BulkLoad
+        Name::Backdate
+        | Name::BulkLoad
         | Name::CacheMemlimit
         | Name::Client
         | Name::Config
