@@ -10,7 +10,7 @@ use crate::support::{Client, Server};
 const BATCH_MAX: usize = 1000;
 
 pub(super) struct Daemon {
-    _server: Server,
+    server: Server,
     client: Client,
 }
 
@@ -29,10 +29,14 @@ impl Daemon {
         if workload.policy == Policy::Flat {
             client.ask("lru mode flat\r\n", "OK\r\n");
         }
-        Self {
-            _server: server,
-            client,
-        }
+        Self { server, client }
+    }
+
+    /// Migrates the items to a new daemon.
+    pub(super) fn replace(&mut self, workload: &Workload) {
+        let new = Self::start(workload);
+        super::moves::replace(&self.server, &new.server);
+        *self = new;
     }
 
     /// Sends a meta command for each key. Returns whether each item was found.

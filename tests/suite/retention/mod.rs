@@ -6,6 +6,7 @@
 
 mod cases;
 mod daemon;
+pub(crate) mod moves;
 mod oracle;
 mod search;
 mod setting;
@@ -14,7 +15,7 @@ mod workload;
 
 use crate::support::scale::{chosen_seed, scaled};
 use daemon::Daemon;
-use search::{Cache, violations};
+use search::{Cache, violations_across};
 use store::SimulatedStore;
 use workload::{Layout, Workload};
 
@@ -38,11 +39,21 @@ fn search<C: Cache>(
     layouts: &[Layout],
     start: impl Fn(&Workload) -> C,
 ) {
+    search_across(seed_count, generate, layouts, start, |_, _| ());
+}
+
+fn search_across<C: Cache>(
+    seed_count: u64,
+    generate: fn(u64, &[Layout]) -> Workload,
+    layouts: &[Layout],
+    start: impl Fn(&Workload) -> C,
+    event: fn(&mut C, &Workload),
+) {
     let first = chosen_seed().unwrap_or(1);
     let mut failed = Vec::new();
     for seed in first..first + seed_count {
         let workload = generate(seed, layouts);
-        let violations = violations(&workload, &mut start(&workload));
+        let violations = violations_across(&workload, &mut start(&workload), event);
         if !violations.is_empty() {
             println!("{workload:?}\n{}\n", violations.join("\n"));
             failed.push(seed);
@@ -59,6 +70,29 @@ fn the_store_keeps_recent_items() {
 #[test]
 fn the_store_keeps_recent_items_among_large_compressed_ones() {
     search(2, Workload::with_large_values, &SMALL, SimulatedStore::new);
+}
+
+#[test]
+fn the_store_keeps_recent_items_across_snapshots() {
+    search_across(
+        4,
+        Workload::random,
+        &SMALL,
+        SimulatedStore::new,
+        SimulatedStore::restart,
+    );
+}
+
+#[test]
+#[ignore = "takes minutes; part of `make soak`"]
+fn the_daemon_keeps_recent_items_across_rebalancing() {
+    search_across(
+        scaled(2, 6, 100),
+        Workload::random,
+        &SMALL,
+        Daemon::start,
+        Daemon::replace,
+    );
 }
 
 #[test]

@@ -115,8 +115,20 @@ struct Search<'a, C> {
 
 /// Runs the workload. Returns a line for each kind of item that breaks the rule.
 pub(super) fn violations(workload: &Workload, cache: &mut impl Cache) -> Vec<String> {
+    violations_across(workload, cache, |_, _| ())
+}
+
+/// Like [`violations`], with an event between each two phases.
+pub(super) fn violations_across<C: Cache>(
+    workload: &Workload,
+    cache: &mut C,
+    event: fn(&mut C, &Workload),
+) -> Vec<String> {
     let mut search = Search::new(workload, cache);
     for (number, phase) in workload.phases.iter().enumerate() {
+        if number > 0 {
+            event(search.cache, workload);
+        }
         search.phase = number;
         search.run(phase);
     }

@@ -1,5 +1,8 @@
 //! The store as the cache under test, with a simulated clock and without threads.
 
+use std::io::Cursor;
+
+use larder::store::snapshot::{BlockReader, Restorer, TimeShift};
 use larder::store::{Delete, Fetch, Fetched, LruPolicy, Put, PutStatus, Store, StoreConfig};
 use larder::time::{Expiry, Now};
 
@@ -44,6 +47,26 @@ impl SimulatedStore {
                 _ => 1000,
             },
         }
+    }
+
+    /// Moves the items to a new store through a snapshot.
+    pub(super) fn restart(&mut self, workload: &Workload) {
+        let mut walk = self.store.begin_snapshot(self.now);
+        while !self.store.snapshot_step(&mut walk, self.now) {}
+        let (end, file) = self.store.end_snapshot(walk, self.now);
+        let unix_s = self.now.unix_s;
+        *self = Self::new(workload);
+        self.now.unix_s = unix_s;
+
+        let shift = TimeShift::new(&end, self.now);
+        self.store.begin_restore(&shift, 0);
+        let mut restorer = Restorer::new(&self.store, &shift);
+        let mut blocks = BlockReader::new(Cursor::new(file)).expect("a snapshot");
+        while let Some(block) = blocks.next_block().expect("a block") {
+            restorer.take(&block, self.now).expect("valid items");
+        }
+        restorer.finish().expect("whole items");
+        self.store.end_restore_of(&shift, self.now);
     }
 
     fn expiry(&self, ttl_s: u32) -> Expiry {

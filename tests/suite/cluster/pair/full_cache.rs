@@ -1,13 +1,16 @@
-//! Failover and failback in a cache that evicts and compresses. `make soak` runs these tests.
+//! Failover and failback in a cache that evicts and compresses. `make soak` runs the slow tests.
 //!
 //! The sessions are written once and then only read. The standby sees none of these reads, but must not evict them.
 
 use std::ops::Range;
 use std::time::Duration;
 
+use rustix::process::Signal;
+
 use super::application::{Application, Reader, Reads, batches};
 use super::failover::start_with;
 use super::{Outage, Pair, Role};
+use crate::retention::moves;
 use crate::support::third_party::needs;
 
 /// The default of `-m`.
@@ -123,4 +126,19 @@ fn active_sessions_survive_when_the_primary_is_frozen() {
 #[ignore = "make soak"]
 fn active_sessions_survive_when_the_primary_is_cut_off() {
     lose_the_primary(Outage::CutOff);
+}
+
+#[test]
+fn recency_survives_a_rolling_restart() {
+    let mut pair = Pair::start(&moves::FLAGS);
+    moves::fill(&mut pair.connect(Role::Primary));
+    moves::pass_time(&mut pair.connect(Role::Primary));
+    moves::read_sessions(&mut pair.connect(Role::Primary));
+    for role in [Role::Standby, Role::Primary] {
+        pair.stop(role, Signal::TERM);
+        pair.start_node(role, &[]);
+        pair.await_ready(role);
+        pair.await_current();
+    }
+    moves::assert_sessions_outlast_writes(&mut pair.connect(Role::Primary));
 }
