@@ -160,6 +160,21 @@ impl<'i> KeyRequest<'i> {
         }
     }
 
+    /// Rejects the request with the error for its protocol, and skips its value.
+    pub(crate) fn refusal(&self, line: ProtocolError, status: Status) -> Refusal {
+        let error = match self.reply.protocol {
+            ReplyProtocol::Binary(header) => Some(RefusalError::Packet(header, status)),
+            ReplyProtocol::Text if self.reply.quiet => None,
+            ReplyProtocol::Text | ReplyProtocol::Meta(_) => Some(RefusalError::Line(line)),
+        };
+        Refusal {
+            error,
+            head_size: self.head_size as usize,
+            skip: self.block_size.into(),
+            closes: false,
+        }
+    }
+
     #[inline]
     pub const fn size(&self) -> usize {
         self.head_size as usize + self.block_size as usize

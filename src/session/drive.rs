@@ -22,11 +22,11 @@ use crate::limits::{
     BATCH_COUNT_MAX, COPY_ALONE_MAX, LINE_SIZE_MAX, OUTPUT_SIZE_HIGH, WAITING_LIST_SIZE_MAX,
 };
 use crate::protocol::admin::{AdminCommand, Crawler};
-use crate::protocol::binary::{MAGIC_REQUEST, packet};
+use crate::protocol::binary::{MAGIC_REQUEST, Status, packet};
 use crate::protocol::request::{
     CommandName, ConfigRequest, KeyRequest, Multiget, OtherCommand, Refusal, Request, Undecoded,
 };
-use crate::protocol::text;
+use crate::protocol::{ProtocolError, text};
 use crate::stats::failures::FailureKind;
 use crate::store::{HashedKey, Store};
 
@@ -92,6 +92,20 @@ fn first_held<'i>(
     ctx.first_held(
         requests.map(|it| (holds_all || needs_item(&it.operation)).then(|| it.decoded_key())),
     )
+}
+
+/// The first request that must be refused while the cluster forms, and its position.
+#[cold]
+#[inline(never)]
+fn first_premature<'i>(
+    ctx: &RequestContext<'_>,
+    batch: &[(HashedKey<'i>, KeyRequest<'i>)],
+    incomplete: Option<KeyRequest<'i>>,
+) -> Option<(usize, KeyRequest<'i>)> {
+    let requests = batch.iter().map(|(_, request)| *request).chain(incomplete);
+    requests
+        .enumerate()
+        .find(|(_, request)| ctx.shared().is_premature(request))
 }
 
 /// True for operator commands: those that report stats, change settings or manage clients. Commands that access keys or
@@ -288,9 +302,9 @@ impl Session {
             }
         }
         if ctx.watched & (MISS_LOCKS | RECOVERY) != 0
-            && let Some(wait) = self.await_keys(ctx, input, binary, &mut batch, &mut last)
+            && let Some(step) = self.await_keys(ctx, input, binary, &mut batch, &mut last)
         {
-            return SessionStep::wait(0, wait);
+            return step;
         }
         let count = batch.len();
         prefetch_items(ctx.store(), &mut batch[prefetched..]);
@@ -359,25 +373,40 @@ impl Session {
     }
 
     /// Decides whether the first request must wait, for the recovery of its key or for a value that another client is
-    /// computing. Otherwise the batch is cut short before the first key that is still being recovered. `last` is the
-    /// request that follows the batch. Must be called only if one of the two features is active.
+    /// computing. It is refused if it is premature. Otherwise the batch is cut short before the first held or premature
+    /// request. `last` follows the batch. Must be called only if one of the two features is active.
     #[inline(always)]
     fn await_keys<'i>(
         &mut self,
-        ctx: &RequestContext<'_>,
+        ctx: &mut RequestContext<'_>,
         input: &[u8],
         binary: bool,
         batch: &mut Batch<'i>,
         last: &mut Option<Result<Request<'i>, Undecoded>>,
-    ) -> Option<WaitLimit> {
+    ) -> Option<SessionStep> {
         if ctx.watched & RECOVERY != 0 {
-            let incomplete = match last {
+            let mut incomplete = match last {
                 Some(Ok(Request::Key(request))) => Some(*request),
                 _ => None,
             };
+            match first_premature(ctx, batch, incomplete) {
+                None => {}
+                Some((0, request)) => {
+                    self.last_command = request.name;
+                    let error = ProtocolError::ClusterForming;
+                    let refusal = request.refusal(error, Status::Busy);
+                    let key = request.decoded_key();
+                    return Some(self.refuse(ctx, &refusal, classify::of_error(error), Some(&key)));
+                }
+                Some((ready, _)) => {
+                    batch.truncate(ready);
+                    *last = None;
+                    incomplete = None;
+                }
+            }
             match first_held(ctx, batch, incomplete) {
                 None => {}
-                Some(0) => return Some(WaitLimit::FOR_RECOVERY),
+                Some(0) => return Some(SessionStep::wait(0, WaitLimit::FOR_RECOVERY)),
                 Some(ready) => {
                     batch.truncate(ready);
                     *last = None;
@@ -389,7 +418,8 @@ impl Session {
         }
         let first = batch.first().map(|(_, request)| request);
         if self.may_await_values(ctx.shared(), first) {
-            return self.await_values(ctx, input, binary);
+            let wait = self.await_values(ctx, input, binary)?;
+            return Some(SessionStep::wait(0, wait));
         }
         None
     }

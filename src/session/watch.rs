@@ -54,7 +54,7 @@ pub(super) const MISS_LOCKS: u32 = 1 << 31;
 /// Feature bit: `stats detail` is on.
 pub(super) const DETAIL: u32 = 1 << 30;
 
-/// Feature bit: replication is recovering keys from a peer, and requests for these keys must wait.
+/// Feature bit: requests may have to wait for the recovery of their keys, or be refused while the cluster forms.
 pub(super) const RECOVERY: u32 = 1 << 29;
 
 const FEATURE_BITS: u32 = MISS_LOCKS | DETAIL | RECOVERY;

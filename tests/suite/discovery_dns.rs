@@ -544,6 +544,47 @@ fn names(count: u8, port: u16) -> String {
 }
 
 #[test]
+fn a_forming_cluster_refuses_only_the_writes_that_it_would_lose() {
+    const REFUSED: &str = "SERVER_ERROR the cluster is still starting, try again";
+    // With one of three nodes, a third of the keys have neither their primary nor their failover node.
+    for (existing, expected) in [(0, 200..=200), (1, 30..=110), (3, 0..=0)] {
+        let port = free_port();
+        let on_loopback = |(name, _)| (name, fresh_address());
+        let all: Hosts = hosts(3).into_iter().map(on_loopback).collect();
+        let dns = NameServer::start(DnsAnswer::Hosts(all[..existing].to_vec()));
+        let volume = ConfigMap::new(&names(3, port));
+        let (name, ip) = all[0];
+        let own = format!("-l{ip} -p{port} -U0 -t1 --advertise={name} --copies=s:=dalli");
+        let own: Vec<&str> = own.split(' ').collect();
+        let flags = volume.flags(&dns.address.to_string(), &own);
+        let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+        let _server = Server::start_bare(&flags);
+        let mut client = Client::tcp((ip, port).into());
+        let mut refused = 0;
+        for number in 0..200 {
+            // A large value is still incomplete when its request is refused.
+            let size = [1, 100_000][number % 2];
+            let set = format!("set s:{number} 0 0 {size}\r\n{}\r\n", "x".repeat(size));
+            client.send(format!(
+                "set other 0 0 1\r\nx\r\n{set}delete s:{number}\r\n"
+            ));
+            client.expect("STORED\r\n");
+            if client.line().trim_end() == REFUSED {
+                client.expect("NOT_FOUND\r\n");
+                client.ask(set, format!("{REFUSED}\r\n"));
+                refused += 1;
+            } else {
+                client.expect("DELETED\r\n");
+            }
+        }
+        assert!(
+            expected.contains(&refused),
+            "{refused} with {existing} nodes"
+        );
+    }
+}
+
+#[test]
 fn a_replaced_pod_stays_listed_and_new_names_need_no_restart() {
     let dns = NameServer::start(DnsAnswer::Hosts(hosts(3)));
     let address = dns.address.to_string();

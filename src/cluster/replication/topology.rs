@@ -172,6 +172,13 @@ impl<C: Clone + Default + Eq> Replication<C> {
         self.topology.read().pause.is_some()
     }
 
+    /// Whether links are running, but none of them covers this key.
+    pub(crate) fn has_no_link_for(&self, key: &[u8]) -> bool {
+        let topology = self.topology.read();
+        let links = topology.links.as_ref();
+        topology.pause.is_none() && links.is_some_and(|it| it.routing.link_of(key).is_none())
+    }
+
     pub(super) fn follow_cluster(&self, nodes: &[Node], items: &dyn Items<Cursor = C>) {
         let now = items.now();
         let is_rebalancing = self.notices_rebalance(items);

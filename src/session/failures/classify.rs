@@ -88,7 +88,11 @@ pub(crate) const fn of_error(error: ProtocolError) -> Option<FailureKind> {
         | E::WatcherLimit
         | E::Window => FailureKind::Rejected,
         // These answer the probes with which clients detect auto discovery, and peers the replication protocol.
-        E::PairHasNoNodeList | E::ReplicationNotStarted | E::ReplicationVersion => return None,
+        // Refusals are also expected while a cluster forms, and leave the operator nothing to fix.
+        E::ClusterForming
+        | E::PairHasNoNodeList
+        | E::ReplicationNotStarted
+        | E::ReplicationVersion => return None,
     })
 }
 

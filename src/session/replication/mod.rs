@@ -5,6 +5,7 @@
 //! * `flush.rs`: reports flushes to the engine. `session/write` reports all other changes that clients make.
 //! * `command.rs`: answers the messages of peers.
 //! * `held.rs`: suspends requests for keys that are still being recovered.
+//! * `forming.rs`: refuses writes for other nodes that do not exist yet.
 //! * `pair.rs`: the node's place in a pair, and what it tells its peer about itself.
 //! * `saved_state.rs`: keeps the engine's state in reserved items across a restart.
 //!
@@ -12,6 +13,7 @@
 
 pub(super) mod command;
 mod flush;
+mod forming;
 pub(super) mod held;
 pub(super) mod items;
 mod pair;
@@ -68,6 +70,8 @@ impl Shared {
         self.replication.filter.set(prefixes.clone());
         self.store
             .track_reads(prefixes.map(<[u8]>::to_vec).collect());
+        let view = self.endpoint.view();
+        self.follow_forming(view.version(), view.nodes());
         self.publish_member_status(replication);
         self.publish_recovery(replication);
         Some(replication)
@@ -111,6 +115,7 @@ impl Shared {
         let engine = &replication.engine;
         let view = Arc::clone(&self.endpoint.view());
         let step = engine.maintain(view.nodes(), self);
+        self.follow_forming(view.version(), view.nodes());
         self.publish_recovery(replication);
 
         let now = self.clock.uptime();
@@ -144,9 +149,9 @@ impl Shared {
         }
     }
 
-    /// Tells the workers whether they must check requests against the keys that are being recovered.
+    /// Tells the workers whether they must check requests against the keys that are being recovered or refused.
     fn publish_recovery(&self, replication: &NodeReplication) {
-        let is_holding = replication.engine.is_holding_requests();
+        let is_holding = replication.engine.is_holding_requests() || self.is_forming();
         if is_holding != (self.hub.watched() & RECOVERY != 0) {
             self.hub.set_bit(RECOVERY, is_holding);
         }

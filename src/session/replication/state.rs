@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::forming::Forming;
 use super::pair::PairSlot;
 use crate::cluster::Node;
 use crate::cluster::replication::Replication;
@@ -25,6 +26,7 @@ pub struct ReplicationSlot {
     pub(in crate::session) filter: PrefixFilter,
     pub(super) node: OnceLock<NodeReplication>,
     pub(super) pair: PairSlot,
+    pub(super) forming: Forming,
     /// Each large message that is being received holds a clone of this `Arc`, so its reference count tracks how many
     /// there are.
     pub(super) uploads: Arc<()>,

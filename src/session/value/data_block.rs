@@ -5,9 +5,7 @@ use std::io::IoSliceMut;
 use crate::cluster::config_endpoint::is_reserved_key;
 use crate::protocol::ProtocolError;
 use crate::protocol::binary::Status;
-use crate::protocol::request::{
-    KeyRequest, Operation, Refusal, RefusalError, ReplyProtocol, Request,
-};
+use crate::protocol::request::{KeyRequest, Operation, ReplyProtocol, Request};
 use crate::protocol::tokens::CRLF;
 use crate::session::auth::acl::RateLimit;
 use crate::session::conn_state::ConnState;
@@ -95,21 +93,7 @@ impl Session {
             RateLimit::Charge
         };
         if let Err(denied) = ctx.permits_key(&request.operation, key.bytes, rate_limit) {
-            let error = match request.reply.protocol {
-                ReplyProtocol::Binary(header) => {
-                    Some(RefusalError::Packet(header, denied.status()))
-                }
-                ReplyProtocol::Text if request.reply.quiet => None,
-                ReplyProtocol::Text | ReplyProtocol::Meta(_) => {
-                    Some(RefusalError::Line(denied.line()))
-                }
-            };
-            let refusal = Refusal {
-                error,
-                head_size,
-                skip: block_size as u64,
-                closes: false,
-            };
+            let refusal = request.refusal(denied.line(), denied.status());
             let kind = classify::of_error(denied.line());
             return self.refuse(ctx, &refusal, kind, Some(key.bytes));
         }
