@@ -21,7 +21,8 @@ replicaCount: 3
 listedCount: null
 
 # Pause between two pods during an update, in seconds. Clients need this time to find the new address of a pod: without it, all pods
-# could be replaced before they know one.
+# could be replaced before they know one. With replication, the pause is part of the preStop hook, so that it does not
+# delay an installation. It then applies to drains too, and a change replaces the pods.
 minReadySeconds: 90
 
 # By default, an existing StatefulSet keeps its policy, which Kubernetes cannot change. A new one gets OrderedReady if it
@@ -89,6 +90,10 @@ podAnnotations: {}
 priorityClassName: ""
 nodeSelector: {}
 tolerations: []
+
+# Set this to `hosts` or `zones` if the release replicates. Each node then requires a host or a zone of its own, and stays
+# pending without one. The requirement is added to `affinity`.
+spreadAcross: ""
 
 # These apply to the nodes. An affinity replaces the default, which prefers different zones and hosts. A constraint
 # without a labelSelector selects the nodes.

@@ -19,6 +19,7 @@ use crate::support::{Client, path_text, text_file};
 mod generate;
 mod pair;
 mod toolchain;
+mod updates;
 
 const SERVICES: [&str; 3] = [
     "larderd.service",
@@ -541,8 +542,8 @@ fn a_replicating_pod_has_the_same_name_for_itself_its_peers_and_its_clients() {
             "- \"--copies=shop:_session_id:=dalli\"\n",
             &format!("- \"--advertise=$(POD_NAME).{domain}\"\n"),
             "- name: POD_NAME\n",
-            "terminationGracePeriodSeconds: 690\n",
-            "command: [sleep, \"60\"]\n",
+            "terminationGracePeriodSeconds: 780\n",
+            "command: [sleep, \"150\"]\n",
             "memory: 1192Mi\n",
         ] {
             assert!(pod_template(&all).contains(line), "{line} in {all}");

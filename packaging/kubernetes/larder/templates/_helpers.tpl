@@ -116,6 +116,22 @@ podAntiAffinity:
     {{- end }}
 {{- end }}
 
+{{/* The affinity of the nodes. Zones imply hosts, because the scheduler ignores a term for a host without its label. */}}
+{{- define "larder.affinity" -}}
+{{- $labels := include "larder.labels" . }}
+{{- $affinity := .Values.affinity | default (include "larder.antiAffinity" $labels | fromYaml) | deepCopy }}
+{{- with .Values.spreadAcross }}
+{{- $required := "requiredDuringSchedulingIgnoredDuringExecution" }}
+{{- $anti := $affinity.podAntiAffinity | default dict }}
+{{- $terms := get $anti $required | default list }}
+{{- range list "kubernetes.io/hostname" (eq . "zones" | ternary "topology.kubernetes.io/zone" "") | compact }}
+{{- $terms = append $terms (dict "topologyKey" . "labelSelector" (dict "matchLabels" (fromYaml $labels))) }}
+{{- end }}
+{{- $_ := set $affinity "podAntiAffinity" (set $anti $required $terms) }}
+{{- end }}
+{{- toYaml $affinity }}
+{{- end }}
+
 {{/* The chart's `labels` and `annotations` of a pod, merged with the user's. Selectors depend on the chart's labels. */}}
 {{- define "larder.podMetadata" -}}
 labels:

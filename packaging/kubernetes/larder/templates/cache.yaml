@@ -147,7 +147,22 @@ spec:
   replicas: {{ $isPair | ternary 2 .Values.replicaCount }}
   podManagementPolicy: {{ include "larder.podManagementPolicy" . }}
   {{- /* Not with `default`, which replaces 0, too. */}}
-  minReadySeconds: {{ kindIs "invalid" .Values.minReadySeconds | ternary 90 .Values.minReadySeconds }}
+  {{- $pause := kindIs "invalid" .Values.minReadySeconds | ternary 90 .Values.minReadySeconds | int }}
+  {{- $stopDelay := add $pause (ternary 30 60 $isPair) }}
+  {{- if $replicates }}
+  {{- /*
+  With OrderedReady, minReadySeconds also delays the creation of pods, so the preStop hook has the pause instead. The
+  field only makes up for a shorter hook in the pods that this upgrade replaces.
+  */}}
+  {{- $oldDelay := $stopDelay }}
+  {{- range lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "template" "spec" "containers" list }}
+  {{- if eq .name "larderd" }}
+  {{- $oldDelay = dig "lifecycle" "preStop" "exec" "command" (list 0) . | last | int }}
+  {{- end }}
+  {{- end }}
+  {{- $pause = sub $stopDelay $oldDelay | max 0 | min $pause }}
+  {{- end }}
+  minReadySeconds: {{ $pause }}
   selector:
     matchLabels:
       {{- $labels | nindent 6 }}
@@ -159,18 +174,13 @@ spec:
       # larderd does not use variables such as CACHE_PORT.
       enableServiceLinks: false
       automountServiceAccountToken: false
-      {{- $stopDelay := ternary 30 60 $isPair }}
       {{- if or $isPair $replicates }}
       # The preStop hook, up to ten minutes for replication to catch up, and the default of 30 for the rest.
       terminationGracePeriodSeconds: {{ add $stopDelay 630 }}
       {{- end }}
       {{- include "larder.podSettings" . | nindent 6 }}
       affinity:
-        {{- with .Values.affinity }}
-        {{- toYaml . | nindent 8 }}
-        {{- else }}
-        {{- include "larder.antiAffinity" $labels | nindent 8 }}
-        {{- end }}
+        {{- include "larder.affinity" . | nindent 8 }}
       {{- with .Values.topologySpreadConstraints }}
       topologySpreadConstraints:
         {{- range . }}
@@ -256,7 +266,7 @@ spec:
             {{- end }}
           {{- if or $isPair $replicates }}
           # Another node may have just been replaced. Cluster DNS can give out its old address for 30 seconds, and the
-          # clients of a sharded cluster can then avoid it for 30 more. Unlike minReadySeconds, this also delays drains.
+          # clients of a sharded cluster can then avoid it for 30 more. The value minReadySeconds is added to that.
           lifecycle:
             preStop:
               exec:
