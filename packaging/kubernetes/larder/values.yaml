@@ -13,11 +13,11 @@ haproxy:
   # Creates the ConfigMap NAME-sidecar for an HAProxy in each pod of your application, and lets those pods reach the nodes.
   sidecar: false
 
-# Nodes of the cluster. Clients distribute the keys among them. A change restarts no node.
+# Nodes of the cluster. Clients distribute the keys among them. A change restarts no node. resize.sh changes it
+# without losing keys.
 replicaCount: 3
 
-# Nodes that clients see, if not all: the first ones. Set it to start pods before their items move, or to list fewer before
-# pods end. A change restarts no node.
+# Nodes that clients see, if not all: the first ones. resize.sh sets it while keys migrate. A change restarts no node.
 listedCount: null
 
 # Pause between two pods during an update, in seconds. Clients need this time to find the new address of a pod: without it, all pods
