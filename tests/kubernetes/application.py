@@ -28,19 +28,27 @@ def settle(release):
 
 @contextlib.contextmanager
 def keeping_sessions(release, pod=None, servers=None, logins_per_second=1):
-    container = (pod or start_pod(release)).main
+    pod = pod or start_pod(release)
     settle(release)
-    command = ["ruby", "-e", SCRIPT.read_text(), str(logins_per_second), *(servers or release.servers)]
+    with running_application(release, pod, servers or release.servers, logins_per_second, first_logins=600):
+        release.wait_for_replication()
+        yield
+
+
+@contextlib.contextmanager
+def running_application(release, pod, servers, logins_per_second, first_logins):
+    container = pod.main
+    command = ["ruby", "-e", SCRIPT.read_text(), str(first_logins), str(logins_per_second), *servers]
     with (
         open(container.log, "a") as log,
         container.spawn(*command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log) as process,
     ):
         check(process.stdout.readline(), "the application could not store its sessions")
-        release.wait_for_replication()
         yield
         settle(release)
         output, _ = process.communicate()
     check(process.returncode == 0, "the application could not read its sessions")
     report = json.loads(output)
     release.log(f"the application reports {report}")
+    check(report["sessions"], "no session was stored")
     check(report["missed_meanwhile"] == report["missing_at_end"] == 0, f"sessions were lost: {report}")

@@ -1,4 +1,4 @@
-# An application with sessions: application.rb LOGINS_PER_SECOND SERVER...
+# An application with sessions: application.rb FIRST_LOGINS LOGINS_PER_SECOND SERVER...
 #
 # It stores sessions, prints a line, and keeps using them until its standard input is closed. It then reads all of them
 # with a new client, and prints a report. A miss at any time would log a user out, so the session counts as lost.
@@ -10,6 +10,9 @@ require "set"
 
 Dalli.logger = Logger.new(nil)
 $stdout.sync = true
+# A user whose login has failed tries again with a new session.
+$attempts = 0
+first_logins = Integer(ARGV.shift)
 logins_per_second = Integer(ARGV.shift)
 
 # The retry delay is that of the guide to replicated clusters. The timeout allows for a busy machine.
@@ -18,14 +21,14 @@ def connect
 end
 
 def log_in(cache, sessions)
-  key = "session:#{sessions.size}"
+  key = "session:#{$attempts += 1}"
   cache.set(key, key, 3600) or raise Dalli::DalliError, "#{key} was not stored"
   sessions << key
 end
 
 cache = connect
 sessions = []
-600.times { log_in(cache, sessions) }
+first_logins.times { log_in(cache, sessions) }
 puts "started"
 
 missed = Set.new

@@ -4,6 +4,7 @@ import contextlib
 import http.client
 import os
 import re
+import shlex
 import shutil
 import signal
 import socket
@@ -11,7 +12,7 @@ import subprocess
 import time
 
 import dns
-from support import check
+from support import SCRATCH, check
 
 # Bind-mounts each SOURCE on its TARGET, and executes the command. The mounts disappear with the command.
 MOUNT_AND_EXECUTE = 'while [ "$1" != -- ]; do mount --rbind "$1" "$2" || exit; shift 2; done; shift; exec "$@"'
@@ -30,6 +31,7 @@ class Container:
         self.failed_probes = 0
         self.next_probe = 0
         self._create_root()
+        self._allow_exec()
         words = spec.get("command", image.entrypoint) + spec.get("args", [])
         words = [re.sub(r"\$\((\w+)\)", lambda match: self.environment[match[1]], word) for word in words]
         with open(self.log, "w") as log:
@@ -93,6 +95,13 @@ class Container:
         if self.image.config:
             shutil.copyfile(self.image.config, self.root / "etc/larder/larderd.conf")
             self.environment |= {"LARDER_CONFIG": "/etc/larder/larderd.conf", "LARDER_VERBOSE": "1"}
+
+    def _allow_exec(self):
+        """Writes the script with which kubectl.sh enters the container."""
+        script = SCRATCH / "exec" / self.pod.namespace / self.pod.name / self.spec["name"]
+        script.parent.mkdir(parents=True, exist_ok=True)
+        variables = [f"{name}={value}" for name, value in self.environment.items()]
+        script.write_text(f'exec env -i {shlex.join([*variables, *self._enter()])} "$@"\n')
 
     def _enter(self):
         context = self.pod.spec.get("securityContext", {}) | self.spec.get("securityContext", {})

@@ -1,4 +1,4 @@
-"""A real etcd, API server and controller manager, and a client for their API."""
+"""A real etcd, API server, controller manager and scheduler, and a client for their API."""
 
 import json
 import os
@@ -9,10 +9,10 @@ import threading
 import urllib.request
 
 from network import GATEWAY
-from support import SCRATCH, Failure, run, wait_for
+from support import SCRATCH, SOURCE, Failure, run, wait_for
 
 SERVER = "https://127.0.0.1:6443"
-CONTROLLERS = "deployment,disruption,endpointslice,garbagecollector,replicaset,statefulset"
+CONTROLLERS = "deployment,disruption,endpointslice,garbagecollector,podgc,replicaset,statefulset"
 
 
 class ControlPlane:
@@ -21,16 +21,19 @@ class ControlPlane:
     def __init__(self, installation):
         self.directory = SCRATCH / "control-plane"
         self.directory.mkdir()
+        (self.directory / "bin").mkdir()
+        (self.directory / "bin/kubectl").symlink_to(SOURCE / "tests/kubernetes/kubectl.sh")
         self.token = secrets.token_hex()
         self.tls = None
         # For helm and kubectl, too. It keeps them away from the user's own clusters and proxies.
         self.environment = {
-            "PATH": f"{installation}/bin:{os.environ['PATH']}",
+            "PATH": f"{self.directory}/bin:{installation}/bin:{os.environ['PATH']}",
             "HOME": str(self.directory),
             "KUBECONFIG": str(self.directory / "kubeconfig"),
         }
         self._start_api_server()
         self._start_controllers()
+        self._start("kube-scheduler", "--kubeconfig=kubeconfig", "--leader-elect=false", "--secure-port=0")
         self.nodes = Mirror(self, "/api/v1/nodes")
         self.pods = Mirror(self, "/api/v1/pods")
         self.services = Mirror(self, "/api/v1/services")

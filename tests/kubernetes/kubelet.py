@@ -69,6 +69,7 @@ class Pod:
         # Sidecars come first.
         self.containers = []
         self.is_killed = False
+        self.has_kubelet = True
 
     @property
     def address(self):
@@ -84,6 +85,13 @@ class Pod:
         for container in self.containers:
             container.kill()
 
+    def lose_host(self):
+        """The pod stops answering, and nothing confirms its deletion."""
+        self.has_kubelet = False
+        self.kubelet.scheduler.hosts.remove(self.host)
+        self.network.remove()
+        self.kill()
+
     def is_deleted(self):
         manifest = self.control_plane.pods.get(self.namespace, self.name)
         return not manifest or manifest["metadata"]["uid"] != self.uid or "deletionTimestamp" in manifest["metadata"]
@@ -94,7 +102,8 @@ class Pod:
             if self.host:
                 self._start()
                 self._supervise()
-                self._terminate()
+                if self.has_kubelet:
+                    self._terminate()
                 break
             time.sleep(1)
         self._enter_state("gone")
@@ -105,7 +114,7 @@ class Pod:
             self.kubelet.log(f"{self.name} is {state}")
 
     def _start(self):
-        if "nodeName" not in self.spec:
+        if "nodeName" not in self.spec and not self.kubelet.scheduler.is_real:
             binding = {"metadata": {"name": self.name}, "target": {"name": self.host}}
             self.control_plane.request("POST", f"{self.path}/binding", binding)
         self.network = PodNetwork()

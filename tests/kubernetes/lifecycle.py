@@ -2,25 +2,33 @@
 
 import time
 
-from application import keeping_sessions
-from release import CHART, CLUSTER, DEFAULT_PAUSE, NAME, NO_PAUSE, SHARDED
+from application import keeping_sessions, running_application, settle, start_pod
+from release import CHART, CLUSTER, NAME, NO_PAUSE, SHARDED
 from support import SOURCE, check
+
+HELM_TIMEOUT = 300
 
 
 def install(release, topology):
-    """Installs the chart with its default timing, and checks the result as the guide does."""
+    """Installs the chart with its default timing. Users log in from the moment that the first pod is ready."""
+    pod = start_pod(release)
     started = time.monotonic()
-    release.install(topology)
-    release.log(f"the installation took {time.monotonic() - started:.0f} s")
-    with keeping_sessions(release):
-        release.nodes()[0].main.run("larder", "doctor")
+    release.begin_installation(topology)
+    release.wait_for_pod(f"{NAME}-0", "ready")
+    with running_application(release, pod, release.servers, logins_per_second=10, first_logins=0):
+        release.wait_for_rollout()
+        took = time.monotonic() - started
+        release.log(f"the installation took {took:.0f} s")
+        check(took < HELM_TIMEOUT, "the installation exceeded Helm's timeout")
+        settle(release)
+    release.nodes()[0].main.run("larder", "doctor")
 
 
 def update(release, topology):
-    release.install(topology, NO_PAUSE)
+    release.install(topology)
     with keeping_sessions(release):
         old_nodes = release.nodes()
-        release.upgrade("memoryLimit=128", DEFAULT_PAUSE)
+        release.upgrade("memoryLimit=128")
         release.wait_for_rollout()
         check(all(node.state == "gone" for node in old_nodes), "a pod was not replaced")
 
@@ -45,8 +53,6 @@ def rollback(release, topology):
 def drain(release, topology):
     """Replaces one host after another, as fast as the disruption budgets allow."""
     release.install(topology, NO_PAUSE)
-    # Evictions ignore the pause, but it can delay the replacement of a pod.
-    release.upgrade(DEFAULT_PAUSE)
     with keeping_sessions(release):
         old_pods = release.pods(f"{NAME}-.*")
         for host in dict.fromkeys(pod.host for pod in old_pods):
@@ -62,6 +68,9 @@ def upgrade(release, topology):
         old_nodes = release.nodes()
         release.helm("upgrade", "cache", SOURCE / CHART, "--reuse-values", "--dry-run=server")
         release.helm("upgrade", "cache", SOURCE / CHART)
+        hook = old_nodes[0].main.spec["lifecycle"]["preStop"]["exec"]["command"]
+        pause = int(hook[-1]) + release.stateful_set()["spec"].get("minReadySeconds", 0)
+        check(pause == (150 if topology == CLUSTER else 120), f"the pause between the old pods is {pause} s")
         release.wait_for_rollout()
         nodes = release.nodes()
         check(all(old.main.image != new.main.image for old, new in zip(old_nodes, nodes)), "a pod has the old image")

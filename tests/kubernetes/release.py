@@ -15,7 +15,6 @@ CLUSTER = "replication.rules={session:=dalli}"
 SHARDED = "replicaCount=3"
 # Saves time where the pause between pods is not under test. Keeping the sessions is harder without it.
 NO_PAUSE = "minReadySeconds=0"
-DEFAULT_PAUSE = "minReadySeconds=90"
 
 
 class Release:
@@ -42,10 +41,13 @@ class Release:
 
     def install(self, *values, source=SOURCE):
         """Installs the chart, and waits until its pods are ready."""
+        self.begin_installation(*values, source=source)
+        self.wait_for_rollout()
+
+    def begin_installation(self, *values, source=SOURCE):
         notes = self.helm("install", "cache", source / CHART, *_set("memoryLimit=64", *values, *self.arguments.set))
         names = re.findall(rf"^ +(\S+\.{DOMAIN}:11211)$", notes, re.MULTILINE)
         self.servers = [name for name in names if re.match(rf"{NAME}-\d+\.", name)] or names
-        self.wait_for_rollout()
 
     def upgrade(self, *values):
         self.helm("upgrade", "cache", SOURCE / CHART, "--reuse-values", *_set(*values))

@@ -3,17 +3,26 @@
 from functools import partial
 
 import discovery
+import hosts
 import lifecycle
+import resize
 import sidecar
 import tls
-from release import CLUSTER, PAIR
+from release import CLUSTER, PAIR, SHARDED
 
 SCENARIOS = {
-    f"{name}-{scenario.__name__}": partial(scenario, topology=topology)
-    for scenario in (lifecycle.update, lifecycle.rollback, lifecycle.upgrade, lifecycle.drain, tls.tls, lifecycle.install)
+    "cluster-resize": partial(resize.resize, topology=CLUSTER),
+} | {
+    f"{name}-{scenario.__name__.replace('_', '-')}": partial(scenario, topology=topology)
+    for scenario in (
+        lifecycle.update, lifecycle.rollback, lifecycle.upgrade, lifecycle.drain, tls.tls, hosts.dead_host, lifecycle.install,
+    )
     for name, topology in (("cluster", CLUSTER), ("pair", PAIR))
 } | {
-    "sharded-scaling": discovery.scaling,
+    "sharded-resize": partial(resize.resize, topology=SHARDED),
+    "sharded-resize-empty": resize.resize_empty,
+    "cluster-spread-hosts": partial(hosts.spreading, across="hosts", zones="aaa"),
+    "cluster-spread-zones": partial(hosts.spreading, across="zones", zones="abcc"),
     "sharded-discovery": discovery.endpoint,
     "sharded-rules": lifecycle.change_rules,
     "sidecar-failover": sidecar.failover,
