@@ -41,6 +41,28 @@ pub(super) fn batches(numbers: Range<usize>) -> impl Iterator<Item = Range<usize
     starts.map(move |start| start..end.min(start + BATCH_SIZE))
 }
 
+/// Returns the lines of the replies, or `None` if the connection breaks.
+pub(super) fn exchange_lines(client: &mut Client, requests: &str) -> Option<Vec<String>> {
+    if !client.try_send(format!("{requests}mn\r\n")) {
+        return None;
+    }
+    let mut lines = Vec::new();
+    loop {
+        match client.line() {
+            line if line.is_empty() => return None,
+            line if line == "MN" => return Some(lines),
+            line => lines.push(line),
+        }
+    }
+}
+
+/// The ID of the process that answers on a connection, or `None` if the connection breaks.
+pub(super) fn serving_pid(client: &mut Client) -> Option<u32> {
+    let lines = exchange_lines(client, "stats\r\n")?;
+    let pid = lines.iter().find_map(|line| line.strip_prefix("STAT pid "));
+    Some(pid.expect("a field").parse().expect("a number"))
+}
+
 /// The outcome of reading sessions.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Reads {
@@ -96,17 +118,7 @@ impl Application {
     pub(super) fn try_exchange(&mut self, requests: &str) -> Option<Vec<String>> {
         let connect = || Client::try_tcp(self.address).ok();
         let mut connection = self.connection.take().or_else(connect)?;
-        if !connection.try_send(format!("{requests}mn\r\n")) {
-            return None;
-        }
-        let mut lines = Vec::new();
-        loop {
-            match connection.line() {
-                line if line.is_empty() => return None,
-                line if line == "MN" => break,
-                line => lines.push(line),
-            }
-        }
+        let lines = exchange_lines(&mut connection, requests)?;
         self.connection = Some(connection);
         Some(lines)
     }

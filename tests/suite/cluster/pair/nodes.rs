@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use rustix::process::Signal;
 
+use super::application::exchange_lines;
 use super::haproxy::{Addresses, CACHE_PORT, CHECK_PORT, Haproxy, packaged_config};
 use super::network::{Host, Network};
 use crate::admin::get;
@@ -44,6 +45,10 @@ pub(crate) enum Outage {
 
 struct Node {
     server: Option<Server>,
+    /// The host and the DNS name, which matter only on the test network.
+    host: Host,
+    name: &'static str,
+    directory: tempfile::TempDir,
     address: SocketAddr,
     admin: SocketAddr,
     /// A second listener of a node with TLS, on which tests read its stats.
@@ -51,26 +56,45 @@ struct Node {
 }
 
 impl Node {
-    fn at(host: Ipv4Addr, port: u16, admin_port: u16) -> Self {
+    fn at(host: Host, ip: Ipv4Addr, port: u16, admin_port: u16) -> Self {
         Self {
             server: None,
-            address: (host, port).into(),
-            admin: (host, admin_port).into(),
+            host,
+            name: host.name(),
+            directory: tempfile::tempdir().expect("a directory"),
+            address: (ip, port).into(),
+            admin: (ip, admin_port).into(),
             without_tls: None,
         }
+    }
+
+    fn on_network(host: Host) -> Self {
+        Self::at(host, host.address(), CACHE_PORT, CHECK_PORT)
+    }
+}
+
+/// A node whose name has moved to another host. Its process runs until this is dropped.
+pub(super) struct ReplacedNode(Node);
+
+impl ReplacedNode {
+    pub(super) fn log(&self) -> String {
+        self.0.server.as_ref().map(Server::log).unwrap_or_default()
     }
 }
 
 pub(crate) struct Pair {
     // Fields are dropped in order, so the processes exit before their network is removed.
-    haproxy: Option<Haproxy>,
+    haproxies: Vec<Haproxy>,
     nodes: [Node; 2],
     network: Option<Network>,
     /// Used for every start of either node. `FILES` in a flag is replaced by a path prefix for the files of that node.
     pub(crate) flags: Vec<String>,
+    /// Used by [`Self::start_node`], with the same replacement.
+    pub(super) environment: Vec<(&'static str, String)>,
     /// Used for every start of HAProxy.
     pub(crate) haproxy_config: String,
-    directory: tempfile::TempDir,
+    /// The hosts that run HAProxy. More than the first need the test network.
+    pub(super) application_hosts: &'static [Host],
 }
 
 impl Pair {
@@ -86,14 +110,22 @@ impl Pair {
     pub(crate) fn prepare(flags: &[&str]) -> Self {
         // HAProxy checks the same port on both nodes.
         let admin_port = free_port();
-        let node_at = |host| Node::at(Ipv4Addr::new(127, 0, 0, host), free_port(), admin_port);
+        let node_at = |host, last| {
+            Node::at(
+                host,
+                Ipv4Addr::new(127, 0, 0, last),
+                free_port(),
+                admin_port,
+            )
+        };
         Self {
-            haproxy: None,
-            nodes: [1, 2].map(node_at),
+            haproxies: Vec::new(),
+            nodes: [node_at(Host::Primary, 1), node_at(Host::Standby, 2)],
             network: None,
             flags: flags.iter().map(ToString::to_string).collect(),
+            environment: Vec::new(),
             haproxy_config: packaged_config(),
-            directory: tempfile::tempdir().expect("a directory"),
+            application_hosts: &[Host::Application],
         }
     }
 
@@ -124,10 +156,9 @@ impl Pair {
 
     #[track_caller]
     fn try_on_network(flags: &[&str]) -> Result<Self, String> {
-        let node_for = |role| Node::at(Host::from(role).address(), CACHE_PORT, CHECK_PORT);
         let mut pair = Self::prepare(flags);
         pair.network = Some(Network::enter()?);
-        pair.nodes = Role::BOTH.map(node_for);
+        pair.nodes = Role::BOTH.map(|role| Node::on_network(role.into()));
         Ok(pair)
     }
 
@@ -140,10 +171,35 @@ impl Pair {
         self.network.as_ref().expect("the test network")
     }
 
+    pub(super) const fn host(&self, role: Role) -> Host {
+        self.nodes[role as usize].host
+    }
+
+    /// Points the name of a node at the unused cache host, where its next start finds no files.
+    pub(super) fn replace_host(&mut self, role: Role) -> ReplacedNode {
+        let used = Role::BOTH.map(|role| self.host(role));
+        let unused = Host::CACHES.into_iter().find(|host| !used.contains(host));
+        let mut node = Node::on_network(unused.expect("three cache hosts"));
+        node.name = self.nodes[role as usize].name;
+        self.network().move_name(node.name, node.host);
+        ReplacedNode(std::mem::replace(&mut self.nodes[role as usize], node))
+    }
+
+    /// Reverses the order of the nodes for each later start of a node or of HAProxy.
+    pub(super) const fn swap_roles(&mut self) {
+        self.nodes.swap(0, 1);
+    }
+
+    /// Replaces `FILES` by the path prefix for the files of a node.
+    pub(super) fn expand(&self, role: Role, text: &str) -> String {
+        let prefix = self.nodes[role as usize].directory.path().join("node");
+        text.replace("FILES", &prefix.to_string_lossy())
+    }
+
     /// The host under which the other node and HAProxy know a node.
     pub(crate) fn host_name(&self, role: Role) -> String {
         match self.network {
-            Some(_) => Host::from(role).name().to_owned(),
+            Some(_) => self.nodes[role as usize].name.to_owned(),
             None => self.address(role).ip().to_string(),
         }
     }
@@ -193,7 +249,16 @@ impl Pair {
         let mut flags: Vec<_> = flags.iter().map(String::as_str).collect();
         flags.push("-v");
         flags.extend(extra_flags);
-        self.nodes[role as usize].server = Some(self.start_on_host(role, &flags, &[]));
+        let expanded: Vec<_> = self
+            .environment
+            .iter()
+            .map(|(name, value)| (*name, self.expand(role, value)))
+            .collect();
+        let environment: Vec<_> = expanded
+            .iter()
+            .map(|(name, value)| (*name, value.as_str()))
+            .collect();
+        self.nodes[role as usize].server = Some(self.start_on_host(role, &flags, &environment));
     }
 
     /// Starts larderd with only these flags on the host of a node.
@@ -206,7 +271,7 @@ impl Pair {
     ) -> Server {
         match &self.network {
             Some(network) => {
-                let command = network.command(role.into(), larderd());
+                let command = network.command(self.host(role), larderd());
                 Server::start_through(command, flags, environment)
             }
             None => Server::start_bare_with(flags, environment),
@@ -248,8 +313,7 @@ impl Pair {
         if let Some(address) = node.without_tls {
             flags.push(format!("-lnotls:{address}"));
         }
-        let files = format!("{}/{}", self.directory.path().display(), role.name());
-        flags.extend(self.flags.iter().map(|flag| flag.replace("FILES", &files)));
+        flags.extend(self.flags.iter().map(|flag| self.expand(role, flag)));
         flags
     }
 
@@ -268,7 +332,7 @@ impl Pair {
         match outage {
             Outage::Killed => self.stop(role, Signal::KILL),
             Outage::Frozen => self.server(role).pause(),
-            Outage::CutOff => self.network().cut_off(role.into()),
+            Outage::CutOff => self.network().cut_off(self.host(role)),
         }
     }
 
@@ -315,11 +379,24 @@ impl Pair {
         client
     }
 
+    /// Sends requests to a node until it answers, because a standby closes its connections after a failback.
+    #[track_caller]
+    pub(super) fn exchange(&self, role: Role, requests: &str) -> Vec<String> {
+        let mut lines = None;
+        wait_until(|| {
+            lines = exchange_lines(&mut self.connect(role), requests);
+            lines.is_some()
+        });
+        lines.unwrap_or_else(|| panic!("no reply of the {}\n{}", role.name(), self.logs()))
+    }
+
     /// A field of `stats cluster`, or an empty string if the node does not report it.
     #[track_caller]
     pub(crate) fn stat(&self, role: Role, name: &str) -> String {
-        let value = self.connect(role).find_stat("stats cluster", name);
-        value.unwrap_or_default()
+        let prefix = format!("STAT {name} ");
+        let lines = self.exchange(role, "stats cluster\r\n");
+        let value = lines.iter().find_map(|line| line.strip_prefix(&prefix));
+        value.unwrap_or_default().to_owned()
     }
 
     #[track_caller]
@@ -367,29 +444,44 @@ impl Pair {
     #[track_caller]
     pub(crate) fn start_haproxy_checking(&mut self, check_port: u16) {
         // A restart keeps the address that applications use.
-        let listen_port = match self.haproxy.take() {
-            Some(previous) => previous.address.port(),
+        let listen_port = match self.haproxies.first() {
+            Some(previous) => previous.endpoint.address.port(),
             None if self.has_network() => CACHE_PORT,
             None => free_port(),
         };
-        let addresses = Addresses {
-            listen_port,
-            nodes: self.entries(),
-            check_port,
-        };
-        let network = self.network.as_ref();
-        self.haproxy = Some(Haproxy::start(&self.haproxy_config, addresses, network));
+        self.haproxies.clear();
+        for &host in self.application_hosts {
+            let addresses = Addresses {
+                listen_port,
+                nodes: self.entries(),
+                check_port,
+            };
+            let network = self.network.as_ref();
+            let haproxy = Haproxy::start(&self.haproxy_config, addresses, network, host);
+            self.haproxies.push(haproxy);
+        }
+    }
+
+    #[track_caller]
+    pub(super) fn reload_haproxy(&mut self) {
+        for haproxy in &mut self.haproxies {
+            haproxy.reload(self.network.as_ref());
+        }
+    }
+
+    pub(super) fn haproxies(&self) -> &[Haproxy] {
+        &self.haproxies
     }
 
     /// The address of HAProxy, which applications use.
     #[track_caller]
     pub(crate) fn endpoint(&self) -> SocketAddr {
-        self.haproxy.as_ref().expect("HAProxy").address
+        self.haproxies[0].endpoint.address
     }
 
     #[track_caller]
     pub(crate) fn haproxy_log(&self) -> String {
-        self.haproxy.as_ref().expect("HAProxy").log()
+        self.haproxies.iter().map(Haproxy::log).collect()
     }
 
     #[track_caller]
@@ -405,20 +497,20 @@ impl Pair {
         log.matches("larder-pair/primary is DOWN").count()
     }
 
-    /// The node to which HAProxy sends new connections.
+    /// The node to which the first HAProxy sends new connections.
     #[track_caller]
     pub(crate) fn routed_to(&self) -> Role {
-        let log = self.haproxy_log();
-        if log.rfind("larder-pair/primary is DOWN") > log.rfind("larder-pair/primary is UP") {
-            Role::Standby
-        } else {
-            Role::Primary
-        }
+        self.haproxies[0].routed_to()
+    }
+
+    /// Whether every HAProxy sends new connections to this node.
+    pub(super) fn is_routed_to(&self, role: Role) -> bool {
+        self.haproxies.iter().all(|it| it.routed_to() == role)
     }
 
     #[track_caller]
     pub(crate) fn await_routing_to(&self, role: Role) {
-        assert!(wait_until(|| self.routed_to() == role), "{}", self.logs());
+        assert!(wait_until(|| self.is_routed_to(role)), "{}", self.logs());
     }
 
     /// The logs of the latest process of each node, and of HAProxy.
@@ -429,7 +521,7 @@ impl Pair {
                 logs += &format!("{}:\n{}", role.name(), server.log());
             }
         }
-        if let Some(haproxy) = &self.haproxy {
+        for haproxy in &self.haproxies {
             logs += &format!("HAProxy:\n{}", haproxy.log());
         }
         logs

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 
 use super::checker::Checker;
+use super::procedure::Procedure;
 use crate::cluster::pair::network::{Dns, Host};
+use crate::cluster::pair::nodes::ReplacedNode;
 use crate::cluster::pair::{DECISION_TIME, Outage, Pair, Role};
 use crate::support::random::SeededRandom;
 
@@ -17,7 +19,7 @@ pub(super) enum Fault {
     Outage(Role, Outage, Duration),
     /// The nodes cannot reach each other, but HAProxy reaches both.
     LinkCut(Duration),
-    /// HAProxy cannot reach the primary, but the nodes reach each other.
+    /// The first HAProxy cannot reach the primary, but the nodes reach each other.
     HaproxyCut(Duration),
     /// The primary gets the signal and is started again, while the name server has a problem.
     RestartWithDns(Signal, Dns, Duration),
@@ -28,6 +30,7 @@ pub(super) enum Fault {
     /// Two failures: the link is down until the standby has dropped its replicas, and then the primary crashes. With
     /// persistence, even a plain node could come back with stale values.
     LinkCutThenCrash,
+    Procedure(Procedure),
 }
 
 impl Fault {
@@ -42,6 +45,7 @@ impl Fault {
                 Self::Outage(_, Outage::CutOff, _)
                 | Self::LinkCut(_)
                 | Self::HaproxyCut(_)
+                | Self::Procedure(_)
                 | Self::RestartWithDns(..) => has_network,
                 Self::LinkCutThenCrash => has_network && !has_persistence,
                 Self::PowerDown => has_persistence,
@@ -78,6 +82,7 @@ impl Fault {
     /// Whether the standby is missing or stale for a while, so that a stall of the primary is a second failure.
     pub(super) const fn affects_standby(self) -> bool {
         match self {
+            Self::Procedure(procedure) => procedure.affects_standby(),
             Self::Outage(role, ..) => matches!(role, Role::Standby),
             Self::LinkCut(_) | Self::RollingRestart(_) | Self::LinkCutThenCrash => true,
             Self::HaproxyCut(_)
@@ -89,8 +94,10 @@ impl Fault {
 }
 
 pub(super) struct Episode<'a> {
-    pair: &'a mut Pair,
-    checker: &'a mut Checker,
+    pub(super) pair: &'a mut Pair,
+    pub(super) checker: &'a mut Checker,
+    /// A node that may still run on its old host until the episode ends.
+    pub(super) replaced: Option<ReplacedNode>,
     earlier_logs: String,
 }
 
@@ -100,6 +107,7 @@ impl<'a> Episode<'a> {
         let mut episode = Self {
             pair,
             checker,
+            replaced: None,
             earlier_logs: String::new(),
         };
         episode.checker.run_for(HEALTHY_TIME);
@@ -108,18 +116,25 @@ impl<'a> Episode<'a> {
         episode.inflict(fault);
         episode.run_until(is_healthy);
         episode.checker.run_for(HEALTHY_TIME);
-        episode.earlier_logs
+        episode.earlier_logs()
+    }
+
+    fn earlier_logs(&self) -> String {
+        match &self.replaced {
+            Some(node) => format!("replaced node:\n{}{}", node.log(), self.earlier_logs),
+            None => self.earlier_logs.clone(),
+        }
     }
 
     fn inflict(&mut self, fault: Fault) {
         match fault {
             Fault::Outage(role, outage, duration) => self.outage(role, outage, duration),
             Fault::LinkCut(duration) => {
-                self.pair.network().cut(Host::Primary, Host::Standby);
+                self.cut_primary_from(self.pair.host(Role::Standby));
                 self.heal_after(duration);
             }
             Fault::HaproxyCut(duration) => {
-                self.pair.network().cut(Host::Primary, Host::Application);
+                self.cut_primary_from(Host::Application);
                 self.heal_after(duration);
             }
             Fault::RestartWithDns(signal, dns, duration) => {
@@ -137,8 +152,12 @@ impl<'a> Episode<'a> {
                     self.run_until(|pair| pair.is_ready(role) && is_current(pair));
                 }
             }
-            Fault::PowerDown => self.power_down(),
+            Fault::PowerDown => {
+                self.power_down();
+                self.pair.start_nodes();
+            }
             Fault::LinkCutThenCrash => self.cut_link_then_crash(),
+            Fault::Procedure(procedure) => self.follow(procedure),
         }
     }
 
@@ -161,13 +180,17 @@ impl<'a> Episode<'a> {
         }
     }
 
+    fn cut_primary_from(&self, host: Host) {
+        self.pair.network().cut(self.pair.host(Role::Primary), host);
+    }
+
     fn heal_after(&mut self, duration: Duration) {
         let network = self.pair.network();
         run_and_then(self.checker, duration, || network.heal());
     }
 
     /// Requests continue during a clean shutdown, which must lose none that it has acknowledged.
-    fn stop(&mut self, role: Role, signal: Signal) {
+    pub(super) fn stop(&mut self, role: Role, signal: Signal) {
         if (role, signal) == (Role::Primary, Signal::KILL) {
             self.checker.enter_loss_window(self.pair);
         }
@@ -189,19 +212,17 @@ impl<'a> Episode<'a> {
         self.earlier_logs += &format!("earlier {}:\n{}", role.name(), server.log());
     }
 
-    fn power_down(&mut self) {
+    pub(super) fn power_down(&mut self) {
         for role in Role::BOTH {
             self.pair.server(role).signal(Signal::TERM);
         }
         for role in Role::BOTH {
             self.await_exit(role, Signal::TERM);
         }
-        // Clients wait until both nodes are back, because the standby starts without its replicas.
-        self.pair.start_nodes();
     }
 
     fn cut_link_then_crash(&mut self) {
-        self.pair.network().cut(Host::Primary, Host::Standby);
+        self.cut_primary_from(self.pair.host(Role::Standby));
         let deadline = Instant::now() + DECISION_TIME;
         let is_empty = |pair: &Pair| pair.stat(Role::Standby, "pair_replicas") == "0";
         self.run_until(|pair| is_empty(pair) || Instant::now() > deadline);
@@ -217,12 +238,12 @@ impl<'a> Episode<'a> {
     }
 
     #[track_caller]
-    fn run_until(&mut self, is_done: impl Fn(&Pair) -> bool) {
+    pub(super) fn run_until(&mut self, is_done: impl Fn(&Pair) -> bool) {
         let is_done = self.checker.run_until(|| is_done(self.pair));
         assert!(
             is_done,
             "timeout\n{}{}",
-            self.earlier_logs,
+            self.earlier_logs(),
             self.pair.logs()
         );
     }
@@ -233,8 +254,8 @@ fn is_current(pair: &Pair) -> bool {
     Role::BOTH.into_iter().all(is_current)
 }
 
-fn is_healthy(pair: &Pair) -> bool {
-    is_current(pair) && pair.is_ready(Role::Primary) && pair.routed_to() == Role::Primary
+pub(super) fn is_healthy(pair: &Pair) -> bool {
+    pair.is_routed_to(Role::Primary) && is_current(pair) && pair.is_ready(Role::Primary)
 }
 
 /// Sends requests for some time. `end` runs on time even if a request is waiting for it.

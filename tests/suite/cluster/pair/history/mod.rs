@@ -4,28 +4,53 @@
 //! while a client sends random requests (`request.rs`), and lasts until the pair is healthy again. `checker.rs`
 //! compares every reply with that of the plain node, and all keys on both nodes at the end of each episode.
 //!
+//! The histories of the soak test resemble production. They have three HAProxy hosts, a full cache (`pages.rs`), clock
+//! steps (`clock.rs`), a link that is slow at times, and the procedures of the manual (`procedure.rs`).
+//!
 //! The seed selects the persistence, the faults and their durations. The timing differs from run to run.
 
 mod checker;
+mod clock;
 mod fault;
+mod pages;
+mod procedure;
 mod request;
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Instant, SystemTime};
 
 use self::checker::Checker;
+use self::clock::Clocks;
 use self::fault::{Episode, Fault};
-use super::Pair;
+use self::pages::Pages;
+use self::procedure::Procedure;
+use super::network::Host;
+use super::{Pair, Role};
 use crate::support::random::SeededRandom;
 use crate::support::scale::{chosen_seed, scaled};
 use crate::support::third_party::needs;
 
-const PERSISTENCE: [&[&str]; 4] = [
-    &[],
-    &[],
-    &["--snapshot=FILES.snapshot"],
-    &["--memory-file=FILES.memory"],
-];
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Persistence {
+    None,
+    Snapshot,
+    MemoryFile,
+}
+
+impl Persistence {
+    fn choose(random: &mut SeededRandom) -> Self {
+        [Self::None, Self::None, Self::Snapshot, Self::MemoryFile][random.below(4)]
+    }
+
+    const fn flags(self) -> &'static [&'static str] {
+        match self {
+            Self::None => &[],
+            Self::Snapshot => &["--snapshot=FILES.snapshot"],
+            Self::MemoryFile => &["--memory-file=FILES.memory"],
+        }
+    }
+}
 
 const EPISODES_PER_HISTORY: u64 = 10;
 
@@ -34,7 +59,8 @@ const NETWORK_COUNT: u64 = 4;
 
 #[derive(Default)]
 struct Outcome {
-    /// A report for each episode with a wrong reply.
+    episode_count: u64,
+    /// A line for each episode with a wrong reply, and each history that has panicked.
     failures: Vec<String>,
     /// Episodes with a wrong reply in which the primary stalled while the standby was out, which is a second failure.
     inconclusive_count: u64,
@@ -46,38 +72,106 @@ fn timeout_count(pair: &Pair) -> usize {
     pair.haproxy_log().lines().filter(is_timeout).count()
 }
 
-fn run_history(seed: u64, episode_count: u64, outcome: &mut Outcome) {
+fn run_episode(
+    name: &str,
+    pair: &mut Pair,
+    checker: &mut Checker,
+    fault: Fault,
+    outcome: &mut Outcome,
+) {
+    let now = humantime::format_rfc3339_millis(SystemTime::now());
+    println!("{name}: starts at {now}");
+    outcome.episode_count += 1;
+    let begun = Instant::now();
+    let earlier_timeouts = timeout_count(pair);
+    let earlier_logs = Episode::run(pair, checker, fault);
+    let report = checker.finish_episode(pair);
+    let summary = format!("{name}: {report} in {:.1?}", begun.elapsed());
+    if report.wrong.is_empty() {
+        println!("{summary}");
+        return;
+    }
+    let wrong = report.wrong[..report.wrong.len().min(10)].join("\n");
+    let details = format!("{summary}\n{wrong}\n{earlier_logs}{}", pair.logs());
+    if fault.affects_standby() && timeout_count(pair) > earlier_timeouts {
+        println!("inconclusive, because the machine has stalled: {details}");
+        outcome.inconclusive_count += 1;
+    } else {
+        println!("failed: {details}");
+        outcome.failures.push(summary);
+    }
+}
+
+fn run_small_history(seed: u64, episode_count: u64, outcome: &mut Outcome) {
     let mut random = SeededRandom::from_seed(seed);
-    let persistence = PERSISTENCE[random.below(PERSISTENCE.len())];
-    let mut pair = Pair::prepare_on_network(&[&["-m16"], persistence].concat());
+    let persistence = Persistence::choose(&mut random);
+    let mut pair = Pair::prepare_on_network(&[&["-m16"], persistence.flags()].concat());
     pair.start_nodes();
     pair.start_haproxy();
-    let mut checker = Checker::start(pair.endpoint(), seed);
+    let mut checker = Checker::start(&pair, seed, None);
     for number in 1..=episode_count {
-        let fault = Fault::choose(&mut random, pair.has_network(), !persistence.is_empty());
+        let fault = Fault::choose(
+            &mut random,
+            pair.has_network(),
+            persistence != Persistence::None,
+        );
         let name = format!("LARDER_SEED={seed} {persistence:?}, episode {number}: {fault:?}");
-        println!("{name}");
-        let begun = Instant::now();
-        let earlier_timeouts = timeout_count(&pair);
-        let earlier_logs = Episode::run(&mut pair, &mut checker, fault);
-        let report = checker.finish_episode(&pair);
-        println!("{name}: {report} in {:.1?}", begun.elapsed());
-        if report.wrong.is_empty() {
-            continue;
+        run_episode(&name, &mut pair, &mut checker, fault, outcome);
+    }
+}
+
+/// Chooses among the faults whose description contains `LARDER_CASE`. Returns `None` if the persistence allows none.
+fn choose_production_fault(random: &mut SeededRandom, persistence: Persistence) -> Option<Fault> {
+    let wanted = std::env::var("LARDER_CASE").unwrap_or_default();
+    let choose = |_| match random.below(2) {
+        0 => Fault::choose(random, true, persistence != Persistence::None),
+        _ => Procedure::choose(random, persistence),
+    };
+    (0..10_000)
+        .map(choose)
+        .find(|fault| format!("{fault:?}").contains(&wanted))
+}
+
+fn run_production_history(seed: u64, episode_count: u64, outcome: &mut Outcome) {
+    let mut random = SeededRandom::from_seed(seed);
+    let persistence = Persistence::choose(&mut random);
+    let memory = format!("-m{}", pages::MEMORY_SIZE >> 20);
+    let flags = [&[memory.as_str()], persistence.flags()].concat();
+    let Some(mut pair) = Pair::require_network(&flags) else {
+        return;
+    };
+    pair.application_hosts = &Host::APPLICATIONS;
+    let _clocks = Clocks::install(&mut pair);
+    pair.start_nodes();
+    pair.start_haproxy();
+    let mut checker = Checker::start(&pair, seed, Some(Pages::default()));
+    for number in 1..=episode_count {
+        let Some(fault) = choose_production_fault(&mut random, persistence) else {
+            return;
+        };
+        let mut name = format!("LARDER_SEED={seed} {persistence:?}, episode {number}: {fault:?}");
+        let is_link_slow = random.below(3) == 0;
+        pair.network().set_slow_link(is_link_slow);
+        if is_link_slow {
+            name += ", slow link";
         }
-        let wrong = report.wrong[..report.wrong.len().min(10)].join("\n");
-        let failure = format!("{name}: {report}\n{wrong}\n{earlier_logs}{}", pair.logs());
-        if fault.affects_standby() && timeout_count(&pair) > earlier_timeouts {
-            println!("inconclusive, because the machine has stalled: {failure}");
-            outcome.inconclusive_count += 1;
-        } else {
-            outcome.failures.push(failure);
+        if random.below(3) == 0 {
+            let role = Role::BOTH[random.below(2)];
+            let offset_s = clock::OFFSETS_S[random.below(clock::OFFSETS_S.len())];
+            clock::set_offset(&pair, role, offset_s);
+            name += &format!(", clock of the {} at {offset_s:+} s", role.name());
         }
+        run_episode(&name, &mut pair, &mut checker, fault, outcome);
     }
 }
 
 /// Runs histories with consecutive seeds, until they have `episode_count` episodes together.
-fn check_histories(first_seed: u64, episode_count: u64, history_length: u64) {
+fn check_histories(
+    run_history: fn(u64, u64, &mut Outcome),
+    episode_count: u64,
+    history_length: u64,
+) {
+    let first_seed = chosen_seed().unwrap_or(1);
     let next = AtomicU64::new(0);
     let run_some = || {
         let mut outcome = Outcome::default();
@@ -88,7 +182,12 @@ fn check_histories(first_seed: u64, episode_count: u64, history_length: u64) {
                 return outcome;
             }
             let length = remaining.min(history_length);
-            run_history(first_seed + index, length, &mut outcome);
+            let seed = first_seed + index;
+            if catch_unwind(AssertUnwindSafe(|| run_history(seed, length, &mut outcome))).is_err() {
+                let failure = format!("LARDER_SEED={seed} has panicked");
+                println!("failed: {failure}");
+                outcome.failures.push(failure);
+            }
         }
     };
     let test = std::thread::current();
@@ -103,15 +202,13 @@ fn check_histories(first_seed: u64, episode_count: u64, history_length: u64) {
     });
     let mut total = Outcome::default();
     for outcome in outcomes {
-        let Ok(outcome) = outcome else {
-            let failure = "a history has panicked; see above";
-            total.failures.push(failure.to_owned());
-            continue;
-        };
+        let outcome = outcome.expect("panics to be caught");
+        total.episode_count += outcome.episode_count;
         total.failures.extend(outcome.failures);
         total.inconclusive_count += outcome.inconclusive_count;
     }
     let Outcome {
+        episode_count,
         failures,
         inconclusive_count,
     } = total;
@@ -129,14 +226,13 @@ fn check_histories(first_seed: u64, episode_count: u64, history_length: u64) {
 #[test]
 fn a_pair_answers_like_a_plain_node_in_a_few_fault_episodes() {
     needs!("haproxy");
-    check_histories(chosen_seed().unwrap_or(1), 8, 4);
+    check_histories(run_small_history, 8, 4);
 }
 
 #[test]
 #[ignore = "make soak"]
 fn a_pair_answers_like_a_plain_node_in_many_fault_episodes() {
     needs!("haproxy");
-    let seed = chosen_seed().unwrap_or(1);
     let episode_count = scaled(1, NETWORK_COUNT, 20) * EPISODES_PER_HISTORY;
-    check_histories(seed, episode_count, EPISODES_PER_HISTORY);
+    check_histories(run_production_history, episode_count, EPISODES_PER_HISTORY);
 }

@@ -1,8 +1,10 @@
 //! The requests of a history in the text, meta and binary protocols, and their replies in a form that can be compared.
 
+use crate::cluster::pair::application::exchange_lines;
 use crate::support::Client;
 use crate::support::packet::{Packet, Reply, opcode};
 use crate::support::random::SeededRandom;
+use crate::support::values::document;
 
 /// TTLs are multiples of this many seconds, so a lost `touch` shows however long a history takes.
 pub(super) const TTL_STEP: u32 = 100_000;
@@ -85,15 +87,17 @@ impl Request {
         Some(exchange_lines(client, &format!("{request}\r\n"))?.join(" "))
     }
 
+    /// Every tenth key has a large value, which a full cache compresses in the background.
+    fn value(self) -> String {
+        let size = if self.key.is_multiple_of(10) { 4000 } else { 0 };
+        format!("{}{}", self.value, document(self.key, size))
+    }
+
     fn text(self) -> String {
-        let Self { value, ttl, .. } = self;
+        let ttl = self.ttl;
+        let value = self.value();
         let key = key_name(self.key);
-        let store = |command| {
-            format!(
-                "{command} {key} 0 {ttl} {}\r\n{value}",
-                value.to_string().len()
-            )
-        };
+        let store = |command| format!("{command} {key} 0 {ttl} {}\r\n{value}", value.len());
         match self.verb {
             Verb::Get => format!("get {key}"),
             Verb::Set => store("set"),
@@ -108,14 +112,10 @@ impl Request {
     }
 
     fn meta(self) -> String {
-        let Self { value, ttl, .. } = self;
+        let ttl = self.ttl;
+        let value = self.value();
         let key = key_name(self.key);
-        let store = |mode| {
-            format!(
-                "ms {key} {} T{ttl} F7 M{mode}\r\n{value}",
-                value.to_string().len()
-            )
-        };
+        let store = |mode| format!("ms {key} {} T{ttl} F7 M{mode}\r\n{value}", value.len());
         match self.verb {
             Verb::Get => format!("mg {key} v f"),
             Verb::Set => store('S'),
@@ -135,7 +135,7 @@ impl Request {
         let key = key_name(self.key);
         let store = |opcode| {
             let packet = Packet::new(opcode, &key).words(&[5, self.ttl]);
-            packet.value(self.value.to_string())
+            packet.value(self.value())
         };
         match self.verb {
             Verb::Get => Packet::new(opcode::GET, &key),
@@ -160,21 +160,6 @@ pub(super) fn is_miss(reply: &str) -> bool {
     reply == "END" || reply == "EN" || reply.starts_with("status 1 ")
 }
 
-/// Returns the lines of the replies, or `None` if the connection breaks.
-pub(super) fn exchange_lines(client: &mut Client, requests: &str) -> Option<Vec<String>> {
-    if !client.try_send(format!("{requests}mn\r\n")) {
-        return None;
-    }
-    let mut lines = Vec::new();
-    loop {
-        match client.line() {
-            line if line.is_empty() => return None,
-            line if line == "MN" => return Some(lines),
-            line => lines.push(line),
-        }
-    }
-}
-
 fn exchange_packet(client: &mut Client, packet: &Packet) -> Option<String> {
     if !client.try_send(packet.bytes(0)) {
         return None;
@@ -185,4 +170,20 @@ fn exchange_packet(client: &mut Client, packet: &Packet) -> Option<String> {
         "status {} {:?} {value}",
         reply.status, reply.extras
     ))
+}
+
+/// The ID of the process that answers on a binary connection, or `None` if the connection breaks.
+pub(super) fn binary_serving_pid(client: &mut Client) -> Option<u32> {
+    if !client.try_send(Packet::new(opcode::STAT, "").bytes(0)) {
+        return None;
+    }
+    let mut pid = None;
+    loop {
+        let reply = Reply::take(client)?;
+        match &reply.key[..] {
+            b"" => return Some(pid.expect("a field")),
+            b"pid" => pid = String::from_utf8_lossy(&reply.value).parse().ok(),
+            _ => {}
+        }
+    }
 }

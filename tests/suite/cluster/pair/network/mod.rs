@@ -1,9 +1,9 @@
-//! The test network: three hosts in network namespaces, a switch that delays and drops packets, and a name server.
+//! The test network: six hosts in network namespaces, a switch that delays and drops packets, and a name server.
 //!
 //! ```text
-//! application: test, HAProxy, name server --+
-//!                                           +-- switch --+-- primary (cache-1.example)
-//!                                                        +-- standby (cache-2.example)
+//! application: test, HAProxy, name server --+            +-- primary (cache-1.example)
+//!             second application: HAProxy --+-- switch --+-- standby (cache-2.example)
+//!              third application: HAProxy --+            +-- spare, which can replace either
 //! ```
 //!
 //! The hosts have no route to anything else, so they use the default ports and the names in HAProxy's configuration.
@@ -21,7 +21,7 @@ use std::thread::JoinHandle;
 
 pub(crate) use self::name_server::Dns;
 use self::name_server::NameServer;
-use self::namespace::Namespace;
+pub(super) use self::namespace::Namespace;
 use self::switch::{Filter, Switch};
 use super::Role;
 
@@ -33,21 +33,41 @@ done
 exec "$@"
 "#;
 
+/// The cache hosts are named after their first use. `Pair::host` knows where a node runs after a replacement.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Host {
     Primary,
     Standby,
+    Spare,
     Application,
+    SecondApplication,
+    ThirdApplication,
 }
 
 impl Host {
-    const ALL: [Self; 3] = [Self::Primary, Self::Standby, Self::Application];
+    const ALL: [Self; 6] = [
+        Self::Primary,
+        Self::Standby,
+        Self::Spare,
+        Self::Application,
+        Self::SecondApplication,
+        Self::ThirdApplication,
+    ];
+    pub(super) const CACHES: [Self; 3] = [Self::Primary, Self::Standby, Self::Spare];
+    pub(super) const APPLICATIONS: [Self; 3] = [
+        Self::Application,
+        Self::SecondApplication,
+        Self::ThirdApplication,
+    ];
 
     pub(super) const fn address(self) -> Ipv4Addr {
         match self {
             Self::Primary => Ipv4Addr::new(10, 79, 0, 1),
             Self::Standby => Ipv4Addr::new(10, 79, 0, 2),
+            Self::Spare => Ipv4Addr::new(10, 79, 0, 3),
             Self::Application => Ipv4Addr::new(10, 79, 0, 10),
+            Self::SecondApplication => Ipv4Addr::new(10, 79, 0, 11),
+            Self::ThirdApplication => Ipv4Addr::new(10, 79, 0, 12),
         }
     }
 
@@ -55,7 +75,10 @@ impl Host {
         match self {
             Self::Primary => "cache-1.example",
             Self::Standby => "cache-2.example",
+            Self::Spare => "spare.example",
             Self::Application => "shop.example",
+            Self::SecondApplication => "shop-2.example",
+            Self::ThirdApplication => "shop-3.example",
         }
     }
 
@@ -77,7 +100,7 @@ impl From<Role> for Host {
 pub(crate) struct Network {
     switch: Switch,
     name_server: NameServer,
-    hosts: [Namespace; 3],
+    hosts: Vec<Namespace>,
     /// Has a subdirectory with the resolver's files for each host.
     directory: tempfile::TempDir,
     /// The namespace that the thread of the test came from.
@@ -89,11 +112,8 @@ impl Network {
     /// processes that it starts run there too. Fails if this process may not create namespaces.
     #[track_caller]
     pub(super) fn enter() -> Result<Self, String> {
-        let hosts = [
-            Namespace::create()?,
-            Namespace::create()?,
-            Namespace::create()?,
-        ];
+        let hosts = Host::ALL.iter().map(|_| Namespace::create());
+        let hosts = hosts.collect::<Result<Vec<_>, _>>()?;
         let switch = Switch::start(Namespace::create()?, &hosts)?;
         let directory = tempfile::tempdir().expect("a directory");
         for host in Host::ALL {
@@ -121,6 +141,22 @@ impl Network {
         command.arg(self.directory.path().join(host.name()));
         command.arg(program);
         command
+    }
+
+    pub(super) fn namespace(&self, host: Host) -> Namespace {
+        self.hosts[host as usize].clone()
+    }
+
+    /// Points a name at a host. The host that had the name keeps it in its own `/etc/hosts`.
+    pub(super) fn move_name(&self, name: &'static str, host: Host) {
+        let file = self.directory.path().join(host.name()).join("hosts");
+        std::fs::write(file, hosts_file(host, name)).expect("a file");
+        self.name_server.point(name, host);
+    }
+
+    /// Limits the bandwidth between the cache hosts, and adds latency.
+    pub(super) fn set_slow_link(&self, is_slow: bool) {
+        self.switch.set_slow_link(is_slow);
     }
 
     /// Drops all packets between two hosts. Their interfaces stay up, so neither side gets an error at once.
@@ -155,11 +191,14 @@ impl Drop for Network {
 }
 
 /// A host knows its own name, and has to ask the name server for the others.
+fn hosts_file(host: Host, name: &str) -> String {
+    format!("127.0.0.1 localhost\n{} {name}\n", host.address())
+}
+
 fn resolver_files(host: Host) -> [(&'static str, String); 3] {
-    let hosts = format!("127.0.0.1 localhost\n{} {}\n", host.address(), host.name());
     let name_server = format!("nameserver {}\n", Host::Application.address());
     [
-        ("hosts", hosts),
+        ("hosts", hosts_file(host, host.name())),
         ("nsswitch.conf", "hosts: files dns\n".to_owned()),
         ("resolv.conf", name_server),
     ]
@@ -214,9 +253,8 @@ mod tests {
     }
 
     fn listen_on(network: &Network, host: Host) -> (TcpListener, SocketAddr) {
-        network.hosts[host as usize].enter();
-        let listener = TcpListener::bind((host.address(), 0)).expect("a free port");
-        network.hosts[Host::Application as usize].enter();
+        let bind = || TcpListener::bind((host.address(), 0));
+        let listener = network.namespace(host).visit(bind).expect("a free port");
         let address = listener.local_addr().expect("an address");
         (listener, address)
     }

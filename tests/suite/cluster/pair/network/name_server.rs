@@ -1,5 +1,6 @@
-//! The name server of the test network, which knows its three hosts and can be slow or fail.
+//! The name server of the test network, which knows its hosts and can be slow or fail.
 
+use std::collections::HashMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,8 +25,13 @@ pub(crate) enum Dns {
     Failing,
 }
 
+struct Zone {
+    dns: Dns,
+    hosts: HashMap<&'static str, Host>,
+}
+
 pub(super) struct NameServer {
-    dns: Arc<Mutex<Dns>>,
+    zone: Arc<Mutex<Zone>>,
     _responder: Repeating,
 }
 
@@ -36,20 +42,27 @@ impl NameServer {
         socket
             .set_read_timeout(Some(POLL_INTERVAL))
             .expect("a socket");
-        let dns = Arc::new(Mutex::new(Dns::Healthy));
+        let zone = Arc::new(Mutex::new(Zone {
+            dns: Dns::Healthy,
+            hosts: Host::ALL.map(|host| (host.name(), host)).into(),
+        }));
         let mut responder = Responder {
             socket,
-            dns: Arc::clone(&dns),
+            zone: Arc::clone(&zone),
             pending: Vec::new(),
         };
         Self {
-            dns,
+            zone,
             _responder: Repeating::start(move || responder.step()),
         }
     }
 
     pub(super) fn set(&self, dns: Dns) {
-        *self.dns.lock() = dns;
+        self.zone.lock().dns = dns;
+    }
+
+    pub(super) fn point(&self, name: &'static str, host: Host) {
+        self.zone.lock().hosts.insert(name, host);
     }
 }
 
@@ -61,7 +74,7 @@ struct Reply {
 
 struct Responder {
     socket: UdpSocket,
-    dns: Arc<Mutex<Dns>>,
+    zone: Arc<Mutex<Zone>>,
     pending: Vec<Reply>,
 }
 
@@ -69,15 +82,15 @@ impl Responder {
     fn step(&mut self) {
         let mut query = [0; 512];
         if let Ok((size, to)) = self.socket.recv_from(&mut query) {
-            let dns = *self.dns.lock();
-            let delay = match dns {
+            let zone = self.zone.lock();
+            let delay = match zone.dns {
                 Dns::Slow => SLOW_REPLY_DELAY,
                 Dns::Healthy | Dns::Failing => Duration::ZERO,
             };
             self.pending.push(Reply {
                 due: Instant::now() + delay,
                 to,
-                bytes: answer(&query[..size], dns),
+                bytes: answer(&query[..size], &zone),
             });
         }
         let now = Instant::now();
@@ -87,13 +100,13 @@ impl Responder {
     }
 }
 
-fn answer(query: &[u8], dns: Dns) -> Vec<u8> {
+fn answer(query: &[u8], zone: &Zone) -> Vec<u8> {
     let mut reply = Packet::parse(query).expect("a query").into_reply();
     reply.set_flags(PacketFlag::RECURSION_AVAILABLE);
     let question = reply.questions[0].clone();
     let name = question.qname.to_string();
-    match Host::ALL.into_iter().find(|host| host.name() == name) {
-        _ if dns == Dns::Failing => *reply.rcode_mut() = RCODE::ServerFailure,
+    match zone.hosts.get(name.as_str()) {
+        _ if zone.dns == Dns::Failing => *reply.rcode_mut() = RCODE::ServerFailure,
         None => *reply.rcode_mut() = RCODE::NameError,
         Some(host) if question.qtype == QTYPE::TYPE(TYPE::A) => {
             let data = RData::A(A::from(host.address()));

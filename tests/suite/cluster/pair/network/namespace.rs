@@ -4,12 +4,14 @@ use std::fs::File;
 use std::io::Read;
 use std::os::fd::{AsFd, AsRawFd};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::support::third_party::{in_path, run};
 
-pub(super) struct Namespace(File);
+#[derive(Clone)]
+pub(crate) struct Namespace(Arc<File>);
 
 impl Namespace {
     /// Also proves that this process may create the mount namespaces that give each host its own resolver.
@@ -25,18 +27,28 @@ impl Namespace {
             .and_then(|()| File::open(format!("/proc/{}/ns/net", child.id())));
         // This closes the shell's input, so that it exits.
         let output = child.wait_with_output().expect("a child");
-        file.map(Self)
+        file.map(|file| Self(Arc::new(file)))
             .map_err(|_| String::from_utf8_lossy(&output.stderr).into_owned())
     }
 
     pub(super) fn of_this_thread() -> Self {
-        Self(File::open("/proc/thread-self/ns/net").expect("a namespace"))
+        let file = File::open("/proc/thread-self/ns/net").expect("a namespace");
+        Self(Arc::new(file))
     }
 
     /// Moves this thread into the namespace.
     pub(super) fn enter(&self) {
         let kind = Some(LinkNameSpaceType::Network);
         move_into_link_name_space(self.0.as_fd(), kind).expect("a namespace");
+    }
+
+    /// Runs `action` in the namespace, where the sockets that it opens remain.
+    pub(crate) fn visit<T>(&self, action: impl FnOnce() -> T) -> T {
+        let original = Self::of_this_thread();
+        self.enter();
+        let result = action();
+        original.enter();
+        result
     }
 
     /// The path under which other processes can open the namespace.

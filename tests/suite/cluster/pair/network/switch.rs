@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::io::Read;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use nix::sys::socket::{bind, setsockopt, sockopt};
@@ -19,6 +20,11 @@ use super::{Host, Repeating};
 
 /// The delay in each direction. A round trip takes twice as long.
 pub(super) const DELAY: Duration = Duration::from_micros(500);
+
+/// A slow link between the cache hosts has a round trip of 30 ms and 100 Mbit/s, and drops what it cannot queue.
+const SLOW_DELAY: Duration = Duration::from_millis(15);
+const SLOW_TIME_PER_BYTE: Duration = Duration::from_nanos(80);
+const SLOW_QUEUE_TIME: Duration = Duration::from_millis(100);
 
 /// How long an idle switch waits before it checks whether it has to stop.
 const IDLE_WAIT: Duration = Duration::from_millis(50);
@@ -51,12 +57,13 @@ impl Filter {
 
 pub(super) struct Switch {
     filters: Arc<Mutex<Vec<Filter>>>,
+    is_link_slow: Arc<AtomicBool>,
     _forwarder: Repeating,
 }
 
 impl Switch {
     /// Connects the hosts to a switch in the namespace `own`, which its sockets then keep alive.
-    pub(super) fn start(own: Namespace, hosts: &[Namespace; 3]) -> Result<Self, String> {
+    pub(super) fn start(own: Namespace, hosts: &[Namespace]) -> Result<Self, String> {
         for (host, namespace) in Host::ALL.into_iter().zip(hosts) {
             let port = host.switch_port();
             own.configure(&format!(
@@ -77,19 +84,27 @@ impl Switch {
             Host::ALL.map(open_port)
         });
         let filters = Arc::default();
+        let is_link_slow = Arc::default();
         let mut forwarder = Forwarder {
             ports: opener.join().expect("packet sockets"),
             filters: Arc::clone(&filters),
+            is_link_slow: Arc::clone(&is_link_slow),
+            busy_until: Host::ALL.map(|_| Instant::now()),
             in_flight: VecDeque::new(),
         };
         Ok(Self {
             filters,
+            is_link_slow,
             _forwarder: Repeating::start(move || forwarder.step()),
         })
     }
 
     pub(super) fn add(&self, filter: Filter) {
         self.filters.lock().push(filter);
+    }
+
+    pub(super) fn set_slow_link(&self, is_slow: bool) {
+        self.is_link_slow.store(is_slow, Ordering::Relaxed);
     }
 
     pub(super) fn clear(&self) {
@@ -118,9 +133,12 @@ struct Frame {
 }
 
 struct Forwarder {
-    ports: [Socket; 3],
+    ports: [Socket; Host::ALL.len()],
     filters: Arc<Mutex<Vec<Filter>>>,
-    /// All frames have the same delay, so the first one is due next.
+    is_link_slow: Arc<AtomicBool>,
+    /// When the slow link will have sent all that each host has queued.
+    busy_until: [Instant; Host::ALL.len()],
+    /// Ordered by the time at which the frames are due.
     in_flight: VecDeque<Frame>,
 }
 
@@ -154,17 +172,34 @@ impl Forwarder {
             let Some((to, port)) = destination(packet) else {
                 continue;
             };
-            let filters = self.filters.lock();
-            if filters.iter().any(|it| it.matches(from, to, port)) {
+            let drops = |filter: &Filter| filter.matches(from, to, port);
+            if self.filters.lock().iter().any(drops) {
                 continue;
             }
+            let Some(due) = self.schedule(from, to, size) else {
+                continue;
+            };
             write_checksum(packet);
-            self.in_flight.push_back(Frame {
-                due: Instant::now() + DELAY,
-                to,
-                bytes: buffer[..size].to_vec(),
-            });
+            let bytes = buffer[..size].to_vec();
+            let place = self.in_flight.partition_point(|frame| frame.due <= due);
+            self.in_flight.insert(place, Frame { due, to, bytes });
         }
+    }
+
+    /// Returns when a frame arrives, or `None` if the queue of its link is full.
+    fn schedule(&mut self, from: Host, to: Host, size: usize) -> Option<Instant> {
+        let now = Instant::now();
+        let is_between_caches = Host::CACHES.contains(&from) && Host::CACHES.contains(&to);
+        if !is_between_caches || !self.is_link_slow.load(Ordering::Relaxed) {
+            return Some(now + DELAY);
+        }
+        let busy_until = &mut self.busy_until[from as usize];
+        if *busy_until > now + SLOW_QUEUE_TIME {
+            return None;
+        }
+        let size = u32::try_from(size).expect("at most the MTU");
+        *busy_until = now.max(*busy_until) + SLOW_TIME_PER_BYTE * size;
+        Some(*busy_until + SLOW_DELAY)
     }
 }
 
