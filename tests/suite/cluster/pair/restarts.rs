@@ -1,18 +1,48 @@
-//! An administrator restarts one node, and the other as soon as `systemctl` returns. `make soak` runs these tests.
+//! Restarts of both nodes, together or in turn. `make soak` runs the latter.
 
 use std::ops::Range;
 use std::time::Instant;
 
 use rustix::process::Signal;
 
-use super::application::{Application, Reader};
-use super::failover::assert_has_all;
+use super::application::{Application, Reader, key};
+use super::failover::{assert_has_all, start_all};
 use super::{Pair, Role};
 use crate::support::Supervisor;
+use crate::support::process::wait_until;
 use crate::support::third_party::needs;
 
 const SESSIONS: Range<usize> = 0..300_000;
 
+#[test]
+fn no_session_is_lost_if_both_nodes_reboot_and_the_standby_starts_first() {
+    needs!("haproxy");
+    let sessions = 0..20;
+    let mut pair = Pair::prepare_on_network(&["--snapshot=FILES.snapshot"]);
+    start_all(&mut pair, sessions.clone());
+    for role in Role::BOTH {
+        pair.stop(role, Signal::TERM);
+    }
+    pair.start_node(Role::Standby, &[]);
+    let mut application = Application::new(pair.endpoint());
+    let is_reached = wait_until(|| application.try_exchange("version\r\n").is_some());
+    assert!(is_reached, "{}", pair.logs());
+    for key in sessions.clone().map(key) {
+        // After a miss, PHP stores an empty session.
+        let reply = application.try_exchange(&format!("mg {key} v\r\n"));
+        if reply.is_some_and(|lines| lines == ["EN"]) {
+            application.send_quiet(&format!("ms {key} 2 q\r\n{{}}\r\n"));
+        }
+    }
+
+    pair.start_node(Role::Primary, &[]);
+    pair.await_current();
+    let reads = application.read(sessions.clone(), 1);
+    assert!(reads.are_all_hits(), "{reads:?}\n{}", pair.logs());
+    assert_has_all(&pair, Role::Primary, sessions, 1);
+}
+
+/// An administrator restarts one node, and the other as soon as `systemctl` returns.
 fn restart_in_turn(order: [Role; 2]) {
     needs!("haproxy");
     let supervisors = Role::BOTH.map(|_| Supervisor::new());

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use rustix::process::Signal;
 
-use super::application::{Application, key};
+use super::application::{Application, key, serving_pid};
 use super::failover::start_all;
 use super::haproxy::CHECK_PORT;
 use super::network::Host;
@@ -95,4 +95,30 @@ fn a_primary_without_a_standby_serves_as_soon_as_its_stall_is_over() {
     let reads = Application::new(pair.endpoint()).read(SESSIONS, 1);
     assert!(reads.are_all_hits(), "{reads:?}\n{}", pair.logs());
     assert_eq!(pair.routed_to(), Role::Standby, "{}", pair.logs());
+}
+
+/// The old process of HAProxy checks no health, so only the standby can end the connection.
+#[test]
+fn a_pooled_connection_returns_to_the_primary_after_a_reload_during_a_failover() {
+    needs!("haproxy");
+    let mut pair = Pair::prepare_on_network(&[]);
+    start_all(&mut pair, SESSIONS);
+    let mut pooled = Client::tcp(pair.endpoint());
+    let mut await_reply_of = |pair: &Pair, role| {
+        let has_replied = wait_until(|| {
+            let pid = serving_pid(&mut pooled);
+            if pid.is_none() {
+                pooled = Client::tcp(pair.endpoint());
+            }
+            pid == Some(pair.server(role).pid())
+        });
+        assert!(has_replied, "not on the {}\n{}", role.name(), pair.logs());
+    };
+    pair.stop(Role::Primary, Signal::TERM);
+    await_reply_of(&pair, Role::Standby);
+    pair.reload_haproxy();
+    pair.await_routing_to(Role::Standby);
+
+    pair.start_node(Role::Primary, &[]);
+    await_reply_of(&pair, Role::Primary);
 }
