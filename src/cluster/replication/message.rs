@@ -82,6 +82,16 @@ impl Request {
         self.turn.is_some()
     }
 
+    /// Whether the sender belongs to a pair, and has had a client within this time or is still delivering changes.
+    pub(super) fn is_from_busy_member(&self, time: Duration) -> bool {
+        let has_payload = self
+            .turn
+            .as_ref()
+            .is_some_and(|turn| turn.batch.has_payload());
+        self.member
+            .is_some_and(|member| has_payload || member.idle_for.is_some_and(|idle| idle < time))
+    }
+
     pub(super) fn member_status(&self) -> MemberStatus {
         let tail = self.tail.as_ref();
         MemberStatus {

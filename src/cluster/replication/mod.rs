@@ -395,9 +395,10 @@ impl<C: Clone + Default + Eq> Replication<C> {
         }
         let mut replica = links.peerings[peering].replica.lock();
         let cx = links.context(self, peering, Role::Replica, items);
+        let is_busy = request.is_from_busy_member(pair::CONTACT_GAP);
         let reply = replica.answer(request, &cx);
         if matches!(reply, Reply::Batch { .. }) {
-            succession.note_batch(sender, now);
+            succession.note_batch(sender, is_busy, now);
         }
         if let Some(pair) = self.watching_pair() {
             pair.note_contact(replica.is_peer_complete(), cx.now);

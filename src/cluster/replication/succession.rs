@@ -3,6 +3,8 @@
 //! The name decides: this node's own link follows it, and so knows which process it leads to. A peer that has restarted
 //! may not be reachable by its name yet, so a starting process may also take over from one that has fallen silent.
 //!
+//! A predecessor that still has clients gets time to lose them, and to deliver their last changes.
+//!
 //! Once a process has taken over, its predecessor is *superseded*. That one has missed changes, and never takes part
 //! again, even if the name leads back to it. When it learns this, it stops replicating and refuses its clients.
 
@@ -14,6 +16,9 @@ use super::pair::CONTACT_GAP;
 
 /// The number of processes that are remembered besides the current one.
 const OTHERS_MAX: usize = 16;
+
+/// The longest wait for the clients of a predecessor. It outlasts the caching of DNS by their load balancers.
+const HANDOVER_MAX: Duration = Duration::from_secs(40);
 
 /// A process of the peer, identified by one of its epochs.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +41,9 @@ enum Standing {
 pub(super) struct Succession {
     /// The process whose batch was applied last, and the time of its last request.
     current: Option<(Process, Duration)>,
+    /// When that process last had clients or their changes, and since when the name has led to a waiting successor.
+    busy_at: Option<Duration>,
+    handover_since: Option<Duration>,
     others: VecDeque<(Process, Standing)>,
 }
 
@@ -62,7 +70,13 @@ impl Succession {
             }
         };
         let is_admitted = match (named(), self.current) {
-            (Some(named), _) => named.is(sender),
+            (Some(named), _) if !named.is(sender) => false,
+            (Some(_), _) => {
+                let is_busy = self
+                    .busy_at
+                    .is_some_and(|time| time > since && now < time + CONTACT_GAP);
+                !is_busy || now >= *self.handover_since.get_or_insert(now) + HANDOVER_MAX
+            }
             (None, None) => true,
             (None, Some((_, heard_at))) => {
                 let has_run_beside_it = heard_at > since + CONTACT_GAP;
@@ -78,11 +92,15 @@ impl Succession {
     }
 
     /// Must be called when a batch has been applied. A handshake proves nothing, because its sender may be long gone.
-    pub(super) fn note_batch(&mut self, sender: Process, now: Duration) {
+    pub(super) fn note_batch(&mut self, sender: Process, is_busy: bool, now: Duration) {
+        if is_busy {
+            self.busy_at = Some(now);
+        }
         self.others.retain(|(other, _)| !other.is(sender));
         if let Some((previous, _)) = self.current.replace((sender, now))
             && !previous.is(sender)
         {
+            self.handover_since = None;
             self.remember(previous, Standing::Superseded);
         }
     }
@@ -110,7 +128,7 @@ mod tests {
     ) -> Result<(), Obstacle> {
         let now = Duration::from_secs(now_s);
         to.admit(sender, is_serving, || named, now)?;
-        to.note_batch(sender, now);
+        to.note_batch(sender, is_serving, now);
         Ok(())
     }
 
@@ -139,6 +157,22 @@ mod tests {
         assert_eq!(send(peer, OLD, true, Some(OLD), 5), Ok(()));
         assert_eq!(send(peer, NEW, false, None, 60), Err(Obstacle::Busy));
         assert_eq!(send(peer, NEW, false, Some(NEW), 61), Ok(()));
+    }
+
+    #[test]
+    fn a_successor_waits_a_limited_time_for_the_clients_of_its_predecessor() {
+        for (busy_until_s, expected_s) in [(5, 6), (1000, 41)] {
+            let peer = &mut following(OLD);
+            assert_eq!(send(peer, NEW, false, Some(OLD), 0), Err(Obstacle::Busy));
+            let taken_over_s = (1..100).find(|&now_s| {
+                assert_eq!(
+                    send(peer, OLD, now_s <= busy_until_s, Some(NEW), now_s),
+                    Ok(())
+                );
+                send(peer, NEW, false, Some(NEW), now_s).is_ok()
+            });
+            assert_eq!(taken_over_s, Some(expected_s));
+        }
     }
 
     #[test]
