@@ -30,7 +30,7 @@ use crate::limits::{FLASH_READ_COUNT_MAX, FLASH_READ_SIZE_MAX};
 use crate::protocol::request::{KeyRequest, Operation};
 use crate::store::flash::FlashPlace;
 use crate::store::{FlashValue, HashedKey, KeyHash};
-use tier::{FlashContext, FlashInterrupt, FlashRead, FlashTier, SessionReads};
+use tier::{FlashContext, FlashInterrupt, FlashRead, FlashTier, ReadClaim, SessionReads};
 
 /// Maximum number of retries for a request whose value moves to flash while it is being answered. After that, the reply
 /// is sent as it is.
@@ -98,7 +98,7 @@ impl<'a> RequestContext<'a> {
     pub(super) fn take_flash_reads(&mut self, next: Next) -> Option<Box<SessionReads>> {
         let mut all = self.flash.as_mut()?.reads.take()?;
         if next != Next::Wait(WaitLimit::a_second(self.now())) || !self.out.is_empty() {
-            all.reads.retain(|read| !read.is_urgent);
+            all.reads.retain(|read| !read.is_urgent());
         }
         Some(all)
     }
@@ -126,7 +126,7 @@ impl<'a> RequestContext<'a> {
         if let Some(all) = flash.and_then(|flash| flash.reads.as_mut()) {
             // Values of answered requests are no longer needed. Only the first request may have an urgent read.
             let is_wanted = |read: &Arc<FlashRead>| {
-                let count = if read.is_urgent { 1 } else { queries.len() };
+                let count = if read.is_urgent() { 1 } else { queries.len() };
                 let mut wanted = queries.iter().take(count).flatten();
                 wanted.any(|query| query.hash == read.hash)
             };
@@ -232,7 +232,7 @@ impl<'a> RequestContext<'a> {
                     return false;
                 };
                 let is_read = self.context.shared.server.read_flash_now(&read);
-                if !is_read && read.is_urgent && !self.out.is_empty() {
+                if !is_read && read.is_urgent() && !self.out.is_empty() {
                     // The client may not accept the earlier replies. Try again as soon as they have been sent.
                     read.waker.wake_by_ref();
                     return false;
@@ -302,11 +302,18 @@ fn begin_read(
         let finished = all.reads.iter().rposition(is_finished)?;
         all.reads.swap_remove(finished);
     }
-    let permit = tier.try_reserve(context, place);
-    if permit.is_none() && !is_first {
+    let claim = if let Some(permit) = tier.try_reserve(context, place) {
+        ReadClaim::Ahead(permit)
+    } else if !is_first {
         return None;
-    }
+    } else if let Some(pin) = tier.pages.pin(&place) {
+        ReadClaim::Urgent(Arc::new(pin))
+    } else {
+        // The page has just been freed, so look the key up again.
+        context.waker().wake();
+        return None;
+    };
     let unfinished = Arc::clone(&all.unfinished);
-    let read = FlashRead::new(context, &query.key, query.hash, place, permit, unfinished);
+    let read = FlashRead::new(context, &query.key, query.hash, place, claim, unfinished);
     Some(read)
 }

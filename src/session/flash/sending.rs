@@ -4,34 +4,32 @@
 //! of an urgent read is dropped instead, and read again when the socket has room. Slow clients therefore take neither
 //! more memory than the pool has, nor memory that other clients wait for.
 //!
-//! A record remains readable until its page is overwritten, even if its item has changed. After that, the value is
-//! looked up again, because compaction may have relocated it. If the value is gone, the reply cannot be completed, and
-//! the connection is closed.
+//! An urgent read pins its flash page, so the record remains readable even if its item is replaced or evicted.
 
 use std::io::IoSlice;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-use ahash::RandomState;
-
-use super::tier::FlashRead;
+use super::tier::{FlashRead, ReadClaim};
 use crate::protocol::request::Multiget;
 use crate::session::request_context::RequestContext;
 use crate::session::{LongCommand, Next, SendParts, Session, SessionState, SessionStep, WaitLimit};
-use crate::store::flash::FlashPlace;
+use crate::store::flash::{FlashPin, FlashPlace};
 use crate::store::{HashedKey, KeyHash};
+
+#[derive(Debug)]
+enum Record {
+    /// The record is in memory, or is being read.
+    Read(Arc<FlashRead>),
+    Dropped(Arc<FlashPin>),
+}
 
 #[derive(Debug)]
 struct FlashSending {
     key: Box<[u8]>,
     hash: KeyHash,
     place: FlashPlace,
-    /// `None` while the record is dropped.
-    read: Option<Arc<FlashRead>>,
-    /// Identifies the value. It is set when the record is first dropped.
-    digest: Option<(RandomState, u64)>,
-    /// `place` has changed, so its value must be compared with `digest`.
-    is_relocated: bool,
+    record: Record,
     /// Bytes of the value that have been sent.
     sent: usize,
     /// Terminator to send after the value.
@@ -60,9 +58,7 @@ impl Session {
             key: read.key.clone(),
             hash: read.hash,
             place: read.place,
-            read: Some(Arc::clone(read)),
-            digest: None,
-            is_relocated: false,
+            record: Record::Read(Arc::clone(read)),
             sent: 0,
             tail,
             keys,
@@ -72,19 +68,15 @@ impl Session {
 }
 
 impl FlashSending {
-    fn read_again(&self, ctx: &RequestContext<'_>) -> Arc<FlashRead> {
+    fn read_again(&self, ctx: &RequestContext<'_>, pin: &Arc<FlashPin>) -> Arc<FlashRead> {
         let shared = ctx.shared();
-        let permit = shared
-            .flash
-            .as_ref()
-            .and_then(|tier| tier.try_reserve(ctx.context, self.place));
         let unfinished = Arc::new(AtomicUsize::new(1));
         let read = FlashRead::new(
             ctx.context,
             &self.key,
             self.hash,
             self.place,
-            permit,
+            ReadClaim::Urgent(Arc::clone(pin)),
             unfinished,
         );
         if !shared.server.read_flash_now(&read) {
@@ -93,32 +85,20 @@ impl FlashSending {
         read
     }
 
-    fn is_same_value(&self, value: &[u8]) -> bool {
-        let matches = |(hasher, digest): &(RandomState, u64)| hasher.hash_one(value) == *digest;
-        !self.is_relocated || self.digest.as_ref().is_some_and(matches)
-    }
-
-    /// Gets the record ready for sending. Returns `None` if the value is lost.
+    /// Gets the record ready for sending. Returns `None` if the device fails or hangs.
     fn prepare(&mut self, ctx: &RequestContext<'_>) -> Option<Next> {
         let now = ctx.now();
-        let read = self.read.take().unwrap_or_else(|| self.read_again(ctx));
-        if read.record.get().is_none() {
-            let is_overdue = read.is_overdue(now);
-            self.read = Some(read);
-            return (!is_overdue).then_some(Next::Wait(WaitLimit::a_second(now)));
-        }
-        if read.value().is_some_and(|value| self.is_same_value(value)) {
-            self.is_relocated = false;
-            self.read = Some(read);
-            return Some(Next::SendValue);
-        }
-        let place = ctx.store().flash_place(&self.key, self.hash, false, now)?;
-        if place == self.place || place.size != self.place.size {
-            return None;
-        }
-        self.place = place;
-        self.is_relocated = true;
-        Some(Next::Flush)
+        let read = match &self.record {
+            Record::Read(read) => Arc::clone(read),
+            Record::Dropped(pin) => self.read_again(ctx, pin),
+        };
+        let next = match read.record.get() {
+            Some(Some(_)) => Next::SendValue,
+            None if !read.is_overdue(now) => Next::Wait(WaitLimit::a_second(now)),
+            _ => return None,
+        };
+        self.record = Record::Read(read);
+        Some(next)
     }
 }
 
@@ -137,7 +117,9 @@ impl LongCommand for FlashSending {
     }
 
     fn send_value(&mut self, output: &mut Vec<u8>, send: SendParts<'_>) -> Option<SessionState> {
-        let read = self.read.take()?;
+        let Record::Read(read) = &self.record else {
+            return None;
+        };
         let value = read.value()?;
         let count =
             send(&mut [output.as_slice(), &value[self.sent..], self.tail].map(IoSlice::new));
@@ -148,12 +130,8 @@ impl LongCommand for FlashSending {
             output.extend_from_slice(&self.tail[of_tail..]);
             return Some(self.keys.map_or(SessionState::Command, SessionState::Keys));
         }
-        if !read.is_urgent {
-            self.read = Some(read);
-        } else if self.digest.is_none() {
-            let hasher = RandomState::new();
-            let digest = hasher.hash_one(value);
-            self.digest = Some((hasher, digest));
+        if let Some(pin) = &read.pin {
+            self.record = Record::Dropped(Arc::clone(pin));
         }
         None
     }

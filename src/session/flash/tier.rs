@@ -14,7 +14,7 @@ use crate::session::Context;
 #[expect(deprecated, reason = "released names")]
 pub use crate::session::compat::FlashCounts;
 use crate::store::KeyHash;
-use crate::store::flash::{FlashPages, FlashPlace};
+use crate::store::flash::{FlashPages, FlashPin, FlashPlace};
 use crate::time::Now;
 
 macro_rules! flash_counters {
@@ -141,6 +141,14 @@ impl FlashTier {
     }
 }
 
+/// Guarantees that a value can be sent in full once its reply has begun. See `read_pool.rs`.
+pub(super) enum ReadClaim {
+    /// The record can stay in memory.
+    Ahead(ReadPermit),
+    /// The read-ahead pool had no room, so the record stays on flash, to be read again.
+    Urgent(Arc<FlashPin>),
+}
+
 /// A read of one value from flash.
 #[derive(Debug)]
 pub struct FlashRead {
@@ -153,8 +161,8 @@ pub struct FlashRead {
     /// Number of this session's reads that the I/O threads have not finished.
     pub(in crate::session) unfinished: Arc<AtomicUsize>,
     pub(in crate::session) waker: Waker,
-    /// The read-ahead pool had no room for the value, see `read_pool.rs`.
-    pub(super) is_urgent: bool,
+    /// Set if the read is urgent, see [`ReadClaim`].
+    pub(super) pin: Option<Arc<FlashPin>>,
     pool_size: u64,
     permit: OnceLock<ReadPermit>,
 }
@@ -167,15 +175,18 @@ impl Drop for FlashRead {
 }
 
 impl FlashRead {
-    /// A read without a permit is urgent.
     pub(super) fn new(
         context: &Context<'_>,
         key: &[u8],
         hash: KeyHash,
         place: FlashPlace,
-        permit: Option<ReadPermit>,
+        claim: ReadClaim,
         unfinished: Arc<AtomicUsize>,
     ) -> Arc<Self> {
+        let (permit, pin) = match claim {
+            ReadClaim::Ahead(permit) => (OnceLock::from(permit), None),
+            ReadClaim::Urgent(pin) => (OnceLock::new(), Some(pin)),
+        };
         Arc::new(Self {
             key: key.into(),
             place,
@@ -184,10 +195,14 @@ impl FlashRead {
             record: OnceLock::new(),
             unfinished,
             waker: context.waker(),
-            is_urgent: permit.is_none(),
+            pin,
             pool_size: read_pool_size(context.shared.store.memory_limit()),
-            permit: permit.map(OnceLock::from).unwrap_or_default(),
+            permit,
         })
+    }
+
+    pub(super) const fn is_urgent(&self) -> bool {
+        self.pin.is_some()
     }
 
     pub(super) fn is_overdue(&self, now: Now) -> bool {
@@ -202,7 +217,7 @@ impl FlashRead {
     /// Like [`Self::set_record`], for I/O threads. Wakes the client after an urgent read, and after its last one.
     pub fn finish(&self, record: Option<Vec<u8>>) {
         self.set_record(record);
-        if self.unfinished.fetch_sub(1, Ordering::AcqRel) == 1 || self.is_urgent {
+        if self.unfinished.fetch_sub(1, Ordering::AcqRel) == 1 || self.is_urgent() {
             self.waker.wake_by_ref();
         }
     }

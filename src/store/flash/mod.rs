@@ -18,6 +18,7 @@
 
 pub(super) mod items;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use crossbeam_channel::{Receiver, Sender};
@@ -72,6 +73,22 @@ struct AtomicPageState {
     /// Number of values that items still refer to.
     objects: AtomicU32,
     bytes: AtomicU64,
+    /// Number of [`FlashPin`]s.
+    pins: AtomicU32,
+}
+
+/// Keeps the records of a page readable. The page can still be freed, but it is not reused.
+#[derive(Debug)]
+pub(crate) struct FlashPin {
+    pages: Arc<FlashPages>,
+    page: usize,
+}
+
+impl Drop for FlashPin {
+    fn drop(&mut self) {
+        let page = &self.pages.pages[self.page];
+        page.pins.fetch_sub(1, Ordering::SeqCst);
+    }
 }
 
 /// State of one page, for statistics and compaction.
@@ -231,6 +248,21 @@ impl FlashPages {
         page.is_some_and(|page| page.version.load(Ordering::Acquire) == place.version)
     }
 
+    /// Pins the page of a value. `None` if the page has already been freed.
+    pub(crate) fn pin(self: &Arc<Self>, place: &FlashPlace) -> Option<FlashPin> {
+        let (page, _) = self.position(place);
+        let state = self.pages.get(page)?;
+        // The writer frees a page before it checks the pins, so at least one of the two threads sees the other.
+        state.pins.fetch_add(1, Ordering::SeqCst);
+        let pages = Arc::clone(self);
+        let pin = FlashPin { pages, page };
+        (state.version.load(Ordering::SeqCst) == place.version).then_some(pin)
+    }
+
+    pub(crate) fn is_pinned(&self, page: usize) -> bool {
+        self.pages[page].pins.load(Ordering::SeqCst) > 0
+    }
+
     /// Puts a free page into use with a new version.
     pub fn open(&self, page: usize, version: u32, bucket: FlashBucket) {
         let page = &self.pages[page];
@@ -242,7 +274,7 @@ impl FlashPages {
     /// values.
     pub fn free(&self, page: usize) -> (u32, u64) {
         let page = &self.pages[page];
-        page.version.store(0, Ordering::Release);
+        page.version.store(0, Ordering::SeqCst);
         let objects = page.objects.swap(0, Ordering::Relaxed);
         if objects > 0 {
             self.drops.fetch_add(1, Ordering::Relaxed);
@@ -357,6 +389,19 @@ mod tests {
         assert!(!pages.is_current(&place));
         pages.count_value(&place, LinkChange::Unlinked);
         assert_eq!(pages.states().nth(1).unwrap().objects, 0);
+    }
+
+    #[test]
+    fn a_pin_outlasts_the_freeing_of_its_page_but_cannot_follow_it() {
+        let pages = Arc::new(FlashPages::new(vec![FlashBucket::Default], 1 << 20));
+        pages.open(0, 7, FlashBucket::Default);
+        let place = pages.reference(0, 0, 5000);
+        let pin = pages.pin(&place).unwrap();
+        pages.free(0);
+        assert!(pages.pin(&place).is_none());
+        assert!(pages.is_pinned(0));
+        drop(pin);
+        assert!(!pages.is_pinned(0));
     }
 
     #[test]

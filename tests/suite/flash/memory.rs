@@ -98,21 +98,23 @@ fn slow_readers_hold_little_memory_and_block_nobody() {
 }
 
 #[test]
-fn a_slow_reader_follows_compaction_and_never_gets_a_torn_value() {
+fn a_slow_reader_gets_its_value_although_the_file_is_overwritten() {
     let (server, mut client) = start_with_large_values();
-    let [mut buffered, _also_buffered, mut relocated, mut replaced] =
+    let [mut buffered, _also_buffered, mut deleted, mut replaced] =
         ["1", "1", "0", "1"].map(|key| stall(&server, key));
     client.ask(
         format!("set 1 0 0 {LARGE}\r\n{}\r\n", value(7, LARGE)),
         "STORED\r\n",
     );
     client.await_stat("extstore_objects_written", |count| count == 3);
-    client.ask("extstore compact_under 99\r\n", "OK\r\n");
-    client.await_stat("extstore_compact_rescues", |count| count == 1);
-    // These values overwrite the first page.
-    store(&mut client, 2..6, |_| LARGE);
-    relocated.expect(value(0, LARGE) + "\r\nEND\r\n");
-    let part = replaced.rest();
-    assert!(part.len() < LARGE && value(1, LARGE).as_bytes().starts_with(&part));
+    client.ask("delete 0\r\n", "DELETED\r\n");
+    // The file holds 32 such values.
+    for key in 2..42 {
+        store(&mut client, key..key + 1, |_| LARGE);
+    }
+    deleted.expect(value(0, LARGE) + "\r\nEND\r\n");
+    let reclaims = client.stat("extstore_page_reclaims");
+    replaced.expect(value(1, LARGE) + "\r\nEND\r\n");
+    client.await_stat("extstore_page_reclaims", |count| count > reclaims);
     buffered.expect(value(1, LARGE) + "\r\nEND\r\n");
 }

@@ -91,10 +91,11 @@ fn page_source(buckets: &[BucketPages], bucket: FlashBucket) -> FlashBucket {
 }
 
 impl FlashWriter {
-    /// The page is being written or compacted.
+    /// The page is being written, compacted or sent to a client.
     fn is_busy(&self, page: usize) -> bool {
         self.open.iter().flatten().any(|open| open.page == page)
             || self.compaction.is_some_and(|running| running.page == page)
+            || self.files.pages.is_pinned(page)
     }
 
     fn buckets(&self) -> [BucketPages; FlashBucket::ALL.len()] {

@@ -379,9 +379,10 @@ impl FlashWriter {
         written
     }
 
-    /// Whether a flash page can be written: its disk space is already allocated, or the file system is not full.
+    /// Whether a free page can be written: it has disk space or can get it, and no reply still needs its old records.
     pub(super) fn is_usable(&self, page: usize) -> bool {
-        self.space[page] || self.full_at[self.files.file_of(page)].is_none()
+        let has_space = self.space[page] || self.full_at[self.files.file_of(page)].is_none();
+        has_space && !self.files.pages.is_pinned(page)
     }
 
     /// Checks whether a file system that was full has room again, once every [`FULL_PAUSE`].
