@@ -33,20 +33,11 @@
 //! * `time`: the cache clock, and expiry times.
 //! * `util`: small helpers for files, host memory, `HOST:PORT` parsing, printable keys and the terminal.
 //!
-//! # Changes to the public API
+//! # The public API
 //!
 //! The library exists for the two programs. Released items stay, but the API does not grow: what tests and benchmarks
 //! need goes into the hidden module `internal`, and `make check-api` rejects any other new public item.
-//!
-//! Renamed items keep their old paths as deprecated aliases. `cluster::copies`, `NodeCopies` and the `*copies` methods
-//! of `Shared` are deprecated, and still run the replication engine of 0.5.0. These changes in 0.5.0 have no alias:
-//!
-//! * `Shared::config` is `start_config`, and the TLS and authentication fields of `EtcdConfig` are in `credentials`.
-//! * `Next::Hold`, `Session::awaits_value`, `ServerControl::resume`, `FlashRef::MEMORY`, `SnapshotError::Future`,
-//!   `StartingServer::abandon` and `FlashCandidate` are removed. Use `Next::Wait` and wakers to suspend a request.
-//! * `users_file::load`, `ConfigEndpoint::set`, `StartingServer::load`, `FlashRead::finish`, `Store::pick_for_flash`,
-//!   `TimeShift::new`, `TimeShift::gone_s` and the trait `ServerControl` have different signatures.
-//! * `StartError` is an enum, `TokenError` is a `String`, and `LOGIN_FAILURES_MAX` is a `u8`.
+//! Renamed items keep their old paths as deprecated aliases.
 
 #![cfg_attr(
     test,
