@@ -88,11 +88,11 @@ def run_all_versions(arguments):
         sys.exit("this test needs root, to create namespaces")
     # If this process dies, so does unshare, and with it everything in the PID namespace.
     isolate = ["setpriv", "--pdeathsig=KILL", "unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
-    processes = [
-        subprocess.Popen([*isolate, sys.executable, "-B", *sys.argv, f"--inside={installation}"])
+    # One version at a time: two control planes with all their pods overload two cores.
+    statuses = [
+        subprocess.call([*isolate, sys.executable, "-B", *sys.argv, f"--inside={installation}"])
         for installation in arguments.kubernetes
     ]
-    statuses = [process.wait() for process in processes]
     return not any(statuses)
 
 
