@@ -181,6 +181,7 @@ fn serve(
         arguments,
         is_compress_given: loaded.is_given("compress"),
         is_threads_given: loaded.is_given("threads"),
+        initial: loaded.config.clone(),
         config: loaded.config,
         shared: Arc::clone(&shared),
         admin: admin.as_ref().map(AdminServer::handle),

@@ -31,6 +31,8 @@ pub(super) struct Reload {
     pub(super) arguments: Vec<OsString>,
     /// The settings as last loaded. Changes made by clients survive a reload unless the file changes the same setting.
     pub(super) config: Config,
+    /// The settings as loaded at startup, which still apply where a change needs a restart.
+    pub(super) initial: Config,
     pub(super) shared: Arc<Shared>,
     pub(super) admin: Option<AdminHandle>,
     /// Compression was configured explicitly, rather than left at its default.
@@ -51,14 +53,15 @@ impl Reload {
         ];
         let failed = parts.iter().filter(|(_, result)| result.is_err());
         let failed: Vec<&str> = failed.map(|(name, _)| *name).collect();
-        let mut applied = Vec::new();
-        for (name, is_applied) in changes(&before, &self.config) {
-            if is_applied {
-                applied.push(name);
-            } else {
+        for (name, is_applied) in changes(&self.initial, &self.config) {
+            if !is_applied {
                 log::warn!("changed setting needs a restart  name={name}");
             }
         }
+        let applied: Vec<&str> = changes(&before, &self.config)
+            .into_iter()
+            .filter_map(|(name, is_applied)| is_applied.then_some(name))
+            .collect();
         let changed = applied.join(",");
         let reported = &self.shared.runtime_config.failed_reload_parts;
         let failed_before = std::mem::replace(&mut *reported.lock(), failed.clone());
@@ -350,6 +353,7 @@ mod tests {
         Reload {
             arguments: Vec::new(),
             shared: Arc::new(Shared::in_process(config.clone()).unwrap()),
+            initial: config.clone(),
             config,
             admin: None,
             is_compress_given: false,

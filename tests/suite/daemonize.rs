@@ -68,6 +68,11 @@ fn sighup_applies_settings_and_logs_those_that_need_a_restart() {
             .log()
             .contains("changed setting needs a restart  name=listen-backlog")
     );
+    let warnings = || server.log().matches("name=listen-backlog").count();
+    reload("-vv\n-m 96\n-b 200\n", "changed=memory-limit\n");
+    assert_eq!(warnings(), 2, "the restart is still pending");
+    reload("-v\n-m 96\n-b 100\n", "changed=verbose\n");
+    assert_eq!(warnings(), 2, "the running value is back in the file");
     reload("-m many\n", "settings not reloaded: -m");
 }
 
