@@ -98,7 +98,7 @@ groups:
           rule: stores
         annotations:
           summary: "{{ $labels.instance }} cannot store values: out of memory"
-          description: "Clients got an error, and the key's previous value was deleted. Raise -m, or add nodes; large values need many pages at once."
+          description: "Clients got an error, and a previous value of the key may have been deleted. Raise -m, or add nodes; large values need many pages at once."
 
       - alert: LarderNotReady
         expr: larder_ready == 0

@@ -249,7 +249,7 @@ pub(crate) const SIZES: List = List {
         let sampled = match report.number("sampled_one_in") {
             0 => String::new(),
             one_in => format!(
-                "Estimated from recent requests, sampling one key in {}.",
+                "Estimated from recent requests, sampling one key in {}. Unreliable while the cache warms up.",
                 count(one_in)
             ),
         };
@@ -258,16 +258,12 @@ pub(crate) const SIZES: List = List {
         // Mention compression's gain only if at least 30 % more items fit. `larder doctor` uses the same threshold.
         let compressed = match (report.word("compresses") == "yes", percent >= 130) {
             (true, true) => format!(
-                "Compression fits {times} of these items, and starts when less than a quarter of the memory is free."
+                "Compression can fit {times} of these items as now, once less than a quarter of the memory is free."
             ),
-            (true, false) => {
-                "Cold values are compressed while memory is short, unless they do not shrink."
-                    .to_owned()
-            }
             (false, true) => {
                 format!("With `-o compress`, the same memory would hold {times} items.")
             }
-            (false, false) => String::new(),
+            (_, false) => String::new(),
         };
         let sentences = [sampled, compressed].into_iter();
         let sentences: Vec<String> = sentences.filter(|it| !it.is_empty()).collect();

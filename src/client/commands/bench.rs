@@ -46,7 +46,8 @@ pub(crate) struct BenchArgs {
     /// Size of each key
     #[arg(long, value_name = "BYTES", default_value_t = 20)]
     key_size: u32,
-    /// Size of values: N, a range A-B, or twitter for a production-like mix of key and value sizes
+    /// Size of values: N, a range A-B, or twitter for a production-like mix of key and value sizes. Values compress
+    /// far better than real ones, so test a full larderd with -o no_compress
     #[arg(long, value_name = "BYTES", default_value = "100")]
     value_size: KeySizes,
     /// Distribution of keys: uniform, sequential or zipf:EXPONENT

@@ -485,7 +485,7 @@ fn permanent_values(metrics: &ServerMetrics) -> Option<String> {
 
 pub(super) fn stores(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let settings = metrics.settings.as_ref();
-    let meaning = "clients got an error, and the key's previous value was deleted";
+    let meaning = "clients got an error, and a previous value of the key may have been deleted";
     let no_memory = &metrics.events[StoreNoMemory];
     if no_memory.recent == 0 && no_memory.total > 0 {
         let refused = no_memory.describe(metrics.period_s);
