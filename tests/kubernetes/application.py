@@ -32,6 +32,7 @@ def keeping_sessions(release, pod=None, servers=None, logins_per_second=1):
     settle(release)
     with running_application(release, pod, servers or release.servers, logins_per_second, first_logins=600):
         release.wait_for_replication()
+        release.wait_for_delivery()
         yield
 
 

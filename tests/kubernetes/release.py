@@ -99,6 +99,11 @@ class Release:
         """Waits until each node is in sync with all others."""
         self.wait_for("replication", lambda: all(self.is_in_sync(ask(node, "stats cluster")) for node in self.nodes()), 180)
 
+    def wait_for_delivery(self):
+        """Waits until each node has sent its changes. A link that is in sync can still lack the latest ones."""
+        for node in self.nodes():
+            self.wait_for("delivery", lambda node=node: not re.search(r"waiting +[1-9]", ask(node, "stats cluster")), 180)
+
     def is_in_sync(self, stats):
         """Whether a node with these `stats cluster` is in sync with all others."""
         return len(re.findall(r"(?:pair_state|:copies) +current\b", stats)) == len(self.nodes()) - 1

@@ -5,10 +5,11 @@ import os
 import pathlib
 import signal
 import subprocess
+import time
 
 from application import settle, start_pod
 from discovery import wait_for_list
-from dns import DOMAIN
+from dns import CACHE_SECONDS, DOMAIN
 from release import CHART, NAME, NO_PAUSE, SHARDED
 from support import SOURCE, check
 
@@ -20,7 +21,10 @@ def resize(release, topology):
     release.install(topology, NO_PAUSE)
     container = start_pod(release).main
     wait_for_list(release, 3)
-    if topology != SHARDED:
+    if topology == SHARDED:
+        # DNS may still deny that a new pod exists.
+        time.sleep(CACHE_SECONDS)
+    else:
         settle(release)
     first_nodes = release.nodes()[:2]
     command = ["ruby", "-e", CLIENT.read_text(), f"{NAME}-discovery.{release.namespace}.{DOMAIN}"]

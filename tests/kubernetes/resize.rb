@@ -5,8 +5,10 @@
 
 require "dalli"
 require "json"
+require "logger"
 require "socket"
 
+Dalli.logger = Logger.new($stderr, level: :info)
 $stdout.sync = true
 
 def discover
