@@ -102,7 +102,7 @@ PYTHON_SOURCES = $(filter-out tests/%,$(PYTHON_SCRIPTS))
 JAVASCRIPT_FILES = $(call scripts,'*.js' '*.mjs' '*.cjs')
 PYTHON_LINTERS = target/python-linters
 
-.PHONY: help rust run install-client test test-all test-rest test-frameworks test-kubernetes test-newest-haproxy test-upgrade test-sanitizer check check-api check-dependencies check-hit-ratios check-instructions check-msrv check-scripts check-semver release-check bench compare hit-ratio probe fuzz image-test package package-test soak $(SOAK_PARTS) clean deps
+.PHONY: help rust run install-client test test-all test-rest test-frameworks test-kubernetes test-newest-haproxy test-upgrade test-sanitizer check check-api check-dependencies check-hit-ratios check-instructions check-msrv check-scripts check-semver release-check bench figures compare hit-ratio probe fuzz image-test package package-test soak $(SOAK_PARTS) clean deps
 
 help:
 	@awk -F ':.*## ' '/^##@ / { print "\n" substr($$0, 5) } \
@@ -268,6 +268,10 @@ check-instructions: ## Compare instructions per request with benches/instruction
 
 check-hit-ratios: ## Compare hit ratios with benches/hit_ratio/recorded.txt
 	$(CARGO) run --locked --release --example recorded_hit_ratios -- $(ARGS)
+
+figures: ## Print the tables of docs/performance.md; PEER=FILE and VALKEY=FILE select the other servers
+	$(MAKE) --no-print-directory compare ARGS='--manual --seconds 0.6'
+	$(MAKE) --no-print-directory hit-ratio TRACE=twitter SEGCACHE= ARGS=
 
 compare: deps $(VALUES)/.ready ## Compare speed and memory with memcached and Valkey; PEER=FILE and VALKEY=FILE select them
 	@command -v valgrind > /dev/null || { $(call install,valgrind); }

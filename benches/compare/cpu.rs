@@ -145,7 +145,7 @@ pub(crate) fn compare(options: &Options, cores: &[usize]) -> io::Result<()> {
         let rows: Vec<&Row> = ROWS
             .iter()
             .filter(|row| row.workers == workers && row.transport == transport)
-            .filter(|row| row.name.contains(&options.only))
+            .filter(|row| options.selects(row.name))
             .collect();
         if rows.is_empty() {
             continue;

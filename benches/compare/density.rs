@@ -72,7 +72,7 @@ impl FullServer {
 pub(crate) fn compare(options: &Options, cores: &[usize]) -> io::Result<()> {
     let rows: Vec<_> = ROWS
         .iter()
-        .filter(|(name, _)| format!("density {name}").contains(&options.only))
+        .filter(|(name, _)| options.selects(&format!("density {name}")))
         .collect();
     if rows.is_empty() {
         return Ok(());

@@ -33,10 +33,10 @@ const ROWS: [(u32, bool); 4] = [(1, true), (16, true), (1, false), (16, false)];
 const HIT_SHARE_MIN: f64 = 0.99;
 
 pub(crate) fn compare(options: &Options, cores: &[usize]) -> io::Result<()> {
-    if "flash gets".contains(&options.only) {
+    if options.selects("flash gets") {
         compare_gets(options, cores)?;
     }
-    if "flash items".contains(&options.only) {
+    if options.selects("flash items") {
         compare_items(options, cores)?;
     }
     Ok(())

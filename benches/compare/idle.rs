@@ -24,7 +24,7 @@ struct Cost {
 }
 
 pub(crate) fn compare(options: &Options, cores: &[usize]) -> io::Result<()> {
-    if !"idle connections".contains(&options.only) {
+    if !options.selects("idle connections") {
         return Ok(());
     }
     let mut out = io::stdout();

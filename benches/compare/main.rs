@@ -1,6 +1,6 @@
 //! Comparison of memcached and larderd: CPU time per request and throughput, latency at a fixed rate, memory per item
 //! and per connection, real values in a full cache, the cost of a replicated pair, and the goals at production size.
-//! `make compare` prints tables for `docs/performance.md`.
+//! `make figures` selects the rows of `docs/performance.md`.
 //!
 //! Both servers run at the same time and get load alternately (A B B A), so that a slow phase of the
 //! machine affects both. Each pair of runs gives one ratio; the table has the median with its confidence

@@ -22,6 +22,7 @@ usage: make compare [PEER=FILE] [ARGS='OPTION...']
                   `scale` followed by: idle CPU, new keys, expiry, atomics, popular, appends,
                   reconnect, large cache, incompressible, UDP, prefixes, compression mix,
                   compression large
+  --manual        only the rows of docs/performance.md
   --values FILE   values for the rows of a full cache: an archive of `larder dump`, or a folder
                   of such files (default: those that benches/compare/values.py makes).
                   `--only 'item counts'` fills the servers with them, and skips the other rows
@@ -44,6 +45,22 @@ environment:
 /// `make compare` writes this folder.
 pub(crate) const VALUES: &str = "target/values";
 
+/// The rows of `docs/performance.md`, apart from the tables that it has in full.
+const MANUAL_ROWS: [&str; 12] = [
+    "get, depth 1",
+    "set, depth 1",
+    "get, depth 16",
+    "set, depth 16",
+    "multiget of 50",
+    "get of 100 KB values, depth 1",
+    "set of 100 KB values, depth 1",
+    "TLS get, depth 1",
+    "TLS get, depth 16",
+    "density 10",
+    "density 100",
+    "density 20 to 1019",
+];
+
 pub(crate) struct Options {
     pub(crate) quick: bool,
     pub(crate) pairs: usize,
@@ -52,7 +69,8 @@ pub(crate) struct Options {
     pub(crate) memory_mib: u32,
     pub(crate) large_memory_mib: u64,
     pub(crate) values_memory_mib: u64,
-    pub(crate) only: String,
+    only: String,
+    manual: bool,
     pub(crate) full_cache: bool,
     pub(crate) cpu: bool,
     pub(crate) replication: bool,
@@ -80,6 +98,7 @@ impl Options {
             large_memory_mib: 8192,
             values_memory_mib: 64,
             only: String::new(),
+            manual: false,
             full_cache: PathBuf::from(VALUES).exists(),
             cpu: true,
             replication: true,
@@ -104,6 +123,7 @@ impl Options {
                 "--large-memory" => options.large_memory_mib = value(&mut words)?,
                 "--values-memory" => options.values_memory_mib = value(&mut words)?,
                 "--only" => options.only = value(&mut words)?,
+                "--manual" => options.manual = true,
                 "--no-full-cache" => options.full_cache = false,
                 "--no-cpu" => options.cpu = false,
                 "--no-replication" => options.replication = false,
@@ -117,5 +137,14 @@ impl Options {
             }
         }
         Ok(options)
+    }
+
+    /// Whether the row with this name is to be measured.
+    pub(crate) fn selects(&self, name: &str) -> bool {
+        let is_in_manual = MANUAL_ROWS.contains(&name)
+            || name.starts_with("full cache")
+            || name.starts_with("replicated")
+            || name.ends_with("item counts");
+        name.contains(&self.only) && (is_in_manual || !self.manual)
     }
 }

@@ -49,7 +49,7 @@ const fn row(name: &'static str, set_share: f64, depth: u32) -> Row {
 pub(crate) fn compare(options: &Options) -> io::Result<()> {
     let rows: Vec<&Row> = ROWS
         .iter()
-        .filter(|row| row.name.contains(&options.only))
+        .filter(|row| options.selects(row.name))
         .collect();
     if rows.is_empty() {
         return Ok(());
@@ -73,9 +73,9 @@ pub(crate) fn compare(options: &Options) -> io::Result<()> {
     writeln!(
         out,
         "| request | single node | pair (primary + standby) | pair / single node (interval) | replicated \
-         | HAProxy (interval) |"
+         | HAProxy | pair and HAProxy / single node (interval) |"
     )?;
-    writeln!(out, "|---|---|---|---|---|---|")?;
+    writeln!(out, "|---|---|---|---|---|---|---|")?;
     for row in rows {
         let rounds =
             (0..options.pairs).map(|_| Round::measure(options, row, &single, &pair, &haproxy));
@@ -267,10 +267,10 @@ fn request_count(node: &Server) -> io::Result<u64> {
 fn print(row: &Row, rounds: &[Round]) -> io::Result<()> {
     let of = |what: fn(&Round) -> f64| median(&rounds.iter().map(what).collect::<Vec<_>>());
     let ratio = of(|round| round.pair_us() / round.single_us);
-    let haproxy = of(|round| round.haproxy_us);
+    let total = of(|round| (round.pair_us() + round.haproxy_us) / round.single_us);
     writeln!(
         io::stdout(),
-        "| {} | {:.2} | {:.2} ({:.2} + {:.2}) | **{:.2}** ({:.2} to {:.2}) | {:.0} % | {:.2} ({:.2} to {:.2}) |",
+        "| {} | {:.2} | {:.2} ({:.2} + {:.2}) | **{:.2}** ({:.2} to {:.2}) | {:.0} % | {:.2} | **{:.2}** ({:.2} to {:.2}) |",
         row.name,
         of(|round| round.single_us).value,
         of(Round::pair_us).value,
@@ -280,8 +280,9 @@ fn print(row: &Row, rounds: &[Round]) -> io::Result<()> {
         ratio.low,
         ratio.high,
         of(|round| round.replicated_share).value * 100.0,
-        haproxy.value,
-        haproxy.low,
-        haproxy.high,
+        of(|round| round.haproxy_us).value,
+        total.value,
+        total.low,
+        total.high,
     )
 }

@@ -23,7 +23,7 @@ const DEPTH: u32 = 16;
 const PERCENTILES: [f64; 4] = [50.0, 99.0, 99.9, 100.0];
 
 pub(crate) fn compare(options: &Options, cores: &[usize]) -> io::Result<()> {
-    if !"tails".contains(&options.only) {
+    if !options.selects("tails") {
         return Ok(());
     }
     let (first, last) = (&cores[..1], &cores[cores.len() - 1..]);

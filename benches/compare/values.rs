@@ -184,12 +184,13 @@ pub(crate) fn compare(options: &Options, path: &Path, cores: &[usize]) -> io::Re
     }
     let memory_mib = options.values_memory_mib;
     let mut out = io::stdout();
+    let mut item_counts = Vec::new();
     for file in files {
         let name = file.file_stem().unwrap_or_default().display();
         let rows = ROWS.iter();
-        let rows = rows.filter(|(_, row)| format!("values {name}: {row}").contains(&options.only));
+        let rows = rows.filter(|(_, row)| options.selects(&format!("values {name}: {row}")));
         let rows: Vec<_> = rows.collect();
-        if rows.is_empty() && !format!("values {name}: item counts").contains(&options.only) {
+        if rows.is_empty() && !options.selects(&format!("values {name}: item counts")) {
             continue;
         }
         let values = read_values(&file)?;
@@ -201,16 +202,14 @@ pub(crate) fn compare(options: &Options, path: &Path, cores: &[usize]) -> io::Re
         ];
         let [peer, compressing, plain] = servers.each_ref().map(FullServer::items_per_byte);
         let peer = peer?;
-        writeln!(
-            out,
-            "\n{name}, {} bytes on average, in full servers with `-m {memory_mib}` and one worker. Items in the same resident memory: \
-             **{:.2}** times memcached's, {:.2} with `-o no_compress`.",
+        item_counts.push(format!(
+            "| {name} | {} bytes | **{:.2}** | {:.2} |",
             mean_size(values),
             compressing? / peer,
             plain? / peer,
-        )?;
+        ));
         if !rows.is_empty() {
-            writeln!(out, "{TABLE_HEAD}")?;
+            writeln!(out, "\n{name}. {TABLE_HEAD}")?;
         }
         for (row, name) in rows {
             writeln!(
@@ -220,7 +219,15 @@ pub(crate) fn compare(options: &Options, path: &Path, cores: &[usize]) -> io::Re
             )?;
         }
     }
-    Ok(())
+    if item_counts.is_empty() {
+        return Ok(());
+    }
+    writeln!(
+        out,
+        "\nItems in the same resident memory, in full servers with `-m {memory_mib}` and one worker:\n\n\
+         | Values | Mean size | Items relative to memcached | With `-o no_compress` |\n|---|---|---|---|\n{}",
+        item_counts.join("\n")
+    )
 }
 
 /// The cells of a row after its name.

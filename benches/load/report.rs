@@ -52,6 +52,7 @@ pub(crate) fn introduce(
     let mut out = io::stdout();
     writeln!(out, "- date: {}", machine::date())?;
     writeln!(out, "- machine: {}", machine::describe())?;
+    writeln!(out, "- version: {}", larder::VERSION)?;
     writeln!(out, "- commit: {}", machine::commit())?;
     if let Some(peer) = peer {
         writeln!(out, "- peer: {}", machine::version(peer))?;

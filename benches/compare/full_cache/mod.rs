@@ -29,7 +29,7 @@ const TURN_BATCHES: usize = 8;
 const PEER_EXTRA_MIB: u64 = 8;
 
 pub(crate) fn compare(options: &Options, cores: &[usize]) -> io::Result<()> {
-    let is_selected = |it: &&Workload| format!("full cache: {}", it.name).contains(&options.only);
+    let is_selected = |it: &&Workload| options.selects(&format!("full cache: {}", it.name));
     let selected: Vec<_> = WORKLOADS.iter().filter(is_selected).collect();
     if selected.is_empty() {
         return Ok(());

@@ -58,7 +58,7 @@ const FILLER_SIZE: usize = 8000;
 
 pub(crate) fn compare(options: &Options, cores: &[usize]) -> io::Result<()> {
     let mut measurements = MEASUREMENTS.to_vec();
-    measurements.retain(|(name, _)| name.contains(&options.only));
+    measurements.retain(|(name, _)| options.selects(name));
     if measurements.is_empty() {
         return Ok(());
     }
