@@ -252,7 +252,7 @@ fn only_the_option_warns_about_users_with_prefixes() {
 #[test]
 fn the_effect_is_estimated_while_memory_is_free() {
     for (flags, sentence) in [
-        (&[][..], "starts when less than a quarter of the memory"),
+        (&[][..], "as now, once less than a quarter of the memory"),
         (
             &["-o", "no_compress"],
             "With `-o compress`, the same memory",
