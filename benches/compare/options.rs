@@ -46,7 +46,7 @@ environment:
 pub(crate) const VALUES: &str = "target/values";
 
 /// The rows of `docs/performance.md`, apart from the tables that it has in full.
-const MANUAL_ROWS: [&str; 12] = [
+const MANUAL_ROWS: [&str; 10] = [
     "get, depth 1",
     "set, depth 1",
     "get, depth 16",
@@ -54,8 +54,6 @@ const MANUAL_ROWS: [&str; 12] = [
     "multiget of 50",
     "get of 100 KB values, depth 1",
     "set of 100 KB values, depth 1",
-    "TLS get, depth 1",
-    "TLS get, depth 16",
     "density 10",
     "density 100",
     "density 20 to 1019",
