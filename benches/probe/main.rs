@@ -1,5 +1,4 @@
-//! Worst-case latency of one client while others cause expensive work: `make probe` prints a table for
-//! `docs/performance.md`.
+//! Worst-case latency of one client while others cause expensive work: `make probe` prints a table.
 //!
 //! One connection sends a get every millisecond, timed from its scheduled start. Meanwhile the index
 //! grows, memory is full, pages move, items are flushed or dumped, or many clients connect, stop reading
