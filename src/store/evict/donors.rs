@@ -51,6 +51,10 @@ const SWEPT_CHUNKS_MAX: u32 = 64;
 /// After sweeping this many pages in a row without finding an old item, a shard assumes that it has none.
 const FRUITLESS_SWEEPS_MAX: u32 = 32;
 
+/// With few shards, each sweeps its part of this many pages instead. Recent items are evicted once all shards have
+/// given up, and old items can lie in a quarter of the pages, which 32 sweeps miss once in 10,000 tries.
+const FRUITLESS_SWEEPS_PER_STORE: u32 = 512;
+
 /// The weight of each chunk class: `item size ^ bias`. A bias of 1 gives the most hits per byte, and is worth eleven
 /// points of hit ratio in `web: many sizes, TTL`.
 pub(super) fn size_weights(classes: &Classes, bias: f64) -> ByChunkClass<f64> {
@@ -321,7 +325,9 @@ impl Shard {
 
     /// Whether sweeps have shown that the shard has next to no old items. This holds until the horizon moves.
     pub(crate) fn has_only_recent_items(&self) -> bool {
-        self.eviction.fruitless_sweeps >= FRUITLESS_SWEEPS_MAX
+        let sweeps = self.eviction.fruitless_sweeps;
+        sweeps >= FRUITLESS_SWEEPS_MAX
+            && sweeps * u32::from(self.common.shard_count) >= FRUITLESS_SWEEPS_PER_STORE
     }
 
     /// Evicts the old items in a part of a random page.

@@ -43,3 +43,40 @@ impl Store {
         true
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::store::tests::{later, set, store};
+    use crate::store::{StoreConfig, testing};
+
+    /// The items that arrived first are the oldest, so all that may be evicted lie in a quarter of the pages. Sweeps
+    /// must find them, because a recent item blocks the tail of the queue and there is no other shard to ask.
+    #[test]
+    fn a_single_shard_keeps_recent_items_that_arrived_among_idle_ones() {
+        const MOVED_COUNT: usize = 8000;
+        const RECENT_INTERVAL: usize = 20;
+        let key = |number: usize| format!("item:{number}").into_bytes();
+        for seed in 0..20 {
+            let store = store(&StoreConfig {
+                workers: 1,
+                compress: false,
+                hash_seed: Some(seed),
+                ..testing::config(8)
+            });
+            for number in 0..MOVED_COUNT {
+                set(&store, &key(number), &[0; 980], later(0));
+                if number % RECENT_INTERVAL != 0 {
+                    assert!(store.backdate(&store.key(&key(number)), None, 1000, later(0)));
+                }
+            }
+            for number in MOVED_COUNT..MOVED_COUNT * 14 / 10 {
+                set(&store, &key(number), &[0; 980], later(1));
+            }
+            assert!(store.totals().evicted >= 3000);
+            for number in (0..MOVED_COUNT).step_by(RECENT_INTERVAL) {
+                let idle_s = store.idle_s(&store.key(&key(number)), later(1));
+                assert_eq!(idle_s, Some(1), "seed {seed}, item {number}");
+            }
+        }
+    }
+}
