@@ -85,10 +85,11 @@ impl DictionaryTrainer {
 
     fn text(&self) -> Vec<u8> {
         let mut text = Vec::with_capacity(WINDOW_SIZE);
-        // The dictionary may fill up before all values are visited. The values are sorted, so visit them with a stride
-        // to get an even spread. The stride is a prime larger than the number of values, so none is visited twice.
-        let count = self.values.len();
-        for value in (0..count).map(|step| &self.values[step * 7919 % count]) {
+        // The dictionary may fill up before all values are visited. The values are sorted, so visit them in an order
+        // that is evenly spread wherever it ends: 0, 4, 2, 6, 1, 5, 3, 7.
+        let mut order: Vec<usize> = (0..self.values.len()).collect();
+        order.sort_unstable_by_key(|index| index.reverse_bits());
+        for value in order.into_iter().map(|index| &self.values[index]) {
             let mut end = 0;
             for (at, word) in words_of(value).enumerate() {
                 if self.shared.contains(&word) {
@@ -138,5 +139,19 @@ mod tests {
         // Duplicates of a value count only once.
         let repeated = [&values[..7], &values[..7]].concat();
         assert_eq!(shared(&repeated), "");
+    }
+
+    #[test]
+    fn a_full_dictionary_has_every_template_whatever_the_size_of_the_sample() {
+        const TEMPLATE_COUNT: usize = 9;
+        let template = |number| format!("template {} ", number % TEMPLATE_COUNT).repeat(200);
+        for count in 160..200 {
+            let value = |number| format!("{}{number}", template(number));
+            let text = shared(&(0..count).map(value).collect::<Vec<_>>());
+            assert!(text.len() >= WINDOW_SIZE);
+            for number in 0..TEMPLATE_COUNT {
+                assert!(text.contains(&template(number)), "{count} values");
+            }
+        }
     }
 }
