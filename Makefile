@@ -225,9 +225,10 @@ test-newest-haproxy: deps ## Run the failover tests with the newest HAProxy that
 bench: ## Benchmark store, protocols and sessions in process
 	$(CARGO) bench --locked --bench store --bench protocol --bench session
 
+# `net::fd_store` is no part of the store, and the sanitizer cannot start with a limited address space.
 test-sanitizer: ## Run the tests of the store with AddressSanitizer; needs a nightly Rust
 	RUSTFLAGS=-Zsanitizer=address $(CARGO) +nightly test --locked --lib --target $$(rustc --print host-tuple) \
-		--target-dir target/sanitizer store::
+		--target-dir target/sanitizer -- store:: --skip net::fd_store --skip address_space
 
 check-api: rust $(RELEASED_API) ## Check that no public Rust item was added, removed or changed since the last release
 	@command -v python3 > /dev/null || { $(call install,python3); }
