@@ -80,4 +80,5 @@ case $tier in
         [ "$(count '')" -eq "$(wc -l < "$left")" ] || { echo "not every test in $left has run" >&2; exit 1; }
         ;;
 esac
-[ -e "$work/passed" ]
+# The reasons of failures would otherwise be thousands of lines back.
+[ -e "$work/passed" ] || { grep -a -A 4 ' panicked at ' "$work/results" >&2; exit 1; }
