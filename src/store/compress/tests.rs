@@ -189,7 +189,7 @@ fn a_burst_of_sets_evicts_no_new_item() {
 
 #[test]
 fn a_burst_of_values_too_large_to_compress_in_a_set_evicts_no_new_item() {
-    check_bursts(32_000, 2000, |number| {
+    check_bursts(40_000, 2000, |number| {
         let parts = (0..=number % 7).map(|part| page(number * 7 + part));
         parts.flatten().collect()
     });
