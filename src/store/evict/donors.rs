@@ -49,7 +49,7 @@ const DONORS_TRIED_MAX: usize = 8;
 const SWEPT_CHUNKS_MAX: u32 = 64;
 
 /// After sweeping this many pages in a row without finding an old item, a shard assumes that it has none.
-const FRUITLESS_SWEEPS_MAX: u32 = 32;
+const FRUITLESS_SWEEPS_PER_SHARD: u32 = 32;
 
 /// With few shards, each sweeps its part of this many pages instead. Recent items are evicted once all shards have
 /// given up, and old items can lie in a quarter of the pages, which 32 sweeps miss once in 10,000 tries.
@@ -326,7 +326,7 @@ impl Shard {
     /// Whether sweeps have shown that the shard has next to no old items. This holds until the horizon moves.
     pub(crate) fn has_only_recent_items(&self) -> bool {
         let sweeps = self.eviction.fruitless_sweeps;
-        sweeps >= FRUITLESS_SWEEPS_MAX
+        sweeps >= FRUITLESS_SWEEPS_PER_SHARD
             && sweeps * u32::from(self.common.shard_count) >= FRUITLESS_SWEEPS_PER_STORE
     }
 
