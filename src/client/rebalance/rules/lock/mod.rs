@@ -7,6 +7,7 @@
 //! has exited, and the next coordinator takes over the lock immediately. In all other cases, the next coordinator has
 //! to wait for the lock to expire.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::channel::{NodeIndex, RequestChannel, StoreIf};
@@ -45,6 +46,8 @@ pub(crate) struct RebalanceLock<'p> {
     token: Vec<u8>,
     /// The CAS value of the lock item on each node.
     held: Vec<(NodeIndex, u64)>,
+    /// The nodes that have recorded this coordinator as the last holder, including those that are now unreachable.
+    claimed: BTreeSet<NodeIndex>,
     renewed: Duration,
 }
 
@@ -54,6 +57,7 @@ impl<'p> RebalanceLock<'p> {
             channel,
             token,
             held: Vec::new(),
+            claimed: BTreeSet::new(),
             renewed: Duration::ZERO,
         }
     }
@@ -63,13 +67,14 @@ impl<'p> RebalanceLock<'p> {
     pub(crate) async fn acquire(&mut self, nodes: &[NodeIndex]) -> ClientResult<()> {
         // The last CAS value seen for another coordinator's lock; a new value means that the lock was renewed. It is
         // tracked per node, because the lock expires at a different moment on each.
-        let mut seen = std::collections::BTreeMap::new();
+        let mut seen = BTreeMap::new();
         for _ in 0..LOCK_TTL_S + 2 {
             let Err(conflict) = self.try_acquire(nodes).await else {
                 for &node in nodes {
                     self.channel
                         .set_entry(node, NODE_CHANGE_OWNER, self.token.clone())
                         .await;
+                    self.claimed.insert(node);
                 }
                 return self.wait_for_replicas_to_drop(nodes).await;
             };
@@ -129,12 +134,25 @@ impl<'p> RebalanceLock<'p> {
         taken.ok_or(LockConflict::Held { node, cas })
     }
 
-    /// Updates the set of locked nodes after some have failed or come back.
+    /// Updates the set of locked nodes after some have failed or come back. Fails if any of them shows that another
+    /// coordinator has held the lock in the meantime, because that one may have finished the rebalance.
     pub(crate) async fn update_nodes(&mut self, nodes: &[NodeIndex]) -> ClientResult<()> {
         self.held.retain(|(node, _)| nodes.contains(node));
         let is_new = |node: &NodeIndex| !self.held.iter().any(|(held, _)| held == node);
         let new: Vec<NodeIndex> = nodes.iter().copied().filter(is_new).collect();
-        self.acquire(&new).await
+        for &node in nodes.iter().filter(|node| self.claimed.contains(node)) {
+            // A node that has restarted names no holder.
+            let holder = self.channel.entry(node, NODE_CHANGE_OWNER).await;
+            if holder.is_some_and(|holder| holder != self.token) {
+                return Err(LOST);
+            }
+        }
+        self.acquire(&new).await?;
+        // The coordinator may have been suspended while it acquired the new locks, which only the older ones show.
+        for &node in nodes {
+            self.check(node).await?;
+        }
+        Ok(())
     }
 
     async fn store(&self, node: NodeIndex, condition: StoreIf) -> Option<u64> {
@@ -199,3 +217,6 @@ impl<'p> RebalanceLock<'p> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

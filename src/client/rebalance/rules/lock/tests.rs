@@ -1,0 +1,114 @@
+//! A coordinator reconnects to nodes, after another one may have held the lock.
+
+use super::*;
+use crate::client::rebalance::rules::channel::ClusterRequest;
+
+const BOTH: [NodeIndex; 2] = [0, 1];
+
+#[derive(Default)]
+struct Node {
+    lock_cas: Option<u64>,
+    last_holder: Option<Vec<u8>>,
+}
+
+#[derive(Default)]
+struct Cluster {
+    nodes: [Node; 2],
+    last_cas: u64,
+}
+
+impl Cluster {
+    fn serve(&mut self, request: ClusterRequest) {
+        match request {
+            ClusterRequest::Store(node, _, _, condition, _, reply) => {
+                let lock_cas = &mut self.nodes[node].lock_cas;
+                let is_met = match condition {
+                    StoreIf::Always => true,
+                    StoreIf::Absent => lock_cas.is_none(),
+                    StoreIf::CasMatches(cas) => *lock_cas == Some(cas),
+                };
+                self.last_cas += 1;
+                reply.set(is_met.then(|| *lock_cas.insert(self.last_cas)));
+            }
+            ClusterRequest::CasValues(node, _, reply) => reply.set(vec![self.nodes[node].lock_cas]),
+            ClusterRequest::SetEntry(node, _, token, reply) => {
+                self.nodes[node].last_holder = Some(token);
+                reply.set(());
+            }
+            ClusterRequest::Entry(node, _, reply) => {
+                reply.set(self.nodes[node].last_holder.clone())
+            }
+            ClusterRequest::Connection(_, reply) => reply.set(Vec::new()),
+            ClusterRequest::HasReplicas(_, reply) => reply.set(false),
+            _ => unreachable!("another request"),
+        }
+    }
+
+    fn connect(&mut self, lock: &mut RebalanceLock<'_>, nodes: &[NodeIndex]) -> ClientResult<()> {
+        let channel = lock.channel;
+        channel.drive(lock.update_nodes(nodes), |request| {
+            self.serve(request);
+            Ok(())
+        })
+    }
+
+    fn expire_locks(&mut self) {
+        for node in &mut self.nodes {
+            node.lock_cas = None;
+        }
+    }
+
+    fn run_another_coordinator(&mut self) {
+        let channel = RequestChannel::default();
+        let mut lock = RebalanceLock::new(&channel, b"other".to_vec());
+        self.connect(&mut lock, &BOTH).unwrap();
+        self.expire_locks();
+    }
+}
+
+/// Locks both nodes, stays connected only to `kept`, and reconnects after the locks have expired.
+fn reconnect(kept: &[NodeIndex], meanwhile: impl FnOnce(&mut Cluster)) -> Result<(), String> {
+    let mut cluster = Cluster::default();
+    let channel = RequestChannel::default();
+    let mut lock = RebalanceLock::new(&channel, b"own".to_vec());
+    cluster.connect(&mut lock, &BOTH).unwrap();
+    cluster.connect(&mut lock, kept).unwrap();
+    cluster.expire_locks();
+    meanwhile(&mut cluster);
+    let result = cluster.connect(&mut lock, &BOTH);
+    result.map_err(|error| error.to_string())
+}
+
+#[test]
+fn a_restarted_node_does_not_hide_another_coordinator() {
+    let result = reconnect(&[1], |cluster| {
+        cluster.run_another_coordinator();
+        cluster.nodes[0] = Node::default();
+    });
+    assert_eq!(result, Err(LOST.to_string()));
+}
+
+#[test]
+fn losing_all_connections_does_not_hide_another_coordinator() {
+    let result = reconnect(&[], Cluster::run_another_coordinator);
+    assert_eq!(result, Err(LOST.to_string()));
+}
+
+#[test]
+fn the_only_coordinator_continues() {
+    for kept in [&[][..], &[1]] {
+        assert_eq!(reconnect(kept, |_| ()), Ok(()));
+        let restart = |cluster: &mut Cluster| cluster.nodes[0] = Node::default();
+        assert_eq!(reconnect(kept, restart), Ok(()));
+    }
+}
+
+#[test]
+fn a_node_that_was_unreachable_at_first_may_name_an_earlier_coordinator() {
+    let mut cluster = Cluster::default();
+    cluster.run_another_coordinator();
+    let channel = RequestChannel::default();
+    let mut lock = RebalanceLock::new(&channel, b"own".to_vec());
+    cluster.connect(&mut lock, &[1]).unwrap();
+    assert!(cluster.connect(&mut lock, &BOTH).is_ok());
+}
