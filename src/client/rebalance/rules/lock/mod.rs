@@ -148,7 +148,7 @@ impl<'p> RebalanceLock<'p> {
             }
         }
         self.acquire(&new).await?;
-        // The coordinator may have been suspended while it acquired the new locks, which only the older ones show.
+        // Another coordinator may have run during `acquire`. Only the locks that were already held reveal that.
         for &node in nodes {
             self.check(node).await?;
         }

@@ -112,3 +112,20 @@ fn a_node_that_was_unreachable_at_first_may_name_an_earlier_coordinator() {
     cluster.connect(&mut lock, &[1]).unwrap();
     assert!(cluster.connect(&mut lock, &BOTH).is_ok());
 }
+
+#[test]
+fn a_suspension_while_locking_a_node_does_not_hide_another_coordinator() {
+    let mut cluster = Cluster::default();
+    let channel = RequestChannel::default();
+    let mut lock = RebalanceLock::new(&channel, b"own".to_vec());
+    cluster.connect(&mut lock, &[1]).unwrap();
+    let result = channel.drive(lock.update_nodes(&BOTH), |request| {
+        if matches!(request, ClusterRequest::Store(0, ..)) {
+            cluster.expire_locks();
+            cluster.run_another_coordinator();
+        }
+        cluster.serve(request);
+        Ok(())
+    });
+    assert_eq!(result.unwrap_err().to_string(), LOST.to_string());
+}
