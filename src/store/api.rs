@@ -151,7 +151,7 @@ pub struct Put {
     /// Append and prepend create the item on a miss, with this expiry (`N`).
     pub vivify: Option<Expiry>,
     /// Delete the old item if the value is too large or memory is full. Otherwise readers would get a value that the
-    /// client meant to overwrite. With eviction disabled, an old value of the same size stays.
+    /// client meant to overwrite.
     pub drop_on_failure: bool,
 }
 
@@ -167,6 +167,11 @@ impl Put {
         vivify: None,
         drop_on_failure: false,
     };
+
+    /// Whether the old item is gone after this put, whether it succeeds or not.
+    pub(crate) const fn always_ends_old_item(&self) -> bool {
+        self.drop_on_failure && matches!(self.mode, PutMode::Set) && self.compare.is_none()
+    }
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

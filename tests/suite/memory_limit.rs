@@ -7,16 +7,17 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use larder::limits::{COPY_SIZE_MAX, OUTPUT_SIZE_HIGH};
+use rustix::process::Signal;
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use crate::support::large_pages::run_with_large_pages;
 use crate::support::process::{
-    anonymous_size, committed_size, descriptor_limit, resident_size, settled_size, skip,
+    anonymous_size, committed_size, descriptor_limit, resident_size, settled_size, skip, wait_until,
 };
 use crate::support::random::SeededRandom;
 use crate::support::scale::scaled;
 use crate::support::values::incompressible;
-use crate::support::{Client, Server};
+use crate::support::{Client, NO_EVICTION, Server, path_text, text_file};
 
 /// Maximum resident memory of an idle connection, in bytes.
 const IDLE_CONNECTION_SIZE_MAX: u64 = 512;
@@ -188,6 +189,33 @@ fn without_evictions_a_full_cache_returns_errors() {
         client.line();
     }
     client.ask(format!("set k1 0 0 10000\r\n{value}\r\n"), "STORED\r\n");
+}
+
+#[test]
+fn without_evictions_a_full_cache_accepts_rewrites() {
+    for option in NO_EVICTION {
+        // The first size is received in one piece, and the second is written to the store as it arrives.
+        for size in [4000, 100_000] {
+            let server = Server::start(&[option, "-m", "8"]);
+            let mut client = server.connect();
+            let text = incompressible(size + 2);
+            let set = |key: usize, version: usize, flag: &str| {
+                format!("ms k{key} {size} {flag}\r\n{}", &text[version..][..size])
+            };
+            let count = (0..).take_while(|key| client.command(&set(*key, 0, "")) == "HD");
+            let count = count.count();
+            for version in 1..=2 {
+                for key in 0..count {
+                    client.send(set(key, version, "q") + "\r\n");
+                }
+                client.sync();
+            }
+            for key in 0..count {
+                let reply = format!("VA {size}\r\n{}\r\n", &text[2..]);
+                client.ask(format!("mg k{key} v\r\n"), reply);
+            }
+        }
+    }
 }
 
 #[test]

@@ -103,7 +103,8 @@ impl Shared {
         Some(value)
     }
 
-    /// Stores a value that does not come from a client. Returns false if the store rejects it.
+    /// Stores a value that does not come from a client. Returns false if the store rejects it, in which case a set
+    /// has deleted the old item.
     pub(in crate::session) fn store_value(
         &self,
         key: &[u8],
@@ -121,6 +122,7 @@ impl Shared {
             mode,
             client_flags: value.client_flags,
             expiry: expiry_of(value.ttl_s, writer.now),
+            drop_on_failure: mode == PutMode::Set,
             ..Put::SET
         };
         let data = &value.data;
@@ -207,9 +209,7 @@ impl Items for Shared {
                 compress = Compress::Now;
             }
         }
-        if !self.store_value(key, value, PutMode::Set, mark, compress) {
-            self.delete(key);
-        }
+        self.store_value(key, value, PutMode::Set, mark, compress);
     }
 
     fn delete(&self, key: &[u8]) {

@@ -60,7 +60,18 @@ impl Store {
         &self,
         number: usize,
         now: Now,
+        step: impl FnMut(&mut Shard) -> Result<R, AllocError>,
+    ) -> Result<R, AllocError> {
+        self.with_memory_or(number, now, step, |_| ())
+    }
+
+    /// Like [`Self::with_memory`], but runs `last_resort` before the last attempt, under the same lock.
+    pub(in crate::store) fn with_memory_or<R>(
+        &self,
+        number: usize,
+        now: Now,
         mut step: impl FnMut(&mut Shard) -> Result<R, AllocError>,
+        last_resort: impl FnOnce(&mut Shard),
     ) -> Result<R, AllocError> {
         for attempt in 0..OUT_OF_MEMORY_ATTEMPTS_MAX {
             let mut shard = self.lock(number, now);
@@ -84,6 +95,7 @@ impl Store {
             }
         }
         let mut shard = self.lock(number, now);
+        last_resort(&mut shard);
         let result = step(&mut shard);
         shard.totals.malloc_fails += u64::from(matches!(result, Err(AllocError::OutOfMemory)));
         result

@@ -319,6 +319,15 @@ impl Index {
         self.fresh_lines = self.root.arena.lines_per_page();
     }
 
+    /// Whether an item with this hash can be inserted without another overflow line.
+    pub(super) fn has_room_in_bucket(&self, hash: u64) -> bool {
+        let next = |at: &u32| {
+            Some(self.line(*at)[OVERFLOW_WORD].load(Ordering::Relaxed)).filter(|next| *next != 0)
+        };
+        std::iter::successors(Some(self.first_line(hash)), next)
+            .any(|at| empty_position(self.line(at)).is_some())
+    }
+
     /// Inserts an item. Returns false if the bucket is full and no overflow line is left.
     pub(super) fn insert(&mut self, hash: u64, handle: ItemHandle) -> bool {
         self.insert_from(self.first_line(hash), tag_of(hash), handle)

@@ -75,7 +75,7 @@ impl Store {
         let number = upload.shard as usize;
         let id = upload.id as usize;
         let reserve = |shard: &mut Shard| shard.reserve_upload(id, waiting, PART_COUNT_MAX, now);
-        if !self.try_grow_upload(number, now, reserve) {
+        if !self.try_grow_upload(upload, now, reserve) {
             return None;
         }
         let mut parts = Vec::with_capacity(PART_COUNT_MAX + 1);

@@ -85,7 +85,7 @@ impl Store {
         step: impl Fn(&mut Shard) -> Result<PutReply, AllocError>,
     ) -> PutReply {
         let number = self.shard_number(key.hash);
-        let stored = self.with_memory(number, now, step);
+        let stored = self.with_memory_or(number, now, step, |shard| shard.free_old_item(key, put));
         let reply = stored.unwrap_or_else(|_| {
             self.lock(number, now)
                 .put_failed(key, put, value_size(value), PutStatus::NoMemory)
@@ -250,9 +250,6 @@ impl Shard {
 
     /// Builds the reply to a failed put. With `drop_on_failure`, also deletes the old item that the client meant to
     /// overwrite.
-    ///
-    /// With eviction disabled, a rewrite at the same size leaves the old item. Its client has not asked for more
-    /// memory, although the store needs some until the new value is complete and compressed.
     pub(crate) fn put_failed(
         &mut self,
         key: &HashedKey<'_>,
@@ -267,17 +264,24 @@ impl Shard {
         {
             self.stats[chunk_class].out_of_memory += 1;
         }
-        if put.drop_on_failure
-            && let Some(old) = self.find(key.bytes, key.hash.0)
-        {
-            let is_kept = !self.common.evict
-                && status == PutStatus::NoMemory
-                && old.header.value_size(self.memory.at(old.handle)) == value_size;
-            if !is_kept {
-                self.remove(key.hash.0, old);
-            }
+        if put.drop_on_failure {
+            self.remove_key(key);
         }
         PutReply::rejected(status, value_size, class)
+    }
+
+    /// The last resort of a set that lacks memory: frees the old item early, which a failure would delete anyway. That
+    /// lets clients rewrite the items of a full store that may not evict. An item that is being sent keeps its memory.
+    pub(super) fn free_old_item(&mut self, key: &HashedKey<'_>, put: &Put) {
+        if put.always_ends_old_item() {
+            self.remove_key(key);
+        }
+    }
+
+    fn remove_key(&mut self, key: &HashedKey<'_>) {
+        if let Some(old) = self.find(key.bytes, key.hash.0) {
+            self.remove(key.hash.0, old);
+        }
     }
 
     pub(crate) fn put_spec(&self, key: &HashedKey<'_>, put: &Put, value_size: u32) -> ItemSpec {

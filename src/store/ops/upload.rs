@@ -53,7 +53,8 @@ impl Store {
         if u64::from(size) > self.common.upload_size_max() {
             return Err(refuse(PutStatus::NoMemory));
         }
-        let begun = self.with_memory(number, now, |shard| shard.begin_upload(key, put, size, now));
+        let begin = |shard: &mut Shard| shard.begin_upload(key, put, size, now);
+        let begun = self.with_memory_or(number, now, begin, |shard| shard.free_old_item(key, put));
         let id = begun.map_err(|_| refuse(PutStatus::NoMemory))?;
         Ok(Upload {
             shard: u32::try_from(number).expect("shard numbers fit into 16 bits"),
@@ -72,7 +73,7 @@ impl Store {
         let number = upload.shard as usize;
         let id = upload.id as usize;
         let mut rest = bytes;
-        if self.try_grow_upload(number, now, |shard| shard.fill_upload(id, &mut rest, now)) {
+        if self.try_grow_upload(upload, now, |shard| shard.fill_upload(id, &mut rest, now)) {
             return Ok(());
         }
         self.lock(number, now).fail_upload(id);
@@ -82,15 +83,17 @@ impl Store {
     /// Runs `step`, which adds memory to an upload. Drops idle uploads if it exceeds the budget.
     pub(super) fn try_grow_upload(
         &self,
-        number: usize,
+        upload: &Upload,
         now: Now,
         mut step: impl FnMut(&mut Shard) -> Result<Admission, AllocError>,
     ) -> bool {
-        let mut admission = self.with_memory(number, now, &mut step);
+        let number = upload.shard as usize;
+        let free_old_item = |shard: &mut Shard| shard.free_old_item_of_upload(upload.id as usize);
+        let mut admission = self.with_memory_or(number, now, &mut step, free_old_item);
         if admission == Ok(Admission::OverBudget) {
             // Retry in any case, because another worker may just have dropped them.
             self.drop_idle_uploads(now);
-            admission = self.with_memory(number, now, step);
+            admission = self.with_memory_or(number, now, step, free_old_item);
         }
         admission == Ok(Admission::Granted)
     }
@@ -368,6 +371,12 @@ impl Shard {
         self.unpin_all();
     }
 
+    fn free_old_item_of_upload(&mut self, id: usize) {
+        let state = self.transfers.uploads.get(id);
+        let target = self.upload_target(id);
+        self.free_old_item(&HashedKey::new(&target.key, state.hash), &state.put);
+    }
+
     /// Treats an upload that ran out of memory, or was dropped, like a failed put.
     pub(crate) fn fail_upload(&mut self, id: usize) {
         let state = self.transfers.uploads.get(id);
@@ -408,8 +417,10 @@ impl Shard {
                 if stale && let Some(old) = old {
                     spec.set_expiry(self.expiry_at(old.handle, &old.header));
                 }
-                // Free memory for the index while the request can still be retried. This may move the old item.
-                self.reserve_index(now)?;
+                if old.is_none() && !self.index.has_room_in_bucket(key.hash.0) {
+                    // Free memory for the index while the request can still be retried.
+                    self.reserve_index(now)?;
+                }
                 // Take a new write sequence number, so that the item is newer than everything that was stored during
                 // the upload.
                 let sequence = self.next_sequence();

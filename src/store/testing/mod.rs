@@ -10,7 +10,9 @@ pub(super) mod check;
 pub(super) mod hostile;
 pub mod model;
 
-use super::{Fetch, Fetched, Hit, Miss, Pin, Put, PutReply, PutStatus, Store, StoreConfig};
+use super::{
+    Fetch, Fetched, Hit, LruPolicy, Miss, Pin, Put, PutReply, PutStatus, Store, StoreConfig,
+};
 use crate::time::Now;
 
 pub const NOW: Now = Now {
@@ -27,6 +29,17 @@ pub fn config(megabytes: u64) -> StoreConfig {
         hash_seed: Some(1),
         ..StoreConfig::default()
     }
+}
+
+/// A configuration in both forms that disable eviction: `-M` and the policy `noeviction`.
+pub fn without_eviction(config: StoreConfig) -> [StoreConfig; 2] {
+    let mut by_policy = config.clone();
+    by_policy.lru.policy = LruPolicy::NoEviction;
+    let by_option = StoreConfig {
+        evict: false,
+        ..config
+    };
+    [by_option, by_policy]
 }
 
 pub fn fetch<R>(

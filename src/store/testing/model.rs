@@ -8,6 +8,7 @@
 //! * An item is marked if it was stored as a replica, and its serial changes exactly when it is written.
 //! * An item may be missing only if the store has counted an eviction for it.
 //! * A set that fails deletes the key's value. An upload that the store drops as idle fails at that moment.
+//! * A set that lacks memory may delete the key's value before its upload is complete.
 //! * A request may run out of memory only while values are pinned or being uploaded, or if eviction is disabled.
 
 use std::collections::HashMap;
@@ -128,6 +129,7 @@ pub struct Model {
     pause: u8,
     item_size_max: usize,
     key_count: u64,
+    step_count: u32,
     /// The last result of [`Store::serial`].
     serial: u64,
     /// Whether a filtered flush has selected unmarked items only, which may make a promotion change the serial.
@@ -198,6 +200,7 @@ impl Model {
             holds_forever: false,
             item_size_max: config.item_size_max as usize,
             key_count: KEY_COUNT,
+            step_count: 0,
             serial: 0,
             has_spared_replicas: false,
             flash: None,
@@ -278,7 +281,8 @@ impl Model {
         let key =
             format!("key{}", (u64::from(a) << 8 | u64::from(b)) % self.key_count).into_bytes();
         self.convert_large(&key, fill);
-        let value = value_of(size, fill, d, self.item_size_max);
+        self.step_count += 1;
+        let value = numbered(value_of(size, fill, d, self.item_size_max), self.step_count);
         let expiry = match expiry {
             0..160 => Expiry::NEVER,
             160..170 => Expiry::AT_ONCE,
@@ -576,6 +580,7 @@ impl Model {
             let size = u32::try_from(storing.value.len()).expect("values are below 4 GiB");
             match self.store.begin_upload(&store_key, &put, size, self.now) {
                 Ok(upload) => {
+                    self.forget_displaced(&storing);
                     self.uploads.push(PendingUpload {
                         upload,
                         storing,
@@ -631,6 +636,7 @@ impl Model {
             }
             sent += part.len();
         }
+        self.forget_displaced(&storing);
         if is_aborted {
             self.store.abort_upload(upload);
         } else if parts_max < usize::MAX {
@@ -648,6 +654,18 @@ impl Model {
                 self.store.finish_upload(upload, self.now)
             };
             self.check_reply(&storing, reply, old, evictions);
+        }
+    }
+
+    /// Accepts that an unfinished set has taken the memory of the value that it replaces.
+    fn forget_displaced(&mut self, storing: &Storing) {
+        let key = self.store.key(&storing.key);
+        if self.may_refuse()
+            && storing.mode == PutMode::Set
+            && storing.compare.is_none()
+            && self.store.is_missing(&key, self.now)
+        {
+            self.entries.remove(key.bytes);
         }
     }
 
@@ -726,12 +744,10 @@ impl Model {
                 (mode, _) => panic!("{mode:?} was refused without a reason"),
             },
             PutStatus::TooLarge | PutStatus::NoMemory => {
-                let old_size = self.entries.get(&storing.key).map(|old| old.value.len());
-                let is_kept = !self.evict
-                    && status == PutStatus::NoMemory
-                    && old_size == Some(storing.value.len());
-                if storing.mode == PutMode::Set && !is_kept {
+                if storing.mode == PutMode::Set {
                     self.entries.remove(&storing.key);
+                    let key = self.store.key(&storing.key);
+                    assert!(self.store.is_missing(&key, self.now), "a stale value stays");
                 }
             }
             PutStatus::Stored => unreachable!("not a refusal"),
@@ -1179,6 +1195,17 @@ fn value_of(size: u8, fill: u8, detail: u8, item_size_max: usize) -> Vec<u8> {
     // Make the bytes depend on their position, to detect chunks in the wrong order.
     for (index, byte) in value.iter_mut().enumerate().step_by(97) {
         *byte = index.to_le_bytes()[1] | 0x80;
+    }
+    value
+}
+
+/// Ends a value with the number of its write, so that it differs from all earlier ones. Values that `incr` can read stay
+/// as they are.
+fn numbered(mut value: Vec<u8>, number: u32) -> Vec<u8> {
+    if !value[0].is_ascii_digit()
+        && let Some(end) = value.last_chunk_mut()
+    {
+        *end = number.to_le_bytes();
     }
     value
 }

@@ -11,7 +11,7 @@ use crate::store::item::State;
 use crate::store::testing::{self, value_of};
 use crate::store::{Build, LruPolicy, Put, PutStatus, Store, StoreMemory};
 use crate::time::{Expiry, Now};
-use Policy::{Flat, NoEviction, S3Fifo, Segmented, VolatileTtl};
+use Policy::{Disabled, Flat, NoEviction, S3Fifo, Segmented, VolatileTtl};
 
 macro_rules! promises {
     ($($name:ident: $policies:expr,)*) => {
@@ -22,14 +22,17 @@ macro_rules! promises {
     };
 }
 
-const ALL: &[Policy] = &[Segmented, Flat, S3Fifo, VolatileTtl, NoEviction];
+const ALL: &[Policy] = &[Segmented, Flat, S3Fifo, VolatileTtl, NoEviction, Disabled];
+const WITHOUT_EVICTION: &[Policy] = &[NoEviction, Disabled];
 
 promises! {
     a_full_cache_accepts_items_of_any_size: &[Segmented, Flat, S3Fifo, VolatileTtl],
     recent_items_stay: &[Segmented, Flat, S3Fifo],
     items_without_a_ttl_go_last: &[VolatileTtl],
     recent_items_stay_if_none_has_a_ttl: &[VolatileTtl],
-    a_full_cache_loses_nothing: &[NoEviction],
+    a_full_cache_loses_nothing: WITHOUT_EVICTION,
+    a_full_cache_accepts_rewrites: WITHOUT_EVICTION,
+    nobody_reads_a_value_after_a_set_of_its_key: ALL,
     expired_items_go_before_live_ones: ALL,
     idle_values_shrink_before_any_is_evicted: ALL,
     popular_values_are_not_compressed: ALL,
@@ -39,6 +42,7 @@ const MEMORY: usize = 16 << 20;
 
 const SMALL: usize = 2000;
 const LARGE: usize = 60_000;
+const TOO_LARGE: usize = 1 << 20;
 
 /// Bytes that clients write between two rounds of background work, and in one second.
 const ROUND_SIZE: usize = MEMORY / 128;
@@ -57,6 +61,8 @@ enum Policy {
     S3Fifo,
     VolatileTtl,
     NoEviction,
+    /// `-M`.
+    Disabled,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -148,6 +154,44 @@ impl Cache {
         self.missing(0..self.stored)
     }
 
+    fn a_full_cache_accepts_rewrites(&mut self) -> usize {
+        let items = self.fill(&noise(self.case.size), NO_TTL, 140);
+        assert!(self.rejected > 0);
+        // A value on flash has no memory to pass on.
+        let in_memory = items.clone().filter(|number| self.read(*number).is_some());
+        let in_memory: Vec<usize> = in_memory.take(100).collect();
+        assert!(!in_memory.is_empty());
+        let mut broken = 0;
+        for version in 1..=2 {
+            for &number in &in_memory {
+                let value = self.rewrite(number, version, self.case.size);
+                broken += usize::from(self.read(number) != Some(value));
+            }
+        }
+        broken + self.missing(items)
+    }
+
+    fn nobody_reads_a_value_after_a_set_of_its_key(&mut self) -> usize {
+        let Case {
+            size, other_size, ..
+        } = self.case;
+        let items = self.fill(&noise(size), NO_TTL, 110);
+        let mut broken = 0;
+        for number in items.rev().take(24) {
+            // Every third value is being sent, so its memory cannot be reused.
+            let sent = self.read(number).filter(|_| number % 3 == 0);
+            let pin = sent
+                .as_ref()
+                .and_then(|_| testing::pin(&self.store, &key(number), self.now()));
+            for (version, size) in (1..).zip([size, size, other_size, size, TOO_LARGE]) {
+                let value = self.rewrite(number, version, size);
+                broken += usize::from(self.read(number).is_some_and(|read| read != value));
+            }
+            broken += usize::from(pin.map(|pin| testing::send(&self.store, pin, size)) != sent);
+        }
+        broken
+    }
+
     fn expired_items_go_before_live_ones(&mut self) -> usize {
         let value = noise(self.case.size);
         let oldest = self.fill(&value, LONG_TTL, 30);
@@ -179,9 +223,7 @@ impl Cache {
         assert!(self.case.has_flash || self.compressed(popular.clone()) > 0);
         for _ in 0..3 {
             for number in popular.clone().cycle().take(30 * popular.len()) {
-                let read =
-                    testing::fetch(&self.store, &key(number), self.now(), |hit| value_of(hit));
-                // This fetch cannot read from flash.
+                let read = self.read(number);
                 assert!(read.map_or(self.case.has_flash, |read| read == value));
             }
             self.wait(1);
@@ -205,6 +247,7 @@ impl Cache {
             S3Fifo => config.lru.policy = LruPolicy::S3Fifo,
             VolatileTtl => config.lru.policy = LruPolicy::VolatileTtl,
             NoEviction => config.lru.policy = LruPolicy::NoEviction,
+            Disabled => config.evict = false,
         }
         let build = Build {
             shards: Some(case.shards),
@@ -270,6 +313,25 @@ impl Cache {
             }
         }
         first..self.stored
+    }
+
+    /// Sets an item to new contents, and returns them. Every other write is an upload.
+    fn rewrite(&self, number: usize, version: u8, size: usize) -> Vec<u8> {
+        let key = key(number);
+        let mut value = noise(size);
+        value[0] = value[0].wrapping_add(version);
+        if (number + usize::from(version)).is_multiple_of(2) {
+            self.store
+                .put(&self.store.key(&key), &SET, &value, self.now());
+        } else {
+            let _ = testing::upload(&self.store, &key, &SET, &value, self.now());
+        }
+        value
+    }
+
+    /// The value of an item, unless it is missing or on flash.
+    fn read(&self, number: usize) -> Option<Vec<u8>> {
+        testing::fetch(&self.store, &key(number), self.now(), |hit| value_of(hit)).ok()
     }
 
     /// Does one round of the flash writer, and returns the number of values moved. It stops after a quarter of the

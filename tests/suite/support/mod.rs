@@ -26,6 +26,9 @@ pub(crate) use supervisor::Supervisor;
 
 use std::path::Path;
 
+/// The two options that disable eviction. A test of one must run for the other too.
+pub(crate) const NO_EVICTION: [&str; 2] = ["-M", "--lru-policy=noeviction"];
+
 /// A temporary file with this text. Removed when dropped.
 pub(crate) fn text_file(text: &str) -> tempfile::NamedTempFile {
     let file = tempfile::NamedTempFile::new().expect("a file");

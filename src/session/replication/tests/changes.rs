@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use super::{TwoNodes, config, first_key, keys_of, lose_peer, node, set, started, unstarted};
 use crate::cluster::replication::{Cause, Items, Mark, Value};
+use crate::config::Config;
 use crate::limits::{COPIED_VALUE_SIZE_MAX, COPY_SIZE_MAX};
 use crate::session::testing::{TestServer, packet};
 use crate::store::PrefixTimes;
+use crate::store::testing::without_eviction;
 
 #[test]
 fn each_command_that_changes_an_item_changes_its_replica_in_both_directions() {
@@ -379,24 +381,29 @@ fn a_higher_memory_limit_brings_back_the_evicted_replicas() {
 }
 
 #[test]
-fn a_refused_rewrite_without_evictions_deletes_the_item_only_if_its_size_changes() {
+fn a_rewrite_in_a_full_node_without_evictions_leaves_no_stale_value() {
     let mut small = config();
     small.store.memory_limit = 4 << 20;
-    small.store.evict = false;
-    let both = TwoNodes::of([started(unstarted(0, small)), node(1)]);
-    let is_stored = |key: &str, size: usize| {
-        let request = format!("set {key} 0 0 {size}\r\n{}\r\n", "v".repeat(size));
-        let mut client = both.0[0].client(1);
-        let parts = request.as_bytes().chunks(10_000);
-        parts.flat_map(|part| client.send(part)).collect::<Vec<_>>() == b"STORED\r\n"
-    };
-    let key = first_key();
-    assert!(is_stored(&key, 300_000));
-    assert!((0..100).any(|number| !is_stored(&format!("other:{number}"), 100_000)));
-    for (size, is_kept) in [(300_000, true), (300_001, false)] {
-        assert!(!is_stored(&key, size));
-        both.settle();
-        assert_eq!(both.has(&key), [is_kept; 2]);
+    for store in without_eviction(small.store.clone()) {
+        let small = Config {
+            store,
+            ..small.clone()
+        };
+        let both = TwoNodes::of([started(unstarted(0, small)), node(1)]);
+        let is_stored = |key: &str, size: usize| {
+            let request = format!("set {key} 0 0 {size}\r\n{}\r\n", "v".repeat(size));
+            let mut client = both.0[0].client(1);
+            let parts = request.as_bytes().chunks(10_000);
+            parts.flat_map(|part| client.send(part)).collect::<Vec<_>>() == b"STORED\r\n"
+        };
+        let key = first_key();
+        assert!(is_stored(&key, 300_000));
+        assert!((0..100).any(|number| !is_stored(&format!("other:{number}"), 100_000)));
+        for (size, fits) in [(300_000, true), (900_000, false)] {
+            assert_eq!(is_stored(&key, size), fits);
+            both.settle();
+            assert_eq!(both.has(&key), [fits; 2]);
+        }
     }
 }
 
