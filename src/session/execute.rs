@@ -255,6 +255,10 @@ fn fetch_slow_path(
         }
         Fetched::Miss(miss) => Err(*miss),
     });
+    let Some(found) = found else {
+        fail_touch(ctx, request, key);
+        return None;
+    };
     if sends_from_flash && let Some(flash) = &mut ctx.flash {
         flash.interrupt = Some(FlashInterrupt::LargeValue);
     }
@@ -394,6 +398,18 @@ fn answer_miss(
     match item {
         Some(item) => item.push(ctx.out, &request.reply, key),
         None => request.reply.miss(ctx.out, key),
+    }
+}
+
+/// Reports that there was no memory for an item's new expiry. The reply to a list of keys has no room for an error of
+/// one key, so there it is a miss.
+#[cold]
+fn fail_touch(ctx: &mut RequestContext<'_>, request: &KeyRequest<'_>, key: &HashedKey<'_>) {
+    ctx.counters().cmd_touch.add(1);
+    ctx.count_key_failure(Some(FailureKind::OutOfMemory), key.bytes);
+    if !request.reply.listed {
+        let error = ProtocolError::OutOfMemoryStore;
+        request.reply.error(ctx.out, error, Status::NoMemory);
     }
 }
 

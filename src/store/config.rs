@@ -43,7 +43,31 @@ pub struct StoreConfig {
 impl StoreConfig {
     /// Whether a full store evicts items instead of returning errors.
     pub fn has_eviction(&self) -> bool {
-        self.evict && self.lru.evicts()
+        StoreSettings::of(self).evicts()
+    }
+}
+
+/// The settings of eviction, some of which can change at runtime. Each shard has a duplicate.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StoreSettings {
+    /// False with `-M`. Only [`Self::evicts`] may read it.
+    allows_eviction: bool,
+    pub(super) lru: LruConfig,
+    pub(super) balance: BalanceConfig,
+}
+
+impl StoreSettings {
+    pub(super) const fn of(config: &StoreConfig) -> Self {
+        Self {
+            allows_eviction: config.evict,
+            lru: config.lru,
+            balance: config.balance,
+        }
+    }
+
+    /// Whether a full store may evict live items. `-M` and the policy `noeviction` differ in nothing else.
+    pub(super) fn evicts(&self) -> bool {
+        self.allows_eviction && self.lru.policy != LruPolicy::NoEviction
     }
 }
 
@@ -126,10 +150,6 @@ pub struct LruConfig {
 }
 
 impl LruConfig {
-    pub(super) fn evicts(&self) -> bool {
-        self.policy != LruPolicy::NoEviction
-    }
-
     pub(super) fn runs_maintainer(&self) -> bool {
         self.segmented && self.maintainer
     }

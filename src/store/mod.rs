@@ -147,12 +147,6 @@ pub struct Store {
     sizing: Mutex<Sizing>,
 }
 
-#[derive(Clone, Debug)]
-struct StoreSettings {
-    lru: LruConfig,
-    balance: BalanceConfig,
-}
-
 impl std::fmt::Debug for Store {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Store")
@@ -252,7 +246,6 @@ impl Store {
             pool: Pool::new(Arc::clone(&arena), first_limit, shards),
             hasher: memory.hasher(config.hash_seed),
             shard_count: u16::try_from(shards).unwrap_or(u16::MAX),
-            evict: config.evict,
             record: AtomicBool::new(false),
             flash: OnceLock::new(),
             prefixes: PrefixFlushes::default(),
@@ -276,11 +269,12 @@ impl Store {
             geometry.scaled(WARM_PAGES)
         };
         common.pool.warm_up(ready, ready);
+        let settings = StoreSettings::of(config);
         let slots: Option<Box<[ShardSlot]>> = shard_memories
             .into_iter()
             .zip(0..)
             .map(|(memory, number)| {
-                let shard = Shard::new(number, &common, memory, config.lru, config.balance)?;
+                let shard = Shard::new(number, &common, memory, &settings)?;
                 Some(ShardSlot::new(shard))
             })
             .collect();
@@ -295,10 +289,7 @@ impl Store {
                 StoreMemory::Anonymous => None,
                 StoreMemory::File { hash_keys, .. } => Some(*hash_keys),
             },
-            settings: Mutex::new(StoreSettings {
-                lru: config.lru,
-                balance: config.balance,
-            }),
+            settings: Mutex::new(settings),
             memory_limit: AtomicU64::new(config.memory_limit),
             crawler: AtomicBool::new(config.crawler),
             short_retention: AtomicBool::new(config.short_retention),
@@ -371,7 +362,7 @@ impl Store {
     /// Whether a full store evicts items instead of returning errors. The answer can change at runtime with the LRU
     /// policy.
     pub fn evicts(&self) -> bool {
-        self.common.evict && self.lru().evicts()
+        self.settings.lock().evicts()
     }
 
     /// Sets the memory limit, in bytes. Returns false if the limit cannot be applied, for example because it exceeds
@@ -419,8 +410,10 @@ impl Store {
 
     pub fn set_lru(&self, lru: LruConfig) {
         let old = std::mem::replace(&mut self.settings.lock().lru, lru);
+        let settings = *self.settings.lock();
         for slot in &self.slots {
-            slot.lock_without_flush(Exempt::Bookkeeping).set_lru(lru);
+            slot.lock_without_flush(Exempt::Bookkeeping)
+                .set_lru(&settings);
         }
         if old.policy != lru.policy {
             self.requeue_all_by_expiry();

@@ -12,7 +12,7 @@ use ahash::RandomState;
 
 use super::api::{KeyHash, SlabCounters, StoreCounters};
 use super::compress::state::ShardCompression;
-use super::config::{BalanceConfig, LruConfig};
+use super::config::{BalanceConfig, LruConfig, StoreSettings};
 use super::departures::Departures;
 use super::events::EventBuffer;
 use super::evict::EvictionState;
@@ -47,8 +47,6 @@ pub(super) struct Common {
     pub(super) pool: Pool,
     pub(super) hasher: RandomState,
     pub(super) shard_count: u16,
-    /// Evict live items when memory is full.
-    pub(super) evict: bool,
     /// Record events for `watch`.
     pub(super) record: AtomicBool,
     /// Empty without a flash tier.
@@ -115,6 +113,8 @@ pub(super) struct Shard {
     pub(super) restored_sequence: u64,
     pub(super) flushes: FlushState,
     pub(super) lru: LruConfig,
+    /// See [`StoreSettings::evicts`].
+    evicts: bool,
     pub(super) policy: Policy,
     pub(super) entry_queue: EntryQueue,
     pub(super) balance: BalanceConfig,
@@ -191,9 +191,9 @@ impl Shard {
         number: u32,
         common: &Arc<Common>,
         mut memory: ShardMemory,
-        lru: LruConfig,
-        balance: BalanceConfig,
+        settings: &StoreSettings,
     ) -> Option<Self> {
+        let StoreSettings { lru, balance, .. } = *settings;
         let page = common.pool.take(&mut memory)?;
         let index = Index::new(&mut memory, page)?;
         let chunk_classes = common.classes.chunk_classes();
@@ -218,6 +218,7 @@ impl Shard {
             restored_sequence: 0,
             flushes: FlushState::default(),
             lru,
+            evicts: settings.evicts(),
             policy,
             entry_queue: policy.entry_queue(&lru),
             balance,
@@ -244,8 +245,10 @@ impl Shard {
         self.queues.ids()
     }
 
-    pub(super) fn set_lru(&mut self, lru: LruConfig) {
+    pub(super) fn set_lru(&mut self, settings: &StoreSettings) {
+        let lru = settings.lru;
         self.lru = lru;
+        self.evicts = settings.evicts();
         self.policy = Policy::new(&lru);
         self.has_plain_hits = self.policy.on_hit() == OnHit::Mark && self.reads.is_none();
         self.entry_queue = self.policy.entry_queue(&lru);
@@ -467,7 +470,7 @@ impl Shard {
     }
 
     pub(super) fn evicts(&self) -> bool {
-        self.common.evict && self.lru.evicts()
+        self.evicts
     }
 
     /// Moves an item whose expiry has changed to the matching queue, if the policy keeps permanent items apart.

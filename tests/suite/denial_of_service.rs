@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use crate::support::packet::{Packet, Reply, header};
 use crate::support::process::{resident_size, settled_size, test_timeout, wait_until};
 use crate::support::values::incompressible;
-use crate::support::{Client, Server, path_text, text_file};
+use crate::support::{Client, NO_EVICTION, Server, path_text, text_file};
 
 const MIB: u64 = 1 << 20;
 
@@ -105,33 +105,35 @@ fn pending_replies_are_complete_while_their_key_changes() {
 
 #[test]
 fn binary_clients_get_an_error_when_memory_is_full() {
-    let mut target = AttackTarget::start(&["-M", "-m", "8"]);
-    let mut client = target.server.connect();
-    let value = incompressible(10_000);
-    let mut refused = 0;
-    for number in 0..1500 {
-        let key = format!("key{number}");
-        client.send(Packet::store(0x01, &key, value.as_str()).bytes(number));
-        let reply = Reply::take(&mut client).expect("a reply");
-        assert_eq!(reply.opaque, number);
-        match reply.status {
-            0 => {}
-            0x82 => refused += 1,
-            other => panic!("{other:#x}"),
+    for option in NO_EVICTION {
+        let mut target = AttackTarget::start(&[option, "-m", "8"]);
+        let mut client = target.server.connect();
+        let value = incompressible(10_000);
+        let mut refused = 0;
+        for number in 0..1500 {
+            let key = format!("key{number}");
+            client.send(Packet::store(0x01, &key, value.as_str()).bytes(number));
+            let reply = Reply::take(&mut client).expect("a reply");
+            assert_eq!(reply.opaque, number);
+            match reply.status {
+                0 => {}
+                0x82 => refused += 1,
+                other => panic!("{other:#x}"),
+            }
         }
+        assert!(refused > 500, "{refused}");
+        // A quiet command reports the error too, and the next request is answered.
+        client.send(Packet::store(0x11, "quiet", value).bytes(1));
+        client.send(Packet::new(0x0a, "").bytes(2));
+        let statuses = [(); 2].map(|()| Reply::take(&mut client).expect("a reply").status);
+        assert_eq!(statuses, [0x82, 0]);
+        client.send(Packet::new(0x08, "").bytes(3));
+        assert_eq!(Reply::take(&mut client).expect("a reply").status, 0);
+        drop(client);
+        // Memory for another chunk class is available after the next maintenance step.
+        target.witness.await_stat("curr_items", |items| items == 0);
+        target.assert_recovered(16 * MIB, 0);
     }
-    assert!(refused > 500, "{refused}");
-    // A quiet command reports the error too, and the next request is answered.
-    client.send(Packet::store(0x11, "quiet", value).bytes(1));
-    client.send(Packet::new(0x0a, "").bytes(2));
-    let statuses = [(); 2].map(|()| Reply::take(&mut client).expect("a reply").status);
-    assert_eq!(statuses, [0x82, 0]);
-    client.send(Packet::new(0x08, "").bytes(3));
-    assert_eq!(Reply::take(&mut client).expect("a reply").status, 0);
-    drop(client);
-    // Memory for another chunk class is available after the next maintenance step.
-    target.witness.await_stat("curr_items", |items| items == 0);
-    target.assert_recovered(16 * MIB, 0);
 }
 
 #[test]

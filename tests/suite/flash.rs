@@ -12,7 +12,7 @@ use crate::acl::log_in;
 use crate::admin;
 use crate::support::process::{resident_size, wait_until};
 use crate::support::server::run;
-use crate::support::{Client, Server, path_text, text_file};
+use crate::support::{Client, NO_EVICTION, Server, path_text, text_file};
 
 /// All values of 512 bytes and more go to flash when they are idle for a second.
 const FLAGS: &str = "ext_page_size=2,ext_item_age=1,ext_path=FOLDER/flash:32m";
@@ -475,7 +475,7 @@ fn a_full_file_is_not_rewritten() {
 fn without_evictions_no_value_on_flash_is_dropped() {
     let flags = "ext_page_size=2,ext_item_age=0,ext_path=FOLDER/flash:8m";
     let value = "v".repeat(3_000);
-    for setting in ["-M", "--lru-policy=noeviction"] {
+    for setting in NO_EVICTION {
         let server = Server::start(&[setting, "-m", "32", "-o", flags]);
         let mut client = server.connect();
         client.ask_all((0..6_000).map(|number| {
@@ -492,38 +492,40 @@ fn without_evictions_no_value_on_flash_is_dropped() {
 
 #[test]
 fn without_evictions_no_set_fails_while_the_file_has_space() {
-    /// Sent together by each client, so that memory is full before values are on flash.
-    const PIPELINE: usize = 50;
-    for (size, count) in [
-        (600, 60_000),
-        (4_000, 12_000),
-        (30_000, 1_600),
-        (100_000, 600),
-    ] {
-        let flags = "ext_page_size=8,ext_path=FOLDER/flash:200m";
-        let server = Server::start(&["-M", "-m", "16", "-t", "4", "-o", flags]);
-        let value = |number: usize| format!("{number:010}").repeat(size / 10);
-        std::thread::scope(|scope| {
-            for first in 0..4 {
-                let mut client = server.connect();
-                scope.spawn(move || {
-                    let numbers: Vec<usize> = (first..count).step_by(4).collect();
-                    for numbers in numbers.chunks(PIPELINE) {
-                        let set = |number: &usize| {
-                            format!("set {number} 0 0 {size}\r\n{}\r\n", value(*number))
-                        };
-                        let requests: String = numbers.iter().map(set).collect();
-                        client.ask(requests, "STORED\r\n".repeat(numbers.len()));
-                    }
-                });
-            }
-        });
-        let mut client = server.connect();
-        client.ask_all((0..count).map(|number| {
-            let reply = format!("VALUE {number} 0 {size}\r\n{}\r\nEND\r\n", value(number));
-            (format!("get {number}\r\n"), reply)
-        }));
-        assert_eq!(client.stat("evictions"), 0);
+    for option in NO_EVICTION {
+        /// Sent together by each client, so that memory is full before values are on flash.
+        const PIPELINE: usize = 50;
+        for (size, count) in [
+            (600, 60_000),
+            (4_000, 12_000),
+            (30_000, 1_600),
+            (100_000, 600),
+        ] {
+            let flags = "ext_page_size=8,ext_path=FOLDER/flash:200m";
+            let server = Server::start(&[option, "-m", "16", "-t", "4", "-o", flags]);
+            let value = |number: usize| format!("{number:010}").repeat(size / 10);
+            std::thread::scope(|scope| {
+                for first in 0..4 {
+                    let mut client = server.connect();
+                    scope.spawn(move || {
+                        let numbers: Vec<usize> = (first..count).step_by(4).collect();
+                        for numbers in numbers.chunks(PIPELINE) {
+                            let set = |number: &usize| {
+                                format!("set {number} 0 0 {size}\r\n{}\r\n", value(*number))
+                            };
+                            let requests: String = numbers.iter().map(set).collect();
+                            client.ask(requests, "STORED\r\n".repeat(numbers.len()));
+                        }
+                    });
+                }
+            });
+            let mut client = server.connect();
+            client.ask_all((0..count).map(|number| {
+                let reply = format!("VALUE {number} 0 {size}\r\n{}\r\nEND\r\n", value(number));
+                (format!("get {number}\r\n"), reply)
+            }));
+            assert_eq!(client.stat("evictions"), 0);
+        }
     }
 }
 

@@ -124,7 +124,7 @@ fn cache_memlimit_releases_and_takes_memory() {
     client.ask("cache_memlimit 32\r\n", "OK\r\n");
     assert_eq!(client.stat("limit_maxbytes"), 32 << 20);
     let bound = bound(32);
-    let shrunk = crate::support::process::wait_until(|| anonymous_size(server.pid()) <= bound);
+    let shrunk = wait_until(|| anonymous_size(server.pid()) <= bound);
     let size = anonymous_size(server.pid());
     assert!(shrunk, "{size} bytes, more than {bound}");
     client.ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
@@ -164,31 +164,33 @@ fn huge_pages_are_used_only_where_they_are_small_beside_the_limit() {
 
 #[test]
 fn without_evictions_a_full_cache_returns_errors() {
-    let server = Server::start(&["-M", "-m", "8"]);
-    let mut client = server.connect();
-    let value = incompressible(10_000);
-    let mut full = 0;
-    for n in 0..1500 {
-        client.send(format!("set k{n} 0 0 10000\r\n{value}\r\n"));
-        match client.line().as_str() {
-            "STORED" => {}
-            "SERVER_ERROR out of memory storing object" => full += 1,
-            other => panic!("{other:?}"),
+    for option in NO_EVICTION {
+        let server = Server::start(&[option, "-m", "8"]);
+        let mut client = server.connect();
+        let value = incompressible(10_000);
+        let mut full = 0;
+        for n in 0..1500 {
+            client.send(format!("set k{n} 0 0 10000\r\n{value}\r\n"));
+            match client.line().as_str() {
+                "STORED" => {}
+                "SERVER_ERROR out of memory storing object" => full += 1,
+                other => panic!("{other:?}"),
+            }
         }
+        assert!(full > 500, "{full}");
+        assert_eq!(client.stat("evictions"), 0);
+        assert_eq!(client.stat("store_no_memory"), full);
+        client.ask(
+            "get k1\r\n",
+            format!("VALUE k1 0 10000\r\n{value}\r\nEND\r\n"),
+        );
+        // Deleted items make room.
+        for n in 0..100 {
+            client.send(format!("delete k{n}\r\n"));
+            client.line();
+        }
+        client.ask(format!("set k1 0 0 10000\r\n{value}\r\n"), "STORED\r\n");
     }
-    assert!(full > 500, "{full}");
-    assert_eq!(client.stat("evictions"), 0);
-    assert_eq!(client.stat("store_no_memory"), full);
-    client.ask(
-        "get k1\r\n",
-        format!("VALUE k1 0 10000\r\n{value}\r\nEND\r\n"),
-    );
-    // Deleted items make room.
-    for n in 0..100 {
-        client.send(format!("delete k{n}\r\n"));
-        client.line();
-    }
-    client.ask(format!("set k1 0 0 10000\r\n{value}\r\n"), "STORED\r\n");
 }
 
 #[test]
@@ -196,7 +198,8 @@ fn without_evictions_a_full_cache_accepts_rewrites() {
     for option in NO_EVICTION {
         // The first size is received in one piece, and the second is written to the store as it arrives.
         for size in [4000, 100_000] {
-            let server = Server::start(&[option, "-m", "8"]);
+            // A value that the background compression is reading cannot pass on its memory.
+            let server = Server::start(&[option, "-m", "8", "-o", "no_compress"]);
             let mut client = server.connect();
             let text = incompressible(size + 2);
             let set = |key: usize, version: usize, flag: &str| {
@@ -216,6 +219,34 @@ fn without_evictions_a_full_cache_accepts_rewrites() {
             }
         }
     }
+}
+
+#[test]
+fn a_touch_that_lacks_memory_after_a_change_to_noeviction_is_an_error() {
+    let settings = text_file("");
+    let config = path_text(settings.path());
+    let server = Server::start(&["-v", "-m", "2", "-o", "no_compress", "--config", config]);
+    let mut client = server.connect();
+    let set = |key: usize| format!("ms k{key} {}\r\n{}", key % 100, "v".repeat(key % 100));
+    client.ask_all((0..1000).map(|key| (set(key) + "\r\n", "HD\r\n".to_owned())));
+    fs::write(settings.path(), "lru-policy noeviction\n").expect("a file");
+    server.signal(Signal::HUP);
+    assert!(wait_until(|| server.log().contains("settings reloaded")));
+    for key in 1000..50_000 {
+        client.send(set(key).replacen("\r\n", " q\r\n", 1) + "\r\n");
+        if key % 1000 == 999 {
+            client.send("mn\r\n");
+            while client.line() != "MN" {}
+        }
+    }
+    let refused = (0..1000).find(|key| client.command(&format!("touch k{key} 900")) != "TOUCHED");
+    let key = refused.expect("an item without room for an expiry");
+    let error = "SERVER_ERROR out of memory storing object\r\n";
+    client.ask(format!("touch k{key} 900\r\n"), error);
+    client.ask(format!("mg k{key} T900\r\n"), error);
+    client.ask(format!("gat 900 k{key} k{key}\r\n"), "END\r\n");
+    client.ask(format!("mg k{key} t\r\n"), "HD t-1\r\n");
+    assert_eq!(client.stat("evictions"), 0);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use crate::support::process::wait_until;
 use crate::support::random::SeededRandom;
 use crate::support::scale::scaled;
 use crate::support::values::document;
-use crate::support::{Client, Server, path_text};
+use crate::support::{Client, NO_EVICTION, Server, path_text};
 
 /// Memory limit of an everyday run.
 const SMALL_MB: usize = 4;
@@ -289,7 +289,7 @@ fn check_refills(values: Values, megabytes: usize, more_flags: &[&str]) {
             // The full source evicts a page of items now and then, for a chunk class that has none.
             items = items.min(cache.server.connect().stat("curr_items"));
         }
-        let wanted = match more_flags.contains(&"-M") {
+        let wanted = match more_flags.iter().any(|flag| NO_EVICTION.contains(flag)) {
             true => items,
             false => items - items / 100,
         };
@@ -328,7 +328,9 @@ fn a_full_cache_of_json_fits_again() {
 #[test]
 #[ignore = "part of `make soak`"]
 fn a_full_cache_of_json_fits_again_without_eviction() {
-    check_all_limits(Values::Json, &["-M"]);
+    for option in NO_EVICTION {
+        check_all_limits(Values::Json, &[option]);
+    }
 }
 
 #[test]
@@ -339,7 +341,9 @@ fn a_full_cache_of_html_fits_again() {
 
 #[test]
 fn a_full_cache_of_html_fits_again_without_eviction() {
-    check_all_limits(Values::Html, &["-M"]);
+    for option in NO_EVICTION {
+        check_all_limits(Values::Html, &[option]);
+    }
 }
 
 #[test]
@@ -397,8 +401,10 @@ fn less_memory_keeps_the_newest_items_and_reports_the_others() {
     // Only one process can use the snapshot.
     drop(target);
 
-    let target = cache.restart(&["-m2", "-M"]);
-    check(&cache, &target, logged(&target, "refused"));
+    for option in NO_EVICTION {
+        let target = cache.restart(&["-m2", option]);
+        check(&cache, &target, logged(&target, "refused"));
+    }
 }
 
 #[test]

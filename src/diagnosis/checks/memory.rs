@@ -5,7 +5,7 @@ use super::{events, latest_sender, mib, percent};
 use crate::config::container::share_of_host;
 use crate::diagnosis::Severity::{Critical, Note, Warning};
 use crate::diagnosis::fix::FixSetting::{
-    Compress, ItemSize, LockMemory, Memory, NoEvictions, SizeBias,
+    Compress, ItemSize, LockMemory, LruPolicy, Memory, NoEvictions, SizeBias,
 };
 use crate::diagnosis::fix::{Fix, Goal, fix};
 use crate::diagnosis::metrics::sizing::SizingMetrics;
@@ -497,10 +497,11 @@ pub(super) fn stores(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         let mut fix = fix!("{}; large values need many pages at once", more.clone());
         // With evictions, values without a TTL make room like any others.
         if settings.is_some_and(|settings| !settings.eviction) {
-            seen += "; evictions are disabled (-M)";
+            seen += "; evictions are disabled";
             fix = fix!(
-                "allow evictions (remove {}) if clients can cope with losing any item, or {}",
+                "allow evictions (remove {} or {} noeviction) if clients can cope with losing any item, or {}",
                 NoEvictions,
+                LruPolicy,
                 more
             );
             if let Some(values) = permanent_values(metrics) {

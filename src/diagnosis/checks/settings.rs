@@ -2,7 +2,8 @@
 
 use crate::diagnosis::Severity::{Critical, Note, Warning};
 use crate::diagnosis::fix::FixSetting::{
-    Certificate, Listen, NoCrawler, NoEvictions, NoFlushAll, Threads, Tls, UdpPort, UsersFile,
+    Certificate, Listen, LruPolicy, NoCrawler, NoEvictions, NoFlushAll, Threads, Tls, UdpPort,
+    UsersFile,
 };
 use crate::diagnosis::fix::{Fix, fix};
 use crate::diagnosis::{Diagnoses, ServerMetrics};
@@ -94,7 +95,7 @@ pub(super) fn settings(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     };
     // If values are being refused, the `stores` check already reports this.
     if !settings.eviction && metrics.events[StoreNoMemory].recent == 0 {
-        report! { out, Note; "evictions are disabled (-M)"; "once the cache is full, writes fail with an out-of-memory error"; fix!("remove {} unless clients prefer such errors to losing items", NoEvictions) }
+        report! { out, Note; "evictions are disabled"; "once the cache is full, writes fail with an out-of-memory error"; fix!("remove {} or {} noeviction, unless clients prefer such errors to losing items", NoEvictions, LruPolicy) }
     }
     if !settings.lru_threads {
         report! { out, Note; "the LRU crawler or the LRU maintainer is disabled";

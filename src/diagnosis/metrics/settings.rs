@@ -41,7 +41,7 @@ pub(crate) struct ServerSettings {
     /// A password or a client certificate is required.
     pub(crate) login: bool,
     pub(crate) tls: bool,
-    /// False with `-M`.
+    /// False with `-M` or the policy `noeviction`.
     pub(crate) eviction: bool,
     pub(crate) is_cas_disabled: bool,
     /// Any client can flush the whole cache. False with `-F`, or if an ACL prevents it.

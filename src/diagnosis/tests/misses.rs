@@ -502,7 +502,11 @@ fn out_of_memory_errors_name_the_values_that_never_expire() {
     all.prefixes[0].before = Some(all.prefixes[0].now);
     all.prefixes[0].now = Rates::default();
     all.total.now = Rates::default();
-    let words = ["(-M)", "without a TTL", "give the `shop` values a TTL"];
+    let words = [
+        "evictions are disabled",
+        "without a TTL",
+        "give the `shop` values a TTL",
+    ];
     expect(&metrics, "stores", Critical, &words);
 }
 

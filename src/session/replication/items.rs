@@ -230,7 +230,12 @@ impl Items for Shared {
             flash_value: FlashValue::Unneeded,
             ..Fetch::default()
         };
-        writer.fetch(&how, |fetched| matches!(fetched, Fetched::Hit(_)))
+        let is_hit = writer.fetch(&how, |fetched| matches!(fetched, Fetched::Hit(_)));
+        if is_hit.is_none() {
+            // The item must not outlive the expiry that it has on the peer.
+            writer.delete(&Delete::default());
+        }
+        is_hit == Some(true)
     }
 
     fn refresh(&self, key: &[u8]) -> bool {

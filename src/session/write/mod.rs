@@ -271,18 +271,20 @@ impl<'a> Writer<'a> {
         )
     }
 
-    /// Reads the item, and updates its expiry or creates it if `how` asks for that.
+    /// Reads the item, and updates its expiry or creates it if `how` asks for that. Returns `None` if there is no
+    /// memory for the expiry.
     #[inline(always)]
-    pub(super) fn fetch<R>(self, how: &Fetch, visit: impl FnOnce(&Fetched<'_>) -> R) -> R {
+    pub(super) fn fetch<R>(self, how: &Fetch, visit: impl FnOnce(&Fetched<'_>) -> R) -> Option<R> {
         let operation = |store: &Store| {
-            store.fetch(self.key, self.now, how, |fetched| {
+            let visited = store.try_fetch(self.key, self.now, how, |fetched| {
                 let effect = match fetched {
                     Fetched::Hit(hit) if hit.created() => Effect::Changed(ItemAction::Stored),
                     Fetched::Hit(_) if how.touch.is_some() => Effect::Changed(ItemAction::Touched),
                     Fetched::Hit(_) | Fetched::Miss(_) => Effect::Unchanged,
                 };
-                (visit(fetched), effect)
-            })
+                (Some(visit(fetched)), effect)
+            });
+            visited.unwrap_or((None, Effect::Unchanged))
         };
         if how.touch.is_some() || how.vivify.is_some() {
             let intent = || match how.touch {

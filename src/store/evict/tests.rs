@@ -517,22 +517,21 @@ fn the_last_page_of_a_class_is_reassigned_only_if_it_is_empty() {
 
 #[test]
 fn without_eviction_a_reassigned_page_keeps_its_items() {
-    let store = store(&StoreConfig {
-        evict: false,
-        ..testing::config(8)
-    });
-    let keys: Vec<String> = (0..5000).map(|number| format!("key {number}")).collect();
-    let mut class = 0;
-    for key in &keys {
-        class = set(&store, key.as_bytes(), &noise(100), NOW).class;
+    for config in testing::without_eviction(testing::config(8)) {
+        let store = store(&config);
+        let keys: Vec<String> = (0..5000).map(|number| format!("key {number}")).collect();
+        let mut class = 0;
+        for key in &keys {
+            class = set(&store, key.as_bytes(), &noise(100), NOW).class;
+        }
+        for _ in 0..40 {
+            store.reassign(i32::from(class), 0, NOW);
+            store.reassign(-1, 20, NOW);
+        }
+        let is_there = |key: &&String| value(&store, key.as_bytes(), NOW).is_ok();
+        assert_eq!(keys.iter().filter(is_there).count(), keys.len());
+        store.check();
     }
-    for _ in 0..40 {
-        store.reassign(i32::from(class), 0, NOW);
-        store.reassign(-1, 20, NOW);
-    }
-    let is_there = |key: &&String| value(&store, key.as_bytes(), NOW).is_ok();
-    assert_eq!(keys.iter().filter(is_there).count(), keys.len());
-    store.check();
 }
 
 #[test]

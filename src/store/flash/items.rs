@@ -598,7 +598,7 @@ impl Shard {
     fn stub_spec(&self, header: &ItemHeader, chunk: &[u8]) -> ItemSpec {
         let mut spec = header.spec(chunk);
         spec.value_size = FlashPlace::SIZE;
-        spec.with_expiry = spec.expiry != Expiry::NEVER || !self.common.evict;
+        spec.with_expiry = spec.expiry != Expiry::NEVER || !self.evicts();
         spec
     }
 
@@ -744,78 +744,80 @@ mod tests {
         count
     }
 
-    /// A 4 MiB store with eviction disabled, and one flash page.
-    fn store_with_flash() -> (Store, Arc<FlashPages>) {
-        let mut config = testing::config(4);
-        config.evict = false;
-        let store = Store::new(&config).unwrap();
-        let pages = Arc::new(FlashPages::new(vec![FlashBucket::Default], 64 << 20));
-        pages.open(0, 1, FlashBucket::Default);
-        store.set_flash(Some(Arc::clone(&pages)));
-        (store, pages)
+    /// Stores of 4 MiB with one flash page, in both forms that disable eviction.
+    fn stores_with_flash() -> [(Store, Arc<FlashPages>); 2] {
+        testing::without_eviction(testing::config(4)).map(|config| {
+            let store = Store::new(&config).unwrap();
+            let pages = Arc::new(FlashPages::new(vec![FlashBucket::Default], 64 << 20));
+            pages.open(0, 1, FlashBucket::Default);
+            store.set_flash(Some(Arc::clone(&pages)));
+            (store, pages)
+        })
     }
 
     #[test]
     fn full_memory_without_eviction_moves_all_values_to_flash() {
         for value_size in [600, 4_000, 70_000] {
-            let (store, pages) = store_with_flash();
-            let value = vec![b'v'; value_size];
-            let mut stored = 0;
-            let mut written = 0;
-            // Each round fills the memory, and then writes values to flash.
-            while stored * value_size < 3 * (4 << 20) {
-                let before = stored;
-                loop {
-                    let key = format!("{stored:0width$}", width = 5 + stored % 90);
-                    let key = store.key(key.as_bytes());
-                    if store.put(&key, &Put::SET, &value, NOW).status != PutStatus::Stored {
-                        break;
+            for (store, pages) in stores_with_flash() {
+                let value = vec![b'v'; value_size];
+                let mut stored = 0;
+                let mut written = 0;
+                // Each round fills the memory, and then writes values to flash.
+                while stored * value_size < 3 * (4 << 20) {
+                    let before = stored;
+                    loop {
+                        let key = format!("{stored:0width$}", width = 5 + stored % 90);
+                        let key = store.key(key.as_bytes());
+                        if store.put(&key, &Put::SET, &value, NOW).status != PutStatus::Stored {
+                            break;
+                        }
+                        stored += 1;
                     }
-                    stored += 1;
+                    assert!(stored > before, "{value_size}: full after {stored}");
+                    while write(&store, &pages, &mut written) > 0 {}
+                    store.check();
                 }
-                assert!(stored > before, "{value_size}: full after {stored}");
-                while write(&store, &pages, &mut written) > 0 {}
-                store.check();
+                let totals = store.totals();
+                assert_eq!(totals.curr_items, stored as u64, "{value_size}");
             }
-            let totals = store.totals();
-            assert_eq!(totals.curr_items, stored as u64, "{value_size}");
         }
     }
 
     #[test]
     fn small_values_are_compressed_while_others_move_to_flash() {
-        let (store, pages) = store_with_flash();
-        store.set_packing(RULE.item_size);
-        store.compress_with(b"text that all of these values have in common ".repeat(10));
-        let value = |number: usize| {
-            let text = "text that all of these values have in common ".repeat(1 + number % 20);
-            format!("{number} {text}").into_bytes()
-        };
-        let mut written = 0;
-        for number in 0..20_000 {
-            let key = format!("{number}");
-            let stored = store.put(&store.key(key.as_bytes()), &Put::SET, &value(number), NOW);
-            assert_eq!(stored.status, PutStatus::Stored);
-            if number % 20 == 0 {
-                while write(&store, &pages, &mut written) > 0 {}
-                store.maintenance(NOW);
+        for (store, pages) in stores_with_flash() {
+            store.set_packing(RULE.item_size);
+            store.compress_with(b"text that all of these values have in common ".repeat(10));
+            let value = |number: usize| {
+                let text = "text that all of these values have in common ".repeat(1 + number % 20);
+                format!("{number} {text}").into_bytes()
+            };
+            let mut written = 0;
+            for number in 0..20_000 {
+                let key = format!("{number}");
+                let stored = store.put(&store.key(key.as_bytes()), &Put::SET, &value(number), NOW);
+                assert_eq!(stored.status, PutStatus::Stored);
+                if number % 20 == 0 {
+                    while write(&store, &pages, &mut written) > 0 {}
+                    store.maintenance(NOW);
+                }
             }
-        }
-        store.check();
-        assert!(store.totals().compressed_items > 1000);
-        assert_eq!(store.totals().curr_items, 20_000);
-        let mut in_memory = 0;
-        for number in 0..20_000 {
-            let key = format!("{number}");
-            // A value on flash is a miss here, because this request has not read it from the file first.
-            if let Ok(found) =
-                testing::fetch(&store, key.as_bytes(), NOW, |hit| testing::value_of(hit))
-            {
-                assert!(found == value(number), "{number}");
-                in_memory += 1;
+            store.check();
+            assert!(store.totals().compressed_items > 1000);
+            assert_eq!(store.totals().curr_items, 20_000);
+            let mut in_memory = 0;
+            for number in 0..20_000 {
+                let key = format!("{number}");
+                // A value on flash is a miss here, because this request has not read it from the file first.
+                if let Ok(found) =
+                    testing::fetch(&store, key.as_bytes(), NOW, |hit| testing::value_of(hit))
+                {
+                    assert!(found == value(number), "{number}");
+                    in_memory += 1;
+                }
             }
+            assert!((10_000..20_000).contains(&in_memory), "{in_memory}");
         }
-        assert!((10_000..20_000).contains(&in_memory), "{in_memory}");
     }
 
     /// Fills a store, and replaces all values of its oldest memory page but one with stubs, in place. Then flushes
@@ -856,71 +858,76 @@ mod tests {
 
     #[test]
     fn flushed_stubs_do_not_escape_the_expiry_scan_when_their_page_is_converted() {
-        let (store, pages) = store_with_flash();
-        let (flushed, last) = flush_oversized_stubs(&store, &pages);
-        assert!(store.move_to_flash(&last, pages.reference(0, 0, 600), NOW));
-        assert_stay_flushed(&store, &flushed);
+        for (store, pages) in stores_with_flash() {
+            let (flushed, last) = flush_oversized_stubs(&store, &pages);
+            assert!(store.move_to_flash(&last, pages.reference(0, 0, 600), NOW));
+            assert_stay_flushed(&store, &flushed);
+        }
     }
 
     #[test]
     fn flushed_stubs_do_not_escape_the_expiry_scan_by_moving_to_smaller_chunks() {
-        let (store, pages) = store_with_flash();
-        let (flushed, _) = flush_oversized_stubs(&store, &pages);
-        assert!(store.set_memory_limit(8 << 20));
-        let rule = PickRule {
-            idle_min_s: 0,
-            ..RULE
-        };
-        for (_, pin) in store.pick_for_flash(0, &rule, 4 << 20, NOW) {
-            store.unpin(pin);
+        for (store, pages) in stores_with_flash() {
+            let (flushed, _) = flush_oversized_stubs(&store, &pages);
+            assert!(store.set_memory_limit(8 << 20));
+            let rule = PickRule {
+                idle_min_s: 0,
+                ..RULE
+            };
+            for (_, pin) in store.pick_for_flash(0, &rule, 4 << 20, NOW) {
+                store.unpin(pin);
+            }
+            assert_stay_flushed(&store, &flushed);
         }
-        assert_stay_flushed(&store, &flushed);
     }
 
     #[test]
     fn replicas_keep_their_stamp_when_they_become_stubs_in_place() {
-        let (store, pages) = store_with_flash();
-        let mut stamps = Vec::new();
-        for number in 0.. {
-            let key = format!("{number}");
-            let hashed = store.key(key.as_bytes());
-            let stored = store.put_replica(&hashed, &Put::SET, &[b'v'; 600], Compress::Later, NOW);
-            if stored.status != PutStatus::Stored {
-                break;
+        for (store, pages) in stores_with_flash() {
+            let mut stamps = Vec::new();
+            for number in 0.. {
+                let key = format!("{number}");
+                let hashed = store.key(key.as_bytes());
+                let stored =
+                    store.put_replica(&hashed, &Put::SET, &[b'v'; 600], Compress::Later, NOW);
+                if stored.status != PutStatus::Stored {
+                    break;
+                }
+                stamps.push((store.stamp(&hashed, NOW).unwrap(), key));
             }
-            stamps.push((store.stamp(&hashed, NOW).unwrap(), key));
-        }
-        let mut written = 0;
-        while write(&store, &pages, &mut written) > 0 {}
-        assert!(written > 0);
-        store.check();
-        assert_eq!(store.replica_stats().count, stamps.len() as u64);
-        for (stamp, key) in stamps {
-            assert_eq!(store.stamp(&store.key(key.as_bytes()), NOW), Some(stamp));
+            let mut written = 0;
+            while write(&store, &pages, &mut written) > 0 {}
+            assert!(written > 0);
+            store.check();
+            assert_eq!(store.replica_stats().count, stamps.len() as u64);
+            for (stamp, key) in stamps {
+                assert_eq!(store.stamp(&store.key(key.as_bytes()), NOW), Some(stamp));
+            }
         }
     }
 
     #[test]
     fn a_value_that_was_flushed_while_it_was_written_stays_flushed() {
-        let (store, pages) = store_with_flash();
-        for number in 0.. {
-            let key = format!("{number}");
-            let stored = store.put(&store.key(key.as_bytes()), &Put::SET, &[b'v'; 600], NOW);
-            if stored.status != PutStatus::Stored {
-                break;
+        for (store, pages) in stores_with_flash() {
+            for number in 0.. {
+                let key = format!("{number}");
+                let stored = store.put(&store.key(key.as_bytes()), &Put::SET, &[b'v'; 600], NOW);
+                if stored.status != PutStatus::Stored {
+                    break;
+                }
             }
+            let picked = store.pick_for_flash(0, &RULE, 4 << 20, NOW);
+            assert!(!picked.is_empty());
+            for number in 0..store.shard_count() {
+                store.lock(number, NOW).flush_all();
+            }
+            for (item, pin) in picked {
+                let place = pages.reference(0, 0, pin.remaining);
+                store.unpin(pin);
+                assert!(!store.move_to_flash(&item, place, NOW));
+            }
+            store.check();
+            assert_eq!(store.totals().curr_items, 0);
         }
-        let picked = store.pick_for_flash(0, &RULE, 4 << 20, NOW);
-        assert!(!picked.is_empty());
-        for number in 0..store.shard_count() {
-            store.lock(number, NOW).flush_all();
-        }
-        for (item, pin) in picked {
-            let place = pages.reference(0, 0, pin.remaining);
-            store.unpin(pin);
-            assert!(!store.move_to_flash(&item, place, NOW));
-        }
-        store.check();
-        assert_eq!(store.totals().curr_items, 0);
     }
 }

@@ -281,7 +281,7 @@ impl Store {
     }
 
     /// Calls `visit` with the result while the shard is locked. `visit` must be short and must not
-    /// call the store.
+    /// call the store. A touch that lacks memory is reported as a miss.
     pub fn fetch<R>(
         &self,
         key: &HashedKey<'_>,
@@ -289,6 +289,19 @@ impl Store {
         fetch: &Fetch,
         visit: impl FnOnce(&mut Fetched<'_>) -> R,
     ) -> R {
+        self.try_fetch(key, now, fetch, visit)
+            .unwrap_or_else(|visit| visit(&mut Fetched::Miss(Miss::Absent)))
+    }
+
+    /// Like [`Self::fetch`], but returns `visit` uncalled if a touch lacks memory and has left its item unchanged. That
+    /// happens if eviction is disabled, and the item has no field for an expiry.
+    pub(crate) fn try_fetch<R, V: FnOnce(&mut Fetched<'_>) -> R>(
+        &self,
+        key: &HashedKey<'_>,
+        now: Now,
+        fetch: &Fetch,
+        visit: V,
+    ) -> Result<R, V> {
         let mut may_create = true;
         let mut attempts = 0;
         loop {
@@ -306,16 +319,19 @@ impl Store {
                     };
                     shard.record_sampled_access(key, kind, now);
                 }
-                return result;
+                return Ok(result);
             }
             drop(shard);
+            if !may_create {
+                return Err(visit);
+            }
             attempts += 1;
             may_create = self.make_room_for_fetch(key, now, attempts);
         }
     }
 
     /// Frees memory for a fetch that modifies the item, such as a touch that adds an expiry field. If no memory can be
-    /// freed, returns false and evicts the item, which would otherwise outlive the expiry that the client asked for.
+    /// freed, returns false. A store that evicts then evicts the item, so that it does not outlive the requested expiry.
     #[cold]
     fn make_room_for_fetch(&self, key: &HashedKey<'_>, now: Now, attempts: usize) -> bool {
         let number = self.shard_number(key.hash);
@@ -324,7 +340,9 @@ impl Store {
             return true;
         }
         let mut shard = self.lock(number, now);
-        shard.evict_after_failed_touch(key, now);
+        if shard.evicts() {
+            shard.evict_after_failed_touch(key, now);
+        }
         false
     }
 

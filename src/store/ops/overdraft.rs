@@ -40,30 +40,29 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
+    use crate::store::PutStatus;
     use crate::store::memory::page_pool::OVERDRAFT_PAGES;
     use crate::store::testing;
     use crate::store::testing::NOW;
     use crate::store::tests::{SET, later, run_maintenance, set, store};
-    use crate::store::{PutStatus, StoreConfig};
 
     #[test]
     fn the_overdraft_is_bounded_and_evicts_nothing() {
-        let store = store(&StoreConfig {
-            evict: false,
-            ..testing::config(2)
-        });
-        let value = [b'v'; 1000];
-        let mut keys = (0_u32..).map(u32::to_le_bytes);
-        while set(&store, &keys.next().unwrap(), &value, NOW).status == PutStatus::Stored {}
-        let before = store.totals();
-        let put = |key: &[u8; 4]| store.put_above_limit(&store.key(key), &SET, &value, NOW);
-        let added = keys.take(1000).take_while(|key| put(key).is_some()).count();
-        run_maintenance(&store, later(5));
-        let after = store.totals();
-        assert!(added > 0);
-        assert_eq!(after.curr_items, before.curr_items + added as u64);
-        let overdraft = u64::from(OVERDRAFT_PAGES) * after.page_size;
-        assert_eq!(after.malloced_bytes, before.malloced_bytes + overdraft);
-        store.check();
+        for config in testing::without_eviction(testing::config(2)) {
+            let store = store(&config);
+            let value = [b'v'; 1000];
+            let mut keys = (0_u32..).map(u32::to_le_bytes);
+            while set(&store, &keys.next().unwrap(), &value, NOW).status == PutStatus::Stored {}
+            let before = store.totals();
+            let put = |key: &[u8; 4]| store.put_above_limit(&store.key(key), &SET, &value, NOW);
+            let added = keys.take(1000).take_while(|key| put(key).is_some()).count();
+            run_maintenance(&store, later(5));
+            let after = store.totals();
+            assert!(added > 0);
+            assert_eq!(after.curr_items, before.curr_items + added as u64);
+            let overdraft = u64::from(OVERDRAFT_PAGES) * after.page_size;
+            assert_eq!(after.malloced_bytes, before.malloced_bytes + overdraft);
+            store.check();
+        }
     }
 }

@@ -297,7 +297,7 @@ impl Shard {
             expiry,
             // An item without a TTL still needs an expiry field in two cases. With `invalidate`, it may inherit the old
             // item's expiry. With eviction disabled, a later touch must not need more memory.
-            with_expiry: put.invalidate || !self.common.evict || expiry != Expiry::NEVER,
+            with_expiry: put.invalidate || !self.evicts() || expiry != Expiry::NEVER,
             assigned_cas: put.assign_cas.filter(|cas| *cas != 0),
             binary_key: key.binary,
         }
@@ -691,7 +691,7 @@ impl Shard {
             value_size: 0,
             client_flags: delete.client_flags.unwrap_or(0),
             expiry: delete.touch.unwrap_or(Expiry::NEVER),
-            with_expiry: !self.common.evict || delete.touch.is_some(),
+            with_expiry: !self.evicts() || delete.touch.is_some(),
             assigned_cas: Some(delete.assign_cas.filter(|cas| *cas != 0).unwrap_or(cas)),
             binary_key: old.header.has(State::BINARY_KEY),
         };

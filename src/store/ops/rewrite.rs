@@ -42,7 +42,7 @@ impl Shard {
         let chunk = self.memory.at(old);
         let mut spec = ItemHeader::read(chunk).spec(chunk);
         spec.value_size = crate::store::value_size(value);
-        spec.with_expiry = spec.expiry != Expiry::NEVER || !self.common.evict;
+        spec.with_expiry = spec.expiry != Expiry::NEVER || !self.evicts();
         if form == ValueForm::Compressed && !self.common.classes.stays_in_one_chunk(&spec) {
             return Err(AllocError::TooLarge);
         }

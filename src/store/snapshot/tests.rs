@@ -366,11 +366,12 @@ fn a_smaller_store_restores_some_items_and_counts_the_others() {
     config.compress = false;
     let (_, evicting) = restored(&config, &bytes, LATER);
     assert_eq!(evicting.items, 300);
-    config.evict = false;
-    let (other, full) = restored(&config, &bytes, LATER);
-    assert!(full.refused > 0 && full.items + full.refused == 300);
-    let found = all(&other, 300, LATER).iter().flatten().count();
-    assert_eq!(found as u64, full.items);
+    for config in testing::without_eviction(config) {
+        let (other, full) = restored(&config, &bytes, LATER);
+        assert!(full.refused > 0 && full.items + full.refused == 300);
+        let found = all(&other, 300, LATER).iter().flatten().count();
+        assert_eq!(found as u64, full.items);
+    }
     config = testing::config(64);
     config.item_size_max = 64 << 10;
     let (_, small) = restored(&config, &bytes, LATER);

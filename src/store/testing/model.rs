@@ -460,7 +460,7 @@ impl Model {
         let mut copied = Vec::new();
         let found = self
             .store
-            .fetch(&self.store.key(key), self.now, &fetch, |fetched| {
+            .try_fetch(&self.store.key(key), self.now, &fetch, |fetched| {
                 let Fetched::Hit(hit) = fetched else {
                     return None;
                 };
@@ -470,6 +470,10 @@ impl Model {
                 let fields = (hit.client_flags(), hit.expiry(), hit.cas(), hit.stale());
                 Some((hit.created(), hit.won(), fields))
             });
+        let Some(found) = found.ok() else {
+            assert!(!self.evict && touch.is_some() && self.agree(key).is_some());
+            return;
+        };
         if let Some(old) = in_grace
             && fetch.in_grace != GraceRole::None
         {
@@ -484,8 +488,8 @@ impl Model {
             }
         }
         let Some((created, won, (client_flags, expiry, cas, stale))) = found else {
-            // An item that cannot be given its new expiry is evicted, even if eviction is disabled.
-            let is_evicted = touch.is_some() && self.evictions() > evictions;
+            // An item that cannot be given its new expiry is evicted.
+            let is_evicted = self.evict && touch.is_some() && self.evictions() > evictions;
             assert!(expected.is_none() || is_evicted, "an item is missing");
             if is_evicted {
                 self.entries.remove(key);
@@ -1202,7 +1206,7 @@ fn value_of(size: u8, fill: u8, detail: u8, item_size_max: usize) -> Vec<u8> {
 /// Ends a value with the number of its write, so that it differs from all earlier ones. Values that `incr` can read stay
 /// as they are.
 fn numbered(mut value: Vec<u8>, number: u32) -> Vec<u8> {
-    if !value[0].is_ascii_digit()
+    if !value.first().is_some_and(u8::is_ascii_digit)
         && let Some(end) = value.last_chunk_mut()
     {
         *end = number.to_le_bytes();

@@ -13,8 +13,8 @@ use std::sync::LazyLock;
 
 use super::testing::{self, NOW, fetch, pin, send, upload as upload_value, used_chunks, value_of};
 use super::{
-    Arithmetic, Delete, DeleteStatus, Fetch, Fetched, ItemInfo, Miss, PrefixLimit, Put, PutMode,
-    PutReply, PutStatus, Store, StoreConfig,
+    Arithmetic, Delete, DeleteStatus, Fetch, Fetched, ItemInfo, LruConfig, LruPolicy, Miss,
+    PrefixLimit, Put, PutMode, PutReply, PutStatus, Store, StoreConfig,
 };
 use crate::limits::COPY_ALONE_MAX;
 use crate::time::{Expiry, Now};
@@ -425,25 +425,25 @@ fn concurrent_prepends_to_a_long_value_lose_nothing() {
 
 #[test]
 fn a_failed_append_leaves_a_long_value_unchanged() {
-    let mut config = testing::config(8);
-    config.evict = false;
-    config.item_size_max = 4 << 20;
-    let store = store(&config);
-    let long = vec![7; 3 << 20];
-    set(&store, b"k", &long, NOW);
-    let filler = vec![8; 500_000];
-    for number in 0..40_u8 {
-        set(&store, &[b'f', number], &filler, NOW);
+    for mut config in testing::without_eviction(testing::config(8)) {
+        config.item_size_max = 4 << 20;
+        let store = store(&config);
+        let long = vec![7; 3 << 20];
+        set(&store, b"k", &long, NOW);
+        let filler = vec![8; 500_000];
+        for number in 0..40_u8 {
+            set(&store, &[b'f', number], &filler, NOW);
+        }
+        let join = Put {
+            mode: PutMode::Append,
+            drop_on_failure: false,
+            ..SET
+        };
+        let reply = store.put(&store.key(b"k"), &join, &vec![9; 900_000], NOW);
+        assert_eq!(reply.status, PutStatus::NoMemory);
+        assert!(value(&store, b"k", NOW).unwrap() == long);
+        store.check();
     }
-    let join = Put {
-        mode: PutMode::Append,
-        drop_on_failure: false,
-        ..SET
-    };
-    let reply = store.put(&store.key(b"k"), &join, &vec![9; 900_000], NOW);
-    assert_eq!(reply.status, PutStatus::NoMemory);
-    assert!(value(&store, b"k", NOW).unwrap() == long);
-    store.check();
 }
 
 #[test]
@@ -496,24 +496,79 @@ fn a_set_that_is_too_large_deletes_the_old_value_and_other_modes_do_not() {
 
 #[test]
 fn without_eviction_a_full_store_rejects_writes_and_keeps_its_items() {
-    let store = store(&StoreConfig {
-        evict: false,
-        ..testing::config(4)
-    });
-    let mut stored = 0;
-    for number in 0..10_000_u32 {
-        let key = number.to_string();
-        match set(&store, key.as_bytes(), &[1; 1000], NOW).status {
-            PutStatus::Stored => stored += 1,
-            PutStatus::NoMemory => break,
-            status => panic!("{status:?}"),
+    for config in testing::without_eviction(testing::config(4)) {
+        let store = store(&config);
+        let mut stored = 0;
+        for number in 0..10_000_u32 {
+            let key = number.to_string();
+            match set(&store, key.as_bytes(), &[1; 1000], NOW).status {
+                PutStatus::Stored => stored += 1,
+                PutStatus::NoMemory => break,
+                status => panic!("{status:?}"),
+            }
+        }
+        assert!(stored > 3000, "{stored}");
+        assert_eq!(store.totals().curr_items, stored);
+        for number in 0..stored {
+            assert!(value(&store, number.to_string().as_bytes(), NOW).is_ok());
         }
     }
-    assert!(stored > 3000, "{stored}");
-    assert_eq!(store.totals().curr_items, stored);
-    for number in 0..stored {
-        assert!(value(&store, number.to_string().as_bytes(), NOW).is_ok());
+}
+
+/// Fills a store with items of many sizes that have no TTL, and then touches each. Returns the number of items, and how
+/// many touches failed. A failed one must leave its item as it was.
+fn touch_all_in_full_store(store: &Store, lru: LruConfig) -> (u32, usize) {
+    let value_for = |number: u32| noise(20 + number as usize % 100);
+    let is_stored = |number: &u32| {
+        set(store, &number.to_le_bytes(), &value_for(*number), NOW).status == PutStatus::Stored
+    };
+    let mut count = 0;
+    // Stop before the first eviction, which the store may still be allowed.
+    while store.has_free_memory() && is_stored(&count) {
+        count += 1;
     }
+    store.set_lru(lru);
+    let numbers: Vec<u32> = (0..count)
+        .chain((count..2 * count).filter(is_stored))
+        .collect();
+    let expiry = Expiry::at(NOW.uptime_s + 1000);
+    let touch = Fetch {
+        touch: Some(expiry),
+        ..Fetch::default()
+    };
+    let mut failures = 0;
+    for number in numbers {
+        let key = number.to_le_bytes();
+        let has_failed = store
+            .try_fetch(&store.key(&key), NOW, &touch, |_| ())
+            .is_err();
+        failures += usize::from(has_failed);
+        let expected = if has_failed { Expiry::NEVER } else { expiry };
+        let found = fetch(store, &key, NOW, |hit| (hit.expiry(), value_of(hit)));
+        assert_eq!(found, Ok((expected, value_for(number))));
+    }
+    (count, failures)
+}
+
+#[test]
+fn without_eviction_a_touch_needs_no_memory() {
+    for mut config in testing::without_eviction(testing::config(2)) {
+        config.compress = false;
+        let (count, failures) = touch_all_in_full_store(&store(&config), config.lru);
+        assert!(count > 1000 && failures == 0, "{failures} of {count}");
+    }
+}
+
+#[test]
+fn after_eviction_is_disabled_a_touch_without_memory_fails_and_leaves_the_item() {
+    let mut config = testing::config(2);
+    config.compress = false;
+    let lru = LruConfig {
+        policy: LruPolicy::NoEviction,
+        ..config.lru
+    };
+    let (_, failures) = touch_all_in_full_store(&store(&config), lru);
+    assert!(failures > 0);
 }
 
 #[test]

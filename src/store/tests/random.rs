@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use crate::store::testing::model::{Model, fuzz_held_store, fuzz_hostile_store, fuzz_store};
+use crate::store::testing::without_eviction;
 use crate::store::{GraceConfig, LruPolicy, StoreConfig, testing};
 use crate::util::scale::scaled;
 
@@ -114,9 +115,10 @@ proptest! {
     fn no_operation_trusts_an_item_across_an_allocation(
         operations in operations(2000),
         row in 0..settings().len(),
-        evict in any::<bool>(),
+        disabled_by in proptest::option::of(0..2_usize),
     ) {
-        let config = StoreConfig { evict, ..settings()[row].clone() };
+        let config = settings()[row].clone();
+        let config = disabled_by.map_or(config.clone(), |form| without_eviction(config)[form].clone());
         fuzz_hostile_store(&config, &with_steady_memory(&operations));
     }
 
@@ -136,9 +138,10 @@ proptest! {
     fn without_eviction_no_item_is_lost(
         operations in operations(2000),
         row in 0..settings().len(),
+        form in 0..2_usize,
     ) {
-        let config = StoreConfig { evict: false, ..settings()[row].clone() };
-        fuzz_store(&config, &with_steady_memory(&operations));
+        let config = &without_eviction(settings()[row].clone())[form];
+        fuzz_store(config, &with_steady_memory(&operations));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::support::{Client, Server};
+use crate::support::{Client, NO_EVICTION, Server};
 
 /// The highest resident size so far, in MiB.
 fn peak_mib(server: &Server) -> u64 {
@@ -35,26 +35,28 @@ fn store(client: &mut Client, keys: Range<usize>, size_of: impl Fn(usize) -> usi
 
 #[test]
 fn compaction_does_not_hold_a_whole_page() {
-    const COUNT: usize = 200;
-    // Records lie within a window, cross its end, and span several windows.
-    let size_of = |key: usize| [1_000, 30_000, 100_000, 200_000, 700_000][key % 5];
-    let flags = "ext_page_size=32,ext_item_age=0,ext_path=FOLDER/flash:256m";
-    let server = Server::start(&["-M", "-m", "64", "-o", flags]);
-    let mut client = server.connect();
-    store(&mut client, 0..COUNT, size_of);
-    for key in (1..COUNT).step_by(2) {
-        client.ask(format!("delete {key}\r\n"), "DELETED\r\n");
-    }
-    let before = peak_mib(&server);
-    client.ask("extstore compact_under 99\r\n", "OK\r\n");
-    client.await_stat("extstore_compact_rescues", |count| count > 0);
-    let growth = peak_mib(&server).saturating_sub(before);
-    assert!(growth < 12, "grew by {growth} MiB");
-    for key in (0..COUNT).step_by(2) {
-        client.ask(
-            format!("get {key}\r\n"),
-            reply(key, size_of(key)) + "END\r\n",
-        );
+    for option in NO_EVICTION {
+        const COUNT: usize = 200;
+        // Records lie within a window, cross its end, and span several windows.
+        let size_of = |key: usize| [1_000, 30_000, 100_000, 200_000, 700_000][key % 5];
+        let flags = "ext_page_size=32,ext_item_age=0,ext_path=FOLDER/flash:256m";
+        let server = Server::start(&[option, "-m", "64", "-o", flags]);
+        let mut client = server.connect();
+        store(&mut client, 0..COUNT, size_of);
+        for key in (1..COUNT).step_by(2) {
+            client.ask(format!("delete {key}\r\n"), "DELETED\r\n");
+        }
+        let before = peak_mib(&server);
+        client.ask("extstore compact_under 99\r\n", "OK\r\n");
+        client.await_stat("extstore_compact_rescues", |count| count > 0);
+        let growth = peak_mib(&server).saturating_sub(before);
+        assert!(growth < 12, "grew by {growth} MiB");
+        for key in (0..COUNT).step_by(2) {
+            client.ask(
+                format!("get {key}\r\n"),
+                reply(key, size_of(key)) + "END\r\n",
+            );
+        }
     }
 }
 

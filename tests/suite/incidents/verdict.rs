@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::support::cli::{larder, larder_fails, larder_with};
 use crate::support::process::wait_until;
 use crate::support::values::incompressible;
-use crate::support::{Server, path_text, text_file};
+use crate::support::{NO_EVICTION, Server, path_text, text_file};
 
 /// memcached sends this at its connection limit, and then closes the connection.
 const AT_LIMIT: &str = "ERROR Too many open connections\r\n";
@@ -90,25 +90,27 @@ fn a_check_that_is_silenced_for_one_run_is_shown_but_does_not_fail() {
 
 #[test]
 fn a_reload_silences_a_check_and_restores_it() {
-    let settings = text_file("");
-    let server = Server::start(&["-M", "-m", "2", "--config", path_text(settings.path())]);
-    let mut client = server.connect();
-    let value = incompressible(400_000);
-    for key in 0..10 {
-        client.send(format!("set {key} 0 0 {}\r\n{value}\r\n", value.len()));
-        client.line();
-    }
-    let address = server.address().to_string();
-    let stores = || finding(&doctor(&address, &[]).0, "stores").clone();
-    for (text, severity) in [
-        ("", "critical"),
-        ("silence stores\n", "note"),
-        ("", "critical"),
-    ] {
-        std::fs::write(settings.path(), text).expect("a file");
-        server.signal(Signal::HUP);
-        assert!(wait_until(|| stores()["severity"] == severity), "{text}");
-        assert_eq!(stores()["silenced"], !text.is_empty());
+    for option in NO_EVICTION {
+        let settings = text_file("");
+        let server = Server::start(&[option, "-m", "2", "--config", path_text(settings.path())]);
+        let mut client = server.connect();
+        let value = incompressible(400_000);
+        for key in 0..10 {
+            client.send(format!("set {key} 0 0 {}\r\n{value}\r\n", value.len()));
+            client.line();
+        }
+        let address = server.address().to_string();
+        let stores = || finding(&doctor(&address, &[]).0, "stores").clone();
+        for (text, severity) in [
+            ("", "critical"),
+            ("silence stores\n", "note"),
+            ("", "critical"),
+        ] {
+            std::fs::write(settings.path(), text).expect("a file");
+            server.signal(Signal::HUP);
+            assert!(wait_until(|| stores()["severity"] == severity), "{text}");
+            assert_eq!(stores()["silenced"], !text.is_empty());
+        }
     }
 }
 

@@ -94,6 +94,7 @@ const fn cold_setting(profile: Profile, name: &'static str, flags: &'static str)
 const SETTINGS: &[Setting] = &[
     setting(3, 1, "small", "-m 24"),
     setting(3, 3, "no-evictions", "-m 32 -M"),
+    setting(1, 3, "noeviction", "-m 32 --lru-policy=noeviction"),
     setting(3, 2, "items-10k", "-m 32 -I 10k"),
     setting(5, 2, "items-4m", "-m 64 -I 4m"),
     setting(5, 1, "items-16m", "-m 64 -I 16m"),

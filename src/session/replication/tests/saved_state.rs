@@ -7,6 +7,7 @@ use crate::compat::replication::SavedLink;
 use crate::config::Config;
 use crate::session::replication::state::DueFlushes;
 use crate::session::testing::TestServer;
+use crate::store::testing::without_eviction;
 use crate::store::{Compress, PutMode, ScanCursor};
 
 /// The keys of all items but replicas.
@@ -55,6 +56,13 @@ fn with_tombstones(config: Config, count: usize) -> TestServer {
     server
 }
 
+fn small_configs_without_eviction() -> [Config; 2] {
+    without_eviction(small_config().store).map(|store| Config {
+        store,
+        ..small_config()
+    })
+}
+
 fn waiting_count(server: &TestServer) -> usize {
     let shared = &server.shared;
     let engine = &shared.replication().unwrap().engine;
@@ -97,9 +105,11 @@ fn a_dirty_set_above_the_item_size_survives_a_restart() {
 
 #[test]
 fn the_state_is_saved_in_a_full_cache() {
-    for evict in [true, false] {
-        let mut full = small_config();
-        full.store.evict = evict;
+    for full in [small_config()]
+        .into_iter()
+        .chain(small_configs_without_eviction())
+    {
+        let evict = full.store.has_eviction();
         let old = with_tombstones(full, 2000);
         fill(&old);
         old.shared.save_replication();
@@ -110,9 +120,11 @@ fn the_state_is_saved_in_a_full_cache() {
 
 #[test]
 fn a_large_state_takes_the_memory_of_items_that_are_not_saved() {
-    for evict in [true, false] {
-        let mut full = small_config();
-        full.store.evict = evict;
+    for full in [small_config()]
+        .into_iter()
+        .chain(small_configs_without_eviction())
+    {
+        let evict = full.store.has_eviction();
         let old = with_tombstones(full, 60_000);
         fill(&old);
         old.shared
@@ -125,17 +137,18 @@ fn a_large_state_takes_the_memory_of_items_that_are_not_saved() {
 
 #[test]
 fn an_unfinished_recovery_is_remembered_even_if_the_dirty_set_is_lost() {
-    let mut full = small_config();
-    full.store.evict = false;
-    let too_large = with_tombstones(full, 25_000);
-    fill(&too_large);
-    too_large.shared.save_replication();
+    let too_large = small_configs_without_eviction().map(|full| {
+        let server = with_tombstones(full, 25_000);
+        fill(&server);
+        server.shared.save_replication();
+        server
+    });
 
     let evicted = with_tombstones(config(), 2000);
     evicted.shared.save_replication();
     evicted.shared.delete(&[SAVED_DIRTY_SET, b":2"].concat());
 
-    for old in [too_large, evicted] {
+    for old in too_large.into_iter().chain([evicted]) {
         let new = restarted(&old, config(), FileKind::Memory, 0);
         assert_eq!((waiting_count(&new), is_complete(&new)), (0, false));
     }

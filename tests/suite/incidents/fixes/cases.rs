@@ -26,9 +26,13 @@ cases! {
     larger_items: "", nothing, oversized_values;
         "raise -I, or have the client" => Configure("-I 2m");
     evictions_in_a_full_cache: "-m 8; -M", nothing, working_set;
-        "allow evictions (remove -M)" => Configure("-m 8");
+        "allow evictions (remove -M or" => Configure("-m 8");
+    a_policy_that_evicts_in_a_full_cache: "-m 8; --lru-policy noeviction", nothing, working_set;
+        "or --lru-policy noeviction) if" => Configure("-m 8");
     evictions: "-M", nothing, nothing;
-        "remove -M unless" => Configure("");
+        "remove -M or" => Configure("");
+    a_policy_that_evicts: "--lru-policy noeviction", nothing, nothing;
+        "or --lru-policy noeviction, unless" => Configure("");
     evictions_for_a_policy: "-M; --lru-policy s3fifo", nothing, nothing;
         "remove -M if" => Configure("--lru-policy s3fifo");
     finer_classes: "-m 1; -I 512k; --snapshot DIR/items", nothing, padded_values;
