@@ -32,6 +32,7 @@ mod cli_diagnostics;
 mod cli_dump_load;
 mod cli_general;
 mod cli_items;
+mod cli_key_listing;
 mod cli_prompt;
 mod cli_terminal;
 mod client_list;

@@ -1,75 +1,27 @@
 //! `larder keys` and `inspect`: lists the keys of a server, prints the metadata of an item.
 
 use std::fmt::Write;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::ops::ControlFlow;
 
 use clap::Args;
 use serde_json::{Value, json};
 
+use crate::client::connection::key_listing::KeyListing;
+use crate::client::connection::reply_error;
 use crate::client::connection::server_clock::unix_now;
-use crate::client::connection::{reply_error, text};
 use crate::client::key::{Key, key_prefix, shown, with_bytes};
+use crate::client::rebalance::nodes::key_file::KeyTextFile;
 use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientResult};
-use crate::protocol::client::archive::{ListedItem, listed};
+use crate::protocol::client::archive::ListedItem;
 use crate::protocol::client::{Fields, Reply, is_key};
 use crate::report::figures::FigureKind;
 use crate::report::units;
-
-/// Delay between retries while the server is busy with another crawl.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Number of keys between updates of the progress line.
 const PROGRESS_STEP: u64 = 1000;
 
 /// Number of bytes of output to buffer before printing.
 const OUTPUT_SIZE: usize = 32 << 10;
-
-/// A running `lru_crawler metadump`: reads one item at a time, so memory does not grow with the cache.
-pub(crate) struct KeyListing {
-    connection: ClientConnection,
-    /// The first item's line, if it has already been read. Older memcached releases send it without a preceding `OK`.
-    first: Option<Vec<u8>>,
-}
-
-impl KeyListing {
-    /// Requests the key list, retrying while the server is busy with another crawl.
-    ///
-    /// Uses `metadump all`, which iterates over the LRU queues. With `metadump hash`, memcached would hold a hash table
-    /// lock while it waits for this client, and so block other requests.
-    pub(crate) fn begin(context: &CliContext, server: &Address) -> ClientResult<Self> {
-        let mut connection = context.connect_to(server)?;
-        let until = Instant::now() + context.access.timeout;
-        loop {
-            let line = connection.ask("lru_crawler metadump all", b"")?;
-            let is_busy = line.starts_with(b"BUSY") || line.starts_with(b"ERROR locked");
-            if is_busy && Instant::now() < until {
-                sleep(RETRY_DELAY);
-            } else if line == b"OK" || line == b"END" || line.starts_with(b"key=") {
-                // memcached before 1.6.43 sends no OK.
-                let first = Some(line).filter(|line| line != b"OK");
-                return Ok(Self { connection, first });
-            } else if line.starts_with(b"ERROR ") || is_busy {
-                return Err(ClientError::Refused(text(&line)));
-            } else {
-                return Err(reply_error(&line));
-            }
-        }
-    }
-
-    /// The next item; `None` at the end.
-    pub(crate) fn next(&mut self) -> ClientResult<Option<ListedItem>> {
-        let line = match self.first.take() {
-            Some(line) => line,
-            None => self.connection.line()?,
-        };
-        if line == b"END" {
-            return Ok(None);
-        }
-        let item = listed(&line).ok_or_else(|| ClientError::unexpected(&line))?;
-        Ok(Some(item))
-    }
-}
 
 #[derive(Args)]
 pub(crate) struct KeysArgs {
@@ -96,6 +48,7 @@ pub(crate) fn keys(context: &CliContext, options: &KeysArgs) -> ClientResult<()>
         context.print(long_line(&["MEMORY", "TTL", "IDLE", "CLASS"], "KEY"))?;
     }
     for node in context.nodes()? {
+        let mut output = KeyOutput::for_server(context, &node)?;
         let mut listing = KeyListing::begin(context, &node)?;
         let mut out = String::new();
         while left > 0
@@ -119,18 +72,52 @@ pub(crate) fn keys(context: &CliContext, options: &KeysArgs) -> ClientResult<()>
                 out.push('\n');
             }
             if out.len() >= OUTPUT_SIZE {
-                if context.try_print(&out)?.is_break() {
+                if output.push(context, &out)?.is_break() {
                     return Ok(());
                 }
                 out.clear();
             }
         }
-        context.print(&out)?;
+        drop(listing);
+        if output.push(context, &out)?.is_break() || output.finish(context)?.is_break() {
+            return Ok(());
+        }
     }
     if is_terminal && left == limit {
         context.print_status("no keys");
     }
     Ok(())
+}
+
+/// Where the keys go while they are being listed.
+enum KeyOutput {
+    Direct,
+    /// memcached must not have to wait for the reader of standard output, such as a pager.
+    Deferred(KeyTextFile),
+}
+
+impl KeyOutput {
+    fn for_server(context: &CliContext, server: &Address) -> ClientResult<Self> {
+        let larder = context.ask(server, |connection| connection.stats_if_any(&[b"larder"]))?;
+        match larder.get("version") {
+            Some(_) => Ok(Self::Direct),
+            None => KeyTextFile::create().map(Self::Deferred),
+        }
+    }
+
+    fn push(&mut self, context: &CliContext, text: &str) -> ClientResult<ControlFlow<()>> {
+        match self {
+            Self::Direct => context.try_print(text),
+            Self::Deferred(file) => file.push(text).map(ControlFlow::Continue),
+        }
+    }
+
+    fn finish(self, context: &CliContext) -> ClientResult<ControlFlow<()>> {
+        match self {
+            Self::Direct => Ok(ControlFlow::Continue(())),
+            Self::Deferred(file) => file.print(context),
+        }
+    }
 }
 
 /// Formats an item's line for `--long`.

@@ -240,6 +240,8 @@ Examples:
 Keys that are not text, or contain spaces or control characters, are printed as base64:TEXT. Every command \
 accepts this form. --json prints one object per line.
 
+The keys of a memcached are first collected in a temporary file, because a slow reader would harm that server.
+
 Examples:
   larder keys --prefix user:
   larder keys --long --limit 10

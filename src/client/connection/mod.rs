@@ -11,6 +11,7 @@
 
 pub(super) mod address;
 pub(super) mod authentication;
+pub(super) mod key_listing;
 pub(super) mod local_servers;
 pub mod requests;
 pub(crate) mod scram;

@@ -9,7 +9,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use super::nodes::node_lists;
 use super::record::{RebalanceRecord, RebalanceStage};
-use crate::client::commands::keys::KeyListing;
+use crate::client::connection::key_listing::KeyListing;
 use crate::client::{CliContext, ClientError, ClientResult};
 use crate::cluster::Node;
 use crate::cluster::own_keys::is_own_key;
@@ -44,7 +44,7 @@ fn sample(
     let interrupted = record.filter(|record| record.stage == RebalanceStage::Migrating);
     let is_migrated = |cas| interrupted.is_some_and(|record| cas >= record.cas_range.first);
     let mut sample = RequestSample::default();
-    // A listing is ordered by size and age, so keep the keys with the lowest hashes instead of the first ones.
+    // A listing may be ordered by size and age, so keep the keys with the lowest hashes instead of the first ones.
     let hashes = BuildHasherDefault::<DefaultHasher>::default();
     let mut keys = BTreeSet::new();
     for (index, node) in old.iter().enumerate() {

@@ -8,9 +8,9 @@
 //! Reading an item has no side effects. It does not change the LRU order, and it does not claim a stale item's recache
 //! token (the `W` flag), which an application needs. Against memcached, only the LRU order is preserved.
 //!
-//! The whole key list is read before the first value, because memcached's crawler skips items that are in use,
-//! including those being fetched. Only two batches of keys and one value are held in memory. Items deleted during the
-//! dump are left out; an item that changes is written in one consistent version.
+//! The whole key list is read before the first value, because a listing must not be kept waiting. Only two
+//! batches of keys and one value are held in memory. Items deleted during the dump are left out; an item that changes
+//! is written in one consistent version.
 //!
 //! A server's items are written from least to most recently used, so that loading them into a smaller cache evicts the
 //! coldest ones.

@@ -5,11 +5,12 @@ use std::collections::HashSet;
 use std::env;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 
 use rustix::fs::{Access, access};
 
-use crate::client::commands::keys::KeyListing;
+use crate::client::connection::key_listing::KeyListing;
 use crate::client::{Address, CliContext, ClientError, ClientResult};
 use crate::protocol::client::archive::ListedItem;
 
@@ -23,11 +24,14 @@ const AGE_GROUP_COUNT: usize = 32;
 /// The maximum number of items sampled to choose the boundaries of the age groups.
 const AGE_SAMPLE_COUNT: usize = 4096;
 
+/// Number of bytes that [`KeyTextFile`] prints at once, plus the rest of the line.
+const PRINTED_SIZE: u64 = 32 << 10;
+
 pub(crate) struct KeyFile(BufReader<File>);
 
 impl KeyFile {
-    /// Lists the wanted items of a server into a file. The listing is read in one go, because a server does not wait
-    /// long for a slow reader.
+    /// Lists the wanted items of a server into a file. The listing is read in one go, because a slow reader harms
+    /// memcached.
     pub(crate) fn create(
         context: &CliContext,
         server: &Address,
@@ -141,6 +145,34 @@ impl FingerprintFile {
             known.insert(fingerprint);
         }
         Ok(())
+    }
+}
+
+/// Formatted keys, which are printed when their listing is complete.
+pub(crate) struct KeyTextFile(BufWriter<File>);
+
+impl KeyTextFile {
+    pub(crate) fn create() -> ClientResult<Self> {
+        create().map(Self)
+    }
+
+    pub(crate) fn push(&mut self, text: &str) -> ClientResult<()> {
+        self.0.write_all(text.as_bytes()).map_err(failed)
+    }
+
+    /// Breaks if standard output is closed.
+    pub(crate) fn print(self, context: &CliContext) -> ClientResult<ControlFlow<()>> {
+        let mut file = rewind(self.0)?;
+        loop {
+            let mut lines = Vec::new();
+            let mut part = (&mut file).take(PRINTED_SIZE);
+            part.read_to_end(&mut lines).map_err(failed)?;
+            file.read_until(b'\n', &mut lines).map_err(failed)?;
+            let flow = context.try_print(&lines)?;
+            if flow.is_break() || lines.is_empty() {
+                return Ok(flow);
+            }
+        }
     }
 }
 
