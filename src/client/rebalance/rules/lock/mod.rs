@@ -1,7 +1,7 @@
 //! The cluster-wide lock that allows one rebalance at a time. It is an item with a TTL on every node.
 //!
 //! A coordinator renews its lock periodically, and checks it before each batch of writes. A coordinator that was
-//! suspended aborts if another coordinator holds the lock, or has held it in the meantime.
+//! suspended or disconnected continues only if the nodes still name it as the last holder.
 //!
 //! The lock's value names the connection of its coordinator. If the node has closed that connection, the coordinator
 //! has exited, and the next coordinator takes over the lock immediately. In all other cases, the next coordinator has
@@ -31,6 +31,10 @@ const BUSY: ClientError =
 
 const LOST: ClientError = ClientError::ConditionFailed(
     "another rebalance of this cluster started while this one was suspended",
+);
+
+const UNCONFIRMED: ClientError = ClientError::ConditionFailed(
+    "no reachable node confirms that this rebalance is still the current one; repeat the command unless another has finished it",
 );
 
 /// The reason why a node could not be locked.
@@ -134,25 +138,33 @@ impl<'p> RebalanceLock<'p> {
         taken.ok_or(LockConflict::Held { node, cas })
     }
 
-    /// Updates the set of locked nodes after some have failed or come back. Fails if any of them shows that another
-    /// coordinator has held the lock in the meantime, because that one may have finished the rebalance.
+    /// Updates the set of locked nodes after some have failed or come back. Fails if another coordinator may have held
+    /// the lock in the meantime, because that one may have finished the rebalance.
     pub(crate) async fn update_nodes(&mut self, nodes: &[NodeIndex]) -> ClientResult<()> {
         self.held.retain(|(node, _)| nodes.contains(node));
         let is_new = |node: &NodeIndex| !self.held.iter().any(|(held, _)| held == node);
         let new: Vec<NodeIndex> = nodes.iter().copied().filter(is_new).collect();
-        for &node in nodes.iter().filter(|node| self.claimed.contains(node)) {
-            // A node that has restarted names no holder.
-            let holder = self.channel.entry(node, NODE_CHANGE_OWNER).await;
-            if holder.is_some_and(|holder| holder != self.token) {
-                return Err(LOST);
-            }
-        }
+        self.confirm_last_holder(nodes).await?;
         self.acquire(&new).await?;
         // Another coordinator may have run during `acquire`. Only the locks that were already held reveal that.
         for &node in nodes {
             self.check(node).await?;
         }
         Ok(())
+    }
+
+    /// Requires that one of these nodes names this coordinator as the last holder, and that none names a later one. A
+    /// node that names nobody proves nothing: it forgets the holder when it restarts, or when replication resumes.
+    async fn confirm_last_holder(&self, nodes: &[NodeIndex]) -> ClientResult<()> {
+        let mut result = Err(UNCONFIRMED);
+        for &node in nodes.iter().filter(|node| self.claimed.contains(node)) {
+            match self.channel.entry(node, NODE_CHANGE_OWNER).await {
+                Some(holder) if holder == self.token => result = Ok(()),
+                Some(_) => return Err(LOST),
+                None => {}
+            }
+        }
+        result
     }
 
     async fn store(&self, node: NodeIndex, condition: StoreIf) -> Option<u64> {

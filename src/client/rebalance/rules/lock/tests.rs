@@ -44,6 +44,15 @@ impl Cluster {
         }
     }
 
+    fn start(&mut self, lock: &mut RebalanceLock<'_>, nodes: &[NodeIndex]) {
+        let channel = lock.channel;
+        let acquired = channel.drive(lock.acquire(nodes), |request| {
+            self.serve(request);
+            Ok(())
+        });
+        acquired.unwrap();
+    }
+
     fn connect(&mut self, lock: &mut RebalanceLock<'_>, nodes: &[NodeIndex]) -> ClientResult<()> {
         let channel = lock.channel;
         channel.drive(lock.update_nodes(nodes), |request| {
@@ -61,7 +70,7 @@ impl Cluster {
     fn run_another_coordinator(&mut self) {
         let channel = RequestChannel::default();
         let mut lock = RebalanceLock::new(&channel, b"other".to_vec());
-        self.connect(&mut lock, &BOTH).unwrap();
+        self.start(&mut lock, &BOTH);
         self.expire_locks();
     }
 }
@@ -71,8 +80,8 @@ fn reconnect(kept: &[NodeIndex], meanwhile: impl FnOnce(&mut Cluster)) -> Result
     let mut cluster = Cluster::default();
     let channel = RequestChannel::default();
     let mut lock = RebalanceLock::new(&channel, b"own".to_vec());
-    cluster.connect(&mut lock, &BOTH).unwrap();
-    cluster.connect(&mut lock, kept).unwrap();
+    cluster.start(&mut lock, &BOTH);
+    lock.held.retain(|(node, _)| kept.contains(node));
     cluster.expire_locks();
     meanwhile(&mut cluster);
     let result = cluster.connect(&mut lock, &BOTH);
@@ -94,6 +103,18 @@ fn losing_all_connections_does_not_hide_another_coordinator() {
     assert_eq!(result, Err(LOST.to_string()));
 }
 
+/// The nodes have all restarted, or have resumed replication after the other coordinator finished.
+#[test]
+fn a_coordinator_stops_if_no_node_remembers_a_holder() {
+    for kept in [&[][..], &[1]] {
+        let result = reconnect(kept, |cluster| {
+            cluster.run_another_coordinator();
+            cluster.nodes = Default::default();
+        });
+        assert_eq!(result, Err(UNCONFIRMED.to_string()));
+    }
+}
+
 #[test]
 fn the_only_coordinator_continues() {
     for kept in [&[][..], &[1]] {
@@ -109,7 +130,7 @@ fn a_node_that_was_unreachable_at_first_may_name_an_earlier_coordinator() {
     cluster.run_another_coordinator();
     let channel = RequestChannel::default();
     let mut lock = RebalanceLock::new(&channel, b"own".to_vec());
-    cluster.connect(&mut lock, &[1]).unwrap();
+    cluster.start(&mut lock, &[1]);
     assert!(cluster.connect(&mut lock, &BOTH).is_ok());
 }
 
@@ -118,7 +139,7 @@ fn a_suspension_while_locking_a_node_does_not_hide_another_coordinator() {
     let mut cluster = Cluster::default();
     let channel = RequestChannel::default();
     let mut lock = RebalanceLock::new(&channel, b"own".to_vec());
-    cluster.connect(&mut lock, &[1]).unwrap();
+    cluster.start(&mut lock, &[1]);
     let result = channel.drive(lock.update_nodes(&BOTH), |request| {
         if matches!(request, ClusterRequest::Store(0, ..)) {
             cluster.expire_locks();
