@@ -411,6 +411,38 @@ fn archives_compressed_by_gzip_are_loaded() {
     larder_fails(&address, &["load", &damaged], 5, "checksum");
 }
 
+#[test]
+fn a_damaged_gzip_file_stores_nothing_and_a_damaged_pipe_advises_a_flush() {
+    let (from, to) = (Server::start(&[]), Server::start(&[]));
+    fill(&from, 5000);
+    let mut bytes = larder(&from.address().to_string(), &["dump", "--gzip"], b"").stdout;
+    let checksum = bytes.len() - 8;
+    bytes[checksum] ^= 1;
+    let damaged = text_file("");
+    fs::write(damaged.path(), &bytes).expect("a file");
+    let address = to.address().to_string();
+    larder_fails(
+        &address,
+        &["load", path_text(damaged.path())],
+        5,
+        "Nothing was stored",
+    );
+    let mut redirected = command();
+    redirected.args(["-s", &address, "load"]);
+    let output = redirected.stdin(damaged.reopen().expect("a file")).output();
+    assert_eq!(output.expect("the client").status.code(), Some(5));
+    assert_eq!(to.connect().stat("total_items"), 0);
+
+    let output = larder(&address, &["load"], &bytes);
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(5));
+    assert!(
+        error.contains("cannot be trusted") && error.contains("`larder flush`"),
+        "{error}"
+    );
+    assert!(!error.contains("--after"), "{error}");
+}
+
 /// O_TMPFILE fails on overlayfs, the file system of containers, before Linux 6.10.
 #[test]
 fn a_dump_needs_no_tmpfile_of_the_file_system() {

@@ -304,7 +304,9 @@ marker.
 With several servers or --cluster, name your client library with --placement. Each item goes to the server that this \
 library hashes it to. All servers must be reachable when the load starts.
 
-An archive can be compressed with gzip. If it is truncated, the readable items are stored and the command fails. \
+An archive can be compressed with gzip. Such a file is verified first, and nothing is stored if it is damaged. A pipe \
+can only be verified after its items are stored. If an archive is truncated, the readable items are stored and the \
+command fails. \
 --add skips the items that the archive marks as stale.
 
 Examples:

@@ -3,13 +3,14 @@
 //! Items are sent as batches of quiet requests. Each batch is announced with `bulk_load`, so that larderd makes room by
 //! compressing values instead of evicting items. The next batch is read from the archive while the server processes the
 //! previous one. Memory use is bounded by two batches per server, or by the largest value. Gzipped archives are
-//! decompressed on the fly.
+//! decompressed on the fly, after `checksum.rs` has verified them.
 //!
 //! A load into a single node skips the keys of which that node holds the replicas. Replication would pass those items
 //! on to their primaries, where they would replace newer values and undo deletions.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::exit;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use serde_json::{Value, json};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
+use super::checksum;
 use crate::client::connection::server_clock::ServerClock;
 use crate::client::connection::{error_text, text};
 use crate::client::key::{Key, shown};
@@ -113,6 +115,12 @@ impl<R: BufRead> Archive<R> {
         Ok(Some(record))
     }
 
+    /// Reads what follows the end marker, so that a gzip decoder verifies its checksum.
+    pub(super) fn read_rest(&mut self) -> ClientResult<()> {
+        let read = io::copy(&mut self.input, &mut io::sink());
+        read.map(drop).map_err(failed_read)
+    }
+
     fn invalid(&self) -> ClientError {
         let at = self.offset;
         ClientError::local(format!(
@@ -185,9 +193,14 @@ pub(crate) fn run(context: &CliContext, options: &LoadArgs) -> ClientResult<()> 
                 "name the file of an archive, or write one into standard input",
             ));
         }
-        None => (Box::new(io::stdin().lock()), 0),
+        None => {
+            let stdin = io::stdin().as_fd().try_clone_to_owned()?;
+            checksum::verify_file(context, &stdin.into())?;
+            (Box::new(io::stdin().lock()), 0)
+        }
         Some(path) => {
             let file = File::open(path).map_err(ClientError::file(path))?;
+            checksum::verify_file(context, &file)?;
             let size = file.metadata().map_err(ClientError::file(path))?.len();
             (Box::new(file), size)
         }
@@ -213,13 +226,15 @@ pub(crate) fn run(context: &CliContext, options: &LoadArgs) -> ClientResult<()> 
     let after = options.after.as_deref();
     let mut result = store_all(&mut archive, &mut loader, after, progress_shown);
     if is_compressed && result.is_ok() {
-        // Read to the end of the file, so that the gzip checksum is verified.
-        result = archive.input.fill_buf().map(drop).map_err(failed_read);
+        result = archive.read_rest();
     }
     let seconds = progress.elapsed_s();
     let stored = loader.stored.lock().take();
     if let Err(error) = result {
         if let Some(key) = stored {
+            if is_compressed && checksum::is_damage(&error) {
+                return Err(checksum::damaged_after_storing(&error));
+            }
             context.warn(&continuation(&key));
         }
         return Err(error);
