@@ -2,6 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
@@ -315,18 +316,55 @@ fn a_snapshot_is_compressed_with_and_without_encryption() {
     }
 }
 
-#[test]
-fn doctor_warns_before_a_snapshot_fails_for_lack_of_space() {
-    let setup = Setup::new();
+/// Starts a server whose snapshot is on a disk of 1 MiB, which only that server sees. Returns `None`, and reports the
+/// test as skipped, if mounts are not permitted.
+fn start_on_small_disk(setup: &Setup) -> Option<Server> {
     let directory = path_text(setup.folder.path());
     let mount = format!("mount -t tmpfs -o size=1m larder {directory}");
     let mut probe = std::process::Command::new("unshare");
     probe.args(["-m", "sh", "-c", &mount]);
     if !probe.output().is_ok_and(|probe| probe.status.success()) {
-        return skip("mounts are not permitted");
+        skip("mounts are not permitted");
+        return None;
     }
     let script = format!("set -- unshare -m sh -c '{mount}; exec \"$@\"' sh \"$@\"");
-    let server = Server::start_after(&script, &setup.flags(&["-o", "drop_privileges"]));
+    Some(Server::start_after(
+        &script,
+        &setup.flags(&["-o", "drop_privileges"]),
+    ))
+}
+
+#[test]
+fn the_final_snapshot_takes_the_space_of_the_previous_one() {
+    let setup = Setup::new();
+    let Some(server) = start_on_small_disk(&setup) else {
+        return;
+    };
+    // An open directory keeps the disk accessible after the server has exited.
+    let inside = format!(
+        "/proc/{}/root{}",
+        server.pid(),
+        path_text(setup.folder.path())
+    );
+    let disk = std::fs::File::open(inside).expect("the server's directory");
+    let value = incompressible(600_000);
+    let mut client = server.connect();
+    client.ask(format!("ms k 600000\r\n{value}\r\n"), "HD\r\n");
+    write_snapshot(&server);
+    client.ask("ms later 1\r\nv\r\n", "HD\r\n");
+    let log = stop(server, Signal::TERM);
+    let written = format!("/proc/self/fd/{}/snapshot", disk.as_raw_fd());
+    assert!(std::fs::copy(written, &setup.file).is_ok(), "{log}");
+    assert_eq!(setup.start(&[]).connect().stat("curr_items"), 2);
+}
+
+#[test]
+fn doctor_warns_before_a_snapshot_fails_for_lack_of_space() {
+    let setup = Setup::new();
+    let directory = path_text(setup.folder.path());
+    let Some(server) = start_on_small_disk(&setup) else {
+        return;
+    };
     let address = server.address().to_string();
     let warns = || {
         let report = larder(&address, &["doctor", "--json"], b"").stdout;

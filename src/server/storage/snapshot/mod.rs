@@ -6,9 +6,9 @@
 //!   stop      ItemFile::save               after the last client, at full speed
 //! ```
 //!
-//! A new snapshot replaces the old one only when it is complete and synced, so the old one survives an error. The
-//! snapshot is loaded before clients are served, because a key that a client deletes must not be brought back from the
-//! file.
+//! A new snapshot replaces the old one only when it is complete and synced, so the old one survives an error. At
+//! shutdown it does not, because it is stale by then. The snapshot is loaded before clients are served, because a key
+//! that a client deletes must not be brought back from the file.
 //!
 //! A snapshot that could not be read, or that refers to values on flash while the tier is disabled, is preserved:
 //! before the next snapshot replaces it, it becomes `FILE.not-loaded`, unless that file already exists.
@@ -221,6 +221,20 @@ impl Snapshots {
         }
     }
 
+    /// Removes the previous snapshot to free disk space for the final one, whose failure would remove it anyway. Fails
+    /// if there is no such file, or if it must be preserved.
+    fn remove_previous(&self) -> io::Result<()> {
+        if self.needed.load(Ordering::Relaxed) {
+            return Err(ErrorKind::ResourceBusy.into());
+        }
+        atomic_file::remove(&self.path)?;
+        // The file keeps its space while it is open.
+        *self.locked.lock() = None;
+        let file = self.path.display();
+        log::warn!("disk full, removed the previous snapshot before the final one  file={file}");
+        Ok(())
+    }
+
     /// Removes `FILE.not-loaded` to free disk space. Fails if there is no such file.
     fn remove_preserved(&self) -> io::Result<()> {
         let kept = not_loaded_path(&self.path);
@@ -340,15 +354,14 @@ impl ItemFile for Snapshots {
         if self.is_loaded() && !self.lease.is_revoked() {
             clock.tick();
             let pace = || Pace::Unbounded(ProgressReporter::new(progress));
-            let take = || self.take(store, clock, pace());
-            let result = match take() {
-                Err(SaveError::System(error))
-                    if is_full(&error) && self.remove_preserved().is_ok() =>
+            let mut result = self.take(store, clock, pace());
+            for make_room in [Self::remove_previous, Self::remove_preserved] {
+                if matches!(&result, Err(SaveError::System(error)) if is_full(error))
+                    && make_room(self).is_ok()
                 {
-                    take()
+                    result = self.take(store, clock, pace());
                 }
-                result => result,
-            };
+            }
             if let Err(SaveError::System(error)) = result {
                 let file = self.path.display();
                 log::error!("snapshot not written  file={file} error={error}");
