@@ -13,6 +13,7 @@ use crate::package::manifests;
 use crate::support::process::{skip, wait_until};
 use crate::support::server::{larderd, remove_test_variables};
 use crate::support::third_party::needs;
+use crate::support::values::incompressible;
 use crate::support::{Server, path_text};
 
 const LOWERED: &str = "lowering the memory limit";
@@ -263,6 +264,41 @@ fn a_warm_restart_keeps_the_items_while_the_limit_is_lowered_and_restored() {
         assert_eq!(limit_mib(&server), expected_mib);
         server.connect().ask("mg k v\r\n", "VA 1\r\nv\r\n");
         stop(server);
+    }
+}
+
+#[test]
+fn a_container_that_is_too_small_for_the_stored_items_leaves_their_snapshot() {
+    let Some(container) = Container::with_mib(128) else {
+        return;
+    };
+    let value = incompressible(100_000);
+    for is_warm in [false, true] {
+        let directory = tempfile::tempdir_in("/dev/shm").expect("a directory");
+        let path = |name: &str| format!("{}/{name}", path_text(directory.path()));
+        let (snapshot, memory) = (path("snapshot"), path("memory"));
+        let warm = if is_warm { &["-e", &memory][..] } else { &[] };
+        let flags = [&["-m", "32", "--snapshot", &snapshot], warm].concat();
+        container.resize(128);
+        let server = container.start(&flags);
+        let set = |key| {
+            (
+                format!("ms {key} 100000\r\n{value}\r\n"),
+                "HD\r\n".to_owned(),
+            )
+        };
+        server.connect().ask_all((0..200).map(set));
+        stop(server);
+        stop(container.start(&flags));
+        assert!(fs::metadata(path("snapshot.not-loaded")).is_err());
+
+        container.resize(24);
+        stop(container.start(&flags));
+
+        container.resize(128);
+        fs::rename(path("snapshot.not-loaded"), &snapshot).expect("the preserved snapshot");
+        let server = container.start(&flags[..4]);
+        assert_eq!(server.connect().stat("curr_items"), 200, "{is_warm}");
     }
 }
 

@@ -17,7 +17,7 @@ use crate::support::process::{skip, wait_until};
 use crate::support::server::run;
 use crate::support::third_party::needs;
 use crate::support::values::{document, incompressible};
-use crate::support::{Client, Server, path_text, text_file};
+use crate::support::{Client, NO_EVICTION, Server, path_text, text_file};
 
 /// A temporary folder for a snapshot.
 struct Setup {
@@ -626,18 +626,38 @@ fn a_snapshot_that_cannot_be_read_is_kept_unless_there_is_a_copy() {
 }
 
 #[test]
-fn no_snapshot_is_kept_for_items_that_do_not_fit() {
+fn a_snapshot_is_kept_only_if_a_lower_limit_drops_many_items_or_any_without_eviction() {
     let setup = Setup::new();
+    let kept = setup.folder.path().join("snapshot.not-loaded");
     let server = setup.start(&["-I", "2m"]);
-    let value = "v".repeat(1_500_000);
-    server.connect().ask(
-        format!("set large 0 0 1500000\r\n{value}\r\n"),
-        "STORED\r\n",
-    );
+    let mut client = server.connect();
+    let value = incompressible(1_500_000);
+    let set = |key: usize, size: usize| {
+        (
+            format!("ms {key} {size}\r\n{}\r\n", &value[..size]),
+            "HD\r\n".to_owned(),
+        )
+    };
+    client.ask_all((0..100).map(|key| set(key, if key == 0 { 1_500_000 } else { 100_000 })));
     stop(server, Signal::TERM);
-    let log = stop(setup.start(&[]), Signal::TERM);
-    assert!(log.contains("items do not fit"), "{log}");
-    assert_eq!(setup.names(), ["snapshot"]);
+    let whole = std::fs::read(&setup.file).expect("a snapshot");
+    // The default `-I` drops one item.
+    for (flag, is_kept) in [
+        ("-m64", false),
+        ("-m8", true),
+        (NO_EVICTION[0], true),
+        (NO_EVICTION[1], true),
+    ] {
+        std::fs::write(&setup.file, &whole).expect("a snapshot");
+        let log = stop(setup.start(&[flag]), Signal::TERM);
+        assert!(log.contains("items do not fit"), "{log}");
+        assert_eq!(log.contains("their snapshot is kept"), is_kept, "{log}");
+        assert!(
+            std::fs::read(&kept).ok().as_ref() == is_kept.then_some(&whole),
+            "{flag}"
+        );
+        let _absent = std::fs::remove_file(&kept);
+    }
 }
 
 #[test]

@@ -86,6 +86,9 @@ impl Storage {
             Some(memory) => {
                 let (store, clock, memory) = memory?.store(&config.store)?;
                 storage.kept_unix_s = memory.kept_unix_s;
+                if let Some(snapshots) = &storage.snapshots {
+                    snapshots.preserve_if_above_limit(&store);
+                }
                 storage.add(Some(Arc::new(memory)));
                 (store, clock)
             }

@@ -24,6 +24,10 @@ const SMALL_CACHE_SIZE: u64 = 512 << 20;
 /// Queue length of each thread, in blocks.
 const BLOCKS_PER_THREAD: usize = 2;
 
+/// A full cache that evicts loses a few items in a restart even with the same limit, because they are compressed and
+/// packed anew. Its snapshot is preserved only if it loses more than one in this many.
+const TOLERATED_LOSS_ONE_IN: u64 = 20;
+
 /// A snapshot, encrypted or not.
 trait ReadSeek: Read + Seek {}
 
@@ -85,7 +89,7 @@ pub(super) fn load(
         Ok(Some((restored, written_unix_s))) => LoadedSnapshot {
             outcome: LoadOutcome::Loaded { written_unix_s },
             items: restored.items.saturating_sub(restored.evicted),
-            needed: needs_flash(&restored, store),
+            needed: needs_flash(&restored, store) || needs_higher_limit(&restored, store),
         },
         Err(LoadError::Stopped) => {
             store.flush(None, clock.now());
@@ -123,6 +127,29 @@ pub(super) fn not_loaded_path(path: &Path) -> PathBuf {
 /// Whether values are missing only because the flash tier is disabled.
 fn needs_flash(restored: &Restored, store: &Store) -> bool {
     restored.lost > 0 && !store.has_flash()
+}
+
+/// Whether many items are missing because of `-m` or `-I`.
+fn needs_higher_limit(restored: &Restored, store: &Store) -> bool {
+    let dropped = restored.evicted + restored.refused;
+    is_worth_preserving(dropped, restored.items + restored.refused, store)
+}
+
+/// Whether the loss of this part of a cache justifies the disk space for its snapshot.
+pub(super) fn is_worth_preserving(dropped: u64, total: u64, store: &Store) -> bool {
+    match store.evicts() {
+        true => dropped > total / TOLERATED_LOSS_ONE_IN,
+        false => dropped > 0,
+    }
+}
+
+pub(super) fn warn_limit_too_low(path: &Path) {
+    log::warn!(
+        "the stored items exceed a limit, so their snapshot is kept; to get them back, stop larderd, raise the limit and \
+         rename kept_as to file; otherwise delete kept_as  file={} kept_as={}",
+        path.display(),
+        not_loaded_path(path).display()
+    );
 }
 
 pub(super) fn warn_flash_disabled(path: &Path, lost: u64) {
@@ -193,6 +220,9 @@ fn read(
             restored.lost,
             restored.evicted
         );
+    }
+    if needs_higher_limit(&restored, store) {
+        warn_limit_too_low(path);
     }
     Ok(Some((restored, written_unix_s)))
 }

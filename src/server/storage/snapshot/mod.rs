@@ -10,8 +10,9 @@
 //! shutdown it does not, because it is stale by then. The snapshot is loaded before clients are served, because a key
 //! that a client deletes must not be brought back from the file.
 //!
-//! A snapshot that could not be read, or that refers to values on flash while the tier is disabled, is preserved:
-//! before the next snapshot replaces it, it becomes `FILE.not-loaded`, unless that file already exists.
+//! A snapshot is preserved if it could not be read, does not fit a lowered limit, or refers to values on flash while
+//! the tier is disabled: before the next snapshot replaces it, it becomes `FILE.not-loaded`, unless that file already
+//! exists.
 //!
 //! The file format is in `store/snapshot`. Start reading at the `ItemFile` implementation of `Snapshots`.
 
@@ -123,6 +124,16 @@ impl Snapshots {
 
     pub(crate) fn outcome(&self) -> LoadOutcome {
         self.outcome.get().copied().unwrap_or_default()
+    }
+
+    /// Preserves the snapshot if a warm restart has restored more than its memory limit lets it keep.
+    pub(crate) fn preserve_if_above_limit(&self, store: &Store) {
+        let used = store.totals().malloced_bytes;
+        let excess = used.saturating_sub(store.memory_limit());
+        if self.locked.lock().is_some() && load::is_worth_preserving(excess, used, store) {
+            load::warn_limit_too_low(&self.path);
+            self.needed.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Requests a snapshot.
