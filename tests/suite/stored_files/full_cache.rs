@@ -1,8 +1,8 @@
 //! The memory file and the snapshot of a full cache whose values only fit because they are compressed.
 //!
 //! Each release wrote both with `-m 2 -t 1`, after 140 large values and then as many small ones as caused the first
-//! eviction. 0.7.0 got its small values before the last 20 large ones. The large values compress well in the archive,
-//! which keeps it small.
+//! eviction. Since 0.7.0, the small values came before the last large ones. The large values compress well in the
+//! archive, which keeps it small.
 
 use super::{compressible_value, stop, unpacked};
 use crate::support::{Server, path_text};
@@ -15,7 +15,7 @@ struct Archive {
     large_value: fn(usize) -> String,
 }
 
-const ARCHIVES: [Archive; 3] = [
+const ARCHIVES: [Archive; 4] = [
     Archive {
         name: "full-compressed-0.5.0.tar.gz",
         small_count: 3500,
@@ -32,6 +32,12 @@ const ARCHIVES: [Archive; 3] = [
         name: "full-compressed-0.7.0.tar.gz",
         small_count: 500,
         large_count: 134,
+        large_value: table_row,
+    },
+    Archive {
+        name: "full-compressed-0.8.0.tar.gz",
+        small_count: 500,
+        large_count: 136,
         large_value: table_row,
     },
 ];

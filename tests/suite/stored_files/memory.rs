@@ -44,7 +44,7 @@ fn a_stored_large_value_is_still_compressed() {
 #[test]
 fn memory_of_all_versions_in_the_fd_store_opens_whole() {
     needs!("python3");
-    for version in ["0.1.0", "0.2.0", "002", "0.4.0", "0.7.0"] {
+    for version in ["0.1.0", "0.2.0", "002", "0.4.0", "0.7.0", "0.8.0"] {
         let folder = unpacked(&format!("kept-memory-{version}.tar.gz"));
         let mut file = File::options();
         let file = file.read(true).write(true);

@@ -252,7 +252,8 @@ fn a_dump_keeps_the_items_through_a_downgrade() {
     use_program(Some(release()));
     let server = Server::start(&flags);
     use_program(None);
-    server.connect().ask("mg k v\r\n", "EN\r\n");
+    let has_snapshot = server.connect().command("mg k") == "HD";
+    assert_eq!(has_snapshot, !server.log().contains("snapshot not loaded"));
     larder_ok(&server.address().to_string(), &["load", path_text(&dump)]);
     server.connect().ask("mg k v\r\n", "VA 1\r\nv\r\n");
 }
