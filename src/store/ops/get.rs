@@ -331,7 +331,8 @@ impl Store {
     }
 
     /// Frees memory for a fetch that modifies the item, such as a touch that adds an expiry field. If no memory can be
-    /// freed, returns false. A store that evicts then evicts the item, so that it does not outlive the requested expiry.
+    /// freed, returns false. A store that evicts then evicts the item, so that it does not outlive the requested
+    /// expiry.
     #[cold]
     fn make_room_for_fetch(&self, key: &HashedKey<'_>, now: Now, attempts: usize) -> bool {
         let number = self.shard_number(key.hash);

@@ -1203,8 +1203,8 @@ fn value_of(size: u8, fill: u8, detail: u8, item_size_max: usize) -> Vec<u8> {
     value
 }
 
-/// Ends a value with the number of its write, so that it differs from all earlier ones. Values that `incr` can read stay
-/// as they are.
+/// Ends a value with the number of its write, so that it differs from all earlier ones. Values that `incr` can read
+/// stay as they are.
 fn numbered(mut value: Vec<u8>, number: u32) -> Vec<u8> {
     if !value.first().is_some_and(u8::is_ascii_digit)
         && let Some(end) = value.last_chunk_mut()
