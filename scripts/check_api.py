@@ -179,7 +179,7 @@ def main() -> None:
     released, current = map(public_items, sys.argv[1:])
     if found := list(differences(released, current)):
         print(*found, sep="\n", file=sys.stderr)
-        sys.exit("Keep released items as they are. Make new ones pub(crate), and wrap them in src/internal.rs for tests.")
+        sys.exit("Keep released items as they are. Make new ones pub(crate).")
     print(f"The {len(current)} public paths match the last release.")
 
 

@@ -35,9 +35,8 @@
 //!
 //! # The public API
 //!
-//! The library exists for the two programs. Released items stay, but the API does not grow: what tests and benchmarks
-//! need goes into the hidden module `internal`, and `make check-api` rejects any other new public item.
-//! Renamed items keep their old paths as deprecated aliases.
+//! The library exists for the two programs. Released items stay, but the API does not grow: `make check-api` rejects a
+//! new public item. Renamed items keep their old paths as deprecated aliases.
 
 #![cfg_attr(
     test,
@@ -58,9 +57,6 @@ mod compat;
 pub mod config;
 pub mod daemon;
 mod diagnosis;
-#[cfg(feature = "internal")]
-#[doc(hidden)]
-pub mod internal;
 pub mod limits;
 pub mod net;
 pub mod process_facts;
