@@ -1,8 +1,9 @@
 """Fails if a public item was added, removed or changed since the last release. `make check-api` runs this script.
 
-Usage: check_api.py RELEASED.json CURRENT.json, both from rustdoc with `--document-hidden-items`.
+Usage: check_api.py RELEASED CURRENT, two directories that describe-api.sh has written.
 
-Each public path has a set of guarantees, such as "implements core::Send", and must keep those of the release.
+Each public path of the crate `larder` has a set of guarantees, such as "implements core::Send", and must keep those of the
+release. Re-exports are followed into the other crates. A hidden item is no part of the API, unless it is a deprecated name.
 
 Enum variants and trait implementations may be added, because they cannot be private. So may the fields of settings: a
 private one would break every program that writes `Config { tcp_port, ..Config::default() }`.
@@ -25,13 +26,19 @@ class PublicItem(NamedTuple):
 
 
 class Library:
-    """The items that rustdoc has found to be public."""
+    """The items of one crate that rustdoc has found to be public."""
 
-    def __init__(self, file: str) -> None:
-        document = json.loads(Path(file).read_text())
+    def __init__(self, file: Path, workspace: dict[str, "Library"]) -> None:
+        document = json.loads(file.read_text())
+        self.workspace = workspace
         self.index: dict[str, Item] = document["index"]
         self.origins: dict[str, Item] = document["paths"]
         self.root = self.index[str(document["root"])]
+        self.by_origin = {
+            (origin["kind"], *origin["path"]): self.index[number]
+            for number, origin in self.origins.items()
+            if number in self.index
+        }
 
     def items(self, ids: list[int | None]) -> list[Item]:
         """Looks up items. The index lacks the private ones, and those of other crates."""
@@ -54,33 +61,36 @@ class Library:
                 for block in self.items(body["impls"]):
                     yield from self.members(block)
 
-    def resolve(self, item: Item) -> Item:
+    def resolve(self, item: Item) -> tuple["Library", Item]:
         """Follows re-exports and aliases, so that a renamed item keeps its members and guarantees under the old name."""
         match item["inner"]:
             case {"use": {"id": target}} | {"type_alias": {"type": {"resolved_path": {"id": target}}}}:
                 if found := self.items([target]):
                     return self.resolve(found[0])
-        return item
+                origin = self.origins.get(str(target))
+                if origin and (other := self.workspace.get(origin["path"][0])):
+                    return other.resolve(other.by_origin[origin["kind"], *origin["path"]])
+        return self, item
 
     def paths(self, parent: Item, prefix: str) -> Iterator[tuple[str, PublicItem]]:
         """Yields every path below `parent` that another crate can name."""
         for member in self.members(parent):
             name = member["name"]
-            item = self.resolve(member)
+            library, item = self.resolve(member)
+            if is_hidden(member) or is_hidden(item):
+                continue
             if export := member["inner"].get("use"):
                 name = export["name"]
                 if export["is_glob"] and "module" in item["inner"]:
-                    yield from self.paths(item, prefix)
+                    yield from library.paths(item, prefix)
                     continue
-            guarantees = set(self.guarantees(item))
-            if member["deprecation"] or "doc(hidden)" not in str(member["attrs"]):
-                guarantees.add("is not hidden")
+            guarantees = set(library.guarantees(item))
             is_setting = "struct_field" in item["inner"] and prefix.endswith("Config")
             may_be_new = is_setting or "variant" in member["inner"] or "variant" in parent["inner"]
             path = f"{prefix}::{name}"
             # A method can have the name of a field, and a function that of a module.
             yield f"{path}()" if "function" in item["inner"] else path, PublicItem(guarantees, may_be_new)
-            yield from self.paths(item, path)
+            yield from library.paths(item, path)
 
     def guarantees(self, item: Item) -> Iterator[str]:
         """Yields what other crates can rely on, apart from types."""
@@ -88,6 +98,11 @@ class Library:
         yield f"has the kind {kind}"
         if "non_exhaustive" not in str(item["attrs"]):
             yield "is exhaustive"
+        for attribute in item["attrs"]:
+            if "repr" in attribute:
+                yield f"has the layout {attribute}"
+        if kind == "variant" and body["discriminant"]:
+            yield f"has the discriminant {body['discriminant']['value']}"
         if kind in ("struct", "enum", "union", "trait", "function"):
             yield f"requires the generic parameters {required_generics(body)}"
         if kind in ("struct", "enum", "union"):
@@ -120,10 +135,15 @@ class Library:
             yield "is dyn compatible"
 
     def trait_name(self, number: int) -> str:
-        """Omits the module, which changes when a trait moves."""
+        """Omits the module and the crate of the workspace, which change when a trait moves."""
         if origin := self.origins.get(str(number)):
-            return f"{origin['path'][0]}::{origin['path'][-1]}"
+            crate = "larder" if origin["path"][0] in self.workspace else origin["path"][0]
+            return f"{crate}::{origin['path'][-1]}"
         return "a private trait"
+
+
+def is_hidden(item: Item) -> bool:
+    return "doc(hidden)" in str(item["attrs"]) and not item["deprecation"]
 
 
 def required_generics(body: Item) -> list[str]:
@@ -153,14 +173,24 @@ def function_guarantees(function: Item) -> Iterator[str]:
         yield "is const"
     if not function["header"]["is_unsafe"]:
         yield "is safe"
+    yield f"has the ABI {function['header']['abi']}"
+    yield "is async" if function["header"]["is_async"] else "is not async"
 
 
-def public_items(file: str) -> dict[str, PublicItem]:
-    library = Library(file)
+def public_items(directory: Path) -> dict[str, PublicItem]:
+    workspace: dict[str, Library] = {}
+    for file in directory.glob("larder*.json"):
+        workspace[file.stem] = Library(file, workspace)
+    library = workspace["larder"]
     items = dict(library.paths(library.root, "larder"))
     known = {"larder::store::Store::new()", "larder::store::Pin::remaining"}
     if not known <= items.keys() or "implements core::Send" not in items["larder::store::Store"].guarantees:
-        sys.exit(f"{file} lacks one of {known}, or Store is not Send: has the format of rustdoc changed?")
+        sys.exit(f"{directory} lacks one of {known}, or Store is not Send: has the format of rustdoc changed?")
+    for package in json.loads((directory / "metadata.json").read_text())["packages"]:
+        if package["name"] == "larder":
+            for feature in package["features"]:
+                is_default = feature in package["features"]["default"]
+                items[f"feature {feature}"] = PublicItem({"is a default"} if is_default else set(), may_be_new=True)
     return items
 
 
@@ -176,10 +206,10 @@ def differences(released: dict[str, PublicItem], current: dict[str, PublicItem])
 
 
 def main() -> None:
-    released, current = map(public_items, sys.argv[1:])
+    released, current = (public_items(Path(directory)) for directory in sys.argv[1:])
     if found := list(differences(released, current)):
         print(*found, sep="\n", file=sys.stderr)
-        sys.exit("Keep released items as they are. Make new ones pub(crate).")
+        sys.exit("Keep released items as they are. Make new ones pub(crate), or #[doc(hidden)] if another crate needs them.")
     print(f"The {len(current)} public paths match the last release.")
 
 

@@ -1,4 +1,4 @@
 #!/bin/sh
-# Stands in for rustdoc in `make check-api`. The JSON output is unstable, and setting RUSTC_BOOTSTRAP for Cargo itself
+# Stands in for rustdoc in describe-api.sh. The JSON output is unstable, and setting RUSTC_BOOTSTRAP for Cargo itself
 # would rebuild the dependencies that `make check` has just checked.
-RUSTC_BOOTSTRAP=larder exec rustdoc "$@"
+RUSTC_BOOTSTRAP=1 exec rustdoc "$@" -Z unstable-options --output-format json --document-hidden-items --cap-lints allow

@@ -1,7 +1,8 @@
 //! larder: a memcached-compatible cache daemon (`larderd`) and its command-line client (`larder`).
 //!
-//! The modules are listed by layer. A layer imports only from the layers below it, which `tests/tidy.rs` checks. To
-//! follow a request, start reading at `server::worker`, then `session`.
+//! The modules are listed by layer. A layer imports only from the layers below it. `store` and `cluster` are crates of
+//! their own, and so are `limits`, `time` and `util` together, in `src/base`. To follow a request, start reading at
+//! `server::worker`, then `session`.
 //!
 //! Programs:
 //! * `daemon`: the larderd process: startup, signals, privileges, systemd.
@@ -19,7 +20,6 @@
 //! * `store`: item storage: memory, index, eviction, expiry, compression, flash tier, snapshots.
 //! * `auth`: users, password verification, ACLs.
 //! * `cluster`: the node list that clients read, consistent hashing, replication state.
-//! * `compat`: superseded code that a release has made public.
 //! * `stats`: counters, histograms, hot keys, slow log.
 //! * `report`: human-readable lists and units, shared by the terminal and the admin page.
 //! * `diagnosis`: the measurements and checks behind `larder doctor`.
@@ -36,28 +36,21 @@
 //! # The public API
 //!
 //! The library exists for the two programs. Released items stay, but the API does not grow: `make check-api` rejects a
-//! new public item. Renamed items keep their old paths as deprecated aliases.
+//! new public item. Items that are hidden from this documentation only connect the crates, and may change in any
+//! release. Renamed items keep their old paths as deprecated aliases.
 
 #![cfg_attr(
     test,
     allow(clippy::disallowed_methods, reason = "tests may panic without threads")
 )]
 
-#[cfg(not(target_os = "linux"))]
-compile_error!(
-    "larder runs only on Linux. On other systems, use a container or a virtual machine."
-);
-
 pub mod admin;
 pub mod auth;
 #[cfg(feature = "client")]
 pub mod client;
-pub mod cluster;
-mod compat;
 pub mod config;
 pub mod daemon;
 mod diagnosis;
-pub mod limits;
 pub mod net;
 pub mod process_facts;
 pub mod protocol;
@@ -68,9 +61,14 @@ pub mod server;
 pub mod session;
 pub mod start_error;
 pub mod stats;
-pub mod store;
-pub mod time;
-mod util;
+
+use larder_base::util;
+#[doc(inline)]
+pub use larder_base::{limits, time};
+#[doc(inline)]
+pub use larder_cluster as cluster;
+#[doc(inline)]
+pub use larder_store as store;
 
 /// Version of both programs. Pre-release packages override it with a lower version; see the Makefile.
 pub const VERSION: &str = match option_env!("LARDER_VERSION") {

@@ -8,7 +8,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-/// The folders of `src`, and the folders that each may import.
+/// The directories of `src`, and those that each may import. The compiler checks the imports of `cluster` and `store`,
+/// which are crates.
 const LAYERS: &[(&str, &[&str])] = &[
     ("report", &[]),
     (
@@ -17,7 +18,6 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     ("auth", &[]),
     ("cluster", &[]),
-    ("compat", &["cluster"]),
     ("protocol", &["store"]),
     ("stats", &[]),
     ("store", &[]),
@@ -28,7 +28,6 @@ const LAYERS: &[(&str, &[&str])] = &[
         &[
             "auth",
             "cluster",
-            "compat",
             "config",
             "diagnosis",
             "protocol",
@@ -76,19 +75,15 @@ const LAYERS: &[(&str, &[&str])] = &[
 /// The lower layers of `src/store`, from the bottom. A module may import from its own layer and those before it. All
 /// other modules of the store form the top layer.
 const STORE_LAYERS: &[&[&str]] = &[
-    &["config", "progress", "uptime"],
+    &["config", "progress"],
     &["index", "item", "memory"],
     &["policy"],
 ];
-
-/// The one file that may import from a higher layer: it re-exports `compat` under the path that was released.
-const RELEASED_PATHS: &str = "src/cluster/compat.rs";
 
 /// Folders whose code has no socket, thread or clock.
 const PURE: &[&str] = &[
     "auth",
     "cluster",
-    "compat",
     "diagnosis",
     "protocol",
     "report",
@@ -218,7 +213,8 @@ fn is_test(file: &str) -> bool {
         found
     });
     let module = file.trim_end_matches(".rs").trim_end_matches("/mod");
-    FILES.contains(module)
+    file.starts_with("src/test_support/")
+        || FILES.contains(module)
         || FILES
             .iter()
             .any(|test| module.starts_with(&format!("{test}/")))
@@ -242,7 +238,7 @@ fn imports_between_layers_point_down() {
         }
         for path in files(&format!("src/{folder}"), &[".rs"]) {
             let name = name(&path);
-            if is_test(&name) || name == RELEASED_PATHS {
+            if is_test(&name) {
                 continue;
             }
             for (line, code) in code(&text(&path)) {
@@ -260,7 +256,10 @@ fn store_modules() -> impl Iterator<Item = (PathBuf, Vec<String>)> {
     let sources = files("src/store", &[".rs"]).into_iter();
     sources.filter(|path| !is_test(&name(path))).map(|path| {
         let name = name(&path);
-        let module = name.trim_end_matches(".rs").trim_end_matches("/mod");
+        let module = name
+            .trim_end_matches(".rs")
+            .trim_end_matches("/mod")
+            .trim_end_matches("/lib");
         (path, module.split('/').skip(2).map(str::to_owned).collect())
     })
 }
@@ -275,8 +274,8 @@ fn imports_within_the_store_point_down() {
         };
         let relative_root = "super::".repeat(module.len());
         for (line, code) in code(&text(&path)) {
-            let code = code.replace(&relative_root, "crate::store::");
-            for import in code.split("crate::store::").skip(1) {
+            let code = code.replace(&relative_root, "crate::");
+            for import in code.split("crate::").skip(1) {
                 let target = import.split([':', ';']).next().unwrap_or_default();
                 if layer_of(target).is_none_or(|layer| layer > own) {
                     broken.push(format!(

@@ -57,7 +57,7 @@ jobs:
           # The baseline is the commit of the last release.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
-      - run: make check-api check-semver
+      - run: make check-api
 
   performance:
     runs-on: ubuntu-24.04

@@ -43,7 +43,7 @@ jobs:
         targets:
           - check test-all WITH_TESTS=no
           - check-api check-instructions check-hit-ratios
-          - release-check PARTS="check-msrv check-semver"
+          - release-check PARTS=check-msrv
           - release-check PARTS=test-upgrade
           - release-check PARTS=package-test
     runs-on: ubuntu-24.04

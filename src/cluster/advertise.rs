@@ -4,8 +4,9 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 
+use larder_base::limits::PORT_DEFAULT;
+
 use super::node_list::{Node, NodeError};
-use crate::limits::PORT_DEFAULT;
 
 /// The value of `--advertise`: `name|ip|port`, where each part is optional.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

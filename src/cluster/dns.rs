@@ -9,13 +9,13 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
+use larder_base::limits::PORT_DEFAULT;
 pub use simple_dns::TYPE as RecordType;
 use simple_dns::rdata::{OPT, RData};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, header_buffer};
 
 use super::node_list::{NAME_SIZE_MAX, Node, NodeError, NodeList, VERSION_MAX};
 use super::nodes_file::{ListingError, entries};
-use crate::limits::PORT_DEFAULT;
 
 /// The largest UDP response that larderd asks for, in bytes. Datagrams of this size are not fragmented (DNS flag day
 /// 2020).

@@ -49,15 +49,15 @@ const SCHEME_COUNT: usize = Client::ALL.len();
 
 /// A read that a worker has sampled.
 #[derive(Debug)]
-pub(crate) struct SampledRead {
-    pub(crate) host: String,
-    pub(crate) key: Box<[u8]>,
-    pub(crate) uptime_s: u32,
+pub struct SampledRead {
+    pub host: String,
+    pub key: Box<[u8]>,
+    pub uptime_s: u32,
 }
 
 /// Carries sampled reads from the workers to the thread that evaluates them. It accepts none until that thread asks.
 #[derive(Debug)]
-pub(crate) struct ReadSamples {
+pub struct ReadSamples {
     budget: AtomicU32,
     sender: Sender<SampledRead>,
     receiver: Receiver<SampledRead>,
@@ -77,7 +77,7 @@ impl Default for ReadSamples {
 impl ReadSamples {
     /// Submits a read if the budget allows it. Never blocks, and writes no shared memory once the budget is spent.
     /// Returns true if there was budget left.
-    pub(crate) fn offer(&self, read: impl FnOnce() -> SampledRead) -> bool {
+    pub fn offer(&self, read: impl FnOnce() -> SampledRead) -> bool {
         let spend = |left: u32| left.checked_sub(1);
         let spent = self
             .budget
@@ -89,7 +89,7 @@ impl ReadSamples {
     }
 
     /// Returns the submitted reads, and renews the budget.
-    pub(crate) fn take(&self) -> Vec<SampledRead> {
+    pub fn take(&self) -> Vec<SampledRead> {
         let reads = self.receiver.try_iter().collect();
         self.budget.store(SAMPLE_BUDGET, Ordering::Relaxed);
         reads
@@ -98,13 +98,13 @@ impl ReadSamples {
 
 /// A host that reads keys from this node which the other hosts keep on another one.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct MisroutingClient {
-    pub(crate) host: String,
+pub struct MisroutingClient {
+    pub host: String,
     /// The number of such keys in the sample, and their share of the host's keys with the same prefix.
     pub(crate) keys: u32,
-    pub(crate) percent: u32,
+    pub percent: u32,
     /// The hashing scheme of the other hosts.
-    pub(crate) scheme: Client,
+    pub scheme: Client,
 }
 
 /// A sampled read, reduced to hashes.
@@ -119,7 +119,7 @@ struct Observation {
 }
 
 /// The recent sampled reads of one node, for one node list.
-pub(crate) struct RoutingWindow {
+pub struct RoutingWindow {
     placements: Vec<Placement>,
     own_index: usize,
     delimiter: u8,
@@ -129,12 +129,7 @@ pub(crate) struct RoutingWindow {
 
 impl RoutingWindow {
     /// `unhashed` has the key prefixes that clients leave out of the hash, and `delimiter` ends a key's prefix.
-    pub(crate) fn new(
-        nodes: &[Node],
-        own_index: usize,
-        unhashed: &[Vec<u8>],
-        delimiter: u8,
-    ) -> Self {
+    pub fn new(nodes: &[Node], own_index: usize, unhashed: &[Vec<u8>], delimiter: u8) -> Self {
         let placement = |client: &Client| Placement::new(*client, nodes, unhashed);
         Self {
             placements: Client::ALL.iter().map(placement).collect(),
@@ -145,7 +140,7 @@ impl RoutingWindow {
         }
     }
 
-    pub(crate) fn add(&mut self, read: SampledRead) {
+    pub fn add(&mut self, read: SampledRead) {
         if self.observations.len() == WINDOW_COUNT_MAX {
             self.observations.pop_front();
         }
@@ -162,12 +157,12 @@ impl RoutingWindow {
         self.observations.push_back(observation);
     }
 
-    pub(crate) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         self.observations.clear();
     }
 
     /// Returns each host once, starting with the one that misroutes the most keys.
-    pub(crate) fn misrouting_clients(&mut self, now_s: u32) -> Vec<MisroutingClient> {
+    pub fn misrouting_clients(&mut self, now_s: u32) -> Vec<MisroutingClient> {
         self.observations
             .retain(|seen| now_s.saturating_sub(seen.uptime_s) < WINDOW_S);
         let mut spaces: BTreeMap<Option<u64>, KeySpace<'_>> = BTreeMap::new();

@@ -15,8 +15,8 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use crate::limits::{CONFIG_SIZE_MAX, DOCUMENT_SIZE_ADVISED};
-use crate::util::host_port;
+use larder_base::limits::{CONFIG_SIZE_MAX, DOCUMENT_SIZE_ADVISED};
+use larder_base::util::host_port;
 
 /// Largest version. Some clients use a signed 32-bit number.
 pub const VERSION_MAX: u32 = i32::MAX as u32;
@@ -76,7 +76,8 @@ impl Node {
 
     /// Parses operator input, which is either `name|ip|port` or `HOST:PORT`. Host names are not resolved. The lists
     /// served to clients use only the first form.
-    pub(crate) fn parse_entry_or_address(text: &str) -> Result<Self, NodeError> {
+    #[doc(hidden)]
+    pub fn parse_entry_or_address(text: &str) -> Result<Self, NodeError> {
         if text.contains('|') {
             return text.parse();
         }
@@ -110,13 +111,15 @@ impl Node {
     }
 
     /// The host to connect to: the IP address if the entry has one, and otherwise the name.
-    pub(crate) fn host(&self) -> String {
+    #[doc(hidden)]
+    pub fn host(&self) -> String {
         self.ip
             .map_or_else(|| self.name.to_string(), |ip| ip.to_string())
     }
 
     /// [`Self::host`] and the port, as `HOST:PORT`.
-    pub(crate) fn address(&self) -> String {
+    #[doc(hidden)]
+    pub fn address(&self) -> String {
         host_port::join(&self.host(), self.port)
     }
 

@@ -26,7 +26,8 @@ pub const NODE_CHANGE_OWNER: &[u8] = b"larder:node-change-owner";
 pub const SAVED_LINKS: &[u8] = b"larder:saved-links";
 
 /// The item that holds the dirty set from a clean shutdown until the next startup.
-pub(crate) const SAVED_DIRTY_SET: &[u8] = b"larder:saved-links:dirty";
+#[doc(hidden)]
+pub const SAVED_DIRTY_SET: &[u8] = b"larder:saved-links:dirty";
 
 /// Whether the key is reserved by larder, and so does not belong to an application.
 pub fn is_own_key(key: &[u8]) -> bool {

@@ -8,11 +8,12 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
+use larder_base::limits::PORT_DEFAULT;
+use larder_base::util::host_port;
+
 use super::advertise::{Advertise, ipv6_name};
 use super::node_list::Node;
 use super::replication::{PairMember, PairRole};
-use crate::limits::PORT_DEFAULT;
-use crate::util::host_port;
 
 /// The value of `--pair`: `PRIMARY,STANDBY`, each a host name or an IP address with an optional port.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -31,21 +32,21 @@ struct PairEntry {
 
 /// One of the addresses that an entry resolves to.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct HostAddress {
-    pub(crate) ip: IpAddr,
+pub struct HostAddress {
+    pub ip: IpAddr,
     /// The address belongs to this host.
-    pub(crate) is_own: bool,
+    pub is_own: bool,
 }
 
 /// The addresses of an entry, or the reason why its name does not resolve.
-pub(crate) type Lookup = Result<Vec<HostAddress>, String>;
+pub type Lookup = Result<Vec<HostAddress>, String>;
 
 /// The outcome of [`Pair::identify`].
 #[derive(Debug)]
-pub(crate) struct PairIdentity {
-    pub(crate) member: PairMember,
+pub struct PairIdentity {
+    pub member: PairMember,
     /// The peer is on another host, or its name does not resolve.
-    pub(crate) is_peer_remote: bool,
+    pub is_peer_remote: bool,
 }
 
 /// How well an entry describes this node, from worst to best.
@@ -128,7 +129,8 @@ impl PairEntry {
 impl Pair {
     /// Determines which entry is this node. `listeners` are its TCP addresses, and `look_up` resolves a host. Only the
     /// node's own name has to resolve, and with a matching name in `advertise` not even that.
-    pub(crate) fn identify(
+    #[doc(hidden)]
+    pub fn identify(
         &self,
         advertise: &Advertise,
         listeners: &[SocketAddr],

@@ -14,9 +14,10 @@
 
 use std::net::IpAddr;
 
+use larder_base::limits::CONFIG_SIZE_MAX;
+
 use super::node_list::{DocumentError, Node, NodeList, VERSION_MAX};
 use super::nodes_file::version_at;
-use crate::limits::CONFIG_SIZE_MAX;
 
 /// Request for the list of a node. The node closes the connection after its reply.
 pub const LIST_REQUEST: &[u8] = b"config get cluster\nquit\n";

@@ -1,25 +1,14 @@
 //! Runs the inputs in `tests/fuzz/corpus` through their fuzz targets. When an input crashes a target, add it to that
 //! directory.
 
-use std::fs;
-use std::path::Path;
+use larder_test_support::corpus::corpus;
 
-use crate::{auth, protocol, store};
+use crate::{auth, protocol};
 
 /// Replacement bytes for mutating an input. Each has a special meaning in one of the parsed formats.
 const CHANGES: &[u8] = b"\0\n\r ,=:$\x7f\xff";
 
 type Target = fn(&[u8]);
-
-fn corpus(target: &str) -> Vec<Vec<u8>> {
-    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/corpus");
-    let files = fs::read_dir(corpus.join(target)).unwrap();
-    let inputs: Vec<_> = files
-        .map(|file| fs::read(file.unwrap().path()).unwrap())
-        .collect();
-    assert!(!inputs.is_empty(), "{target}");
-    inputs
-}
 
 #[test]
 fn parsers_take_the_corpus_whole_cut_and_with_changed_bytes() {
@@ -39,22 +28,6 @@ fn parsers_take_the_corpus_whole_cut_and_with_changed_bytes() {
                     target(&changed);
                 }
             }
-        }
-    }
-}
-
-#[test]
-fn the_store_takes_the_corpus() {
-    for input in corpus("snapshot") {
-        store::snapshot::fuzz::snapshot(&input);
-    }
-    for input in corpus("store") {
-        for compress in [false, true] {
-            let config = store::StoreConfig {
-                compress,
-                ..store::testing::config(4)
-            };
-            store::model::fuzz_store(&config, &input);
         }
     }
 }

@@ -5,13 +5,14 @@ use std::ops::Deref;
 use super::index::Slot;
 use super::index::scan::ScanCursor;
 pub use super::item::LruQueue;
-use crate::time::Expiry;
+use larder_base::time::Expiry;
 
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct KeyHash(pub(super) u64);
 
 impl KeyHash {
-    pub(crate) const fn bits(self) -> u64 {
+    #[doc(hidden)]
+    pub const fn bits(self) -> u64 {
         self.0
     }
 }
@@ -313,7 +314,7 @@ pub enum ArithmeticError {
     NoMemory,
 }
 
-/// Too many prefixes are being flushed. See [`FLUSHED_PREFIX_COUNT_MAX`](crate::limits::FLUSHED_PREFIX_COUNT_MAX).
+/// Too many prefixes are being flushed. See [`FLUSHED_PREFIX_COUNT_MAX`](larder_base::limits::FLUSHED_PREFIX_COUNT_MAX).
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct PrefixLimit;
 

@@ -1,9 +1,10 @@
 //! Deprecated aliases for public items of the store, so that programs written against an earlier release still compile.
 
+use larder_base::time::Now;
+
 use super::Store;
 use super::api::KeyHash;
 use super::flash::{FlashPlace, ItemUse, PickRule};
-use crate::time::Now;
 
 #[deprecated(since = "0.5.0", note = "renamed to `FlashPlace`")]
 pub type FlashRef = FlashPlace;

@@ -1,7 +1,7 @@
 //! Settings of the store.
 
-use crate::limits::KEY_SIZE_MAX;
-use crate::util::named_enum::named_enum;
+use larder_base::limits::KEY_SIZE_MAX;
+use larder_base::util::named_enum::named_enum;
 
 /// Settings of a [`Store`](super::Store). Fixed at startup, except those with a setter.
 #[derive(Clone, Debug, PartialEq)]

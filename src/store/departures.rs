@@ -4,12 +4,13 @@
 //! shard therefore keeps a small table of departures for the keys that `sizing/` samples by hash. The table is
 //! direct-mapped: a collision overwrites the older entry, whose key then counts as [`MissCause::NewKey`].
 
+use larder_base::time::Now;
+
 use super::Store;
 use super::api::{HashedKey, KeyHash};
 use super::shard::{FoundItem, Shard};
 use super::slot::Exempt;
-use crate::store::miss_cause::MissCause;
-use crate::time::Now;
+use crate::miss_cause::MissCause;
 
 /// Number of table entries, and of buffered misses, of all shards together. The tables take 384 KiB.
 const ENTRY_COUNT: usize = 32 << 10;
@@ -23,9 +24,9 @@ const UNWRITTEN_AFTER_S: u32 = 30;
 
 /// A miss of a sampled key.
 #[derive(Debug)]
-pub(crate) struct AttributedMiss {
-    pub(crate) key: Box<[u8]>,
-    pub(crate) cause: MissCause,
+pub struct AttributedMiss {
+    pub key: Box<[u8]>,
+    pub cause: MissCause,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -58,7 +59,8 @@ pub(super) struct Departures {
 
 impl Store {
     /// Returns the attributed misses since the previous call.
-    pub(crate) fn take_misses(&self) -> Vec<AttributedMiss> {
+    #[doc(hidden)]
+    pub fn take_misses(&self) -> Vec<AttributedMiss> {
         let mut misses = Vec::new();
         for slot in &self.slots {
             if !slot.inspect().departures.misses.is_empty() {
@@ -136,9 +138,10 @@ impl Shard {
 
 #[cfg(test)]
 mod tests {
+    use larder_base::time::Expiry;
+
     use super::*;
-    use crate::store::{Delete, Put, testing};
-    use crate::time::Expiry;
+    use crate::{Delete, Put, testing};
 
     const KEY_COUNT: usize = 4000;
 

@@ -1,10 +1,10 @@
 //! The causes of a miss. The store finds them, the stats count them, and the health checks explain them.
 
-use crate::util::named_enum::named_enum;
+use larder_base::util::named_enum::named_enum;
 
 named_enum! {
     /// Why a requested key was not in the store, with the name of its field in `stats traffic`.
-    pub(crate) enum MissCause {
+    pub enum MissCause {
         Expired = "missed_expired",
         FlushAll = "missed_flush_all",
         FlushPrefix = "missed_flush_prefix",

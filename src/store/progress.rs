@@ -4,7 +4,7 @@ use std::ops::BitOrAssign;
 
 /// Whether incremental work needs another step.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) enum Progress {
+pub enum Progress {
     /// Nothing is left to do for now.
     #[default]
     Done,
@@ -21,7 +21,7 @@ impl Progress {
         matches!(self, Self::Done)
     }
 
-    pub(crate) const fn has_more(self) -> bool {
+    pub const fn has_more(self) -> bool {
         matches!(self, Self::More)
     }
 }

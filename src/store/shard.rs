@@ -9,6 +9,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use ahash::RandomState;
+use larder_base::time::{Expiry, Now};
 
 use super::api::{KeyHash, SlabCounters, StoreCounters};
 use super::compress::state::ShardCompression;
@@ -39,7 +40,6 @@ use super::replicas::ReplicaCounts;
 use super::replicas::reads::{ReadTracker, ReportingShards};
 use super::sizing::simulation::AccessSample;
 use super::stampede::grace::ShardGrace;
-use crate::time::{Expiry, Now};
 
 #[derive(Debug)]
 pub(super) struct Common {

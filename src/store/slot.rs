@@ -14,12 +14,12 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 
+use larder_base::time::Now;
+use larder_base::uptime::Uptime;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::index::Root;
 use super::shard::Shard;
-use super::uptime::Uptime;
-use crate::time::Now;
 
 /// Work that is done for a shard in the background.
 #[derive(Clone, Copy, Debug)]

@@ -3,6 +3,8 @@
 //! Listings walk the index instead of the pages, so they also find an item that moves during the listing. A rare class
 //! is instead read from its LRU queues under one lock, unless its compressed items share those queues with many others.
 
+use larder_base::time::Now;
+
 use super::api::{ClassStats, DumpCursor, ItemInfo, SlabCounters, StoreCounters, StoreTotals};
 use super::compress::census::CompressedSums;
 use super::item::{ItemHeader, Queue};
@@ -12,7 +14,6 @@ use super::replicas::ItemStamp;
 use super::shard::Shard;
 use super::slot::Exempt;
 use super::{Store, index};
-use crate::time::Now;
 
 /// `compression_saves` is rounded down to a multiple of this, so that it does not leak the compressed size of a single
 /// value.
@@ -44,7 +45,8 @@ impl Store {
     }
 
     /// Like [`Self::dump`], but also passes the stamp of each item.
-    pub(crate) fn dump_stamped(
+    #[doc(hidden)]
+    pub fn dump_stamped(
         &self,
         cursor: &mut DumpCursor,
         classes: u64,

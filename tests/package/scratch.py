@@ -65,7 +65,8 @@ def check(is_so, sentence):
 
 def build(programs, folder):
     """Builds a package from the list in Cargo.toml, as cargo-deb does."""
-    package = tomllib.loads((SOURCE / "Cargo.toml").read_text())["package"]
+    manifest = tomllib.loads((SOURCE / "Cargo.toml").read_text())
+    package = manifest["package"] | manifest["workspace"]["package"]
     deb = package["metadata"]["deb"]
     tree = folder / "tree"
     for pattern, target, mode in deb["assets"]:

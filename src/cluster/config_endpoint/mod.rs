@@ -12,12 +12,12 @@ use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use larder_base::limits::{CONFIG_COUNT_MAX, CONFIG_SIZE_MAX, KEY_SIZE_MAX};
+use larder_base::util::named_enum::named_enum;
 use parking_lot::Mutex;
 
 use super::misrouting::{MisroutingClient, ReadSamples};
 use super::node_list::{DocumentError, Node, NodeList, VERSION_MAX, parse_version};
-use crate::limits::{CONFIG_COUNT_MAX, CONFIG_SIZE_MAX, KEY_SIZE_MAX};
-use crate::util::named_enum::named_enum;
 
 /// Key of the node list.
 pub const CLUSTER_KEY: &[u8] = b"cluster";
@@ -283,7 +283,8 @@ impl ConfigEndpoint {
     }
 
     /// Whether a list entry refers to this node, by name or by address.
-    pub(crate) fn is_this_node(&self, node: &Node) -> bool {
+    #[doc(hidden)]
+    pub fn is_this_node(&self, node: &Node) -> bool {
         let own = &self.node;
         let has_same_address =
             node.ip().is_some() && (node.ip(), node.port()) == (own.ip(), own.port());
@@ -434,25 +435,30 @@ impl ConfigEndpoint {
         self.states.load_full()
     }
 
-    pub(crate) fn set_probe_errors(&self, errors: Vec<(Node, &'static str)>) {
+    #[doc(hidden)]
+    pub fn set_probe_errors(&self, errors: Vec<(Node, &'static str)>) {
         self.probe_errors.store(Arc::new(errors));
     }
 
-    pub(crate) fn probe_error(&self, node: &Node) -> Option<&'static str> {
+    #[doc(hidden)]
+    pub fn probe_error(&self, node: &Node) -> Option<&'static str> {
         let errors = self.probe_errors.load();
         let found = errors.iter().find(|(failed, _)| failed == node);
         found.map(|(_, error)| *error)
     }
 
-    pub(crate) fn read_samples(&self) -> &ReadSamples {
+    #[doc(hidden)]
+    pub fn read_samples(&self) -> &ReadSamples {
         &self.read_samples
     }
 
-    pub(crate) fn set_misrouting_clients(&self, clients: Vec<MisroutingClient>) {
+    #[doc(hidden)]
+    pub fn set_misrouting_clients(&self, clients: Vec<MisroutingClient>) {
         self.misrouting_clients.store(Arc::new(clients));
     }
 
-    pub(crate) fn misrouting_clients(&self) -> Arc<Vec<MisroutingClient>> {
+    #[doc(hidden)]
+    pub fn misrouting_clients(&self) -> Arc<Vec<MisroutingClient>> {
         self.misrouting_clients.load_full()
     }
 }

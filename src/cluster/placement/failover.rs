@@ -16,8 +16,8 @@ const PYTHON_TRY_COUNT: u32 = 10;
 
 impl Client {
     /// Whether the client can be configured to try another node while the owner of a key is down.
-    #[cfg(feature = "client")]
-    pub(crate) const fn can_fail_over(self) -> bool {
+    #[doc(hidden)]
+    pub const fn can_fail_over(self) -> bool {
         !matches!(
             self,
             Self::Libmemcached | Self::Gomemcache | Self::JumpHash | Self::MemcachedProxy

@@ -34,12 +34,12 @@ mod failover;
 
 use std::cmp::Reverse;
 
+use larder_base::limits::PORT_DEFAULT;
 use md5::{Digest, Md5};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA384, digest};
 use twox_hash::XxHash64;
 
 use super::node_list::Node;
-use crate::limits::PORT_DEFAULT;
 
 /// Digests computed per node for ketama's consistent hash ring. Each digest yields several points on the ring.
 const DIGEST_COUNT: u32 = 40;
@@ -159,7 +159,8 @@ impl Client {
     }
 
     /// The string that this client hashes to represent a node, such as `name:port`.
-    pub(crate) fn label(self, node: &Node) -> String {
+    #[doc(hidden)]
+    pub fn label(self, node: &Node) -> String {
         let name = node.name();
         let port = node.port();
         let with_port = format!("{name}:{port}");

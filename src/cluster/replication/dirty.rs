@@ -39,7 +39,7 @@ pub(super) const ENTRY_OVERHEAD: usize = 56;
 
 /// What a client has done to a key.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) enum Change {
+pub enum Change {
     /// Only the expiry has changed.
     Touched,
     Stored,

@@ -7,17 +7,17 @@ use serde::{Deserialize, Serialize};
 
 /// The parts of an item that are replicated.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct Value {
+pub struct Value {
     #[serde(with = "super::message::bytes")]
-    pub(crate) data: Vec<u8>,
-    pub(crate) client_flags: u32,
+    pub data: Vec<u8>,
+    pub client_flags: u32,
     /// `None` if the item never expires.
-    pub(crate) ttl_s: Option<u32>,
+    pub ttl_s: Option<u32>,
     /// The key was sent as base64.
-    pub(crate) binary_key: bool,
+    pub binary_key: bool,
     /// Seconds since the last use, or zero if unknown. It travels in the tail of a message.
     #[serde(skip)]
-    pub(crate) idle_s: u32,
+    pub idle_s: u32,
 }
 
 impl Value {
@@ -29,31 +29,31 @@ impl Value {
 
 /// When an item was stored, and by whom.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct Stamp {
+pub struct Stamp {
     /// See [`Items::serial`].
-    pub(crate) serial: u64,
+    pub serial: u64,
     /// The item came from its primary, and may be dropped at any time.
-    pub(crate) is_replica: bool,
+    pub is_replica: bool,
 }
 
 /// A flush that a client has scheduled.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct DelayedFlush {
+pub struct DelayedFlush {
     /// Empty for all keys.
-    pub(crate) prefix: Vec<u8>,
-    pub(crate) delay: Duration,
+    pub prefix: Vec<u8>,
+    pub delay: Duration,
 }
 
 /// Whether a write marks its item as a replica.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Mark {
+pub enum Mark {
     Replica,
     None,
 }
 
 /// Why a peer has sent an item.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Cause {
+pub enum Cause {
     /// A client has written it.
     Change,
     /// It exists on the peer. Such items arrive in bulk.
@@ -62,16 +62,16 @@ pub(crate) enum Cause {
 
 /// Whether incremental work needs another step.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum ScanStep {
+pub enum ScanStep {
     More,
     Done,
 }
 
 /// Selects the items of a flush. It runs under a lock of the store, so it must not take any lock itself.
-pub(crate) type ItemFilter = Arc<dyn Fn(&[u8], Stamp) -> bool + Send + Sync>;
+pub type ItemFilter = Arc<dyn Fn(&[u8], Stamp) -> bool + Send + Sync>;
 
 /// The store and the clocks of a node. The engine may hold its own locks during every call.
-pub(crate) trait Items {
+pub trait Items {
     /// A position in a scan of all keys. The default is the beginning.
     type Cursor: Clone + Default + Eq;
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::dirty::Budget;
 use super::message::ENTRY_COUNT_MAX;
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 use super::policy::Safeguard;
 
 /// Bytes that all links together queue of each kind of key: scanned, read, and wanted by the peer.
@@ -35,7 +35,7 @@ const BUFFERS_SIZE: usize =
 
 /// The bytes that replication may use outside the memory limit. `rule_count` is the number of rules of `--copies`, and
 /// zero for a pair.
-pub(crate) fn memory_bound(memory_limit: usize, rule_count: usize) -> usize {
+pub fn memory_bound(memory_limit: usize, rule_count: usize) -> usize {
     let limits = Limits::for_memory(memory_limit as u64);
     let floors = if rule_count == 0 {
         0
@@ -67,54 +67,54 @@ pub(crate) struct QueueLimit {
 
 /// The limits of replication. They are not constants because the simulation uses smaller values.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
+pub struct Limits {
     /// The number of locks over which client writes are spread. Saved state depends on it.
-    pub(crate) stripe_count: usize,
+    pub stripe_count: usize,
     /// Bytes that all dirty sets together may use for writes.
-    pub(crate) dirty_size: usize,
+    pub dirty_size: usize,
     /// Bytes that the dirty set of a link may use for writes in any case, and its history of tombstones too.
-    pub(crate) link_dirty_size_min: usize,
+    pub link_dirty_size_min: usize,
     /// Tombstones may fill a dirty set to this multiple of its size, because no scan can find a deleted key.
-    pub(crate) tombstone_factor: usize,
+    pub tombstone_factor: usize,
     /// The memory that a full dirty set of the minimum size takes, in bytes.
-    pub(crate) set_memory_min: usize,
+    pub set_memory_min: usize,
     /// Bytes that the dirty sets of `--copies` may take beyond their budget. See [`Budget::floor`].
-    pub(crate) floors_size: usize,
+    pub floors_size: usize,
     /// Entries per batch. There can be one more, because a touched key may take two.
-    pub(crate) batch_count: usize,
+    pub batch_count: usize,
     /// Undelivered flushes per link.
-    pub(crate) flush_count: usize,
+    pub flush_count: usize,
     /// Conflicting writes count as simultaneous if both nodes were in sync this recently. The primary's write wins.
-    pub(crate) simultaneous: Duration,
+    pub simultaneous: Duration,
     /// The load balancer of a pair needs at least this long to fail over.
-    pub(crate) failover_min: Duration,
+    pub failover_min: Duration,
     /// If maintenance has not run for this long, the process has stalled.
-    pub(crate) stall: Duration,
+    pub stall: Duration,
     /// How long a node takes no changes from its peers after a stall or a reconnection, so that queued client requests
     /// run first.
-    pub(crate) settling: Duration,
+    pub settling: Duration,
     /// A primary that has sent nothing for this long counts as unreachable.
-    pub(crate) silence: Duration,
+    pub silence: Duration,
     /// Replicas are dropped after this long without contact, reads and writes.
-    pub(crate) replica_age: Duration,
+    pub replica_age: Duration,
     /// How long a scan waits for those of other links, with which it then shares the work.
-    pub(crate) scan_delay: Duration,
+    pub scan_delay: Duration,
     /// The shortest time between two refills of prefixes that were flushed on the replica node.
-    pub(crate) refill_interval: Duration,
+    pub refill_interval: Duration,
     /// How long replication stays paused after a rebalance was last seen. A flush can delete the lock item of a running
     /// rebalance, which takes up to 10 seconds to store it again.
-    pub(crate) pause: Duration,
+    pub pause: Duration,
     /// How long a standby that has started without a copy refuses clients. It is `None` without persistence, because
     /// the primary then has nothing to come back with.
-    pub(crate) reboot_wait: Option<Duration>,
+    pub reboot_wait: Option<Duration>,
     /// A safeguard that the simulation leaves out.
-    #[cfg(test)]
-    pub(crate) omitted: Option<Safeguard>,
+    #[cfg(any(test, feature = "testing"))]
+    pub omitted: Option<Safeguard>,
 }
 
 impl Limits {
     /// The limits for a node with this memory limit, in bytes.
-    pub(crate) fn for_memory(memory_limit: u64) -> Self {
+    pub fn for_memory(memory_limit: u64) -> Self {
         let link_dirty_size_min = 4 << 20;
         let tombstone_factor = 4;
         Self {
@@ -136,7 +136,7 @@ impl Limits {
             refill_interval: Duration::from_secs(10),
             pause: Duration::from_secs(12),
             reboot_wait: None,
-            #[cfg(test)]
+            #[cfg(any(test, feature = "testing"))]
             omitted: None,
         }
     }

@@ -10,12 +10,12 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
 
+use larder_base::util::owned_key::Key;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::items::{DelayedFlush, Value};
 use super::pair::MemberStatus;
-use crate::util::owned_key::Key;
 
 /// The maximum length of each list in a batch.
 pub(super) const ENTRY_COUNT_MAX: usize = 1024;
@@ -50,7 +50,7 @@ pub(super) enum Phase {
 
 /// A message from the primary.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct Request {
+pub struct Request {
     pub(super) link: LinkName,
     /// The primary's epoch.
     pub(super) epoch: u64,
@@ -78,7 +78,7 @@ pub(super) struct RequestTail {
 
 impl Request {
     /// False for a handshake, which is always small.
-    pub(crate) const fn has_batch(&self) -> bool {
+    pub const fn has_batch(&self) -> bool {
         self.turn.is_some()
     }
 
@@ -120,7 +120,7 @@ pub(super) struct Turn {
 
 /// The replica node's answer. Only `Batch` means that the batch of the request was applied.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) enum Reply {
+pub enum Reply {
     /// The answer to a handshake.
     Hello {
         epoch: u64,
@@ -146,7 +146,7 @@ pub(crate) enum Reply {
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct HelloTail {
+pub struct HelloTail {
     /// This node's epoch in the last session in which it has applied a batch.
     pub(super) last_session: Option<u64>,
     /// Those that the primary has announced in an earlier session.
@@ -156,7 +156,7 @@ pub(crate) struct HelloTail {
 
 /// Why a request has no reply.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Failure {
+pub enum Failure {
     /// The peer may or may not be running. A connection that is accepted or refused proves neither.
     Silence,
     /// The peer has answered with an error, so it is running.
@@ -165,7 +165,7 @@ pub(crate) enum Failure {
 
 /// Why a node cannot take part in an exchange.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) enum Obstacle {
+pub enum Obstacle {
     /// The node has another node list, or none.
     OtherList,
     Rebalance,
@@ -182,7 +182,7 @@ pub(crate) enum Obstacle {
 
 /// The payload of one message. The peer's next message acknowledges all of it.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Batch {
+pub struct Batch {
     /// Identifies the sequence in which the flushes are numbered.
     pub(super) flush_sequence: u64,
     /// They apply before the entries.
@@ -205,7 +205,7 @@ pub(crate) struct Batch {
 
 /// The [`Value::idle_s`] of each value in a batch, in their order. Releases up to 0.7.0 do not send it.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct IdleTimes(#[serde(deserialize_with = "limited")] Vec<u32>);
+pub struct IdleTimes(#[serde(deserialize_with = "limited")] Vec<u32>);
 
 impl Batch {
     pub(super) const fn has_payload(&self) -> bool {
@@ -234,7 +234,7 @@ impl Batch {
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct Flush {
+pub struct Flush {
     pub(super) number: u64,
     pub(super) prefix: Vec<u8>,
     /// False if the flush concerns only the replica node, whose replicas the primary must then send again.

@@ -62,20 +62,30 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 
-pub(crate) use dirty::Change;
-pub(crate) use items::{Cause, DelayedFlush, ItemFilter, Items, Mark, ScanStep, Stamp, Value};
-pub(crate) use limits::{Limits, memory_bound};
-pub(crate) use message::{Failure, Obstacle, Reply, Request};
-pub(crate) use pair::{
+#[doc(hidden)]
+pub use dirty::Change;
+#[doc(hidden)]
+pub use items::{Cause, DelayedFlush, ItemFilter, Items, Mark, ScanStep, Stamp, Value};
+#[doc(hidden)]
+pub use limits::{Limits, memory_bound};
+#[doc(hidden)]
+pub use message::{Failure, Obstacle, Reply, Request};
+#[doc(hidden)]
+pub use pair::{
     AdminReach, MemberStatus, PairMember, PairRole, PairStatus, PromoteError, Promotion, Report,
 };
-pub(crate) use policy::Safeguard;
-pub(crate) use readiness::{HOLD_MAX, PEER_WAIT_MAX, PeerWait};
+#[doc(hidden)]
+pub use policy::Safeguard;
+#[doc(hidden)]
+pub use readiness::{HOLD_MAX, PEER_WAIT_MAX, PeerWait};
 pub use rule::CopyRule;
-pub(crate) use saved::{FileKind, LoadedFile, SaveKind, SavedState, Startup};
+#[doc(hidden)]
+pub use saved::{FileKind, LoadedFile, SaveKind, SavedState, Startup};
 pub use status::{CopyState, CopyStatus};
-pub(crate) use status::{Counters, Membership, RuleStatus};
-pub(crate) use sync_timeout::SyncTimeout;
+#[doc(hidden)]
+pub use status::{Counters, Membership, RuleStatus};
+#[doc(hidden)]
+pub use sync_timeout::SyncTimeout;
 
 use super::Node;
 use dirty::{DirtySet, Stripe, Stripes};
@@ -90,7 +100,8 @@ use topology::Topology;
 
 /// Which keys are replicated, and where to.
 #[derive(Clone, Debug)]
-pub(crate) enum Mode {
+#[doc(hidden)]
+pub enum Mode {
     /// Clients hash their keys to the nodes of the node list.
     Sharded {
         rules: Vec<CopyRule>,
@@ -102,24 +113,27 @@ pub(crate) enum Mode {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Settings {
-    pub(crate) mode: Mode,
-    pub(crate) limits: Limits,
+#[doc(hidden)]
+pub struct Settings {
+    pub mode: Mode,
+    pub limits: Limits,
     /// Must be random, and different at every startup.
-    pub(crate) seed: u64,
+    pub seed: u64,
 }
 
 /// A link on which this node is the primary, and so sends the requests.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct OutgoingLink {
+#[doc(hidden)]
+pub struct OutgoingLink {
     /// The index in [`Replication::rules`].
     pub(crate) rule: usize,
-    pub(crate) peer: Node,
+    pub peer: Node,
 }
 
 /// When the next request of a link is due.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Pace {
+#[doc(hidden)]
+pub enum Pace {
     /// There is a backlog.
     AtOnce,
     /// In a few milliseconds. The peer's changes travel in replies, so requests continue without writes.
@@ -140,7 +154,8 @@ struct FileItems {
 
 /// The replication state of one node. `C` is the cursor of a scan of its keys.
 #[derive(Debug)]
-pub(crate) struct Replication<C> {
+#[doc(hidden)]
+pub struct Replication<C> {
     rules: Rules,
     node: Node,
     pair: Option<PairState>,
@@ -160,7 +175,7 @@ pub(crate) struct Replication<C> {
 
 impl<C: Clone + Default + Eq> Replication<C> {
     /// Changes are recorded from now on. The first call of [`Self::maintain`] creates the links.
-    pub(crate) fn new(settings: Settings, startup: Startup, items: &dyn Items<Cursor = C>) -> Self {
+    pub fn new(settings: Settings, startup: Startup, items: &dyn Items<Cursor = C>) -> Self {
         let policy = Policy::new(&settings);
         let was_alone = startup.saved.as_ref().is_some_and(SavedState::was_alone);
         let (rules, node, pair) = match settings.mode {
@@ -211,17 +226,17 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// The rules of `--copies`, those with the longest prefix first. A pair has none.
-    pub(crate) fn rules(&self) -> &[CopyRule] {
+    pub fn rules(&self) -> &[CopyRule] {
         self.rules.list()
     }
 
     /// The prefixes of the replicated keys.
-    pub(crate) fn prefixes(&self) -> impl Iterator<Item = &[u8]> + Clone {
+    pub fn prefixes(&self) -> impl Iterator<Item = &[u8]> + Clone {
         (0..self.rules.count()).map(|rule| self.rules.prefix(rule))
     }
 
     /// Whether a peer has said that another process has taken this one's place. Only a restart ends that.
-    pub(crate) fn is_superseded(&self) -> bool {
+    pub fn is_superseded(&self) -> bool {
         self.is_superseded.load(Ordering::SeqCst)
     }
 
@@ -234,7 +249,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
     /// Follows the node list and rebalances, and advances the scans. Must be called every few milliseconds from a
     /// single thread, and again at once if it returns [`ScanStep::More`]. A pair ignores `nodes`, and may wait for
     /// [`Self::maintenance_slack`].
-    pub(crate) fn maintain(&self, nodes: &[Node], items: &dyn Items<Cursor = C>) -> ScanStep {
+    pub fn maintain(&self, nodes: &[Node], items: &dyn Items<Cursor = C>) -> ScanStep {
         let now = items.now();
         self.tick(now);
         match &self.pair {
@@ -255,7 +270,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         self.scan(&topology, items)
     }
 
-    pub(crate) fn outgoing_links(&self) -> Vec<OutgoingLink> {
+    pub fn outgoing_links(&self) -> Vec<OutgoingLink> {
         let topology = self.topology.read();
         let peerings = topology
             .links
@@ -269,11 +284,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// Builds the next request of a link. Returns `None` during a rebalance, or if the link no longer exists.
-    pub(crate) fn request(
-        &self,
-        link: &OutgoingLink,
-        items: &dyn Items<Cursor = C>,
-    ) -> Option<Request> {
+    pub fn request(&self, link: &OutgoingLink, items: &dyn Items<Cursor = C>) -> Option<Request> {
         let topology = self.topology.read();
         if self.is_rebalancing(&topology, items) || self.is_superseded() {
             return None;
@@ -285,7 +296,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// Handles the outcome of a request.
-    pub(crate) fn take_reply(
+    pub fn take_reply(
         &self,
         link: &OutgoingLink,
         request: &Request,
@@ -322,7 +333,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
 
     /// Returns the delayed flushes that an earlier process had scheduled, once the peer of a link has named them. They
     /// must be scheduled again before the link's next request.
-    pub(crate) fn take_inherited_flushes(&self, link: &OutgoingLink) -> Vec<DelayedFlush> {
+    pub fn take_inherited_flushes(&self, link: &OutgoingLink) -> Vec<DelayedFlush> {
         let topology = self.topology.read();
         let found = topology.find(link);
         found.map_or_else(Vec::new, |(links, peering)| {
@@ -334,7 +345,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// Makes the peers send all of their items again, for instance because more of them fit now.
-    pub(crate) fn request_resyncs(&self) {
+    pub fn request_resyncs(&self) {
         let topology = self.topology.read();
         for peering in topology.links.iter().flat_map(|links| &links.peerings) {
             peering.replica.lock().abandon_session();
@@ -349,7 +360,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// Answers the request of a primary.
-    pub(crate) fn answer(&self, request: Request, items: &dyn Items<Cursor = C>) -> Reply {
+    pub fn answer(&self, request: Request, items: &dyn Items<Cursor = C>) -> Reply {
         if self.is_superseded() {
             return Reply::Waiting(Obstacle::Retired);
         }

@@ -297,8 +297,9 @@ impl<const N: usize> PackedMap<N> {
 mod tests {
     use std::collections::BTreeMap;
 
+    use larder_base::util::random::Random;
+
     use super::*;
-    use crate::client::loadgen::random::Random;
 
     #[test]
     fn it_behaves_like_a_sorted_map_while_it_grows_and_shrinks() {

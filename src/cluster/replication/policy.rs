@@ -11,7 +11,7 @@ use super::{Mode, Settings};
 pub(super) struct Policy {
     /// `None` in a sharded cluster.
     role: Option<PairRole>,
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     omitted: Option<Safeguard>,
 }
 
@@ -22,7 +22,7 @@ impl Policy {
                 Mode::Sharded { .. } => None,
                 Mode::Pair(member) => Some(member.role),
             },
-            #[cfg(test)]
+            #[cfg(any(test, feature = "testing"))]
             omitted: settings.limits.omitted,
         }
     }
@@ -30,7 +30,7 @@ impl Policy {
     pub(super) fn has(self, safeguard: Safeguard) -> bool {
         use Safeguard as S;
 
-        #[cfg(test)]
+        #[cfg(any(test, feature = "testing"))]
         if self.omitted == Some(safeguard) {
             return false;
         }
@@ -72,7 +72,7 @@ impl Policy {
 
 /// The simulation disables the safeguards one at a time, to show that it detects the failure that each one prevents.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Safeguard {
+pub enum Safeguard {
     /// A resync ends with the removal of the replicas that it did not confirm.
     Sweep,
     /// A sweep spares the items that clients have written on the replica node.

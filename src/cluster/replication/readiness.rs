@@ -33,7 +33,7 @@ use super::routing::{LinkId, Role, Routing};
 use super::topology::{Links, Peering, Topology};
 
 /// The longest time for which requests wait for the recovery of their keys.
-pub(crate) const HOLD_MAX: Duration = Duration::from_secs(30);
+pub const HOLD_MAX: Duration = Duration::from_secs(30);
 
 /// The longest time for which a rebalance keeps a new node from being ready.
 const REBALANCE_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -43,7 +43,7 @@ const MUTE_HOLD_MAX: Duration = Duration::from_secs(10);
 
 /// The longest time for which a starting node waits for a peer that is running, but does not replicate with it. It
 /// outlasts the caching of DNS, which can keep the peer from finding this node.
-pub(crate) const PEER_WAIT_MAX: Duration = Duration::from_secs(90);
+pub const PEER_WAIT_MAX: Duration = Duration::from_secs(90);
 
 /// A link that carries no batch for this long is stuck, even if its handshakes succeed. It exceeds any batch's timeout.
 const BATCH_GAP_MAX: Duration = Duration::from_secs(40);
@@ -65,7 +65,7 @@ struct Settling {
 
 /// How long a starting node has been waiting for a peer that it cannot replicate with.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum PeerWait {
+pub enum PeerWait {
     Begun,
     /// The node may wait indefinitely, as a primary whose standby is serving does. Whoever has started it should not.
     Overdue,
@@ -224,28 +224,28 @@ impl<C: Clone + Default + Eq> Replication<C> {
         now < links.began + wait && !replica.has_complete_copy()
     }
 
-    pub(crate) fn is_awaiting_reboot(&self) -> bool {
+    pub fn is_awaiting_reboot(&self) -> bool {
         self.readiness.is_awaiting_reboot.load(Ordering::Relaxed)
     }
 
     /// Whether a request that [must wait](Self::must_wait) ends its connection instead, because no item is on its way.
-    pub(crate) fn refuses_requests(&self) -> bool {
+    pub fn refuses_requests(&self) -> bool {
         self.is_awaiting_reboot() || self.is_superseded()
     }
 
     /// Whether [`Self::must_wait`] is true for any key.
-    pub(crate) fn is_holding_requests(&self) -> bool {
+    pub fn is_holding_requests(&self) -> bool {
         self.readiness.is_holding_requests.load(Ordering::SeqCst) || self.is_superseded()
     }
 
     /// Whether deletes must wait like other requests. A primary that cannot reach its standby would acknowledge them,
     /// while clients go on reading the item there.
-    pub(crate) fn is_holding_deletes(&self) -> bool {
+    pub fn is_holding_deletes(&self) -> bool {
         self.readiness.is_holding_deletes.load(Ordering::Relaxed) || self.is_superseded()
     }
 
     /// Whether the current value of a key may still be on its way from the replica node. Takes no lock.
-    pub(crate) fn must_wait(&self, key: &[u8]) -> bool {
+    pub fn must_wait(&self, key: &[u8]) -> bool {
         if !self.is_holding_requests() || !self.covers(key) {
             return false;
         }
@@ -263,7 +263,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
 
     /// Whether listings show the replica of this key, because no primary would list the original. Takes no lock, so it
     /// may be called under a lock of the store.
-    pub(crate) fn is_listed(&self, key: &[u8]) -> bool {
+    pub fn is_listed(&self, key: &[u8]) -> bool {
         let Some(gates) = &*self.readiness.gates.load() else {
             return true;
         };
@@ -274,7 +274,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// Whether the node has its own items and the replicas of all reachable peers, so that another node may stop.
-    pub(crate) fn is_ready(&self, now: Duration) -> bool {
+    pub fn is_ready(&self, now: Duration) -> bool {
         let has_synced = self.readiness.has_synced.load(Ordering::Relaxed)
             || self.is_ready_in(&self.topology.read(), now);
         has_synced && !self.is_failing_back() && !self.is_superseded()
@@ -355,7 +355,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// Returns `None` unless a starting node is waiting for a peer that it cannot replicate with.
-    pub(crate) fn peer_wait(&self, now: Duration) -> Option<PeerWait> {
+    pub fn peer_wait(&self, now: Duration) -> Option<PeerWait> {
         let topology = self.topology.read();
         let links = topology.links.as_ref()?;
         let is_awaited = |number: usize| {
@@ -397,7 +397,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         self.readiness.is_stopping.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn begin_shutdown(&self) {
+    pub fn begin_shutdown(&self) {
         self.readiness.is_stopping.store(true, Ordering::Relaxed);
         let topology = self.topology.read();
         for peering in topology.links.iter().flat_map(|links| &links.peerings) {
@@ -407,7 +407,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// Whether the reachable peers have everything that this node had at [`Self::begin_shutdown`].
-    pub(crate) fn may_stop(&self, now: Duration) -> bool {
+    pub fn may_stop(&self, now: Duration) -> bool {
         let waits_for_resyncs = self.policy.has(Safeguard::ReadyAndStop);
         let has_clients = self
             .pair
@@ -446,7 +446,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// Whether the reachable peers have all changes of the keys whose primary is this node, or all those of a standby.
-    pub(crate) fn is_delivered(&self) -> bool {
+    pub fn is_delivered(&self) -> bool {
         self.all_peerings(|number, peering| {
             let link = |role| LinkId {
                 peering: number,

@@ -5,9 +5,9 @@ use twox_hash::XxHash64;
 use super::message::LinkName;
 use super::pair::PRIMARY_POSITION;
 use super::rule::CopyRule;
-use crate::cluster::Node;
-use crate::cluster::own_keys::is_own_key;
-use crate::cluster::placement::Placement;
+use crate::Node;
+use crate::own_keys::is_own_key;
+use crate::placement::Placement;
 
 /// The replication rules of a node. A pair has one rule, whose prefix is empty.
 #[derive(Clone, Debug)]

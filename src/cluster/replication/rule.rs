@@ -3,8 +3,9 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::cluster::placement::Client;
-use crate::limits::KEY_SIZE_MAX;
+use larder_base::limits::KEY_SIZE_MAX;
+
+use crate::placement::Client;
 
 /// A replication rule: the prefix of the keys to replicate, and the client library whose hashing scheme applies.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -46,28 +46,28 @@ use super::saved_keys::{SavedKeys, read};
 use super::topology::Links;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum FileKind {
+pub enum FileKind {
     Memory,
     Snapshot,
 }
 
 /// The file from which a node has loaded its items.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LoadedFile {
-    pub(crate) kind: FileKind,
+pub struct LoadedFile {
+    pub kind: FileKind,
     /// When the file was complete, as Unix time.
-    pub(crate) saved_at_ms: u64,
+    pub saved_at_ms: u64,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Startup {
+pub struct Startup {
     /// `None` if the node starts empty.
-    pub(crate) file: Option<LoadedFile>,
-    pub(crate) saved: Option<SavedState>,
+    pub file: Option<LoadedFile>,
+    pub saved: Option<SavedState>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum SaveKind {
+pub enum SaveKind {
     /// No request or maintenance follows, so the state can refer to the dirty sets instead of copying them.
     Final,
     /// For the snapshots of a running node.
@@ -195,7 +195,7 @@ impl Prior {
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct SavedState {
+pub struct SavedState {
     final_at_ms: Option<u64>,
     prior: Prior,
     /// The changes that no link had yet.
@@ -204,7 +204,7 @@ pub(crate) struct SavedState {
 
 impl SavedState {
     /// The state of a node that has all of its items, and whose peers lack the changes of these keys.
-    pub(crate) fn with_dirty_keys(keys: Vec<Vec<u8>>) -> Self {
+    pub fn with_dirty_keys(keys: Vec<Vec<u8>>) -> Self {
         Self {
             final_at_ms: None,
             prior: Prior::new(true),
@@ -216,13 +216,11 @@ impl SavedState {
     }
 
     /// Serializes the state together with some of the caller's own.
-    pub(crate) fn encode<W: Extend<u8>>(&self, other: &impl Serialize, to: W) -> W {
+    pub fn encode<W: Extend<u8>>(&self, other: &impl Serialize, to: W) -> W {
         postcard::to_extend(&(self, other, self.prior.member), to).expect("all lengths are known")
     }
 
-    pub(crate) fn decode<T: DeserializeOwned>(
-        bytes: impl IntoIterator<Item = u8>,
-    ) -> Option<(Self, T)> {
+    pub fn decode<T: DeserializeOwned>(bytes: impl IntoIterator<Item = u8>) -> Option<(Self, T)> {
         let mut bytes = bytes.into_iter();
         let (mut state, other): (Self, T) = read(&mut bytes)?;
         state.prior.member = read(&mut bytes).flatten();
@@ -239,7 +237,7 @@ impl SavedState {
     }
 
     /// Whether a snapshot with this state would be wrong after the node has run, and so must be replaced.
-    pub(crate) fn applies_once(&self) -> bool {
+    pub fn applies_once(&self) -> bool {
         let has_changes = |link: &SavedLink| {
             !link.changes.is_empty()
                 || link
@@ -255,17 +253,17 @@ impl SavedState {
     }
 
     /// When the node stopped, as Unix time.
-    pub(crate) const fn final_at_ms(&self) -> Option<u64> {
+    pub const fn final_at_ms(&self) -> Option<u64> {
         self.final_at_ms
     }
 
-    pub(crate) fn dirty_key_count(&self) -> usize {
+    pub fn dirty_key_count(&self) -> usize {
         let counts = self.prior.links.iter().map(|link| link.changes.keys.len());
         self.unrouted.keys.len() + counts.sum::<usize>()
     }
 
     /// Makes the state small, at the cost of the changes that were not delivered.
-    pub(crate) fn without_dirty_keys(mut self) -> Self {
+    pub fn without_dirty_keys(mut self) -> Self {
         self.unrouted.keys = SavedKeys::default();
         for link in &mut self.prior.links {
             link.changes.keys = SavedKeys::default();
@@ -311,7 +309,7 @@ impl Startup {
 
 impl<C: Clone + Default + Eq> Replication<C> {
     /// Whether no link has a recovery to finish. A snapshot then needs no saved state.
-    pub(crate) fn is_complete(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         let topology = self.topology.read();
         let prior = &topology.prior;
         match &topology.links {
@@ -334,7 +332,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         }
     }
 
-    pub(crate) fn save(&self, kind: SaveKind, items: &dyn Items<Cursor = C>) -> SavedState {
+    pub fn save(&self, kind: SaveKind, items: &dyn Items<Cursor = C>) -> SavedState {
         if self.is_superseded() && kind == SaveKind::Final {
             // The file would look newer than the replicas, so the next process starts without these items.
             for prefix in self.prefixes() {

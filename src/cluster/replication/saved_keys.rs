@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use larder_base::limits::KEY_SIZE_MAX;
 use serde::de::{DeserializeOwned, SeqAccess, Visitor};
 use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -11,7 +12,6 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::dirty::{Change, Stripes};
 use super::packed::PackedMap;
 use super::routing::LinkId;
-use crate::limits::KEY_SIZE_MAX;
 
 /// Loaded keys are kept in parts of this many bytes, each of which is freed once its keys are in the dirty sets.
 const PART_SIZE: usize = 128 << 10;

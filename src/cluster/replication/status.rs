@@ -3,13 +3,14 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use larder_base::util::named_enum::named_enum;
+
 use super::link::primary::Contact;
 use super::routing::{LinkId, Role};
 use super::rule::CopyRule;
 use super::topology::Links;
 use super::{OutgoingLink, Replication};
-use crate::cluster::Node;
-use crate::util::named_enum::named_enum;
+use crate::Node;
 
 /// A link that lags by more than this is not reported as current. It allows for a few slow round trips.
 const CURRENT_LAG_MAX: Duration = Duration::from_secs(2);
@@ -42,7 +43,7 @@ pub struct CopyStatus {
 
 named_enum! {
     /// Whether a node has peers to replicate with.
-    pub(crate) enum Membership {
+    pub enum Membership {
         Member = "member",
         /// The node list has no other node.
         Alone = "alone",
@@ -52,33 +53,33 @@ named_enum! {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct RuleStatus {
-    pub(crate) rule: CopyRule,
+pub struct RuleStatus {
+    pub rule: CopyRule,
     /// Writes by clients on this node.
-    pub(crate) writes: u64,
+    pub writes: u64,
     /// Keys that peers have acknowledged, and keys that they have sent.
-    pub(crate) sent: u64,
-    pub(crate) received: u64,
+    pub sent: u64,
+    pub received: u64,
     /// If clients evidently use another hashing scheme, the share of writes whose primary is not this node.
-    pub(crate) misplaced_percent: Option<u8>,
+    pub misplaced_percent: Option<u8>,
 }
 
 /// Events since startup.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Counters {
+pub struct Counters {
     /// Items that a client wrote here, and that a resync found to differ from the primary's.
-    pub(crate) strays: u64,
+    pub strays: u64,
     /// Deletions and flushes that a primary will never learn of.
-    pub(crate) lost_tombstones: u64,
+    pub lost_tombstones: u64,
     /// Times that a stripe of a dirty set was full.
-    pub(crate) overflows: u64,
+    pub overflows: u64,
     /// Items that were deleted because clients had changed their key on both nodes.
-    pub(crate) conflicts: u64,
-    pub(crate) resyncs: u64,
+    pub conflicts: u64,
+    pub resyncs: u64,
     /// Times that the primary of a pair has discarded its file, because the standby had newer items.
-    pub(crate) discarded_files: u64,
+    pub discarded_files: u64,
     /// Times that a standby has dropped its replicas, because the primary was serving without it.
-    pub(crate) dropped_copies: u64,
+    pub dropped_copies: u64,
 }
 
 #[derive(Debug, Default)]
@@ -116,7 +117,7 @@ pub(super) fn count(counter: &AtomicU64, amount: usize) {
 }
 
 impl<C: Clone + Default + Eq> Replication<C> {
-    pub(crate) fn membership(&self) -> Membership {
+    pub fn membership(&self) -> Membership {
         let topology = self.topology.read();
         match (&topology.links, topology.own) {
             (Some(_), _) => Membership::Member,
@@ -125,7 +126,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         }
     }
 
-    pub(crate) fn peers(&self) -> Vec<Node> {
+    pub fn peers(&self) -> Vec<Node> {
         let links = self.outgoing_links().into_iter();
         links
             .filter(|link| link.rule == 0)
@@ -134,7 +135,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// The worst status among the links with a peer.
-    pub(crate) fn peer_status(&self, peer: &Node, now: Duration) -> Option<CopyStatus> {
+    pub fn peer_status(&self, peer: &Node, now: Duration) -> Option<CopyStatus> {
         let topology = self.topology.read();
         let status = |rule| {
             let peer = peer.clone();
@@ -189,7 +190,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// The number of items that recoveries have stored since the node list last changed.
-    pub(crate) fn recovered_count(&self) -> u64 {
+    pub fn recovered_count(&self) -> u64 {
         let topology = self.topology.read();
         let peerings = topology.links.iter().flat_map(|links| &links.peerings);
         peerings
@@ -198,11 +199,11 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// A number that changes while a resync or a recovery advances, but not with the changes that are streamed.
-    pub(crate) fn sync_progress(&self) -> u64 {
+    pub fn sync_progress(&self) -> u64 {
         self.counters.scanned.load(Ordering::Relaxed) + self.recovered_count()
     }
 
-    pub(crate) fn rule_status(&self) -> Vec<RuleStatus> {
+    pub fn rule_status(&self) -> Vec<RuleStatus> {
         let writes = self.survey.lock().rules.clone();
         let each = self.rules().iter().zip(writes).zip(&self.counters.rules);
         each.map(|((rule, writes), counters)| RuleStatus {
@@ -215,7 +216,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         .collect()
     }
 
-    pub(crate) fn counters(&self) -> Counters {
+    pub fn counters(&self) -> Counters {
         let counters = &self.counters;
         Counters {
             strays: counters.strays.load(Ordering::Relaxed),

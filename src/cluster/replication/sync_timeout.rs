@@ -8,14 +8,14 @@ const EXTENSION_FACTOR: u32 = 10;
 
 /// A timeout that starts again whenever a counter changes.
 #[derive(Debug)]
-pub(crate) struct SyncTimeout {
+pub struct SyncTimeout {
     timeout: Duration,
     progress: Option<u64>,
     progressed_at: Duration,
 }
 
 impl SyncTimeout {
-    pub(crate) const fn new(timeout: Duration) -> Self {
+    pub const fn new(timeout: Duration) -> Self {
         Self {
             timeout,
             progress: None,
@@ -24,7 +24,7 @@ impl SyncTimeout {
     }
 
     /// `waited` is the time since the wait began, and `progress` the current value of the counter.
-    pub(crate) fn has_expired(&mut self, waited: Duration, progress: u64) -> bool {
+    pub fn has_expired(&mut self, waited: Duration, progress: u64) -> bool {
         if self
             .progress
             .replace(progress)

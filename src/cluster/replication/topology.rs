@@ -22,7 +22,7 @@ use super::routing::{LinkId, Role, Routing, overlap};
 use super::saved::Prior;
 use super::succession::Succession;
 use super::{OutgoingLink, Replication};
-use crate::cluster::Node;
+use crate::Node;
 
 /// The two links that one rule has with one peer.
 #[derive(Debug)]
@@ -168,12 +168,12 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// Whether replication is paused: the replicas have been dropped, and no new ones are created.
-    pub(crate) fn is_paused(&self) -> bool {
+    pub fn is_paused(&self) -> bool {
         self.topology.read().pause.is_some()
     }
 
     /// Whether links are running, but none of them covers this key.
-    pub(crate) fn has_no_link_for(&self, key: &[u8]) -> bool {
+    pub fn has_no_link_for(&self, key: &[u8]) -> bool {
         let topology = self.topology.read();
         let links = topology.links.as_ref();
         topology.pause.is_none() && links.is_some_and(|it| it.routing.link_of(key).is_none())

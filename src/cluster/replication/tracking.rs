@@ -15,13 +15,13 @@ fn seconds(ttl_s: Option<u32>) -> u32 {
 }
 
 impl<C: Clone + Default + Eq> Replication<C> {
-    pub(crate) fn covers(&self, key: &[u8]) -> bool {
+    pub fn covers(&self, key: &[u8]) -> bool {
         self.rules.of(key).is_some()
     }
 
     /// Runs a client request that may change `key`, and marks the key dirty if it did. `intent` is the change that is
     /// expected, and `run` returns the actual one with its result.
-    pub(crate) fn change<R>(
+    pub fn change<R>(
         &self,
         key: &[u8],
         intent: Change,
@@ -116,7 +116,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
 
     /// Runs a client's flush of `prefix`, or of all keys if it is empty, and queues it for the peers. `run` returns its
     /// result and whether the flush took place.
-    pub(crate) fn flush<R>(
+    pub fn flush<R>(
         &self,
         prefix: &[u8],
         items: &dyn Items<Cursor = C>,
@@ -163,7 +163,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// Reports that a client has read a key, so that its replica is not evicted before the original.
-    pub(crate) fn report_read(&self, key: &[u8]) {
+    pub fn report_read(&self, key: &[u8]) {
         let topology = self.topology.read();
         let Some(links) = &topology.links else {
             return;

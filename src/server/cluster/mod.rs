@@ -76,10 +76,13 @@ pub(super) enum ClusterMessage {
     Stop,
 }
 
-impl ClusterEditor for Sender<ClusterMessage> {
+/// Passes the lists that clients set to the cluster thread.
+struct ListForwarder(Sender<ClusterMessage>);
+
+impl ClusterEditor for ListForwarder {
     fn declare(&self, change: &Arc<ListChange>) -> bool {
         let message = ClusterMessage::SetList(Arc::clone(change));
-        self.try_send(message).is_ok()
+        self.0.try_send(message).is_ok()
     }
 }
 
@@ -163,7 +166,10 @@ impl ListUpdater {
         match self.kind {
             ClusterSource::None => list.serve(endpoint),
             ClusterSource::Etcd => {
-                endpoint.set_source(ListSource::Shared(name, Box::new(self.sender.clone())));
+                endpoint.set_source(ListSource::Shared(
+                    name,
+                    Box::new(ListForwarder(self.sender.clone())),
+                ));
                 list.serve(endpoint);
                 let node = endpoint.node();
                 if node.ip().is_some_and(|ip| ip.is_loopback()) {

@@ -332,9 +332,11 @@ mod tests {
     }
 
     /// Captures the change that a client submits.
-    impl ClusterEditor for Arc<OnceLock<Arc<ListChange>>> {
+    struct Captor(Arc<OnceLock<Arc<ListChange>>>);
+
+    impl ClusterEditor for Captor {
         fn declare(&self, change: &Arc<ListChange>) -> bool {
-            self.set(Arc::clone(change)).is_ok()
+            self.0.set(Arc::clone(change)).is_ok()
         }
     }
 
@@ -344,7 +346,7 @@ mod tests {
         let declared = Arc::new(OnceLock::new());
         let mut server = TestServer::new(Config::default());
         server.shared.server = Box::new(InProcess(Arc::clone(&bell).into()));
-        let source = ListSource::Shared("etcd", Box::new(Arc::clone(&declared)));
+        let source = ListSource::Shared("etcd", Box::new(Captor(Arc::clone(&declared))));
         server.shared.endpoint.set_source(source);
         let mut client = server.client(1);
         client.expect_reply("config set cluster 0 10\r\n2\na||11211\r\n", "");

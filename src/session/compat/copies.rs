@@ -1,4 +1,4 @@
-//! Connects the replication engine of release 0.5.0 (`src/compat/replication`) to the store. The daemon does not use
+//! Connects the replication engine of release 0.5.0 (`src/cluster/compat/replication`) to the store. The daemon does not use
 //! it, but a program that calls [`Shared::start_copies`] does.
 
 #![expect(deprecated, reason = "the engine of release 0.5.0")]
@@ -10,9 +10,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::cluster::Node;
+use crate::cluster::compat::replication::{CopiedItem, Copies, CopyLimits, NodeItems, SavedLink};
 use crate::cluster::own_keys::SAVED_LINKS;
 use crate::cluster::replication::{Items, Mark, Value};
-use crate::compat::replication::{CopiedItem, Copies, CopyLimits, NodeItems, SavedLink};
 use crate::limits::COPIED_VALUE_SIZE_MAX;
 use crate::session::Shared;
 use crate::session::replication::state::DueFlushes;

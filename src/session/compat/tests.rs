@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use super::super::testing::{TestServer, packet};
 use crate::cluster::Node;
+use crate::cluster::compat::replication::{CopyReply, CopyState};
 use crate::cluster::placement::{Client, Placement};
 use crate::cluster::{ConfigEndpoint, NodeList};
-use crate::compat::replication::{CopyReply, CopyState};
 use crate::config::Config;
 use crate::limits::{COPIED_VALUE_SIZE_MAX, COPY_MESSAGE_SIZE_MAX, COPY_SIZE_MAX};
 use crate::protocol::ProtocolError;

@@ -15,12 +15,12 @@ use std::sync::atomic::Ordering;
 use twox_hash::XxHash64;
 
 use super::state::{DueFlushes, NodeReplication};
+use crate::cluster::compat::replication::SavedLink;
+use crate::cluster::compat::upgrade::upgrade_links;
 use crate::cluster::own_keys::{SAVED_DIRTY_SET, SAVED_LINKS};
 use crate::cluster::replication::{
     FileKind, Items, LoadedFile, Mark, SaveKind, SavedState, Startup, Value,
 };
-use crate::compat::replication::SavedLink;
-use crate::compat::upgrade::upgrade_links;
 use crate::session::{Shared, SnapshotReply};
 use crate::store::{Compress, PutMode};
 

@@ -1,11 +1,12 @@
 //! A cache that applications filled in turns has a dictionary for each of them. Its items must fit into another store.
 
+use larder_base::time::Now;
+use larder_test_support::scale::chosen_seed;
+
 use super::tests::{compressing, key, load_one};
 use super::{ActiveItems, BulkLoad};
-use crate::store::testing::NOW;
-use crate::store::tests::{later, run_maintenance, set, value};
-use crate::time::Now;
-use crate::util::scale::chosen_seed;
+use crate::testing::NOW;
+use crate::tests::{later, run_maintenance, set, value};
 
 const MEMORY_MB: u64 = 4;
 

@@ -28,6 +28,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use larder_base::time::Now;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Store;
@@ -41,7 +42,6 @@ use super::index::scan::ScanCursor;
 use super::item::{Flag, ItemHeader};
 use super::progress::Progress;
 use super::shard::Shard;
-use crate::time::Now;
 
 /// For each byte that the loader announces it will store, the compression pass may visit this many bytes of existing
 /// items.
@@ -74,7 +74,7 @@ const FULL_INTERVAL_SIZE: u64 = 16 << 20;
 
 /// What the pass does with items that clients have read repeatedly.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum ActiveItems {
+pub enum ActiveItems {
     /// Leave them uncompressed: they are the working set of a running server, whose gets must not slow down.
     Skip,
     /// Compress them: they are part of the load, and may have been compressed in the cache that they come from.
@@ -84,17 +84,17 @@ pub(crate) enum ActiveItems {
 /// Result of [`Store::make_room`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[must_use]
-pub(crate) enum RoomStep {
+pub enum RoomStep {
     Done,
     More,
 }
 
 /// The state of one bulk load. Several threads can share it.
 #[derive(Debug)]
-pub(crate) struct BulkLoad {
+pub struct BulkLoad {
     active_items: ActiveItems,
     /// The loader waits for a flash tier, so values that can move to flash must stay uncompressed.
-    pub(crate) waits_for_flash: bool,
+    pub waits_for_flash: bool,
     is_compressing: AtomicBool,
     state: Mutex<BulkLoadState>,
 }
@@ -140,7 +140,7 @@ impl BulkLoadState {
 }
 
 impl BulkLoad {
-    pub(crate) fn new(active_items: ActiveItems) -> Self {
+    pub fn new(active_items: ActiveItems) -> Self {
         Self {
             active_items,
             waits_for_flash: false,
@@ -150,7 +150,7 @@ impl BulkLoad {
     }
 
     /// Declares that about `size` bytes of items are stored next.
-    pub(crate) fn announce(&self, size: u64) {
+    pub fn announce(&self, size: u64) {
         let mut state = self.state.lock();
         state.batch_size = size;
         state.budget = state.budget.saturating_add(size.saturating_mul(PACE));
@@ -161,7 +161,7 @@ impl BulkLoad {
     }
 
     /// Whether the loader must store values with [`Store::put_compressed`]. Once true, it stays true.
-    pub(crate) fn is_compressing(&self) -> bool {
+    pub fn is_compressing(&self) -> bool {
         self.is_compressing.load(Ordering::Relaxed)
     }
 }
@@ -169,7 +169,8 @@ impl BulkLoad {
 impl Store {
     /// Makes room for the loader's next batch of items, by training a dictionary or compressing stored items. Each call
     /// does a bounded amount of work, so call it until it returns `RoomStep::Done`.
-    pub(crate) fn make_room(&self, load: &BulkLoad, now: Now) -> RoomStep {
+    #[doc(hidden)]
+    pub fn make_room(&self, load: &BulkLoad, now: Now) -> RoomStep {
         self.keep_dictionaries(now);
         let mut state = load.state.lock();
         if !self.compresses() || !self.is_short_after(state.batch_size) {
@@ -193,7 +194,8 @@ impl Store {
     /// The variant of [`Self::put`] for bulk loads. Compresses a small value with the best active dictionary,
     /// regardless of the CPU cost.
     #[inline(never)]
-    pub(crate) fn put_compressed(
+    #[doc(hidden)]
+    pub fn put_compressed(
         &self,
         key: &HashedKey<'_>,
         put: &Put,
@@ -206,7 +208,8 @@ impl Store {
     /// Compresses a value of this size that a bulk load has just stored, if it is too large for
     /// [`Self::put_compressed`].
     #[inline(never)]
-    pub(crate) fn compress_loaded(&self, key: &HashedKey<'_>, size: usize, now: Now) {
+    #[doc(hidden)]
+    pub fn compress_loaded(&self, key: &HashedKey<'_>, size: usize, now: Now) {
         if size > *SIZES.end() {
             self.compress_large(key, now);
             self.release_spare_pages(self.shard_number(key.hash), EVACUATION_STEPS, now);

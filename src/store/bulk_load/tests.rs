@@ -1,11 +1,11 @@
 //! Tests of bulk loads without a maintenance thread, or with maintenance running at the worst moments.
 
 use super::*;
-use crate::store::flash::{FlashBucket, FlashPages};
-use crate::store::slot::Exempt;
-use crate::store::testing::{self, NOW};
-use crate::store::tests::{SET, later, set, store, value};
-use crate::store::{Delete, PutStatus};
+use crate::flash::{FlashBucket, FlashPages};
+use crate::slot::Exempt;
+use crate::testing::{self, NOW};
+use crate::tests::{SET, later, set, store, value};
+use crate::{Delete, PutStatus};
 
 pub(super) fn compressing(megabytes: u64) -> Store {
     store(&testing::config(megabytes))
@@ -108,7 +108,7 @@ fn the_working_set_of_a_running_server_stays_plain() {
             .find(b"hot", store.hash(b"hot").0)
             .unwrap();
         assert_eq!(
-            found.header.has(crate::store::item::State::COMPRESSED),
+            found.header.has(crate::item::State::COMPRESSED),
             is_compressed
         );
     }

@@ -8,7 +8,7 @@
 //! To build a report, each class subtracts the compressed items that are stored in its chunks (`hosted`), and adds
 //! those whose uncompressed size belongs to it (`owned`).
 
-use crate::store::api::{ClassStats, LruQueue};
+use crate::api::{ClassStats, LruQueue};
 
 /// The properties of a compressed item that the slab class stats need.
 #[derive(Clone, Copy, Debug)]
@@ -135,7 +135,7 @@ impl CompressedCensus {
 impl ClassStats {
     /// Subtracts the compressed items that are stored in this class's chunks from its stats. `overhead` is the number
     /// of bytes per item that memcached's item size includes but larder does not store.
-    pub(in crate::store) fn remove_hosted(&mut self, hosted: &CompressedSums, overhead: u64) {
+    pub(crate) fn remove_hosted(&mut self, hosted: &CompressedSums, overhead: u64) {
         for queue in LruQueue::ALL {
             *self.number_mut(queue) -= hosted.queued[queue as usize];
         }
@@ -150,7 +150,7 @@ impl ClassStats {
     /// Adds the compressed items whose uncompressed size belongs to this class, including the chunks that they occupy
     /// in other classes. The page count is then derived from the total memory, so that `stats slabs` lists the class
     /// even if it has no page of its own.
-    pub(in crate::store) fn add_owned(&mut self, owned: &CompressedSums, page_size: u64) {
+    pub(crate) fn add_owned(&mut self, owned: &CompressedSums, page_size: u64) {
         for queue in LruQueue::ALL {
             *self.number_mut(queue) += owned.queued[queue as usize];
         }
@@ -168,7 +168,7 @@ impl ClassStats {
         }
     }
 
-    pub(in crate::store) fn number_mut(&mut self, queue: LruQueue) -> &mut u64 {
+    pub(crate) fn number_mut(&mut self, queue: LruQueue) -> &mut u64 {
         match queue {
             LruQueue::Hot => &mut self.number_hot,
             LruQueue::Warm => &mut self.number_warm,

@@ -1,18 +1,19 @@
 //! Estimates how many more items would fit with compression, by compressing a random sample of them.
 
+use larder_base::limits::COMPRESS_SIZE_MAX_DEFAULT;
+use larder_base::time::Now;
+
 use super::codec::blocks::stored_size_of;
 use super::codec::lz4::Dictionary;
 use super::convert::large::is_eligible;
 use super::dictionary::sampling::TRIAL_COUNT;
 use super::state::compressed_size;
-use crate::limits::COMPRESS_SIZE_MAX_DEFAULT;
-use crate::store::item::compressed::BLOCK_SIZE;
-use crate::store::item::{ItemHeader, State};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::ops::pins::ReadPosition;
-use crate::store::shard::Shard;
-use crate::store::{KeyHash, ShardSlot, Store};
-use crate::time::Now;
+use crate::item::compressed::BLOCK_SIZE;
+use crate::item::{ItemHeader, State};
+use crate::memory::arena::ItemHandle;
+use crate::ops::pins::ReadPosition;
+use crate::shard::Shard;
+use crate::{KeyHash, ShardSlot, Store};
 
 /// Bytes of large values that one estimate compresses, which takes about a millisecond. The other large values of the
 /// sample are assumed to shrink alike.
@@ -57,14 +58,16 @@ impl Store {
 
     /// Like [`Self::compression_potential`], as of the last training and with its dictionary, even if that is not
     /// allowed.
-    pub(crate) fn gain_at_last_training(&self) -> Option<u64> {
+    #[doc(hidden)]
+    pub fn gain_at_last_training(&self) -> Option<u64> {
         *self.compression.gain.lock()
     }
 
     /// Estimates how many items would fit into the same memory if the remaining uncompressed values were compressed, as
     /// a percentage of the current count. The estimate is based on a random sample of items, which changes once a
     /// second. Returns `None` if there is neither a current dictionary nor a large value to compress.
-    pub(crate) fn compression_potential(&self, now: Now) -> Option<u64> {
+    #[doc(hidden)]
+    pub fn compression_potential(&self, now: Now) -> Option<u64> {
         let current = self.compression.dictionary();
         let mut random = u64::from(now.uptime_s) << 32;
         self.estimate_gain(current.as_ref().map(|it| &it.dictionary), &mut random, now)

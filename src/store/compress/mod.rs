@@ -24,12 +24,13 @@ pub(super) mod tests;
 
 use std::sync::atomic::Ordering;
 
+use larder_base::uptime::Uptime;
+
 use super::Store;
-use super::uptime::Uptime;
 
 /// Whether values may be compressed with a dictionary, whose text comes from other values.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum SharedDictionaries {
+pub enum SharedDictionaries {
     Allowed,
     Forbidden,
 }
@@ -42,7 +43,8 @@ impl Store {
     }
 
     /// Like [`Self::set_packing`]. Without dictionaries, only large values are compressed.
-    pub(crate) fn set_compression(&self, size_max: u32, dictionaries: SharedDictionaries) {
+    #[doc(hidden)]
+    pub fn set_compression(&self, size_max: u32, dictionaries: SharedDictionaries) {
         let (size_max, dictionary_size_max) = match dictionaries {
             SharedDictionaries::Allowed => (size_max, size_max),
             SharedDictionaries::Forbidden if size_max as usize > *state::SIZES.end() => {
@@ -74,7 +76,8 @@ impl Store {
     }
 
     /// Whether compression is enabled for small values too.
-    pub(crate) fn uses_dictionaries(&self) -> bool {
+    #[doc(hidden)]
+    pub fn uses_dictionaries(&self) -> bool {
         self.compression.dictionary_size_max() > 0
     }
 

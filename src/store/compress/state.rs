@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use larder_base::limits::COMPRESSED_VALUE_SIZE_MAX;
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
@@ -24,11 +25,10 @@ use super::convert::backoff::Backoff;
 use super::convert::popular::CompressedReads;
 use super::convert::skip::SkipMarks;
 use super::dictionary::renewal::Renewal;
-use crate::limits::COMPRESSED_VALUE_SIZE_MAX;
-use crate::store::item::compressed::{PREFIX_SIZE, number_of, size_of};
-use crate::store::memory::classes::Classes;
-use crate::store::memory::ids::ChunkClassId;
-use crate::store::shard::LinkChange;
+use crate::item::compressed::{PREFIX_SIZE, number_of, size_of};
+use crate::memory::classes::Classes;
+use crate::memory::ids::ChunkClassId;
+use crate::shard::LinkChange;
 
 /// Value sizes that are compressed with a dictionary. Smaller values shrink too little.
 pub(crate) const SIZES: RangeInclusive<usize> = 48..=COMPRESSED_VALUE_SIZE_MAX;
@@ -188,7 +188,7 @@ pub(crate) struct Compressor {
 }
 
 thread_local! {
-    pub(in crate::store) static COMPRESSOR: RefCell<Compressor> = RefCell::default();
+    pub(crate) static COMPRESSOR: RefCell<Compressor> = RefCell::default();
 }
 
 impl Compressor {

@@ -1,14 +1,15 @@
 //! Tests of compression (`-o compress`) that the model test does not cover.
 
+use larder_base::time::{Expiry, Now};
+
 use super::state::{DICTIONARY_COUNT, compressed_size};
-use crate::store::item::{Queue, State};
-use crate::store::memory::slab::Slabs;
-use crate::store::slot::Exempt;
-use crate::store::testing;
-use crate::store::testing::NOW;
-use crate::store::tests::{SET, later, run_maintenance, set, store, value};
-use crate::store::{Delete, Fetch, Fetched, Store, StoreConfig};
-use crate::time::{Expiry, Now};
+use crate::item::{Queue, State};
+use crate::memory::slab::Slabs;
+use crate::slot::Exempt;
+use crate::testing;
+use crate::testing::NOW;
+use crate::tests::{SET, later, run_maintenance, set, store, value};
+use crate::{Delete, Fetch, Fetched, Store, StoreConfig};
 
 /// Exact number of bytes saved by compression. Clients only see a rounded number.
 fn exact_saves(store: &Store) -> u64 {

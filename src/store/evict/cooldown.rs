@@ -7,9 +7,9 @@
 //!
 //! A real change of sizes moves pages in one direction, which a cooldown does not hinder.
 
-use crate::store::memory::classes::Classes;
-use crate::store::memory::ids::{ByChunkClass, ChunkClassId};
-use crate::store::shard::Shard;
+use crate::memory::classes::Classes;
+use crate::memory::ids::{ByChunkClass, ChunkClassId};
+use crate::shard::Shard;
 
 /// The length of a cooldown, in measurements of the horizon. The memory turns over one and a half times meanwhile.
 const LENGTH: u8 = 48;

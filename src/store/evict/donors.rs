@@ -8,15 +8,16 @@
 //! shard gives up on its old items, it therefore *sweeps* random pages for them. Without sweeps, the retention search
 //! loses recent items beside a stream of items that are read a few times, and then never again.
 
-use crate::store::evict::page_mover::EvacuationPurpose;
-use crate::store::item::{self, ItemHeader, Queue, State};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::classes::Classes;
-use crate::store::memory::ids::{ByChunkClass, ChunkClassId};
-use crate::store::policy::Keeps;
-use crate::store::shard::{Evict, Shard};
-use crate::store::uptime::Uptime;
-use crate::time::Now;
+use larder_base::time::Now;
+use larder_base::uptime::Uptime;
+
+use crate::evict::page_mover::EvacuationPurpose;
+use crate::item::{self, ItemHeader, Queue, State};
+use crate::memory::arena::ItemHandle;
+use crate::memory::classes::Classes;
+use crate::memory::ids::{ByChunkClass, ChunkClassId};
+use crate::policy::Keeps;
+use crate::shard::{Evict, Shard};
 
 /// After a failed search for a staler class, the next search waits for this many writes to the shard per class that was
 /// compared. Without this backoff, a full cache of small incompressible values needs 16% more instructions.

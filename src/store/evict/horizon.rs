@@ -14,17 +14,17 @@
 use std::cmp::Reverse;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use larder_base::time::Now;
+use larder_base::uptime::Uptime;
 use parking_lot::Mutex;
 
-use crate::store::Store;
-use crate::store::item::{self, ItemHeader};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::ids::PageId;
-use crate::store::memory::slab::Slabs;
-use crate::store::shard::Shard;
-use crate::store::slot::Exempt;
-use crate::store::uptime::Uptime;
-use crate::time::Now;
+use crate::Store;
+use crate::item::{self, ItemHeader};
+use crate::memory::arena::ItemHandle;
+use crate::memory::ids::PageId;
+use crate::memory::slab::Slabs;
+use crate::shard::Shard;
+use crate::slot::Exempt;
 
 /// How far back the recent items reach: until they fill either of two amounts.
 #[derive(Clone, Copy, Debug)]
@@ -172,18 +172,20 @@ fn find_last_old(samples: &[Sample], reach: Reach, memory_limit: u64) -> LastUse
 }
 
 impl Store {
-    /// See [`StoreConfig::short_retention`](crate::store::StoreConfig::short_retention). It takes effect with the next
+    /// See [`StoreConfig::short_retention`](crate::StoreConfig::short_retention). It takes effect with the next
     /// measurement.
-    pub(crate) fn set_short_retention(&self, is_short: bool) {
+    #[doc(hidden)]
+    pub fn set_short_retention(&self, is_short: bool) {
         self.short_retention.store(is_short, Ordering::Relaxed);
     }
 
-    pub(crate) fn has_short_retention(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_short_retention(&self) -> bool {
         self.short_retention.load(Ordering::Relaxed)
     }
 
     /// Measures the horizon if that is due, unless another thread is doing so. Returns whether this call has.
-    pub(in crate::store) fn try_update_horizon(&self, now: Now) -> bool {
+    pub(crate) fn try_update_horizon(&self, now: Now) -> bool {
         let count = &self.common.horizon_schedule.count;
         self.is_horizon_due()
             && count
@@ -193,7 +195,7 @@ impl Store {
 
     /// Like [`Self::try_update_horizon`], but waits for another thread's measurement. Only a caller that has found no
     /// old item has a reason to.
-    pub(in crate::store) fn await_horizon(&self, now: Now) {
+    pub(crate) fn await_horizon(&self, now: Now) {
         if self.is_horizon_due() {
             self.measure_if_due(&mut self.common.horizon_schedule.count.lock(), now);
         }

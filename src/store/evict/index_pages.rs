@@ -1,11 +1,12 @@
 //! Gets pages for a growing index, if necessary from the items, and takes them back from a shrinking one.
 
+use larder_base::time::Now;
+
 use super::page_mover::{EvacuationPurpose, EvacuationStep};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::ids::PageId;
-use crate::store::progress::Progress;
-use crate::store::shard::{AllocError, Shard};
-use crate::time::Now;
+use crate::memory::arena::ItemHandle;
+use crate::memory::ids::PageId;
+use crate::progress::Progress;
+use crate::shard::{AllocError, Shard};
 
 impl Shard {
     /// Adds an item to the index, and grows the index if necessary.

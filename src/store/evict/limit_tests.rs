@@ -1,8 +1,8 @@
 //! Tests of how the shards share the memory limit.
 
-use crate::store::testing::{self, NOW, upload};
-use crate::store::tests::{SET, later, noise, run_maintenance, set, store, value};
-use crate::store::{Put, PutMode, PutStatus, Store, StoreConfig};
+use crate::testing::{self, NOW, upload};
+use crate::tests::{SET, later, noise, run_maintenance, set, store, value};
+use crate::{Put, PutMode, PutStatus, Store, StoreConfig};
 
 /// A store of 32 shards, with this memory limit in MiB.
 fn store_with_many_shards(megabytes: u64) -> Store {

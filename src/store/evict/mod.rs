@@ -27,6 +27,8 @@ pub(super) mod shards;
 mod tests;
 mod victims;
 
+use larder_base::time::{Expiry, Now};
+
 use super::api::{HashedKey, KeyHash, StoreEvent};
 use super::compress::state::SIZES;
 use super::config::BalanceConfig;
@@ -38,8 +40,7 @@ use super::memory::slab::Slabs;
 use super::policy::EVICTION_ORDER;
 use super::policy::ghosts::Ghosts;
 use super::shard::{AllocError, Evict, Shard};
-use crate::store::miss_cause::MissCause;
-use crate::time::{Expiry, Now};
+use crate::miss_cause::MissCause;
 use cooldown::Cooldowns;
 use donors::{StalenessBounds, size_weights};
 use horizon::Horizon;

@@ -16,16 +16,17 @@
 //! found, changed and freed as usual, no items are added to it, and every chunk that the page mover has visited is
 //! free.
 
-use crate::store::api::StoreEvent;
-use crate::store::item;
-use crate::store::item::{ChunkKind, ItemHeader, Queue, State};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::ids::{ChunkClassId, PageId};
-use crate::store::memory::slab::{ChunksOf, Slabs};
-use crate::store::progress::Progress;
-use crate::store::shard::Evict;
-use crate::store::shard::Shard;
-use crate::time::Now;
+use larder_base::time::Now;
+
+use crate::api::StoreEvent;
+use crate::item;
+use crate::item::{ChunkKind, ItemHeader, Queue, State};
+use crate::memory::arena::ItemHandle;
+use crate::memory::ids::{ChunkClassId, PageId};
+use crate::memory::slab::{ChunksOf, Slabs};
+use crate::progress::Progress;
+use crate::shard::Evict;
+use crate::shard::Shard;
 
 /// Work budget of one step under the shard lock, in visited chunks. It takes tens of microseconds.
 const STEP_WORK: usize = 512;

@@ -9,12 +9,13 @@
 
 use std::cmp::Reverse;
 
-use crate::store::evict::page_mover::EvacuationStep;
-use crate::store::memory::ids::PageId;
-use crate::store::memory::page_pool::PageInTransit;
-use crate::store::shard::{AllocError, Evict, Shard};
-use crate::store::{Store, flush};
-use crate::time::Now;
+use larder_base::time::Now;
+
+use crate::evict::page_mover::EvacuationStep;
+use crate::memory::ids::PageId;
+use crate::memory::page_pool::PageInTransit;
+use crate::shard::{AllocError, Evict, Shard};
+use crate::{Store, flush};
 
 /// Maximum number of times that a request frees pages and retries before it fails.
 pub(crate) const OUT_OF_MEMORY_ATTEMPTS_MAX: usize = 32;
@@ -56,7 +57,7 @@ impl Shard {
 impl Store {
     /// Runs `step` on a shard. If the shard is out of memory, frees pages in it or in other shards, and retries. Only
     /// one shard is locked at a time.
-    pub(in crate::store) fn with_memory<R>(
+    pub(crate) fn with_memory<R>(
         &self,
         number: usize,
         now: Now,
@@ -66,7 +67,7 @@ impl Store {
     }
 
     /// Like [`Self::with_memory`], but runs `last_resort` before the last attempt, under the same lock.
-    pub(in crate::store) fn with_memory_or<R>(
+    pub(crate) fn with_memory_or<R>(
         &self,
         number: usize,
         now: Now,
@@ -103,12 +104,7 @@ impl Store {
 
     /// Prepares the retry of a request that ran out of memory. Drops idle uploads as a last resort. Returns false if a
     /// retry is pointless.
-    pub(in crate::store) fn try_free_memory(
-        &self,
-        number: usize,
-        attempt: usize,
-        now: Now,
-    ) -> bool {
+    pub(crate) fn try_free_memory(&self, number: usize, attempt: usize, now: Now) -> bool {
         let own = &self.slots[number];
         own.free_flushed(now, &mut (0..flush::STEPS_MAX));
         if self.try_update_horizon(now) {
@@ -172,7 +168,7 @@ impl Store {
     }
 
     /// The numbers of all shards, from the one with the most pages. Takes no lock.
-    pub(in crate::store) fn largest_shards(&self) -> impl Iterator<Item = usize> + use<> {
+    pub(crate) fn largest_shards(&self) -> impl Iterator<Item = usize> + use<> {
         let mut numbers: Vec<usize> = (0..self.slots.len()).collect();
         // Each count is read only once, because requests change the counts during the sort.
         numbers.sort_by_cached_key(|number| Reverse(self.common.pool.lent_to(*number)));
@@ -180,7 +176,7 @@ impl Store {
     }
 
     /// Takes a page from the first of these shards that can free one.
-    pub(in crate::store) fn take_page(
+    pub(crate) fn take_page(
         &self,
         mut shards: impl Iterator<Item = usize>,
         evict: Evict,

@@ -2,16 +2,17 @@
 
 use std::cell::RefCell;
 
-use crate::store::compress::tests::compressing;
-use crate::store::slot::Exempt;
-use crate::store::testing;
-use crate::store::testing::NOW;
-use crate::store::tests::{SET, later, noise, run_maintenance, set, store, value};
-use crate::store::{
+use larder_base::time::{Expiry, Now};
+
+use crate::compress::tests::compressing;
+use crate::slot::Exempt;
+use crate::testing;
+use crate::testing::NOW;
+use crate::tests::{SET, later, noise, run_maintenance, set, store, value};
+use crate::{
     BalanceConfig, Delete, Fetch, LruConfig, LruPolicy, Put, PutStatus, Reassign, Store,
     StoreConfig,
 };
-use crate::time::{Expiry, Now};
 
 fn store_by(policy: LruPolicy) -> Store {
     let plain = testing::config(8);

@@ -1,15 +1,16 @@
 //! Applies the eviction policy to a shard: shows it the items of a chunk class, and evicts the one that it chooses.
 
-use crate::store::config::LruConfig;
-use crate::store::item::{ItemHeader, Queue, State};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::ids::ChunkClassId;
-use crate::store::policy::queues::Queues;
-use crate::store::policy::tail::TAIL_ITEMS_MAX;
-use crate::store::policy::{ClassItems, Victim};
-use crate::store::shard::{Evict, Shard};
-use crate::store::uptime::Uptime;
-use crate::time::{Expiry, Now};
+use larder_base::time::{Expiry, Now};
+use larder_base::uptime::Uptime;
+
+use crate::config::LruConfig;
+use crate::item::{ItemHeader, Queue, State};
+use crate::memory::arena::ItemHandle;
+use crate::memory::ids::ChunkClassId;
+use crate::policy::queues::Queues;
+use crate::policy::tail::TAIL_ITEMS_MAX;
+use crate::policy::{ClassItems, Victim};
+use crate::shard::{Evict, Shard};
 
 impl Shard {
     /// Whether items are kept for having no TTL, and not for being recent.

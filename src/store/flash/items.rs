@@ -12,23 +12,24 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use larder_base::time::{Expiry, Now};
+
 use super::{FlashPages, FlashPlace, ItemUse, PickRule, PickedItem};
-use crate::store::Store;
-use crate::store::api::{HashedKey, KeyHash, Pin};
-use crate::store::evict::page_mover::{EvacuationPurpose, EvacuationStep, PageTarget};
-use crate::store::index::scan::ScanCursor;
-use crate::store::item;
-use crate::store::item::{Flag, ItemHeader, ItemSpec, Queue, State, ValueForm};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::ids::{ChunkClassId, PageId};
-use crate::store::memory::slab::Slabs;
-use crate::store::ops::rewrite::Rewritten;
-use crate::store::policy::EVICTION_ORDER;
-use crate::store::shard::Evict;
-use crate::store::shard::LinkChange;
-use crate::store::shard::{AllocError, FoundItem, Shard};
-use crate::store::slot::Exempt;
-use crate::time::{Expiry, Now};
+use crate::Store;
+use crate::api::{HashedKey, KeyHash, Pin};
+use crate::evict::page_mover::{EvacuationPurpose, EvacuationStep, PageTarget};
+use crate::index::scan::ScanCursor;
+use crate::item;
+use crate::item::{Flag, ItemHeader, ItemSpec, Queue, State, ValueForm};
+use crate::memory::arena::ItemHandle;
+use crate::memory::ids::{ChunkClassId, PageId};
+use crate::memory::slab::Slabs;
+use crate::ops::rewrite::Rewritten;
+use crate::policy::EVICTION_ORDER;
+use crate::shard::Evict;
+use crate::shard::LinkChange;
+use crate::shard::{AllocError, FoundItem, Shard};
+use crate::slot::Exempt;
 
 /// Maximum number of items picked for flash per lock acquisition. Picked items are pinned and cannot be evicted, so
 /// this must be less than the number of items that eviction examines at the tail of a queue.
@@ -99,7 +100,8 @@ impl Store {
     }
 
     /// Like [`Self::has_free_memory`], after storing `size` more bytes.
-    pub(crate) fn has_free_memory_after(&self, size: u64) -> bool {
+    #[doc(hidden)]
+    pub fn has_free_memory_after(&self, size: u64) -> bool {
         !self.common.pool.is_short_after(size)
     }
 
@@ -715,10 +717,10 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::store::flash::FlashBucket;
-    use crate::store::testing::{self, NOW};
-    use crate::store::tests::{later, run_maintenance};
-    use crate::store::{Compress, Put, PutStatus, Store};
+    use crate::flash::FlashBucket;
+    use crate::testing::{self, NOW};
+    use crate::tests::{later, run_maintenance};
+    use crate::{Compress, Put, PutStatus, Store};
 
     const RULE: PickRule = PickRule {
         item_size: 512,

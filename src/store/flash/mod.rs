@@ -27,10 +27,11 @@ use super::api::KeyHash;
 #[expect(deprecated, reason = "released names")]
 pub use super::compat::{FlashPolicy, FlashRef, FlashUse};
 pub use super::item::flash_place::FlashPlace;
+use larder_base::time::Now;
+use larder_base::util::named_enum::named_enum;
+
 use super::memory::ids::PageId;
 use super::shard::LinkChange;
-use crate::time::Now;
-use crate::util::named_enum::named_enum;
 
 /// Sets stop waiting for memory once the flash writer has made no progress for this many seconds.
 const MEMORY_WAIT_MAX_S: u32 = 1;
@@ -79,7 +80,8 @@ struct AtomicPageState {
 
 /// Keeps the records of a page readable. The page can still be freed, but it is not reused.
 #[derive(Debug)]
-pub(crate) struct FlashPin {
+#[doc(hidden)]
+pub struct FlashPin {
     pages: Arc<FlashPages>,
     page: usize,
 }
@@ -157,7 +159,8 @@ impl FlashPages {
         self.wake_writer();
     }
 
-    pub(crate) fn set_demand(&self, size: u64) {
+    #[doc(hidden)]
+    pub fn set_demand(&self, size: u64) {
         self.demand.store(size, Ordering::Relaxed);
     }
 
@@ -165,7 +168,8 @@ impl FlashPages {
         self.demand.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn wake_writer(&self) {
+    #[doc(hidden)]
+    pub fn wake_writer(&self) {
         // If the channel is full, a wakeup is already pending.
         let _ = self.shortage.0.try_send(());
     }
@@ -249,7 +253,8 @@ impl FlashPages {
     }
 
     /// Pins the page of a value. `None` if the page has already been freed.
-    pub(crate) fn pin(self: &Arc<Self>, place: &FlashPlace) -> Option<FlashPin> {
+    #[doc(hidden)]
+    pub fn pin(self: &Arc<Self>, place: &FlashPlace) -> Option<FlashPin> {
         let (page, _) = self.position(place);
         let state = self.pages.get(page)?;
         // The writer frees a page before it checks the pins, so at least one of the two threads sees the other.
@@ -259,7 +264,8 @@ impl FlashPages {
         (state.version.load(Ordering::SeqCst) == place.version).then_some(pin)
     }
 
-    pub(crate) fn is_pinned(&self, page: usize) -> bool {
+    #[doc(hidden)]
+    pub fn is_pinned(&self, page: usize) -> bool {
         self.pages[page].pins.load(Ordering::SeqCst) > 0
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use ahash::RandomState;
 
-use crate::store::replicas::ItemStamp;
+use crate::replicas::ItemStamp;
 
 const PARTITION_COUNT: usize = 64;
 

@@ -30,14 +30,15 @@ pub(super) mod state;
 
 use std::ops::Range;
 
+use larder_base::time::Now;
+use larder_base::uptime::Uptime;
+
 use super::api::PrefixLimit;
 use super::item::ItemHeader;
 use super::progress::Progress;
 use super::shard::Shard;
 use super::slot::Exempt;
-use super::uptime::Uptime;
 use super::{ShardSlot, Store};
-use crate::time::Now;
 use filtered::{FilteredFlush, KeyFilter};
 use prefixes::{PrefixFlushGuard, PrefixTable};
 
@@ -107,7 +108,8 @@ impl Store {
     }
 
     /// Like an immediate [`Self::flush_prefix`], but cancels no delayed flush.
-    pub(crate) fn flush_prefix_for_peer(&self, prefix: &[u8]) -> Result<(), PrefixLimit> {
+    #[doc(hidden)]
+    pub fn flush_prefix_for_peer(&self, prefix: &[u8]) -> Result<(), PrefixLimit> {
         let mut guard = self.common.prefixes.lock();
         if !guard.has_room() {
             return Err(PrefixLimit);
@@ -127,7 +129,8 @@ impl Store {
     ///
     /// The flush replaces an earlier one with the same prefix and the same group, if it has a group. Its filter must
     /// then select every item that the earlier flush has invalidated.
-    pub(crate) fn flush_where(&self, prefix: &[u8], group: Option<u64>, filter: KeyFilter) {
+    #[doc(hidden)]
+    pub fn flush_where(&self, prefix: &[u8], group: Option<u64>, filter: KeyFilter) {
         let mut guard = self.common.prefixes.lock();
         let sequence = self.newest_sequence() + 1;
         let flush = FilteredFlush {
@@ -145,7 +148,8 @@ impl Store {
 
     /// Whether few enough calls of [`Self::flush_where`] are waiting for the expiry scan. Further calls still succeed,
     /// but take memory and slow down reads.
-    pub(crate) fn has_room_for_flushes(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_room_for_flushes(&self) -> bool {
         self.common.prefixes.has_room_for_filtered()
     }
 

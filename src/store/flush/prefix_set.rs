@@ -9,8 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use ahash::RandomState;
-
-use crate::limits::KEY_SIZE_MAX;
+use larder_base::limits::KEY_SIZE_MAX;
 
 /// Number of entries in the first table of a set.
 const CAPACITY_MIN: usize = 16;

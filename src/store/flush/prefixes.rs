@@ -9,10 +9,11 @@ use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 use super::filtered::{FilteredFlush, FilteredSet};
 use super::prefix_set::PrefixReader;
-pub(in crate::store) use super::prefix_set::PrefixSet;
-use crate::limits::FLUSHED_PREFIX_COUNT_MAX;
-use crate::store::replicas::ItemStamp;
-use crate::store::uptime::Uptime;
+pub(crate) use super::prefix_set::PrefixSet;
+use larder_base::limits::FLUSHED_PREFIX_COUNT_MAX;
+use larder_base::uptime::Uptime;
+
+use crate::replicas::ItemStamp;
 
 /// Flushed prefixes of a store. Requests read them through the [`PrefixView`] of their shard, without these locks.
 ///

@@ -1,9 +1,10 @@
 //! The flush state of a shard: the write sequence numbers up to which items are flushed, and what the expiry scan has
 //! yet to free. See `mod.rs` for the design.
 
+use larder_base::time::Now;
+use larder_base::uptime::Uptime;
+
 use super::prefixes::PrefixView;
-use crate::store::uptime::Uptime;
-use crate::time::Now;
 
 /// Minimum interval between two scans of all items that prefix flushes cause, in seconds. The limit is needed because
 /// an application may flush prefixes constantly.

@@ -4,12 +4,12 @@
 //! it moves in memory, or if the index grows or shrinks.
 
 use super::{Index, Root};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::progress::Progress;
+use crate::memory::arena::ItemHandle;
+use crate::progress::Progress;
 
 /// The position of a scan.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) struct ScanCursor {
+pub struct ScanCursor {
     shard: usize,
     /// The next items are those whose lowest `bits` hash bits have this value.
     bucket: u32,

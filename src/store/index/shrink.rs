@@ -6,10 +6,10 @@
 use std::sync::atomic::Ordering;
 
 use super::{Index, LOAD_MAX, OVERFLOW_WORD, SLOTS, filled_position, handle_at, tag_at};
-use crate::store::memory::arena::{ItemHandle, ShardMemory};
-use crate::store::memory::ids::PageId;
-use crate::store::memory::page_pool::Pool;
-use crate::store::progress::Progress;
+use crate::memory::arena::{ItemHandle, ShardMemory};
+use crate::memory::ids::PageId;
+use crate::memory::page_pool::Pool;
+use crate::progress::Progress;
 
 /// An index starts to shrink when its unneeded pages exceed the shard's share of the memory divided by this. Returning
 /// memory to the system breaks up huge pages, so it must be worth it.

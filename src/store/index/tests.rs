@@ -2,9 +2,9 @@
 
 use std::collections::HashSet;
 
-use crate::store::testing::{self, NOW};
-use crate::store::tests::{later, run_maintenance, set, store, value};
-use crate::store::{Delete, DumpCursor, PutStatus, Store};
+use crate::testing::{self, NOW};
+use crate::tests::{later, run_maintenance, set, store, value};
+use crate::{Delete, DumpCursor, PutStatus, Store};
 
 /// Fills the store with items so small that the index takes a fifth of the memory. Returns their number.
 fn fill_with_counters(store: &Store) -> u32 {

@@ -21,7 +21,7 @@
 
 use std::ops::Range;
 
-use crate::store::memory::arena::{set_word, word};
+use crate::memory::arena::{set_word, word};
 
 /// Size of the prefix before the LZ4 block of a small value, which holds its dictionary and its plain size.
 pub(crate) const PREFIX_SIZE: usize = 2;

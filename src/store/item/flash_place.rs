@@ -1,6 +1,6 @@
 //! The value of a flash stub: where the real value is in the flash file.
 
-use crate::store::memory::arena::word;
+use crate::memory::arena::word;
 
 /// Location of a value in the flash file.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -37,7 +37,7 @@ impl FlashPlace {
         }
     }
 
-    /// Version and location as one number, for [`FlashValue::Read`](crate::store::FlashValue::Read).
+    /// Version and location as one number, for [`FlashValue::Read`](crate::FlashValue::Read).
     pub fn number(&self) -> u64 {
         u64::from(self.version) << 32 | u64::from(self.location)
     }

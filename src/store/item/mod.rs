@@ -51,11 +51,12 @@
 pub(super) mod compressed;
 pub(super) mod flash_place;
 
+use larder_base::time::Expiry;
+use larder_base::uptime::Uptime;
+
 use super::memory::arena::{
     CHUNK_HEADER_SIZE, ITEM_HEADER_SIZE, ItemHandle, ShardMemory, set_word, word,
 };
-use super::uptime::Uptime;
-use crate::time::Expiry;
 pub(super) use LruQueue as Queue;
 use compressed::Layout;
 use flash_place::FlashPlace;

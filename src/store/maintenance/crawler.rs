@@ -4,17 +4,17 @@
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
+use larder_base::time::Now;
+use larder_base::uptime::Uptime;
 use parking_lot::MutexGuard;
 
 use super::MaintenanceState;
 use super::expiry::{EXPIRY_SCAN_WORK, FREE_WORK};
 use super::share::ShardShare;
-use crate::store::Store;
-use crate::store::api::StoreEvent;
-use crate::store::policy::Policy;
-use crate::store::slot::{Exempt, Job, ShardSlot};
-use crate::store::uptime::Uptime;
-use crate::time::Now;
+use crate::Store;
+use crate::api::StoreEvent;
+use crate::policy::Policy;
+use crate::slot::{Exempt, Job, ShardSlot};
 
 /// Steps of the expiry scan per maintenance call: this many for each shard of a share, up to the maximum. The other
 /// jobs of a call also grow with the number of shards, and must not crowd out the scan. Each step takes a lock once.
@@ -79,7 +79,7 @@ impl Store {
 
     /// Starts a background scan that separates the items with a TTL from those without into different LRU queues, if
     /// the policy requires that. The scan takes about as long as a restart.
-    pub(in crate::store) fn requeue_all_by_expiry(&self) {
+    pub(crate) fn requeue_all_by_expiry(&self) {
         if Policy::new(&self.lru()).keeps_permanent_items() {
             self.begin_crawl(&mut self.maintenance.lock(), u64::MAX);
         }

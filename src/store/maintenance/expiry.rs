@@ -4,15 +4,15 @@
 //! its items, so the scan skips those in which nothing has expired. Start reading at [`Shard::scan_for_expired`].
 
 use arrayvec::ArrayVec;
+use larder_base::time::Now;
+use larder_base::uptime::Uptime;
 
-use crate::store::item::{self, ItemHeader};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::ids::{ChunkClassId, PageId};
-use crate::store::memory::slab::{ChunksOf, Slabs};
-use crate::store::progress::Progress;
-use crate::store::shard::Shard;
-use crate::store::uptime::Uptime;
-use crate::time::Now;
+use crate::item::{self, ItemHeader};
+use crate::memory::arena::ItemHandle;
+use crate::memory::ids::{ChunkClassId, PageId};
+use crate::memory::slab::{ChunksOf, Slabs};
+use crate::progress::Progress;
+use crate::shard::Shard;
 
 /// Work budget of one step of the expiry scan, in visited chunks. A step takes tens of microseconds.
 pub(super) const EXPIRY_SCAN_WORK: usize = 512;

@@ -19,12 +19,13 @@ mod tests;
 
 use std::ops::Range;
 
+use larder_base::time::Now;
+use larder_base::uptime::Uptime;
+
 use super::api::StoreEvent;
 use super::progress::Progress;
 use super::slot::Job;
-use super::uptime::Uptime;
 use super::{Store, WARM_PAGES};
-use crate::time::Now;
 
 /// Memory prefaulted per maintenance call, in units of 64 KiB.
 /// [`Geometry::scaled`](super::memory::geometry::Geometry::scaled) converts it to a number of pages.
@@ -86,7 +87,8 @@ impl Store {
     }
 
     /// The part of [`Self::maintenance`] that concerns the store as a whole, except for training.
-    pub(crate) fn maintain(&self, now: Now) -> Progress {
+    #[doc(hidden)]
+    pub fn maintain(&self, now: Now) -> Progress {
         self.flush_due_prefixes(now.uptime());
         self.try_update_horizon(now);
         let mut progress = self.shed_excess(now);

@@ -1,14 +1,15 @@
 //! Page balancing in the background: returns spare pages to the pool, takes pages back when the memory limit is
 //! lowered, and runs `slabs reassign`. `store/evict/page_mover.rs` does the moving.
 
-use crate::store::Store;
-use crate::store::api::Reassign;
-use crate::store::evict::page_mover::{EvacuationPurpose, EvacuationStep, PageTarget};
-use crate::store::memory::ids::ChunkClassId;
-use crate::store::progress::Progress;
-use crate::store::shard::{Evict, Shard};
-use crate::store::slot::{Job, ShardSlot};
-use crate::time::Now;
+use larder_base::time::Now;
+
+use crate::Store;
+use crate::api::Reassign;
+use crate::evict::page_mover::{EvacuationPurpose, EvacuationStep, PageTarget};
+use crate::memory::ids::ChunkClassId;
+use crate::progress::Progress;
+use crate::shard::{Evict, Shard};
+use crate::slot::{Job, ShardSlot};
 
 /// Maximum steps that one maintenance call spends on emptying a memory page. Each step takes the shard lock once.
 const PAGE_STEPS: usize = 8;

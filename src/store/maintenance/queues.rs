@@ -1,16 +1,17 @@
 //! LRU balancing, the job of memcached's LRU maintainer: keeps HOT and WARM within their limits, so that a request
 //! finds an item to evict at the tail of COLD. Start reading at [`Store::juggle_step`].
 
+use larder_base::time::Now;
+
 use super::share::ShardShare;
-use crate::store::Store;
-use crate::store::item::{ItemHeader, Queue};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::ids::ChunkClassId;
-use crate::store::policy::EVICTION_ORDER;
-use crate::store::progress::Progress;
-use crate::store::shard::Shard;
-use crate::store::slot::{Job, ShardSlot};
-use crate::time::Now;
+use crate::Store;
+use crate::item::{ItemHeader, Queue};
+use crate::memory::arena::ItemHandle;
+use crate::memory::ids::ChunkClassId;
+use crate::policy::EVICTION_ORDER;
+use crate::progress::Progress;
+use crate::shard::Shard;
+use crate::slot::{Job, ShardSlot};
 
 /// Steps that find work, per maintenance call. Each step takes a shard lock once.
 const JUGGLE_STEPS: usize = 32;

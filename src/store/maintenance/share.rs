@@ -3,27 +3,28 @@
 
 use std::ops::Range;
 
+use larder_base::time::Now;
+
 use super::crawler::{ScanBacklog, ScanRound};
-use crate::store::Store;
-use crate::store::progress::Progress;
-use crate::store::slot::Job;
-use crate::time::Now;
+use crate::Store;
+use crate::progress::Progress;
+use crate::slot::Job;
 
 /// The shards of one thread, and how far each job has come.
 #[derive(Clone, Debug)]
-pub(crate) struct ShardShare {
-    pub(in crate::store) shards: Range<usize>,
+pub struct ShardShare {
+    pub(crate) shards: Range<usize>,
     pub(super) scan: ScanRound,
     /// The shards that LRU balancing and compression visit next.
     pub(super) juggling: usize,
-    pub(in crate::store) compressing: usize,
+    pub(crate) compressing: usize,
     /// What the last step of compression has left.
     pub(super) compression: Progress,
 }
 
 impl ShardShare {
     /// The share of thread `index` out of `thread_count`, which must not exceed `shard_count`.
-    pub(crate) fn new(index: usize, thread_count: usize, shard_count: usize) -> Self {
+    pub fn new(index: usize, thread_count: usize, shard_count: usize) -> Self {
         let first = index * shard_count / thread_count;
         Self {
             shards: first..(index + 1) * shard_count / thread_count,
@@ -35,7 +36,7 @@ impl ShardShare {
     }
 
     /// The next shard. The first one follows the last.
-    pub(in crate::store) const fn after(&self, number: usize) -> usize {
+    pub(crate) const fn after(&self, number: usize) -> usize {
         if number + 1 < self.shards.end {
             number + 1
         } else {
@@ -46,7 +47,8 @@ impl ShardShare {
 
 impl Store {
     /// Whether [`Self::maintain_share`] may find something to do. Locks no shard.
-    pub(crate) fn has_work_for(&self, share: &ShardShare, now: Now) -> bool {
+    #[doc(hidden)]
+    pub fn has_work_for(&self, share: &ShardShare, now: Now) -> bool {
         let scans = self.scans_for_expired(&self.maintenance.lock());
         let compresses = self.compression.is_memory_short();
         self.slots[share.shards.clone()].iter().any(|slot| {
@@ -57,7 +59,8 @@ impl Store {
     }
 
     /// Runs one bounded step of each job in these shards. Calls `pause` between pieces of work, with no shard locked.
-    pub(crate) fn maintain_share(&self, share: &mut ShardShare, pause: fn(), now: Now) -> Progress {
+    #[doc(hidden)]
+    pub fn maintain_share(&self, share: &mut ShardShare, pause: fn(), now: Now) -> Progress {
         if self.try_update_horizon(now) {
             pause();
         }

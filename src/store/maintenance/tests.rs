@@ -2,11 +2,12 @@
 
 use std::sync::atomic::Ordering;
 
+use larder_base::time::{Expiry, Now};
+
 use super::crawler::ScanBacklog;
-use crate::store::testing::{self, NOW};
-use crate::store::tests::{later, set};
-use crate::store::{Put, ShardShare, Store, StoreConfig};
-use crate::time::{Expiry, Now};
+use crate::testing::{self, NOW};
+use crate::tests::{later, set};
+use crate::{Put, ShardShare, Store, StoreConfig};
 
 const SHARD_COUNT: u32 = 1024;
 

@@ -13,16 +13,14 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use larder_base::limits::SLAB_CLASS_COUNT_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::arena::PAGE_HEADER_SIZE;
 use super::ids::{ByChunkClass, ChunkClassId, ChunkClassIds};
-use crate::limits::SLAB_CLASS_COUNT_MAX;
-use crate::store::config::StoreConfig;
-use crate::store::item;
-use crate::store::item::{
-    CONTINUATION_HEADER_SIZE, HEADER_SIZE, ItemSpec, LOGICAL_CAS, LOGICAL_OVERHEAD,
-};
+use crate::config::StoreConfig;
+use crate::item;
+use crate::item::{CONTINUATION_HEADER_SIZE, HEADER_SIZE, ItemSpec, LOGICAL_CAS, LOGICAL_OVERHEAD};
 
 /// memcached aligns class sizes to this.
 const WIRE_ALIGN: u32 = 8;
@@ -441,10 +439,11 @@ impl ItemSizes {
 
 #[cfg(test)]
 mod tests {
+    use larder_base::time::Expiry;
+
     use super::super::geometry::Geometry;
     use super::*;
-    use crate::store::testing;
-    use crate::time::Expiry;
+    use crate::testing;
 
     fn classes(growth: f64) -> Classes {
         let chosen = ChunkSizes {

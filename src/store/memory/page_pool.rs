@@ -15,7 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::arena::{Arena, ShardMemory};
 use super::geometry::Geometry;
 use super::ids::{ChunkClassId, PageId};
-use crate::store::progress::Progress;
+use crate::progress::Progress;
 
 /// While the store grows, at most `1 / AHEAD_SHARE` of the memory limit is prefaulted in advance.
 const AHEAD_SHARE: u32 = 8;

@@ -16,12 +16,13 @@
 //! free chunk are on the partial list of their chunk class. Allocating and freeing are therefore O(1), and a whole page
 //! can be removed without a search.
 
+use larder_base::time::Expiry;
+use larder_base::uptime::Uptime;
+
 use super::arena::{ItemHandle, PAGE_HEADER_SIZE, ShardMemory, set_word, word};
 use super::ids::{ByChunkClass, ChunkClassId, PageId};
-use crate::store::item;
-use crate::store::item::ChunkKind;
-use crate::store::uptime::Uptime;
-use crate::time::Expiry;
+use crate::item;
+use crate::item::ChunkKind;
 
 const USED: usize = 0;
 const FREE: usize = 4;

@@ -5,24 +5,25 @@
 //!
 //! A large compressed value stays compressed: the bytes are added to its stored form (see `compress/large/format.rs`).
 
+use larder_base::limits::COPY_SIZE_MAX;
+use larder_base::time::Now;
+
 use super::pins::ReadPosition;
 use super::put::AppendedPart;
 use super::upload_state::PutTail;
-use crate::limits::COPY_SIZE_MAX;
-use crate::store::api::{HashedKey, Put, PutMode, PutReply, PutStatus};
-use crate::store::item;
-use crate::store::item::compressed::LAYOUT_SIZE;
-use crate::store::item::{CONTINUATION_HEADER_SIZE, Flag, ItemHeader, ItemSpec, State};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::ids::ChunkClassId;
-use crate::store::memory::slab::Slabs;
-use crate::store::shard::{AllocError, FoundItem, LinkChange, Shard};
-use crate::time::Now;
+use crate::api::{HashedKey, Put, PutMode, PutReply, PutStatus};
+use crate::item;
+use crate::item::compressed::LAYOUT_SIZE;
+use crate::item::{CONTINUATION_HEADER_SIZE, Flag, ItemHeader, ItemSpec, State};
+use crate::memory::arena::ItemHandle;
+use crate::memory::ids::ChunkClassId;
+use crate::memory::slab::Slabs;
+use crate::shard::{AllocError, FoundItem, LinkChange, Shard};
 
 impl Shard {
     fn added_size(&self, added: AppendedPart<'_>) -> u32 {
         match added {
-            AppendedPart::Bytes(bytes) => crate::store::value_size(bytes),
+            AppendedPart::Bytes(bytes) => crate::value_size(bytes),
             AppendedPart::Uploaded(id) => {
                 let chunk = self.memory.at(self.upload_head(id));
                 ItemHeader::read(chunk).stored_size(chunk)

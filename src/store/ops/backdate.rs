@@ -4,27 +4,24 @@
 //! rule: the access time alone decides whether an item is recent, and sweeps find the old items behind a recent one
 //! (see `evict/donors.rs`).
 
-use crate::store::Store;
-use crate::store::api::HashedKey;
-use crate::store::item::{self, Flag};
-use crate::time::Now;
+use larder_base::time::Now;
+
+use crate::Store;
+use crate::api::HashedKey;
+use crate::item::{self, Flag};
 
 impl Store {
     /// Seconds since the last use of a live item. Does not count as an access.
-    pub(crate) fn idle_s(&self, key: &HashedKey<'_>, now: Now) -> Option<u32> {
+    #[doc(hidden)]
+    pub fn idle_s(&self, key: &HashedKey<'_>, now: Now) -> Option<u32> {
         let found = self.slot(key.hash).lock(now).peek_live(key, now)?;
         Some(found.header.idle_s(now.uptime()))
     }
 
     /// Sets the idle time of an item that has just been stored, unless a client has read it since. A caller that cannot
     /// rule out a later write must pass the item's CAS value. Returns false if there is no such item.
-    pub(crate) fn backdate(
-        &self,
-        key: &HashedKey<'_>,
-        cas: Option<u64>,
-        idle_s: u32,
-        now: Now,
-    ) -> bool {
+    #[doc(hidden)]
+    pub fn backdate(&self, key: &HashedKey<'_>, cas: Option<u64>, idle_s: u32, now: Now) -> bool {
         let mut shard = self.slot(key.hash).lock(now);
         let Some(found) = shard.peek_live(key, now) else {
             return false;
@@ -46,8 +43,8 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use crate::store::tests::{later, set, store};
-    use crate::store::{StoreConfig, testing};
+    use crate::tests::{later, set, store};
+    use crate::{StoreConfig, testing};
 
     /// The items that arrived first are the oldest, so all that may be evicted lie in a quarter of the pages. Sweeps
     /// must find them, because a recent item blocks the tail of the queue and there is no other shard to ask.

@@ -2,21 +2,22 @@
 
 use std::cell::Cell;
 
-use crate::limits::COMPRESSED_VALUE_SIZE_MAX;
-use crate::store::Store;
-use crate::store::api::{Fetch, FlashValue, GraceRole, HashedKey, ItemInfo, Miss, Pin};
-use crate::store::compress::convert::large::read::BlockReader;
-use crate::store::evict::shards::OUT_OF_MEMORY_ATTEMPTS_MAX;
-use crate::store::index::Slot;
-use crate::store::item;
-use crate::store::item::{Flag, ItemHeader, Queue, State};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::policy::OnHit;
-use crate::store::shard::{AllocError, FoundItem, Shard};
-use crate::store::sizing::simulation::AccessKind;
-use crate::store::slot::Exempt;
-use crate::store::uptime::Uptime;
-use crate::time::{Expiry, Now};
+use larder_base::limits::COMPRESSED_VALUE_SIZE_MAX;
+use larder_base::time::{Expiry, Now};
+use larder_base::uptime::Uptime;
+
+use crate::Store;
+use crate::api::{Fetch, FlashValue, GraceRole, HashedKey, ItemInfo, Miss, Pin};
+use crate::compress::convert::large::read::BlockReader;
+use crate::evict::shards::OUT_OF_MEMORY_ATTEMPTS_MAX;
+use crate::index::Slot;
+use crate::item;
+use crate::item::{Flag, ItemHeader, Queue, State};
+use crate::memory::arena::ItemHandle;
+use crate::policy::OnHit;
+use crate::shard::{AllocError, FoundItem, Shard};
+use crate::sizing::simulation::AccessKind;
+use crate::slot::Exempt;
 
 #[derive(Debug)]
 pub enum Fetched<'s> {
@@ -86,7 +87,7 @@ impl<'s> Hit<'s> {
     }
 
     /// An item in its grace period.
-    pub(in crate::store) fn in_grace(
+    pub(crate) fn in_grace(
         shard: &'s Shard,
         handle: ItemHandle,
         token_sent: bool,
@@ -123,7 +124,7 @@ impl Hit<'_> {
         }
     }
 
-    /// Appends the value to `out`. Pin values of more than [`COPY_SIZE_MAX`](crate::limits::COPY_SIZE_MAX) bytes
+    /// Appends the value to `out`. Pin values of more than [`COPY_SIZE_MAX`](larder_base::limits::COPY_SIZE_MAX) bytes
     /// instead.
     #[inline(always)]
     pub fn copy_value(&self, out: &mut Vec<u8>) {
@@ -136,12 +137,13 @@ impl Hit<'_> {
 
     /// Whether the value is compressed, and so large that it should be pinned and decompressed without the lock.
     #[inline(always)]
-    pub(crate) fn is_slow_to_copy(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_slow_to_copy(&self) -> bool {
         self.header.has(State::COMPRESSED) && self.value_size() as usize > COMPRESSED_VALUE_SIZE_MAX
     }
 
     /// Pins the value: keeps it unchanged, so that it can be read in parts after the lock is released. The value must
-    /// be longer than [`COPY_ALONE_MAX`](crate::limits::COPY_ALONE_MAX) bytes, because shorter ones may need a
+    /// be longer than [`COPY_ALONE_MAX`](larder_base::limits::COPY_ALONE_MAX) bytes, because shorter ones may need a
     /// dictionary.
     ///
     /// Must be called at most once per fetch, and not on a clone. Using any further pin may panic.
@@ -295,7 +297,8 @@ impl Store {
 
     /// Like [`Self::fetch`], but returns `visit` uncalled if a touch lacks memory and has left its item unchanged. That
     /// happens if eviction is disabled, and the item has no field for an expiry.
-    pub(crate) fn try_fetch<R, V: FnOnce(&mut Fetched<'_>) -> R>(
+    #[doc(hidden)]
+    pub fn try_fetch<R, V: FnOnce(&mut Fetched<'_>) -> R>(
         &self,
         key: &HashedKey<'_>,
         now: Now,

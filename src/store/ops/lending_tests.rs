@@ -2,9 +2,9 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use crate::store::testing::{NOW, config, fetch, pin};
-use crate::store::tests::{SET, set, store};
-use crate::store::{Pin, Store, Upload};
+use crate::testing::{NOW, config, fetch, pin};
+use crate::tests::{SET, set, store};
+use crate::{Pin, Store, Upload};
 
 const VALUE: [u8; 6000] = [b'a'; 6000];
 

@@ -13,13 +13,14 @@
 
 use std::io::{IoSlice, IoSliceMut};
 
+use larder_base::time::Now;
+use larder_base::uptime::Uptime;
+
 use super::upload_state::PutTail;
-use crate::store::Store;
-use crate::store::api::{HashedKey, Pin, Upload};
-use crate::store::item::{self, CONTINUATION_HEADER_SIZE};
-use crate::store::shard::Shard;
-use crate::store::uptime::Uptime;
-use crate::time::Now;
+use crate::Store;
+use crate::api::{HashedKey, Pin, Upload};
+use crate::item::{self, CONTINUATION_HEADER_SIZE};
+use crate::shard::Shard;
 
 /// Maximum chunks that one call sends or fills. This also bounds the duration of the system call.
 const PART_COUNT_MAX: usize = 64;

@@ -3,9 +3,10 @@
 //! Rebalancing keeps its lock and its progress record as items on every node. A full store that must not evict (`-M`)
 //! would reject them, which would make it impossible to replace the node or take load off it just when that is needed.
 
-use crate::store::Store;
-use crate::store::api::{HashedKey, Put, PutReply};
-use crate::time::Now;
+use larder_base::time::Now;
+
+use crate::Store;
+use crate::api::{HashedKey, Put, PutReply};
 
 /// Pages that one put may need: one for its chunk, and one for the index.
 const ATTEMPTS: usize = 2;
@@ -14,7 +15,8 @@ impl Store {
     /// Retries a put that failed for lack of memory, using pages above the limit. Returns `None` if the store evicts,
     /// or if all such pages are in use.
     #[cold]
-    pub(crate) fn put_above_limit(
+    #[doc(hidden)]
+    pub fn put_above_limit(
         &self,
         key: &HashedKey<'_>,
         put: &Put,
@@ -40,11 +42,11 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use crate::store::PutStatus;
-    use crate::store::memory::page_pool::OVERDRAFT_PAGES;
-    use crate::store::testing;
-    use crate::store::testing::NOW;
-    use crate::store::tests::{SET, later, run_maintenance, set, store};
+    use crate::PutStatus;
+    use crate::memory::page_pool::OVERDRAFT_PAGES;
+    use crate::testing;
+    use crate::testing::NOW;
+    use crate::tests::{SET, later, run_maintenance, set, store};
 
     #[test]
     fn the_overdraft_is_bounded_and_evicts_nothing() {

@@ -10,18 +10,18 @@
 use std::io::IoSlice;
 use std::ops::Range;
 
+use larder_base::limits::{COPY_SIZE_MAX, OUTPUT_SIZE_HIGH};
 use parking_lot::MutexGuard;
 
-use crate::limits::{COPY_SIZE_MAX, OUTPUT_SIZE_HIGH};
-use crate::store::Store;
-use crate::store::api::Pin;
-use crate::store::compress::codec::blocks::CopiedBlock;
-use crate::store::compress::convert::large::read::BlockReader;
-use crate::store::item::{self, CONTINUATION_HEADER_SIZE, ChunkKind, ItemHeader, State};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::slab::Slabs;
-use crate::store::shard::Shard;
-use crate::store::slot::Exempt;
+use crate::Store;
+use crate::api::Pin;
+use crate::compress::codec::blocks::CopiedBlock;
+use crate::compress::convert::large::read::BlockReader;
+use crate::item::{self, CONTINUATION_HEADER_SIZE, ChunkKind, ItemHeader, State};
+use crate::memory::arena::ItemHandle;
+use crate::memory::slab::Slabs;
+use crate::shard::Shard;
+use crate::slot::Exempt;
 
 /// Position of the next byte to read in a stored value.
 #[derive(Clone, Copy, Debug)]

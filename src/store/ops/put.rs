@@ -1,21 +1,22 @@
 //! Writes: put, delete, increment and decrement, and touch.
 
+use larder_base::time::{Expiry, Now};
+
 use super::upload_state::PutTail;
-use crate::store::api::{
+use crate::api::{
     Arithmetic, ArithmeticError, Counted, Delete, DeleteStatus, HashedKey, Put, PutMode, PutReply,
     PutStatus,
 };
-use crate::store::compress::codec::lz4::Effort;
-use crate::store::compress::state::Compressed;
-use crate::store::item;
-use crate::store::item::{CONTINUATION_HEADER_SIZE, Flag, ItemHeader, ItemSpec, State};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::ids::ChunkClassId;
-use crate::store::memory::slab::Slabs;
-use crate::store::shard::{AllocError, FoundItem, Shard};
-use crate::store::sizing::simulation::AccessKind;
-use crate::store::{Store, value_size};
-use crate::time::{Expiry, Now};
+use crate::compress::codec::lz4::Effort;
+use crate::compress::state::Compressed;
+use crate::item;
+use crate::item::{CONTINUATION_HEADER_SIZE, Flag, ItemHeader, ItemSpec, State};
+use crate::memory::arena::ItemHandle;
+use crate::memory::ids::ChunkClassId;
+use crate::memory::slab::Slabs;
+use crate::shard::{AllocError, FoundItem, Shard};
+use crate::sizing::simulation::AccessKind;
+use crate::{Store, value_size};
 
 /// Digits of the largest 64-bit number.
 const DIGITS_MAX: usize = 20;
@@ -53,7 +54,7 @@ impl Store {
 
     /// Runs `step`, which stores the value. The common case takes the shard lock only once.
     #[inline(always)]
-    pub(in crate::store) fn put_by(
+    pub(crate) fn put_by(
         &self,
         key: &HashedKey<'_>,
         put: &Put,

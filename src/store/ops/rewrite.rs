@@ -10,12 +10,13 @@
 //!
 //! The model test checks all callers with the allocator in `store/testing/hostile.rs`.
 
-use crate::store::item;
-use crate::store::item::{ItemHeader, State, ValueForm};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::slab::Slabs;
-use crate::store::shard::{AllocError, FoundItem, Shard};
-use crate::time::{Expiry, Now};
+use larder_base::time::{Expiry, Now};
+
+use crate::item;
+use crate::item::{ItemHeader, State, ValueForm};
+use crate::memory::arena::ItemHandle;
+use crate::memory::slab::Slabs;
+use crate::shard::{AllocError, FoundItem, Shard};
 
 /// What happened to an item that was rewritten. Its old handle is invalid in both cases.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -41,7 +42,7 @@ impl Shard {
     ) -> Result<Rewritten, AllocError> {
         let chunk = self.memory.at(old);
         let mut spec = ItemHeader::read(chunk).spec(chunk);
-        spec.value_size = crate::store::value_size(value);
+        spec.value_size = crate::value_size(value);
         spec.with_expiry = spec.expiry != Expiry::NEVER || !self.evicts();
         if form == ValueForm::Compressed && !self.common.classes.stays_in_one_chunk(&spec) {
             return Err(AllocError::TooLarge);

@@ -5,17 +5,18 @@
 
 use std::collections::BTreeMap;
 
-use crate::store::Store;
-use crate::store::api::{DumpCursor, ItemInfo};
-use crate::store::index::scan::ScanCursor;
-use crate::store::item;
-use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::ids::PageId;
-use crate::store::memory::slab::Slabs;
-use crate::store::progress::Progress;
-use crate::store::replicas::ItemStamp;
-use crate::store::shard::Shard;
-use crate::time::{Expiry, Now};
+use larder_base::time::{Expiry, Now};
+
+use crate::Store;
+use crate::api::{DumpCursor, ItemInfo};
+use crate::index::scan::ScanCursor;
+use crate::item;
+use crate::memory::arena::ItemHandle;
+use crate::memory::ids::PageId;
+use crate::memory::slab::Slabs;
+use crate::progress::Progress;
+use crate::replicas::ItemStamp;
+use crate::shard::Shard;
 
 /// Chunks visited per step of a search, which takes tens of microseconds.
 const CHUNK_COUNT_MAX: usize = 256;
@@ -298,7 +299,8 @@ impl Store {
     }
 
     /// Like [`Self::walk_class`], but also passes the stamp of each item.
-    pub(crate) fn walk_class_stamped(
+    #[doc(hidden)]
+    pub fn walk_class_stamped(
         &self,
         walk: &mut ClassWalk,
         now: Now,
@@ -375,8 +377,8 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::store::api::{Delete, Put, PutStatus};
-    use crate::store::{item, testing};
+    use crate::api::{Delete, Put, PutStatus};
+    use crate::{item, testing};
 
     const NOW: Now = Now {
         uptime_s: 100,

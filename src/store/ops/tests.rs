@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::store::compress::tests::{compressing, fill, page};
-use crate::store::tests::{SET, later, store};
-use crate::store::{ClassWalk, DumpCursor, ItemInfo, SizeWalk, Store, StoreEvent, testing};
-use crate::time::Now;
+use larder_base::time::Now;
+
+use crate::compress::tests::{compressing, fill, page};
+use crate::tests::{SET, later, store};
+use crate::{ClassWalk, DumpCursor, ItemInfo, SizeWalk, Store, StoreEvent, testing};
 
 /// Number of test values, which resemble web pages. They fill less than three quarters of 8 MiB, so compression does
 /// not start yet.

@@ -13,18 +13,19 @@
 //! [`UPLOAD_IDLE_TIMEOUT_S`] are dropped. That only frees their memory. The put fails when its client next sends data,
 //! because a failed set deletes the key's value, and only a request's own write path can report that.
 
+use larder_base::time::Now;
+use larder_base::uptime::Uptime;
+
 use super::put::{AppendedPart, PutDecision};
 use super::upload_state::{UploadState, UploadTarget};
-use crate::store::Store;
-use crate::store::api::{HashedKey, Put, PutReply, PutStatus, Upload};
-use crate::store::item;
-use crate::store::item::{ItemHeader, State};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::slab::Slabs;
-use crate::store::shard::{AllocError, Common, Shard};
-use crate::store::slot::Exempt;
-use crate::store::uptime::Uptime;
-use crate::time::Now;
+use crate::Store;
+use crate::api::{HashedKey, Put, PutReply, PutStatus, Upload};
+use crate::item;
+use crate::item::{ItemHeader, State};
+use crate::memory::arena::ItemHandle;
+use crate::memory::slab::Slabs;
+use crate::shard::{AllocError, Common, Shard};
+use crate::slot::Exempt;
 
 impl Store {
     /// Begins to store a value of `size` bytes that arrives in parts.
@@ -104,7 +105,7 @@ impl Store {
     }
 
     /// Runs `step`, which stores the upload with the given id.
-    pub(in crate::store) fn finish_upload_by(
+    pub(crate) fn finish_upload_by(
         &self,
         upload: Upload,
         now: Now,
@@ -137,7 +138,7 @@ impl Store {
 
     /// Drops the idle uploads of all shards. Returns false if there are none.
     #[cold]
-    pub(in crate::store) fn drop_idle_uploads(&self, now: Now) -> bool {
+    pub(crate) fn drop_idle_uploads(&self, now: Now) -> bool {
         let mut has_dropped = false;
         for slot in &self.slots {
             has_dropped |= slot.lock(now).drop_idle_uploads(now);
@@ -152,7 +153,7 @@ impl Store {
 
     /// Whether the upload was dropped as idle.
     #[cfg(any(test, fuzzing))]
-    pub(in crate::store) fn has_dropped(&self, upload: &Upload) -> bool {
+    pub(crate) fn has_dropped(&self, upload: &Upload) -> bool {
         let shard = self.slots[upload.shard as usize].lock_without_flush(Exempt::Test);
         shard.upload_head(upload.id as usize).is_none()
     }

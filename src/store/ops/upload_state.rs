@@ -5,12 +5,12 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use larder_base::uptime::Uptime;
 use slab::Slab;
 
 use super::pins::PinState;
-use crate::store::api::{KeyHash, Put};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::uptime::Uptime;
+use crate::api::{KeyHash, Put};
+use crate::memory::arena::ItemHandle;
 
 /// A large value that is still being received. Its key is stored in the partly written item, `head`.
 #[derive(Clone, Copy, Debug)]

@@ -2,8 +2,8 @@
 
 use super::queues::EntryQueue;
 use super::{ClassItems, EVICTION_ORDER, OnHit, Rules, Victim, tail};
-use crate::store::config::LruConfig;
-use crate::store::item::Queue;
+use crate::config::LruConfig;
+use crate::item::Queue;
 
 pub(super) struct Flat;
 

@@ -14,10 +14,11 @@ mod segmented;
 pub(super) mod tail;
 mod volatile_ttl;
 
+use larder_base::uptime::Uptime;
+
 use super::config::{LruConfig, LruPolicy};
 use super::item::{ItemHeader, Queue};
 use super::memory::arena::ItemHandle;
-use super::uptime::Uptime;
 use queues::{EntryQueue, Queues};
 
 /// The queues that items are evicted from, in the usual order.

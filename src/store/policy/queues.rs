@@ -3,11 +3,12 @@
 //! Items enter a queue at its head. The links are handles in the item headers, so removing an item from the middle is
 //! O(1).
 
-use crate::store::item;
-use crate::store::item::{ItemHeader, Queue};
-use crate::store::memory::arena::{ItemHandle, ShardMemory};
-use crate::store::uptime::Uptime;
-use crate::time::Expiry;
+use larder_base::time::Expiry;
+use larder_base::uptime::Uptime;
+
+use crate::item;
+use crate::item::{ItemHeader, Queue};
+use crate::memory::arena::{ItemHandle, ShardMemory};
 
 /// The queue that an item enters.
 #[derive(Clone, Copy, Debug)]

@@ -8,8 +8,8 @@ use super::queues::EntryQueue;
 use super::segmented::Segmented;
 use super::tail::{self, TAIL_ITEMS_MAX};
 use super::{ClassItems, EVICTION_ORDER, Rules, Victim};
-use crate::store::config::LruConfig;
-use crate::store::item::{Flag, Queue, State};
+use crate::config::LruConfig;
+use crate::item::{Flag, Queue, State};
 
 pub(super) struct S3Fifo;
 

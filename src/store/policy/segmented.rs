@@ -16,9 +16,9 @@
 
 use super::queues::EntryQueue;
 use super::{ClassItems, Rules, Victim, tail};
-use crate::store::config::LruConfig;
-use crate::store::item::{Flag, Queue};
-use crate::store::memory::arena::ItemHandle;
+use crate::config::LruConfig;
+use crate::item::{Flag, Queue};
+use crate::memory::arena::ItemHandle;
 
 pub(super) struct Segmented;
 

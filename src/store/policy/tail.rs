@@ -1,7 +1,7 @@
 //! Searches the tail of a queue for an item to evict.
 
 use super::{ClassItems, OnHit, Victim};
-use crate::store::item::{Flag, ItemHeader, Queue, State};
+use crate::item::{Flag, ItemHeader, Queue, State};
 
 /// Maximum items examined at a tail.
 pub(crate) const TAIL_ITEMS_MAX: usize = 50;

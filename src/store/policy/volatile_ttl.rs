@@ -4,8 +4,8 @@
 
 use super::queues::EntryQueue;
 use super::{ClassItems, Keeps, Rules, Victim, tail};
-use crate::store::config::LruConfig;
-use crate::store::item::{Queue, State};
+use crate::config::LruConfig;
+use crate::item::{Queue, State};
 
 /// The number of items among which the one that expires first is evicted.
 const SAMPLE_SIZE: usize = 16;

@@ -3,8 +3,8 @@
 //! A client that has failed over presents a CAS value of the other node, which must not match. Two nodes that count
 //! from the same number and apply the same writes would assign the same values all the time.
 
-use crate::store::Store;
-use crate::store::slot::Exempt;
+use crate::Store;
+use crate::slot::Exempt;
 
 /// Upper bound on the first CAS value of a new store. Values stay exact in a `double`, and within the 2^44 that a
 /// rebalance attributes to the counter of a node that has started empty (`client/rebalance/rules/cas_range.rs`).
@@ -17,7 +17,8 @@ const RESTORED_SKIP_MAX: u64 = 1 << 24;
 impl Store {
     /// Skips a number of write sequence numbers that is derived from `random`. Must be called after the items are
     /// loaded, and before anything else is stored.
-    pub(crate) fn offset_cas_values(&self, random: u64) {
+    #[doc(hidden)]
+    pub fn offset_cas_values(&self, random: u64) {
         let skip = match self.newest_sequence() {
             0 => random % NEW_SKIP_MAX,
             _ => random % RESTORED_SKIP_MAX,

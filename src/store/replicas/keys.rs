@@ -1,14 +1,14 @@
 //! A scan of all keys, for a resync. It reads only item headers and keys, and prefetches them in batches.
 
+use larder_base::time::Now;
 use parking_lot::MutexGuard;
 
 use super::ItemStamp;
-use crate::store::Store;
-use crate::store::index::scan::ScanCursor;
-use crate::store::item::ItemHeader;
-use crate::store::progress::Progress;
-use crate::store::shard::Shard;
-use crate::time::Now;
+use crate::Store;
+use crate::index::scan::ScanCursor;
+use crate::item::ItemHeader;
+use crate::progress::Progress;
+use crate::shard::Shard;
 
 /// Items and index buckets visited per step, rounded up to a whole bucket. A step takes some microseconds.
 const STEP_COUNT: usize = 256;
@@ -47,7 +47,8 @@ impl KeyBuffer {
 impl Store {
     /// Visits the next few live items, and returns true at the end of the scan. A key that exists throughout the scan
     /// is visited exactly once. `visit` runs without a shard lock, so the item may have changed by then.
-    pub(crate) fn scan_keys(
+    #[doc(hidden)]
+    pub fn scan_keys(
         &self,
         cursor: &mut ScanCursor,
         now: Now,

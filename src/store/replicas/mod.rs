@@ -24,6 +24,8 @@ pub(super) mod reads;
 #[cfg(test)]
 mod tests;
 
+use larder_base::time::Now;
+
 use super::Store;
 use super::api::{HashedKey, Put, PutReply, PutStatus, Upload};
 use super::compress::codec::lz4::Effort;
@@ -34,19 +36,18 @@ use super::memory::ids::PageId;
 use super::memory::slab::Slabs;
 use super::shard::{FoundItem, Shard};
 use super::slot::Exempt;
-use crate::time::Now;
 
 /// When an item was written, and by whom.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct ItemStamp {
+pub struct ItemStamp {
     /// Comparable with the result of [`Store::serial`], but not with the serial of another key.
-    pub(crate) serial: u64,
-    pub(crate) is_replica: bool,
+    pub serial: u64,
+    pub is_replica: bool,
 }
 
 /// When the value of a replica is compressed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Compress {
+pub enum Compress {
     /// Before it is stored, as in a bulk load.
     Now,
     /// When memory gets short, like a client's value.
@@ -54,10 +55,10 @@ pub(crate) enum Compress {
 }
 
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) struct ReplicaStats {
+pub struct ReplicaStats {
     /// Like `curr_items`, this includes items that have expired or were flushed by prefix, until they are freed.
-    pub(crate) count: u64,
-    pub(crate) evicted: u64,
+    pub count: u64,
+    pub evicted: u64,
 }
 
 /// The replica counters of one shard.
@@ -110,7 +111,8 @@ impl ReplicaCounts {
 impl Store {
     /// Returns a position in the order of writes: items stored before this call have a serial up to the result, and
     /// items stored after it have a higher one. The position stays valid across a warm restart. Locks every shard.
-    pub(crate) fn serial(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn serial(&self) -> u64 {
         let serial = self.newest_sequence();
         for slot in &self.slots {
             let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
@@ -121,7 +123,8 @@ impl Store {
 
     /// Returns the stamp of a live item and its TTL in seconds, which is `None` if it never expires. Does not count as
     /// an access.
-    pub(crate) fn stamp(&self, key: &HashedKey<'_>, now: Now) -> Option<(ItemStamp, Option<u32>)> {
+    #[doc(hidden)]
+    pub fn stamp(&self, key: &HashedKey<'_>, now: Now) -> Option<(ItemStamp, Option<u32>)> {
         let shard = self.slot(key.hash).lock(now);
         let found = shard.peek_live(key, now)?;
         let expiry = shard.expiry_at(found.handle, &found.header);
@@ -129,7 +132,8 @@ impl Store {
     }
 
     /// Like [`Self::put`], but the item is a replica from the moment that it is visible.
-    pub(crate) fn put_replica(
+    #[doc(hidden)]
+    pub fn put_replica(
         &self,
         key: &HashedKey<'_>,
         put: &Put,
@@ -153,7 +157,8 @@ impl Store {
     }
 
     /// Like [`Self::finish_upload`], but the item is a replica from the moment that it is visible.
-    pub(crate) fn finish_replica_upload(&self, upload: Upload, now: Now) -> PutReply {
+    #[doc(hidden)]
+    pub fn finish_replica_upload(&self, upload: Upload, now: Now) -> PutReply {
         let hash = upload.hash;
         self.finish_upload_by(upload, now, |shard, id| {
             let key = shard.upload_key(id);
@@ -166,7 +171,8 @@ impl Store {
     /// Turns a replica into an ordinary item. Returns false if the key has no live item.
     ///
     /// The item keeps its serial, unless a pending [`Self::flush_where`] has spared it only because it was a replica.
-    pub(crate) fn promote(&self, key: &HashedKey<'_>, now: Now) -> bool {
+    #[doc(hidden)]
+    pub fn promote(&self, key: &HashedKey<'_>, now: Now) -> bool {
         let mut shard = self.slot(key.hash).lock(now);
         let Some(found) = shard.peek_live(key, now) else {
             return false;
@@ -179,7 +185,8 @@ impl Store {
     }
 
     /// Frees the replicas and the flushed items, which no file keeps. Must be called only after the last request.
-    pub(crate) fn free_unsaved_items(&self, now: Now) {
+    #[doc(hidden)]
+    pub fn free_unsaved_items(&self, now: Now) {
         for number in 0..self.shard_count() {
             let mut shard = self.lock(number, now);
             shard.free_replicas();
@@ -190,7 +197,8 @@ impl Store {
     }
 
     /// Sums the replica counters of all shards, locking one at a time.
-    pub(crate) fn replica_stats(&self) -> ReplicaStats {
+    #[doc(hidden)]
+    pub fn replica_stats(&self) -> ReplicaStats {
         let mut stats = ReplicaStats::default();
         for slot in &self.slots {
             let shard = slot.inspect();

@@ -16,18 +16,19 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use larder_base::time::Now;
+use larder_base::uptime::Uptime;
+
 use super::keys::KeyBuffer;
-use crate::store::Store;
-use crate::store::api::HashedKey;
-use crate::store::item::{self, Flag, ItemHeader};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::ids::{ByChunkClass, ChunkClassId};
-use crate::store::memory::slab::Slabs;
-use crate::store::policy::OnHit;
-use crate::store::shard::Shard;
-use crate::store::slot::Exempt;
-use crate::store::uptime::Uptime;
-use crate::time::Now;
+use crate::Store;
+use crate::api::HashedKey;
+use crate::item::{self, Flag, ItemHeader};
+use crate::memory::arena::ItemHandle;
+use crate::memory::ids::{ByChunkClass, ChunkClassId};
+use crate::memory::slab::Slabs;
+use crate::policy::OnHit;
+use crate::shard::Shard;
+use crate::slot::Exempt;
 
 /// An item that is read all the time is reported this often within the eviction age. The margin covers lost reports,
 /// and a peer that evicts sooner.
@@ -116,7 +117,8 @@ fn accessed_at(idle_s: u32, now: Now) -> Uptime {
 impl Store {
     /// Starts to report the hits of keys with these prefixes, whether they are replicas or not. Replaces the prefixes
     /// of an earlier call.
-    pub(crate) fn track_reads(&self, prefixes: Vec<Vec<u8>>) {
+    #[doc(hidden)]
+    pub fn track_reads(&self, prefixes: Vec<Vec<u8>>) {
         let prefixes: Arc<[Vec<u8>]> = prefixes.into();
         let mut first_bytes = [false; 256];
         for prefix in prefixes.iter() {
@@ -142,7 +144,8 @@ impl Store {
     }
 
     /// Visits the keys that were reported since the last call. `visit` runs without a shard lock.
-    pub(crate) fn take_reads(&self, visit: &mut dyn FnMut(&[u8])) {
+    #[doc(hidden)]
+    pub fn take_reads(&self, visit: &mut dyn FnMut(&[u8])) {
         let mut keys = KeyBuffer::default();
         for number in self.common.reporting_shards.drain() {
             let mut shard = self.slots[number].lock_without_flush(Exempt::Bookkeeping);
@@ -157,7 +160,8 @@ impl Store {
 
     /// Protects an item from eviction as repeated hits would, but is neither counted nor reported as a hit. Returns
     /// false if the key has no live item.
-    pub(crate) fn refresh(&self, key: &HashedKey<'_>, now: Now) -> bool {
+    #[doc(hidden)]
+    pub fn refresh(&self, key: &HashedKey<'_>, now: Now) -> bool {
         let mut shard = self.slot(key.hash).lock(now);
         let Some(found) = shard.peek_live(key, now) else {
             return false;

@@ -4,17 +4,18 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use crate::limits::FLUSHED_PREFIX_COUNT_MAX;
-use crate::store::flush::filtered::KeyFilter;
-use crate::store::memory::geometry::Geometry;
-use crate::store::testing::model::{restore, save};
-use crate::store::testing::{self, NOW, fetch};
-use crate::store::tests::{SET, later, noise, run_maintenance, set, store, value};
-use crate::store::{
+use larder_base::limits::FLUSHED_PREFIX_COUNT_MAX;
+use larder_base::time::{Expiry, Now};
+
+use crate::flush::filtered::KeyFilter;
+use crate::memory::geometry::Geometry;
+use crate::testing::model::{restore, save};
+use crate::testing::{self, NOW, fetch};
+use crate::tests::{SET, later, noise, run_maintenance, set, store, value};
+use crate::{
     Arithmetic, Build, ClassWalk, Compress, Contents, Delete, DumpCursor, Fetch, ItemStamp,
     LruPolicy, Put, PutMode, PutStatus, ReplicaStats, ScanCursor, Store, StoreConfig, StoreMemory,
 };
-use crate::time::{Expiry, Now};
 
 fn sharded_store() -> Store {
     let store = store(&testing::config(128));

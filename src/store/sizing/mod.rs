@@ -20,6 +20,8 @@
 pub(super) mod nested_lru;
 pub(super) mod simulation;
 
+use larder_base::time::{Expiry, Now};
+
 use super::Store;
 use super::api::{HashedKey, KeyHash, Miss, PutReply, PutStatus};
 use super::item::ItemHeader;
@@ -27,8 +29,7 @@ use super::memory::arena::ItemHandle;
 use super::progress::Progress;
 use super::shard::Shard;
 use super::slot::Job;
-use crate::store::miss_cause::MissCause;
-use crate::time::{Expiry, Now};
+use crate::miss_cause::MissCause;
 use simulation::{AccessKind, AccessSample, SampledAccess, SizingReport};
 
 /// Index overhead per item, in bytes.

@@ -14,8 +14,7 @@
 use std::collections::{HashMap, VecDeque};
 
 use ahash::RandomState;
-
-use crate::time::{Expiry, Now};
+use larder_base::time::{Expiry, Now};
 
 /// Sizes of the caches, in percent of the memory limit.
 pub(super) const SIZE_PERCENTS: BySize<u32> = [25, 50, 100, 200, 400];

@@ -1,9 +1,10 @@
 //! Replays the sampled requests against caches of other sizes, and computes the estimates. See `mod.rs` for the method.
 
+use larder_base::time::{Expiry, Now};
+use larder_base::uptime::Uptime;
+
 use super::nested_lru::{BySize, NestedLru, SIZE_PERCENTS, SampleHash};
-use crate::store::api::KeyHash;
-use crate::store::uptime::Uptime;
-use crate::time::{Expiry, Now};
+use crate::api::KeyHash;
 
 /// Index of the current memory limit in [`SIZE_PERCENTS`].
 pub(super) const CURRENT_SIZE: usize = 2;

@@ -15,7 +15,7 @@
 use lz4_flex::block::{compress, decompress_into};
 
 use super::format::{BLOCK_SIZE_MAX, Block, RecordKind};
-use crate::store::compress::codec::blocks::CopiedBlock;
+use crate::compress::codec::blocks::CopiedBlock;
 
 pub(super) const SEGMENT_HEADER_SIZE: usize = 8;
 
@@ -66,14 +66,14 @@ impl Contents {
 
 /// A complete block that is not compressed yet. Any thread can compress it.
 #[derive(Debug)]
-pub(crate) struct PendingBlock {
+pub struct PendingBlock {
     pub(super) kind: RecordKind,
     pub(super) shard: u32,
     pub(super) contents: Contents,
 }
 
 impl PendingBlock {
-    pub(crate) fn compress(self) -> Block {
+    pub fn compress(self) -> Block {
         Block {
             kind: self.kind,
             shard: self.shard,

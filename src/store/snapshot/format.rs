@@ -31,10 +31,10 @@
 use std::borrow::Cow;
 use std::io::{self, Read, Seek, SeekFrom};
 
+use larder_base::limits::{FLUSHED_PREFIX_COUNT_MAX, KEY_SIZE_MAX};
 use serde::{Deserialize, Serialize};
 
 use super::compression::decompress;
-use crate::limits::{FLUSHED_PREFIX_COUNT_MAX, KEY_SIZE_MAX};
 
 /// Magic bytes at the start of a snapshot. The number is the format version.
 const MAGIC: &[u8; MARK_SIZE] = b"larder snap 003\n";

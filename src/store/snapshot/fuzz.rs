@@ -2,12 +2,13 @@
 
 use std::io::Cursor;
 
+use larder_base::time::Now;
+
 use super::super::{Store, testing};
 use super::compression::{Contents, decompress};
 use super::format::{BLOCK_SIZE, BLOCK_SIZE_MAX, Block, Blocks, RecordKind};
 use super::{BlockReader, Restorer, SnapshotError, TimeShift, Trailer};
-use crate::store::compress::codec::blocks::CopiedBlock;
-use crate::time::Now;
+use crate::compress::codec::blocks::CopiedBlock;
 
 const NOW: Now = Now {
     uptime_s: 100,

@@ -33,10 +33,15 @@ mod tests;
 
 use std::collections::VecDeque;
 
-pub(crate) use compression::PendingBlock;
+#[doc(hidden)]
+pub use compression::PendingBlock;
 pub use format::{Block, BlockReader, MARK_SIZE, SnapshotError, Trailer, is_snapshot};
 pub(super) use format::{ItemFlags, SnapshotHeader};
 pub use restore::{Restored, Restorer, TimeShift};
+
+use larder_base::limits::COPY_SIZE_MAX;
+use larder_base::time::Now;
+use larder_base::uptime::Uptime;
 
 use super::Store;
 use super::api::{HashedKey, Pin};
@@ -45,9 +50,6 @@ use super::item::{self, Flag, ItemHeader, Queue, State};
 use super::memory::arena::ItemHandle;
 use super::progress::Progress;
 use super::shard::Shard;
-use super::uptime::Uptime;
-use crate::limits::COPY_SIZE_MAX;
-use crate::time::Now;
 use compression::{Contents, SEGMENT_HEADER_SIZE};
 use format::{BLOCK_SIZE, BLOCK_SIZE_MAX, Blocks, HEAD_SIZE_MAX, RecordKind};
 
@@ -71,7 +73,7 @@ const WRITES_PER_S_MAX: u64 = 1 << 20;
 
 const _: () = {
     // An almost full block must have room for one more item.
-    let item = HEAD_SIZE_MAX + crate::limits::KEY_SIZE_MAX;
+    let item = HEAD_SIZE_MAX + larder_base::limits::KEY_SIZE_MAX;
     let room = BLOCK_SIZE_MAX - SEGMENT_HEADER_SIZE;
     assert!(FULL_SIZE + item + UNPINNED_VALUE_SIZE_MAX <= room);
     assert!(FULL_SIZE + item + UNPINNED_VALUE_SIZE_MAX + item + WHOLE_SIZE_MAX <= room);
@@ -130,11 +132,13 @@ impl SnapshotWalk {
 
     /// Takes a block to compress it on another thread. Pass the results to [`Self::append`] in the same order, and
     /// take all blocks of a step before calling [`Self::ready`].
-    pub(crate) fn take_pending(&mut self) -> Option<PendingBlock> {
+    #[doc(hidden)]
+    pub fn take_pending(&mut self) -> Option<PendingBlock> {
         self.pending.pop_front()
     }
 
-    pub(crate) fn append(&mut self, block: &Block) {
+    #[doc(hidden)]
+    pub fn append(&mut self, block: &Block) {
         self.blocks.append(block);
     }
 
@@ -155,7 +159,8 @@ impl SnapshotWalk {
     }
 
     /// Uncompressed size of the items so far, in bytes.
-    pub(crate) fn plain_size(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn plain_size(&self) -> u64 {
         self.sealed_size + self.gathered.contents.size() as u64
     }
 

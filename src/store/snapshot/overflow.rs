@@ -5,15 +5,16 @@
 //! then about the newest 40% of all items fit. So the loader deletes the other 60% of what it has stored, and skips
 //! items of that age from then on. If the store fills up again, it raises this cutoff in the same way.
 
+use larder_base::time::{Expiry, Now};
+use larder_base::uptime::Uptime;
+
 use super::super::Store;
 use super::super::item::ItemHeader;
 use super::super::shard::Shard;
 use super::format::SnapshotHeader;
-use crate::store::index::scan::ScanCursor;
-use crate::store::memory::arena::ItemHandle;
-use crate::store::slot::Exempt;
-use crate::store::uptime::Uptime;
-use crate::time::{Expiry, Now};
+use crate::index::scan::ScanCursor;
+use crate::memory::arena::ItemHandle;
+use crate::slot::Exempt;
 
 /// Buckets of the index whose items are sampled for the cutoff, in all shards together.
 const SAMPLED_BUCKETS: usize = 4096;

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use larder_base::time::{Expiry, FIRST_UPTIME_S, Now};
+use larder_base::uptime::Uptime;
 use parking_lot::Mutex;
 
 use super::super::Store;
@@ -13,12 +15,10 @@ use super::super::shard::Shard;
 use super::WRITES_PER_S_MAX;
 use super::format::{Block, ItemFlags, RecordKind, SnapshotError, SnapshotHeader, Trailer};
 use super::overflow::{Overflow, Recency, RecentItems};
-use crate::store::GraceConfig;
-use crate::store::flush::prefixes::PrefixSet;
-use crate::store::index::scan::ScanCursor;
-use crate::store::slot::Exempt;
-use crate::store::uptime::Uptime;
-use crate::time::{Expiry, FIRST_UPTIME_S, Now};
+use crate::GraceConfig;
+use crate::flush::prefixes::PrefixSet;
+use crate::index::scan::ScanCursor;
+use crate::slot::Exempt;
 
 /// Age in seconds (about a year) that is assumed for a snapshot whose real age is unknown. The age is used to skip all
 /// write sequence numbers that may have been used since the snapshot, so overestimating it is the safe choice.
@@ -177,12 +177,14 @@ impl<'s> Restorer<'s> {
     }
 
     /// A restorer for another thread of the same load. Pass it to [`Self::join`] at the end.
-    pub(crate) fn fork(&self) -> Self {
+    #[doc(hidden)]
+    pub fn fork(&self) -> Self {
         Self::sharing(self.store, self.shift, Arc::clone(&self.shared))
     }
 
     /// Adds the counts of a restorer that `fork` created. Fails if that restorer has an incomplete large item.
-    pub(crate) fn join(&mut self, mut fork: Self) -> Result<(), SnapshotError> {
+    #[doc(hidden)]
+    pub fn join(&mut self, mut fork: Self) -> Result<(), SnapshotError> {
         self.restored.add(&fork.restored);
         fork.end_large()
     }

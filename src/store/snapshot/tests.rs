@@ -1,14 +1,14 @@
 //! Tests that a store with any configuration restores the items of a snapshot, and that a corrupt snapshot never yields
 //! a wrong item.
 
+use larder_base::time::{Expiry, FIRST_UPTIME_S, Now};
 use proptest::prelude::*;
 
 use super::format::{Block, RecordKind};
 use super::fuzz::{file_of, read, snapshot};
 use super::{Restored, SnapshotError};
-use crate::store::testing::{self, NOW};
-use crate::store::{Delete, Fetch, Fetched, Put, PutMode, PutStatus, Store, StoreConfig};
-use crate::time::{Expiry, FIRST_UPTIME_S, Now};
+use crate::testing::{self, NOW};
+use crate::{Delete, Fetch, Fetched, Put, PutMode, PutStatus, Store, StoreConfig};
 
 /// The same Unix time as `NOW`, but with the uptime of a process that started later.
 const LATER: Now = Now {
@@ -394,7 +394,7 @@ fn items_return_to_their_queues() {
     while store.maintenance(NOW) {}
     let sizes = |store: &Store| {
         let stats = store.class_stats(NOW);
-        let sum = |of: fn(&crate::store::ClassStats) -> u64| stats.iter().map(of).sum::<u64>();
+        let sum = |of: fn(&crate::ClassStats) -> u64| stats.iter().map(of).sum::<u64>();
         [
             sum(|class| class.number_hot),
             sum(|class| class.number_warm),

@@ -5,24 +5,24 @@
 //! The other clients get the stale value until the new one is stored.
 //!
 //! The rules in [`GraceConfig`] match on the key, so an item needs no field for its grace period. The first client gets
-//! the recache token of the meta protocol ([`State::TOKEN_SENT`](crate::store::item::State)), and the item's access
+//! the recache token of the meta protocol ([`State::TOKEN_SENT`](crate::item::State)), and the item's access
 //! time records when the token was issued.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use larder_base::time::{Expiry, Now};
 use parking_lot::Mutex;
 
 use super::computing_clients::ComputingClients;
-use crate::store::Store;
-use crate::store::api::{Fetch, GraceRole, HashedKey, Miss, Put, PutMode};
-use crate::store::config::GraceConfig;
-use crate::store::item;
-use crate::store::item::{ItemHeader, State};
-use crate::store::ops::get::{Fetched, Hit};
-use crate::store::shard::{FoundItem, Shard};
-use crate::store::slot::Exempt;
-use crate::time::{Expiry, Now};
+use crate::Store;
+use crate::api::{Fetch, GraceRole, HashedKey, Miss, Put, PutMode};
+use crate::config::GraceConfig;
+use crate::item;
+use crate::item::{ItemHeader, State};
+use crate::ops::get::{Fetched, Hit};
+use crate::shard::{FoundItem, Shard};
+use crate::slot::Exempt;
 
 /// Maximum number of items per shard whose recomputing clients are tracked. Beyond this, the oldest entry is dropped.
 const RECOMPUTED_ITEMS_MAX: usize = 16;

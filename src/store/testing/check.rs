@@ -2,13 +2,14 @@
 
 use std::collections::HashSet;
 
-use crate::store::compress::census::CompressedCensus;
-use crate::store::item;
-use crate::store::item::{ChunkKind, ItemHeader, Queue, State};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::slab::Slabs;
-use crate::store::shard::Shard;
-use crate::store::uptime::Uptime;
+use larder_base::uptime::Uptime;
+
+use crate::compress::census::CompressedCensus;
+use crate::item;
+use crate::item::{ChunkKind, ItemHeader, Queue, State};
+use crate::memory::arena::ItemHandle;
+use crate::memory::slab::Slabs;
+use crate::shard::Shard;
 
 impl Shard {
     pub(crate) fn check(&self) {

@@ -7,18 +7,19 @@
 
 use std::sync::Arc;
 
-use crate::store::Store;
-use crate::store::compress::codec::lz4::Effort;
-use crate::store::compress::state::{Compressor, SIZES};
-use crate::store::item;
-use crate::store::item::{ChunkKind, State, ValueForm};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::ids::ChunkClassId;
-use crate::store::memory::slab::Slabs;
-use crate::store::ops::rewrite::Rewritten;
-use crate::store::shard::{FoundItem, Shard};
-use crate::store::slot::Exempt;
-use crate::time::Now;
+use larder_base::time::Now;
+
+use crate::Store;
+use crate::compress::codec::lz4::Effort;
+use crate::compress::state::{Compressor, SIZES};
+use crate::item;
+use crate::item::{ChunkKind, State, ValueForm};
+use crate::memory::arena::ItemHandle;
+use crate::memory::ids::ChunkClassId;
+use crate::memory::slab::Slabs;
+use crate::ops::rewrite::Rewritten;
+use crate::shard::{FoundItem, Shard};
+use crate::slot::Exempt;
 
 /// Bytes at the start of a free chunk that link it into the free list.
 const FREE_LINK_SIZE: usize = 8;
@@ -41,7 +42,7 @@ pub(crate) struct HostileAllocator {
 
 impl Store {
     /// From now on, allocations may move, compress or evict the item that the request is working on.
-    pub(in crate::store) fn make_hostile(&self) {
+    pub(crate) fn make_hostile(&self) {
         for slot in &self.slots {
             slot.lock_without_flush(Exempt::Test).hostile = Some(HostileAllocator {
                 key: Vec::new(),
@@ -52,7 +53,7 @@ impl Store {
     }
 
     #[cfg(test)]
-    pub(in crate::store) fn interferences(&self) -> Interferences {
+    pub(crate) fn interferences(&self) -> Interferences {
         let mut sum = Interferences::default();
         for slot in &self.slots {
             if let Some(hostile) = &slot.lock_without_flush(Exempt::Test).hostile {

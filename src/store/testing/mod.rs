@@ -1,6 +1,8 @@
 //! Test support for the store, shared by unit tests and fuzz targets.
 //!
-//! This file has a default configuration and shorthands for common operations. `model.rs` compares a store with a plain
+//! This file has a default configuration and shorthands for common operations, which the feature `testing` offers to
+//! other crates. That feature also reaches the benchmarks, so it must not enable the other files, which hook into the
+//! allocator. `model.rs` compares a store with a plain
 //! map under arbitrary operations; start reading there. `check.rs` verifies the structural invariants of a shard, and
 //! `hostile.rs` makes allocations disturb the item that a request is working on.
 
@@ -8,12 +10,14 @@
 pub(super) mod check;
 #[cfg(any(test, fuzzing))]
 pub(super) mod hostile;
+#[cfg(any(test, fuzzing))]
 pub mod model;
+
+use larder_base::time::Now;
 
 use super::{
     Fetch, Fetched, Hit, LruPolicy, Miss, Pin, Put, PutReply, PutStatus, Store, StoreConfig,
 };
-use crate::time::Now;
 
 pub const NOW: Now = Now {
     uptime_s: 100,

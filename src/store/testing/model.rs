@@ -16,16 +16,17 @@ use std::fs::File;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use crate::limits::COPY_ALONE_MAX;
+use larder_base::limits::COPY_ALONE_MAX;
+use larder_base::time::{Expiry, Now};
+
 #[cfg(test)]
-use crate::store::flash::FlashBucket;
-use crate::store::flash::{FlashPages, PickRule};
-use crate::store::{
+use crate::flash::FlashBucket;
+use crate::flash::{FlashPages, PickRule};
+use crate::{
     Arithmetic, ArithmeticError, Compress, ComputingClients, Contents, Delete, DeleteStatus, Fetch,
     Fetched, GraceRole, ItemInfo, ItemStamp, OpenError, Pin, Put, PutMode, PutReply, PutStatus,
     ScanCursor, Store, StoreConfig, StoreMeta, Upload, snapshot,
 };
-use crate::time::{Expiry, Now};
 
 /// Few enough keys that different operations often use the same one.
 const KEY_COUNT: u64 = 20_000;
@@ -208,7 +209,7 @@ impl Model {
     }
 
     /// A store whose allocations move, compress or evict the item that the request is working on. See `hostile.rs`.
-    pub(in crate::store) fn hostile(config: &StoreConfig) -> Self {
+    pub(crate) fn hostile(config: &StoreConfig) -> Self {
         let model = Self::new(config);
         model.store.make_hostile();
         Self {
@@ -219,7 +220,7 @@ impl Model {
 
     /// Adds a flash tier, to which some operations move values and from which they bring them back.
     #[cfg(test)]
-    pub(in crate::store) fn with_flash(mut self) -> Self {
+    pub(crate) fn with_flash(mut self) -> Self {
         let pages = Arc::new(FlashPages::new(vec![FlashBucket::Default], 64 << 20));
         pages.open(0, 1, FlashBucket::Default);
         self.store.set_flash(Some(Arc::clone(&pages)));

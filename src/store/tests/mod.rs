@@ -4,20 +4,19 @@
 //! runs the model test (`store/testing/model.rs`) with random operations. `promises.rs` checks a full cache under every
 //! eviction policy.
 
-#[path = "../../../tests/suite/support/large_pages.rs"]
-mod large_pages;
 mod promises;
 mod random;
 
 use std::sync::LazyLock;
+
+use larder_base::limits::COPY_ALONE_MAX;
+use larder_base::time::{Expiry, Now};
 
 use super::testing::{self, NOW, fetch, pin, send, upload as upload_value, used_chunks, value_of};
 use super::{
     Arithmetic, Delete, DeleteStatus, Fetch, Fetched, ItemInfo, LruConfig, LruPolicy, Miss,
     PrefixLimit, Put, PutMode, PutReply, PutStatus, Store, StoreConfig,
 };
-use crate::limits::COPY_ALONE_MAX;
-use crate::time::{Expiry, Now};
 
 pub(super) fn later(seconds: u32) -> Now {
     Now {
@@ -166,7 +165,7 @@ fn a_prefix_can_be_flushed_later_and_the_last_request_counts() {
 
 #[test]
 fn too_many_flushed_prefixes_are_refused_until_a_expiry_scan_has_ended() {
-    use crate::limits::FLUSHED_PREFIX_COUNT_MAX;
+    use larder_base::limits::FLUSHED_PREFIX_COUNT_MAX;
     let store = store(&testing::config(8));
     for number in 0..FLUSHED_PREFIX_COUNT_MAX {
         let flushed = store.flush_prefix(format!("{number}:").as_bytes(), None, NOW);
@@ -631,7 +630,11 @@ fn the_size_of_all_items_is_below_the_memory_limit() {
 
 #[test]
 fn a_kernel_with_large_pages_keeps_items_and_limits() {
-    large_pages::run_with_large_pages(&["memory::arena", "warm_restart::tests", "a_lower_limit"]);
+    larder_test_support::large_pages::run_with_large_pages(&[
+        "memory::arena",
+        "warm_restart::tests",
+        "a_lower_limit",
+    ]);
 }
 
 /// Re-runs itself in a child process that is limited to 2 GB of address space.

@@ -4,13 +4,14 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use larder_base::time::{Expiry, Now};
+
 use super::{SET, later, noise, run_maintenance};
-use crate::store::compress::tests::page;
-use crate::store::flash::{FlashBucket, FlashPages, PickRule};
-use crate::store::item::State;
-use crate::store::testing::{self, value_of};
-use crate::store::{Build, LruPolicy, Put, PutStatus, Store, StoreMemory};
-use crate::time::{Expiry, Now};
+use crate::compress::tests::page;
+use crate::flash::{FlashBucket, FlashPages, PickRule};
+use crate::item::State;
+use crate::testing::{self, value_of};
+use crate::{Build, LruPolicy, Put, PutStatus, Store, StoreMemory};
 use Policy::{Disabled, Flat, NoEviction, S3Fifo, Segmented, VolatileTtl};
 
 macro_rules! promises {

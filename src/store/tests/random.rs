@@ -1,11 +1,12 @@
 //! Runs the model test with random operations, under a range of store configurations.
 
+use larder_test_support::corpus::corpus;
+use larder_test_support::scale::scaled;
 use proptest::prelude::*;
 
-use crate::store::testing::model::{Model, fuzz_held_store, fuzz_hostile_store, fuzz_store};
-use crate::store::testing::without_eviction;
-use crate::store::{GraceConfig, LruPolicy, StoreConfig, testing};
-use crate::util::scale::scaled;
+use crate::testing::model::{Model, fuzz_held_store, fuzz_hostile_store, fuzz_store};
+use crate::testing::without_eviction;
+use crate::{GraceConfig, LruPolicy, StoreConfig, testing};
 
 fn config(megabytes: u64) -> StoreConfig {
     StoreConfig {
@@ -194,6 +195,22 @@ fn requests_match_the_map_while_uploads_of_their_keys_are_dropped() {
         *key_low %= 16;
     }
     fuzz_held_store(&config(3), operations.as_flattened());
+}
+
+#[test]
+fn the_store_takes_the_corpus() {
+    for input in corpus("snapshot") {
+        crate::snapshot::fuzz::snapshot(&input);
+    }
+    for input in corpus("store") {
+        for compress in [false, true] {
+            let config = StoreConfig {
+                compress,
+                ..testing::config(4)
+            };
+            fuzz_store(&config, &input);
+        }
+    }
 }
 
 /// An endless pseudo-random sequence of operations that is the same in every run.

@@ -7,8 +7,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{classes, hash_sample};
-use crate::store::memory::classes::{ChunkSizes, Classes, ContinuationSize};
-use crate::store::{Corruption, SavedShard, StoreConfig, StoreMeta};
+use crate::memory::classes::{ChunkSizes, Classes, ContinuationSize};
+use crate::{Corruption, SavedShard, StoreConfig, StoreMeta};
 
 /// Store metadata in the format of releases 0.1.0 and 0.2.0.
 #[derive(Debug, Deserialize, Serialize)]

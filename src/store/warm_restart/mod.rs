@@ -29,6 +29,9 @@ use std::fs::File;
 use std::io;
 
 use ahash::RandomState;
+use larder_base::limits::KEY_SIZE_MAX;
+use larder_base::time::Now;
+use larder_base::uptime::Uptime;
 use serde::{Deserialize, Serialize};
 
 use super::compress::state::SavedDictionary;
@@ -43,10 +46,7 @@ use super::memory::slab::Slabs;
 use super::shard::LinkChange;
 use super::shard::{Shard, hash_of};
 use super::slot::Exempt;
-use super::uptime::Uptime;
 use super::{Build, Store, StoreConfig, StoreMemory};
-use crate::limits::KEY_SIZE_MAX;
-use crate::time::Now;
 
 /// Why saved memory cannot be used.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]

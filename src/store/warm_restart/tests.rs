@@ -3,14 +3,14 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
+use larder_base::time::Expiry;
 use proptest::prelude::*;
 
-use crate::store::memory::geometry::Geometry;
-use crate::store::testing;
-use crate::store::testing::model::{Model, restore, save};
-use crate::store::testing::{NOW, fetch, used_chunks, value_of as value_of_hit};
-use crate::store::{Build, Corruption, OpenError, Put, Store, StoreConfig, StoreMemory, StoreMeta};
-use crate::time::Expiry;
+use crate::memory::geometry::Geometry;
+use crate::testing;
+use crate::testing::model::{Model, restore, save};
+use crate::testing::{NOW, fetch, used_chunks, value_of as value_of_hit};
+use crate::{Build, Corruption, OpenError, Put, Store, StoreConfig, StoreMemory, StoreMeta};
 
 fn config() -> StoreConfig {
     testing::config(4)

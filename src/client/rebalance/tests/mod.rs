@@ -19,10 +19,11 @@ pub(super) mod replication;
 
 use std::thread;
 
+use larder_test_support::scale::{chosen_seed, scaled};
+
 use super::detect_placement::Certainty;
 use crate::client::loadgen::random::Random;
 use crate::cluster::replication::Safeguard;
-use crate::util::scale::{chosen_seed, scaled};
 use cluster::{Choices, Defect, SimulatedCluster};
 
 /// The maximum number of node list changes in a run.

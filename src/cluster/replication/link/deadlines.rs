@@ -6,9 +6,10 @@
 
 use std::time::Duration;
 
-use crate::cluster::replication::items::DelayedFlush;
-use crate::cluster::replication::message::FLUSH_COUNT_MAX;
-use crate::limits::KEY_SIZE_MAX;
+use larder_base::limits::KEY_SIZE_MAX;
+
+use crate::replication::items::DelayedFlush;
+use crate::replication::message::FLUSH_COUNT_MAX;
 
 /// Each prefix with the time at which it is due.
 #[derive(Debug, Default)]

@@ -17,7 +17,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::replication::message::{Batch, FLUSH_COUNT_MAX, Flush};
+use crate::replication::message::{Batch, FLUSH_COUNT_MAX, Flush};
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Flushes {

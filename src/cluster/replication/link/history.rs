@@ -5,9 +5,9 @@
 
 use std::ops::Bound;
 
-use crate::cluster::replication::dirty::ENTRY_OVERHEAD;
-use crate::cluster::replication::message::{Content, FLUSH_COUNT_MAX, Flush};
-use crate::cluster::replication::packed::PackedMap;
+use crate::replication::dirty::ENTRY_OVERHEAD;
+use crate::replication::message::{Content, FLUSH_COUNT_MAX, Flush};
+use crate::replication::packed::PackedMap;
 
 #[derive(Clone, Copy, Debug)]
 struct Tombstone {

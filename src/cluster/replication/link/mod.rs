@@ -27,6 +27,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
+use larder_base::limits::KEY_SIZE_MAX;
 use twox_hash::XxHash64;
 
 use super::Replication;
@@ -37,7 +38,6 @@ use super::message::{Batch, Flush, LinkName, Source};
 use super::policy::Safeguard;
 use super::routing::{LinkId, Role, Routing, overlap};
 use super::status::count;
-use crate::limits::KEY_SIZE_MAX;
 
 /// What the operations of a link need from their node.
 pub(super) struct Context<'a, C> {

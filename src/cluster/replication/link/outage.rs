@@ -7,8 +7,8 @@
 
 use std::time::Duration;
 
-use crate::cluster::replication::items::Stamp;
-use crate::cluster::replication::limits::Limits;
+use crate::replication::items::Stamp;
+use crate::replication::limits::Limits;
 
 /// A shorter time without synchronization is ordinary replication lag.
 const OUTAGE_MIN: Duration = Duration::from_millis(500);

@@ -4,20 +4,20 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use arrayvec::ArrayVec;
+use larder_base::limits::BATCH_COUNT_MAX;
+use larder_base::util::owned_key::Key;
 
 use super::Context;
 use super::flushes::Flushes;
 use super::history::History;
 use super::queue::KeyQueue;
-use crate::cluster::replication::dirty::{Change, DirtyKey, DirtySet, Stripes};
-use crate::cluster::replication::items::Stamp;
-use crate::cluster::replication::limits::{QueueLimit, batch_size};
-use crate::cluster::replication::message::{Batch, Content, Entry, Flush, Source};
-use crate::cluster::replication::policy::Safeguard;
-use crate::cluster::replication::routing::LinkId;
-use crate::cluster::replication::status::count;
-use crate::limits::BATCH_COUNT_MAX;
-use crate::util::owned_key::Key;
+use crate::replication::dirty::{Change, DirtyKey, DirtySet, Stripes};
+use crate::replication::items::Stamp;
+use crate::replication::limits::{QueueLimit, batch_size};
+use crate::replication::message::{Batch, Content, Entry, Flush, Source};
+use crate::replication::policy::Safeguard;
+use crate::replication::routing::LinkId;
+use crate::replication::status::count;
 
 /// A scan for the keys of one link. `scanner.rs` advances it.
 #[derive(Debug)]

@@ -2,25 +2,26 @@
 
 use std::time::Duration;
 
+use larder_base::util::owned_key::Key;
+
 use super::deadlines;
 use super::flushes::Flushes;
 use super::outage::Outage;
 use super::outbox::Outbox;
 use super::queue::KeyQueue;
 use super::{Context, Verdict};
-use crate::cluster::replication::Pace;
-use crate::cluster::replication::dirty::{DirtySet, Stripes};
-use crate::cluster::replication::items::{Cause, DelayedFlush, Mark, Value};
-use crate::cluster::replication::limits::QueueLimit;
-use crate::cluster::replication::message::{
+use crate::replication::Pace;
+use crate::replication::dirty::{DirtySet, Stripes};
+use crate::replication::items::{Cause, DelayedFlush, Mark, Value};
+use crate::replication::limits::QueueLimit;
+use crate::replication::message::{
     Batch, Content, Entry, FLUSH_COUNT_MAX, Failure, Flush, HelloTail, Obstacle, Phase, Reply,
     Request, RequestTail, Source, Turn,
 };
-use crate::cluster::replication::pair::{CONTACT_GAP, PairState};
-use crate::cluster::replication::policy::Safeguard;
-use crate::cluster::replication::routing::LinkId;
-use crate::cluster::replication::status::count;
-use crate::util::owned_key::Key;
+use crate::replication::pair::{CONTACT_GAP, PairState};
+use crate::replication::policy::Safeguard;
+use crate::replication::routing::LinkId;
+use crate::replication::status::count;
 
 /// With more prefixes to refill than this, all keys are sent again.
 const REFILL_PREFIXES_MAX: usize = 64;

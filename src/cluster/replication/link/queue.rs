@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::cluster::replication::limits::QueueLimit;
+use crate::replication::limits::QueueLimit;
 
 /// Bytes that a queued key takes in addition to itself: its slot, and the allocator's header and padding.
 const KEY_OVERHEAD: usize = 48;

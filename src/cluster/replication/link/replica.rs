@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use larder_base::limits::BATCH_COUNT_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::deadlines::Deadlines;
@@ -14,16 +15,15 @@ use super::flushes::Flushes;
 use super::history::History;
 use super::outbox::Outbox;
 use super::{Context, FlushGroup, Verdict};
-use crate::cluster::replication::dirty::{Change, DirtySet, Stripes};
-use crate::cluster::replication::items::{Cause, Mark, Stamp, Value};
-use crate::cluster::replication::message::{
+use crate::replication::dirty::{Change, DirtySet, Stripes};
+use crate::replication::items::{Cause, Mark, Stamp, Value};
+use crate::replication::message::{
     Batch, Content, Entry, FLUSH_COUNT_MAX, Flush, HelloTail, Obstacle, Phase, Reply, Request,
     Source, Turn,
 };
-use crate::cluster::replication::policy::Safeguard;
-use crate::cluster::replication::routing::LinkId;
-use crate::cluster::replication::status::count;
-use crate::limits::BATCH_COUNT_MAX;
+use crate::replication::policy::Safeguard;
+use crate::replication::routing::LinkId;
+use crate::replication::status::count;
 
 /// A primary that has sent nothing for this long cannot be relied on to report its delayed flushes in time.
 const FLUSH_SILENCE: Duration = Duration::from_millis(500);

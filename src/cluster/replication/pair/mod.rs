@@ -24,8 +24,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use promotion::{PromoteError, Promotion};
-pub(crate) use reports::Report;
+#[doc(hidden)]
+pub use promotion::{PromoteError, Promotion};
+#[doc(hidden)]
+pub use reports::Report;
+
+use larder_base::util::named_enum::named_enum;
 
 use super::Replication;
 use super::items::Items;
@@ -34,8 +38,7 @@ use super::policy::Safeguard;
 use super::routing::Role;
 use super::status::{CopyState, CopyStatus, count};
 use super::topology::Links;
-use crate::cluster::Node;
-use crate::util::named_enum::named_enum;
+use crate::Node;
 use reports::{Reports, Stale};
 
 /// The position of the primary in the node list of a pair.
@@ -50,7 +53,7 @@ pub(super) const CONTACT_GAP: Duration = Duration::from_secs(1);
 
 named_enum! {
     #[derive(Default)]
-    pub(crate) enum PairRole {
+    pub enum PairRole {
         #[default]
         Primary = "primary",
         Standby = "standby",
@@ -59,21 +62,21 @@ named_enum! {
 
 /// The nodes of a pair, and which of them is this one.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct PairMember {
-    pub(crate) primary: Node,
-    pub(crate) standby: Node,
-    pub(crate) role: PairRole,
+pub struct PairMember {
+    pub primary: Node,
+    pub standby: Node,
+    pub role: PairRole,
 }
 
 impl PairMember {
-    pub(crate) const fn own(&self) -> &Node {
+    pub const fn own(&self) -> &Node {
         match self.role {
             PairRole::Primary => &self.primary,
             PairRole::Standby => &self.standby,
         }
     }
 
-    pub(crate) const fn peer(&self) -> &Node {
+    pub const fn peer(&self) -> &Node {
         match self.role {
             PairRole::Primary => &self.standby,
             PairRole::Standby => &self.primary,
@@ -84,7 +87,7 @@ impl PairMember {
 named_enum! {
     /// From where a node's admin listener, and so its health check, can be reached.
     #[derive(Default, Deserialize, Serialize)]
-    pub(crate) enum AdminReach {
+    pub enum AdminReach {
         #[default]
         None = "none",
         Loopback = "loopback",
@@ -94,46 +97,46 @@ named_enum! {
 
 /// What a node of a pair tells its peer, so that either node can diagnose both.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct MemberStatus {
-    pub(crate) memory_limit: u64,
-    pub(crate) item_size_max: u32,
-    pub(crate) admin: AdminReach,
+pub struct MemberStatus {
+    pub memory_limit: u64,
+    pub item_size_max: u32,
+    pub admin: AdminReach,
     /// The time since the last client request for a key, if there has been one.
-    pub(crate) idle_for: Option<Duration>,
+    pub idle_for: Option<Duration>,
     /// The time since the last health check, or since startup.
-    pub(crate) unchecked_for: Duration,
+    pub unchecked_for: Duration,
     /// Values that could not be replicated.
-    pub(crate) skipped: u64,
+    pub skipped: u64,
     /// See [`super::Counters::lost_tombstones`].
-    pub(crate) lost_tombstones: u64,
+    pub lost_tombstones: u64,
     /// The time since the last health check with a report, or since startup. Release 0.6.0 sends neither this field
     /// nor the next, so they travel in the tail of a request.
     #[serde(skip)]
-    pub(crate) unreported_for: Option<Duration>,
+    pub unreported_for: Option<Duration>,
     #[serde(skip)]
-    pub(crate) item_count: Option<u64>,
+    pub item_count: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct PairStatus {
-    pub(crate) member: PairMember,
-    pub(crate) link: CopyStatus,
-    pub(crate) own: MemberStatus,
+pub struct PairStatus {
+    pub member: PairMember,
+    pub link: CopyStatus,
+    pub own: MemberStatus,
     /// `None` unless the peer has sent a request recently.
-    pub(crate) peer: Option<MemberStatus>,
+    pub peer: Option<MemberStatus>,
     /// A load balancer has just said that the peer is up.
-    pub(crate) is_peer_reported_up: bool,
+    pub is_peer_reported_up: bool,
     /// How long the nodes have been in contact, without an interruption or a restart.
-    pub(crate) contact_for: Option<Duration>,
+    pub contact_for: Option<Duration>,
     /// How long the primary has been ready and in uninterrupted contact with the standby.
-    pub(crate) primary_ready_for: Option<Duration>,
+    pub primary_ready_for: Option<Duration>,
     /// Keys that the peer has acknowledged, and keys that it has sent.
-    pub(crate) sent: u64,
-    pub(crate) received: u64,
+    pub sent: u64,
+    pub received: u64,
 }
 
 impl PairStatus {
-    pub(crate) fn status_of(&self, role: PairRole) -> Option<MemberStatus> {
+    pub fn status_of(&self, role: PairRole) -> Option<MemberStatus> {
         if role == self.member.role {
             Some(self.own)
         } else {
@@ -142,7 +145,7 @@ impl PairStatus {
     }
 
     /// The node that has had the latest client request. An idle standby without contact goes by the reports.
-    pub(crate) fn serving(&self) -> Option<PairRole> {
+    pub fn serving(&self) -> Option<PairRole> {
         let is_idle = self.own.idle_for.is_none_or(|time| time > CONTACT_GAP);
         if self.member.role == PairRole::Standby
             && self.peer.is_none()
@@ -266,7 +269,7 @@ impl PairState {
 impl<C: Clone + Default + Eq> Replication<C> {
     /// Takes the report of a health check. Returns false if the check must fail, because this node is a standby that a
     /// starting primary should not wait for.
-    pub(crate) fn take_report(&self, report: Report, now: Duration) -> bool {
+    pub fn take_report(&self, report: Report, now: Duration) -> bool {
         let Some(pair) = &self.pair else {
             return true;
         };
@@ -280,14 +283,14 @@ impl<C: Clone + Default + Eq> Replication<C> {
 
     /// Returns true, once, when this node is a standby and the load balancers have failed back. Its remaining clients
     /// must then be disconnected. They come through a process of HAProxy that has been reloaded and checks nothing.
-    pub(crate) fn take_failback(&self) -> bool {
+    pub fn take_failback(&self) -> bool {
         self.pair.as_ref().is_some_and(|pair| {
             pair.member.role == PairRole::Standby && pair.reports.lock().take_failback()
         })
     }
 
     /// Must be called when a part of a large request has arrived.
-    pub(crate) fn note_transfer(&self, now: Duration) {
+    pub fn note_transfer(&self, now: Duration) {
         if let Some(pair) = &self.pair {
             pair.reports.lock().note_transfer(now);
         }
@@ -322,7 +325,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
 
     /// How long [`Self::maintain`] can wait, which is zero unless this node belongs to a pair, is in sync and has no
     /// clients. The time ends when the last exchange is no longer recent, because an outage is followed from then on.
-    pub(crate) fn maintenance_slack(&self, now: Duration) -> Duration {
+    pub fn maintenance_slack(&self, now: Duration) -> Duration {
         let topology = self.topology.read();
         let (Some(pair), Some(links)) = (&self.pair, &topology.links) else {
             return Duration::ZERO;
@@ -344,14 +347,14 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// Sets what the next requests tell the peer about this node.
-    pub(crate) fn set_member_status(&self, status: MemberStatus) {
+    pub fn set_member_status(&self, status: MemberStatus) {
         if let Some(pair) = &self.pair {
             *pair.own_status.lock() = status;
         }
     }
 
     /// Returns `None` unless this node belongs to a pair.
-    pub(crate) fn pair_status(&self, now: Duration) -> Option<PairStatus> {
+    pub fn pair_status(&self, now: Duration) -> Option<PairStatus> {
         let pair = self.pair.as_ref()?;
         let starting = CopyStatus {
             state: CopyState::Filling,

@@ -6,14 +6,14 @@
 use std::time::Duration;
 
 use super::{CONTACT_GAP, PairRole};
-use crate::cluster::replication::Replication;
-use crate::cluster::replication::items::{Items, ScanStep};
-use crate::cluster::replication::link::primary::Contact;
-use crate::cluster::replication::topology::Peering;
+use crate::replication::Replication;
+use crate::replication::items::{Items, ScanStep};
+use crate::replication::link::primary::Contact;
+use crate::replication::topology::Peering;
 
 /// Why replicas cannot be promoted.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum PromoteError {
+pub enum PromoteError {
     NotStandby,
     PrimaryIsUp,
     /// A restart would lose the items anyway.
@@ -22,21 +22,21 @@ pub(crate) enum PromoteError {
 
 /// The progress of a promotion.
 #[derive(Debug)]
-pub(crate) struct Promotion<C> {
+pub struct Promotion<C> {
     cursor: C,
     count: u64,
 }
 
 impl<C> Promotion<C> {
     /// The number of replicas that have been promoted.
-    pub(crate) const fn count(&self) -> u64 {
+    pub const fn count(&self) -> u64 {
         self.count
     }
 }
 
 impl<C: Clone + Default + Eq> Replication<C> {
     /// Call [`Self::promote_step`] afterwards until it is done.
-    pub(crate) fn begin_promotion(
+    pub fn begin_promotion(
         &self,
         is_persistent: bool,
         now: Duration,
@@ -64,7 +64,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// Promotes the next few replicas.
-    pub(crate) fn promote_step(
+    pub fn promote_step(
         &self,
         promotion: &mut Promotion<C>,
         items: &dyn Items<Cursor = C>,

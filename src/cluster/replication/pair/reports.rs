@@ -21,9 +21,9 @@ const PATIENCE: Duration = Duration::from_secs(40);
 
 /// The content of one health check.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct Report {
-    pub(crate) is_primary_up: bool,
-    pub(crate) is_standby_up: bool,
+pub struct Report {
+    pub is_primary_up: bool,
+    pub is_standby_up: bool,
 }
 
 /// Why the replicas of a standby are stale.

@@ -1,5 +1,6 @@
 //! Messages and saved state that no correct node produces. None may cause a panic, or change keys of other links.
 
+use larder_base::util::owned_key::Key;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -12,7 +13,6 @@ use super::Dice;
 use super::cluster::Cluster;
 use super::network::Fate;
 use super::store::{Version, value_of};
-use crate::util::owned_key::Key;
 
 /// Changes a few bytes of an encoded message. Returns `None` if the result cannot be decoded.
 fn corrupt<T: Serialize + DeserializeOwned>(message: &T, dice: &mut Dice) -> Option<T> {

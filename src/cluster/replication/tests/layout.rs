@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use super::super::{CopyRule, Mode, PairMember, PairRole};
-use crate::cluster::Node;
-use crate::cluster::placement::{Client, Placement};
+use crate::Node;
+use crate::placement::{Client, Placement};
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Link {

@@ -3,7 +3,7 @@
 use super::super::{CopyState, FileKind, Items};
 use super::cluster::{Cluster, Exit, small_limits};
 use super::node::Origin;
-use crate::cluster::Node;
+use crate::Node;
 
 /// Gives a node a list in which its peer has another name. The keys keep their positions in it.
 fn rename_peer(cluster: &mut Cluster, node: usize) {

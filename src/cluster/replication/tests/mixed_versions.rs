@@ -13,12 +13,12 @@ use super::cluster::TICK_MS;
 use super::network::transmit;
 use super::node::Engine;
 use super::store::{MapStore, Version, value_of};
-use crate::cluster::Node;
-use crate::cluster::placement::{Client, Placement};
-use crate::cluster::replication::Mode;
+use crate::Node;
 use crate::compat::replication::tests::node::{LastKey, item_of, next_keys, proven_copies};
 use crate::compat::replication::{CopiedItem, Copies, CopyLimits, NodeItems};
 use crate::compat::upgrade::upgrade_links;
+use crate::placement::{Client, Placement};
+use crate::replication::Mode;
 
 const NODE_COUNT: usize = 3;
 const KEY_COUNT: usize = 40;

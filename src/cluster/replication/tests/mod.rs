@@ -32,10 +32,10 @@ mod timing;
 use std::ops::Range;
 use std::rc::Rc;
 
-use crate::client::loadgen::random::Random;
-use crate::util::scale::{chosen_seed, scaled};
 use chaos::Chaos;
 use cluster::Cluster;
+use larder_base::util::random::Random;
+use larder_test_support::scale::{chosen_seed, scaled};
 use layout::Layout;
 use pair::Outages;
 use routine::Routine;

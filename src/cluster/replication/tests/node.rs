@@ -11,7 +11,7 @@ use super::super::{
 };
 use super::layout::Layout;
 use super::store::{ItemMap, MapStore};
-use crate::cluster::Node;
+use crate::Node;
 
 pub(super) type Engine = Replication<Vec<u8>>;
 

@@ -1,9 +1,9 @@
 //! The state that a node saves with its items.
 
 use super::{TwoNodes, config, keys_of, lose_peer, maintain, node, nodes, set, started, unstarted};
+use crate::cluster::compat::replication::SavedLink;
 use crate::cluster::own_keys::{SAVED_DIRTY_SET, SAVED_LINKS, is_own_key};
 use crate::cluster::replication::{FileKind, Items, LoadedFile, Mark};
-use crate::compat::replication::SavedLink;
 use crate::config::Config;
 use crate::session::replication::state::DueFlushes;
 use crate::session::testing::TestServer;

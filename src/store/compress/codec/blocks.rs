@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::long_matches;
 use super::lz4::Effort;
-use crate::store::item::compressed::{BLOCK_HEADER_SIZE, LAYOUT_SIZE, Layout};
+use crate::item::compressed::{BLOCK_HEADER_SIZE, LAYOUT_SIZE, Layout};
 
 /// Builds the stored form of a value, block by block.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ impl Encoder {
 
 /// The size that a value of one block would be stored with: its own size if it shrinks too little.
 pub(crate) fn stored_size_of(block: &[u8]) -> usize {
-    let mut encoder = Encoder::new(crate::store::value_size(block), Effort::Fast);
+    let mut encoder = Encoder::new(crate::value_size(block), Effort::Fast);
     match encoder.add_block(block) {
         true => encoder.stored.len(),
         false => block.len(),

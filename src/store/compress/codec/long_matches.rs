@@ -5,7 +5,7 @@
 //! for blocks of about the same size.
 
 use super::sequences::{END_SIZE, HASH_FACTOR, MARGIN, write_literals, write_sequence};
-use crate::store::item::compressed::BLOCK_SIZE;
+use crate::item::compressed::BLOCK_SIZE;
 
 const MATCH_SIZE_MIN: usize = 7;
 

@@ -13,21 +13,22 @@
 
 use std::sync::atomic::Ordering;
 
+use larder_base::time::Now;
+
 use super::backoff::ValueKind;
 use super::large::{Attempt, is_eligible};
 use super::small::CopiedItem;
-use crate::store::Store;
-use crate::store::compress::codec::lz4::Effort;
-use crate::store::compress::state::{COMPRESSOR, CompressionState, Compressor, SIZES};
-use crate::store::item;
-use crate::store::item::{ChunkKind, Flag, ItemHeader};
-use crate::store::maintenance::share::ShardShare;
-use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::ids::ChunkClassId;
-use crate::store::progress::Progress;
-use crate::store::shard::Shard;
-use crate::store::slot::{Job, ShardSlot};
-use crate::time::Now;
+use crate::Store;
+use crate::compress::codec::lz4::Effort;
+use crate::compress::state::{COMPRESSOR, CompressionState, Compressor, SIZES};
+use crate::item;
+use crate::item::{ChunkKind, Flag, ItemHeader};
+use crate::maintenance::share::ShardShare;
+use crate::memory::arena::ItemHandle;
+use crate::memory::ids::ChunkClassId;
+use crate::progress::Progress;
+use crate::shard::Shard;
+use crate::slot::{Job, ShardSlot};
 
 /// Maximum number of items compressed in one batch, with the shard unlocked. Each takes some tens of microseconds.
 const ITEMS_MAX: usize = 32;
@@ -63,7 +64,7 @@ impl Batch {
 impl Store {
     /// Decides whether free memory is short, which turns compression on. Must be called several times a second,
     /// because a store can fill up that quickly.
-    pub(in crate::store) fn update_memory_pressure(&self) {
+    pub(crate) fn update_memory_pressure(&self) {
         let pages = self.common.pool.state();
         // Hysteresis: start below 25% free memory and stop at 33%.
         let was_short = self.compression.is_memory_short();
@@ -77,12 +78,7 @@ impl Store {
     }
 
     /// Compresses some cold items of these shards, if free memory is short.
-    pub(in crate::store) fn compress_share(
-        &self,
-        share: &mut ShardShare,
-        pause: fn(),
-        now: Now,
-    ) -> Progress {
+    pub(crate) fn compress_share(&self, share: &mut ShardShare, pause: fn(), now: Now) -> Progress {
         if !self.compression.is_memory_short() {
             return Progress::Done;
         }
@@ -91,7 +87,7 @@ impl Store {
 
     /// Runs one step of background compression, regardless of how much memory is free.
     #[cfg(any(test, fuzzing))]
-    pub(in crate::store) fn force_compress_step(&self, now: Now) -> Progress {
+    pub(crate) fn force_compress_step(&self, now: Now) -> Progress {
         self.compress_step(&mut self.all_shards.lock(), || (), now)
     }
 

@@ -3,7 +3,7 @@
 //! A failed attempt costs several times as much as storing the value. So the longer a kind of value has not shrunk, the
 //! fewer of its values are tried.
 
-use crate::store::item::ItemHeader;
+use crate::item::ItemHeader;
 
 const KIND_BITS: u32 = 5;
 

@@ -1,24 +1,25 @@
 //! Stores compressed items, keeps their counters, and turns them back into uncompressed ones.
 
-use crate::store::api::{HashedKey, Put, PutReply};
-use crate::store::compress::census::CensusEntry;
-use crate::store::compress::codec::lz4::Effort;
-use crate::store::compress::state::{Compressed, SIZES};
-use crate::store::item::compressed::{PREFIX_SIZE, number_of, size_of};
-use crate::store::item::{self, ItemHeader, ItemSpec, Queue, State, ValueForm};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::ids::ChunkClassId;
-use crate::store::memory::slab::Slabs;
-use crate::store::ops::rewrite::Rewritten;
-use crate::store::shard::{AllocError, FoundItem, LinkChange, Shard};
-use crate::store::{Store, value_size};
-use crate::time::Now;
+use larder_base::time::Now;
+
+use crate::api::{HashedKey, Put, PutReply};
+use crate::compress::census::CensusEntry;
+use crate::compress::codec::lz4::Effort;
+use crate::compress::state::{Compressed, SIZES};
+use crate::item::compressed::{PREFIX_SIZE, number_of, size_of};
+use crate::item::{self, ItemHeader, ItemSpec, Queue, State, ValueForm};
+use crate::memory::arena::ItemHandle;
+use crate::memory::ids::ChunkClassId;
+use crate::memory::slab::Slabs;
+use crate::ops::rewrite::Rewritten;
+use crate::shard::{AllocError, FoundItem, LinkChange, Shard};
+use crate::{Store, value_size};
 
 impl Store {
     /// The variant of [`Self::put`] for when memory is short. It compresses a small value before it locks the shard.
     /// Nearly every such value would be compressed sooner or later, and would then be stored twice.
     #[inline(never)]
-    pub(in crate::store) fn put_with_effort(
+    pub(crate) fn put_with_effort(
         &self,
         key: &HashedKey<'_>,
         put: &Put,
@@ -35,7 +36,7 @@ impl Store {
 
     /// Calls `store` with the compressed value of a put, or with `None` if the value is to be stored as it is.
     #[inline(always)]
-    pub(in crate::store) fn with_compressed(
+    pub(crate) fn with_compressed(
         &self,
         put: &Put,
         value: &[u8],

@@ -8,13 +8,13 @@
 //! The cost is that fewer popular items fit in memory.
 
 use ahash::RandomState;
+use larder_base::time::Now;
 
-use crate::store::item::{ItemHeader, State};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::ids::ChunkClassId;
-use crate::store::memory::slab::Slabs;
-use crate::store::shard::Shard;
-use crate::time::Now;
+use crate::item::{ItemHeader, State};
+use crate::memory::arena::ItemHandle;
+use crate::memory::ids::ChunkClassId;
+use crate::memory::slab::Slabs;
+use crate::shard::Shard;
 
 /// Reads within one counting period that make a value popular. They cost several times as much as decompressing the
 /// item now and compressing it again later.

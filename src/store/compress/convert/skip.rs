@@ -7,8 +7,8 @@
 //! The item header has no spare bit. The marks are therefore bits in a small table that is indexed by the item's
 //! write sequence number. A mark may be overwritten by a later one, after which its item is compressed like any other.
 
-use crate::store::item::ItemHeader;
-use crate::store::shard::Shard;
+use crate::item::ItemHeader;
+use crate::shard::Shard;
 
 /// The bitmap has one block per this many bytes of shard memory. It takes 0.1% of the memory, and spans about as many
 /// writes as the shard holds items of 256 bytes.

@@ -1,14 +1,15 @@
 //! Compresses a small value that is already stored, for background compression and for bulk loads.
 
+use larder_base::time::Now;
+
 use super::source::Source;
-use crate::store::Store;
-use crate::store::compress::codec::lz4::Effort;
-use crate::store::compress::state::Compressed;
-use crate::store::item::{ItemHeader, ValueForm};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::memory::slab::Slabs;
-use crate::store::shard::Shard;
-use crate::time::Now;
+use crate::Store;
+use crate::compress::codec::lz4::Effort;
+use crate::compress::state::Compressed;
+use crate::item::{ItemHeader, ValueForm};
+use crate::memory::arena::ItemHandle;
+use crate::memory::slab::Slabs;
+use crate::shard::Shard;
 
 /// An item that was copied out, so that it can be compressed while its shard is unlocked.
 #[derive(Debug)]
@@ -23,7 +24,7 @@ pub(crate) struct CopiedItem {
 impl Store {
     /// Rewrites an item with its value compressed, in the same queue. Does nothing if its key has been written since
     /// it was copied, if it would need as large a chunk as before, or if there is no memory.
-    pub(in crate::store) fn compress_small(&self, item: &CopiedItem, effort: Effort, now: Now) {
+    pub(crate) fn compress_small(&self, item: &CopiedItem, effort: Effort, now: Now) {
         let (key, value) = item.bytes.split_at(item.key_size);
         let mut key = self.key(key);
         self.prefetch_index(&mut key);

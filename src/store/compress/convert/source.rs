@@ -3,10 +3,11 @@
 //! **Invariant:** an expired or flushed item is never converted, because that would move it. The expiry scan frees such
 //! items page by page. In a page that the scan has already passed, the item would stay, and could become visible again.
 
-use crate::store::api::HashedKey;
-use crate::store::item::State;
-use crate::store::shard::{FoundItem, Shard};
-use crate::time::Now;
+use larder_base::time::Now;
+
+use crate::api::HashedKey;
+use crate::item::State;
+use crate::shard::{FoundItem, Shard};
 
 /// The write of a key whose value is being converted.
 #[derive(Clone, Copy, Debug)]

@@ -1,7 +1,7 @@
 //! Decides whether a new dictionary saves enough to replace the current one, or to be used beside it.
 
-use crate::store::compress::codec::lz4::Dictionary;
-use crate::store::compress::state::{ActiveDictionaries, compressed_size};
+use crate::compress::codec::lz4::Dictionary;
+use crate::compress::state::{ActiveDictionaries, compressed_size};
 
 /// How much a new dictionary must save to be adopted. The baseline is the current dictionary, or the uncompressed size
 /// if there is none.

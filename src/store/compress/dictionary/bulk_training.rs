@@ -9,16 +9,17 @@
 
 use std::sync::Arc;
 
+use larder_base::time::Now;
+
 use super::adoption::adds_enough;
 use super::gaps::GapSearch;
 use super::renewal::Renewal;
 use super::sampling::{Population, SampleLimits};
 use super::training::DictionaryTrainer;
-use crate::store::Store;
-use crate::store::compress::codec::lz4::Dictionary;
-use crate::store::compress::state::NumberedDictionary;
-use crate::store::progress::Progress;
-use crate::time::Now;
+use crate::Store;
+use crate::compress::codec::lz4::Dictionary;
+use crate::compress::state::NumberedDictionary;
+use crate::progress::Progress;
 
 /// A round samples the values in this many steps of `SAMPLE_STEP` each.
 const SAMPLE_STEPS: u32 = 16;
@@ -54,7 +55,7 @@ impl Default for BulkTraining {
 
 impl Store {
     /// Runs one step, which takes a few milliseconds. The work is done after a round that adds no dictionary.
-    pub(in crate::store) fn train_for_bulk_load(&self, now: Now) -> Progress {
+    pub(crate) fn train_for_bulk_load(&self, now: Now) -> Progress {
         let mut renewal = self.compression.renewal.lock();
         if !self.uses_dictionaries() {
             return Progress::Done;

@@ -9,12 +9,13 @@
 //! **Invariant:** the makeshift dictionary never compresses a stored value. It contains whole values, which the sizes
 //! of compressed items would leak (see `training.rs`).
 
+use larder_base::time::Now;
+use larder_base::uptime::Uptime;
+
 use super::adoption::Adoption;
 use super::sampling::{Population, SampleLimits};
-use crate::store::Store;
-use crate::store::compress::codec::lz4::Dictionary;
-use crate::store::uptime::Uptime;
-use crate::time::Now;
+use crate::Store;
+use crate::compress::codec::lz4::Dictionary;
 
 /// Minimum number of seconds between two probes.
 const PROBE_INTERVAL_S: u32 = 2;

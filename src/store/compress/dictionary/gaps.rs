@@ -12,7 +12,7 @@ use std::collections::HashSet;
 
 use super::sampling::SAMPLED_SIZE;
 use super::training::{SHARED_BY, words_of};
-use crate::store::compress::codec::lz4::Dictionary;
+use crate::compress::codec::lz4::Dictionary;
 
 /// One in 16 words is an anchor.
 const ANCHOR_BITS: u32 = 4;

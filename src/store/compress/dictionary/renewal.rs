@@ -5,18 +5,19 @@
 
 use std::sync::Arc;
 
+use larder_base::time::Now;
+use larder_base::uptime::Uptime;
+
 use super::adoption::Adoption;
 use super::bulk_training::BulkTraining;
 use super::drift::DriftDetector;
 use super::sampling::Population;
 use super::training::DictionaryTrainer;
-use crate::store::Store;
-use crate::store::compress::codec::lz4::Dictionary;
-use crate::store::compress::state::NumberedDictionary;
-use crate::store::index::scan::ScanCursor;
-use crate::store::progress::Progress;
-use crate::store::uptime::Uptime;
-use crate::time::Now;
+use crate::Store;
+use crate::compress::codec::lz4::Dictionary;
+use crate::compress::state::NumberedDictionary;
+use crate::index::scan::ScanCursor;
+use crate::progress::Progress;
 
 /// Seconds after a successful training until the next dictionary is trained and compared with the current one.
 const RENEWAL_S: u32 = 300;
@@ -76,7 +77,8 @@ impl Store {
     /// Each call runs one short step, so that the caller can compress in between.
     ///
     /// After `flush_all` the current dictionary is retired, because it contains text from flushed values.
-    pub(crate) fn renew_dictionary(&self, now: Now) -> Progress {
+    #[doc(hidden)]
+    pub fn renew_dictionary(&self, now: Now) -> Progress {
         let mut renewal = self.compression.renewal.lock();
         let is_new_second = renewal.checked_at != now.uptime();
         if !is_new_second && renewal.training.is_none() && renewal.emptied.is_none() {

@@ -2,12 +2,13 @@
 //!
 //! Sampling only inspects the shards, so it causes no background work.
 
-use crate::store::compress::state::SIZES;
-use crate::store::item::{ItemHeader, State};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::shard::Shard;
-use crate::store::{KeyHash, Store};
-use crate::time::Now;
+use larder_base::time::Now;
+
+use crate::compress::state::SIZES;
+use crate::item::{ItemHeader, State};
+use crate::memory::arena::ItemHandle;
+use crate::shard::Shard;
+use crate::{KeyHash, Store};
 
 /// Total size of the values that are sampled to train a dictionary, in bytes.
 pub(super) const SAMPLED_SIZE: usize = 384 << 10;

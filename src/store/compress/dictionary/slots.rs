@@ -3,17 +3,18 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::store::Store;
-use crate::store::compress::codec::lz4::Dictionary;
-use crate::store::compress::state::{
+use larder_base::time::Now;
+
+use crate::Store;
+use crate::compress::codec::lz4::Dictionary;
+use crate::compress::state::{
     ActiveDictionaries, DICTIONARY_COUNT, DictionarySlot, NumberedDictionary, SavedDictionary,
 };
-use crate::store::index::scan::ScanCursor;
-use crate::store::item::ItemHeader;
-use crate::store::progress::Progress;
-use crate::store::shard::Shard;
-use crate::store::slot::Exempt;
-use crate::time::Now;
+use crate::index::scan::ScanCursor;
+use crate::item::ItemHeader;
+use crate::progress::Progress;
+use crate::shard::Shard;
+use crate::slot::Exempt;
 
 /// Limits for the scan that frees a dictionary slot by decompressing all items that use it. The first is the number of
 /// index buckets per lock acquisition, and the second is the number of lock acquisitions per call.
@@ -66,13 +67,13 @@ impl Store {
     }
 
     /// Keeps the active dictionaries for a bulk load. Must be called for each of its batches.
-    pub(in crate::store) fn keep_dictionaries(&self, now: Now) {
+    pub(crate) fn keep_dictionaries(&self, now: Now) {
         let until_s = now.uptime().plus_s(LOAD_PAUSE_MAX_S).seconds();
         let loading_until_s = &self.compression.loading_until_s;
         loading_until_s.store(until_s, Ordering::Relaxed);
     }
 
-    pub(in crate::store) fn is_loading(&self, now: Now) -> bool {
+    pub(crate) fn is_loading(&self, now: Now) -> bool {
         now.uptime_s < self.compression.loading_until_s.load(Ordering::Relaxed)
     }
 
@@ -114,7 +115,7 @@ impl Store {
 
     /// Decompresses some of the items that use a dictionary, so that its slot can be reused. The work is done once all
     /// shards have been scanned.
-    pub(in crate::store) fn empty_dictionary(
+    pub(crate) fn empty_dictionary(
         &self,
         number: usize,
         cursor: &mut ScanCursor,
@@ -139,7 +140,7 @@ impl Store {
     }
 
     /// The dictionaries that items still use, to be saved for a warm restart.
-    pub(in crate::store) fn saved_dictionaries(&self) -> Vec<SavedDictionary> {
+    pub(crate) fn saved_dictionaries(&self) -> Vec<SavedDictionary> {
         let used = (0..DICTIONARY_COUNT).filter_map(|number| {
             self.slots.iter().find_map(|slot| {
                 let shard = slot.inspect();
@@ -157,7 +158,7 @@ impl Store {
 
     /// Installs saved dictionaries. Must be called before any shard is restored. Returns false if a slot number is
     /// invalid.
-    pub(in crate::store) fn try_restore_dictionaries(&self, saved: &[SavedDictionary]) -> bool {
+    pub(crate) fn try_restore_dictionaries(&self, saved: &[SavedDictionary]) -> bool {
         saved.iter().all(|saved| {
             let number = usize::from(saved.number);
             if number >= DICTIONARY_COUNT || !self.is_free(number) {

@@ -15,8 +15,8 @@
 
 use std::collections::HashSet;
 
-use crate::store::compress::codec::lz4::{Dictionary, WINDOW_SIZE};
-use crate::store::progress::Progress;
+use crate::compress::codec::lz4::{Dictionary, WINDOW_SIZE};
+use crate::progress::Progress;
 
 /// Minimum number of different values that must contain a word for it to enter the dictionary.
 pub(super) const SHARED_BY: usize = 8;

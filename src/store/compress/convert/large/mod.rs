@@ -16,17 +16,18 @@ pub(crate) mod read;
 #[cfg(test)]
 mod tests;
 
+use larder_base::time::Now;
+
 use super::source::Source;
-use crate::store::api::{HashedKey, Pin, Put};
-use crate::store::compress::codec::blocks::Encoder;
-use crate::store::compress::codec::lz4::Effort;
-use crate::store::compress::state::SIZES;
-use crate::store::item::compressed::BLOCK_SIZE;
-use crate::store::item::{ItemHeader, ValueForm};
-use crate::store::ops::upload::Admission;
-use crate::store::shard::{AllocError, Shard};
-use crate::store::{Store, value_size};
-use crate::time::Now;
+use crate::api::{HashedKey, Pin, Put};
+use crate::compress::codec::blocks::Encoder;
+use crate::compress::codec::lz4::Effort;
+use crate::compress::state::SIZES;
+use crate::item::compressed::BLOCK_SIZE;
+use crate::item::{ItemHeader, ValueForm};
+use crate::ops::upload::Admission;
+use crate::shard::{AllocError, Shard};
+use crate::{Store, value_size};
 
 /// Maximum number of times that one step of a conversion takes the lock to get memory.
 const ATTEMPTS_MAX: usize = 256;
@@ -54,7 +55,7 @@ pub(crate) fn is_eligible(header: &ItemHeader, chunk: &[u8], size_max: u32) -> b
 
 impl Store {
     /// Compresses the value of a key, if it is large. Takes about two milliseconds per megabyte.
-    pub(in crate::store) fn compress_large(&self, key: &HashedKey<'_>, now: Now) -> Attempt {
+    pub(crate) fn compress_large(&self, key: &HashedKey<'_>, now: Now) -> Attempt {
         let size_max = self.compression.size_max();
         let is_wanted = |header: &ItemHeader, chunk: &[u8]| is_eligible(header, chunk, size_max);
         let Some((source, mut pin)) = self.pin_source(key, now, is_wanted) else {
@@ -84,7 +85,7 @@ impl Store {
     }
 
     /// Stores a large compressed value plain, if there is memory for it.
-    pub(in crate::store) fn decompress_large(&self, key: &HashedKey<'_>, now: Now) {
+    pub(crate) fn decompress_large(&self, key: &HashedKey<'_>, now: Now) {
         let is_wanted = |header: &ItemHeader, chunk: &[u8]| header.block_layout(chunk).is_some();
         if let Some((source, mut pin)) = self.pin_source(key, now, is_wanted) {
             let size = pin.remaining;

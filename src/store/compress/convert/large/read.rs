@@ -1,11 +1,11 @@
 //! Reads the plain bytes of a large compressed value, one segment at a time.
 
-use crate::store::compress::codec::blocks::CopiedBlock;
-use crate::store::item::ItemHeader;
-use crate::store::item::compressed::{BLOCK_HEADER_SIZE, LAYOUT_SIZE, Layout, Segment};
-use crate::store::memory::arena::ItemHandle;
-use crate::store::ops::pins::ReadPosition;
-use crate::store::shard::Shard;
+use crate::compress::codec::blocks::CopiedBlock;
+use crate::item::ItemHeader;
+use crate::item::compressed::{BLOCK_HEADER_SIZE, LAYOUT_SIZE, Layout, Segment};
+use crate::memory::arena::ItemHandle;
+use crate::ops::pins::ReadPosition;
+use crate::shard::Shard;
 
 /// A position in a large compressed value. The item must not change or move while this is in use.
 #[derive(Clone, Debug)]

@@ -1,13 +1,14 @@
 //! The model test covers the operations on large compressed values. These tests cover their limits and their races.
 
+use larder_base::time::Expiry;
+
 use super::Attempt;
-use crate::store::compress::tests::{compressing, page};
-use crate::store::item::ValueForm;
-use crate::store::item::compressed::BLOCK_SIZE;
-use crate::store::testing::{NOW, fetch, pin, send, used_chunks};
-use crate::store::tests::{SET, later, noise, run_maintenance, set, value};
-use crate::store::{Delete, Fetch, Put, PutMode, SharedDictionaries, Store, value_size};
-use crate::time::Expiry;
+use crate::compress::tests::{compressing, page};
+use crate::item::ValueForm;
+use crate::item::compressed::BLOCK_SIZE;
+use crate::testing::{NOW, fetch, pin, send, used_chunks};
+use crate::tests::{SET, later, noise, run_maintenance, set, value};
+use crate::{Delete, Fetch, Put, PutMode, SharedDictionaries, Store, value_size};
 
 fn text(seed: usize, size: usize) -> Vec<u8> {
     (seed..).flat_map(page).take(size).collect()

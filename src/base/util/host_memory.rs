@@ -1,0 +1,209 @@
+//! Memory of the host, or of the container or systemd unit that a process runs in.
+
+use std::fs;
+use std::path::Path;
+
+/// The memory that a process can use.
+#[derive(Clone, Copy, Debug)]
+pub struct UsableMemory {
+    /// In bytes, or 0 if it is unknown.
+    pub size: u64,
+    /// A cgroup sets the size, so the rest of the system needs no part of it.
+    pub is_container: bool,
+}
+
+/// `pid` can be `self`.
+pub fn usable_memory(pid: &str) -> UsableMemory {
+    // Get the total from `sysinfo` as a fallback, because a sandbox can hide /proc/meminfo.
+    let host = rustix::system::sysinfo();
+    let total = host.totalram * u64::from(host.mem_unit);
+    let size = usable_memory_in(Path::new("/"), pid, total);
+    UsableMemory {
+        size,
+        is_container: size < total,
+    }
+}
+
+/// `root` is the directory that contains `proc` and `sys`. `total` is the host's memory, used if `meminfo` is hidden.
+fn usable_memory_in(root: &Path, pid: &str, total: u64) -> u64 {
+    let meminfo = fs::read_to_string(root.join("proc/meminfo")).unwrap_or_default();
+    let shown = Some(kib(&meminfo, "MemTotal:") << 10).filter(|shown| *shown > 0);
+    let limit = group_limit(root, pid, MEMORY_LIMIT);
+    shown.unwrap_or(total).min(limit.unwrap_or(u64::MAX))
+}
+
+/// Returns the limit of this process's cgroup in bytes, if the kernel kills the process when it needs more. Returns
+/// `None` if the process can swap, or if the limit is not below the memory of the host.
+pub fn limit_without_swap() -> Option<u64> {
+    let host = rustix::system::sysinfo();
+    let total = host.totalram * u64::from(host.mem_unit);
+    limit_without_swap_in(Path::new("/"), total, host.totalswap > 0)
+}
+
+fn limit_without_swap_in(root: &Path, total: u64, host_has_swap: bool) -> Option<u64> {
+    let limit = group_limit(root, "self", MEMORY_LIMIT).filter(|limit| *limit < total)?;
+    let forbids_swap = group_limit(root, "self", SWAP_LIMIT) == Some(0)
+        || group_limit(root, "self", COMBINED_LIMIT).is_some_and(|combined| combined <= limit);
+    (forbids_swap || !host_has_swap).then_some(limit)
+}
+
+/// The names of the file that has a limit, in the versions of cgroups that support it.
+#[derive(Clone, Copy)]
+struct LimitFile {
+    v1: Option<&'static str>,
+    v2: Option<&'static str>,
+}
+
+const MEMORY_LIMIT: LimitFile = LimitFile {
+    v1: Some("memory.limit_in_bytes"),
+    v2: Some("memory.max"),
+};
+
+const SWAP_LIMIT: LimitFile = LimitFile {
+    v1: None,
+    v2: Some("memory.swap.max"),
+};
+
+/// The limit of memory and swap together.
+const COMBINED_LIMIT: LimitFile = LimitFile {
+    v1: Some("memory.memsw.limit_in_bytes"),
+    v2: None,
+};
+
+/// Returns the lowest limit of a process's cgroup and its ancestors, in bytes.
+fn group_limit(root: &Path, pid: &str, file: LimitFile) -> Option<u64> {
+    let read = |path: &Path| fs::read_to_string(root.join(path)).unwrap_or_default();
+    // A line is `0::/GROUP`, or `7:memory:/GROUP` in cgroup v1.
+    let groups = read(format!("proc/{pid}/cgroup").as_ref());
+    let limits = groups.lines().filter_map(|line| {
+        let (_, line) = line.split_once(':')?;
+        let (directory, file, group) = match line.split_once(":/")? {
+            ("", group) => ("sys/fs/cgroup", file.v2?, group),
+            ("memory", group) => ("sys/fs/cgroup/memory", file.v1?, group),
+            _ => return None,
+        };
+        let groups = Path::new(group).ancestors();
+        let limits = groups.map(|group| read(&Path::new(directory).join(group).join(file)));
+        limits.filter_map(|text| text.trim().parse().ok()).min()
+    });
+    limits.min()
+}
+
+/// Whether a file, which need not exist yet, is on another file system than tmpfs.
+pub fn is_on_disk(file: &Path) -> bool {
+    const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
+    let system = rustix::fs::statfs(file).or_else(|_| rustix::fs::statfs(file.with_file_name(".")));
+    system.is_ok_and(|system| system.f_type != TMPFS_MAGIC)
+}
+
+/// Parses the number in a line such as `VmSwap:   12 kB`. Returns 0 if the line is missing.
+pub fn kib(text: &str, name: &str) -> u64 {
+    let line = text.lines().find_map(|line| line.strip_prefix(name));
+    let number = line.and_then(|line| line.split_whitespace().next());
+    number.and_then(|number| number.parse().ok()).unwrap_or(0)
+}
+
+/// Size of a transparent huge page, in bytes. Depends on the processor and the page size of the kernel.
+pub fn huge_page_size() -> u64 {
+    let size = fs::read_to_string("/sys/kernel/mm/transparent_hugepage/hpage_pmd_size");
+    size.ok()
+        .and_then(|size| size.trim().parse().ok())
+        .unwrap_or(2 << 20)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn root_with(files: &[(&str, &str)]) -> tempfile::TempDir {
+        let directory = tempfile::tempdir().unwrap();
+        for (path, text) in files {
+            let path = directory.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        }
+        directory
+    }
+
+    fn usable(files: &[(&str, &str)]) -> u64 {
+        usable_memory_in(root_with(files).path(), "self", 7)
+    }
+
+    #[test]
+    fn a_limit_kills_only_if_the_host_or_the_group_has_no_swap() {
+        let v2 = |swap| {
+            root_with(&[
+                ("proc/self/cgroup", "0::/pod/larder\n"),
+                ("sys/fs/cgroup/pod/larder/memory.max", "100\n"),
+                ("sys/fs/cgroup/pod/memory.swap.max", swap),
+            ])
+        };
+        let v1 = |combined| {
+            root_with(&[
+                ("proc/self/cgroup", "4:memory:/\n"),
+                ("sys/fs/cgroup/memory/memory.limit_in_bytes", "100\n"),
+                ("sys/fs/cgroup/memory/memory.memsw.limit_in_bytes", combined),
+            ])
+        };
+        for (root, with_swap) in [
+            (v2("0\n"), Some(100)),
+            (v2("100\n"), None),
+            (v2("max\n"), None),
+            (v1("100\n"), Some(100)),
+            (v1("200\n"), None),
+        ] {
+            assert_eq!(limit_without_swap_in(root.path(), 101, true), with_swap);
+            assert_eq!(limit_without_swap_in(root.path(), 101, false), Some(100));
+            assert_eq!(limit_without_swap_in(root.path(), 100, false), None);
+        }
+        assert_eq!(
+            limit_without_swap_in(root_with(&[]).path(), 101, false),
+            None
+        );
+    }
+
+    #[test]
+    fn the_smallest_limit_of_host_and_groups_counts() {
+        let host = ("proc/meminfo", "MemTotal:     4096 kB\nMemFree: 1 kB\n");
+        assert_eq!(usable(&[]), 7);
+        let unlimited = [
+            ("proc/self/cgroup", "4:memory:/\n"),
+            (
+                "sys/fs/cgroup/memory/memory.limit_in_bytes",
+                "9223372036854771712\n",
+            ),
+        ];
+        assert_eq!(usable(&unlimited), 7);
+        assert_eq!(usable(&[host]), 4 << 20);
+        let in_group = ("proc/self/cgroup", "0::/system.slice/larderd.service\n");
+        let unit = "sys/fs/cgroup/system.slice/larderd.service/memory.max";
+        let slice = "sys/fs/cgroup/system.slice/memory.max";
+        for (unit_limit, slice_limit, expected) in [
+            ("max\n", "max\n", 4 << 20),
+            ("1048576\n", "max\n", 1 << 20),
+            ("max\n", "2097152\n", 2 << 20),
+            ("99999999999\n", "max\n", 4 << 20),
+        ] {
+            let files = [host, in_group, (unit, unit_limit), (slice, slice_limit)];
+            assert_eq!(usable(&files), expected, "{unit_limit} {slice_limit}");
+        }
+        // A container sees only its own group.
+        let container = [
+            host,
+            ("proc/self/cgroup", "0::/\n"),
+            ("sys/fs/cgroup/memory.max", "1048576\n"),
+        ];
+        assert_eq!(usable(&container), 1 << 20);
+        let version_1 = [
+            host,
+            ("proc/self/cgroup", "3:cpu:/x\n7:memory:/docker/1\n"),
+            ("sys/fs/cgroup/memory/memory.limit_in_bytes", "1048576\n"),
+        ];
+        assert_eq!(usable(&version_1), 1 << 20);
+    }
+
+    #[test]
+    fn this_host_has_memory() {
+        assert!(usable_memory("self").size > 1 << 20);
+    }
+}

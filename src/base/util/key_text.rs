@@ -1,0 +1,98 @@
+//! Printable forms of keys and values, for display and for URLs. Keys and values may contain arbitrary bytes.
+
+use std::borrow::Cow;
+
+use base64ct::{Base64, Encoding};
+
+/// Prefix of keys in base64.
+pub const BASE64_MARK: &str = "base64:";
+
+/// The key itself if it is text, otherwise its bytes in base64 after [`BASE64_MARK`].
+pub fn key_text(key: &[u8]) -> Cow<'_, str> {
+    // Terminals interpret control characters.
+    text_or_base64(key, char::is_control)
+}
+
+/// Like [`key_text`], but also encodes keys with spaces, so that the result is a single command argument.
+pub fn key_word(key: &[u8]) -> Cow<'_, str> {
+    text_or_base64(key, |one| one.is_control() || one == ' ')
+}
+
+/// Like [`key_text`], but allows line breaks and tabs.
+pub fn value_text(value: &[u8]) -> Cow<'_, str> {
+    text_or_base64(value, |one| {
+        one.is_control() && !matches!(one, '\n' | '\r' | '\t')
+    })
+}
+
+fn text_or_base64(bytes: &[u8], is_refused: fn(char) -> bool) -> Cow<'_, str> {
+    match std::str::from_utf8(bytes) {
+        Ok(text) if !text.contains(is_refused) && !text.starts_with(BASE64_MARK) => text.into(),
+        _ => format!("{BASE64_MARK}{}", Base64::encode_string(bytes)).into(),
+    }
+}
+
+/// The inverse of [`key_text`]. Returns `None` for invalid base64.
+pub fn parse_key_text(text: &[u8]) -> Option<Cow<'_, [u8]>> {
+    match text.strip_prefix(BASE64_MARK.as_bytes()) {
+        None => Some(text.into()),
+        Some(base64) => {
+            let base64 = std::str::from_utf8(base64).ok()?;
+            Some(Base64::decode_vec(base64).ok()?.into())
+        }
+    }
+}
+
+/// Decodes `%XX`, as in URLs and dumps.
+pub fn percent_decode(text: &[u8]) -> Option<Vec<u8>> {
+    let mut key = Vec::with_capacity(text.len());
+    let mut rest = text.iter();
+    while let Some(&byte) = rest.next() {
+        if byte != b'%' {
+            key.push(byte);
+            continue;
+        }
+        let mut digit = || char::from(*rest.next()?).to_digit(16);
+        let both = digit()? << 4 | digit()?;
+        key.push(u8::try_from(both).ok()?);
+    }
+    Some(key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_bytes_that_are_no_text_are_encoded() {
+        for (key, text) in [
+            (
+                &b"page:/products/24?a=b%20c"[..],
+                "page:/products/24?a=b%20c",
+            ),
+            (b"a b", "a b"),
+            ("\u{e9}".as_bytes(), "\u{e9}"),
+            (b"\xff", "base64:/w=="),
+            (b"a\r\n", "base64:YQ0K"),
+            ("\u{9b}31m".as_bytes(), "base64:wpszMW0="),
+            (b"base64:YQ==", "base64:YmFzZTY0OllRPT0="),
+        ] {
+            assert_eq!(key_text(key), text);
+            assert_eq!(parse_key_text(text.as_bytes()).as_deref(), Some(key));
+        }
+        assert_eq!(parse_key_text(b"base64:x"), None);
+        assert_eq!(value_text(b"a\r\n\tb"), "a\r\n\tb");
+        assert_eq!(value_text(b"\0"), "base64:AA==");
+    }
+
+    #[test]
+    fn percent_signs_need_two_digits() {
+        assert_eq!(
+            percent_decode(b"a%20%fFb+").as_deref(),
+            Some(&b"a \xffb+"[..])
+        );
+        for wrong in [&b"%"[..], b"%2", b"%zz", b"%+1"] {
+            assert_eq!(percent_decode(wrong), None);
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Terminal support: unblocks signals so that Ctrl-C works, and reads passwords without echo.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Write};
+
+use nix::sys::signal::SigSet;
+use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+use zeroize::Zeroizing;
+
+/// Longest input line, in bytes. It is larger than the longest password.
+const LINE_SIZE_MAX: usize = 1024;
+
+/// Unblocks all signals. Without this, SIGTERM and Ctrl-C have no effect if the parent process blocked them.
+pub fn unblock_signals() {
+    SigSet::all()
+        .thread_unblock()
+        .expect("a valid set of signals");
+}
+
+/// Prompts for a password on the controlling terminal, even if standard input is redirected.
+pub fn ask_password(prompt: &str) -> io::Result<Zeroizing<Vec<u8>>> {
+    let mut terminal = File::options().read(true).write(true).open("/dev/tty")?;
+    let shown = tcgetattr(&terminal)?;
+    let mut hidden = shown.clone();
+    hidden.local_modes.remove(LocalModes::ECHO);
+    // Disable echo before showing the prompt, because this call discards pending input.
+    tcsetattr(&terminal, OptionalActions::Flush, &hidden)?;
+    let password = terminal
+        .write_all(prompt.as_bytes())
+        .and_then(|()| read_line(&terminal));
+    let restored = tcsetattr(&terminal, OptionalActions::Flush, &shown);
+    drop(writeln!(terminal));
+    restored?;
+    password
+}
+
+/// Reads one line and strips its terminator.
+pub fn read_line(input: impl Read) -> io::Result<Zeroizing<Vec<u8>>> {
+    // Allocate the full size up front: reallocation would leave copies of the password in freed memory.
+    let mut line = Zeroizing::new(Vec::with_capacity(LINE_SIZE_MAX));
+    BufReader::new(input.take(LINE_SIZE_MAX as u64)).read_until(b'\n', &mut line)?;
+    while matches!(line.last(), Some(b'\n' | b'\r')) {
+        line.pop();
+    }
+    Ok(line)
+}

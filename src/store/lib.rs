@@ -1,0 +1,471 @@
+//! The item store: items in memory, their hash index, and eviction.
+//!
+//! The store uses no sockets, threads or clock: callers pass the time as `now`. The keyspace is split into shards by
+//! key hash. A `Store` method locks a shard and calls into `Shard`, whose code is single-threaded. Start reading at
+//! `Store` in this file, then `shard.rs` and `ops/get.rs`.
+//!
+//! ```text
+//!   Store         hashes a key to a shard and locks it       this file, slot.rs
+//!    Shard        one partition of the keyspace              shard.rs
+//!     Index       tags and handles in 64-byte lines          index/mod.rs
+//!     Queues      the LRU queues: HOT, WARM, COLD, TEMP      policy/queues.rs
+//!     Slabs       pages split into chunks                    memory/slab.rs, memory/classes.rs
+//!     item        layout of an item in a chunk               item/mod.rs
+//!   Pool          pages that belong to no shard              memory/page_pool.rs
+//!   Arena         the memory mapping                         memory/arena.rs
+//!   FlashPages    page table of the flash tier               flash/mod.rs
+//! ```
+//!
+//! The store has three layers, which `tests/tidy.rs` checks. At the bottom, `item/`, `memory/` and `index/` own the
+//! bytes. Above them, `policy/` orders the items. Neither layer knows `Shard`. At the top, each concept has a directory
+//! that combines them, and adds its own methods to `Store` and `Shard`:
+//!
+//! * `ops/`: get, put, delete, append, transfers of large values, and scans.
+//! * `evict/`: finds memory in a full store, by evicting items and moving pages.
+//! * `compress/` and `flash/`: values that are stored compressed, or on an SSD.
+//! * `flush/`: invalidation of all items, or of all keys with a prefix.
+//! * `replicas/`: the mark on items that came from another node, and what else replication needs.
+//! * `stampede/`: stale-while-revalidate.
+//! * `warm_restart/`, `snapshot/` and `bulk_load/`: persistence, and refilling an empty store.
+//! * `sizing/`: estimates of the hit ratio at other memory limits.
+//! * `testing/` and `tests/`: the model test, invariant checks, and tests of the whole store.
+//!
+//! Three terms are used throughout. The *write sequence number* of an item is the value of its shard's write counter
+//! when the item was stored, and determines both its cas and whether a flush covers it. A *continuation chunk* holds a
+//! further part of a value that is too large for one chunk. A *flash stub* is an item whose value is on flash.
+//!
+//! `api.rs` has the request and reply types, `config.rs` the settings,
+//! `maintenance/` the background work, `events.rs` the events for `watch`, `stats.rs` the stats and item listings,
+//! `departures.rs` and `miss_cause.rs` the causes of misses, and `compat.rs` the deprecated names.
+
+#![cfg_attr(
+    test,
+    allow(clippy::disallowed_methods, reason = "tests may panic without threads")
+)]
+
+mod api;
+mod bulk_load;
+mod compat;
+mod compress;
+mod config;
+mod departures;
+mod events;
+mod evict;
+pub mod flash;
+mod flush;
+mod index;
+mod item;
+mod maintenance;
+mod memory;
+#[doc(hidden)]
+pub mod miss_cause;
+mod ops;
+mod policy;
+mod progress;
+mod replicas;
+mod shard;
+mod sizing;
+mod slot;
+pub mod snapshot;
+mod stampede;
+mod stats;
+#[doc(hidden)]
+#[cfg(any(test, fuzzing, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+mod warm_restart;
+
+use std::fs::File;
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use ahash::RandomState;
+use parking_lot::{Mutex, MutexGuard};
+
+pub use api::*;
+#[doc(hidden)]
+pub use bulk_load::{ActiveItems, BulkLoad, RoomStep};
+#[doc(hidden)]
+pub use compress::SharedDictionaries;
+pub use compress::state::SavedDictionary;
+pub use config::*;
+#[doc(hidden)]
+pub use index::scan::ScanCursor;
+#[doc(hidden)]
+pub use maintenance::share::ShardShare;
+pub use ops::get::{Fetched, Hit};
+pub use ops::scan::{BigKeyScan, ClassWalk, LargeItem, Largest, SizeWalk};
+#[doc(hidden)]
+pub use replicas::{Compress, ItemStamp, ReplicaStats};
+pub use sizing::simulation::{SizeEstimate, SizingReport};
+pub use stampede::computing_clients::ComputingClients;
+#[cfg(any(test, fuzzing))]
+pub use testing::model;
+pub use warm_restart::format_001::StoreMeta001;
+pub use warm_restart::{Contents, Corruption, OpenError, SavedShard, StoreMeta};
+
+use compress::state::CompressionState;
+use evict::horizon::HorizonSchedule;
+use flush::prefixes::PrefixFlushes;
+use larder_base::limits::COMPRESS_SIZE_MAX_DEFAULT;
+use larder_base::time::Now;
+use larder_base::util::host_memory::huge_page_size;
+use maintenance::MaintenanceState;
+use memory::arena::Arena;
+use memory::classes::{ChunkSizes, Classes};
+use memory::geometry::{Geometry, shard_count};
+use memory::ids::PageId;
+use memory::page_pool::Pool;
+use ops::upload_state::UploadBudget;
+use replicas::reads::ReportingShards;
+use shard::{Common, Shard};
+use sizing::simulation::Sizing;
+use slot::{Exempt, ShardSlot};
+use stampede::grace::StoreGrace;
+
+/// Huge pages are used only if the memory limit is at least this many times the huge page size. In a smaller cache, the
+/// first item would allocate too much of the memory at once.
+const HUGE_PAGE_SHARE: u64 = 32;
+
+/// Free memory to keep prefaulted, in units of 64 KiB. [`Geometry::scaled`] converts it to a number of pages.
+const WARM_PAGES: u32 = 32;
+
+/// The keyspace, split into shards that are locked one at a time.
+///
+/// Lock order: a shard, then the page pool. No path holds two shard locks.
+pub struct Store {
+    slots: Box<[ShardSlot]>,
+    common: Arc<Common>,
+    /// The memory limit at startup, in pages.
+    limit_pages: u32,
+    chunk_sizes: ChunkSizes,
+    /// Seeds of the key hash, saved for a warm restart. `None` without a memory file.
+    hash_keys: Option<[u64; 4]>,
+
+    // Settings that can change at runtime. Shards cache the ones that they need.
+    settings: Mutex<StoreSettings>,
+    memory_limit: AtomicU64,
+    crawler: AtomicBool,
+    short_retention: AtomicBool,
+    grace: StoreGrace,
+
+    compression: CompressionState,
+    maintenance: Mutex<MaintenanceState>,
+    /// The progress of [`Self::maintenance`]. The threads of a server keep their own.
+    all_shards: Mutex<ShardShare>,
+    sizing: Mutex<Sizing>,
+}
+
+impl std::fmt::Debug for Store {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Store")
+            .field("shards", &self.slots.len())
+            .finish_non_exhaustive()
+    }
+}
+
+enum StoreMemory {
+    /// Anonymous memory, which is lost when the process exits.
+    Anonymous,
+    /// A memory file for warm restarts. Keys are hashed with the seeds in `hash_keys`.
+    File { file: File, hash_keys: [u64; 4] },
+}
+
+impl StoreMemory {
+    fn map(&self, geometry: Geometry, huge_pages: bool) -> io::Result<Arena> {
+        match self {
+            Self::Anonymous => Arena::reserve(geometry, huge_pages),
+            Self::File { file, .. } => Arena::on_file(file.try_clone()?, geometry, huge_pages),
+        }
+    }
+
+    fn hasher(&self, seed: Option<u64>) -> RandomState {
+        match (self, seed) {
+            (Self::File { hash_keys, .. }, _) => {
+                let [a, b, c, d] = *hash_keys;
+                RandomState::with_seeds(a, b, c, d)
+            }
+            (Self::Anonymous, None) => RandomState::new(),
+            // `with_seed` is not deterministic: it mixes in randomness of its own.
+            (Self::Anonymous, Some(seed)) => RandomState::with_seeds(seed, 1, 2, 3),
+        }
+    }
+}
+
+/// The layout of a saved memory file. Fields that are `None` are computed from the settings.
+#[derive(Default)]
+struct Build {
+    shards: Option<usize>,
+    geometry: Option<Geometry>,
+    chunk_sizes: Option<ChunkSizes>,
+    /// The pages that hold items, each with the number of its shard.
+    owners: Option<Vec<(PageId, usize)>>,
+}
+
+#[inline]
+fn shard_of(hash: u64, shards: usize) -> usize {
+    // The top bits choose the shard; the index uses the low 40.
+    (hash >> 48) as usize & (shards - 1)
+}
+
+/// The length of a value as a `u32`. Saturates, because a client may send a value that is too large to store.
+fn value_size(value: &[u8]) -> u32 {
+    u32::try_from(value.len()).unwrap_or(u32::MAX)
+}
+
+impl Store {
+    pub fn new(config: &StoreConfig) -> io::Result<Self> {
+        Self::build(config, &StoreMemory::Anonymous, &Build::default())
+    }
+
+    fn build(config: &StoreConfig, memory: &StoreMemory, build: &Build) -> io::Result<Self> {
+        let shards = shard_count(config.memory_limit, config.workers);
+        let shards = build.shards.unwrap_or(shards);
+        let geometry = Geometry::new(config.memory_limit, shards);
+        let mut geometry = build.geometry.unwrap_or(geometry);
+        let page_size = 1_u64 << geometry.page_shift;
+        let limit_pages = (config.memory_limit >> geometry.page_shift).max(4);
+        let huge_pages =
+            config.memory_limit / HUGE_PAGE_SHARE >= huge_page_size() || config.preallocate;
+        let limit = u32::try_from(limit_pages).unwrap_or(u32::MAX);
+        // Reserve at least one page more than the limit, so that `cache_memlimit` accepts the value of `-m`.
+        let least_pages = limit.saturating_add(1);
+        let arena = loop {
+            match memory.map(geometry, huge_pages) {
+                Ok(arena) => break Arc::new(arena),
+                // Address space may be limited (`ulimit -v`, `vm.overcommit_memory=2`): reserve less.
+                Err(_) if geometry.page_count > least_pages => {
+                    geometry.page_count = (geometry.page_count / 2).max(least_pages);
+                }
+                Err(error) => return Err(error),
+            }
+        };
+        arena.commit(limit)?;
+        let chunk_sizes = ChunkSizes::for_pages(limit_pages / shards as u64);
+        let chunk_sizes = build.chunk_sizes.unwrap_or(chunk_sizes);
+        // A restored memory file may hold more than the memory limit, so the limit is applied only in `end_restore`.
+        let first_limit = build.owners.as_ref().map_or(limit, |_| u32::MAX);
+        let common = Arc::new(Common {
+            classes: Classes::new(
+                config,
+                usize::try_from(page_size).expect("a page has at most 1 MiB"),
+                1 << geometry.grain_shift,
+                chunk_sizes,
+            ),
+            pool: Pool::new(Arc::clone(&arena), first_limit, shards),
+            hasher: memory.hasher(config.hash_seed),
+            shard_count: u16::try_from(shards).unwrap_or(u16::MAX),
+            record: AtomicBool::new(false),
+            flash: OnceLock::new(),
+            prefixes: PrefixFlushes::default(),
+            reporting_shards: ReportingShards::new(shards),
+            horizon_schedule: HorizonSchedule::default(),
+            upload_budget: UploadBudget::default(),
+        });
+        let mut shard_memories = memory::arena::shard_memories(&arena, common.shard_count);
+        if let Some(owners) = &build.owners
+            && !common
+                .pool
+                .try_lend_restored_pages(&mut shard_memories, owners)
+        {
+            let cause = "invalid page list in the metadata of the memory file";
+            return Err(io::Error::other(cause));
+        }
+        // Prefault some pages before the first request. After that, maintenance keeps a supply of them.
+        let ready = if config.preallocate {
+            limit
+        } else {
+            geometry.scaled(WARM_PAGES)
+        };
+        common.pool.warm_up(ready, ready);
+        let settings = StoreSettings::of(config);
+        let slots: Option<Box<[ShardSlot]>> = shard_memories
+            .into_iter()
+            .zip(0..)
+            .map(|(memory, number)| {
+                let shard = Shard::new(number, &common, memory, &settings)?;
+                Some(ShardSlot::new(shard))
+            })
+            .collect();
+        let slots = slots
+            .ok_or_else(|| io::Error::other("the memory limit is too small for the index (-m)"))?;
+        let store = Self {
+            slots,
+            common,
+            limit_pages: limit,
+            chunk_sizes,
+            hash_keys: match memory {
+                StoreMemory::Anonymous => None,
+                StoreMemory::File { hash_keys, .. } => Some(*hash_keys),
+            },
+            settings: Mutex::new(settings),
+            memory_limit: AtomicU64::new(config.memory_limit),
+            crawler: AtomicBool::new(config.crawler),
+            short_retention: AtomicBool::new(config.short_retention),
+            grace: StoreGrace::default(),
+            compression: CompressionState::default(),
+            maintenance: Mutex::new(MaintenanceState::default()),
+            all_shards: Mutex::new(ShardShare::new(0, 1, shards)),
+            sizing: Mutex::default(),
+        };
+        store.set_grace(&config.grace);
+        store.set_packing(if config.compress {
+            COMPRESS_SIZE_MAX_DEFAULT
+        } else {
+            0
+        });
+        Ok(store)
+    }
+
+    #[inline]
+    fn shard_number(&self, hash: KeyHash) -> usize {
+        shard_of(hash.0, self.slots.len())
+    }
+
+    /// Locks a shard, and applies a delayed flush if one is due.
+    #[inline]
+    fn lock(&self, number: usize, now: Now) -> MutexGuard<'_, Shard> {
+        self.slots[number].lock(now)
+    }
+
+    #[inline]
+    fn slot(&self, hash: KeyHash) -> &ShardSlot {
+        &self.slots[self.shard_number(hash)]
+    }
+
+    /// The highest write sequence number of any shard.
+    fn newest_sequence(&self) -> u64 {
+        let sequences = self.slots.iter().map(|slot| slot.inspect().sequence);
+        sequences.max().unwrap_or(0)
+    }
+
+    pub fn shard_count(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// Hashes the key of a request.
+    #[inline(always)]
+    pub fn key<'a>(&self, bytes: &'a [u8]) -> HashedKey<'a> {
+        HashedKey::new(bytes, self.hash(bytes))
+    }
+
+    #[inline]
+    pub fn hash(&self, key: &[u8]) -> KeyHash {
+        KeyHash(self.common.hash(key))
+    }
+
+    /// Prefetches the index line of a key. Takes no lock.
+    #[inline(always)]
+    pub fn prefetch_index(&self, key: &mut HashedKey<'_>) {
+        key.seen_at = self.slot(key.hash).root.prefetch_line(key.hash.0);
+    }
+
+    /// Prefetches the item of a key. Call it a few keys after [`Self::prefetch_index`], when
+    /// the index line has arrived. Takes no lock.
+    #[inline(always)]
+    pub fn prefetch_item(&self, key: &mut HashedKey<'_>) {
+        let root = &self.slot(key.hash).root;
+        key.seen_at = root.prefetch_item(key.hash.0, key.seen_at);
+    }
+
+    /// Whether a full store evicts items instead of returning errors. The answer can change at runtime with the LRU
+    /// policy.
+    pub fn evicts(&self) -> bool {
+        self.settings.lock().evicts()
+    }
+
+    /// Sets the memory limit, in bytes. Returns false if the limit cannot be applied, for example because it exceeds
+    /// the reserved address space. After the limit is lowered, maintenance returns the excess memory to the system.
+    pub fn set_memory_limit(&self, bytes: u64) -> bool {
+        if !self.common.pool.try_set_limit_bytes(bytes) {
+            return false;
+        }
+        self.memory_limit.store(bytes, Ordering::Relaxed);
+        self.update_memory_pressure();
+        // An index that was no burden under the old limit may have to shrink now.
+        self.slots.iter().for_each(ShardSlot::mark_all);
+        true
+    }
+
+    /// Explains why [`Self::set_memory_limit`] has refused the limit `wanted`.
+    #[doc(hidden)]
+    pub fn explain_refused_limit(&self, wanted: u64) -> String {
+        let geometry = self.common.pool.geometry();
+        let highest = (u64::from(geometry.page_count) << geometry.page_shift) - 1;
+        if wanted > highest {
+            format!(
+                "the address space that was reserved at startup allows at most -m {}; a higher limit needs a restart",
+                highest >> 20
+            )
+        } else if wanted > self.memory_limit() {
+            "the kernel refuses to commit that much memory; check vm.overcommit_memory and `ulimit -d`".to_owned()
+        } else {
+            "the pages of the memory file are too small for this kernel to free; a lower limit needs a restart".to_owned()
+        }
+    }
+
+    pub fn memory_limit(&self) -> u64 {
+        self.memory_limit.load(Ordering::Relaxed)
+    }
+
+    /// The item size limit (`-I`) that is in effect.
+    #[doc(hidden)]
+    pub fn item_size_max(&self) -> u32 {
+        self.common.classes.item_size_max()
+    }
+
+    /// Raises the item size limit. A smaller size has no effect.
+    #[doc(hidden)]
+    pub fn raise_item_size_max(&self, size: u32) {
+        self.common.classes.raise_item_size_max(size);
+    }
+
+    pub fn set_lru(&self, lru: LruConfig) {
+        let old = std::mem::replace(&mut self.settings.lock().lru, lru);
+        let settings = *self.settings.lock();
+        for slot in &self.slots {
+            slot.lock_without_flush(Exempt::Bookkeeping)
+                .set_lru(&settings);
+        }
+        if old.policy != lru.policy {
+            self.requeue_all_by_expiry();
+        }
+    }
+
+    pub fn lru(&self) -> LruConfig {
+        self.settings.lock().lru
+    }
+
+    pub fn set_balance(&self, balance: BalanceConfig) {
+        self.settings.lock().balance = balance;
+        for slot in &self.slots {
+            slot.lock_without_flush(Exempt::Bookkeeping)
+                .set_balance(balance);
+        }
+    }
+
+    pub fn balance(&self) -> BalanceConfig {
+        self.settings.lock().balance
+    }
+
+    pub fn class_max(&self) -> u8 {
+        self.common.classes.max()
+    }
+
+    /// Slab class that memcached would use for a value of this size.
+    pub fn class_of(&self, key_size: usize, value_size: u32, client_flags: u32) -> u8 {
+        self.common
+            .classes
+            .class_of_item(key_size, value_size, client_flags)
+    }
+
+    /// Panics unless every structural invariant holds. O(items): for tests only.
+    #[cfg(any(test, fuzzing))]
+    pub fn check(&self) {
+        for slot in &self.slots {
+            slot.lock_without_flush(Exempt::Test).check();
+        }
+    }
+}

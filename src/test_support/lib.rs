@@ -1,0 +1,5 @@
+//! Helpers that the tests of several crates share. This crate is not published, and no program links it.
+
+pub mod corpus;
+pub mod large_pages;
+pub mod scale;
