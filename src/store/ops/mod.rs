@@ -5,7 +5,8 @@
 //!
 //! * `get.rs`: lookups.
 //! * `pins.rs`: pins, which keep a large value unchanged while it is sent in parts.
-//! * `put.rs`: set, add, replace, cas, delete, incr, decr and touch.
+//! * `put.rs`: set, add, replace and cas.
+//! * `delete.rs`, `arithmetic.rs` and `touch.rs`: delete, incr and decr, and changes of the expiry.
 //! * `append.rs`: append and prepend.
 //! * `backdate.rs`: the idle time of items that come from another node.
 //! * `upload.rs` and `upload_state.rs`: large values that are received in parts.
@@ -15,7 +16,9 @@
 //! * `scan.rs`: incremental scans for the largest items, the size histogram, and random samples.
 
 pub(super) mod append;
+mod arithmetic;
 mod backdate;
+mod delete;
 pub(super) mod get;
 #[cfg(test)]
 mod lending_tests;
@@ -27,5 +30,6 @@ pub(super) mod rewrite;
 pub(super) mod scan;
 #[cfg(test)]
 mod tests;
+mod touch;
 pub(super) mod upload;
 pub(super) mod upload_state;
