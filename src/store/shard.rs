@@ -158,6 +158,10 @@ pub(super) enum AllocError {
     PagePending,
     /// The item exceeds the item size limit, or it needs a dictionary and does not fit into one chunk.
     TooLarge,
+    /// All uploads together would hold too much memory.
+    UploadsOverBudget,
+    /// The upload was dropped, because it was idle while memory was needed.
+    UploadDropped,
 }
 
 /// What happened to an item whose counters are being updated.

@@ -32,7 +32,7 @@ use larder_base::time::Now;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Store;
-use super::api::{HashedKey, Put, PutReply};
+use super::api::HashedKey;
 use super::compress::codec::lz4::Effort;
 use super::compress::convert::large::is_eligible;
 use super::compress::convert::small::CopiedItem;
@@ -189,20 +189,6 @@ impl Store {
             return RoomStep::More;
         }
         self.pass_step(load, state, now)
-    }
-
-    /// The variant of [`Self::put`] for bulk loads. Compresses a small value with the best active dictionary,
-    /// regardless of the CPU cost.
-    #[inline(never)]
-    #[doc(hidden)]
-    pub fn put_compressed(
-        &self,
-        key: &HashedKey<'_>,
-        put: &Put,
-        value: &[u8],
-        now: Now,
-    ) -> PutReply {
-        self.put_with_effort(key, put, value, Effort::Thorough, now)
     }
 
     /// Compresses a value of this size that a bulk load has just stored, if it is too large for

@@ -283,10 +283,16 @@ impl CompressionState {
         self.is_memory_short.store(is_short, Ordering::Relaxed);
     }
 
+    /// Whether a value of this size may be compressed with a dictionary.
+    #[inline(always)]
+    pub(crate) fn is_for_dictionary(&self, size: usize) -> bool {
+        SIZES.contains(&size) && size <= self.dictionary_size_max() as usize
+    }
+
     /// Compresses a small value, and calls `visit` with the result, or with `None` if it has not shrunk. A thorough
     /// effort also looks for the best dictionary. The caller must not hold a shard lock.
     #[inline(always)]
-    pub(super) fn with_compressed<R>(
+    pub(crate) fn with_compressed<R>(
         &self,
         value: &[u8],
         client_flags: u32,

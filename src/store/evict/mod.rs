@@ -8,7 +8,8 @@
 //! * `victims.rs`: asks the policy (`store/policy`) which of the old items of a chunk class goes first.
 //! * `donors.rs` and `savings_trend.rs`: which chunk class gives up a page.
 //! * `cooldown.rs`: keeps that class from taking one back.
-//! * `shards.rs`: which shard gives up a page.
+//! * `retry.rs`: repeats an operation whose allocation has failed.
+//! * `shards.rs`: which shard gives up a page for it.
 //! * `page_mover.rs`: emptying (evacuating) that page, so that it can be used elsewhere.
 //! * `index_pages.rs`: the pages of the index, which competes with the items.
 //!
@@ -21,8 +22,9 @@ mod index_pages;
 #[cfg(test)]
 mod limit_tests;
 pub(super) mod page_mover;
+pub(super) mod retry;
 mod savings_trend;
-pub(super) mod shards;
+mod shards;
 #[cfg(test)]
 mod tests;
 mod victims;

@@ -1,7 +1,8 @@
 //! Finds pages for a shard that cannot free memory under one lock, and keeps the shards about equally large.
 //!
 //! A page comes from the shard's own old items, then from the old items of the largest other shard. Recent items are
-//! evicted only if both fail. Start reading at [`Store::with_memory`].
+//! evicted only if both fail. `retry.rs` calls this file between the attempts of a request. Start reading
+//! at [`Store::try_free_memory`].
 //!
 //! Shards drift apart because a large value takes its pages from its own shard, but leaves them to all when it is
 //! replaced. A shard that has to evict although it has less than its *fair share* therefore takes pages from a shard
@@ -10,15 +11,13 @@
 use std::cmp::Reverse;
 
 use larder_base::time::Now;
+use parking_lot::MutexGuard;
 
 use crate::evict::page_mover::EvacuationStep;
 use crate::memory::ids::PageId;
 use crate::memory::page_pool::PageInTransit;
-use crate::shard::{AllocError, Evict, Shard};
+use crate::shard::{Evict, Shard};
 use crate::{Store, flush};
-
-/// Maximum number of times that a request frees pages and retries before it fails.
-pub(crate) const OUT_OF_MEMORY_ATTEMPTS_MAX: usize = 32;
 
 /// The first attempts of a request free one page each. Every further one frees twice as many as the last, because a
 /// large value may need all its pages at once.
@@ -55,56 +54,20 @@ impl Shard {
 }
 
 impl Store {
-    /// Runs `step` on a shard. If the shard is out of memory, frees pages in it or in other shards, and retries. Only
-    /// one shard is locked at a time.
-    pub(crate) fn with_memory<R>(
-        &self,
-        number: usize,
-        now: Now,
-        step: impl FnMut(&mut Shard) -> Result<R, AllocError>,
-    ) -> Result<R, AllocError> {
-        self.with_memory_or(number, now, step, |_| ())
-    }
-
-    /// Like [`Self::with_memory`], but runs `last_resort` before the last attempt, under the same lock.
-    pub(crate) fn with_memory_or<R>(
-        &self,
-        number: usize,
-        now: Now,
-        mut step: impl FnMut(&mut Shard) -> Result<R, AllocError>,
-        last_resort: impl FnOnce(&mut Shard),
-    ) -> Result<R, AllocError> {
-        for attempt in 0..OUT_OF_MEMORY_ATTEMPTS_MAX {
-            let mut shard = self.lock(number, now);
-            if std::mem::take(&mut shard.eviction.wants_rebalancing) {
-                let lacks_share = shard.eviction.missing_pages > 0;
-                drop(shard);
-                self.try_update_horizon(now);
-                if lacks_share {
-                    self.take_fair_page(number, now);
-                }
-                shard = self.lock(number, now);
-            }
-            match step(&mut shard) {
-                Err(AllocError::OutOfMemory | AllocError::PagePending) => drop(shard),
-                result @ (Ok(_) | Err(AllocError::TooLarge)) => {
-                    return result;
-                }
-            }
-            if !self.try_free_memory(number, attempt, now) {
-                break;
-            }
+    /// Does the work that [`Shard::wants_rebalancing`] asks for, which needs the shard unlocked.
+    pub(super) fn rebalance(&self, number: usize, mut shard: MutexGuard<'_, Shard>, now: Now) {
+        shard.eviction.wants_rebalancing = false;
+        let lacks_share = shard.eviction.missing_pages > 0;
+        drop(shard);
+        self.try_update_horizon(now);
+        if lacks_share {
+            self.take_fair_page(number, now);
         }
-        let mut shard = self.lock(number, now);
-        last_resort(&mut shard);
-        let result = step(&mut shard);
-        shard.totals.malloc_fails += u64::from(matches!(result, Err(AllocError::OutOfMemory)));
-        result
     }
 
     /// Prepares the retry of a request that ran out of memory. Drops idle uploads as a last resort. Returns false if a
     /// retry is pointless.
-    pub(crate) fn try_free_memory(&self, number: usize, attempt: usize, now: Now) -> bool {
+    pub(super) fn try_free_memory(&self, number: usize, attempt: usize, now: Now) -> bool {
         let own = &self.slots[number];
         own.free_flushed(now, &mut (0..flush::STEPS_MAX));
         if self.try_update_horizon(now) {

@@ -18,6 +18,7 @@ use super::{FlashPages, FlashPlace, ItemUse, PickRule, PickedItem};
 use crate::Store;
 use crate::api::{HashedKey, KeyHash, Pin};
 use crate::evict::page_mover::{EvacuationPurpose, EvacuationStep, PageTarget};
+use crate::evict::retry::MayEvict;
 use crate::index::scan::ScanCursor;
 use crate::item;
 use crate::item::{Flag, ItemHeader, ItemSpec, Queue, State, ValueForm};
@@ -133,9 +134,12 @@ impl Store {
     /// The caller must first unpin all picked values, because a pin would keep its page from being emptied for
     /// flash stubs.
     pub fn move_to_flash(&self, item: &PickedItem, place: FlashPlace, now: Now) -> bool {
-        self.with_memory(self.shard_number(item.hash), now, |shard| {
-            shard.move_to_flash(item, place, now)
-        })
+        self.with_memory(
+            self.shard_number(item.hash),
+            MayEvict::AnyItem,
+            now,
+            |shard, _| shard.move_to_flash(item, place, now),
+        )
         .unwrap_or(false)
     }
 
@@ -149,7 +153,7 @@ impl Store {
         now: Now,
     ) -> bool {
         let number = self.shard_number(hash);
-        self.with_memory(number, now, |shard| {
+        self.with_memory(number, MayEvict::AnyItem, now, |shard, _| {
             let Some(old) = shard.find_on_flash(key, hash, &place, now) else {
                 return Ok(false);
             };

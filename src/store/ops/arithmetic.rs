@@ -3,6 +3,7 @@
 use larder_base::time::Now;
 
 use crate::api::{Arithmetic, ArithmeticError, Counted, HashedKey};
+use crate::evict::retry::MayEvict;
 use crate::item;
 use crate::item::{Flag, ItemHeader, ItemSpec, State};
 use crate::memory::arena::ItemHandle;
@@ -20,8 +21,10 @@ impl Store {
         now: Now,
     ) -> Result<Counted, ArithmeticError> {
         let number = self.shard_number(key.hash);
-        self.with_memory(number, now, |shard| shard.arithmetic(key, request, now))
-            .unwrap_or(Err(ArithmeticError::NoMemory))
+        self.with_memory(number, MayEvict::AnyItem, now, |shard, _| {
+            shard.arithmetic(key, request, now)
+        })
+        .unwrap_or(Err(ArithmeticError::NoMemory))
     }
 }
 

@@ -4,6 +4,7 @@ use larder_base::time::{Expiry, Now};
 
 use crate::Store;
 use crate::api::{Delete, DeleteStatus, HashedKey};
+use crate::evict::retry::MayEvict;
 use crate::item;
 use crate::item::{ItemHeader, ItemSpec, State};
 use crate::memory::arena::ItemHandle;
@@ -14,7 +15,7 @@ impl Store {
     /// Deletes an item, empties it, or marks it stale.
     pub fn delete(&self, key: &HashedKey<'_>, delete: &Delete, now: Now) -> DeleteStatus {
         let number = self.shard_number(key.hash);
-        self.with_memory(number, now, |shard| {
+        self.with_memory(number, MayEvict::AnyItem, now, |shard, _| {
             let status = shard.delete(key, delete, now)?;
             if matches!(status, DeleteStatus::Deleted { .. }) && shard.is_sampled(key.hash) {
                 shard.record_sampled_access(key, AccessKind::Delete, now);

@@ -9,7 +9,7 @@ use larder_base::uptime::Uptime;
 use crate::Store;
 use crate::api::{Fetch, FlashValue, GraceRole, HashedKey, ItemInfo, Miss, Pin};
 use crate::compress::convert::large::read::BlockReader;
-use crate::evict::shards::OUT_OF_MEMORY_ATTEMPTS_MAX;
+use crate::evict::retry::{Attempt, MayEvict};
 use crate::index::Slot;
 use crate::item;
 use crate::item::{Flag, ItemHeader, Queue, State};
@@ -305,49 +305,37 @@ impl Store {
         fetch: &Fetch,
         visit: V,
     ) -> Result<R, V> {
-        let mut may_create = true;
-        let mut attempts = 0;
-        loop {
-            let mut shard = self.slot(key.hash).lock(now);
-            if let Ok(mut fetched) = shard.fetch(key, now, fetch, may_create) {
-                let result = visit(&mut fetched);
-                if let Some(handle) = fetched.pinned() {
-                    shard.pin_value(handle);
-                }
-                let is_access = !fetch.no_bump || fetch.flash_value != FlashValue::Unneeded;
-                if shard.is_sampled(key.hash) && is_access {
-                    let kind = match fetch.touch {
-                        None => AccessKind::Read,
-                        Some(_) => AccessKind::Touch,
-                    };
-                    shard.record_sampled_access(key, kind, now);
-                }
-                return Ok(result);
-            }
-            drop(shard);
-            if !may_create {
-                return Err(visit);
-            }
-            attempts += 1;
-            may_create = self.make_room_for_fetch(key, now, attempts);
-        }
+        let mut shard = self.slot(key.hash).lock(now);
+        let result = shard.fetch_and_visit(key, now, fetch, true, visit);
+        drop(shard);
+        result.or_else(|(_, visit)| self.fetch_slow_path(key, now, fetch, visit))
     }
 
-    /// Frees memory for a fetch that modifies the item, such as a touch that adds an expiry field. If no memory can be
-    /// freed, returns false. A store that evicts then evicts the item, so that it does not outlive the requested
-    /// expiry.
+    /// Taken if a fetch needs memory, to create its item or to add an expiry field.
     #[cold]
-    fn make_room_for_fetch(&self, key: &HashedKey<'_>, now: Now, attempts: usize) -> bool {
+    fn fetch_slow_path<R, V: FnOnce(&mut Fetched<'_>) -> R>(
+        &self,
+        key: &HashedKey<'_>,
+        now: Now,
+        fetch: &Fetch,
+        visit: V,
+    ) -> Result<R, V> {
+        const UNCALLED: &str = "a failed attempt has not called `visit`";
         let number = self.shard_number(key.hash);
-        if attempts < OUT_OF_MEMORY_ATTEMPTS_MAX && self.try_free_memory(number, attempts - 1, now)
-        {
-            return true;
-        }
-        let mut shard = self.lock(number, now);
-        if shard.evicts() {
-            shard.evict_after_failed_touch(key, now);
-        }
-        false
+        let mut uncalled = Some(visit);
+        let result = self.with_memory(number, MayEvict::AnyItem, now, |shard, attempt| {
+            let is_last = attempt == Attempt::Last;
+            if is_last && shard.evicts() {
+                shard.evict_after_failed_touch(key, now);
+            }
+            let visit = uncalled.take().expect(UNCALLED);
+            let result = shard.fetch_and_visit(key, now, fetch, !is_last, visit);
+            result.map_err(|(error, visit)| {
+                uncalled = Some(visit);
+                error
+            })
+        });
+        result.map_err(|_| uncalled.expect(UNCALLED))
     }
 
     /// Whether the key has no value to serve, not even a stale one in its grace period.
@@ -502,6 +490,35 @@ impl Shard {
     #[inline(never)]
     fn hit_needs_bookkeeping(&self, key: &[u8], handle: ItemHandle, now: Now) -> bool {
         self.policy.on_hit() != OnHit::Mark || self.must_report_hit(key, handle, now)
+    }
+
+    /// Passes the result of [`Self::fetch`] to `visit`. On an error, returns `visit` uncalled.
+    #[inline(always)]
+    fn fetch_and_visit<R, V: FnOnce(&mut Fetched<'_>) -> R>(
+        &mut self,
+        key: &HashedKey<'_>,
+        now: Now,
+        fetch: &Fetch,
+        may_create: bool,
+        visit: V,
+    ) -> Result<R, (AllocError, V)> {
+        let mut fetched = match self.fetch(key, now, fetch, may_create) {
+            Ok(fetched) => fetched,
+            Err(error) => return Err((error, visit)),
+        };
+        let result = visit(&mut fetched);
+        if let Some(handle) = fetched.pinned() {
+            self.pin_value(handle);
+        }
+        let is_access = !fetch.no_bump || fetch.flash_value != FlashValue::Unneeded;
+        if self.is_sampled(key.hash) && is_access {
+            let kind = match fetch.touch {
+                None => AccessKind::Read,
+                Some(_) => AccessKind::Touch,
+            };
+            self.record_sampled_access(key, kind, now);
+        }
+        Ok(result)
     }
 
     /// Finds an item, creates it on a miss if requested, and records the access. On an error, nothing that a

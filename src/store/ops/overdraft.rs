@@ -7,9 +7,8 @@ use larder_base::time::Now;
 
 use crate::Store;
 use crate::api::{HashedKey, Put, PutReply};
-
-/// Pages that one put may need: one for its chunk, and one for the index.
-const ATTEMPTS: usize = 2;
+use crate::evict::retry::MayEvict;
+use crate::shard::AllocError;
 
 impl Store {
     /// Retries a put that failed for lack of memory, using pages above the limit. Returns `None` if the store evicts,
@@ -23,20 +22,19 @@ impl Store {
         value: &[u8],
         now: Now,
     ) -> Option<PutReply> {
-        let shard = &mut *self.slot(key.hash).lock(now);
-        if shard.evicts() {
+        if self.evicts() {
             return None;
         }
-        for _ in 0..ATTEMPTS {
+        let number = self.shard_number(key.hash);
+        // A put may need two pages, and so two attempts: one for its chunk, and one for the index.
+        let stored = self.with_memory(number, MayEvict::AnyItem, now, |shard, _| {
             if !shard.mover.has_held_page() {
-                let page = self.common.pool.take_above_limit(&mut shard.memory)?;
-                shard.mover.hold(page);
+                let page = self.common.pool.take_above_limit(&mut shard.memory);
+                shard.mover.hold(page.ok_or(AllocError::OutOfMemory)?);
             }
-            if let Ok(reply) = shard.put(key, put, value, now) {
-                return Some(reply);
-            }
-        }
-        None
+            shard.put(key, put, value, now)
+        });
+        stored.ok()
     }
 }
 

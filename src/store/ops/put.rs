@@ -1,4 +1,12 @@
-//! Set, add, replace and cas.
+//! The write path: set, add, replace and cas. This file reads from top to bottom, in the order of these steps:
+//!
+//! 1. While memory is short, compress a small value, before any lock is taken.
+//! 2. Lock the shard, find the old item, and check the conditions of the put.
+//! 3. Overwrite the old item in its chunk, or build a new item and link it in place of the old one. Building allocates,
+//!    and [`Shard::allocate`] evicts for that as far as it can under this lock.
+//! 4. If that is not enough, start again at step 2 in [`Store::with_memory`], which frees pages between the attempts.
+//!
+//! A value that arrives in parts is built by `upload.rs`, from the same pieces.
 
 use larder_base::time::{Expiry, Now};
 
@@ -6,12 +14,13 @@ use super::upload_state::PutTail;
 use crate::api::{HashedKey, Put, PutMode, PutReply, PutStatus};
 use crate::compress::codec::lz4::Effort;
 use crate::compress::state::Compressed;
+use crate::evict::retry::{Attempt, MayEvict};
 use crate::item;
 use crate::item::{CONTINUATION_HEADER_SIZE, ItemHeader, ItemSpec, State};
 use crate::memory::arena::ItemHandle;
 use crate::memory::ids::ChunkClassId;
 use crate::memory::slab::Slabs;
-use crate::shard::{AllocError, FoundItem, Shard};
+use crate::shard::{AllocError, FoundItem, LinkChange, Shard};
 use crate::{Store, value_size};
 
 /// The bytes to append or prepend.
@@ -37,17 +46,71 @@ pub(crate) enum PutDecision {
 impl Store {
     #[inline(always)]
     pub fn put(&self, key: &HashedKey<'_>, put: &Put, value: &[u8], now: Now) -> PutReply {
+        // While memory is short, nearly every small value would be compressed sooner or later, and so be stored twice.
         if self.compression.is_memory_short() {
             return self.put_with_effort(key, put, value, Effort::Fast, now);
         }
-        self.put_by(key, put, value, now, move |shard| {
+        self.lock_and_put(key, put, value, now, move |shard| {
             shard.put(key, put, value, now)
         })
     }
 
+    /// The variant of [`Self::put`] for bulk loads. Compresses a small value with the best active dictionary,
+    /// regardless of the CPU cost.
+    #[doc(hidden)]
+    pub fn put_compressed(
+        &self,
+        key: &HashedKey<'_>,
+        put: &Put,
+        value: &[u8],
+        now: Now,
+    ) -> PutReply {
+        self.put_with_effort(key, put, value, Effort::Thorough, now)
+    }
+
+    #[inline(never)]
+    fn put_with_effort(
+        &self,
+        key: &HashedKey<'_>,
+        put: &Put,
+        value: &[u8],
+        effort: Effort,
+        now: Now,
+    ) -> PutReply {
+        self.compress_and_put(key, put, value, Some(effort), now, |_, _| ())
+    }
+
+    /// Compresses a small value before it locks the shard, unless there is no `effort`. Then stores it, and calls
+    /// `finish` under the same lock.
+    #[inline(always)]
+    pub(crate) fn compress_and_put(
+        &self,
+        key: &HashedKey<'_>,
+        put: &Put,
+        value: &[u8],
+        effort: Option<Effort>,
+        now: Now,
+        finish: impl Fn(&mut Shard, &PutReply),
+    ) -> PutReply {
+        let store = |compressed: Option<&Compressed<'_>>| {
+            self.lock_and_put(key, put, value, now, |shard| {
+                let reply = shard.put_either(key, put, value, compressed, now)?;
+                finish(shard, &reply);
+                Ok(reply)
+            })
+        };
+        let compression = &self.compression;
+        match effort {
+            Some(effort) if compression.is_for_dictionary(value.len()) && !put.mode.appends() => {
+                compression.with_compressed(value, put.client_flags, effort, store)
+            }
+            _ => store(None),
+        }
+    }
+
     /// Runs `step`, which stores the value. The common case takes the shard lock only once.
     #[inline(always)]
-    pub(crate) fn put_by(
+    fn lock_and_put(
         &self,
         key: &HashedKey<'_>,
         put: &Put,
@@ -68,7 +131,7 @@ impl Store {
         self.put_slow_path(key, put, value, now, step)
     }
 
-    /// Slow path of [`Self::put`], taken if the shard needs memory or the key is sampled for the sizing simulation.
+    /// Taken if the shard cannot find memory under one lock, or if the key is sampled for the sizing simulation.
     #[cold]
     fn put_slow_path(
         &self,
@@ -79,7 +142,12 @@ impl Store {
         step: impl Fn(&mut Shard) -> Result<PutReply, AllocError>,
     ) -> PutReply {
         let number = self.shard_number(key.hash);
-        let stored = self.with_memory_or(number, now, step, |shard| shard.free_old_item(key, put));
+        let stored = self.with_memory(number, MayEvict::AnyItem, now, |shard, attempt| {
+            if attempt == Attempt::Last {
+                shard.free_old_item(key, put);
+            }
+            step(shard)
+        });
         let reply = stored.unwrap_or_else(|_| {
             self.lock(number, now)
                 .put_failed(key, put, value_size(value), PutStatus::NoMemory)
@@ -91,21 +159,34 @@ impl Store {
 }
 
 impl Shard {
-    /// Stores a complete value. On an error, nothing has changed, and the caller must either free memory and
-    /// retry, or call [`Self::put_failed`].
-    pub(crate) fn put(
+    /// [`Self::put_item`] for a plain value. This instance has no code for compression, which makes it faster.
+    pub(super) fn put(
         &mut self,
         key: &HashedKey<'_>,
         put: &Put,
         value: &[u8],
         now: Now,
     ) -> Result<PutReply, AllocError> {
-        self.put_as(key, put, value, None, now)
+        self.put_item(key, put, value, None, now)
     }
 
-    /// Like [`Self::put`], but stores the compressed form in `compressed` if one is given and the shard accepts it.
+    /// The instance of [`Self::put_item`] for a value that may have a compressed form.
+    #[inline(never)]
+    fn put_either(
+        &mut self,
+        key: &HashedKey<'_>,
+        put: &Put,
+        value: &[u8],
+        compressed: Option<&Compressed<'_>>,
+        now: Now,
+    ) -> Result<PutReply, AllocError> {
+        self.put_item(key, put, value, compressed, now)
+    }
+
+    /// Stores a complete value, in its `compressed` form if there is one and the shard accepts it. On an error, nothing
+    /// has changed, and the caller must either free memory and retry, or call [`Self::put_failed`].
     #[inline(always)]
-    pub(crate) fn put_as(
+    fn put_item(
         &mut self,
         key: &HashedKey<'_>,
         put: &Put,
@@ -176,10 +257,23 @@ impl Shard {
         })
     }
 
-    /// The item's write sequence number: the value of the shard's write counter when the item was stored. The counter
-    /// may be higher by now, because an allocation can advance it.
-    fn sequence_at(&self, handle: ItemHandle) -> u64 {
-        self.sequence_of(ItemHeader::read(self.memory.at(handle)).sequence)
+    pub(crate) fn put_spec(&self, key: &HashedKey<'_>, put: &Put, value_size: u32) -> ItemSpec {
+        let appends = put.mode.appends();
+        let expiry = match put.vivify {
+            Some(expiry) if appends => expiry,
+            _ => put.expiry,
+        };
+        ItemSpec {
+            key_size: key.bytes.len(),
+            value_size,
+            client_flags: put.client_flags,
+            expiry,
+            // An item without a TTL still needs an expiry field in two cases. With `invalidate`, it may inherit the old
+            // item's expiry. With eviction disabled, a later touch must not need more memory.
+            with_expiry: put.invalidate || !self.evicts() || expiry != Expiry::NEVER,
+            assigned_cas: put.assign_cas.filter(|cas| *cas != 0),
+            binary_key: key.binary,
+        }
     }
 
     /// Checks the conditions of a put. They are the same for uploads.
@@ -215,72 +309,6 @@ impl Shard {
             Some((cas, old_cas)) if cas != old_cas || cas == 0 => Refuse(PutStatus::Exists),
             _ if appends => Append(old),
             _ => Store { stale: false },
-        }
-    }
-
-    /// Builds the reply to a failed put. With `drop_on_failure`, also deletes the old item that the client meant to
-    /// overwrite.
-    pub(crate) fn put_failed(
-        &mut self,
-        key: &HashedKey<'_>,
-        put: &Put,
-        value_size: u32,
-        status: PutStatus,
-    ) -> PutReply {
-        let classes = &self.common.classes;
-        let class = classes.class_of_item(key.bytes.len(), value_size, put.client_flags);
-        if status == PutStatus::NoMemory
-            && let Some(chunk_class) = classes.chunk_class_for(&self.put_spec(key, put, value_size))
-        {
-            self.stats[chunk_class].out_of_memory += 1;
-        }
-        if put.drop_on_failure {
-            self.remove_key(key);
-        }
-        PutReply::rejected(status, value_size, class)
-    }
-
-    /// The last resort of a set that lacks memory: frees the old item early, which a failure would delete anyway. That
-    /// lets clients rewrite the items of a full store that may not evict. An item that is being sent keeps its memory.
-    pub(super) fn free_old_item(&mut self, key: &HashedKey<'_>, put: &Put) {
-        if put.always_ends_old_item() {
-            self.remove_key(key);
-        }
-    }
-
-    fn remove_key(&mut self, key: &HashedKey<'_>) {
-        if let Some(old) = self.find(key.bytes, key.hash.0) {
-            self.remove(key.hash.0, old);
-        }
-    }
-
-    pub(crate) fn put_spec(&self, key: &HashedKey<'_>, put: &Put, value_size: u32) -> ItemSpec {
-        let appends = put.mode.appends();
-        let expiry = match put.vivify {
-            Some(expiry) if appends => expiry,
-            _ => put.expiry,
-        };
-        ItemSpec {
-            key_size: key.bytes.len(),
-            value_size,
-            client_flags: put.client_flags,
-            expiry,
-            // An item without a TTL still needs an expiry field in two cases. With `invalidate`, it may inherit the old
-            // item's expiry. With eviction disabled, a later touch must not need more memory.
-            with_expiry: put.invalidate || !self.evicts() || expiry != Expiry::NEVER,
-            assigned_cas: put.assign_cas.filter(|cas| *cas != 0),
-            binary_key: key.binary,
-        }
-    }
-
-    pub(crate) fn stored(&self, handle: ItemHandle, class: u8) -> PutReply {
-        let chunk = self.memory.at(handle);
-        let header = ItemHeader::read(chunk);
-        PutReply {
-            status: PutStatus::Stored,
-            cas: self.cas_of(&header, chunk),
-            value_size: header.plain_size(chunk),
-            class,
         }
     }
 
@@ -336,6 +364,52 @@ impl Shard {
         self.slabs
             .record_expiry(&mut self.memory, old.handle, spec.expiry);
         self.totals.total_items += 1;
+    }
+
+    /// Stores a compressed value. `spec` describes the item without compression.
+    fn store_compressed(
+        &mut self,
+        spec: &ItemSpec,
+        key: &HashedKey<'_>,
+        compressed: &Compressed<'_>,
+        old: Option<&FoundItem>,
+        now: Now,
+    ) -> Result<ItemHandle, AllocError> {
+        let spec = ItemSpec {
+            value_size: value_size(compressed.bytes),
+            ..*spec
+        };
+        if let Some(old) = old
+            && let Some(chunk_class) = self.common.classes.chunk_class_for(&spec)
+            && old.header.is_replaceable_by_compressed()
+            && self.has_class_and_queue_for(old, &spec, chunk_class, now)
+        {
+            let saves_before = self.compression.saved_bytes();
+            if old.header.has(State::COMPRESSED) {
+                self.count_compressed(old.handle, LinkChange::Unlinked);
+            }
+            self.overwrite(old, &spec, chunk_class, key.bytes, compressed.bytes, now);
+            item::set_state(
+                self.memory.item_header_mut(old.handle),
+                State::COMPRESSED,
+                true,
+            );
+            self.count_compressed(old.handle, LinkChange::Linked);
+            // `overwrite` has counted the compressed sizes, but clients must see the uncompressed ones.
+            let stats = &mut self.stats[chunk_class];
+            stats.mem_requested =
+                stats.mem_requested + self.compression.saved_bytes() - saves_before;
+            return Ok(old.handle);
+        }
+        let handle = self.build(&spec, key.bytes, compressed.bytes, now)?;
+        item::set_state(self.memory.item_header_mut(handle), State::COMPRESSED, true);
+        // The new item may also replace one that is in its grace period.
+        if old.is_some() || self.grace.covers(key.bytes) {
+            self.link_over(handle, key.bytes, key.hash.0, now)?;
+        } else {
+            self.link_new(handle, key.hash.0, now)?;
+        }
+        Ok(handle)
     }
 
     /// Stores the item that a fetch or an increment creates on a miss.
@@ -539,5 +613,58 @@ impl Shard {
             item::set_continuation_next(self.memory.at_mut(last), continuation);
         }
         Ok(())
+    }
+
+    /// The item's write sequence number: the value of the shard's write counter when the item was stored. The counter
+    /// may be higher by now, because an allocation can advance it.
+    fn sequence_at(&self, handle: ItemHandle) -> u64 {
+        self.sequence_of(ItemHeader::read(self.memory.at(handle)).sequence)
+    }
+
+    pub(crate) fn stored(&self, handle: ItemHandle, class: u8) -> PutReply {
+        let chunk = self.memory.at(handle);
+        let header = ItemHeader::read(chunk);
+        PutReply {
+            status: PutStatus::Stored,
+            cas: self.cas_of(&header, chunk),
+            value_size: header.plain_size(chunk),
+            class,
+        }
+    }
+
+    /// The last resort of a set that lacks memory: frees the old item early, which a failure would delete anyway. That
+    /// lets clients rewrite the items of a full store that may not evict. An item that is being sent keeps its memory.
+    pub(super) fn free_old_item(&mut self, key: &HashedKey<'_>, put: &Put) {
+        if put.always_ends_old_item() {
+            self.remove_key(key);
+        }
+    }
+
+    /// Builds the reply to a failed put. With `drop_on_failure`, also deletes the old item that the client meant to
+    /// overwrite.
+    pub(crate) fn put_failed(
+        &mut self,
+        key: &HashedKey<'_>,
+        put: &Put,
+        value_size: u32,
+        status: PutStatus,
+    ) -> PutReply {
+        let classes = &self.common.classes;
+        let class = classes.class_of_item(key.bytes.len(), value_size, put.client_flags);
+        if status == PutStatus::NoMemory
+            && let Some(chunk_class) = classes.chunk_class_for(&self.put_spec(key, put, value_size))
+        {
+            self.stats[chunk_class].out_of_memory += 1;
+        }
+        if put.drop_on_failure {
+            self.remove_key(key);
+        }
+        PutReply::rejected(status, value_size, class)
+    }
+
+    fn remove_key(&mut self, key: &HashedKey<'_>) {
+        if let Some(old) = self.find(key.bytes, key.hash.0) {
+            self.remove(key.hash.0, old);
+        }
     }
 }

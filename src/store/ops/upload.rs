@@ -20,6 +20,7 @@ use super::put::{AppendedPart, PutDecision};
 use super::upload_state::{UploadState, UploadTarget};
 use crate::Store;
 use crate::api::{HashedKey, Put, PutReply, PutStatus, Upload};
+use crate::evict::retry::{Attempt, MayEvict};
 use crate::item;
 use crate::item::{ItemHeader, State};
 use crate::memory::arena::ItemHandle;
@@ -54,8 +55,12 @@ impl Store {
         if u64::from(size) > self.common.upload_size_max() {
             return Err(refuse(PutStatus::NoMemory));
         }
-        let begin = |shard: &mut Shard| shard.begin_upload(key, put, size, now);
-        let begun = self.with_memory_or(number, now, begin, |shard| shard.free_old_item(key, put));
+        let begun = self.with_memory(number, MayEvict::AnyItem, now, |shard, attempt| {
+            if attempt == Attempt::Last {
+                shard.free_old_item(key, put);
+            }
+            shard.begin_upload(key, put, size, now)
+        });
         let id = begun.map_err(|_| refuse(PutStatus::NoMemory))?;
         Ok(Upload {
             shard: u32::try_from(number).expect("shard numbers fit into 16 bits"),
@@ -81,22 +86,21 @@ impl Store {
         Err(PutStatus::NoMemory)
     }
 
-    /// Runs `step`, which adds memory to an upload. Drops idle uploads if it exceeds the budget.
+    /// Runs `step`, which adds memory to an upload.
     pub(super) fn try_grow_upload(
         &self,
         upload: &Upload,
         now: Now,
-        mut step: impl FnMut(&mut Shard) -> Result<Admission, AllocError>,
+        mut step: impl FnMut(&mut Shard) -> Result<(), AllocError>,
     ) -> bool {
         let number = upload.shard as usize;
-        let free_old_item = |shard: &mut Shard| shard.free_old_item_of_upload(upload.id as usize);
-        let mut admission = self.with_memory_or(number, now, &mut step, free_old_item);
-        if admission == Ok(Admission::OverBudget) {
-            // Retry in any case, because another worker may just have dropped them.
-            self.drop_idle_uploads(now);
-            admission = self.with_memory_or(number, now, step, free_old_item);
-        }
-        admission == Ok(Admission::Granted)
+        let grown = self.with_memory(number, MayEvict::AnyItem, now, |shard, attempt| {
+            if attempt == Attempt::Last {
+                shard.free_old_item_of_upload(upload.id as usize);
+            }
+            step(shard)
+        });
+        grown.is_ok()
     }
 
     /// Stores the uploaded value under the key and conditions given to [`Self::begin_upload`].
@@ -119,7 +123,7 @@ impl Store {
         let sampled_key = is_sampled.then(|| shard.upload_key(id));
         drop(shard);
         let stored = match is_held {
-            true => self.with_memory(number, now, |shard| step(shard, id)),
+            true => self.with_memory(number, MayEvict::AnyItem, now, |shard, _| step(shard, id)),
             false => Err(AllocError::OutOfMemory),
         };
         let reply = stored.unwrap_or_else(|_| {
@@ -172,16 +176,6 @@ const RESERVED_SIZE_MIN: usize = 16 << 10;
 
 /// Idle time after which an upload may be dropped, in seconds.
 const UPLOAD_IDLE_TIMEOUT_S: u32 = 2;
-
-/// Whether an upload may receive more bytes.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Admission {
-    Granted,
-    /// The upload was dropped as idle.
-    Dropped,
-    /// Uploads hold too much memory.
-    OverBudget,
-}
 
 impl Common {
     /// The memory that uploads may hold together, in bytes.
@@ -294,22 +288,22 @@ impl Shard {
         id: usize,
         rest: &mut &[u8],
         now: Now,
-    ) -> Result<Admission, AllocError> {
+    ) -> Result<(), AllocError> {
         let state = self.transfers.uploads.get_mut(id);
         state.progress_at = state.progress_at.max(now.uptime());
         let bytes = &rest[..rest.len().min(state.missing as usize)];
         if state.head.is_none() {
-            return Ok(Admission::Dropped);
+            return Err(AllocError::UploadDropped);
         }
         if !self.try_charge_upload(id, bytes.len()) {
-            return Ok(Admission::OverBudget);
+            return Err(AllocError::UploadsOverBudget);
         }
         let mut state = self.transfers.uploads.get(id);
         let (taken, filled) = self.fill(state.head, &mut state.tail, bytes, now);
         *rest = &rest[taken..];
         state.count_received(taken);
         *self.transfers.uploads.get_mut(id) = state;
-        filled.map(|()| Admission::Granted)
+        filled
     }
 
     /// Adds continuation chunks to an upload until it has room for the `waiting` bytes that are ready in the socket,
@@ -321,16 +315,16 @@ impl Shard {
         waiting: usize,
         part_count: usize,
         now: Now,
-    ) -> Result<Admission, AllocError> {
+    ) -> Result<(), AllocError> {
         let state = self.transfers.uploads.get_mut(id);
         state.progress_at = now.uptime();
         let state = *state;
         if state.head.is_none() {
-            return Ok(Admission::Dropped);
+            return Err(AllocError::UploadDropped);
         }
         let expected = state.expected(waiting);
         if !self.try_charge_upload(id, expected) {
-            return Ok(Admission::OverBudget);
+            return Err(AllocError::UploadsOverBudget);
         }
         let mut last = state.tail.last;
         let mut ready = state.tail.left;
@@ -347,7 +341,7 @@ impl Shard {
             last = self.next_continuation(state.head, last);
             ready += room;
         }
-        Ok(Admission::Granted)
+        Ok(())
     }
 
     /// Ends an upload and returns its detached item, or `NONE` if it was dropped.

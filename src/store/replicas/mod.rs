@@ -29,7 +29,6 @@ use larder_base::time::Now;
 use super::Store;
 use super::api::{HashedKey, Put, PutReply, PutStatus, Upload};
 use super::compress::codec::lz4::Effort;
-use super::compress::state::Compressed;
 use super::item::{self, ItemHeader};
 use super::memory::arena::ItemHandle;
 use super::memory::ids::PageId;
@@ -141,19 +140,13 @@ impl Store {
         compress: Compress,
         now: Now,
     ) -> PutReply {
-        let store = |compressed: Option<&Compressed<'_>>| {
-            self.put_by(key, put, value, now, |shard| {
-                let reply = shard.put_precompressed(key, put, value, compressed, now)?;
-                shard.mark_if_stored(key, &reply);
-                Ok(reply)
-            })
-        };
         let effort = match compress {
-            Compress::Now => Effort::Thorough,
-            Compress::Later if self.compression.is_memory_short() => Effort::Fast,
-            Compress::Later => return store(None),
+            Compress::Now => Some(Effort::Thorough),
+            Compress::Later => self.compression.is_memory_short().then_some(Effort::Fast),
         };
-        self.with_compressed(put, value, effort, store)
+        self.compress_and_put(key, put, value, effort, now, |shard, reply| {
+            shard.mark_if_stored(key, reply);
+        })
     }
 
     /// Like [`Self::finish_upload`], but the item is a replica from the moment that it is visible.

@@ -3,7 +3,7 @@
 //! * `background.rs`: chooses the cold items to compress.
 //! * `popular.rs`: chooses the values to decompress, because they are read often.
 //! * `skip.rs`: marks those values, so that they are not compressed again.
-//! * `items.rs`: compresses small values in their sets, and stores them.
+//! * `items.rs`: accepts and counts compressed items. A set compresses its own value, see `ops/put.rs`.
 //! * `small.rs`: compresses small values that are already stored.
 //! * `large/`: converts and reads large values.
 //! * `source.rs`: finds an item again once its value is converted.

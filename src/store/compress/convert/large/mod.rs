@@ -23,14 +23,11 @@ use crate::api::{HashedKey, Pin, Put};
 use crate::compress::codec::blocks::Encoder;
 use crate::compress::codec::lz4::Effort;
 use crate::compress::state::SIZES;
+use crate::evict::retry::MayEvict;
 use crate::item::compressed::BLOCK_SIZE;
 use crate::item::{ItemHeader, ValueForm};
-use crate::ops::upload::Admission;
 use crate::shard::{AllocError, Shard};
 use crate::{Store, value_size};
-
-/// Maximum number of times that one step of a conversion takes the lock to get memory.
-const ATTEMPTS_MAX: usize = 256;
 
 /// The result of an attempt to compress a large value.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -140,37 +137,21 @@ impl Store {
         mut parts: impl Iterator<Item = impl AsRef<[u8]>>,
         now: Now,
     ) {
-        let begin = |shard: &mut Shard| shard.begin_conversion(source, size, now);
-        let Some(id) = self.with_old_memory(source.key, now, begin).flatten() else {
+        let number = self.shard_number(source.key.hash);
+        let begin = |shard: &mut Shard, _| shard.begin_conversion(source, size, now);
+        let Ok(Some(id)) = self.with_memory(number, MayEvict::OldItems, now, begin) else {
             return;
         };
         let is_complete = parts.all(|part| {
             let mut rest = part.as_ref();
-            let fill = |shard: &mut Shard| shard.fill_upload(id, &mut rest, now);
-            self.with_old_memory(source.key, now, fill) == Some(Admission::Granted)
+            let fill = |shard: &mut Shard, _| shard.fill_upload(id, &mut rest, now);
+            self.with_memory(number, MayEvict::OldItems, now, fill)
+                .is_ok()
         });
-        let mut shard = self.slot(source.key.hash).lock(now);
+        let mut shard = self.lock(number, now);
         if !is_complete || !shard.try_finish_conversion(source, id, form, now) {
             shard.abort_upload(id);
         }
-    }
-
-    /// Like [`Self::with_memory`], but fails rather than evict recent items or drop the uploads of clients.
-    fn with_old_memory<R>(
-        &self,
-        key: &HashedKey<'_>,
-        now: Now,
-        mut step: impl FnMut(&mut Shard) -> Result<R, AllocError>,
-    ) -> Option<R> {
-        for _ in 0..ATTEMPTS_MAX {
-            let result = step(&mut self.slot(key.hash).lock(now));
-            match result {
-                Err(AllocError::PagePending) => {}
-                Err(AllocError::OutOfMemory) if self.try_update_horizon(now) => {}
-                result => return result.ok(),
-            }
-        }
-        None
     }
 }
 
