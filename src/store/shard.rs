@@ -1,8 +1,9 @@
 //! Shard: a partition of the keyspace with its own index, pages and queues.
 //!
 //! All of this code runs under the shard lock. This file defines the struct and the helpers that all features share,
-//! such as linking and freeing items. The features add their own `impl Shard` blocks. Each feature keeps its state in
-//! one field of the struct, whose contents are private to that feature.
+//! such as linking and freeing items. The features add their own `impl Shard` blocks. The state of a feature is opaque
+//! outside its directory: its fields and methods are private there, and other code calls the feature's methods of
+//! `Shard`.
 
 use std::hash::{BuildHasher, Hash, Hasher};
 use std::sync::atomic::AtomicBool;
@@ -103,38 +104,42 @@ pub(super) struct Shard {
     pub(super) slabs: Slabs,
     pub(super) queues: ByChunkClass<Queues>,
     pub(super) stats: ByChunkClass<SlabCounters>,
-    /// The sum of `stats`, cached because the stats are read every second. See `ShardSlot::inspect_with_sums`.
-    pub(super) counter_sums: SlabCounters,
     pub(super) totals: StoreCounters,
     /// The shard's write counter. Each write increments it, and stores the result in the item as its write sequence
     /// number.
     pub(super) sequence: u64,
     /// The value of `sequence` after items were restored at startup.
     pub(super) restored_sequence: u64,
-    pub(super) flushes: FlushState,
+
+    // Settings, and what follows from them.
     pub(super) lru: LruConfig,
+    pub(super) balance: BalanceConfig,
     /// See [`StoreSettings::evicts`].
     evicts: bool,
     pub(super) policy: Policy,
     pub(super) entry_queue: EntryQueue,
-    pub(super) balance: BalanceConfig,
-    pub(super) grace: ShardGrace,
-    pub(super) eviction: EvictionState,
-    pub(super) compression: ShardCompression,
+    /// A hit only marks its item, and reads are not tracked. The fast read path tests both conditions at once.
+    pub(super) has_plain_hits: bool,
+
+    // The state of the features.
     pub(super) transfers: Transfers,
+    pub(super) eviction: EvictionState,
     pub(super) mover: PageMover,
-    pub(super) events: EventBuffer,
-    /// Sampled accesses for the simulation in `sizing/mod.rs`.
-    pub(super) sampling: AccessSample,
-    pub(super) departures: Departures,
-    pub(super) expiry_scan: ExpiryScan,
-    pub(super) queue_balancing: QueueBalancing,
+    pub(super) compression: ShardCompression,
     pub(super) flash: ShardFlash,
+    pub(super) flushes: FlushState,
+    pub(super) grace: ShardGrace,
     pub(super) replicas: ReplicaCounts,
     /// `None` without replication.
     pub(super) reads: Option<Box<ReadTracker>>,
-    /// A hit only marks its item, and reads are not tracked. The fast read path tests both conditions at once.
-    pub(super) has_plain_hits: bool,
+    pub(super) expiry_scan: ExpiryScan,
+    pub(super) queue_balancing: QueueBalancing,
+    /// Sampled accesses for the simulation in `sizing/mod.rs`.
+    pub(super) sampling: AccessSample,
+    pub(super) departures: Departures,
+    pub(super) events: EventBuffer,
+    /// The sum of `stats`, cached because the stats are read every second. See `ShardSlot::inspect_with_sums`.
+    pub(super) counter_sums: SlabCounters,
     #[cfg(any(test, fuzzing))]
     pub(super) hostile: Option<super::testing::hostile::HostileAllocator>,
 }
@@ -254,8 +259,13 @@ impl Shard {
         self.lru = lru;
         self.evicts = settings.evicts();
         self.policy = Policy::new(&lru);
-        self.has_plain_hits = self.policy.on_hit() == OnHit::Mark && self.reads.is_none();
         self.entry_queue = self.policy.entry_queue(&lru);
+        self.update_plain_hits();
+    }
+
+    /// Must be called when the policy changes, or reads begin to be tracked.
+    pub(super) fn update_plain_hits(&mut self) {
+        self.has_plain_hits = self.policy.on_hit() == OnHit::Mark && !self.tracks_reads();
     }
 
     /// Reconstructs the 64-bit write sequence number of an item from its low half.
@@ -401,10 +411,10 @@ impl Shard {
             self.count_compressed(handle, LinkChange::Unlinked);
         }
         self.stats[chunk_class].mem_requested -= size;
-        self.replicas.remove(&header);
+        self.count_unlinked_replica(&header);
         if self.is_flushed_by_flush_all(&header) {
-            self.flushes.count_freed(size);
-            self.replicas.remove_flushed(&header);
+            self.count_freed_flushed_item(size);
+            self.count_freed_flushed_replica(&header);
         }
         self.queues[chunk_class].unlink(&mut self.memory, handle);
         if header.has(State::PINNED) {
@@ -459,7 +469,7 @@ impl Shard {
         if !self.has_spare(chunk_class) {
             return None;
         }
-        self.mover.record_spare(chunk_class);
+        self.record_spare_page(chunk_class);
         // Return an empty page only if the chunk class keeps another page's worth of free chunks.
         // Otherwise an item that is stored and deleted repeatedly would move a page each time.
         let page = empty.filter(|page| !self.slabs.is_closed(&self.memory, *page))?;
@@ -536,7 +546,7 @@ impl Shard {
         }
         let queue = self.entry_queue.of(expiry, now.uptime());
         item::set_linked(self.memory.item_header_mut(handle));
-        self.replicas.add(&header);
+        self.count_linked_replica(&header);
         self.queues[chunk_class].push(&mut self.memory, queue, handle);
         if header.has(State::COMPRESSED) {
             self.count_compressed(handle, LinkChange::Linked);

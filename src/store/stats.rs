@@ -98,7 +98,7 @@ impl Store {
         for slot in &self.slots {
             let shard = slot.inspect_with_sums();
             shard.add_totals(&mut totals);
-            totals.free_pages += shard.mover.held_page_count() as u64;
+            totals.free_pages += shard.held_page_count() as u64;
             buckets += u64::from(shard.index.buckets());
         }
         let pool = self.common.pool.state();
@@ -139,7 +139,7 @@ impl Store {
             let shard = slot.lock(now);
             shard.add_class_stats(&mut stats, now);
             for (id, sums) in (0..).zip(&mut compressed) {
-                sums.merge(shard.compression.census().owned(id));
+                sums.merge(shard.compressed_census().owned(id));
             }
         }
         let page_size = self.common.pool.page_size();
@@ -174,7 +174,7 @@ impl Shard {
     ) -> Option<usize> {
         let class = (1..=self.common.classes.max()).find(|class| classes == 1 << class)?;
         let candidates = (1..=class)
-            .filter(|host| *host == class || self.compression.census().may_host(*host, class))
+            .filter(|host| *host == class || self.compressed_census().may_host(*host, class))
             .flat_map(|host| self.common.classes.chunk_classes_of(host))
             .map(|id| &self.queues[id]);
         let count: usize = candidates
@@ -224,8 +224,8 @@ impl Shard {
             let in_chunks: u64 = chunk_classes
                 .map(|id| u64::from(self.queues[id].total()))
                 .sum();
-            in_chunks > self.compression.census().hosted(class).items()
-                || self.compression.census().owned(class).items() > 0
+            in_chunks > self.compressed_census().hosted(class).items()
+                || self.compressed_census().owned(class).items() > 0
         })
     }
 
@@ -237,11 +237,11 @@ impl Shard {
     }
 
     fn add_totals(&self, totals: &mut StoreTotals) {
-        let (flushed_items, flushed_bytes) = self.flushes.left();
+        let (flushed_items, flushed_bytes) = self.unfreed_flushed_items();
         totals.curr_items += self.index.len() as u64 - flushed_items;
         totals.general.add(&self.totals);
-        totals.compressed_items += self.compression.items();
-        totals.compression_saves += self.compression.saved_bytes();
+        totals.compressed_items += self.compressed_item_count();
+        totals.compression_saves += self.compression_saved_bytes();
         totals.index_bytes +=
             u64::from(self.index.pages()) * self.memory.arena().page_size() as u64;
         totals.counters.add(&self.counter_sums);
@@ -276,7 +276,7 @@ impl Shard {
         }
         for (id, class) in (0..).zip(classes) {
             class.remove_hosted(
-                self.compression.census().hosted(id),
+                self.compressed_census().hosted(id),
                 self.common.classes.saved(),
             );
             let hot_s = self.age_s(id, Queue::Hot, now);
@@ -291,9 +291,9 @@ impl Shard {
 
     /// The longest idle time at the tail of `queue`, across all chunk classes that hold items of this slab class.
     fn age_s(&self, class: u8, queue: Queue, now: Now) -> u32 {
-        let has_compressed = self.compression.census().owned(class).queued[queue as usize] > 0;
+        let has_compressed = self.compressed_census().owned(class).queued[queue as usize] > 0;
         let hosts = (0..class)
-            .filter(|host| has_compressed && self.compression.census().may_host(*host, class));
+            .filter(|host| has_compressed && self.compressed_census().may_host(*host, class));
         hosts
             .chain([class])
             .flat_map(|host| self.common.classes.chunk_classes_of(host))
@@ -305,7 +305,7 @@ impl Shard {
     /// Resets the counters. Gauges are not affected.
     pub(super) fn reset_stats(&mut self) {
         self.totals = StoreCounters::default();
-        self.replicas.reset_stats();
+        self.reset_replica_stats();
         for stats in self.stats.iter_mut() {
             *stats = SlabCounters {
                 mem_requested: stats.mem_requested,

@@ -140,7 +140,7 @@ impl Shard {
         if let Some(handle) = self.slabs.allocate(&mut self.memory, chunk_class) {
             return Ok(handle);
         }
-        if self.mover.has_held_page() && self.evicts() {
+        if self.has_held_page() && self.evicts() {
             // If the index needs a page, let it have one first. Otherwise it might later empty a page of this chunk
             // class, and the displaced items would fill the page that was freed for this request.
             self.reserve_index(now)?;
@@ -186,10 +186,10 @@ impl Shard {
             true => self.common.pool.geometry().scaled(HELD_PAGES_MAX) as usize,
             false => 0,
         };
-        let room = held_max.saturating_sub(self.mover.held_page_count());
+        let room = held_max.saturating_sub(self.held_page_count());
         let (held, rest) = pages.split_at(room.min(pages.len()));
         for page in held {
-            self.mover.hold(*page);
+            self.hold_page(*page);
         }
         self.common.pool.give_batch(&mut self.memory, rest);
     }
@@ -197,7 +197,7 @@ impl Shard {
     /// Prepares for `count` allocations in a chunk class that has no free chunk, by taking the pages for all of them
     /// from the pool at once. Otherwise a large value would lock the pool once per page. Evicts nothing.
     pub(super) fn take_pages_for(&mut self, chunk_class: ChunkClassId, count: usize) {
-        if self.slabs.free_chunks(chunk_class) > 0 || self.mover.has_held_page() {
+        if self.slabs.free_chunks(chunk_class) > 0 || self.has_held_page() {
             return;
         }
         let page_count = count.div_ceil(self.slabs.chunk_class(chunk_class).capacity as usize);
@@ -295,7 +295,7 @@ impl Shard {
     /// Adapts the size weights to what the shard holds. Must be called once a second.
     pub(super) fn update_size_weights(&mut self) {
         let items = self.index.len() as u64;
-        let saved = self.compression.dictionaries().saved_bytes();
+        let saved = self.dictionaries().saved_bytes();
         let basis_before = self.eviction.savings.basis();
         self.eviction.savings.update(SavingsSample {
             saved,
@@ -398,7 +398,7 @@ impl Shard {
             stats.evicted_active += 1;
         }
         self.count_evicted_size(self.memory_size(handle, &header));
-        self.replicas.count_eviction(&header);
+        self.count_evicted_replica(&header);
         self.record_eviction_age(chunk_class, idle_s, now);
         self.record_eviction_event(handle, None, now);
         if let Some((hash, found)) = self.find_at(handle, header) {

@@ -133,45 +133,45 @@ pub(crate) struct PageMover {
 }
 
 impl PageMover {
-    /// Records that a chunk class has enough free chunks to give up a page.
-    #[inline]
-    pub(crate) fn record_spare(&mut self, chunk_class: ChunkClassId) {
-        self.spare_chunk_class = Some(chunk_class);
+    /// The chunk class of the page that is being emptied.
+    pub(super) fn evacuated_chunk_class(&self) -> Option<ChunkClassId> {
+        self.evacuation.map(|evacuation| evacuation.chunk_class)
     }
 
-    /// The chunk class of the page that is being emptied.
-    pub(crate) fn evacuated_chunk_class(&self) -> Option<ChunkClassId> {
-        self.evacuation.map(|evacuation| evacuation.chunk_class)
+    /// Takes a page that is reserved for the next request that needs one.
+    #[inline]
+    pub(super) fn take_held_page(&mut self) -> Option<PageId> {
+        self.held_pages.pop()
+    }
+}
+
+impl Shard {
+    /// Records that a chunk class has enough free chunks to give up a page.
+    #[inline]
+    pub(crate) fn record_spare_page(&mut self, chunk_class: ChunkClassId) {
+        self.mover.spare_chunk_class = Some(chunk_class);
     }
 
     /// Whether a page is reserved for the next request that needs one.
     #[inline]
     pub(crate) fn has_held_page(&self) -> bool {
-        !self.held_pages.is_empty()
+        !self.mover.held_pages.is_empty()
     }
 
     pub(crate) fn held_page_count(&self) -> usize {
-        self.held_pages.len()
+        self.mover.held_pages.len()
     }
 
     /// Reserves a free page of this shard for the next request that needs one.
-    pub(crate) fn hold(&mut self, page: PageId) {
-        self.held_pages.push(page);
-    }
-
-    /// Takes a page that is reserved for the next request that needs one.
-    #[inline]
-    pub(crate) fn take_held_page(&mut self) -> Option<PageId> {
-        self.held_pages.pop()
+    pub(crate) fn hold_page(&mut self, page: PageId) {
+        self.mover.held_pages.push(page);
     }
 
     /// Allows another attempt at the last page that could not be emptied. Must be called once a second.
-    pub(crate) fn begin_second(&mut self) {
-        self.stuck_page = PageId::NONE;
+    pub(crate) fn forget_stuck_page(&mut self) {
+        self.mover.stuck_page = PageId::NONE;
     }
-}
 
-impl Shard {
     pub(crate) fn is_evacuating(&self) -> bool {
         self.mover.evacuation.is_some()
     }
@@ -402,7 +402,7 @@ impl Shard {
 
     /// Whether the page holds the first chunk of a value that is being uploaded or sent.
     fn has_busy_item(&self, page: PageId) -> bool {
-        let mut heads = self.transfers.heads();
+        let mut heads = self.transferred_heads();
         heads.any(|head| self.memory.arena().page_of(head) == page)
     }
 

@@ -49,7 +49,7 @@ impl Shard {
     /// Reserves a page of another shard for the next request that needs one.
     fn receive(&mut self, page: PageInTransit) {
         let page = self.common.pool.receive(&mut self.memory, page);
-        self.mover.hold(page);
+        self.hold_page(page);
     }
 }
 
@@ -77,7 +77,7 @@ impl Store {
         let pages_max = 2 * u64::from(self.item_size_max()) / self.common.pool.page_size();
         let doublings = (attempt + 1).saturating_sub(SINGLE_PAGE_ATTEMPTS);
         let wanted = pages_max.clamp(1, 1 << doublings);
-        let held = own.inspect().mover.held_page_count() as u64;
+        let held = own.inspect().held_page_count() as u64;
         let found = (held..wanted).take_while(|_| self.try_hold_page(number, now));
         held + found.count() as u64 > 0 || self.drop_idle_uploads(now)
     }
@@ -85,7 +85,7 @@ impl Store {
     /// Reserves one more page for the requests of a shard.
     fn try_hold_page(&self, number: usize, now: Now) -> bool {
         let from_own = |evict| {
-            let hold = |shard: &mut Shard, page| shard.mover.hold(page);
+            let hold = |shard: &mut Shard, page| shard.hold_page(page);
             let step = |shard: &mut Shard| match shard.common.pool.take(&mut shard.memory) {
                 Some(page) => EvacuationStep::Emptied(page),
                 None => shard.evacuate_any_page(evict, now),

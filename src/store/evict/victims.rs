@@ -192,7 +192,7 @@ impl ClassItems for Class<'_> {
     }
 
     fn pin_count(&self) -> usize {
-        self.shard.transfers.pin_count()
+        self.shard.pin_count()
     }
 
     #[inline(always)]

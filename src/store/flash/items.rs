@@ -635,7 +635,7 @@ impl Shard {
         item::set_state(chunk, State::ON_FLASH, true);
         let header = ItemHeader::read(self.memory.at(old.handle));
         self.count_on_flash(old.handle, &header, LinkChange::Linked);
-        self.replicas.add(&header);
+        self.count_linked_replica(&header);
         self.use_for_stubs(page, now);
         true
     }

@@ -32,6 +32,7 @@ use larder_base::util::named_enum::named_enum;
 
 use super::memory::ids::PageId;
 use super::shard::LinkChange;
+use crate::shard::Shard;
 
 /// Sets stop waiting for memory once the flash writer has made no progress for this many seconds.
 const MEMORY_WAIT_MAX_S: u32 = 1;
@@ -335,10 +336,10 @@ pub(super) struct ShardFlash {
     has_restored_items: bool,
 }
 
-impl ShardFlash {
+impl Shard {
     /// Records that a warm restart has restored an item whose value is on flash.
-    pub(super) fn record_restored_item(&mut self) {
-        self.has_restored_items = true;
+    pub(crate) fn record_restored_stub(&mut self) {
+        self.flash.has_restored_items = true;
     }
 }
 

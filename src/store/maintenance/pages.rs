@@ -153,8 +153,8 @@ impl Store {
 impl Shard {
     pub(crate) fn begin_second(&mut self) {
         self.resize_ghosts();
-        self.mover.begin_second();
-        self.compression.begin_second();
+        self.forget_stuck_page();
+        self.age_compression_state();
         self.update_size_weights();
     }
 

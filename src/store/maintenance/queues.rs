@@ -99,7 +99,7 @@ impl ShardSlot {
         let has_changed = self.is_marked(Job::Queues);
         let mut shard = self.lock_for(Job::Queues, now);
         let mut step = JuggleStep::NothingToDo;
-        if shard.is_evacuating() || shard.mover.has_held_page() {
+        if shard.is_evacuating() || shard.has_held_page() {
             step = shard.tidy(now).into();
         }
         if shard.has_popular_compressed_items() {

@@ -462,7 +462,7 @@ impl Shard {
             reader.read_all(self, out);
         } else {
             let value = header.inline_value(self.memory.at(handle));
-            self.compression.dictionaries().decompress(value, out);
+            self.dictionaries().decompress(value, out);
         }
     }
 
@@ -470,7 +470,7 @@ impl Shard {
     #[inline(always)]
     fn settled_hit(&self, key: &HashedKey<'_>, now: Now) -> Option<Hit<'_>> {
         let handle = self.index.at(key.seen_at);
-        if handle.is_none() || !self.flushes.is_idle() {
+        if handle.is_none() || !self.is_free_of_flushes() {
             return None;
         }
         if !self.has_plain_hits && self.hit_needs_bookkeeping(key.bytes, handle, now) {
@@ -613,7 +613,7 @@ impl Shard {
         {
             self.count_compressed_read(handle);
         }
-        if self.reads.is_some() && !fetch.no_bump {
+        if self.tracks_reads() && !fetch.no_bump {
             self.report_hit(handle, before, now);
         }
         Ok(Fetched::Hit(Hit {

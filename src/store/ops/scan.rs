@@ -194,7 +194,7 @@ impl Store {
         for slot in &self.slots {
             let shard = slot.inspect();
             for (class, host) in (0..).zip(&mut hosts) {
-                *host |= shard.compression.census().hosts(class);
+                *host |= shard.compressed_census().hosts(class);
             }
         }
         hosts

@@ -11,6 +11,7 @@ use slab::Slab;
 use super::pins::PinState;
 use crate::api::{KeyHash, Put};
 use crate::memory::arena::ItemHandle;
+use crate::shard::Shard;
 
 /// A large value that is still being received. Its key is stored in the partly written item, `head`.
 #[derive(Clone, Copy, Debug)]
@@ -184,16 +185,16 @@ pub(crate) struct Transfers {
     pub(super) uploads: Uploads,
 }
 
-impl Transfers {
+impl Shard {
     /// The number of values that are being sent. A value counts once for each recipient.
     pub(crate) fn pin_count(&self) -> usize {
-        self.pins.len()
+        self.transfers.pins.len()
     }
 
     /// The first chunk of each value that is being sent or received.
-    pub(crate) fn heads(&self) -> impl Iterator<Item = ItemHandle> {
-        let sent = self.pins.iter().map(|(_, pin)| pin.head());
-        let uploaded = self.uploads.iter().map(|(_, upload)| upload.head);
+    pub(crate) fn transferred_heads(&self) -> impl Iterator<Item = ItemHandle> {
+        let sent = self.transfers.pins.iter().map(|(_, pin)| pin.head());
+        let uploaded = self.transfers.uploads.iter().map(|(_, upload)| upload.head);
         sent.chain(uploaded)
     }
 }

@@ -139,7 +139,7 @@ impl Store {
             });
             let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
             shard.reads = Some(tracker);
-            shard.has_plain_hits = false;
+            shard.update_plain_hits();
         }
     }
 
@@ -172,6 +172,11 @@ impl Store {
 }
 
 impl Shard {
+    #[inline(always)]
+    pub(crate) fn tracks_reads(&self) -> bool {
+        self.reads.is_some()
+    }
+
     /// Whether a hit on this item must be reported, which the fast read path cannot do.
     #[inline(always)]
     pub(crate) fn must_report_hit(&self, key: &[u8], handle: ItemHandle, now: Now) -> bool {

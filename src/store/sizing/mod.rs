@@ -96,7 +96,7 @@ impl Shard {
             self.slabs.chunk_class(chunk_class).used * size as u64
         });
         chunks.sum::<u64>()
-            + self.compression.saved_bytes()
+            + self.compression_saved_bytes()
             + self.index.len() as u64 * u64::from(INDEX_SIZE)
     }
 
@@ -174,12 +174,7 @@ impl Shard {
     /// hashes, so it cannot apply prefix flushes itself.
     #[inline]
     pub(super) fn record_flushed_item(&mut self, hash: u64, header: &ItemHeader) {
-        if self.flushes.is_pending()
-            && self
-                .flushes
-                .may_cover_prefix(self.sequence_of(header.sequence))
-            && self.is_sampled(KeyHash(hash))
-        {
+        if self.precedes_prefix_flush(header) && self.is_sampled(KeyHash(hash)) {
             self.record_access_without_item(KeyHash(hash), AccessKind::Delete);
         }
     }

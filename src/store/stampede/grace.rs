@@ -44,16 +44,6 @@ pub(crate) struct ShardGrace {
     computed: Vec<(u32, ComputingClients)>,
 }
 
-impl ShardGrace {
-    /// Whether a rule gives this key a grace period.
-    #[inline(always)]
-    pub(crate) fn covers(&self, key: &[u8]) -> bool {
-        self.config
-            .as_ref()
-            .is_some_and(|config| config.periods.find(key).is_some())
-    }
-}
-
 impl Store {
     pub fn set_grace(&self, grace: &GraceConfig) {
         let has_rules = !grace.periods.rules().is_empty();
@@ -77,6 +67,15 @@ impl Store {
 }
 
 impl Shard {
+    /// Whether a rule gives this key a grace period.
+    #[inline(always)]
+    pub(crate) fn has_grace_period(&self, key: &[u8]) -> bool {
+        self.grace
+            .config
+            .as_ref()
+            .is_some_and(|config| config.periods.find(key).is_some())
+    }
+
     /// Sets the grace rules. Items whose grace period becomes shorter are freed when the expiry scan next visits their
     /// page, or when they are requested.
     fn set_grace(&mut self, grace: &Arc<GraceConfig>) {

@@ -35,7 +35,6 @@ use larder_base::uptime::Uptime;
 use serde::{Deserialize, Serialize};
 
 use super::compress::state::SavedDictionary;
-use super::flush::state::FlushState;
 use super::item::{self, CONTINUATION_HEADER_SIZE, ChunkKind, ItemHeader, Queue, State};
 use super::memory::arena::{ItemHandle, PAGE_HEADER_SIZE};
 use super::memory::classes::{ChunkSizes, Classes};
@@ -303,8 +302,8 @@ impl Shard {
         self.abort_transfers();
         let mut saved = SavedShard {
             sequence: self.sequence,
-            flushed: self.flushes.all(),
-            flush_at_s: self.flushes.scheduled().map_or(0, Uptime::seconds),
+            flushed: self.flushed_sequence(),
+            flush_at_s: self.scheduled_flush().map_or(0, Uptime::seconds),
             buckets: self.index.buckets(),
             ..SavedShard::default()
         };
@@ -355,7 +354,7 @@ impl Shard {
         }
         self.sequence = saved.sequence;
         self.restored_sequence = saved.sequence;
-        self.flushes = FlushState::restored(saved.flushed, Uptime::at(saved.flush_at_s));
+        self.restore_flushes(saved.flushed, Uptime::at(saved.flush_at_s));
         let mut linked = self.queues.with_each(0_u64);
         let mut continuations = 0_u64;
         // Adopt all pages first, because the chunks of a large value may be in any of them.
@@ -431,10 +430,10 @@ impl Shard {
             let size = self.logical_size(&header, chunk);
             self.stats[page.chunk_class].mem_requested += size;
             if self.is_flushed_by_flush_all(&header) {
-                self.flushes.count(size);
+                self.count_flushed_item(size);
             }
             if header.has(State::ON_FLASH) {
-                self.flash.record_restored_item();
+                self.record_restored_stub();
             }
             self.enter(hash, handle)?;
         }

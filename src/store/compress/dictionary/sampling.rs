@@ -135,7 +135,7 @@ impl Store {
         let shard = self.slot(KeyHash(hash)).inspect();
         let found = shard.find(key, hash)?;
         let chunk = shard.memory.at(found.handle);
-        if shard.flushes.is_due(now) || shard.is_dead(&found.header, chunk, now) {
+        if shard.is_flush_due(now) || shard.is_dead(&found.header, chunk, now) {
             return None;
         }
         shard.sampled_value(found.handle, &found.header)
@@ -188,7 +188,7 @@ impl Shard {
         mut visit: impl FnMut(ItemHandle, ItemHeader, usize),
     ) {
         // Sampling locks a shard without applying a due flush, so the flushed items would still look live.
-        if self.flushes.is_due(now) {
+        if self.is_flush_due(now) {
             return;
         }
         for offset in 0..u64::from(bucket_count) {
