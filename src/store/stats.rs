@@ -297,7 +297,7 @@ impl Shard {
         hosts
             .chain([class])
             .flat_map(|host| self.common.classes.chunk_classes_of(host))
-            .map(|id| self.idle_at(self.queues[id].tail(queue), now))
+            .map(|id| self.idle_s_of(self.queues[id].tail(queue), now))
             .max()
             .unwrap_or(0)
     }

@@ -452,7 +452,7 @@ fn drive(
             }
             return Err(error);
         }
-        rebalance.counts.evicted = cluster.nodes.evicted();
+        rebalance.counts.evicted = cluster.nodes.count_evictions();
         let known = &cluster.known;
         let counts = &rebalance.counts;
         match operation.work {

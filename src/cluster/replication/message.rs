@@ -253,7 +253,7 @@ pub(super) struct Entry {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) enum Content {
     /// A client has changed the key. `None` if the item is gone by now, or cannot be replicated.
-    Change(Source, Option<Value>),
+    Change(ChangeEvidence, Option<Value>),
     /// A client has set the expiry of the item, which is zero if it has expired since. From a replica node, a `Fill`
     /// precedes it.
     Touch(Option<u32>),
@@ -266,7 +266,7 @@ pub(super) enum Content {
 
 /// How the sender has learned of a change.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) enum Source {
+pub(super) enum ChangeEvidence {
     Write,
     Tombstone,
     /// The dirty set had overflowed, and the item is newer than the overflow.

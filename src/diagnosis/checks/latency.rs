@@ -1,6 +1,6 @@
 //! The check for high latency in the server, which names the cause if one was measured.
 
-use super::load::{self, Source};
+use super::load::{self, LoadOrigin};
 use super::percent;
 use super::stalls::Stall;
 use crate::diagnosis::Severity::Warning;
@@ -54,7 +54,7 @@ pub(super) fn symptom(metrics: &ServerMetrics) -> Option<String> {
 
 /// Names the client and command that account for most of the slow log, if the requests themselves explain the time.
 /// A small request is in the slow log only because its worker was interrupted.
-pub(super) fn slow_requests(metrics: &ServerMetrics) -> Option<Source> {
+pub(super) fn slow_requests(metrics: &ServerMetrics) -> Option<LoadOrigin> {
     let slow = metrics.pressure.as_ref()?.slow_log.as_ref()?;
     let SlowLogMetrics {
         client,
@@ -85,14 +85,14 @@ pub(super) fn slow_requests(metrics: &ServerMetrics) -> Option<Source> {
         "none" | "unknown" => "requests".to_owned(),
         command => format!("`{command}`"),
     };
-    Some(Source {
+    Some(LoadOrigin {
         seen: format!("{share} % of the time in slow batches is for {what} from {client}{detail}"),
         fix: format!("{fix}; `larder slow` lists the requests").into(),
     })
 }
 
-fn cause(metrics: &ServerMetrics) -> Option<Source> {
-    let of_stall = |stall: Stall| Source {
+fn cause(metrics: &ServerMetrics) -> Option<LoadOrigin> {
+    let of_stall = |stall: Stall| LoadOrigin {
         seen: format!("the likely cause is {}", stall.name()),
         fix: stall.fix(),
     };
@@ -108,11 +108,11 @@ pub(super) fn latency(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let Some(symptom) = symptom(metrics) else {
         return;
     };
-    let Source { seen, fix } = cause(metrics).unwrap_or_else(|| {
+    let LoadOrigin { seen, fix } = cause(metrics).unwrap_or_else(|| {
         // A dominant client or key is a lead, but no proof: most servers have one.
         let lead = load::source(metrics)
             .map_or_else(String::new, |source| format!("; of the requests, {}", source.seen));
-        Source {
+        LoadOrigin {
             seen: format!("the cause is unexplained{lead}"),
             fix: "check the host for CPU contention and swapping, and look for clients that send long pipelines"
                 .into(),

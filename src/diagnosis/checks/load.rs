@@ -27,14 +27,14 @@ const KEY_BYTES_MIN: f64 = 50e6;
 const SATURATED_MIN_US: u64 = 15_000_000;
 
 /// The origin of a load or a delay, and what to do about it.
-pub(super) struct Source {
+pub(super) struct LoadOrigin {
     pub(super) seen: String,
     pub(super) fix: Fix,
 }
 
 /// Describes the dominant client and key, if there is either. The client may well be the only application, so the fix
 /// never suggests disconnecting it.
-pub(super) fn source(metrics: &ServerMetrics) -> Option<Source> {
+pub(super) fn source(metrics: &ServerMetrics) -> Option<LoadOrigin> {
     let mut seen = Vec::new();
     let mut fixes = Vec::new();
     if let Some(client) = &metrics.events[Requests].client
@@ -60,15 +60,15 @@ pub(super) fn source(metrics: &ServerMetrics) -> Option<Source> {
             "cache this key in the application for a few seconds if it may be that stale; see `larder hotkeys`".to_owned(),
         );
     }
-    (!seen.is_empty()).then(|| Source {
+    (!seen.is_empty()).then(|| LoadOrigin {
         seen: seen.join(", "),
         fix: fixes.join("; ").into(),
     })
 }
 
 /// Like [`source`], but only if the traffic is unusual: it has surged, or one key takes much of the bandwidth.
-pub(super) fn excess(metrics: &ServerMetrics) -> Option<Source> {
-    let Source { seen, fix } = source(metrics)?;
+pub(super) fn excess(metrics: &ServerMetrics) -> Option<LoadOrigin> {
+    let LoadOrigin { seen, fix } = source(metrics)?;
     let hottest = metrics.hottest_key.as_ref();
     let lead = match metrics
         .trends
@@ -80,7 +80,7 @@ pub(super) fn excess(metrics: &ServerMetrics) -> Option<Source> {
         None => return None,
     };
     let seen = format!("{lead}, {seen}");
-    Some(Source { seen, fix })
+    Some(LoadOrigin { seen, fix })
 }
 
 fn describe_surge(rise: LoadSurge) -> String {
@@ -120,7 +120,7 @@ fn report_saturation(metrics: &ServerMetrics, seen: &str, out: &mut Diagnoses<'_
     let meaning = "requests queue up on a saturated worker, which delays all of its clients";
     let source = latency::slow_requests(metrics).or_else(|| source(metrics));
     match (source, &metrics.events[Requests].client) {
-        (Some(Source { seen: source, fix }), _) => {
+        (Some(LoadOrigin { seen: source, fix }), _) => {
             report! { out, Warning; "{seen}: {source}"; meaning; fix!("{}; or {}", fix, capacity) }
         }
         (None, Some(client)) => {
@@ -148,7 +148,7 @@ pub(super) fn load(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     }
     let meaning = "a single client or hot key could slow down the others if its load keeps growing";
     match source(metrics) {
-        Some(Source { seen, fix }) if surge.is_some() || rate >= RATE_MIN => {
+        Some(LoadOrigin { seen, fix }) if surge.is_some() || rate >= RATE_MIN => {
             report! { out, Note; "{traffic}: {seen}"; meaning; fix }
         }
         None if surge.is_some() => report! { out, Fine; "{traffic}" },

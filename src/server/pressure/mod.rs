@@ -15,7 +15,7 @@ use nix::sys::resource::{UsageWho, getrusage};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::control::RunningServer;
-use crate::diagnosis::metrics::pressure::connections::Census;
+use crate::diagnosis::metrics::pressure::connections::ConnectionCounts;
 use crate::diagnosis::metrics::pressure::stalls::{StallMetrics, ThreadTime};
 use crate::session::Shared;
 use crate::session::stats::workers::workers;
@@ -231,7 +231,7 @@ impl<'a> PressureSampler<'a> {
             return;
         }
         let table = &self.server.connection_table;
-        let mut census = Census::default();
+        let mut connection_counts = ConnectionCounts::default();
         table.for_each_client(|client| {
             // A connection above the limit has been refused, and takes no place from other clients.
             if client.accepted.above_limit {
@@ -239,13 +239,13 @@ impl<'a> PressureSampler<'a> {
             }
             let host = client.accepted.peer.map(|(ip, _)| ip);
             let age_s = now_s.saturating_sub(client.accepted.now_s);
-            census.add(host, age_s, now_s.saturating_sub(client.active_s()));
+            connection_counts.add(host, age_s, now_s.saturating_sub(client.active_s()));
         });
         let openers = table.take_sampled_hosts();
         collector
             .lock()
             .connections
-            .record(&census, &openers, now_s);
+            .record(&connection_counts, &openers, now_s);
     }
 }
 

@@ -201,7 +201,7 @@ impl ClassItems for Class<'_> {
     }
 
     fn idle_s(&self, handle: ItemHandle) -> u32 {
-        self.shard.idle_at(handle, self.now)
+        self.shard.idle_s_of(handle, self.now)
     }
 
     fn expires_at(&self, handle: ItemHandle, header: &ItemHeader) -> Option<Uptime> {

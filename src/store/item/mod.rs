@@ -692,13 +692,13 @@ impl ItemHeader {
     /// Whether the value is stored as the client sent it: not chunked, not compressed and not on flash. Its size is
     /// then [`Self::inline_size`].
     #[inline(always)]
-    pub(super) fn is_short(&self) -> bool {
+    pub(super) fn is_verbatim(&self) -> bool {
         self.access & (State::CHUNKED.0 | State::ON_FLASH.0 | State::COMPRESSED.0) == 0
     }
 
-    /// The size of the value. Valid only if [`Self::is_short`].
+    /// The size of the value. Valid only if [`Self::is_verbatim`].
     #[inline(always)]
-    pub(super) fn short_size(&self) -> u32 {
+    pub(super) fn verbatim_size(&self) -> u32 {
         self.shape >> 16
     }
 

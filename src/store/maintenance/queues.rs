@@ -199,7 +199,8 @@ impl Shard {
         freed
     }
 
-    pub(crate) fn idle_at(&self, handle: ItemHandle, now: Now) -> u32 {
+    /// Seconds since the last access of an item. Zero for `ItemHandle::NONE`, the tail of an empty queue.
+    pub(crate) fn idle_s_of(&self, handle: ItemHandle, now: Now) -> u32 {
         if handle.is_none() {
             0
         } else {

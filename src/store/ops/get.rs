@@ -116,8 +116,8 @@ impl Hit<'_> {
 
     #[inline(always)]
     pub fn value_size(&self) -> u32 {
-        if self.header.is_short() {
-            self.header.short_size()
+        if self.header.is_verbatim() {
+            self.header.verbatim_size()
         } else {
             let header = self.header;
             header.value_size(self.chunk)

@@ -26,7 +26,7 @@ const HALF_LIFE_S: f64 = 3600.0;
 /// Damping for the correction of sampling bias. Simulated misses are multiplied by the ratio of measured to simulated
 /// misses at the current cache size. This fraction of the gets is added to the numerator and the denominator, so that
 /// the ratio stays close to 1 when there are few misses.
-const SCALE_BASE: f64 = 0.05;
+const BIAS_DAMPING: f64 = 0.05;
 
 /// Minimum number of gets for an estimate.
 const GET_COUNT_MIN: f64 = 1000.0;
@@ -277,7 +277,7 @@ impl Sizing {
         }
         let missed = gets - hits;
         let simulated = misses[CURRENT_SIZE];
-        let scale = (missed + SCALE_BASE * gets) / (simulated + SCALE_BASE * gets);
+        let scale = (missed + BIAS_DAMPING * gets) / (simulated + BIAS_DAMPING * gets);
         let mut hit_ratio: BySize<f64> = std::array::from_fn(|number| {
             let estimate = missed + scale * (misses[number] - simulated);
             // If a simulated cache has spare capacity, more memory would not avoid any of its misses. Use them as a

@@ -239,7 +239,11 @@ pub(crate) fn run(context: &CliContext, options: &LoadArgs) -> ClientResult<()> 
         }
         return Err(error);
     }
-    let evicted: u64 = loader.batches.iter_mut().map(ServerBatch::evicted).sum();
+    let evicted: u64 = loader
+        .batches
+        .iter_mut()
+        .map(ServerBatch::count_evictions)
+        .sum();
     let counts = &loader.counts;
     let stored: u64 = loader.batches.iter().map(|batch| batch.stored).sum();
     let took = units::duration_us(seconds * 1e6);
@@ -484,7 +488,7 @@ struct ServerBatch {
 
 impl ServerBatch {
     /// Returns how many items the server has evicted since the load began, including evictions caused by other clients.
-    fn evicted(&mut self) -> u64 {
+    fn count_evictions(&mut self) -> u64 {
         self.connection.evictions_since(self.evictions)
     }
 

@@ -91,7 +91,7 @@ impl CacheNode {
 
     /// The number of items that the node has evicted since it received the first migrated item. Zero if the node is
     /// unreachable.
-    pub(crate) fn evicted(&mut self) -> u64 {
+    pub(crate) fn count_evictions(&mut self) -> u64 {
         self.connection.evictions_since(self.evictions)
     }
 

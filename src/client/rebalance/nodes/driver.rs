@@ -88,8 +88,8 @@ impl<'c> CacheNodes<'c> {
     }
 
     /// The number of items that the nodes have evicted since they began to receive migrated items.
-    pub(crate) fn evicted(&mut self) -> u64 {
-        self.each().map(|(_, node)| node.evicted()).sum()
+    pub(crate) fn count_evictions(&mut self) -> u64 {
+        self.each().map(|(_, node)| node.count_evictions()).sum()
     }
 
     /// Fails if a node has settings with which the migration could lose items.

@@ -34,7 +34,7 @@ use super::Replication;
 use super::dirty::{Change, DirtySet, is_inferred, stripe_of};
 use super::items::{Items, Stamp, Value};
 use super::limits::QueueLimit;
-use super::message::{Batch, Flush, LinkName, Source};
+use super::message::{Batch, ChangeEvidence, Flush, LinkName};
 use super::policy::Safeguard;
 use super::routing::{LinkId, Role, Routing, overlap};
 use super::status::count;
@@ -223,18 +223,18 @@ impl<C: Clone + Default + Eq> Context<'_, C> {
     /// Decides about a change from the peer. If clients have changed the key on both nodes, the order of the changes is
     /// unknown, and only a miss is correct for either order. The key is then deleted, and stays dirty so that the peer
     /// deletes it too.
-    fn resolve(
+    fn resolve_conflict(
         &self,
         set: &mut DirtySet,
         key: &[u8],
-        (source, value): (Source, Option<&Value>),
+        (source, value): (ChangeEvidence, Option<&Value>),
         is_simultaneous: bool,
     ) -> Verdict {
         if !set.has_changed(key) || !self.has(Safeguard::Conflict) {
             return Verdict::Apply;
         }
-        let yields = source == Source::BeforeFailover
-            || source == Source::Inferred && self.has(Safeguard::WeakInferred);
+        let yields = source == ChangeEvidence::BeforeFailover
+            || source == ChangeEvidence::Inferred && self.has(Safeguard::WeakInferred);
         if yields || self.items.stamp(key).is_none() {
             return Verdict::Ignore;
         }

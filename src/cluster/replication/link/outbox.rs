@@ -14,7 +14,7 @@ use super::queue::KeyQueue;
 use crate::replication::dirty::{Change, DirtyKey, DirtySet, Stripes};
 use crate::replication::items::Stamp;
 use crate::replication::limits::{QueueLimit, batch_size};
-use crate::replication::message::{Batch, Content, Entry, Flush, Source};
+use crate::replication::message::{Batch, ChangeEvidence, Content, Entry, Flush};
 use crate::replication::policy::Safeguard;
 use crate::replication::routing::LinkId;
 use crate::replication::status::count;
@@ -308,7 +308,10 @@ impl<C: Clone + Default + Eq> Outbox<C> {
                 if set.has_changed(key) {
                     None
                 } else if stamp.is_some_and(|stamp| set.infers_change(stamp)) {
-                    Some(Content::Change(Source::Inferred, cx.items.read(key)))
+                    Some(Content::Change(
+                        ChangeEvidence::Inferred,
+                        cx.items.read(key),
+                    ))
                 } else {
                     fill(key, stamp)
                 }
@@ -359,8 +362,8 @@ fn offer_key<C: Clone + Default + Eq>(
                 None => dirty.touched_ttl_s(cx.now).map(Some).map(Content::Touch),
             }
         }
-        Change::Stored => Some(Content::Change(Source::Write, cx.items.read(key))),
-        Change::Deleted => Some(Content::Change(Source::Tombstone, None)),
+        Change::Stored => Some(Content::Change(ChangeEvidence::Write, cx.items.read(key))),
+        Change::Deleted => Some(Content::Change(ChangeEvidence::Tombstone, None)),
     };
     builder.push(key, content);
 }

@@ -15,8 +15,8 @@ use crate::replication::dirty::{DirtySet, Stripes};
 use crate::replication::items::{Cause, DelayedFlush, Mark, Value};
 use crate::replication::limits::QueueLimit;
 use crate::replication::message::{
-    Batch, Content, Entry, FLUSH_COUNT_MAX, Failure, Flush, HelloTail, Obstacle, Phase, Reply,
-    Request, RequestTail, Source, Turn,
+    Batch, ChangeEvidence, Content, Entry, FLUSH_COUNT_MAX, Failure, Flush, HelloTail, Obstacle,
+    Phase, Reply, Request, RequestTail, Turn,
 };
 use crate::replication::pair::{CONTACT_GAP, PairState};
 use crate::replication::policy::Safeguard;
@@ -322,10 +322,10 @@ impl<C: Clone + Default + Eq> Primary<C> {
             builder.push(&Key::new(&key), content);
         }
         for Entry { key, content } in &mut builder.batch.entries {
-            if let Content::Change(source @ Source::Write, _) = content
+            if let Content::Change(source @ ChangeEvidence::Write, _) = content
                 && self.precedes_failover(key, cx)
             {
-                *source = Source::BeforeFailover;
+                *source = ChangeEvidence::BeforeFailover;
             }
         }
         builder.batch.hints = self.reads.take(cx.node.limits.batch_count);
@@ -652,14 +652,17 @@ impl<C: Clone + Default + Eq> Primary<C> {
         &mut self,
         set: &mut DirtySet,
         key: &[u8],
-        (source, value): (Source, Option<&Value>),
+        (source, value): (ChangeEvidence, Option<&Value>),
         is_uncertain: bool,
         cx: &Context<'_, C>,
     ) {
-        if source != Source::Inferred && set.has_changed(key) && self.precedes_failover(key, cx) {
+        if source != ChangeEvidence::Inferred
+            && set.has_changed(key)
+            && self.precedes_failover(key, cx)
+        {
             set.remove(key);
         }
-        if cx.resolve(set, key, (source, value), self.is_fresh(cx)) == Verdict::Ignore {
+        if cx.resolve_conflict(set, key, (source, value), self.is_fresh(cx)) == Verdict::Ignore {
             return;
         }
         let is_blocked = is_uncertain || self.outbox.flushes.covers(key);

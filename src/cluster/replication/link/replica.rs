@@ -18,8 +18,8 @@ use super::{Context, FlushGroup, Verdict};
 use crate::replication::dirty::{Change, DirtySet, Stripes};
 use crate::replication::items::{Cause, Mark, Stamp, Value};
 use crate::replication::message::{
-    Batch, Content, Entry, FLUSH_COUNT_MAX, Flush, HelloTail, Obstacle, Phase, Reply, Request,
-    Source, Turn,
+    Batch, ChangeEvidence, Content, Entry, FLUSH_COUNT_MAX, Flush, HelloTail, Obstacle, Phase,
+    Reply, Request, Turn,
 };
 use crate::replication::policy::Safeguard;
 use crate::replication::routing::LinkId;
@@ -431,7 +431,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
         for entry in &batch.entries {
             if matches!(
                 entry.content,
-                Content::Change(Source::Inferred | Source::Write, _)
+                Content::Change(ChangeEvidence::Inferred | ChangeEvidence::Write, _)
             ) {
                 self.history.forget(&entry.key);
             }
@@ -537,7 +537,9 @@ impl<C: Clone + Default + Eq> Replica<C> {
                 {
                     set.insert(key, Change::Stored);
                 }
-                if cx.resolve(set, key, (*source, value.as_ref()), is_fresh) == Verdict::Ignore {
+                if cx.resolve_conflict(set, key, (*source, value.as_ref()), is_fresh)
+                    == Verdict::Ignore
+                {
                     return;
                 }
                 // The primary of a pair will flush this item too, although it has not delivered it by then.
@@ -553,7 +555,7 @@ impl<C: Clone + Default + Eq> Replica<C> {
                     }
                     None => cx.items.delete(key),
                 }
-                if *source == Source::Tombstone {
+                if *source == ChangeEvidence::Tombstone {
                     self.remember_tombstone(key, cx);
                 }
             }

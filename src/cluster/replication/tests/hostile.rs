@@ -4,7 +4,7 @@ use larder_base::util::owned_key::Key;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::super::message::{Batch, Content, ENTRY_COUNT_MAX, Entry, Flush, Phase, Source};
+use super::super::message::{Batch, ChangeEvidence, Content, ENTRY_COUNT_MAX, Entry, Flush, Phase};
 use super::super::{
     Failure, FileKind, Items, LoadedFile, Mark, Mode, Replication, Reply, Request, SaveKind,
     Settings, Startup,
@@ -37,8 +37,8 @@ fn batch_for(keys: &[Vec<u8>]) -> Batch {
         Content::Touch(Some(0)),
         Content::Fill(value.clone()),
         Content::PastTombstone(None),
-        Content::Change(Source::Inferred, Some(value)),
-        Content::Change(Source::Tombstone, None),
+        Content::Change(ChangeEvidence::Inferred, Some(value)),
+        Content::Change(ChangeEvidence::Tombstone, None),
     ];
     let mut batch = Batch::default();
     for (number, key) in (1..).zip(keys) {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::super::message::{Content, Entry, Source};
+use super::super::message::{ChangeEvidence, Content, Entry};
 use super::super::{Change, FileKind, Items, Limits, Safeguard};
 use super::chaos::Chaos;
 use super::cluster::{Cluster, Exit, small_limits};
@@ -119,7 +119,7 @@ fn a_change_that_a_scan_has_inferred_yields_to_a_recorded_one() {
             cluster.set(1, key);
         }
         let is_inferred =
-            |entry: &Entry| matches!(entry.content, Content::Change(Source::Inferred, _));
+            |entry: &Entry| matches!(entry.content, Content::Change(ChangeEvidence::Inferred, _));
         while !cluster.network.replied_entries(0).iter().any(is_inferred) {
             assert!(cluster.now < 1000, "the scan finds the third write");
             cluster.wait(1);

@@ -7,7 +7,7 @@
 #[cfg(test)]
 mod tests;
 
-use super::load::Source;
+use super::load::LoadOrigin;
 use crate::diagnosis::Severity::{Note, Warning};
 use crate::diagnosis::metrics::bandwidth::{ReplyGrowth, ReplyKeys, SIZE_GROWTH_MIN};
 use crate::diagnosis::{Diagnoses, ServerMetrics};
@@ -44,7 +44,7 @@ pub(super) fn bandwidth(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let since = duration_words(growth.since_s);
     let gets_before = rounded(growth.gets_before);
     let gets = rounded(growth.gets);
-    let Source { seen, fix } = source(growth, &metrics.reply_keys);
+    let LoadOrigin { seen, fix } = source(growth, &metrics.reply_keys);
     report! { out, severity;
     "outgoing traffic rose from {before} to {now} per second {since} ago, while gets went from {gets_before} to {gets} \
      per second: {seen}";
@@ -68,9 +68,9 @@ fn has_bloated_values(growth: &ReplyGrowth) -> bool {
     is_same_workload && is_slow && is_explained(growth) && have_values_grown(growth)
 }
 
-fn source(growth: &ReplyGrowth, keys: &ReplyKeys) -> Source {
+fn source(growth: &ReplyGrowth, keys: &ReplyKeys) -> LoadOrigin {
     if !is_explained(growth) {
-        return Source {
+        return LoadOrigin {
             seen: "the cause is unexplained".to_owned(),
             fix: "find the client that receives the traffic with `larder clients`".into(),
         };
@@ -96,14 +96,14 @@ fn source(growth: &ReplyGrowth, keys: &ReplyKeys) -> Source {
     };
     let fix = "shrink or compress these values in the application, or split them so that clients read only what they \
                need; `larder bigkeys` lists the largest";
-    Source {
+    LoadOrigin {
         seen,
         fix: fix.into(),
     }
 }
 
 /// `mean` describes the mean value size of the key's prefix.
-fn key_source(growth: &ReplyGrowth, keys: &ReplyKeys, mean: &str) -> Source {
+fn key_source(growth: &ReplyGrowth, keys: &ReplyKeys, mean: &str) -> LoadOrigin {
     let percent = rounded(growth.key_percent.unwrap_or(0.0).floor());
     let value_size = size(growth.key_value_size.unwrap_or(0) as f64);
     let key = match &keys.key {
@@ -119,7 +119,7 @@ fn key_source(growth: &ReplyGrowth, keys: &ReplyKeys, mean: &str) -> Source {
     };
     let fix = "shrink this value, split it so that clients read only what they need, or cache it in the application \
                for a few seconds if it may be that stale";
-    Source {
+    LoadOrigin {
         seen: format!(
             "{percent} % of the bytes are for {key}, whose value has {value_size}{change}"
         ),

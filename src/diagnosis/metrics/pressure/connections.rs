@@ -21,7 +21,7 @@ stats_table! {
         opener_percent: Option<u64>,
     }
 
-    /// The host with the most connections at the last census, beside all hosts.
+    /// The host with the most connections at the last connection_counts, beside all hosts.
     struct TopHost {
         all_open: u64 = "open",
         all_idle: u64 = "idle",
@@ -39,7 +39,7 @@ const INTERVAL_S: u32 = 10;
 /// A connection without input for this many seconds is idle.
 const IDLE_S: u32 = 10;
 
-/// Growth is measured over this many intervals, one for each bit of [`Census::opening_intervals`].
+/// Growth is measured over this many intervals, one for each bit of [`ConnectionCounts::opening_intervals`].
 const GROWTH_INTERVALS: u32 = u64::BITS;
 
 /// Connections that were opened in fewer intervals than this are a pool that has started, and not a trend.
@@ -60,13 +60,13 @@ struct HostConnections {
 
 /// Counts the open connections.
 #[derive(Debug, Default)]
-pub(crate) struct Census {
+pub(crate) struct ConnectionCounts {
     hosts: HashMap<Host, HostConnections>,
     /// Bit `n` is set if a connection that is still open was accepted `n` intervals ago.
     opening_intervals: u64,
 }
 
-impl Census {
+impl ConnectionCounts {
     pub(crate) fn add(&mut self, host: Host, age_s: u32, idle_s: u32) {
         let connections = self.hosts.entry(host).or_default();
         connections.open += 1;
@@ -101,15 +101,15 @@ impl Burst {
 
 #[derive(Debug, Default)]
 pub(crate) struct Connections {
-    census: ConnectionMetrics,
+    connection_counts: ConnectionMetrics,
     pub(crate) descriptor_shortages: Burst,
     pub(crate) queue_overflows: Burst,
-    /// The number of connections at each census.
+    /// The number of connections at each connection_counts.
     counts: Window<u64, 1, { GROWTH_INTERVALS * INTERVAL_S - 1 }>,
 }
 
 impl Connections {
-    /// Whether a census is due, given the current number of connections. The scan is limited to one a second.
+    /// Whether a connection_counts is due, given the current number of connections. The scan is limited to one a second.
     pub(crate) fn needs_census(&self, open: u64, now_s: u32) -> bool {
         self.counts.baseline(now_s).is_none_or(|&(at_s, counted)| {
             let age_s = now_s.abs_diff(at_s);
@@ -117,21 +117,26 @@ impl Connections {
         })
     }
 
-    /// `openers` are the hosts of a sample of the connections that were accepted since the last census.
-    pub(crate) fn record(&mut self, census: &Census, openers: &[Host], now_s: u32) {
-        let open = census.hosts.values().map(|host| host.open).sum();
+    /// `openers` are the hosts of a sample of the connections that were accepted since the last connection_counts.
+    pub(crate) fn record(
+        &mut self,
+        connection_counts: &ConnectionCounts,
+        openers: &[Host],
+        now_s: u32,
+    ) {
+        let open = connection_counts.hosts.values().map(|host| host.open).sum();
         *self.counts.entry(now_s) = open;
         let fewest = self.counts.recent(now_s).map(|(_, count)| *count).min();
-        let growth = if census.opening_intervals.count_ones() >= TREND_INTERVALS_MIN {
+        let growth = if connection_counts.opening_intervals.count_ones() >= TREND_INTERVALS_MIN {
             open - fewest.unwrap_or(open)
         } else {
             0
         };
-        let hosts = census.hosts.iter();
+        let hosts = connection_counts.hosts.iter();
         let top = hosts.max_by_key(|(host, connections)| (connections.open, **host));
-        self.census.top_host = top.map(|(host, top)| TopHost {
+        self.connection_counts.top_host = top.map(|(host, top)| TopHost {
             all_open: open,
-            all_idle: census.hosts.values().map(|host| host.idle).sum(),
+            all_idle: connection_counts.hosts.values().map(|host| host.idle).sum(),
             growth,
             address: host_name(*host),
             open: top.open,
@@ -142,8 +147,8 @@ impl Connections {
             hosts.add(host, 1);
         }
         if let Some(top) = hosts.top() {
-            self.census.opener = Some(host_name(top.name));
-            self.census.opener_percent = Some(100 * top.count / openers.len() as u64);
+            self.connection_counts.opener = Some(host_name(top.name));
+            self.connection_counts.opener_percent = Some(100 * top.count / openers.len() as u64);
         }
     }
 
@@ -151,7 +156,7 @@ impl Connections {
         ConnectionMetrics {
             descriptor_shortages: self.descriptor_shortages.count(now_s),
             queue_overflows: self.queue_overflows.count(now_s),
-            ..self.census.clone()
+            ..self.connection_counts.clone()
         }
     }
 }
@@ -160,20 +165,20 @@ impl Connections {
 mod tests {
     use super::*;
 
-    /// Takes a census every ten seconds. `opened_s` has the times at which a host opens connections that stay idle.
+    /// Takes a connection_counts every ten seconds. `opened_s` has the times at which a host opens connections that stay idle.
     fn census_at(end_s: u32, opened_s: &[u32]) -> TopHost {
         let mut pressure = Connections::default();
         for now_s in (0..=end_s).step_by(10) {
-            let mut census = Census::default();
-            census.add(None, now_s, 0);
+            let mut connection_counts = ConnectionCounts::default();
+            connection_counts.add(None, now_s, 0);
             for age_s in opened_s.iter().filter_map(|at_s| now_s.checked_sub(*at_s)) {
-                census.add(Some([192, 0, 2, 7].into()), age_s, age_s);
+                connection_counts.add(Some([192, 0, 2, 7].into()), age_s, age_s);
             }
             assert!(pressure.needs_census(1, now_s));
-            pressure.record(&census, &[], now_s);
+            pressure.record(&connection_counts, &[], now_s);
             assert!(!pressure.needs_census(1000, now_s));
         }
-        pressure.census.top_host.expect("connections")
+        pressure.connection_counts.top_host.expect("connections")
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use larder_base::time::Now;
 
-use super::source::Source;
+use super::source::SourceItem;
 use crate::Store;
 use crate::compress::codec::lz4::Effort;
 use crate::compress::state::Compressed;
@@ -28,7 +28,7 @@ impl Store {
         let (key, value) = item.bytes.split_at(item.key_size);
         let mut key = self.key(key);
         self.prefetch_index(&mut key);
-        let source = Source {
+        let source = SourceItem {
             key: &key,
             sequence: item.sequence,
         };
@@ -57,7 +57,7 @@ impl Shard {
         }
     }
 
-    fn shrink_item(&mut self, source: Source<'_>, compressed: &Compressed<'_>, now: Now) {
+    fn shrink_item(&mut self, source: SourceItem<'_>, compressed: &Compressed<'_>, now: Now) {
         let Some(found) = self.find_source(source, now) else {
             return;
         };

@@ -11,7 +11,7 @@ use crate::shard::{FoundItem, Shard};
 
 /// The write of a key whose value is being converted.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Source<'k> {
+pub(super) struct SourceItem<'k> {
     pub(super) key: &'k HashedKey<'k>,
     pub(super) sequence: u32,
 }
@@ -25,7 +25,7 @@ impl Shard {
         })
     }
 
-    pub(super) fn find_source(&self, source: Source<'_>, now: Now) -> Option<FoundItem> {
+    pub(super) fn find_source(&self, source: SourceItem<'_>, now: Now) -> Option<FoundItem> {
         self.find_convertible(source.key, now)
             .filter(|found| found.header.sequence == source.sequence)
     }

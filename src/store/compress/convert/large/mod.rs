@@ -18,7 +18,7 @@ mod tests;
 
 use larder_base::time::Now;
 
-use super::source::Source;
+use super::source::SourceItem;
 use crate::api::{HashedKey, Pin, Put};
 use crate::compress::codec::blocks::Encoder;
 use crate::compress::codec::lz4::Effort;
@@ -102,12 +102,12 @@ impl Store {
         key: &'k HashedKey<'k>,
         now: Now,
         is_wanted: impl FnOnce(&ItemHeader, &[u8]) -> bool,
-    ) -> Option<(Source<'k>, Pin)> {
+    ) -> Option<(SourceItem<'k>, Pin)> {
         let mut shard = self.slot(key.hash).lock(now);
         let found = shard.find_convertible(key, now)?;
         let sequence = found.header.sequence;
         is_wanted(&found.header, shard.memory.at(found.handle))
-            .then(|| (Source { key, sequence }, shard.pin_at(found.handle)))
+            .then(|| (SourceItem { key, sequence }, shard.pin_at(found.handle)))
     }
 
     fn plain_blocks(&self, pin: &mut Pin) -> impl Iterator<Item = Vec<u8>> {
@@ -131,7 +131,7 @@ impl Store {
     /// written meanwhile, or if there is no memory.
     fn convert(
         &self,
-        source: Source<'_>,
+        source: SourceItem<'_>,
         form: ValueForm,
         size: u32,
         mut parts: impl Iterator<Item = impl AsRef<[u8]>>,
@@ -159,7 +159,7 @@ impl Shard {
     /// Begins the upload of the new form. Returns `None` if the source is gone.
     fn begin_conversion(
         &mut self,
-        source: Source<'_>,
+        source: SourceItem<'_>,
         size: u32,
         now: Now,
     ) -> Result<Option<usize>, AllocError> {
@@ -180,7 +180,7 @@ impl Shard {
     /// Links a complete upload in place of its source, at the head of the same queue.
     fn try_finish_conversion(
         &mut self,
-        source: Source<'_>,
+        source: SourceItem<'_>,
         upload: usize,
         form: ValueForm,
         now: Now,
