@@ -568,6 +568,45 @@ fn sources_point_to_pages_that_exist() {
     refuse(&broken);
 }
 
+/// A comment may give a path relative to any directory, such as its own or `src`.
+#[test]
+fn comments_point_to_sources_that_exist() {
+    let sources = sources();
+    let paths: Vec<String> = files(".", &[""])
+        .iter()
+        .map(|path| format!("/{}", name(path)))
+        .collect();
+    let exists = |path: &str| match path.ends_with(".rs") {
+        true => paths
+            .iter()
+            .any(|other| other.ends_with(&format!("/{path}"))),
+        false => paths
+            .iter()
+            .any(|other| other.contains(&format!("/{path}"))),
+    };
+    let is_path = |word: &&str| {
+        let is_in_path = |letter: char| letter.is_ascii_alphanumeric() || "_-./".contains(letter);
+        word.chars().all(is_in_path)
+            && word.starts_with(char::is_lowercase)
+            && (word.ends_with(".rs") || word.ends_with('/') || word.starts_with("src/"))
+    };
+    let mut broken = Vec::new();
+    for source in &sources {
+        for (index, line) in text(source).lines().enumerate() {
+            let comment = line.trim_start().strip_prefix("//").unwrap_or_default();
+            let quoted = comment.split('`').skip(1).step_by(2);
+            for path in quoted.filter(is_path).filter(|path| !exists(path)) {
+                broken.push(format!(
+                    "{}:{}: no such path: {path}",
+                    name(source),
+                    index + 1
+                ));
+            }
+        }
+    }
+    refuse(&broken);
+}
+
 /// The targets of inline Markdown links.
 fn links(text: &str) -> Vec<String> {
     text.split("](")

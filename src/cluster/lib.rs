@@ -2,7 +2,7 @@
 //!
 //! Clients shard keys themselves, as they do with memcached. A node serves them the list of all nodes through
 //! ElastiCache auto discovery (`config get cluster`). This layer only makes decisions: it has no sockets, threads or
-//! clock. The I/O is in `server/cluster` and `server/replication.rs`.
+//! clock. The I/O is in `server/cluster` and `server/replication`.
 //!
 //! * `node_list.rs`: the list, its validation and its wire format.
 //! * `config_endpoint/`: serves the list and the other entries of the `config` commands.

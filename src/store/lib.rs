@@ -37,6 +37,23 @@
 //! `api.rs` has the request and reply types, `config.rs` the settings,
 //! `maintenance/` the background work, `events.rs` the events for `watch`, `stats.rs` the stats and item listings,
 //! `departures.rs` and `miss_cause.rs` the causes of misses, and `compat.rs` the deprecated names.
+//!
+//! # Lock order
+//!
+//! A thread that holds one of these locks takes only those in later rows. In particular, it never holds two shards.
+//!
+//! | Lock | Guards |
+//! |---|---|
+//! | `Store::all_shards` | the progress of `Store::maintenance` |
+//! | `Store::sizing`, `SharedRestore::overflow`, `BulkLoad::state`, `CompressionState::steps` | one job each |
+//! | `CompressionState::renewal` | dictionary training |
+//! | `HorizonSchedule::count` | the measurement of the horizon |
+//! | `PrefixFlushes::pending` | delayed prefix flushes, and the order of all prefix flushes |
+//! | `Store::maintenance` | page balancing and requested expiry scans |
+//! | `PrefixFlushes::table` | the flushed prefixes |
+//! | `ShardSlot::shard` | a shard |
+//! | `Pool::lists` | the free pages |
+//! | `Store::settings`, `StoreGrace::config`, `CompressionState::gain` | one value each |
 
 #![cfg_attr(
     test,
@@ -133,8 +150,6 @@ const HUGE_PAGE_SHARE: u64 = 32;
 const WARM_PAGES: u32 = 32;
 
 /// The keyspace, split into shards that are locked one at a time.
-///
-/// Lock order: a shard, then the page pool. No path holds two shard locks.
 pub struct Store {
     slots: Box<[ShardSlot]>,
     common: Arc<Common>,

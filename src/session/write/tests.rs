@@ -1,5 +1,5 @@
 //! Tests of the prefix filter, and of what a write costs a key that no rule covers. The notification of writes from
-//! other nodes is tested in `session/replication/tests.rs`.
+//! other nodes is tested in `session/replication/tests/`.
 
 use std::sync::mpsc;
 use std::thread;

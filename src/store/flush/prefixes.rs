@@ -16,8 +16,6 @@ use larder_base::uptime::Uptime;
 use crate::replicas::ItemStamp;
 
 /// Flushed prefixes of a store. Requests read them through the [`PrefixView`] of their shard, without these locks.
-///
-/// Lock order: the table, then a shard.
 #[derive(Debug, Default)]
 pub(crate) struct PrefixFlushes {
     pending: Mutex<PendingFlushes>,

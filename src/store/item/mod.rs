@@ -133,7 +133,7 @@ impl State {
     pub(super) const PINNED: Self = Self(1 << 29);
     /// The value is a [`FlashPlace`].
     pub(super) const ON_FLASH: Self = Self(1 << 30);
-    /// The value is compressed, see `compress/state.rs` and `compress/large/format.rs`.
+    /// The value is compressed, see `compress/state.rs` and `item/compressed.rs`.
     pub(super) const COMPRESSED: Self = Self(1 << 31);
 }
 

@@ -3,7 +3,7 @@
 //! The two parts are joined in a buffer, and the result is stored uncompressed like any other value. An append to a
 //! chunked value instead fills its last continuation chunk and adds new ones, so that only the added bytes are copied.
 //!
-//! A large compressed value stays compressed: the bytes are added to its stored form (see `compress/large/format.rs`).
+//! A large compressed value stays compressed: the bytes are added to its stored form (see `item/compressed.rs`).
 
 use larder_base::limits::COPY_SIZE_MAX;
 use larder_base::time::Now;
