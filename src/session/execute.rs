@@ -406,10 +406,10 @@ fn answer_miss(
 #[cold]
 fn fail_touch(ctx: &mut RequestContext<'_>, request: &KeyRequest<'_>, key: &HashedKey<'_>) {
     ctx.counters().cmd_touch.add(1);
-    ctx.count_key_failure(Some(FailureKind::OutOfMemory), key.bytes);
-    if !request.reply.listed {
-        let error = ProtocolError::OutOfMemoryStore;
-        request.reply.error(ctx.out, error, Status::NoMemory);
+    if request.reply.listed {
+        ctx.count_key_failure(Some(FailureKind::OutOfMemory), key.bytes);
+    } else {
+        ctx.fail_key(request, ProtocolError::OutOfMemoryStore, Status::NoMemory);
     }
 }
 
