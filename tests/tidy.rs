@@ -226,11 +226,12 @@ fn refuse(broken: &[String]) {
 
 #[test]
 fn imports_between_layers_point_down() {
+    let is_crate = |layer: &str| root().join("src").join(layer).join("Cargo.toml").exists();
     let mut broken = Vec::new();
     for (folder, below) in LAYERS {
         let mut forbidden: Vec<String> = LAYERS
             .iter()
-            .filter(|(other, _)| other != folder && !below.contains(other))
+            .filter(|(other, _)| other != folder && !below.contains(other) && !is_crate(folder))
             .map(|(other, _)| format!("crate::{other}::"))
             .collect();
         if PURE.contains(folder) {
@@ -452,7 +453,7 @@ fn tests_are_skipped_by_one_function() {
 #[test]
 fn package_hosts_are_not_written_down() {
     let endings = [
-        ".rs", ".md", ".toml", ".txt", ".py", ".json", "Makefile", "run",
+        ".rs", ".md", ".toml", ".txt", ".py", ".json", ".mk", "Makefile", "run",
     ];
     let mut broken = Vec::new();
     for path in files(".", &endings) {

@@ -314,7 +314,8 @@ pub enum ArithmeticError {
     NoMemory,
 }
 
-/// Too many prefixes are being flushed. See [`FLUSHED_PREFIX_COUNT_MAX`](larder_base::limits::FLUSHED_PREFIX_COUNT_MAX).
+/// Too many prefixes are being flushed. See
+/// [`FLUSHED_PREFIX_COUNT_MAX`](larder_base::limits::FLUSHED_PREFIX_COUNT_MAX).
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct PrefixLimit;
 

@@ -1,5 +1,5 @@
-//! Connects the replication engine of release 0.5.0 (`src/cluster/compat/replication`) to the store. The daemon does not use
-//! it, but a program that calls [`Shared::start_copies`] does.
+//! Connects the replication engine of release 0.5.0 (`src/cluster/compat/replication`) to the store. The daemon does
+//! not use it, but a program that calls [`Shared::start_copies`] does.
 
 #![expect(deprecated, reason = "the engine of release 0.5.0")]
 

@@ -109,7 +109,8 @@ pub(crate) struct Connections {
 }
 
 impl Connections {
-    /// Whether a connection_counts is due, given the current number of connections. The scan is limited to one a second.
+    /// Whether a connection_counts is due, given the current number of connections. The scan is limited to one a
+    /// second.
     pub(crate) fn needs_census(&self, open: u64, now_s: u32) -> bool {
         self.counts.baseline(now_s).is_none_or(|&(at_s, counted)| {
             let age_s = now_s.abs_diff(at_s);
@@ -165,7 +166,8 @@ impl Connections {
 mod tests {
     use super::*;
 
-    /// Takes a connection_counts every ten seconds. `opened_s` has the times at which a host opens connections that stay idle.
+    /// Takes a connection_counts every ten seconds. `opened_s` has the times at which a host opens connections that
+    /// stay idle.
     fn census_at(end_s: u32, opened_s: &[u32]) -> TopHost {
         let mut pressure = Connections::default();
         for now_s in (0..=end_s).step_by(10) {
