@@ -70,7 +70,7 @@ pub use larder_cluster as cluster;
 #[doc(inline)]
 pub use larder_store as store;
 
-/// Version of both programs. Pre-release packages override it with a lower version; see the Makefile.
+/// Version of both programs. Pre-release packages override it with a lower version; see `packaging/packaging.mk`.
 pub const VERSION: &str = match option_env!("LARDER_VERSION") {
     Some(version) => version,
     None => env!("CARGO_PKG_VERSION"),

@@ -9,7 +9,8 @@ FROM docker.io/library/rust:${RUST_VERSION}-slim-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --release --locked --bins \
-    && strip --strip-debug target/release/larderd target/release/larder
+    && strip --strip-debug target/release/larderd target/release/larder \
+    && packaging/notices.sh > THIRD-PARTY-NOTICES
 
 FROM docker.io/library/debian:bookworm-slim
 # For the health checks that people write for memcached's images: nc, pidof, pgrep and ps.
@@ -27,6 +28,7 @@ RUN groupadd --gid 11211 memcache \
     && install -d -o 11211 -g 11211 -m 0750 /var/lib/larder
 COPY --from=build /src/target/release/larderd /src/target/release/larder /usr/local/bin/
 COPY LICENSE-APACHE LICENSE-MIT /usr/share/doc/larder/
+COPY --from=build /src/THIRD-PARTY-NOTICES /usr/share/doc/larder/
 COPY packaging/docker/larderd.conf /etc/larder/larderd.conf
 COPY packaging/docker/docker-entrypoint.sh /usr/local/bin/
 COPY packaging/docker/nc.sh /usr/local/bin/nc

@@ -1,7 +1,8 @@
 #!/bin/sh
 # Builds the images that image.sh and compose.sh need with podman, without a container registry and without compiling:
 #
-# * localhost/larder: the last stage of the Dockerfile, with ROOT in place of Debian's image and the binaries in PROGRAMS.
+# * localhost/larder: the last stage of the Dockerfile, with ROOT in place of Debian's image and the binaries and
+#   notices in PROGRAMS.
 # * localhost/memcached: Debian's memcached, set up like the official image.
 # * The image of HAProxy that compose-pair.yaml names: Debian's HAProxy, whatever its version, set up like the official image.
 #
@@ -21,6 +22,7 @@ podman import --quiet --change ENV=PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin
 mkdir -p "$scratch/build/src/target/release"
 strip --strip-debug -o "$scratch/build/src/target/release/larderd" "$programs/larderd"
 strip --strip-debug -o "$scratch/build/src/target/release/larder" "$programs/larder"
+cp "$programs/THIRD-PARTY-NOTICES" "$scratch/build/src"
 {
     echo "FROM $base"
     sed '1,/^FROM .*debian:/d' "$source/packaging/docker/Dockerfile"

@@ -69,18 +69,16 @@ def build(programs, folder):
     package = manifest["package"] | manifest["workspace"]["package"]
     deb = package["metadata"]["deb"]
     tree = folder / "tree"
+    subprocess.run(["packaging/stage.sh", programs.resolve(), "target/package/stage"], cwd=SOURCE, check=True)
     for pattern, target, mode in deb["assets"]:
-        if pattern.startswith("target/release/"):
-            sources = [programs / pathlib.Path(pattern).name]
-        else:
-            sources = sorted(SOURCE.glob(pattern))
+        sources = sorted(source for source in SOURCE.glob(pattern) if source.is_file())
         check(sources, f"{pattern} of Cargo.toml names a file")
         for source in sources:
             path = tree / target
             if target.endswith("/"):
-                path = path / source.name
+                path = path / source.relative_to(SOURCE / pattern.split("*")[0].rpartition("/")[0])
             path.parent.mkdir(parents=True, exist_ok=True)
-            if "usr/bin" in target:
+            if path.parent == tree / "usr/bin":
                 run("strip", "-o", path, source)
             else:
                 shutil.copyfile(source, path)
@@ -302,6 +300,8 @@ def inside(deb, root):
     install(root, deb)
     for name in ("usr/bin/larderd", "usr/bin/larder", SETTINGS, "etc/default/larder-backup", WANTS):
         check(root.exists(name), f"{name} is installed")
+    notices = (root.path / "usr/share/doc/larder/THIRD-PARTY-NOTICES").read_text()
+    check("======== ring " in notices and "======== proptest " not in notices, "the notices are those of the linked crates")
     check(not root.exists(TIMER_WANTS), "backups are disabled")
     accounts = root.run("getent", "passwd", "larder")
     check(accounts.startswith("larder:"), "there is an account")

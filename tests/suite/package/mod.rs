@@ -243,7 +243,8 @@ fn deb_and_rpm_have_the_same_files() {
         })
         .filter(|(source, _)| !source.starts_with("LICENSE"))
         .collect();
-    assert!(deb.len() > 15, "{deb:?}");
+    let staged = deb.iter().filter(|(source, _)| source.contains("/stage/"));
+    assert_eq!(staged.count(), 3, "{deb:?}");
     assert_eq!(deb, rpm);
 }
 

@@ -1,0 +1,45 @@
+# The checks that .ci/run makes for every change, besides `make check` and `make test`. Included by the Makefile.
+
+# The source of the last release.
+PREVIOUS = target/releases/$(LAST_VERSION)
+RELEASED_API = target/api/$(LAST_COMMIT)/metadata.json
+# Files for `make check-scripts`, including those that are not committed yet. Shell scripts may lack an extension.
+UNLINTED = $(shell grep -v '^\#' tests/unlinted-scripts.txt)
+scripts = $(filter-out $(UNLINTED),$(wildcard $(shell git ls-files --cached --others --exclude-standard $(1))))
+SHELL_SCRIPTS = $(call scripts,'*.sh' $$(git grep --untracked -lE '^\#!.*[/ ](ba)?sh$$' -- ':(exclude,glob)**/*.*'))
+PYTHON_SCRIPTS = $(call scripts,'*.py')
+PYTHON_SOURCES = $(filter-out tests/%,$(PYTHON_SCRIPTS))
+JAVASCRIPT_FILES = $(call scripts,'*.js' '*.mjs' '*.cjs')
+PYTHON_LINTERS = target/python-linters
+
+.PHONY: test-rest check-scripts check-api check-semver
+
+test-rest: rust deps ## Run only the tests that the last `make test` left to `make test-all`
+	@CARGO='$(CARGO)' scripts/test.sh rest
+
+# Newer versions of oxlint do not run on the Node.js of Debian 12.
+check-scripts: $(PYTHON_LINTERS)/.ready ## Lint shell, Python and JavaScript files, except those in tests/unlinted-scripts.txt
+	@$(INSTALL) linters
+	$(if $(SHELL_SCRIPTS),shellcheck $(SHELL_SCRIPTS))
+	$(if $(PYTHON_SCRIPTS),$(PYTHON_LINTERS)/bin/ruff check --no-cache $(PYTHON_SCRIPTS))
+	$(if $(PYTHON_SOURCES),$(PYTHON_LINTERS)/bin/mypy --strict --ignore-missing-imports --cache-dir $(PYTHON_LINTERS)/cache $(PYTHON_SOURCES))
+	$(if $(JAVASCRIPT_FILES),npx --yes oxlint@1.16.0 --deny-warnings $(JAVASCRIPT_FILES))
+
+$(PYTHON_LINTERS)/.ready:
+	@$(INSTALL) python3-venv
+	python3 -m venv $(@D)
+	$(@D)/bin/pip install --quiet --disable-pip-version-check mypy==2.5.0 ruff==0.17.8
+	@touch $@
+
+check-api: rust $(RELEASED_API) ## Check that no public Rust item was added, removed or changed since the last release
+	@$(INSTALL) python3
+	CARGO='$(CARGO)' scripts/describe-api.sh . target/api/current
+	python3 scripts/check_api.py $(dir $(RELEASED_API)) target/api/current
+
+# An earlier name.
+check-semver: check-api
+
+$(RELEASED_API):
+	mkdir -p $(PREVIOUS)
+	git archive $(LAST_COMMIT) | tar -x -C $(PREVIOUS)
+	CARGO='$(CARGO)' scripts/describe-api.sh $(PREVIOUS) $(@D)
