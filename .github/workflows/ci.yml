@@ -16,7 +16,10 @@ jobs:
   test:
     strategy:
       matrix:
-        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+        include:
+          - { runner: ubuntu-24.04, command: .ci/run }
+          # The recorded instruction counts are those of x86-64.
+          - { runner: ubuntu-24.04-arm, command: make check test-all WITH_TESTS=no LARDER_SCALE=ci }
     runs-on: ${{ matrix.runner }}
     container:
       # The tests expect the third-party programs of Debian 12. Rust is pinned because each version brings new lints.
@@ -26,11 +29,12 @@ jobs:
       options: --init --privileged --tmpfs /dev/shm:rw,exec,size=4g
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          # The public API is compared with the commit of the last release.
+          fetch-depth: 0
       - run: rustup component add clippy rustfmt
-      # `make check` asks git for the scripts to lint.
       - run: git config --global --add safe.directory "$PWD"
-      - run: make check WITH_TESTS=no
-      - run: make test-all
+      - run: ${{ matrix.command }}
 
   frameworks:
     runs-on: ubuntu-24.04
@@ -46,26 +50,6 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
       - run: make check-msrv
-
-  public-api:
-    runs-on: ubuntu-24.04
-    # cargo-semver-checks reads the rustdoc output of certain Rust versions only.
-    container: rust:1.95-bookworm
-    steps:
-      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
-        with:
-          # The baseline is the commit of the last release.
-          fetch-depth: 0
-      - run: git config --global --add safe.directory "$PWD"
-      - run: make check-api
-
-  performance:
-    runs-on: ubuntu-24.04
-    # The numbers are those of this compiler.
-    container: rust:1.95-bookworm
-    steps:
-      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
-      - run: make --keep-going check-instructions check-hit-ratios
 
   sanitizer:
     if: github.event_name == 'schedule'

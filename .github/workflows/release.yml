@@ -40,12 +40,11 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        targets:
-          - check test-all WITH_TESTS=no
-          - check-api check-instructions check-hit-ratios
-          - release-check PARTS=check-msrv
-          - release-check PARTS=test-upgrade
-          - release-check PARTS=package-test
+        command:
+          - .ci/run
+          - make release-check PARTS=check-msrv
+          - make release-check PARTS=test-upgrade
+          - make release-check PARTS=package-test
     runs-on: ubuntu-24.04
     container:
       image: rust:1.95-bookworm
@@ -59,7 +58,7 @@ jobs:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
       - run: rustup component add clippy rustfmt
-      - run: make ${{ matrix.targets }}
+      - run: ${{ matrix.command }}
 
   build:
     needs: version
@@ -86,7 +85,7 @@ jobs:
         run: |
           name="larder-$RELEASE-$ARCHITECTURE"
           mkdir -p "release/$name"
-          cp -r target/package/release/larder target/package/release/larderd target/package/share \
+          cp -r target/package/stage/programs/bin/* target/package/share target/package/stage/manual/share/doc/larder/THIRD-PARTY-NOTICES \
             README.md CHANGELOG.md LICENSE-* packaging/larderd.conf.example "release/$name"
           tar -C release -czf "release/$name.tar.gz" "$name"
           rm -r "release/$name"
