@@ -8,12 +8,26 @@ pub fn chosen_seed() -> Option<u64> {
     Some(text.parse().expect("LARDER_SEED to be a number"))
 }
 
-/// Picks the size that `LARDER_SCALE` selects: that of an everyday run, of a short soak, or of the full soak.
-pub fn scaled<T>(everyday: T, short: T, full: T) -> T {
-    match env::var("LARDER_SCALE").unwrap_or_default().as_str() {
-        "" | "everyday" => everyday,
+fn scale() -> String {
+    let scale = env::var("LARDER_SCALE").ok().filter(|it| !it.is_empty());
+    scale.unwrap_or_else(|| "everyday".to_owned())
+}
+
+/// Picks the size that `LARDER_SCALE` selects: that of an everyday run or CI, of a short soak, or of the full soak.
+pub fn scaled<T>(usual: T, short: T, full: T) -> T {
+    match scale().as_str() {
+        "everyday" | "ci" => usual,
         "short" => short,
         "full" => full,
-        other => panic!("LARDER_SCALE must be `everyday`, `short` or `full`, not `{other}`"),
+        other => panic!("LARDER_SCALE must be `everyday`, `ci`, `short` or `full`, not `{other}`"),
+    }
+}
+
+/// Gives a slow test a smaller size in everyday runs than in CI and the soak tests.
+pub fn everyday_or<T>(everyday: T, otherwise: T) -> T {
+    if scale() == "everyday" {
+        everyday
+    } else {
+        otherwise
     }
 }

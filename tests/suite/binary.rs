@@ -3,6 +3,7 @@
 use crate::support::in_process::{Arrival, InProcess, config};
 use crate::support::packet::opcode::NOOP;
 use crate::support::packet::{Packet, Reply, header};
+use crate::support::scale::everyday_or;
 use crate::support::transcript::Wire;
 use crate::support::{Client, Server};
 
@@ -188,7 +189,9 @@ fn a_pipeline_split_anywhere_gets_the_same_replies() {
     let bytes = pipeline(&turns);
     let pieces = [1, 2, 7, 23, 24, 25, 100].map(Arrival::Pieces);
     // The step divides no packet size, so every part of a packet is split.
-    let splits = (0..=bytes.len()).step_by(5).map(Arrival::SplitAt);
+    let splits = (0..=bytes.len())
+        .step_by(everyday_or(35, 5))
+        .map(Arrival::SplitAt);
     let config = config(&[]);
     for arrival in splits.chain(pieces) {
         let mut wire = InProcess::start(&config, arrival);

@@ -11,6 +11,7 @@ use rustix::process::Signal;
 use crate::acl::log_in;
 use crate::admin;
 use crate::support::process::{resident_size, wait_until};
+use crate::support::scale::everyday_or;
 use crate::support::server::run;
 use crate::support::{Client, NO_EVICTION, Server, path_text, text_file};
 
@@ -495,12 +496,13 @@ fn without_evictions_no_set_fails_while_the_file_has_space() {
     for option in NO_EVICTION {
         /// Sent together by each client, so that memory is full before values are on flash.
         const PIPELINE: usize = 50;
-        for (size, count) in [
+        let loads = [
             (600, 60_000),
             (4_000, 12_000),
             (30_000, 1_600),
             (100_000, 600),
-        ] {
+        ];
+        for (size, count) in loads.into_iter().skip(everyday_or(2, 0)) {
             let flags = "ext_page_size=8,ext_path=FOLDER/flash:200m";
             let server = Server::start(&[option, "-m", "16", "-t", "4", "-o", flags]);
             let value = |number: usize| format!("{number:010}").repeat(size / 10);

@@ -15,7 +15,7 @@ use crate::support::process::{
     anonymous_size, committed_size, descriptor_limit, resident_size, settled_size, skip, wait_until,
 };
 use crate::support::random::SeededRandom;
-use crate::support::scale::scaled;
+use crate::support::scale::{everyday_or, scaled};
 use crate::support::values::incompressible;
 use crate::support::{Client, NO_EVICTION, Server, path_text, text_file};
 
@@ -30,7 +30,7 @@ fn bound(limit_mib: u64) -> u64 {
 
 /// MiB written in the churn test.
 fn churn_mib() -> usize {
-    scaled(400, 1024, 4096)
+    scaled(everyday_or(150, 400), 1024, 4096)
 }
 
 /// Any part of a value identifies its key. Even keys have values that shrink, and odd keys fill the cache.

@@ -14,7 +14,7 @@ use crate::cluster::pair::{Pair, Role};
 use crate::support::cli::{larder_json, larder_ok};
 use crate::support::process::wait_until;
 use crate::support::random::SeededRandom;
-use crate::support::scale::scaled;
+use crate::support::scale::{everyday_or, scaled};
 use crate::support::values::document;
 use crate::support::{Client, NO_EVICTION, Server, path_text};
 
@@ -341,7 +341,7 @@ fn a_full_cache_of_html_fits_again() {
 
 #[test]
 fn a_full_cache_of_html_fits_again_without_eviction() {
-    for option in NO_EVICTION {
+    for option in NO_EVICTION.into_iter().take(everyday_or(1, 2)) {
         check_all_limits(Values::Html, &[option]);
     }
 }
@@ -401,7 +401,7 @@ fn less_memory_keeps_the_newest_items_and_reports_the_others() {
     // Only one process can use the snapshot.
     drop(target);
 
-    for option in NO_EVICTION {
+    for option in NO_EVICTION.into_iter().take(everyday_or(1, 2)) {
         let target = cache.restart(&["-m2", option]);
         check(&cache, &target, logged(&target, "refused"));
     }

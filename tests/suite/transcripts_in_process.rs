@@ -1,6 +1,7 @@
 //! Runs the transcripts against sessions in process, with the input split at every byte.
 
 use crate::support::in_process::{Arrival, InProcess, config};
+use crate::support::scale::everyday_or;
 use crate::transcripts::{flags, run_all};
 
 /// Longer blocks are split only at their first bytes.
@@ -12,7 +13,7 @@ const FINE_SPLIT_SIZE_MAX: usize = 20_000;
 /// Positions at which to split blocks of up to `size` bytes.
 fn split_positions(size: usize) -> impl Iterator<Item = usize> {
     let step = 1 + size / FINE_SPLIT_SIZE_MAX * 10;
-    (0..=size.min(SPLIT_POSITION_MAX)).step_by(step)
+    (0..=size.min(SPLIT_POSITION_MAX)).step_by(step * everyday_or(7, 1))
 }
 
 #[test]
@@ -84,7 +85,7 @@ fn a_pipeline_split_anywhere_gets_the_same_replies() {
         }
         let config = config(&flags(transcript));
         // `a_block_split_anywhere...` covers every byte.
-        for at in (0..=size).step_by(1 + size / 100) {
+        for at in (0..=size).step_by(1 + size / everyday_or(20, 100)) {
             let mut wire = InProcess::start(&config, Arrival::SplitAt(at));
             pipeline
                 .with_larder(&mut wire)

@@ -2,6 +2,7 @@
 //! a wrong item.
 
 use larder_base::time::{Expiry, FIRST_UPTIME_S, Now};
+use larder_test_support::scale::everyday_or;
 use proptest::prelude::*;
 
 use super::format::{Block, RecordKind};
@@ -507,7 +508,7 @@ fn missing_and_repeated_blocks_are_detected() {
     }
     assert!(bounds.len() > 10, "{}", bounds.len());
     let target = Store::new(&testing::config(64)).unwrap();
-    for pair in bounds.windows(2) {
+    for pair in bounds.windows(2).step_by(everyday_or(5, 1)) {
         let start = pair[0];
         let end = pair[1];
         let without = [&bytes[..start], &bytes[end..]].concat();

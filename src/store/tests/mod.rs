@@ -11,6 +11,7 @@ use std::sync::LazyLock;
 
 use larder_base::limits::COPY_ALONE_MAX;
 use larder_base::time::{Expiry, Now};
+use larder_test_support::scale::everyday_or;
 
 use super::testing::{self, NOW, fetch, pin, send, upload as upload_value, used_chunks, value_of};
 use super::{
@@ -801,7 +802,7 @@ fn concurrent_threads_read_complete_values_of_the_right_key() {
             .map(|seed| {
                 scope.spawn({
                     let store = &store;
-                    move || disturb(store, seed, 30_000)
+                    move || disturb(store, seed, everyday_or(8000, 30_000))
                 })
             })
             .collect();

@@ -1,7 +1,7 @@
 //! Runs the model test with random operations, under a range of store configurations.
 
 use larder_test_support::corpus::corpus;
-use larder_test_support::scale::scaled;
+use larder_test_support::scale::{everyday_or, scaled};
 use proptest::prelude::*;
 
 use crate::testing::model::{Model, fuzz_held_store, fuzz_hostile_store, fuzz_store};
@@ -91,7 +91,7 @@ fn operations(count: usize) -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: scaled(48, 200, 4000),
+        cases: scaled(everyday_or(12, 48), 200, 4000),
         failure_persistence: None,
         ..ProptestConfig::default()
     })]

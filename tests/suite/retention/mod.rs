@@ -13,7 +13,7 @@ mod setting;
 mod store;
 mod workload;
 
-use crate::support::scale::{chosen_seed, scaled};
+use crate::support::scale::{chosen_seed, everyday_or, scaled};
 use daemon::Daemon;
 use search::{Cache, violations_across};
 use store::SimulatedStore;
@@ -64,7 +64,12 @@ fn search_across<C: Cache>(
 
 #[test]
 fn the_store_keeps_recent_items() {
-    search(12, Workload::random, &SMALL, SimulatedStore::new);
+    search(
+        everyday_or(3, 12),
+        Workload::random,
+        &SMALL,
+        SimulatedStore::new,
+    );
 }
 
 #[test]
@@ -75,7 +80,7 @@ fn the_store_keeps_recent_items_among_large_compressed_ones() {
 #[test]
 fn the_store_keeps_recent_items_across_snapshots() {
     search_across(
-        4,
+        everyday_or(1, 4),
         Workload::random,
         &SMALL,
         SimulatedStore::new,

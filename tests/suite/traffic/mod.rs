@@ -38,7 +38,7 @@ mod text;
 mod tls;
 mod value;
 
-use crate::support::scale::{chosen_seed, scaled};
+use crate::support::scale::{chosen_seed, everyday_or, scaled};
 use std::time::{Duration, Instant};
 
 use cold::Profile;
@@ -225,7 +225,7 @@ fn run_setting(setting: &Setting, seed: u64, limit: Limit) {
 
 #[test]
 fn random_traffic_gets_correct_replies() {
-    let time = Duration::from_secs(scaled(20, 120, 3600));
+    let time = Duration::from_secs(scaled(everyday_or(5, 20), 120, 3600));
     let settings = selected(|setting| !setting.is_cold());
     if settings.is_empty() {
         return;
@@ -260,7 +260,7 @@ fn commands_on_cold_compressed_items_with_large_values_get_correct_replies() {
 
 /// Divides the commands among the matching settings. Each command counts `weight` times.
 fn run_cold(matches: fn(&Setting) -> bool, weight: u64) {
-    let total: u64 = scaled(300_000, 3_000_000, 100_000_000);
+    let total: u64 = scaled(everyday_or(100_000, 300_000), 3_000_000, 100_000_000);
     let mut settings = selected(matches);
     // A short run leaves out the large caches, because it would do little more than fill them.
     while let [_, .., largest] = settings[..]

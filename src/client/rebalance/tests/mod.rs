@@ -19,7 +19,7 @@ pub(super) mod replication;
 
 use std::thread;
 
-use larder_test_support::scale::{chosen_seed, scaled};
+use larder_test_support::scale::{chosen_seed, everyday_or, scaled};
 
 use super::detect_placement::Certainty;
 use crate::client::loadgen::random::Random;
@@ -103,7 +103,7 @@ fn failing_seed(setup: Setup, first: u64, change_count: u64) -> Option<u64> {
 
 #[test]
 fn clients_lose_nothing_and_read_no_stale_values() {
-    simulate_rebalances(false, scaled(2000, 50_000, 1_000_000));
+    simulate_rebalances(false, scaled(everyday_or(500, 2000), 50_000, 1_000_000));
 }
 
 #[test]
