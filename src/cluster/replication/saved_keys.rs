@@ -122,7 +122,7 @@ struct Stream<'d, I>(&'d mut I);
 
 impl<'d, I: Iterator<Item = u8>> postcard::de_flavors::Flavor<'d> for Stream<'d, I> {
     type Remainder = ();
-    type ChangeEvidence = ();
+    type Source = ();
 
     fn pop(&mut self) -> postcard::Result<u8> {
         self.0

@@ -185,9 +185,9 @@ struct LoadCounts {
     error: String,
 }
 
-pub(crate) fn run(context: &CliContext, options: &LoadArgs) -> ClientResult<()> {
-    let file = named_file(options.file.as_deref());
-    let (input, mut total): (Box<dyn Read>, u64) = match file {
+/// Opens the file, or else standard input. Returns it with its size, or with 0 if that is unknown.
+fn open_verified(context: &CliContext, file: Option<&Path>) -> ClientResult<(Box<dyn Read>, u64)> {
+    Ok(match file {
         None if io::stdin().is_terminal() => {
             return Err(ClientError::usage(
                 "name the file of an archive, or write one into standard input",
@@ -204,7 +204,12 @@ pub(crate) fn run(context: &CliContext, options: &LoadArgs) -> ClientResult<()> 
             let size = file.metadata().map_err(ClientError::file(path))?.len();
             (Box::new(file), size)
         }
-    };
+    })
+}
+
+pub(crate) fn run(context: &CliContext, options: &LoadArgs) -> ClientResult<()> {
+    let file = named_file(options.file.as_deref());
+    let (input, mut total) = open_verified(context, file)?;
     let mut input = BufReader::with_capacity(INPUT_SIZE, input);
     let is_compressed = input.fill_buf()?.first() == Some(&GZIP_MAGIC);
     let input: Box<dyn BufRead> = match is_compressed {
