@@ -10,7 +10,7 @@ AS_ROOT = $(if $(filter 0,$(shell id -u)),-u root)
 # `make check WITH_TESTS=no` leaves out the tests that `make test` also runs.
 WITH_TESTS = yes
 SUDO = $(if $(filter 0,$(shell id -u)),,sudo)
-# The only program that installs anything outside this directory.
+# Installs the packages of Debian that a target lacks.
 INSTALL = CARGO='$(CARGO)' '$(CURDIR)/scripts/install.sh'
 # Released versions and their commits. What users stored with them opens in every later version.
 RELEASES = 0.1.0=3bbdf25 0.2.0=790d30f 0.3.0=e217c50 0.4.0=453981f 0.5.0=704822b 0.6.0=c920a8a8 0.7.0=d9676bd9 0.8.0=15f25482

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installs what a make target lacks, from Debian's packages. Nothing else in this project changes the host.
+# Installs what a make target lacks, from Debian's packages. No other part of the build runs apt.
 #
 # Usage: install.sh SUBJECT.... The `case` near the end lists the subjects.
 #
