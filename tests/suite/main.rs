@@ -8,7 +8,7 @@
 //! These variables repeat or resize a run. The unit tests read the first two as well.
 //!
 //! * `LARDER_SEED=N`: the first seed of simulations, random traffic, fault histories and generated workloads.
-//! * `LARDER_SCALE=everyday|ci|short|full`: the size of an everyday run (the default), CI, a short soak or the full soak.
+//! * `LARDER_SCALE=everyday|ci|short|full`: the size of an everyday run (the default), CI, or a short or full soak.
 //! * `LARDER_CASE=NAME`: run only the transcripts whose name contains this word, or this setting of random traffic.
 //! * `LARDER_TEST_TIMEOUT_S=N`: timeout of every wait in seconds, default 120.
 //!

@@ -320,7 +320,8 @@ impl ClientConnection {
         self.start = 0;
         let is_plain = is_first && !self.stream.is_encrypted();
         let filled = self.input.len();
-        self.input.resize(filled + READ_SIZE, 0);
+        // Unlike `resize`, this is fast without optimization too.
+        self.input.extend_from_slice(&[0; READ_SIZE]);
         let result = loop {
             if self.interrupt.is_set() {
                 return Err(ClientError::Interrupted);

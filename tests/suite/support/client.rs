@@ -110,7 +110,14 @@ impl Client {
     pub(crate) fn take(&mut self, count: usize) -> Vec<u8> {
         self.fill_until(|received| received.len() >= count);
         let count = count.min(self.received.len());
-        self.received.drain(..count).collect()
+        self.take_received(count)
+    }
+
+    /// Copies the bytes at once. Collecting them one by one is slow without optimization.
+    fn take_received(&mut self, count: usize) -> Vec<u8> {
+        let taken = self.received[..count].to_vec();
+        self.received.drain(..count);
+        taken
     }
 
     #[track_caller]
@@ -156,7 +163,7 @@ impl Client {
     pub(crate) fn take_line(&mut self) -> Vec<u8> {
         self.fill_until(|received| received.contains(&b'\n'));
         match self.received.iter().position(|&byte| byte == b'\n') {
-            Some(at) => self.received.drain(..=at).collect(),
+            Some(at) => self.take_received(at + 1),
             None => std::mem::take(&mut self.received),
         }
     }
