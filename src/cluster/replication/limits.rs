@@ -78,7 +78,7 @@ pub struct Limits {
     pub tombstone_factor: usize,
     /// The memory that a full dirty set of the minimum size takes, in bytes.
     pub set_memory_min: usize,
-    /// Bytes that the dirty sets of `--copies` may take beyond their budget. See [`Budget::floor`].
+    /// Bytes that the dirty sets of `--copies` may take beyond their budget. See `Budget::floor`.
     pub floors_size: usize,
     /// Entries per batch. There can be one more, because a touched key may take two.
     pub batch_count: usize,

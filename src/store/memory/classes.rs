@@ -272,6 +272,7 @@ impl Classes {
         }
     }
 
+    #[inline]
     pub(crate) fn class_of_item(&self, key_size: usize, value_size: u32, client_flags: u32) -> u8 {
         self.class_of(item::logical_size(
             key_size,

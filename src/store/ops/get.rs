@@ -251,6 +251,12 @@ impl Hit<'_> {
     }
 }
 
+/// Marks a branch as rare. Without a hint, the compiler assumes that each condition of the fast read fails half of the
+/// time. It then takes a hit to be rare, and inlines nothing there, which costs a hundred instructions.
+#[cold]
+#[inline]
+const fn unlikely() {}
+
 impl Store {
     /// The fast path, which serves most reads. It requires an item that was prefetched, has no special state, and
     /// already has both hit flags set, so that the read writes at most the access time, once a second. For any other
@@ -266,7 +272,10 @@ impl Store {
             return None;
         }
         let mut shard = self.slot(key.hash).lock_without_flush(Exempt::FastRead);
-        let hit = shard.settled_hit(key, now)?;
+        let Some(hit) = shard.settled_hit(key, now) else {
+            unlikely();
+            return None;
+        };
         let result = visit(&hit);
         let handle = hit.handle;
         let is_pinned = hit.pinned.get();
