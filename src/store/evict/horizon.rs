@@ -64,7 +64,8 @@ const ITEM_OVERHEAD: u32 = 60;
 /// The horizon lies this many standard deviations of the sampling error beyond the estimate.
 const SAFETY_MARGIN: f64 = 3.0;
 
-/// One page in four is sampled, within these bounds.
+/// One page in four is sampled, within these bounds. Above the minimum, there are also no more samples than evictions
+/// between two measurements, so that large items do not pay for a hundred each.
 const PAGES_PER_SAMPLE: u32 = 4;
 const SAMPLE_COUNT_MIN: u32 = 1024;
 const SAMPLE_COUNT_MAX: u32 = 4096;
@@ -221,8 +222,14 @@ impl Store {
     fn measure_horizon(&self, round: u64, now: Now) {
         let pool = &self.common.pool;
         let page_count = pool.state().lent;
-        let sample_count =
-            (page_count / PAGES_PER_SAMPLE).clamp(SAMPLE_COUNT_MIN, SAMPLE_COUNT_MAX);
+        let item_counts = self
+            .slots
+            .iter()
+            .map(|slot| slot.inspect().index.len() as u64);
+        let evictions = u32::try_from(item_counts.sum::<u64>() / REFRESH_SHARE).unwrap_or(u32::MAX);
+        let sample_count = (page_count / PAGES_PER_SAMPLE)
+            .min(evictions)
+            .clamp(SAMPLE_COUNT_MIN, SAMPLE_COUNT_MAX);
         let stride = (page_count / sample_count).max(1);
         let mut samples = Vec::new();
         let mut sequences = Vec::with_capacity(self.slots.len());
@@ -237,6 +244,12 @@ impl Store {
                 }
                 let draw = |page: &PageId| shard.draw_chunk(*page, round);
                 let chunks: Vec<_> = part.iter().filter_map(draw).collect();
+                for chunk in &chunks {
+                    shard
+                        .memory
+                        .arena()
+                        .prefetch_key(shard.head_of_chunk(*chunk));
+                }
                 let sample = |chunk| shard.sample(chunk, stride, sequence, now);
                 samples.extend(chunks.into_iter().filter_map(sample));
             }
@@ -271,11 +284,9 @@ impl Store {
     /// does not follow a pattern in the order of the pages.
     fn choose_pages(&self, stride: u32, round: u64) -> Vec<Vec<PageId>> {
         let mut by_shard = vec![Vec::new(); self.slots.len()];
-        let mut pages = self.common.pool.data_pages();
-        let mut gap = 0;
-        while let Some((page, shard)) = pages.nth(gap) {
+        let gap = |page| self.common.draw((page, round, stride), 2 * stride - 1);
+        for (page, shard) in self.common.pool.some_data_pages(gap) {
             by_shard[shard].push(page);
-            gap = self.common.draw((page, round, stride), 2 * stride - 1) as usize;
         }
         by_shard
     }

@@ -333,9 +333,16 @@ impl Pool {
         self.state().limit >> self.lent_to.len().ilog2()
     }
 
-    /// The pages that hold items, each with the number of its shard. They can change their owner at any time.
-    pub(crate) fn data_pages(&self) -> impl Iterator<Item = (PageId, usize)> {
-        let pages = (1..self.lock().fresh.number()).map(PageId::new);
+    /// Walks through the memory, and skips `gap(page)` pages after each one that it visits. Returns the visited pages
+    /// that hold items, each with the number of its shard. They can change their owner at any time.
+    pub(crate) fn some_data_pages(
+        &self,
+        gap: impl Fn(PageId) -> u32,
+    ) -> impl Iterator<Item = (PageId, usize)> {
+        let end = self.lock().fresh;
+        let next = move |page: &PageId| Some(PageId::new(page.number() + 1 + gap(*page)));
+        let pages = std::iter::successors(Some(PageId::NONE), next).skip(1);
+        let pages = pages.take_while(move |page| *page < end);
         pages.filter_map(|page| Some((page, self.arena.shard_of_data_page(page)?)))
     }
 
