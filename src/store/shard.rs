@@ -176,8 +176,8 @@ pub(super) enum LinkChange {
     Unlinked,
 }
 
-/// Which live items may be evicted to make room.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+/// Which live items may be evicted to make room. Each variant includes those before it.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Evict {
     No,
     /// Only items to which the policy promises nothing, so this is safe for optional work. Most policies promise the
@@ -185,13 +185,16 @@ pub(super) enum Evict {
     Old,
     /// Also old items without a TTL, under a policy that evicts those last. This requires that no others are left.
     OldPermanent,
-    /// Recent items too. This is the last resort of a request, and what `slabs reassign` asks for.
+    /// Recent items too, which `slabs reassign` also asks for.
+    Recent,
+    /// Also flash stubs, for the sake of a value. This is the last resort of a request.
     Any,
 }
 
 impl Evict {
     /// The order for a caller that must have memory. It tries each in all shards before the next.
-    pub(crate) const ESCALATION: [Self; 3] = [Self::Old, Self::OldPermanent, Self::Any];
+    pub(crate) const ESCALATION: [Self; 4] =
+        [Self::Old, Self::OldPermanent, Self::Recent, Self::Any];
 }
 
 impl Shard {

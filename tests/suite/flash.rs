@@ -1,5 +1,6 @@
 //! Flash tier (`ext_path`): values in a file are as good as values in memory, and faults of the file cost only these.
 
+mod bursts;
 pub(crate) mod faults;
 mod load;
 mod memory;

@@ -312,6 +312,13 @@ fn displacement(metrics: &ServerMetrics) -> Option<String> {
     })
 }
 
+/// The free part of the flash tier, if it is more than the reserve that a full one keeps for compaction.
+fn free_flash_percent(metrics: &ServerMetrics) -> Option<u64> {
+    let free = metrics.general.flash_pages_free;
+    let percent = percent(free, free + metrics.general.flash_pages_used);
+    (free > 2 && percent > 10).then_some(percent)
+}
+
 pub(super) fn evictions(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let evictions = &metrics.events[Evictions];
     let Some((_, evicted)) = events(metrics, evictions, Note) else {
@@ -336,6 +343,11 @@ pub(super) fn evictions(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
             );
         }
         return;
+    }
+    if let Some(free) = free_flash_percent(metrics) {
+        return report! { out, Note; "evicted items: {evicted}, although {free} % of the flash tier is free";
+        "writes arrive faster than values move to flash, or memory is full of keys and of values that are too small for flash";
+        fix!("{}; if the disk is saturated, use a faster one", more_memory(metrics)) };
     }
     let youngest_s = evicted_age_s(metrics);
     let last = youngest_s.map(|age_s| format!("; the latest had been idle for {age_s} s"));

@@ -57,6 +57,8 @@ stats_table! {
         memory_limit: u64 = "limit_maxbytes",
         evicted_unfetched: u64,
         slabs_moved: u64,
+        flash_pages_free: u64 = "extstore_pages_free",
+        flash_pages_used: u64 = "extstore_pages_used",
         log_worker_dropped: u64,
         log_watcher_skipped: u64,
         tls_refreshed_s: Option<u64> = "time_since_server_cert_refresh",

@@ -561,6 +561,21 @@ fn a_failure_matters_until_the_next_success() {
 }
 
 #[test]
+fn evictions_beside_free_flash_are_not_those_of_a_full_cache() {
+    let advice_with = |free, used| {
+        let metrics = settled().with(|it| {
+            it.events[Evictions] = recent(1000);
+            it.general.flash_pages_free = free;
+            it.general.flash_pages_used = used;
+        });
+        advice(&metrics, "evictions")
+    };
+    assert!(advice_with(14, 2).contains("disk"));
+    assert_eq!(advice_with(5, 495), advice_with(0, 0));
+    assert!(!advice_with(0, 0).contains("disk"));
+}
+
+#[test]
 fn a_value_that_was_refused_long_ago_needs_no_memory() {
     let mut metrics = settled().with(|it| {
         it.sizing.sizes = sizes([80.0, 80.0, 80.0]);

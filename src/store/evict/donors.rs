@@ -68,8 +68,6 @@ pub(super) fn size_weights(classes: &Classes, bias: f64) -> ByChunkClass<f64> {
 struct Donor {
     /// The policy evicts items without a TTL last, and the class has a page's worth of others.
     has_expiring_page: bool,
-    /// The class stores values, and not flash stubs. A page of stubs represents far more data.
-    has_values: bool,
     /// The class has more than its last page, and is not protected by [`PROTECTED_SIZE`].
     is_large: bool,
     staleness: f64,
@@ -149,8 +147,6 @@ impl Shard {
         evict: Evict,
         now: Now,
     ) -> Option<ChunkClassId> {
-        // Ordinary values can be moved to flash to make room, so they take no page from flash stubs.
-        let wants_values = !self.has_stubs(wanting);
         let protected_pages = self.protected_pages_against(Some(wanting));
         let own = self.staleness(wanting, now).unwrap_or(0.0);
         let mut threshold = own / self.balance.ratio;
@@ -160,7 +156,7 @@ impl Shard {
             let is_candidate = self.eviction.bounds.by_class[other] > threshold
                 && other != wanting
                 && self.is_large(other, protected_pages)
-                && !(wants_values && self.has_stubs(other));
+                && (self.has_stubs(wanting) || !self.spares_stubs(other, evict));
             if !is_candidate {
                 continue;
             }
@@ -196,13 +192,12 @@ impl Shard {
         let protected_pages = self.protected_pages_against(wanting);
         let donor = |chunk_class| {
             let pages = self.slabs.chunk_class(chunk_class).pages;
-            if pages == 0 || Some(chunk_class) == wanting {
+            if pages == 0 || Some(chunk_class) == wanting || self.spares_stubs(chunk_class, evict) {
                 return None;
             }
             let staleness = self.donor_staleness(chunk_class, evict, now)?;
             Some(Donor {
                 has_expiring_page: self.has_expiring_page(chunk_class),
-                has_values: !self.has_stubs(chunk_class),
                 is_large: self.is_large(chunk_class, protected_pages),
                 staleness,
                 pages,
@@ -210,6 +205,13 @@ impl Shard {
             })
         };
         self.chunk_class_ids().filter_map(donor).collect()
+    }
+
+    /// Whether `donor` keeps its pages because they may hold flash stubs, however old those are. Such a page frees
+    /// little memory, but loses hundreds of values, so it is taken only when nothing else is left, or by other stubs
+    /// that are much newer. If stubs fill the memory, [`Self::evict_stubs`] makes room ahead of time.
+    fn spares_stubs(&self, donor: ChunkClassId, evict: Evict) -> bool {
+        self.has_stubs(donor) && evict != Evict::Any
     }
 
     /// See [`Donor::is_large`].
@@ -234,7 +236,7 @@ impl Shard {
         if keeps_permanent_items && !self.has_expiring_page(chunk_class) {
             return None;
         }
-        let may_be_recent = keeps_permanent_items || evict == Evict::Any;
+        let may_be_recent = keeps_permanent_items || evict >= Evict::Recent;
         self.staleness(chunk_class, now)
             .or(may_be_recent.then_some(0.0))
     }
@@ -331,7 +333,7 @@ impl Shard {
             && sweeps * u32::from(self.common.shard_count) >= FRUITLESS_SWEEPS_PER_STORE
     }
 
-    /// Evicts the old items in a part of a random page.
+    /// Evicts the old items in a part of a random page, except for flash stubs (see [`Self::spares_stubs`]).
     #[cold]
     pub(crate) fn sweep(&mut self, now: Now) {
         self.eviction.fruitless_sweeps += 1;
@@ -362,7 +364,9 @@ impl Shard {
             let Some(header) = item::linked_item(&self.memory, handle) else {
                 continue;
             };
-            let must_stay = header.has(State::PINNED) || header.queue() == Queue::Temp;
+            let must_stay = header.has(State::PINNED)
+                || header.has(State::ON_FLASH)
+                || header.queue() == Queue::Temp;
             if !must_stay && self.try_remove_old(chunk_class, handle, header, now) {
                 self.eviction.fruitless_sweeps = 0;
             }

@@ -256,7 +256,7 @@ impl Shard {
         // Without automatic page moves, a class has to make do with its pages, however recent its items are.
         let own = match self.balance.is_automatic() || self.keeps_permanent_items(evict) {
             true => evict,
-            false => Evict::Any,
+            false => Evict::Recent,
         };
         if self.try_evict_unproven(chunk_class, own, now) {
             return Reclaimed::Made;

@@ -41,7 +41,7 @@ impl Shard {
         evict: Evict,
         now: Now,
     ) -> bool {
-        if evict == Evict::Any
+        if evict >= Evict::Recent
             || self.policy.keeps_permanent_items()
                 && self.expiry_at(handle, header) != Expiry::NEVER
         {

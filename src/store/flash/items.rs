@@ -562,7 +562,8 @@ impl Shard {
 
     /// Reserves a chunk of `chunk_class` for a flash stub. Evicting another stub for it would gain
     /// nothing. So if no chunk is free, this takes a memory page from `values`, the chunk class of the value being
-    /// replaced. Returns [`AllocError::PagePending`] until that page has been emptied.
+    /// replaced. Returns [`AllocError::PagePending`] until that page has been emptied. If that class has none to give,
+    /// the retry takes one from other values.
     pub(crate) fn reserve_chunk(
         &mut self,
         chunk_class: ChunkClassId,
@@ -577,8 +578,10 @@ impl Shard {
             || has_page && self.try_evacuate_from(values, EvacuationPurpose::request(Evict::Old));
         if is_coming {
             Err(AllocError::PagePending)
-        } else {
+        } else if self.is_full_of_stubs() {
             Ok(())
+        } else {
+            Err(AllocError::OutOfMemory)
         }
     }
 

@@ -210,7 +210,11 @@ impl Shard {
                 0 => PageTarget::Pool,
                 class => PageTarget::SlabClass(class),
             },
-            evict: if self.evicts() { Evict::Any } else { Evict::No },
+            evict: if self.evicts() {
+                Evict::Recent
+            } else {
+                Evict::No
+            },
         };
         match from {
             Some(class) => {
