@@ -74,6 +74,13 @@ pub(crate) const WORKLOADS: &[Workload] = &[
         ttl_s: |number| 2 + number % 29,
         ..COMPRESSIBLE
     },
+    Workload {
+        name: "full cache, large incompressible values",
+        key_count: 3000,
+        value: |number| noise(number, 2000 + number * 7919 % 40_000),
+        is_compressible: false,
+        ..COMPRESSIBLE
+    },
 ];
 
 fn small_text(number: usize) -> &'static [u8] {
@@ -83,14 +90,18 @@ fn small_text(number: usize) -> &'static [u8] {
     }
 }
 
-/// The values must rarely overlap, or the store would try to train a dictionary on them.
 fn small_noise(number: usize) -> &'static [u8] {
+    noise(number, 50 + number % 800)
+}
+
+/// Small values must rarely overlap, or the store would try to train a dictionary on them.
+fn noise(number: usize, size: usize) -> &'static [u8] {
     static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| {
         let mut random = Random::new(2);
         let words: Vec<_> = (0..1 << 21).map(|_| random.draw().to_le_bytes()).collect();
         words.into_flattened()
     });
-    &NOISE[number * 7919 % 16_000_000..][..50 + number % 800]
+    &NOISE[number * 7919 % 16_000_000..][..size]
 }
 
 struct Operation {

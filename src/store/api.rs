@@ -538,15 +538,12 @@ pub struct ClassStats {
 }
 
 impl ClassStats {
-    /// Converts the chunk counts to units of `chunk_size`, because monitoring tools compute memory usage as the chunk
-    /// count times `chunk_size`. Before the conversion, they count the smaller chunks that large values are
-    /// split into.
-    pub(super) fn count_in_wire_chunks(&mut self, continuation_size: u64) {
-        let chunks = |continuations: u64| {
-            (continuations * continuation_size).div_ceil(u64::from(self.chunk_size).max(1))
-        };
-        self.used_chunks = chunks(self.used_chunks);
-        self.total_chunks = chunks(self.total_chunks);
+    /// Counts the chunks of large values by their memory, in units of `chunk_size`, because monitoring tools compute
+    /// memory usage as the chunk count times `chunk_size`.
+    pub(super) fn count_in_wire_chunks(&mut self) {
+        let chunk_size = u64::from(self.chunk_size).max(1);
+        self.used_chunks = self.used_bytes.div_ceil(chunk_size);
+        self.total_chunks = (self.used_bytes + self.free_bytes).div_ceil(chunk_size);
         self.free_chunks = self.total_chunks - self.used_chunks;
         self.chunks_per_page = 1;
     }

@@ -382,22 +382,24 @@ impl Shard {
         )
     }
 
+    /// Total size of an item's chunks, in bytes.
     #[inline]
-    pub(super) fn chunk_count(&self, handle: ItemHandle, header: &ItemHeader) -> usize {
-        if !header.is_chunked() {
-            return 1;
-        }
+    pub(super) fn memory_size(&self, handle: ItemHandle, header: &ItemHeader) -> u32 {
+        let classes = &self.common.classes;
         let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
-        let rest = header.stored_size(self.memory.at(handle)) as usize - header.inline_size();
-        1 + rest.div_ceil(self.common.classes.continuation_room(chunk_class))
+        let mut size = classes.chunk_class(chunk_class).chunk_size;
+        if header.is_chunked() {
+            let rest = header.stored_size(self.memory.at(handle)) as usize - header.inline_size();
+            size += classes.continuations_size(chunk_class, rest);
+        }
+        u32::try_from(size).unwrap_or(u32::MAX)
     }
 
-    /// Total size of an item's chunks, in bytes.
-    pub(super) fn memory_size(&self, handle: ItemHandle, header: &ItemHeader) -> u32 {
-        let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
-        let chunk_size = self.common.classes.chunk_class(chunk_class).chunk_size;
-        let size = self.chunk_count(handle, header) * chunk_size;
-        u32::try_from(size).unwrap_or(u32::MAX)
+    /// Bytes of value that a continuation chunk can hold.
+    #[inline]
+    pub(super) fn room_of(&self, continuation: ItemHandle) -> usize {
+        let chunk_class = Slabs::chunk_class_of(&self.memory, continuation);
+        self.common.classes.continuation_room(chunk_class)
     }
 
     /// Removes an item from its queue and frees its chunks. It must already be out of the index. An item that is being
@@ -472,18 +474,17 @@ impl Shard {
         if !self.has_spare(chunk_class) {
             return None;
         }
-        self.record_spare_page(chunk_class);
-        // Return an empty page only if the chunk class keeps another page's worth of free chunks.
-        // Otherwise an item that is stored and deleted repeatedly would move a page each time.
+        if !self.slabs.chunk_class(chunk_class).has_whole_pages() {
+            self.record_spare_page(chunk_class);
+        }
         let page = empty.filter(|page| !self.slabs.is_closed(&self.memory, *page))?;
         self.slabs.remove_page(&mut self.memory, page);
         Some(page)
     }
 
-    /// Whether the chunk class has at least two pages' worth of free chunks: one to keep and one to spare.
+    /// Whether the chunk class has enough free chunks to give up a page.
     pub(super) fn has_spare(&self, chunk_class: ChunkClassId) -> bool {
-        self.slabs.free_chunks(chunk_class)
-            >= 2 * u64::from(self.slabs.chunk_class(chunk_class).capacity)
+        self.slabs.free_chunks(chunk_class) >= self.slabs.chunk_class(chunk_class).spare_from.into()
     }
 
     pub(super) fn evicts(&self) -> bool {

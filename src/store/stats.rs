@@ -144,8 +144,8 @@ impl Store {
         }
         let page_size = self.common.pool.page_size();
         for ((id, class), compressed) in (0..).zip(&mut stats).zip(&compressed) {
-            if let Some(continuation_size) = classes.continuation_size(id) {
-                class.count_in_wire_chunks(continuation_size as u64);
+            if classes.exceeds_chunks(id) {
+                class.count_in_wire_chunks();
             }
             class.add_owned(compressed, page_size);
         }
@@ -257,17 +257,25 @@ impl Shard {
         {
             let class = &mut classes[usize::from(chunk_class.class)];
             let pages = self.slabs.chunk_class(number);
-            let capacity = u64::from(pages.capacity);
-            class.chunks_per_page = class.chunks_per_page.max(pages.capacity);
-            class.total_chunks += u64::from(pages.pages) * capacity;
-            class.used_chunks += pages.used;
-            class.free_chunks += self.slabs.free_chunks(number);
             let chunk_size = chunk_class.chunk_size as u64;
             let page_size = self.memory.arena().page_size() as u64;
+            let free_bytes = self.slabs.free_chunks(number) * chunk_size;
+            let items = u64::from(self.queues[number].total());
+            let (used, free, per_page) = if chunk_class.chunked {
+                // A chain counts as the one chunk that it would be in memcached.
+                let size = self.common.classes.wire_size(chunk_class.class);
+                let per_page = u32::try_from(page_size / u64::from(size)).unwrap_or(u32::MAX);
+                (items, free_bytes / u64::from(size), per_page)
+            } else {
+                (pages.used, self.slabs.free_chunks(number), pages.capacity)
+            };
+            class.chunks_per_page = class.chunks_per_page.max(per_page);
+            class.total_chunks += used + free;
+            class.used_chunks += used;
+            class.free_chunks += free;
             class.memory_bytes += u64::from(pages.pages) * page_size;
             class.used_bytes += pages.used * chunk_size;
-            class.free_bytes += self.slabs.free_chunks(number) * chunk_size;
-            let items = u64::from(self.queues[number].total());
+            class.free_bytes += free_bytes;
             class.item_bytes += stats.mem_requested - items * self.common.classes.saved();
             for queue in Queue::ALL {
                 *class.number_mut(queue) += u64::from(self.queues[number].count(queue));

@@ -15,7 +15,7 @@ const PAGE_COUNT: usize = 1000;
 
 /// Values are compressed while less than a quarter of the memory is free. Incompressible values fill it.
 const MEMORY: [&str; 2] = ["-m", "6"];
-const FILLER_COUNT: usize = 140;
+const FILLER_COUNT: usize = 155;
 
 /// A part of a web page. Every one is different, and has much in common with the others.
 fn page(number: usize) -> String {

@@ -92,6 +92,27 @@ fn churn_of_all_sizes_respects_the_limit_and_keeps_values_intact() {
     assert_eq!(client.stat("store_no_memory"), 0);
 }
 
+#[test]
+fn prepends_to_a_very_large_value_stay_within_the_limit() {
+    let server = Server::start(&["-m64", "-I16m", "-t4", "-o", "no_compress"]);
+    let value = "v".repeat(9_000_000);
+    let set = |key: usize| format!("set key{key} 0 0 {}\r\n{value}\r\n", value.len());
+    for key in (0..8).rev() {
+        server.connect().ask(set(key), "STORED\r\n");
+    }
+    // Several workers get a turn, and each has an allocator of its own.
+    let mut clients: Vec<Client> = (0..8).map(|_| server.connect()).collect();
+    for (number, client) in clients.iter_mut().enumerate() {
+        client.ask(format!("prepend key0 0 0 1\r\n{number}\r\n"), "STORED\r\n");
+    }
+    let size = anonymous_size(server.pid());
+    assert!(size <= bound(64), "{size} bytes, more than {}", bound(64));
+    clients[0].ask(
+        "mg key0 v\r\n",
+        format!("VA 9000008\r\n76543210{value}\r\n"),
+    );
+}
+
 /// Checks that the item was evicted or has the stored value.
 fn check(client: &mut Client, key: usize, size: usize) {
     client.send(format!("get key{key}\r\n"));

@@ -62,6 +62,16 @@ const INCOMPRESSIBLE: Workload = Workload {
     operations_per_s: 100_000,
 };
 
+const CHUNKS: Workload = Workload {
+    name: "chunks of 200 KB, incompressible",
+    kinds: &[(&[Noise(30_000, 370_000)], 1)],
+    key_count: 1500,
+    batch_size: 2,
+    warm_up_operations: 3000,
+    operations_per_s: 2000,
+    ..INCOMPRESSIBLE
+};
+
 pub(super) const WORKLOADS: &[Workload] = &[
     INCOMPRESSIBLE,
     Workload {
@@ -118,6 +128,22 @@ pub(super) const WORKLOADS: &[Workload] = &[
         warm_up_operations: 300_000,
         operations_per_s: 40_000,
         ..INCOMPRESSIBLE
+    },
+    CHUNKS,
+    Workload {
+        name: "only sets of such chunks",
+        zipf_exponent: None,
+        write_share: 1.0,
+        operations_per_s: 1000,
+        ..CHUNKS
+    },
+    Workload {
+        name: "thumbnails of 25 KB, incompressible",
+        kinds: &[(&[Noise(4000, 46_000)], 1)],
+        key_count: 15_000,
+        warm_up_operations: 40_000,
+        operations_per_s: 8000,
+        ..CHUNKS
     },
 ];
 

@@ -50,7 +50,10 @@ const MAGIC: &[u8; 16] = b"larder memory 1\n";
 const META_MAGIC: &[u8; 12] = b"larder meta ";
 
 /// Increase this number when the format of FILE.meta or of the pages changes, and keep reading the earlier formats.
-const FORMAT: &[u8; 4] = b"004\n";
+const FORMAT: &[u8; 4] = b"005\n";
+
+/// In this format, all chunks of a value had the same size.
+const FORMAT_004: &[u8; 4] = b"004\n";
 
 /// This format had no large compressed values.
 const FORMAT_003: &[u8; 4] = b"003\n";
@@ -481,7 +484,7 @@ fn decode(bytes: &[u8], config: &StoreConfig) -> Result<Meta, ColdStart> {
     let broken = || lost("FILE.meta is damaged");
     let rest = bytes.strip_prefix(META_MAGIC).ok_or_else(broken)?;
     let (format, _) = rest.split_first_chunk::<4>().ok_or_else(broken)?;
-    if ![FORMAT, FORMAT_003, FORMAT_002, FORMAT_001].contains(&format) {
+    if ![FORMAT, FORMAT_004, FORMAT_003, FORMAT_002, FORMAT_001].contains(&format) {
         let format = String::from_utf8_lossy(format);
         return Err(lost(format!(
             "the items were written by another version, in format {}; use --snapshot to preserve items across versions",
@@ -494,7 +497,7 @@ fn decode(bytes: &[u8], config: &StoreConfig) -> Result<Meta, ColdStart> {
     }
     let contents = described.get(META_MAGIC.len() + FORMAT.len()..);
     let contents = contents.ok_or_else(broken)?;
-    if format == FORMAT || format == FORMAT_003 {
+    if [FORMAT, FORMAT_004, FORMAT_003].contains(&format) {
         let (mut meta, dictionaries): (Meta, _) =
             postcard::from_bytes(contents).map_err(|_| broken())?;
         meta.store.dictionaries = dictionaries;

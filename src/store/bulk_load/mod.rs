@@ -345,7 +345,7 @@ impl Shard {
             let is_above_limit = size > visit.size_max && !visit.outruns_flash;
             if is_skipped
                 || !visit.has_dictionaries
-                || !header.is_replaceable_by_compressed()
+                || !header.is_convertible()
                 || !SIZES.contains(&(size as usize))
                 || is_above_limit
             {

@@ -19,8 +19,7 @@ pub(crate) struct CensusEntry {
     pub(crate) host: u8,
     pub(crate) queue: LruQueue,
     pub(crate) logical_size: u64,
-    pub(crate) chunks: u64,
-    pub(crate) chunk_size: u64,
+    pub(crate) chunk_bytes: u64,
 }
 
 /// Totals over a set of compressed items.
@@ -29,7 +28,6 @@ pub(crate) struct CompressedSums {
     /// Number of items in each LRU queue.
     pub(crate) queued: [u64; 4],
     pub(crate) logical_bytes: u64,
-    pub(crate) chunks: u64,
     pub(crate) chunk_bytes: u64,
 }
 
@@ -43,22 +41,19 @@ impl CompressedSums {
             *sum += count;
         }
         self.logical_bytes += other.logical_bytes;
-        self.chunks += other.chunks;
         self.chunk_bytes += other.chunk_bytes;
     }
 
     fn add(&mut self, entry: &CensusEntry) {
         self.queued[entry.queue as usize] += 1;
         self.logical_bytes += entry.logical_size;
-        self.chunks += entry.chunks;
-        self.chunk_bytes += entry.chunks * entry.chunk_size;
+        self.chunk_bytes += entry.chunk_bytes;
     }
 
     fn remove(&mut self, entry: &CensusEntry) {
         self.queued[entry.queue as usize] -= 1;
         self.logical_bytes -= entry.logical_size;
-        self.chunks -= entry.chunks;
-        self.chunk_bytes -= entry.chunks * entry.chunk_size;
+        self.chunk_bytes -= entry.chunk_bytes;
     }
 }
 
@@ -141,10 +136,11 @@ impl ClassStats {
         }
         self.counters.mem_requested -= hosted.logical_bytes;
         self.item_bytes -= hosted.logical_bytes - hosted.items() * overhead;
-        self.used_chunks -= hosted.chunks;
-        self.total_chunks -= hosted.chunks;
-        self.used_bytes -= hosted.chunk_bytes;
-        self.memory_bytes -= hosted.chunk_bytes;
+        self.used_chunks -= hosted.items();
+        self.total_chunks -= hosted.items();
+        // The size of a value that has grown by appends is an estimate.
+        self.used_bytes = self.used_bytes.saturating_sub(hosted.chunk_bytes);
+        self.memory_bytes = self.memory_bytes.saturating_sub(hosted.chunk_bytes);
     }
 
     /// Adds the compressed items whose uncompressed size belongs to this class, including the chunks that they occupy

@@ -198,7 +198,7 @@ fn a_burst_of_values_too_large_to_compress_in_a_set_evicts_no_new_item() {
 
 #[test]
 fn a_value_that_would_need_several_chunks_even_when_compressed_is_stored_plain() {
-    // With this growth factor, values above 1 KiB are split into a chain of 2 KiB chunks.
+    // With this growth factor, values above 1 KiB are chains.
     let store = store(&StoreConfig {
         growth_factor: 10.0,
         ..testing::config(4)
@@ -209,14 +209,17 @@ fn a_value_that_would_need_several_chunks_even_when_compressed_is_stored_plain()
         assign_cas: Some(7),
         ..Fetch::default()
     };
-    for size in 1900..2300 {
+    let classes = &store.common.classes;
+    let chains = classes.chunk_classes_of(classes.class_of(2000)).start;
+    let chunk_size = classes.chunk_class(chains).chunk_size;
+    for size in chunk_size - 140..chunk_size + 260 {
         let stored = [noise(&store, size, size), vec![b' '; 700]].concat();
         store.put_compressed(&store.key(b"key"), &SET, &stored, NOW);
         // This fetch grows the item header by two fields: an expiry time and a CAS value.
         store.fetch(&store.key(b"key"), NOW, &touch, |_| ());
         assert!(value(&store, b"key", NOW) == Ok(stored), "{size}");
         let is_compressed = store.totals().compressed_items == 1;
-        assert!(is_compressed || size > 1950, "{size}");
+        assert!(is_compressed || size > chunk_size - 90, "{size}");
     }
 }
 

@@ -126,7 +126,7 @@ impl Shard {
             let Some(donor) = self.find_staler(chunk_class, evict, now) else {
                 break;
             };
-            if self.try_evacuate_from(donor, EvacuationPurpose::request(evict)) {
+            if self.try_evacuate_from(donor, EvacuationPurpose::request(evict), now) {
                 return true;
             }
             // The pages of this class are busy, so the next attempt must choose another.
@@ -151,7 +151,8 @@ impl Shard {
         let own = self.staleness(wanting, now).unwrap_or(0.0);
         let mut threshold = own / self.balance.ratio;
         let mut stalest = None;
-        // Large items have the highest weights. Starting with them raises the threshold early.
+        // Large items have the highest weights. Starting with them raises the threshold early. It also prefers their
+        // bulk chunks to their small ones, which are equally stale.
         for other in self.chunk_class_ids().rev() {
             let is_candidate = self.eviction.bounds.by_class[other] > threshold
                 && other != wanting
@@ -180,7 +181,7 @@ impl Shard {
         let mut donors = self.donors(spared, purpose.evict, now);
         donors.sort_unstable_by(|a, b| b.partial_cmp(a).expect("a staleness is a number"));
         let mut tried = donors.iter().take(DONORS_TRIED_MAX);
-        let has_begun = tried.any(|donor| self.try_evacuate_from(donor.chunk_class, purpose));
+        let has_begun = tried.any(|donor| self.try_evacuate_from(donor.chunk_class, purpose, now));
         if !has_begun {
             self.report_lack_of_old_items(now);
         }
@@ -244,7 +245,9 @@ impl Shard {
     /// The items of a class that the policy evicts for having a TTL.
     pub(super) fn expiring_count(&self, chunk_class: ChunkClassId) -> u64 {
         match self.policy.keeps() {
-            Keeps::Permanent { expiring } => self.queues[chunk_class].count(expiring).into(),
+            Keeps::Permanent { expiring } => self.queues[self.queued_in(chunk_class)]
+                .count(expiring)
+                .into(),
             Keeps::Recent => 0,
         }
     }
@@ -252,7 +255,7 @@ impl Shard {
     /// Whether those items fill a page, other than the last one of their class.
     fn has_expiring_page(&self, chunk_class: ChunkClassId) -> bool {
         let pages = self.slabs.chunk_class(chunk_class);
-        let items = u64::from(self.queues[chunk_class].total()).max(1);
+        let items = u64::from(self.queues[self.queued_in(chunk_class)].total()).max(1);
         // Items can have several chunks.
         pages.pages >= 2
             && self.expiring_count(chunk_class) * pages.used >= items * u64::from(pages.capacity)
@@ -298,7 +301,7 @@ impl Shard {
         let read = |handle: ItemHandle| {
             (!handle.is_none()).then(|| ItemHeader::read(self.memory.at(handle)))
         };
-        let tail = read(self.queues[chunk_class].tail(queue));
+        let tail = read(self.queues[self.queued_in(chunk_class)].tail(queue));
         std::iter::successors(tail, move |header| read(header.prev))
     }
 
@@ -367,26 +370,20 @@ impl Shard {
             let must_stay = header.has(State::PINNED)
                 || header.has(State::ON_FLASH)
                 || header.queue() == Queue::Temp;
-            if !must_stay && self.try_remove_old(chunk_class, handle, header, now) {
+            if !must_stay && self.try_remove_old(handle, header, now) {
                 self.eviction.fruitless_sweeps = 0;
             }
         }
     }
 
     /// Frees an item if it is dead, or evicts it if it is old.
-    fn try_remove_old(
-        &mut self,
-        chunk_class: ChunkClassId,
-        handle: ItemHandle,
-        header: ItemHeader,
-        now: Now,
-    ) -> bool {
+    fn try_remove_old(&mut self, handle: ItemHandle, header: ItemHeader, now: Now) -> bool {
         if self.is_dead(&header, self.memory.at(handle), now) {
             self.free_expired_at(handle, header);
         } else if self.is_recent(&header, now) {
             return false;
         } else {
-            self.evict(chunk_class, handle, now);
+            self.evict(handle, now);
         }
         true
     }

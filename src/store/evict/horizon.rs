@@ -331,7 +331,8 @@ impl Shard {
         }
         let counted =
             header.key_size() as f64 + f64::from(header.value_size(chunk) + ITEM_OVERHEAD);
-        let chunk_count = f64::from(self.memory_size(handle, &header)) / chunk.len() as f64;
+        let drawn_size = self.common.classes.chunk_class(chunk_class).chunk_size;
+        let chunk_count = f64::from(self.memory_size(handle, &header)) / drawn_size as f64;
         Some(Sample {
             last_use: self.last_use(&header, sequence, now),
             size: counted / chunk_count * f64::from(capacity) * f64::from(stride),

@@ -350,8 +350,7 @@ impl Shard {
     #[cold]
     pub(super) fn evict_after_failed_touch(&mut self, key: &HashedKey<'_>, now: Now) {
         if let Ok(found) = self.find_live(key, now) {
-            let chunk_class = Slabs::chunk_class_of(&self.memory, found.handle);
-            self.evict(chunk_class, found.handle, now);
+            self.evict(found.handle, now);
         }
     }
 
@@ -380,7 +379,8 @@ impl Shard {
         });
     }
 
-    pub(super) fn evict(&mut self, chunk_class: ChunkClassId, handle: ItemHandle, now: Now) {
+    pub(super) fn evict(&mut self, handle: ItemHandle, now: Now) {
+        let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
         let expiry = header.expiry(chunk);

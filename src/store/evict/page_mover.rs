@@ -22,8 +22,10 @@ use crate::api::StoreEvent;
 use crate::item;
 use crate::item::{ChunkKind, ItemHeader, Queue, State};
 use crate::memory::arena::ItemHandle;
+use crate::memory::chains::CHAIN_CHUNKS_PER_PAGE_MAX;
 use crate::memory::ids::{ChunkClassId, PageId};
 use crate::memory::slab::{ChunksOf, Slabs};
+use crate::policy::Victim;
 use crate::progress::Progress;
 use crate::shard::Evict;
 use crate::shard::Shard;
@@ -44,11 +46,6 @@ const MOVED_CONTINUATIONS_MAX: usize = 256;
 /// Maximum evictions in one attempt to move an item out of a page. Several may be needed, because a victim in the same
 /// page frees no usable chunk.
 const RESCUE_EVICTIONS_MAX: usize = 8;
-
-/// Before a page is emptied, it is checked for values that are being sent or uploaded. If the page has at most this
-/// many chunks, each chunk is checked. A page with more chunks cannot hold parts of large values, because its chunks
-/// are too small. It is then enough to check whether one of the values in transfer starts in the page.
-const SEARCHED_CHUNKS_MAX: u32 = 256;
 
 /// A request that needs a page waits for the page to be emptied if the page has at most this many items, which takes
 /// about a millisecond. If the page has more, the request evicts an item of its own chunk class instead.
@@ -202,15 +199,16 @@ impl Shard {
         purpose: EvacuationPurpose,
     ) -> bool {
         debug_assert!(self.mover.evacuation.is_none(), "one page at a time");
-        let is_searched = self.slabs.chunk_class(chunk_class).capacity <= SEARCHED_CHUNKS_MAX;
-        let is_busy = match is_searched {
+        let pages = *self.slabs.chunk_class(chunk_class);
+        // A page of many chunks has no parts of chains. It is enough to check where the values in transfer start.
+        let is_busy = match pages.capacity as usize <= CHAIN_CHUNKS_PER_PAGE_MAX {
             true => self.used_chunks(page).any(|chunk| self.must_stay(chunk)),
             false => self.has_busy_item(page),
         };
         if page == self.mover.stuck_page || is_busy {
             return false;
         }
-        if purpose.evict != Evict::No {
+        if purpose.evict != Evict::No && !pages.has_whole_pages() {
             self.eviction.cooldowns.begin(chunk_class);
         }
         self.slabs.close_page(&mut self.memory, page);
@@ -242,13 +240,17 @@ impl Shard {
         &mut self,
         victim: ChunkClassId,
         purpose: EvacuationPurpose,
+        now: Now,
     ) -> bool {
-        let tail = self.queues[victim].tail(Queue::Cold);
-        if !tail.is_none() {
-            let page = self.memory.arena().page_of(tail);
-            if self.try_begin_evacuation(page, victim, purpose) {
-                return true;
-            }
+        if self.slabs.chunk_class(victim).has_whole_pages() {
+            return self.try_evacuate_emptiest(victim, purpose.to)
+                || self.try_evict_for_page(victim, purpose, now);
+        }
+        let tail = self.queues[self.queued_in(victim)].tail(Queue::Cold);
+        if let Some(page) = self.page_with_part_of(tail, victim)
+            && self.try_begin_evacuation(page, victim, purpose)
+        {
+            return true;
         }
         let mut page = self.slabs.oldest_page(victim);
         for _ in 0..PAGES_TRIED_MAX {
@@ -261,6 +263,46 @@ impl Shard {
             page = Slabs::newer_page(&self.memory, page);
         }
         false
+    }
+
+    /// Gets a page from a class of whole pages, by evicting its next victim. Relocating a chunk would gain nothing.
+    fn try_evict_for_page(
+        &mut self,
+        chunk_class: ChunkClassId,
+        purpose: EvacuationPurpose,
+        now: Now,
+    ) -> bool {
+        if purpose.evict == Evict::No {
+            return false;
+        }
+        // A value that has grown by small appends may have no such page.
+        for _ in 0..RESCUE_EVICTIONS_MAX {
+            let Some(victim) = self.next_victim(chunk_class, purpose.evict, now) else {
+                break;
+            };
+            let (Victim::Live(head) | Victim::Dead(head)) = victim;
+            let page = self.page_with_part_of(head, chunk_class);
+            let has_begun =
+                page.is_some_and(|page| self.try_begin_evacuation(page, chunk_class, purpose));
+            self.totals.reassign_evictions += u64::from(matches!(victim, Victim::Live(_)));
+            self.try_remove(Some(victim), now);
+            if has_begun {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// The page with the first chunk of an item that belongs to this class.
+    fn page_with_part_of(&self, head: ItemHandle, chunk_class: ChunkClassId) -> Option<PageId> {
+        let mut chunk = head;
+        while !chunk.is_none() {
+            if Slabs::chunk_class_of(&self.memory, chunk) == chunk_class {
+                return Some(self.memory.arena().page_of(chunk));
+            }
+            chunk = self.next_continuation(head, chunk);
+        }
+        None
     }
 
     /// Starts to empty the emptiest page of a chunk class. Evicts nothing.
@@ -485,7 +527,7 @@ impl Shard {
             return None;
         }
         self.totals.reassign_evictions += 1;
-        self.evict(evacuation.chunk_class, head, now);
+        self.evict(head, now);
         Some(())
     }
 

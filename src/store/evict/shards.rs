@@ -77,9 +77,12 @@ impl Store {
         let pages_max = 2 * u64::from(self.item_size_max()) / self.common.pool.page_size();
         let doublings = (attempt + 1).saturating_sub(SINGLE_PAGE_ATTEMPTS);
         let wanted = pages_max.clamp(1, 1 << doublings);
-        let held = own.inspect().held_page_count() as u64;
-        let found = (held..wanted).take_while(|_| self.try_hold_page(number, now));
-        held + found.count() as u64 > 0 || self.drop_idle_uploads(now)
+        // Evicting a large value for one page yields several.
+        let held = || own.inspect().held_page_count() as u64;
+        let held_before = held();
+        let found = (held_before..wanted)
+            .take_while(|_| held() < wanted && self.try_hold_page(number, now));
+        held_before + found.count() as u64 > 0 || held() > 0 || self.drop_idle_uploads(now)
     }
 
     /// Reserves one more page for the requests of a shard.

@@ -50,20 +50,15 @@ impl Shard {
         self.keeps_permanent_items(evict) || self.is_recent(header, now)
     }
 
-    /// Evicts one item of a chunk class.
+    /// Evicts one item that has chunks of this class.
     pub(super) fn try_evict_one(
         &mut self,
         chunk_class: ChunkClassId,
         evict: Evict,
         now: Now,
     ) -> bool {
-        if self.try_evict_unproven(chunk_class, evict, now) {
-            return true;
-        }
-        let victim = self
-            .policy
-            .next_proven_victim(&mut self.class(chunk_class, evict, now));
-        self.try_remove(chunk_class, victim, now)
+        let victim = self.next_victim(chunk_class, evict, now);
+        self.try_remove(victim, now)
     }
 
     /// Like [`Self::try_evict_one`], but spares the items that the policy considers the most useful.
@@ -73,21 +68,50 @@ impl Shard {
         evict: Evict,
         now: Now,
     ) -> bool {
-        let victim = self
-            .policy
-            .next_victim(&mut self.class(chunk_class, evict, now));
-        self.try_remove(chunk_class, victim, now)
+        let victim = self.next_unproven_victim(chunk_class, evict, now);
+        self.try_remove(victim, now)
+    }
+
+    /// The item that [`Self::try_evict_one`] evicts. The caller must remove it, because the policy may already have
+    /// recorded that.
+    pub(super) fn next_victim(
+        &mut self,
+        chunk_class: ChunkClassId,
+        evict: Evict,
+        now: Now,
+    ) -> Option<Victim> {
+        let unproven = self.next_unproven_victim(chunk_class, evict, now);
+        unproven.or_else(|| {
+            let (policy, id) = (self.policy, self.queued_in(chunk_class));
+            policy.next_proven_victim(&mut self.class(id, evict, now))
+        })
+    }
+
+    fn next_unproven_victim(
+        &mut self,
+        chunk_class: ChunkClassId,
+        evict: Evict,
+        now: Now,
+    ) -> Option<Victim> {
+        let (policy, id) = (self.policy, self.queued_in(chunk_class));
+        policy.next_victim(&mut self.class(id, evict, now))
+    }
+
+    /// The class in whose queues the items with chunks of this class are.
+    #[inline]
+    pub(super) fn queued_in(&self, chunk_class: ChunkClassId) -> ChunkClassId {
+        self.common.classes.chunk_class(chunk_class).queued_in
     }
 
     #[inline]
-    fn try_remove(&mut self, chunk_class: ChunkClassId, victim: Option<Victim>, now: Now) -> bool {
+    pub(super) fn try_remove(&mut self, victim: Option<Victim>, now: Now) -> bool {
         let header = |handle| ItemHeader::read(self.memory.at(handle));
         match victim {
             None => return false,
             Some(Victim::Dead(handle)) => self.free_expired_at(handle, header(handle)),
             Some(Victim::Live(handle)) => {
                 let ahead = header(handle).prev;
-                self.evict(chunk_class, handle, now);
+                self.evict(handle, now);
                 if !ahead.is_none() {
                     self.prefetch_victim(ahead);
                 }
@@ -111,7 +135,7 @@ impl Shard {
     /// Frees an expired item near an LRU tail. Used when eviction is disabled (`-M`).
     pub(super) fn try_reclaim_expired(&mut self, chunk_class: ChunkClassId, now: Now) -> bool {
         for queue in Queue::ALL {
-            let mut handle = self.queues[chunk_class].tail(queue);
+            let mut handle = self.queues[self.queued_in(chunk_class)].tail(queue);
             for _ in 0..TAIL_ITEMS_MAX {
                 if handle.is_none() {
                     break;

@@ -553,7 +553,8 @@ impl Shard {
                 to: PageTarget::Pool,
                 evict: Evict::Old,
             };
-            if !oldest.is_some_and(|chunk_class| self.try_evacuate_from(chunk_class, purpose)) {
+            if !oldest.is_some_and(|chunk_class| self.try_evacuate_from(chunk_class, purpose, now))
+            {
                 return EvacuationStep::Idle;
             }
         }
@@ -568,6 +569,7 @@ impl Shard {
         &mut self,
         chunk_class: ChunkClassId,
         values: ChunkClassId,
+        now: Now,
     ) -> Result<(), AllocError> {
         if chunk_class == values || self.try_reserve_free_chunk(chunk_class) {
             return Ok(());
@@ -575,7 +577,8 @@ impl Shard {
         // Never take the last page of the value's chunk class, because new values need it.
         let has_page = self.slabs.chunk_class(values).pages >= 2;
         let is_coming = self.is_evacuating()
-            || has_page && self.try_evacuate_from(values, EvacuationPurpose::request(Evict::Old));
+            || has_page
+                && self.try_evacuate_from(values, EvacuationPurpose::request(Evict::Old), now);
         if is_coming {
             Err(AllocError::PagePending)
         } else if self.is_full_of_stubs() {

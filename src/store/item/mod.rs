@@ -720,6 +720,11 @@ impl ItemHeader {
         self.access & fixed == 0
     }
 
+    /// Whether the item may be rebuilt with its value compressed, or compressed anew.
+    pub(super) fn is_convertible(&self) -> bool {
+        self.access & (State::PINNED.0 | State::ON_FLASH.0) == 0
+    }
+
     /// Whether the value can be overwritten in place with a compressed value.
     pub(super) fn is_replaceable_by_compressed(&self) -> bool {
         self.access & (State::CHUNKED.0 | State::PINNED.0 | State::ON_FLASH.0) == 0

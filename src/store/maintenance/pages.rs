@@ -219,7 +219,7 @@ impl Shard {
         match from {
             Some(class) => {
                 let (pages, chunk_class) = self.donor_chunk_class(class);
-                pages > 0 && self.try_evacuate_from(chunk_class, purpose)
+                pages > 0 && self.try_evacuate_from(chunk_class, purpose, now)
             }
             None => {
                 let spared = self.common.classes.chunk_classes_of(to).next();

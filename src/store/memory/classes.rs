@@ -5,7 +5,8 @@
 //! slab class is divided into one or more [`ChunkClass`]es. A chunk class belongs to exactly one slab class, so the
 //! counters of chunk classes add up to those of slab classes.
 //!
-//! Items too large for one chunk use the last chunk class of their slab class for all of their chunks.
+//! An item that is too large for one chunk, or whose chunk would waste too much of a page, is a chain (`chains.rs`).
+//! Chains use the last one or two chunk classes of their slab class.
 //!
 //! The item size limit (`-I`) only grows at run time. Lowering it could leave stored items with no chunk size large
 //! enough to hold them when they are moved or rewritten. Raising the limit is safe, because no slab class depends on
@@ -17,6 +18,7 @@ use larder_base::limits::SLAB_CLASS_COUNT_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::arena::PAGE_HEADER_SIZE;
+use super::chains::{Chain, PageShape, allowance};
 use super::ids::{ByChunkClass, ChunkClassId, ChunkClassIds};
 use crate::config::StoreConfig;
 use crate::item;
@@ -38,8 +40,14 @@ const CHUNKS_PER_PAGE_MIN: usize = 8;
 /// Chunks are then enlarged to fill their page, which can take them beyond this size, but not to twice as much.
 const CHUNK_SIZE_MAX: usize = 1 << 15;
 
-/// Minimum size of the chunks that large values are split into.
+/// Minimum size of the chunks that large values are split into, in the layouts of earlier versions.
 const CONTINUATION_SIZE_MIN: usize = 2048;
+
+/// Values in slab classes below this size are never split to save memory. A page holds so many that it would not.
+const CHAIN_CLASS_MIN: usize = 1024;
+
+/// The size of the last slab class, unless it was lowered. Its chains are made for large values in either case.
+const MEMCACHED_CHUNK_MAX: usize = 512 << 10;
 
 /// The parameters that determine the chunk sizes. A warm restart reuses those of the memory file, so new parameters
 /// take effect only when the store starts empty.
@@ -53,11 +61,13 @@ pub(crate) struct ChunkSizes {
 /// Size of the chunks that large values are split into.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) enum ContinuationSize {
-    /// An eighth of the largest value of the slab class.
+    /// An eighth of the largest value of the slab class. Used by memory files of versions 0.2.0 to 0.8.0.
     Eighth,
     /// A sixteenth of the largest value of the slab class, but small enough that a page holds eight chunks. Used only
     /// by memory files of version 0.1.0.
     Sixteenth,
+    /// See `chains.rs`.
+    Fitted,
 }
 
 impl ChunkSizes {
@@ -72,7 +82,25 @@ impl ChunkSizes {
         };
         Self {
             growth,
-            continuations: ContinuationSize::Eighth,
+            continuations: ContinuationSize::Fitted,
+        }
+    }
+
+    /// The chunks for chains in a slab class. `chunk_max` is the size of the largest single chunk.
+    fn chain(self, sizes: &ItemSizes, allowance: f64, chunk_max: usize, page: PageShape) -> Chain {
+        let (size, size_max) = match self.continuations {
+            ContinuationSize::Fitted => return Chain::fitted(sizes.usual, allowance, page),
+            ContinuationSize::Eighth => (sizes.largest / 8, page.room() / 2),
+            ContinuationSize::Sixteenth => (sizes.largest / 16, chunk_max),
+        };
+        let size = size
+            .clamp(CONTINUATION_SIZE_MIN.min(chunk_max), size_max)
+            .min(CHUNK_SIZE_MAX)
+            // This matters only in a cache of many terabytes.
+            .max(page.grain);
+        Chain {
+            small: page.chunk_size(page.room() / size),
+            bulk: None,
         }
     }
 }
@@ -81,8 +109,10 @@ impl ChunkSizes {
 pub(crate) struct ChunkClass {
     pub(crate) class: u8,
     pub(crate) chunk_size: usize,
-    /// Items may consist of several chunks.
+    /// The chunks are parts of chains.
     pub(crate) chunked: bool,
+    /// The class in whose queues the items are. Only a class of bulk chunks has none itself.
+    pub(crate) queued_in: ChunkClassId,
 }
 
 /// The chunk classes of one slab class.
@@ -95,6 +125,16 @@ struct Range {
     /// Start and length of this slab class's entries in [`Classes::fitting`], which cover the items above `smallest`.
     fitting_at: usize,
     fitting_count: usize,
+    /// The class of the items that fit no entry, and of their small chunks. That of their bulk chunks follows it.
+    chained: ChunkClassId,
+}
+
+/// How the slab class stores the items that have no single chunk.
+#[derive(Clone, Copy, Debug, Default)]
+struct Chains {
+    chain: Chain,
+    /// Some items of the class are larger than any chunk.
+    exceeds_chunks: bool,
 }
 
 #[derive(Debug)]
@@ -104,6 +144,7 @@ pub(crate) struct Classes {
     chunk_classes: ByChunkClass<ChunkClass>,
     /// By slab class; index 0 is unused.
     ranges: Vec<Range>,
+    chains: Vec<Chains>,
     /// Lookup table from item size to chunk class. Each slab class has a section, with one entry per step of the chunk
     /// alignment.
     fitting: Vec<ChunkClassId>,
@@ -165,71 +206,78 @@ impl Classes {
     ) -> Self {
         debug_assert!(grain.is_power_of_two(), "sizes are rounded by masks");
         let wire_sizes = wire_sizes(config);
-        let room = page_size - PAGE_HEADER_SIZE;
+        let page = PageShape {
+            size: page_size,
+            grain,
+        };
         let per_page = (page_size / USUAL_CHUNK_MAX).min(CHUNKS_PER_PAGE_MIN);
-        let chunk_max = (room / per_page).min(CHUNK_SIZE_MAX) & !(grain - 1);
+        let chunk_max = (page.room() / per_page).min(CHUNK_SIZE_MAX) & !(grain - 1);
         let saved = saved(config.cas);
         let mut chunk_classes = Vec::new();
         let mut fitting = Vec::new();
         let mut ranges = vec![Range::default()];
-        let bound = |index: usize| ChunkClassId::new(u16::try_from(index).unwrap_or(u16::MAX));
+        let mut chains = vec![Chains::default()];
+        let id_of = |index: usize| ChunkClassId::new(u16::try_from(index).unwrap_or(u16::MAX));
         for class in 1..wire_sizes.len() {
-            let first = chunk_classes.len();
-            let largest = wire_sizes[class] as usize - saved + OPTIONAL_SIZE_MAX;
+            let wire_size = wire_sizes[class] as usize;
             let smallest = (wire_sizes[class - 1] as usize + 1).saturating_sub(saved);
-            let wire = u8::try_from(class).expect("there are fewer than 64 slab classes");
-            let last = class == wire_sizes.len() - 1;
-            let fitting_at = fitting.len();
-            if largest <= chunk_max {
-                let smallest = smallest.max(HEADER_SIZE + 4);
-                let usual = largest - OPTIONAL_SIZE_MAX;
-                let sizes = ItemSizes {
-                    smallest,
-                    usual,
-                    largest,
-                };
-                for chunk_size in sizes.chunk_sizes(room, grain, chosen.growth) {
-                    let before = chunk_classes[first..]
-                        .last()
-                        .map_or(chunk_size, |chunk_class: &ChunkClass| {
-                            chunk_class.chunk_size
-                        });
-                    let chunk_class = bound(chunk_classes.len());
-                    fitting.extend((before..chunk_size).step_by(grain).map(|_| chunk_class));
-                    chunk_classes.push(ChunkClass {
-                        class: wire,
-                        chunk_size,
-                        chunked: false,
-                    });
-                }
-            }
-            let smallest = chunk_classes[first..]
-                .first()
-                .map_or(0, |chunk_class| chunk_class.chunk_size);
+            let sizes = ItemSizes {
+                smallest: smallest.max(HEADER_SIZE + 4),
+                usual: wire_size - saved,
+                largest: wire_size - saved + OPTIONAL_SIZE_MAX,
+            };
+            let is_fitted = chosen.continuations == ContinuationSize::Fitted;
             // The last slab class also holds all larger items.
-            if largest > chunk_max || last {
-                let (continuation, continuation_max) = match chosen.continuations {
-                    ContinuationSize::Eighth => (largest / 8, room / 2),
-                    ContinuationSize::Sixteenth => (largest / 16, chunk_max),
-                };
-                let continuation = continuation
-                    .clamp(CONTINUATION_SIZE_MIN.min(chunk_max), continuation_max)
-                    .min(CHUNK_SIZE_MAX)
-                    // A continuation chunk must be at least as large as the chunk alignment (`grain`). This matters
-                    // only in a cache of many terabytes.
-                    .max(grain);
+            let is_last = class == wire_sizes.len() - 1;
+            let chain = match is_last && is_fitted {
+                true => Chain::fitted(MEMCACHED_CHUNK_MAX, f64::INFINITY, page),
+                false => chosen.chain(&sizes, allowance(wire_size), chunk_max, page),
+            };
+            let mut singles = match sizes.largest <= chunk_max {
+                true => sizes.chunk_sizes(page, chosen.growth),
+                false => Vec::new(),
+            };
+            if is_fitted && wire_size >= CHAIN_CLASS_MIN {
+                let memory_max = allowance(wire_size).max(chain.memory_of(sizes.usual, page));
+                singles.retain(|size| page.memory_of(*size) <= memory_max);
+            }
+            let first = id_of(chunk_classes.len());
+            let fitting_at = fitting.len();
+            let class = u8::try_from(class).expect("there are fewer than 64 slab classes");
+            let mut before = singles.first().copied().unwrap_or(0);
+            for &chunk_size in &singles {
+                let id = id_of(chunk_classes.len());
+                fitting.extend((before..chunk_size).step_by(grain).map(|_| id));
+                before = chunk_size;
                 chunk_classes.push(ChunkClass {
-                    class: wire,
-                    chunk_size: (room / (room / continuation)) & !(grain - 1),
-                    chunked: true,
+                    class,
+                    chunk_size,
+                    chunked: false,
+                    queued_in: id,
                 });
             }
+            let chained = id_of(chunk_classes.len());
+            if before < sizes.largest || is_last {
+                let chunk_sizes = [Some(chain.small), chain.bulk.map(|bulk| bulk.size)];
+                let parts = chunk_sizes.into_iter().flatten();
+                chunk_classes.extend(parts.map(|chunk_size| ChunkClass {
+                    class,
+                    chunk_size,
+                    chunked: true,
+                    queued_in: chained,
+                }));
+            }
             ranges.push(Range {
-                first: bound(first),
-                end: bound(chunk_classes.len()),
-                smallest,
+                first,
+                end: id_of(chunk_classes.len()),
+                smallest: singles.first().copied().unwrap_or(0),
                 fitting_at,
                 fitting_count: fitting.len() - fitting_at,
+                chained,
+            });
+            chains.push(Chains {
+                chain,
+                exceeds_chunks: sizes.largest > chunk_max || is_last,
             });
         }
         let mut classes = Self {
@@ -239,6 +287,7 @@ impl Classes {
             wire_sizes,
             chunk_classes: chunk_classes.into_iter().collect(),
             ranges,
+            chains,
             fitting,
             grain_shift: grain.trailing_zeros(),
         };
@@ -315,8 +364,7 @@ impl Classes {
         if step < range.fitting_count {
             return Some(self.fitting[range.fitting_at + step]);
         }
-        // Anything larger is chunked, and goes to the last chunk class of its slab class.
-        Some(range.end.previous())
+        Some(range.chained)
     }
 
     /// Whether an item fits in one chunk, even if a later request adds optional fields. Small compressed items
@@ -340,6 +388,7 @@ impl Classes {
                 class,
                 chunk_size,
                 chunked,
+                ..
             } = *chunk_class;
             numbers.extend([usize::from(class), chunk_size, usize::from(chunked)]);
         }
@@ -382,12 +431,38 @@ impl Classes {
             })
     }
 
-    /// Size of the chunks that the values of this slab class are split into. `None` if its values fit into one chunk.
-    pub(crate) fn continuation_size(&self, class: u8) -> Option<usize> {
-        let mut chunk_classes = self.chunk_classes_of(class);
-        let last = chunk_classes.next_back()?;
-        let last = self.chunk_classes[last];
-        last.chunked.then_some(last.chunk_size)
+    /// Whether a slab class has items that are larger than any chunk.
+    pub(crate) fn exceeds_chunks(&self, class: u8) -> bool {
+        self.chains[usize::from(class)].exceeds_chunks
+    }
+
+    fn chain_of(&self, head: ChunkClassId) -> &Chain {
+        &self.chains[usize::from(self.chunk_classes[head].class)].chain
+    }
+
+    /// The class of the next continuation chunks of a value that lacks `missing` bytes, and how many of them it needs.
+    /// `head` is the class of its first chunk.
+    pub(crate) fn next_chunks(&self, head: ChunkClassId, missing: usize) -> (ChunkClassId, usize) {
+        match self.chain_of(head).bulk_count(missing) {
+            0 => (head, missing.div_ceil(self.continuation_room(head))),
+            count => (head.next(), count),
+        }
+    }
+
+    /// The classes that the continuation chunks of an item in the class `head` can have.
+    pub(crate) fn continuation_classes(&self, head: ChunkClassId) -> ChunkClassIds {
+        ChunkClassIds {
+            start: head,
+            end: self.ranges[usize::from(self.chunk_classes[head].class)].end,
+        }
+    }
+
+    /// Total size of the continuation chunks for `rest` bytes. A value that has grown by appends has more small chunks
+    /// and fewer bulk chunks, so for such a value this is only close.
+    pub(crate) fn continuations_size(&self, head: ChunkClassId, rest: usize) -> usize {
+        let chain = self.chain_of(head);
+        let (bulk_count, small_count) = chain.counts(rest);
+        small_count * chain.small + chain.bulk.map_or(0, |bulk| bulk_count * bulk.size)
     }
 
     /// Bytes of value in one continuation chunk.
@@ -415,10 +490,10 @@ impl ItemSizes {
         clippy::cast_sign_loss,
         reason = "sizes of a few kilobytes"
     )]
-    fn chunk_sizes(&self, room: usize, grain: usize, growth: f64) -> Vec<usize> {
-        let filling = |count: usize| (room / count) & !(grain - 1);
+    fn chunk_sizes(&self, page: PageShape, growth: f64) -> Vec<usize> {
+        let (room, grain) = (page.room(), page.grain);
         let usual = self.usual.next_multiple_of(grain);
-        let mut last = filling(room / self.largest.next_multiple_of(grain));
+        let mut last = page.chunk_size(room / self.largest.next_multiple_of(grain));
         let mut sizes = vec![last];
         while last >= self.smallest {
             let mut finer = ((last as f64 / growth) as usize).next_multiple_of(grain);
@@ -428,7 +503,7 @@ impl ItemSizes {
             // A size with as many chunks per page as the previous one would save nothing, and only spread the items
             // over more pages.
             let count = (room / finer).max(room / last + 1);
-            last = filling(count);
+            last = page.chunk_size(count);
             sizes.push(last);
         }
         // The loop ended on a size that is too small for any item of this class, so drop it.

@@ -12,6 +12,7 @@
 //! * `slab.rs`: allocation of chunks within pages.
 
 pub(super) mod arena;
+pub(super) mod chains;
 pub(super) mod classes;
 pub(super) mod geometry;
 pub(super) mod ids;

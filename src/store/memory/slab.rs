@@ -59,11 +59,19 @@ pub(crate) struct ChunkClassPages {
     pub(crate) used: u64,
     /// Chunks per page.
     pub(crate) capacity: u32,
+    /// With this many free chunks, the class has a page to spare. Otherwise an item that is stored and deleted
+    /// repeatedly would move a page each time. Only a chunk that is a whole page costs nothing to give up.
+    pub(crate) spare_from: u32,
     /// Free chunks of the page that is being emptied. They must not be used.
     closed_free: u32,
 }
 
 impl ChunkClassPages {
+    /// Whether each chunk is a whole page.
+    pub(crate) const fn has_whole_pages(&self) -> bool {
+        self.capacity == 1
+    }
+
     /// Whether `FREE` is a bitmap of free chunks rather than the head of a list.
     const fn has_free_bits(&self) -> bool {
         self.capacity <= u32::BITS
@@ -132,10 +140,14 @@ impl Slabs {
     pub(crate) fn new(chunk_sizes: impl Iterator<Item = usize>, page_size: usize) -> Self {
         Self {
             chunk_classes: chunk_sizes
-                .map(|chunk_size| ChunkClassPages {
-                    chunk_size,
-                    capacity: narrow((page_size - PAGE_HEADER_SIZE) / chunk_size),
-                    ..ChunkClassPages::default()
+                .map(|chunk_size| {
+                    let capacity = narrow((page_size - PAGE_HEADER_SIZE) / chunk_size);
+                    ChunkClassPages {
+                        chunk_size,
+                        capacity,
+                        spare_from: if capacity == 1 { 1 } else { 2 * capacity },
+                        ..ChunkClassPages::default()
+                    }
                 })
                 .collect(),
             // Unknown until the first pass of the expiry scan, because a warm restart may add pages.

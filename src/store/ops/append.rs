@@ -20,6 +20,14 @@ use crate::memory::ids::ChunkClassId;
 use crate::memory::slab::Slabs;
 use crate::shard::{AllocError, FoundItem, LinkChange, Shard};
 
+/// A part of a joined value.
+#[derive(Clone, Copy, Debug)]
+enum Part<'b> {
+    Bytes(&'b [u8]),
+    /// This many bytes of a pinned item or an upload.
+    Stored(ReadPosition, usize),
+}
+
 impl Shard {
     fn added_size(&self, added: AppendedPart<'_>) -> u32 {
         match added {
@@ -76,13 +84,17 @@ impl Shard {
             self.record_growth(old, &spec, now);
             return Ok(self.stored(old.handle, class));
         }
-        let mut joined = Vec::with_capacity(spec.value_size as usize);
-        self.join(old, put.mode, added, &mut joined);
+        let mut converted = Vec::new();
+        let parts = self.parts_of(old, put.mode, added, &mut converted);
         if self.fits_in_place(old, &spec, chunk_class, now) {
+            let mut joined = Vec::with_capacity(spec.value_size as usize);
+            for part in parts {
+                self.read_part(part, &mut joined);
+            }
             self.overwrite(old, &spec, chunk_class, key.bytes, &joined, now);
             return Ok(self.stored(old.handle, class));
         }
-        let build = |shard: &mut Self| shard.build(&spec, key.bytes, &joined, now);
+        let build = |shard: &mut Self| shard.build_joined(&spec, key.bytes, parts, now);
         let handle = self.while_pinned(old, build)?;
         let header = self.memory.item_header_mut(handle);
         item::set_state(header, State::COMPRESSED, stays_compressed);
@@ -90,33 +102,81 @@ impl Shard {
         Ok(self.stored(handle, class))
     }
 
-    /// Fills the empty buffer `joined` with the bytes to store.
-    fn join(&self, old: &FoundItem, mode: PutMode, added: AppendedPart<'_>, joined: &mut Vec<u8>) {
-        let chunk = self.memory.at(old.handle);
-        let layout = old.header.block_layout(chunk);
-        let mut position = ReadPosition::at_start(old.handle, &old.header);
-        if let Some(layout) = &layout {
-            self.read_stored(&mut position, LAYOUT_SIZE, joined);
-            match mode {
-                PutMode::Append => layout.after_append(self.added_size(added)).write(joined),
-                _ => layout.after_prepend(self.added_size(added)).write(joined),
+    /// The parts of the new value, in their order. `converted` receives the bytes that are stored nowhere yet: the new
+    /// layout of a large compressed value, or a small one without compression.
+    fn parts_of<'b>(
+        &self,
+        old: &FoundItem,
+        mode: PutMode,
+        added: AppendedPart<'b>,
+        converted: &'b mut Vec<u8>,
+    ) -> [Part<'b>; 3] {
+        let none = Part::Bytes(&[]);
+        let (start, old_part) = match old.header.block_layout(self.memory.at(old.handle)) {
+            Some(layout) => {
+                converted.resize(LAYOUT_SIZE, 0);
+                match mode {
+                    PutMode::Append => layout.after_append(self.added_size(added)).write(converted),
+                    _ => layout
+                        .after_prepend(self.added_size(added))
+                        .write(converted),
+                }
+                (
+                    Part::Bytes(converted),
+                    self.stored_part(old.handle, LAYOUT_SIZE),
+                )
             }
-        }
-        let rest_size = old.header.stored_size(chunk) as usize - joined.len();
-        let mut push_old = |joined: &mut Vec<u8>| match layout {
-            Some(_) => self.read_stored(&mut position, rest_size, joined),
-            None => self.read_at(old.handle, joined),
+            None if old.header.has(State::COMPRESSED) => {
+                self.read_at(old.handle, converted);
+                (none, Part::Bytes(converted))
+            }
+            None => (none, self.stored_part(old.handle, 0)),
         };
-        if mode == PutMode::Append {
-            push_old(joined);
+        match mode {
+            PutMode::Append => [start, old_part, self.added_part(added)],
+            _ => [start, self.added_part(added), old_part],
         }
+    }
+
+    fn added_part<'b>(&self, added: AppendedPart<'b>) -> Part<'b> {
         match added {
-            AppendedPart::Bytes(bytes) => joined.extend_from_slice(bytes),
-            AppendedPart::Uploaded(id) => self.read_at(self.upload_head(id), joined),
+            AppendedPart::Bytes(bytes) => Part::Bytes(bytes),
+            AppendedPart::Uploaded(id) => self.stored_part(self.upload_head(id), 0),
         }
-        if mode == PutMode::Prepend {
-            push_old(joined);
+    }
+
+    /// The stored value of an item, without its first `skipped` bytes.
+    fn stored_part<'b>(&self, head: ItemHandle, skipped: usize) -> Part<'b> {
+        let chunk = self.memory.at(head);
+        let header = ItemHeader::read(chunk);
+        let mut at = ReadPosition::at_start(head, &header);
+        self.skip_stored(&mut at, skipped);
+        Part::Stored(at, header.stored_size(chunk) as usize - skipped)
+    }
+
+    fn read_part(&self, part: Part<'_>, out: &mut Vec<u8>) {
+        match part {
+            Part::Bytes(bytes) => out.extend_from_slice(bytes),
+            Part::Stored(mut at, size) => self.read_stored(&mut at, size, out),
         }
+    }
+
+    /// Writes a detached item whose value consists of these parts.
+    fn build_joined(
+        &mut self,
+        spec: &ItemSpec,
+        key: &[u8],
+        parts: [Part<'_>; 3],
+        now: Now,
+    ) -> Result<ItemHandle, AllocError> {
+        let (head, mut tail) = self.build_head(spec, key, now)?;
+        let mut missing = spec.value_size as usize;
+        let fill = |part| self.fill_part(head, &mut tail, part, &mut missing, now);
+        if let Err(error) = parts.into_iter().try_for_each(fill) {
+            self.free_chunks(head);
+            return Err(error);
+        }
+        Ok(head)
     }
 
     /// Runs a step that allocates memory, with the old item pinned so that the allocation cannot evict it.
@@ -146,10 +206,8 @@ impl Shard {
     ) -> Result<(), AllocError> {
         let mut tail = self.tail_of(head);
         let last = tail.last;
-        let grown = match added {
-            AppendedPart::Bytes(bytes) => self.fill(head, &mut tail, bytes, now).1,
-            AppendedPart::Uploaded(id) => self.fill_from(head, &mut tail, id, now),
-        };
+        let mut missing = self.added_size(added) as usize;
+        let grown = self.fill_part(head, &mut tail, self.added_part(added), &mut missing, now);
         if grown.is_err() {
             let added = item::continuation_next(self.memory.at(last));
             item::set_continuation_next(self.memory.at_mut(last), ItemHandle::NONE);
@@ -158,24 +216,31 @@ impl Shard {
         grown
     }
 
-    /// Copies the bytes of an upload to the end of an item's value.
-    fn fill_from(
+    /// Copies a part to the end of an item's value, and subtracts its size from the `missing` bytes of that value. A
+    /// buffer for the whole part could take megabytes, which the allocator of each worker would keep.
+    fn fill_part(
         &mut self,
         head: ItemHandle,
         tail: &mut PutTail,
-        upload: usize,
+        part: Part<'_>,
+        missing: &mut usize,
         now: Now,
     ) -> Result<(), AllocError> {
-        let source = self.upload_head(upload);
-        let header = ItemHeader::read(self.memory.at(source));
-        let mut at = ReadPosition::at_start(source, &header);
-        let mut left = header.stored_size(self.memory.at(source)) as usize;
+        let mut fill = |shard: &mut Self, bytes: &[u8]| {
+            shard.fill(head, tail, bytes, *missing, now).1?;
+            *missing -= bytes.len();
+            Ok(())
+        };
+        let (mut at, mut left) = match part {
+            Part::Bytes(bytes) => return fill(self, bytes),
+            Part::Stored(at, size) => (at, size),
+        };
         let mut bytes = Vec::new();
         while left > 0 {
             bytes.clear();
             self.read_stored(&mut at, left.min(COPY_SIZE_MAX), &mut bytes);
             left -= bytes.len();
-            self.fill(head, tail, &bytes, now).1?;
+            fill(self, &bytes)?;
         }
         Ok(())
     }
@@ -183,18 +248,16 @@ impl Shard {
     fn tail_of(&self, head: ItemHandle) -> PutTail {
         let chunk = self.memory.at(head);
         let header = ItemHeader::read(chunk);
-        let chunk_class = Slabs::chunk_class_of(&self.memory, head);
-        let room = self.common.classes.continuation_room(chunk_class);
         let mut last = header.first_continuation(chunk);
         let mut filled = header.stored_size(chunk) as usize - header.inline_size();
-        while filled > room {
-            filled -= room;
+        while filled > self.room_of(last) {
+            filled -= self.room_of(last);
             last = item::continuation_next(self.memory.at(last));
         }
         PutTail {
             last,
             offset: CONTINUATION_HEADER_SIZE + filled,
-            left: room - filled,
+            left: self.room_of(last) - filled,
         }
     }
 

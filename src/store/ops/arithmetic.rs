@@ -1,11 +1,12 @@
 //! Increment and decrement.
 
+use larder_base::limits::COPY_SIZE_MAX;
 use larder_base::time::Now;
 
 use crate::api::{Arithmetic, ArithmeticError, Counted, HashedKey};
 use crate::evict::retry::MayEvict;
 use crate::item;
-use crate::item::{Flag, ItemHeader, ItemSpec, State};
+use crate::item::{Flag, ItemHeader, State};
 use crate::memory::arena::ItemHandle;
 use crate::shard::{AllocError, FoundItem, Shard};
 use crate::{Store, value_size};
@@ -67,27 +68,18 @@ impl Shard {
         Ok(Ok(self.counted(handle, value, false)))
     }
 
-    /// The value of an item as a number. As in memcached, a value of several chunks is not a number.
+    /// The value of an item as a number. As in memcached, a very large value is not one, whatever pads it.
     fn number_in(&self, item: &FoundItem) -> Option<u64> {
+        let chunk = self.memory.at(item.handle);
         if item.header.is_plain() {
-            parse_number(item.header.inline_value(self.memory.at(item.handle)))
-        } else if item.header.has(State::COMPRESSED) && self.would_be_one_chunk(item) {
+            parse_number(item.header.inline_value(chunk))
+        } else if item.header.plain_size(chunk) as usize <= COPY_SIZE_MAX {
             let mut value = Vec::new();
             self.read_at(item.handle, &mut value);
             parse_number(&value)
         } else {
             None
         }
-    }
-
-    /// Whether a compressed item would fit into one chunk without compression.
-    fn would_be_one_chunk(&self, item: &FoundItem) -> bool {
-        let chunk = self.memory.at(item.handle);
-        let spec = ItemSpec {
-            value_size: item.header.plain_size(chunk),
-            ..item.header.spec(chunk)
-        };
-        self.common.classes.stays_in_one_chunk(&spec)
     }
 
     /// Overwrites the old value with a number, padded with spaces to the old length as in memcached. On an error,

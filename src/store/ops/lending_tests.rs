@@ -22,7 +22,7 @@ fn assert_refused_while_sending(store: &Store, mut pin: Pin, misuse: impl FnOnce
     store.send_pinned(&mut pin, &mut Vec::new(), b"", |parts| {
         assert!(panics(misuse));
         set(store, b"k", &[b'b'; VALUE.len()], NOW);
-        assert!(*parts[1] == VALUE);
+        assert!(parts.iter().flat_map(|part| part.iter()).eq(&VALUE));
         VALUE.len()
     });
     store.unpin(pin);

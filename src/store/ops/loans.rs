@@ -167,7 +167,6 @@ impl Shard {
         let mut tail = state.tail;
         let mut left = state.missing as usize;
         let mut expected = state.expected(waiting);
-        let room = self.next_tail(state.head, tail.last).left;
         let mut next = self.next_continuation(state.head, tail.last);
         for _ in 0..PART_COUNT_MAX {
             let size = tail.left.min(left);
@@ -185,7 +184,7 @@ impl Shard {
             tail = PutTail {
                 last: next,
                 offset: CONTINUATION_HEADER_SIZE,
-                left: room,
+                left: self.room_of(next),
             };
             next = item::continuation_next(self.memory.chunk_header(next));
         }

@@ -19,7 +19,6 @@ use crate::compress::codec::blocks::CopiedBlock;
 use crate::compress::convert::large::read::BlockReader;
 use crate::item::{self, CONTINUATION_HEADER_SIZE, ChunkKind, ItemHeader, State};
 use crate::memory::arena::ItemHandle;
-use crate::memory::slab::Slabs;
 use crate::shard::Shard;
 use crate::slot::Exempt;
 
@@ -223,10 +222,9 @@ impl Shard {
         max: usize,
     ) -> (ItemHandle, Range<usize>) {
         if position.left == 0 {
-            let chunk_class = Slabs::chunk_class_of(&self.memory, position.head);
             position.chunk = self.next_continuation(position.head, position.chunk);
             position.offset = CONTINUATION_HEADER_SIZE;
-            position.left = self.common.classes.continuation_room(chunk_class);
+            position.left = self.room_of(position.chunk);
         }
         let size = position.left.min(max);
         let part = position.offset..position.offset + size;

@@ -512,7 +512,7 @@ impl Shard {
         now: Now,
     ) -> Result<ItemHandle, AllocError> {
         let (handle, mut tail) = self.build_head(spec, key, now)?;
-        if let (_, Err(error)) = self.fill(handle, &mut tail, value, now) {
+        if let (_, Err(error)) = self.fill(handle, &mut tail, value, value.len(), now) {
             self.free_chunks(handle);
             return Err(error);
         }
@@ -521,20 +521,22 @@ impl Shard {
 
     /// Appends `bytes` to a value at the write position `tail`, adding continuation chunks as necessary. Returns the
     /// number of bytes written, which is less than requested if memory ran out. The item must be detached or pinned, so
-    /// that it is not evicted to make room for its own continuation chunks.
+    /// that it is not evicted to make room for its own continuation chunks. The value lacks `missing` bytes in all.
     pub(crate) fn fill(
         &mut self,
         head: ItemHandle,
         tail: &mut PutTail,
         bytes: &[u8],
+        missing: usize,
         now: Now,
     ) -> (usize, Result<(), AllocError>) {
         let mut written = 0;
         while written < bytes.len() {
             if tail.left == 0 {
                 let next = self.next_continuation(head, tail.last);
+                let wanted = bytes.len() - written;
                 if next.is_none()
-                    && let Err(error) = self.extend(head, tail.last, bytes.len() - written, now)
+                    && let Err(error) = self.extend(head, tail.last, wanted, missing - written, now)
                 {
                     return (written, Err(error));
                 }
@@ -584,26 +586,29 @@ impl Shard {
 
     /// The write position at the start of the chunk that follows `last` in a value of several chunks.
     pub(crate) fn next_tail(&self, head: ItemHandle, last: ItemHandle) -> PutTail {
-        let chunk_class = Slabs::chunk_class_of(&self.memory, head);
+        let next = self.next_continuation(head, last);
         PutTail {
-            last: self.next_continuation(head, last),
+            last: next,
             offset: CONTINUATION_HEADER_SIZE,
-            left: self.common.classes.continuation_room(chunk_class),
+            left: self.room_of(next),
         }
     }
 
     /// Adds a continuation chunk to a detached item whose last chunk is `last`. The caller is about to add chunks for
-    /// `wanted` bytes in all.
+    /// `wanted` of the `missing` bytes that the value lacks.
     pub(crate) fn extend(
         &mut self,
         head: ItemHandle,
         last: ItemHandle,
         wanted: usize,
+        missing: usize,
         now: Now,
     ) -> Result<(), AllocError> {
-        let chunk_class = Slabs::chunk_class_of(&self.memory, head);
-        let room = self.common.classes.continuation_room(chunk_class);
-        self.take_pages_for(chunk_class, wanted.div_ceil(room));
+        let classes = &self.common.classes;
+        let head_class = Slabs::chunk_class_of(&self.memory, head);
+        let (chunk_class, count) = classes.next_chunks(head_class, missing);
+        let wanted_count = wanted.div_ceil(classes.continuation_room(chunk_class));
+        self.take_pages_for(chunk_class, count.min(wanted_count));
         let continuation = self.allocate(chunk_class, now)?;
         item::write_continuation(self.memory.at_mut(continuation), last, head);
         if last == head {

@@ -50,7 +50,7 @@ impl Shard {
         if let ValueForm::OnFlash(_) = form
             && let Some(chunk_class) = self.common.classes.chunk_class_for(&spec)
         {
-            self.reserve_chunk(chunk_class, Slabs::chunk_class_of(&self.memory, old))?;
+            self.reserve_chunk(chunk_class, Slabs::chunk_class_of(&self.memory, old), now)?;
         }
         let handle = self.build(&spec, key, value, now)?;
         // The shard has been locked throughout, so an item with this key is the same one, wherever it is now.

@@ -299,7 +299,8 @@ impl Shard {
             return Err(AllocError::UploadsOverBudget);
         }
         let mut state = self.transfers.uploads.get(id);
-        let (taken, filled) = self.fill(state.head, &mut state.tail, bytes, now);
+        let missing = state.missing as usize;
+        let (taken, filled) = self.fill(state.head, &mut state.tail, bytes, missing, now);
         *rest = &rest[taken..];
         state.count_received(taken);
         *self.transfers.uploads.get_mut(id) = state;
@@ -328,18 +329,20 @@ impl Shard {
         }
         let mut last = state.tail.last;
         let mut ready = state.tail.left;
-        let room = self.next_tail(state.head, last).left;
-        let expected = expected.min(ready + (part_count - 1) * room);
         let item_count = self.index.len();
-        while ready < expected && item_count - self.index.len() < RESERVE_EVICTIONS_MAX {
+        for _ in 1..part_count {
+            if ready >= expected || item_count - self.index.len() >= RESERVE_EVICTIONS_MAX {
+                break;
+            }
             if self.next_continuation(state.head, last).is_none() {
-                match self.extend(state.head, last, expected - ready, now) {
+                let missing = state.missing as usize - ready;
+                match self.extend(state.head, last, expected - ready, missing, now) {
                     Err(AllocError::PagePending) if ready >= RESERVED_SIZE_MIN => break,
                     result => result?,
                 }
             }
             last = self.next_continuation(state.head, last);
-            ready += room;
+            ready += self.room_of(last);
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use larder_base::limits::FLUSHED_PREFIX_COUNT_MAX;
 use larder_base::time::{Expiry, Now};
 
 use crate::flush::filtered::KeyFilter;
+use crate::memory::classes::{ChunkSizes, ContinuationSize};
 use crate::memory::geometry::Geometry;
 use crate::testing::model::{restore, save};
 use crate::testing::{self, NOW, fetch};
@@ -131,6 +132,11 @@ fn the_mark_is_independent_of_chunks_above_32_kib() {
     let config = testing::config(16);
     let build = Build {
         geometry: Geometry::saved(config.memory_limit, 17, 2),
+        // The layout of earlier memory files, whose chains start with a large chunk.
+        chunk_sizes: Some(ChunkSizes {
+            growth: 1.06,
+            continuations: ContinuationSize::Eighth,
+        }),
         ..Build::default()
     };
     let store = Store::build(&config, &StoreMemory::Anonymous, &build).unwrap();

@@ -94,7 +94,9 @@ impl Shard {
             assert_eq!(item::kind_of(chunk), ChunkKind::Continuation);
             assert_eq!(item::continuation_prev(chunk), before);
             assert_eq!(item::continuation_head(chunk), head);
-            capacity += self.common.classes.continuation_room(chunk_class);
+            let own = Slabs::chunk_class_of(&self.memory, continuation);
+            assert_eq!(self.common.classes.chunk_class(own).queued_in, chunk_class);
+            capacity += self.room_of(continuation);
             before = continuation;
             continuation = item::continuation_next(chunk);
         }

@@ -98,7 +98,7 @@ impl Shard {
                     counts.compressed += u64::from(self.compress_now(&found, &hostile.key, now))
                 }
                 5 if self.evicts() => {
-                    self.evict(chunk_class, found.handle, now);
+                    self.evict(found.handle, now);
                     counts.evicted += 1;
                 }
                 _ => {}

@@ -2,8 +2,9 @@
 //!
 //! This file has scenarios that the model test does not cover, and helpers that other store tests share. `random.rs`
 //! runs the model test (`store/testing/model.rs`) with random operations. `promises.rs` checks a full cache under every
-//! eviction policy.
+//! eviction policy, and `large_values.rs` one with large values.
 
+mod large_values;
 mod promises;
 mod random;
 

@@ -35,7 +35,7 @@ use larder_base::uptime::Uptime;
 use serde::{Deserialize, Serialize};
 
 use super::compress::state::SavedDictionary;
-use super::item::{self, CONTINUATION_HEADER_SIZE, ChunkKind, ItemHeader, Queue, State};
+use super::item::{self, ChunkKind, ItemHeader, Queue, State};
 use super::memory::arena::{ItemHandle, PAGE_HEADER_SIZE};
 use super::memory::classes::{ChunkSizes, Classes};
 use super::memory::geometry::Geometry;
@@ -464,6 +464,7 @@ impl Shard {
         let shape = self.common.classes.chunk_class(chunk_class);
         let is_whole = (1..=KEY_SIZE_MAX).contains(&header.key_size())
             && header.value_at() + header.inline_size() <= shape.chunk_size
+            && shape.queued_in == chunk_class
             && !header.has(State::PINNED)
             && !header.is_replica();
         if !is_whole {
@@ -479,14 +480,17 @@ impl Shard {
         let value_size = header.stored_size(chunk) as usize;
         let rest = value_size.checked_sub(header.inline_size());
         let rest = rest.filter(|rest| *rest > 0).ok_or(Corruption::Item)?;
-        let room = shape.chunk_size - CONTINUATION_HEADER_SIZE;
-        let count = rest.div_ceil(room);
+        let mut room = 0;
+        let mut count = 0;
         let mut before = handle;
         let mut continuation = header.first_continuation(chunk);
-        for _ in 0..count {
-            if !self.slabs.is_chunk(&self.memory, continuation, chunk_class) {
+        while room < rest {
+            let mut classes = self.common.classes.continuation_classes(chunk_class);
+            if !classes.any(|id| self.slabs.is_chunk(&self.memory, continuation, id)) {
                 return Err(Corruption::Chain);
             }
+            room += self.room_of(continuation);
+            count += 1;
             let chunk = self.memory.at(continuation);
             let is_ours = item::kind_of(chunk) == ChunkKind::Continuation
                 && item::continuation_prev(chunk) == before
@@ -500,7 +504,7 @@ impl Shard {
         if !continuation.is_none() {
             return Err(Corruption::Chain);
         }
-        Ok(count as u64)
+        Ok(count)
     }
 
     /// Validates a queue from its head. Every item must link back, so none is visited twice.

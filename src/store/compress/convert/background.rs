@@ -22,7 +22,7 @@ use crate::Store;
 use crate::compress::codec::lz4::Effort;
 use crate::compress::state::{COMPRESSOR, CompressionState, Compressor, SIZES};
 use crate::item;
-use crate::item::{ChunkKind, Flag, ItemHeader};
+use crate::item::{ChunkKind, Flag, ItemHeader, State};
 use crate::maintenance::share::ShardShare;
 use crate::memory::arena::ItemHandle;
 use crate::memory::ids::ChunkClassId;
@@ -189,7 +189,8 @@ impl Shard {
                         batch.large_size += header.plain_size(chunk);
                     }
                 } else if has_dictionary
-                    && header.is_replaceable()
+                    && header.is_convertible()
+                    && !header.has(State::COMPRESSED)
                     && SIZES.contains(&(size as usize))
                     && size <= size_max
                     && !compressor.skips(header.inline_value(chunk), header.client_flags(chunk))

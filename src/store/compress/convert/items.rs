@@ -76,8 +76,7 @@ impl Shard {
             host: host.class,
             queue: header.queue(),
             logical_size,
-            chunks: self.chunk_count(handle, &header) as u64,
-            chunk_size: host.chunk_size as u64,
+            chunk_bytes: self.memory_size(handle, &header).into(),
         }
     }
 

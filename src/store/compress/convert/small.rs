@@ -63,8 +63,7 @@ impl Shard {
         };
         let spec = found.header.spec(self.memory.at(found.handle));
         let chunk_class = Slabs::chunk_class_of(&self.memory, found.handle);
-        if found.header.is_replaceable_by_compressed()
-            && self.accepts_compressed(&spec, chunk_class, compressed)
+        if found.header.is_convertible() && self.accepts_compressed(&spec, chunk_class, compressed)
         {
             let key = source.key.bytes;
             // The handle is not used again, so the fate of the item does not matter.
