@@ -201,7 +201,7 @@ pub(super) const EVICTION: &[Setting] = &[
         name: "disable-evictions",
         short: Some('M'),
         help: "Return an error instead of evicting items when memory is full. A `set` that needs memory takes \
-               that of the old value, which is therefore deleted even if the `set` fails.",
+               that of the previous value, which is therefore deleted even if the `set` fails.",
         stat: stat_as("evictions", |config| {
             if config.store.has_eviction() {
                 "on"
