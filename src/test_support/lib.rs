@@ -2,4 +2,5 @@
 
 pub mod corpus;
 pub mod large_pages;
+pub mod random;
 pub mod scale;

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use larder::time::unix_us;
 
 use crate::support::Server;
+use crate::support::process::wait_until;
 
 fn unix_s() -> u64 {
     unix_us() / 1_000_000
@@ -38,13 +39,9 @@ fn an_item_never_ends_before_its_date() {
     // In each tenth of a second, because the daemon may have started at any fraction of one.
     let begin_s = unix_s() + 1;
     let date = begin_s + 2;
-    while unix_s() < begin_s {
-        client.sync();
-    }
     for tenth in 0..10 {
-        while unix_us() < begin_s * 1_000_000 + tenth * 100_000 {
-            client.sync();
-        }
+        let due_us = begin_s * 1_000_000 + tenth * 100_000;
+        assert!(wait_until(|| unix_us() >= due_us));
         client.ask(format!("ms set{tenth} 1 T{date}\r\nv\r\n"), "HD\r\n");
         client.ask(format!("set touch{tenth} 0 0 1\r\nv\r\n"), "STORED\r\n");
         client.ask(format!("touch touch{tenth} {date}\r\n"), "TOUCHED\r\n");
@@ -78,9 +75,7 @@ fn a_flush_after_a_second_is_neither_early_nor_late() {
         assert!(sent.elapsed() >= DELAY, "{flush}: early");
         // Items that are stored later stay.
         client.ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
-        while answered.elapsed() < DELAY * 2 {
-            client.sync();
-        }
+        assert!(wait_until(|| answered.elapsed() >= DELAY * 2));
         if flush == "flush_all 1" {
             client.ask("mg k\r\n", "HD\r\n");
         }

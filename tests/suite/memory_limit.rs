@@ -336,7 +336,6 @@ fn clients_that_never_read_values_use_bounded_memory() {
 
 #[test]
 fn clients_that_never_read_listings_use_bounded_memory() {
-    const COUNT: u64 = 100;
     const ITEM_COUNT: usize = 8_000;
     let server = Server::start(&["-o", "track_sizes"]);
     let mut witness = server.connect();
@@ -374,7 +373,7 @@ fn clients_that_never_read_listings_use_bounded_memory() {
     let before = settled_size(server.pid());
     let mut stalled = Vec::new();
     for request in &requests {
-        for _ in 0..COUNT {
+        for _ in 0..everyday_or(30, 100) {
             let client = connect_with_small_buffer(server.address());
             client.send(request.as_bytes()).expect("a peer");
             stalled.push(client);

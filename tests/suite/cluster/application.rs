@@ -14,6 +14,7 @@ use larder::cluster::{Node, NodeList};
 
 use crate::support::Client;
 use crate::support::random::SeededRandom;
+use crate::support::scale::everyday_or;
 
 const CLIENT_COUNT: u32 = 10;
 
@@ -24,7 +25,9 @@ pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 const LIST_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// Pause between two steps: a cache is rarely the busiest part.
-const STEP_INTERVAL: Duration = Duration::from_millis(10);
+fn pause() {
+    thread::sleep(Duration::from_millis(everyday_or(40, 10)));
+}
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ReadCounts {
@@ -87,7 +90,7 @@ impl Application {
     pub(super) fn start(self) -> RunningApplication {
         self.repeat(|application| {
             application.step();
-            thread::sleep(STEP_INTERVAL);
+            pause();
         })
     }
 
@@ -103,7 +106,7 @@ impl Application {
                 application.write(nodes, &keys, true);
                 keys
             });
-            thread::sleep(STEP_INTERVAL);
+            pause();
         })
     }
 

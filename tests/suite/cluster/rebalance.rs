@@ -14,10 +14,13 @@ use super::sampling::{sampled_fails, sampled_json};
 use crate::support::cli::{command, larder_json, larder_ok};
 use crate::support::process::wait_until;
 use crate::support::random::SeededRandom;
+use crate::support::scale::everyday_or;
 use crate::support::server::free_port;
 use crate::support::{Client, Server};
 
-const KEY_COUNT: usize = 6000;
+fn key_count() -> usize {
+    everyday_or(3000, 6000)
+}
 
 /// Longer than clients keep a list.
 pub(super) const REFRESH: &str = "2";
@@ -187,7 +190,7 @@ fn clients_with_a_ring_notice_no_node_change() {
     let servers = cluster(3);
     let new = Server::start(&["-m", "64"]);
     let first = &servers[0];
-    let mut application = Application::new(Rules::MemcachedProxy, first.address(), KEY_COUNT);
+    let mut application = Application::new(Rules::MemcachedProxy, first.address(), key_count());
     application = change(application, &name(first), &["join", &node(&new)]);
     change(application, &name(first), &["leave", &name(&servers[1])]);
 }
@@ -197,7 +200,7 @@ fn clients_by_list_order_notice_no_node_change() {
     let servers = cluster(3);
     let new = Server::start(&["-m", "64"]);
     let first = &servers[0];
-    let mut application = Application::new(Rules::Gomemcache, first.address(), KEY_COUNT);
+    let mut application = Application::new(Rules::Gomemcache, first.address(), key_count());
     application = change(application, &name(first), &["leave", &name(&servers[1])]);
     change(application, &name(first), &["join", &node(&new)]);
 }
@@ -206,7 +209,7 @@ fn clients_by_list_order_notice_no_node_change() {
 fn pymemcache_notices_no_replaced_node() {
     let servers = cluster(3);
     let new = Server::start(&["-m", "64"]);
-    let application = Application::new(Rules::Pymemcache, servers[0].address(), KEY_COUNT);
+    let application = Application::new(Rules::Pymemcache, servers[0].address(), key_count());
     let replace = ["replace", &name(&servers[2]), &node(&new)];
     change(application, &name(&servers[0]), &replace);
 }
@@ -303,7 +306,7 @@ fn clients_with_an_old_list_prevent_the_next_change_until_they_are_restarted() {
     let servers = cluster(2);
     let new = Server::start(&["-m", "64"]);
     let first = name(&servers[0]);
-    let mut application = Application::new(Rules::Pymemcache, servers[0].address(), KEY_COUNT);
+    let mut application = Application::new(Rules::Pymemcache, servers[0].address(), key_count());
     application.keep_some_lists();
     let running = application.start();
     let join = ["cluster", "join", &node(&new), "--refresh", REFRESH];

@@ -8,7 +8,6 @@ pub(crate) mod etcd;
 pub(crate) mod in_process;
 pub(crate) mod packet;
 pub(crate) mod process;
-pub(crate) mod random;
 pub(crate) mod server;
 pub(crate) mod supervisor;
 pub(crate) mod terminal;
@@ -19,7 +18,7 @@ pub(crate) mod values;
 pub(crate) use authority::Authority;
 pub(crate) use client::Client;
 pub(crate) use etcd::Etcd;
-pub(crate) use larder_test_support::{large_pages, scale};
+pub(crate) use larder_test_support::{large_pages, random, scale};
 pub(crate) use server::Server;
 pub(crate) use supervisor::Supervisor;
 

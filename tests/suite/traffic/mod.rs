@@ -225,7 +225,7 @@ fn run_setting(setting: &Setting, seed: u64, limit: Limit) {
 
 #[test]
 fn random_traffic_gets_correct_replies() {
-    let time = Duration::from_secs(scaled(everyday_or(5, 20), 120, 3600));
+    let time = Duration::from_secs(scaled(everyday_or(3, 20), 120, 3600));
     let settings = selected(|setting| !setting.is_cold());
     if settings.is_empty() {
         return;

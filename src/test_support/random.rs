@@ -1,14 +1,14 @@
 //! Reproducible random choices.
 
-pub(crate) struct SeededRandom(u64);
+pub struct SeededRandom(u64);
 
 impl SeededRandom {
-    pub(crate) fn from_seed(seed: u64) -> Self {
+    pub fn from_seed(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
 
     /// A number from 0 to `bound - 1`.
-    pub(crate) fn below(&mut self, bound: usize) -> usize {
+    pub fn below(&mut self, bound: usize) -> usize {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
@@ -16,18 +16,18 @@ impl SeededRandom {
     }
 
     /// A value that cannot be compressed.
-    pub(crate) fn noise(&mut self, size: usize) -> Vec<u8> {
+    pub fn noise(&mut self, size: usize) -> Vec<u8> {
         (0..size)
             .map(|_| self.below(256).to_le_bytes()[0])
             .collect()
     }
 
-    pub(crate) fn of<'a>(&mut self, words: &[&'a str]) -> &'a str {
+    pub fn of<'a>(&mut self, words: &[&'a str]) -> &'a str {
         words[self.below(words.len())]
     }
 
     /// A random subset of the words, each with a leading space. The order is rotated.
-    pub(crate) fn some(&mut self, words: &[&str]) -> String {
+    pub fn some(&mut self, words: &[&str]) -> String {
         let mut text = String::new();
         let start = self.below(words.len());
         for index in 0..words.len() {
@@ -40,7 +40,7 @@ impl SeededRandom {
     }
 
     /// Random printable text, which the store cannot compress unless other values repeat it.
-    pub(crate) fn text(&mut self, size: usize) -> String {
+    pub fn text(&mut self, size: usize) -> String {
         let mut byte = || b'!' + u8::try_from(self.below(94)).expect("less than 94");
         (0..size).map(|_| char::from(byte())).collect()
     }
