@@ -66,10 +66,13 @@ pub const COMPRESS_SIZE_MAX_DEFAULT: u32 = 4 << 20;
 /// High-water mark for buffered replies, in bytes. At this size, a session pauses until its output is flushed.
 pub const OUTPUT_SIZE_HIGH: usize = 64 << 10;
 
-/// In a container that cannot swap, a socket accepts no more output while this many bytes are unsent. The container
-/// pays for socket buffers, which would otherwise take megabytes for each slow reader.
+/// The number of connections whose socket buffers may be full at the same time in a container.
 #[doc(hidden)]
-pub const UNSENT_SIZE_MAX: u32 = 16 << 10;
+pub const BUSY_CONNECTIONS: u64 = 200;
+
+/// The least memory that a container allows a socket in each direction, in bytes. It is more than a segment of 64 KiB.
+#[doc(hidden)]
+pub const SOCKET_BUFFER_SIZE_MIN: u64 = 80 << 10;
 
 /// High-water mark for key listings, in bytes. It is lower because a listing costs more per byte than a value.
 pub const LISTING_SIZE_HIGH: usize = 8 << 10;

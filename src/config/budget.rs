@@ -8,7 +8,7 @@
 
 use super::Config;
 use crate::cluster::replication::memory_bound;
-use crate::limits::UNSENT_SIZE_MAX;
+use crate::limits::{BUSY_CONNECTIONS, SOCKET_BUFFER_SIZE_MIN};
 
 /// Measured: 3.5 MiB of heap, and the code that runs.
 const PROCESS: u64 = 8 << 20;
@@ -22,11 +22,8 @@ const TABLES_ONE_IN: u64 = 300;
 /// The buffers of a bulk load, and the samples and tables with which it trains its dictionaries.
 const TRAINING: u64 = 6 << 20;
 
-/// The number of connections that may wait for their client to read a large reply at the same time.
-const BUSY_CONNECTIONS: u64 = 200;
-
-/// The kernel completes a segment of 64 KiB before it looks at the limit of unsent bytes.
-const BUSY_CONNECTION: u64 = UNSENT_SIZE_MAX as u64 + (64 << 10);
+/// Measured: 1.9 KiB, most of it in the kernel.
+const IDLE_CONNECTION: u64 = 2 << 10;
 
 /// A memory limit is never lowered below this, which is also the minimum of `cache_memlimit`.
 const LIMIT_MIN_MIB: u64 = 8;
@@ -42,6 +39,8 @@ pub(super) struct Budget {
     training: u64,
     compression: u64,
     connections: u64,
+    /// What all connections that `-c` allows take while they are idle.
+    idle_connections: u64,
     /// Every start is a bulk load, which makes training a required term.
     loads_snapshot: bool,
 }
@@ -59,7 +58,8 @@ impl Budget {
             replication: 0,
             training: 0,
             compression: 0,
-            connections: BUSY_CONNECTIONS * BUSY_CONNECTION,
+            connections: BUSY_CONNECTIONS * SOCKET_BUFFER_SIZE_MIN,
+            idle_connections: u64::from(config.conn_limit) * IDLE_CONNECTION,
             loads_snapshot: config.snapshot_file.is_some(),
         };
         if config.cluster.replication_option().is_some() {
@@ -87,7 +87,7 @@ impl Budget {
     }
 
     /// The limit and all terms. The headroom is at most half of the limit, so that a tiny container still has a cache.
-    fn total(&self) -> u64 {
+    pub(super) fn total(&self) -> u64 {
         let training = if self.loads_snapshot {
             0
         } else {
@@ -96,15 +96,21 @@ impl Budget {
         let headroom = self.connections + self.compression + training;
         self.required() + headroom.min(self.limit / 2)
     }
+
+    /// What causes no warning: the total, and room for as many idle connections as `-c` allows instead of the busy
+    /// ones. Few servers ever have that many, so they are no reason to lower a limit.
+    pub(super) fn advisable(&self) -> u64 {
+        self.total() + self.idle_connections.saturating_sub(self.connections)
+    }
 }
 
-/// The highest memory limit whose whole budget fits into `memory` bytes. It is a whole number of MiB.
-pub(super) fn highest_limit(config: &Config, memory: u64) -> u64 {
+/// The highest memory limit whose `need` fits into `memory` bytes. It is a whole number of MiB.
+pub(super) fn highest_limit(config: &Config, memory: u64, need: fn(&Budget) -> u64) -> u64 {
     let mut fitting_mib = LIMIT_MIN_MIB;
     let mut excessive_mib = memory >> 20;
     while fitting_mib + 1 < excessive_mib {
         let middle = fitting_mib.midpoint(excessive_mib);
-        if Budget::new(config, middle << 20).total() <= memory {
+        if need(&Budget::new(config, middle << 20)) <= memory {
             fitting_mib = middle;
         } else {
             excessive_mib = middle;
@@ -136,14 +142,14 @@ mod tests {
         ] {
             let config = config(options);
             for memory in [96 << 20, 128 << 20, 10_000_000_000] {
-                let limit = highest_limit(&config, memory);
+                let limit = highest_limit(&config, memory, Budget::total);
                 assert!(Budget::new(&config, limit).total() <= memory, "{options}");
                 assert!(
                     Budget::new(&config, limit + (1 << 20)).total() > memory,
                     "{options}"
                 );
             }
-            assert_eq!(highest_limit(&config, 6 << 20), 8 << 20);
+            assert_eq!(highest_limit(&config, 6 << 20, Budget::total), 8 << 20);
         }
     }
 
@@ -165,6 +171,9 @@ mod tests {
         check("Loading and dictionary training", "", |it| it.training);
         check(&format!("{BUSY_CONNECTIONS} busy connections"), "", |it| {
             it.connections
+        });
+        check("Or 20,000 idle connections", "-c 20000", |it| {
+            it.idle_connections
         });
         check("A pair", PAIR, |it| it.replication);
         check(

@@ -14,10 +14,13 @@ const MEMORY_PER_WORKER: u64 = 32 << 20;
 /// The default has this many workers even with little memory, as in memcached.
 const WORKERS_MIN: usize = 4;
 
+/// The default has at most this many workers, so that a container's size does not depend on its host.
+const WORKERS_MAX: usize = 64;
+
 /// The number of workers without `-t`, for a cache of `memory` bytes.
 pub(super) fn default_workers(memory: u64, cores: usize) -> usize {
     let by_memory = usize::try_from(memory / MEMORY_PER_WORKER).unwrap_or(usize::MAX);
-    by_memory.max(WORKERS_MIN).min(cores)
+    by_memory.clamp(WORKERS_MIN, WORKERS_MAX).min(cores)
 }
 
 /// The part of a host's memory that a cache may have. The rest is for the system.
@@ -49,7 +52,7 @@ impl std::fmt::Display for LoweredLimit {
 impl Config {
     /// The highest memory limit that causes no warning.
     pub(crate) fn advisable_limit(&self, memory: UsableMemory) -> u64 {
-        let limit = highest_limit(self, memory.size);
+        let limit = highest_limit(self, memory.size, Budget::advisable);
         if memory.is_container {
             limit
         } else {
@@ -57,21 +60,33 @@ impl Config {
         }
     }
 
+    /// Whether the kernel can write the cache's pages back to their file instead of killing the process.
+    fn has_items_on_disk(&self) -> bool {
+        self.memory_file
+            .as_deref()
+            .is_some_and(host_memory::is_on_disk)
+    }
+
+    /// The bytes that a full cache with this limit leaves free in its container. `None` if there is no container that
+    /// would kill the process.
+    pub(crate) fn spare_memory(&self, limit: u64) -> Option<u64> {
+        let container = host_memory::limit_without_swap()?;
+        let reclaimable = if self.has_items_on_disk() { limit } else { 0 };
+        Some(container.saturating_sub(Budget::new(self, limit).required() - reclaimable))
+    }
+
     /// Returns `None` if a server with these settings can have the memory limit `wanted` without being killed.
     pub(crate) fn lowered_limit(&self, wanted: u64) -> Option<LoweredLimit> {
         let container = host_memory::limit_without_swap()?;
-        // The kernel can write the pages of such a file back instead of killing the process.
-        if self
-            .memory_file
-            .as_deref()
-            .is_some_and(host_memory::is_on_disk)
-        {
+        if self.has_items_on_disk() || Budget::new(self, wanted).required() <= container {
             return None;
         }
-        if Budget::new(self, wanted).required() <= container {
-            return None;
-        }
-        let limit = highest_limit(self, container);
+        // Without eviction, clients rely on every item, so none is given up for headroom.
+        let need = match self.store.has_eviction() {
+            true => Budget::total,
+            false => Budget::required,
+        };
+        let limit = highest_limit(self, container, need);
         (limit < wanted).then_some(LoweredLimit {
             limit,
             wanted,
@@ -79,11 +94,17 @@ impl Config {
         })
     }
 
-    /// Returns the memory limit to use instead of `wanted`, and logs a warning if it is lower.
-    pub(crate) fn fit_memory_limit(&self, wanted: u64) -> u64 {
-        let Some(lowered) = self.lowered_limit(wanted) else {
+    /// Returns the memory limit to use instead of `wanted`, and logs a warning if it is lower. Asking for more never
+    /// lowers the `current` limit, as long as that fits.
+    pub(crate) fn fit_memory_limit(&self, wanted: u64, current: Option<u64>) -> u64 {
+        let Some(mut lowered) = self.lowered_limit(wanted) else {
             return wanted;
         };
+        if let Some(current) = current
+            && Budget::new(self, current).required() <= lowered.container
+        {
+            lowered.limit = lowered.limit.max(current);
+        }
         log::warn!("{lowered}");
         lowered.limit
     }
@@ -99,5 +120,6 @@ mod tests {
         assert_eq!(default_workers(1 << 20, 64), 4);
         assert_eq!(default_workers(1 << 30, 31), 31);
         assert_eq!(default_workers(1 << 30, 33), 32);
+        assert_eq!(default_workers(8 << 30, 192), 64);
     }
 }

@@ -87,7 +87,7 @@ with_defaults! {
     }
 }
 
-/// The size of each of the two pools for values that are read from flash, in bytes. See `session/flash/read_pool.rs`.
+/// The budgeted size of each of the two pools for values from flash, in bytes. See `session/flash/read_pool.rs`.
 pub(crate) fn read_pool_size(memory_limit: u64) -> u64 {
     (memory_limit / 128).clamp(2 << 20, FLASH_READ_AHEAD_MAX / 2)
 }

@@ -155,7 +155,7 @@ fn serve(
 ) -> Result<ExitCode, StartFailure> {
     start_logging(&loaded);
     let wanted = loaded.config.store.memory_limit;
-    loaded.config.store.memory_limit = loaded.config.fit_memory_limit(wanted);
+    loaded.config.store.memory_limit = loaded.config.fit_memory_limit(wanted, None);
     let config = loaded.config.clone();
     if config.daemonize {
         daemonize::detach();

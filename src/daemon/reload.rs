@@ -132,8 +132,14 @@ impl Reload {
         if !self.is_threads_given && !loaded.is_given("threads") {
             loaded.config.store.workers = running.store.workers;
         }
+        // After a `cache_memlimit` below it, an unchanged file must still give the limit that it gave before.
+        let current = self
+            .shared
+            .store
+            .memory_limit()
+            .max(self.config.store.memory_limit);
         let store = &mut loaded.config.store;
-        store.memory_limit = running.fit_memory_limit(store.memory_limit);
+        store.memory_limit = running.fit_memory_limit(store.memory_limit, Some(current));
         let new = &mut loaded.config;
         // `-m` comes before `-I`, which it bounds.
         let results = [
@@ -142,6 +148,7 @@ impl Reload {
             self.apply_connection_limit(new),
             self.apply_replication_credentials(new),
         ];
+        self.shared.update_spare_memory();
         self.apply(new);
         self.config = loaded.config;
         self.log_kept_values();

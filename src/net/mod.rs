@@ -18,6 +18,7 @@ pub(crate) mod keepalive;
 pub(crate) mod lookup;
 pub(crate) mod outgoing;
 pub mod socket;
+pub(crate) mod socket_buffers;
 pub mod stream;
 pub mod tls;
 pub(crate) mod trusted_certificates;

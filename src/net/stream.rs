@@ -3,7 +3,7 @@
 //! A plain stream is only its socket. The TLS state is in `tls.rs`, behind one pointer.
 
 use std::io::{IoSlice, IoSliceMut};
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 use rustix::io::Errno;
 use rustix::net::Shutdown;
@@ -128,6 +128,12 @@ impl Stream {
             // reply.
             let _ = receive(&self.socket, &mut vec![0; DISCARD_SIZE]);
         }
+    }
+}
+
+impl AsFd for Stream {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.socket.as_fd()
     }
 }
 

@@ -165,7 +165,11 @@ impl Session {
         ctx.compresses_puts = self.compresses_puts();
         ctx.copy_alone_max = COPY_ALONE_MAX;
         if let Some(tier) = &context.shared.flash {
-            ctx.flash = Some(FlashContext::new(tier, self.flash_reads.take()));
+            ctx.flash = Some(FlashContext::new(
+                tier,
+                self.flash_reads.take(),
+                self.runs_ahead,
+            ));
         }
         let served_max = context.shared.start_config.requests_per_event.max(1);
         let mut consumed = 0;

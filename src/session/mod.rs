@@ -19,6 +19,7 @@
 //! * `request_context.rs`: state of one `drive` call.
 //! * `conn_state.rs`: how a connection is described in `stats conns` and in logs.
 //! * `runtime_config.rs`: settings that commands can change.
+//! * `spare_memory.rs`: the memory that connections share.
 //! * `prefetch.rs`: decodes requests ahead of time to overlap CPU cache misses.
 //! * `failures/`: writes and counts error replies.
 //! * `wait.rs`: how a request is suspended and resumed.
@@ -46,6 +47,7 @@ mod replication;
 mod request_context;
 mod runtime_config;
 mod shared;
+mod spare_memory;
 mod stampede;
 pub mod stats;
 #[cfg(test)]
@@ -78,6 +80,7 @@ pub use shared::{
     CURSOR_START, Choice, Chosen, Context, Killed, ServerControl, ServerStats, Shared,
     SnapshotFacts, SnapshotReply, SnapshotTaken, TlsFacts,
 };
+pub(crate) use spare_memory::SpareMemory;
 use stampede::table::ClientNumber;
 pub(crate) use stampede::table::MissLockCounts;
 pub use stats::clients::ClientReport;
@@ -161,6 +164,9 @@ pub struct Session {
     partial_list_size: u32,
     /// See [`Self::serve_operators_only`].
     for_operators: bool,
+    /// The session is driven although its client has not taken the earlier replies. Only that client decides when it
+    /// continues, so it must not take what other clients wait for.
+    pub(crate) runs_ahead: bool,
     rare: Option<Box<RareState>>,
 }
 
@@ -351,6 +357,7 @@ impl Session {
             waits: 0,
             partial_list_size: 0,
             for_operators: false,
+            runs_ahead: false,
             rare: None,
         }
     }

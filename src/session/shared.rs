@@ -12,6 +12,7 @@ use super::conn_state::{CloseReason, Peer};
 use super::flash::tier::{FlashRead, FlashTier};
 use super::replication::state::ReplicationSlot;
 use super::runtime_config::RuntimeConfig;
+use super::spare_memory::SpareMemory;
 use super::stampede::table::MissWait;
 use super::stats::clients::ClientReport;
 use super::stats::keys::prefix_stats::Prefixes;
@@ -46,6 +47,7 @@ pub struct Shared {
     pub(crate) prefix_flushes: Mutex<PrefixFlushLog>,
     pub hub: Hub,
     pub runtime_config: RuntimeConfig,
+    pub(crate) spare_memory: Arc<SpareMemory>,
     /// Whether the host has public addresses. The maintenance thread updates it once a minute.
     pub(crate) host_network: Mutex<HostNetwork>,
     /// Counters of `stats detail`.
@@ -92,6 +94,9 @@ impl Shared {
             prefix_flushes: Mutex::default(),
             hub,
             runtime_config: RuntimeConfig::new(&config),
+            spare_memory: Arc::new(SpareMemory::new(
+                config.spare_memory(config.store.memory_limit),
+            )),
             host_network: Mutex::new(HostNetwork::UNKNOWN),
             prefix_stats: Prefixes::new(config.stat_prefix_delimiter),
             miss_wait: MissWait::default(),

@@ -14,6 +14,7 @@ import time
 
 UNIT_MIB = 128
 READERS = 200
+WRITERS = 200
 PAGE_SIZE = 200_000
 DELETES = 1_000_000
 # One in this many deleted keys has a session.
@@ -159,6 +160,23 @@ def readers():
         node.read_pages(node.fill())
 
 
+def writers():
+    """Many clients send pages while the daemon does not run, as when it has used up its CPU quota."""
+    with Node("127.0.0.2") as node:
+        node.fill()
+        clients = [Client(node.address) for _ in range(WRITERS)]
+        for client in clients:
+            client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * PAGE_SIZE)
+            client.ask([b"mg missing\r\n"])
+        for burst in range(6):
+            systemctl("kill", "--signal=STOP", node.unit)
+            for number, client in enumerate(clients):
+                client.send(store(b"upload:%d:%d" % (burst, number), RANDOM.randbytes(PAGE_SIZE)))
+            systemctl("kill", "--signal=CONT", node.unit)
+            for client in clients:
+                assert client.receive() == b"MN\r\n"
+
+
 def flash():
     with Node("127.0.0.2", "-o ext_path={state}/flash:256m") as node:
         node.read_pages(node.fill(lambda node: node.number("extstore_bytes_written") > 300 << 20))
@@ -211,5 +229,5 @@ def lone_standby():
 if __name__ == "__main__":
     # The machine is so small that the kernel's limit for all sockets would drop packets before the unit's limit matters.
     pathlib.Path("/proc/sys/net/ipv4/tcp_mem").write_text("65536 65536 65536")
-    scenarios = (readers, flash, snapshot, lone_primary, lone_standby)
+    scenarios = (readers, writers, flash, snapshot, lone_primary, lone_standby)
     {scenario.__name__: scenario for scenario in scenarios}[sys.argv[1]]()

@@ -354,6 +354,9 @@ memory_of_the_host() {
 memory_with_readers() {
     python3 /shared/memory.py readers > /dev/ttyS0
 }
+memory_with_writers() {
+    python3 /shared/memory.py writers > /dev/ttyS0
+}
 memory_with_flash() {
     python3 /shared/memory.py flash > /dev/ttyS0
 }

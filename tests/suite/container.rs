@@ -1,104 +1,18 @@
 //! Containers on large hosts: the default number of workers, and a `-m` that does not fit.
-//!
-//! larderd runs in a mount namespace in which a directory stands in for `/sys/fs/cgroup`. The tests therefore change
-//! no real cgroup, and nothing enforces the limit. `tests/package/memory.py` has a real one.
 
 use std::fs;
 use std::process::Command;
 
 use rustix::process::Signal;
-use tempfile::TempDir;
 
 use crate::package::manifests;
 use crate::support::process::{skip, wait_until};
 use crate::support::server::{larderd, remove_test_variables};
 use crate::support::third_party::needs;
 use crate::support::values::incompressible;
-use crate::support::{Server, path_text};
+use crate::support::{Container, NO_EVICTION, Server, path_text};
 
 const LOWERED: &str = "lowering the memory limit";
-
-/// A container that cannot swap, on a host with 64 cores.
-struct Container {
-    directory: TempDir,
-}
-
-impl Container {
-    /// Returns `None`, and reports the test as skipped, if mounts are not permitted.
-    fn with_mib(limit_mib: u64) -> Option<Self> {
-        let directory = tempfile::tempdir().expect("a directory");
-        let container = Self { directory };
-        fs::create_dir_all(container.path("cgroup/memory")).expect("a directory");
-        container.resize(limit_mib);
-        let source = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/tests/suite/support/many_cores.c"
-        );
-        let mut compiler = Command::new("cc");
-        compiler.args(["-shared", "-fPIC", source, "-o"]);
-        let compiled = compiler.arg(container.path("cores.so")).status();
-        assert!(compiled.expect("a C compiler").success(), "{compiler:?}");
-        let probe = container.command().arg("true").output();
-        if !probe.expect("a shell").status.success() {
-            skip("mounts are not permitted");
-            return None;
-        }
-        Some(container)
-    }
-
-    fn path(&self, name: &str) -> String {
-        format!("{}/{name}", path_text(self.directory.path()))
-    }
-
-    /// Sets the limit in both versions of cgroups, because the host decides which one larderd reads.
-    fn resize(&self, limit_mib: u64) {
-        let limit = limit_mib << 20;
-        for (file, bytes) in [
-            ("cgroup/memory.max", limit),
-            ("cgroup/memory.swap.max", 0),
-            ("cgroup/memory/memory.limit_in_bytes", limit),
-            ("cgroup/memory/memory.memsw.limit_in_bytes", limit),
-        ] {
-            fs::write(self.path(file), format!("{bytes}\n")).expect("a file");
-        }
-    }
-
-    /// A script that changes its arguments to a command that runs them in the container.
-    fn script(&self) -> String {
-        let mount = format!("mount --bind {} /sys/fs/cgroup", self.path("cgroup"));
-        let run = format!("exec env LD_PRELOAD={} \"$@\"", self.path("cores.so"));
-        format!("set -- unshare -m sh -c '{mount} && {run}' sh \"$@\"")
-    }
-
-    /// A command that runs its arguments in the container.
-    fn command(&self) -> Command {
-        let mut command = Command::new("/bin/sh");
-        command.args(["-c", &format!("{}; exec \"$@\"", self.script()), "sh"]);
-        command
-    }
-
-    #[track_caller]
-    fn start(&self, flags: &[&str]) -> Server {
-        let server = Server::start_after(&self.script(), flags);
-        server.connect().sync();
-        server
-    }
-
-    #[track_caller]
-    fn start_with_file(&self, settings: &str) -> Server {
-        fs::write(self.path("larderd.conf"), settings).expect("a file");
-        self.start(&["-v", "--config", &self.path("larderd.conf")])
-    }
-
-    #[track_caller]
-    fn reload(&self, server: &Server, settings: &str) {
-        fs::write(self.path("larderd.conf"), settings).expect("a file");
-        let reloads = || server.log().matches("settings reloaded").count();
-        let before = reloads();
-        server.signal(Signal::HUP);
-        assert!(wait_until(|| reloads() > before), "{}", server.log());
-    }
-}
 
 fn limit_mib(server: &Server) -> u64 {
     server.connect().stat("limit_maxbytes") >> 20
@@ -239,12 +153,53 @@ fn cache_memlimit_stops_at_what_fits() {
         return;
     };
     let server = container.start(&[]);
-    server.connect().ask("cache_memlimit 100\r\n", "OK\r\n");
-    assert_eq!(limit_mib(&server), 100);
+    server.connect().ask("cache_memlimit 80\r\n", "OK\r\n");
+    assert_eq!(limit_mib(&server), 80);
     assert!(!server.log().contains(LOWERED), "{}", server.log());
     server.connect().ask("cache_memlimit 1000\r\n", "OK\r\n");
     assert_eq!(limit_mib(&server), 95);
     assert!(server.log().contains(LOWERED), "{}", server.log());
+}
+
+#[test]
+fn asking_for_more_memory_never_lowers_the_limit() {
+    let Some(container) = Container::with_mib(128) else {
+        return;
+    };
+    let server = container.start_with_file("-m 117\n");
+    server.connect().ask("cache_memlimit 120\r\n", "OK\r\n");
+    assert_eq!(limit_mib(&server), 117);
+    container.reload(&server, "-m 120\n");
+    assert_eq!(limit_mib(&server), 117);
+    // The file has not changed, so the command stays in effect.
+    server.connect().ask("cache_memlimit 50\r\n", "OK\r\n");
+    container.reload(&server, "-m 120\n");
+    assert_eq!(limit_mib(&server), 50);
+}
+
+#[test]
+fn a_cache_without_eviction_gives_up_no_items_for_headroom() {
+    let Some(container) = Container::with_mib(128) else {
+        return;
+    };
+    for option in NO_EVICTION {
+        assert_eq!(limit_mib(&container.start(&["-m", "128", option])), 117);
+    }
+}
+
+#[test]
+fn many_allowed_connections_cause_a_warning_but_no_lower_limit() {
+    let Some(container) = Container::with_mib(128) else {
+        return;
+    };
+    for (connections, advised) in [("1024", None), ("8000", None), ("16000", Some(79))] {
+        let start = |limit| container.start(&["-m", limit, "-c", connections]);
+        assert_eq!(limit_mib(&start("128")), 95);
+        let server = start("95");
+        assert_eq!(advisable_mib(&server), advised.unwrap_or(95));
+        let is_warned = server.log().contains("lower -m to");
+        assert_eq!(is_warned, advised.is_some(), "{}", server.log());
+    }
 }
 
 #[test]
@@ -352,6 +307,7 @@ fn the_containers_of_the_chart_hold_the_budget() {
     for limit in [64, 1024, 2048, 4096, 16_384] {
         for (value, flags) in [
             ("connLimit=100", &[][..]),
+            ("connLimit=12000", &["-c12000"]),
             (
                 "replication.rules={a=dalli,b=dalli,c=dalli}",
                 &["--copies=a=dalli", "--copies=b=dalli", "--copies=c=dalli"],

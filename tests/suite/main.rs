@@ -25,6 +25,7 @@
 mod acl;
 mod admin;
 mod authentication;
+mod batches;
 mod binary;
 mod cli_authentication;
 mod cli_connect;

@@ -11,16 +11,15 @@ use std::sync::Arc;
 use socket2::{Domain, Socket, Type};
 
 use crate::config::{BindingProtocol, Config, Listen};
-use crate::limits::UNSENT_SIZE_MAX;
 use crate::net::fd_store::{Endpoint, FdStore};
 use crate::net::keepalive;
 use crate::net::socket::bind_when_free;
+use crate::net::socket_buffers;
 use crate::net::unix_socket::SocketFile;
 use crate::server::worker::connection_table::{BoundAddress, ListenerInfo};
 use crate::session::Dialect;
 use crate::start_error::StartError;
 use crate::util::atomic_file;
-use crate::util::host_memory;
 
 /// Send buffer size of UDP sockets, in bytes. It is large enough for a reply with a large value.
 const DATAGRAM_SEND_BUFFER_SIZE: usize = 4 << 20;
@@ -340,9 +339,8 @@ fn bind_ip(
 /// Sets the options that accepted sockets inherit from their listener.
 pub(super) fn configure_tcp(socket: &Socket, config: &Config) -> io::Result<()> {
     keepalive::configure(socket, config.tcp_keepalive_s)?;
-    // 0 restores the system's default on a socket that systemd has kept. Some sandboxes lack the option.
-    let unsent_max = host_memory::limit_without_swap().map_or(0, |_| UNSENT_SIZE_MAX);
-    let _ = socket.set_tcp_notsent_lowat(unsent_max);
+    // A listener that systemd has kept from release 0.8.0 may have a cap.
+    socket_buffers::cap_output(socket, None);
     socket.set_tcp_nodelay(true)
 }
 

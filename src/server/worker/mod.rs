@@ -9,14 +9,14 @@
 //!
 //! A request batch (see [`RequestBatch`]) reads the socket once into the worker's scratch
 //! buffer, executes every complete request and sends all replies with one write. Leftover input and unsent output move
-//! to the connection's own buffers. A connection with unsent output is not read, which provides backpressure.
+//! to the connection's own buffers. A connection with unsent output is read only while its queues have room.
 //!
 //! Several connections are read before the first of them is answered, so that the CPU can prefetch the item for one
 //! request while the next connection is being read.
 //!
 //! **Invariant:** a connection that can make progress without a new event is in `ready` or `backlog`.
 //!
-//! Start reading at `Worker::run`, then `request_batch.rs`, which runs one request batch. `connection.rs` has a
+//! Start reading at `Worker::run`, then `request_batch.rs`, which runs one request batch. `connection/` has a
 //! connection's private state, and `connection_table.rs` the part that other threads can see. `mailbox.rs` delivers
 //! messages from other threads, and `thread_context.rs` has what workers and TLS handshake threads have in common.
 //! `accept.rs` accepts connections, and `balance.rs` spreads them over the workers.
@@ -239,6 +239,9 @@ impl Worker {
         if event.is_readable() || event.is_read_closed() || event.is_error() {
             connection.readable = true;
         }
+        if event.is_writable() || event.is_write_closed() || event.is_error() {
+            connection.writable = true;
+        }
         if event.is_read_closed() || event.is_error() {
             connection.ended = true;
             connection.info.ended.store(true, Ordering::Relaxed);
@@ -306,6 +309,7 @@ impl Worker {
         }
         let session = Session::new(&peer);
         let mut connection = Connection::new(stream, session, info, self.now.uptime_s);
+        connection.cap_output(&self.thread.shared.spare_memory);
         // The poll does not report input that was already decrypted along with the last handshake message.
         connection.readable = is_secured;
         // Run an empty request batch to find out whether the client must authenticate, and to start that timeout.
@@ -451,6 +455,10 @@ impl Worker {
         if self.output.capacity() > OUTPUT_CAPACITY_MAX {
             self.output = Vec::with_capacity(SCRATCH_SIZE);
         }
+        let spare_memory = &self.thread.shared.spare_memory;
+        if connection.awaits_input_cap {
+            connection.cap_input(spare_memory);
+        }
         connection.count_buffers(&self.thread.counters);
         recount(&mut self.partial, was_partial, connection.holds_partial());
         if self.partial_max != 0 && self.partial > self.partial_max && connection.holds_partial() {
@@ -476,10 +484,14 @@ impl Worker {
             after = AfterBatch::Close(reason);
         }
         let connection = &mut self.connections[key];
-        let can_read = connection.readable && !connection.is_blocked() && !connection.is_held();
+        let can_continue = match connection.is_blocked() {
+            true => connection.can_work_ahead(&self.thread.shared.spare_memory),
+            // With TLS, reading ahead may have sent the rest of the output.
+            false => connection.resume || connection.can_receive() && !connection.is_held(),
+        };
         match after {
             AfterBatch::Close(reason) => return self.close(key, reason),
-            AfterBatch::Wait if !can_read => {}
+            AfterBatch::Wait if !can_continue => {}
             AfterBatch::Wait | AfterBatch::Again => enqueue(&mut self.backlog, connection, key),
         }
         connection.publish_state();
@@ -525,51 +537,76 @@ impl Worker {
         if self.waiting + self.blocked + self.logging_in == 0 && idle_timeout_s == 0 {
             return;
         }
-        let connections = self.connections.iter();
-        let timed_out: Vec<(usize, TimeoutKind)> = connections
-            .filter_map(|(key, connection)| Some((key, connection.timeout(now_s, idle_timeout_s)?)))
-            .collect();
+        let keys: Vec<usize> = self.connections.iter().map(|(key, _)| key).collect();
+        // Each is judged after the previous one has been closed, which may have made room for its batch.
+        for key in keys {
+            let connection = &mut self.connections[key];
+            match connection.timeout(now_s, idle_timeout_s, &self.thread.shared.spare_memory) {
+                Some(timeout) => self.handle_timeout(key, timeout),
+                None if connection.needs_polling() => {
+                    connection.writable = true;
+                    enqueue(&mut self.backlog, connection, key);
+                }
+                None => {}
+            }
+        }
+    }
+
+    fn handle_timeout(&mut self, key: usize, timeout: TimeoutKind) {
         let counters = Arc::clone(&self.thread.counters);
-        for (key, timeout) in timed_out {
-            // A client that has sent nothing, such as a health check, loses nothing by the login timeout. One whose
-            // requests or password were refused has been counted for that.
-            let connection = &self.connections[key];
-            let was_logging_in = connection.first_read_done && !connection.session.has_failed();
-            let (counter, reason, kind) = match timeout {
-                TimeoutKind::Login if !was_logging_in => (
-                    &counters.login_timeouts,
-                    CloseReason::Error,
-                    FailureKind::Unused,
-                ),
-                TimeoutKind::Login => (
-                    &counters.login_timeouts,
-                    CloseReason::Error,
-                    FailureKind::LoginTimeout,
-                ),
-                TimeoutKind::Output => (
+        // A client that has sent nothing, such as a health check, loses nothing by the login timeout. One whose
+        // requests or password were refused has been counted for that.
+        let connection = &self.connections[key];
+        let was_logging_in = connection.first_read_done && !connection.session.has_failed();
+        let (counter, reason, kind) = match timeout {
+            TimeoutKind::Login if !was_logging_in => (
+                &counters.login_timeouts,
+                CloseReason::Error,
+                FailureKind::Unused,
+            ),
+            TimeoutKind::Login => (
+                &counters.login_timeouts,
+                CloseReason::Error,
+                FailureKind::LoginTimeout,
+            ),
+            TimeoutKind::Output => (
+                &counters.slow_client_closed,
+                CloseReason::Error,
+                FailureKind::SlowReader,
+            ),
+            TimeoutKind::Input if !connection.first_read_done => (
+                &counters.idle_kicks,
+                CloseReason::IdleTimeout,
+                FailureKind::Unused,
+            ),
+            TimeoutKind::Input => (
+                &counters.idle_kicks,
+                CloseReason::IdleTimeout,
+                FailureKind::Idle,
+            ),
+            TimeoutKind::Batch => {
+                self.warn_of_large_batch(connection);
+                (
                     &counters.slow_client_closed,
                     CloseReason::Error,
-                    FailureKind::SlowReader,
-                ),
-                TimeoutKind::Input if !connection.first_read_done => (
-                    &counters.idle_kicks,
-                    CloseReason::IdleTimeout,
-                    FailureKind::Unused,
-                ),
-                TimeoutKind::Input => (
-                    &counters.idle_kicks,
-                    CloseReason::IdleTimeout,
-                    FailureKind::Idle,
-                ),
-                TimeoutKind::Wait => {
-                    self.wake(key);
-                    continue;
-                }
-            };
-            counter.add(1);
-            self.count_failure(key, kind);
-            self.close(key, reason);
-        }
+                    FailureKind::BatchTooLarge,
+                )
+            }
+            TimeoutKind::Wait => return self.wake(key),
+        };
+        counter.add(1);
+        self.count_failure(key, kind);
+        self.close(key, reason);
+    }
+
+    fn warn_of_large_batch(&self, connection: &Connection) {
+        let warning = format!(
+            "closing a client that sends a batch without reading replies: such batches have filled the {} MiB that \
+             they share; send smaller batches, or leave a container more memory beyond -m",
+            self.thread.shared.spare_memory.queues_size_max() >> 20
+        );
+        self.thread
+            .warn_misconfigured_client(self.now, &warning, &connection.info);
     }
 
     /// Counts why the server is about to close a connection.

@@ -1,5 +1,5 @@
 //! One request batch of one connection: flushes pending output, reads once, executes every complete request,
-//! and sends the replies.
+//! and sends the replies. A connection that stays blocked then works ahead, see `connection/queues.rs`.
 
 use std::ops::Range;
 
@@ -82,12 +82,39 @@ impl RequestBatch<'_> {
     /// Runs a request batch for a connection whose socket has not been read yet.
     pub(crate) fn serve(&mut self, connection: &mut Connection) -> AfterBatch {
         if connection.is_blocked() {
-            match connection.send_pending(self.context) {
-                Sent::All => {}
-                Sent::Part => return AfterBatch::Wait,
-                Sent::Broken => return AfterBatch::Close(CloseReason::Error),
-            }
+            return self.serve_blocked(connection);
         }
+        self.serve_requests(connection)
+    }
+
+    #[cold]
+    fn serve_blocked(&mut self, connection: &mut Connection) -> AfterBatch {
+        let after = match connection.send_pending(self.context) {
+            Sent::All if connection.is_blocked() => AfterBatch::Again,
+            Sent::All => {
+                // A session that has run ahead may have been waiting for just this.
+                connection.resume |= connection.session.runs_ahead && connection.wait.is_some();
+                self.serve_requests(connection)
+            }
+            Sent::Part => AfterBatch::Wait,
+            Sent::Broken => AfterBatch::Close(CloseReason::Error),
+        };
+        if after != AfterBatch::Wait || !connection.is_blocked() {
+            return after;
+        }
+        let spare_memory = &self.context.shared.spare_memory;
+        // The slow log must not take the next input for the request that has just been answered.
+        self.request = None;
+        if connection.should_run_ahead(spare_memory) {
+            return self.serve_requests(connection);
+        }
+        match connection.queue_input(self.scratch, spare_memory) {
+            Ok(()) => AfterBatch::Wait,
+            Err(_) => AfterBatch::Close(CloseReason::Error),
+        }
+    }
+
+    fn serve_requests(&mut self, connection: &mut Connection) -> AfterBatch {
         if let Some(reason) = connection.closing {
             return AfterBatch::Close(reason);
         }
@@ -104,7 +131,7 @@ impl RequestBatch<'_> {
             connection.put_back_input(input, start + consumed);
             return after;
         }
-        if !connection.readable || connection.is_held() {
+        if !connection.can_receive() || connection.is_held() {
             return AfterBatch::Wait;
         }
         if let Some(after) = self.receive_value(connection, 0) {
@@ -198,6 +225,7 @@ impl RequestBatch<'_> {
         let mut batches = 1;
         let sent_before = connection.info.bytes_written.get();
         connection.end_wait(self.context.now.uptime_s);
+        connection.session.runs_ahead = connection.is_blocked();
         self.output.clear();
         let client = connection.info.accepted.peer.map(|(address, _)| address);
         self.context.counters.sampler.set_client(client);
@@ -286,9 +314,6 @@ impl RequestBatch<'_> {
 
     /// Sends and clears the output. The connection buffers whatever the socket does not accept.
     fn send(&mut self, connection: &mut Connection) -> Sent {
-        if self.output.is_empty() {
-            return Sent::All;
-        }
         let sent = connection.send(self.output, self.context);
         self.output.clear();
         sent
@@ -296,7 +321,7 @@ impl RequestBatch<'_> {
 
     /// Sends new log lines to a client in `watch` mode. Its input is discarded.
     fn watch(&mut self, connection: &mut Connection) -> AfterBatch {
-        if connection.readable {
+        if connection.can_receive() {
             match connection.receive(self.scratch) {
                 Received::Bytes { .. } | Received::Nothing | Received::Progress => {}
                 Received::End => return AfterBatch::Close(CloseReason::Normal),

@@ -326,13 +326,20 @@ impl Shared {
         replaced.get_or_insert_with(|| self.store.totals().memory_limit);
         let config = &self.start_config;
         if config.store.preallocate
-            || !self
-                .store
-                .set_memory_limit(config.fit_memory_limit(megabytes << 20))
+            || !self.store.set_memory_limit(
+                config.fit_memory_limit(megabytes << 20, Some(self.store.memory_limit())),
+            )
         {
             return Err(LimitError::Fixed);
         }
+        self.update_spare_memory();
         Ok(())
+    }
+
+    /// Must be called when the memory limit or the container may have changed. Open sockets keep their buffers.
+    pub(crate) fn update_spare_memory(&self) {
+        let size = self.start_config.spare_memory(self.store.memory_limit());
+        self.spare_memory.resize(size);
     }
 
     /// Sets the maximum number of clients (`-c`).

@@ -214,7 +214,13 @@ impl<'a> RequestContext<'a> {
         let store = self.store();
         let now = self.now();
         let hash = query.hash;
-        let Some(FlashContext { tier, reads, .. }) = &mut self.flash else {
+        let Some(FlashContext {
+            tier,
+            reads,
+            runs_ahead,
+            ..
+        }) = &mut self.flash
+        else {
             return true;
         };
         let Some(place) = store.flash_place(&query.key, hash, query.changes, now) else {
@@ -228,7 +234,8 @@ impl<'a> RequestContext<'a> {
         let read = match found {
             Some(index) => Arc::clone(&all.reads[index]),
             None => {
-                let Some(read) = begin_read(self.context, tier, all, query, is_first, place) else {
+                let is_next = is_first && !*runs_ahead;
+                let Some(read) = begin_read(self.context, tier, all, query, is_next, place) else {
                     return false;
                 };
                 let is_read = self.context.shared.server.read_flash_now(&read);
@@ -276,13 +283,13 @@ impl<'a> RequestContext<'a> {
 }
 
 /// Creates a read, or returns `None` if too many are outstanding. Room is freed as requests are answered and their
-/// reads are dropped.
+/// reads are dropped. `is_next` says that nothing else has to be sent before this value.
 fn begin_read(
     context: &Context<'_>,
     tier: &FlashTier,
     all: &mut SessionReads,
     query: &FlashQuery<'_>,
-    is_first: bool,
+    is_next: bool,
     place: FlashPlace,
 ) -> Option<Arc<FlashRead>> {
     // Drop any earlier read of this key, because the value has moved since.
@@ -295,7 +302,7 @@ fn begin_read(
     if all.reads.len() >= FLASH_READ_COUNT_MAX || size > FLASH_READ_SIZE_MAX {
         // At the read limit, only the first waiting request may start another read, so that the connection always makes
         // progress. A finished read is dropped to make room, and its request will read that value again.
-        if !is_first {
+        if !is_next {
             return None;
         }
         let is_finished = |read: &Arc<FlashRead>| read.record.get().is_some();
@@ -304,7 +311,7 @@ fn begin_read(
     }
     let claim = if let Some(permit) = tier.try_reserve(context, place) {
         ReadClaim::Ahead(permit)
-    } else if !is_first {
+    } else if !is_next {
         return None;
     } else if let Some(pin) = tier.pages.pin(&place) {
         ReadClaim::Urgent(Arc::new(pin))

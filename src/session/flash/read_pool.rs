@@ -1,7 +1,7 @@
 //! Bounds the memory of the values that have been read from flash, for the whole server. There are two pools:
 //!
 //! * Every read first tries the *read-ahead pool*. A client can hold that memory for as long as it leaves its replies
-//!   unread, so nothing ever waits for this pool.
+//!   unread, so nothing ever waits for this pool. It grows with the memory that the cache leaves free.
 //! * Otherwise, a read is *urgent* if its connection can send the value at once. Its reader thread waits for the
 //!   *urgent pool*. That wait is short, because a session drops an urgent read before it waits for its client.
 //!

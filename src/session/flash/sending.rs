@@ -90,6 +90,9 @@ impl FlashSending {
         let now = ctx.now();
         let read = match &self.record {
             Record::Read(read) => Arc::clone(read),
+            Record::Dropped(_) if ctx.flash.as_ref().is_some_and(|flash| flash.runs_ahead) => {
+                return Some(Next::Wait(WaitLimit::a_second(now)));
+            }
             Record::Dropped(pin) => self.read_again(ctx, pin),
         };
         let next = match read.record.get() {

@@ -113,7 +113,9 @@ impl FlashTier {
         context: &Context<'_>,
         place: FlashPlace,
     ) -> Option<ReadPermit> {
-        let limit = read_pool_size(context.shared.store.memory_limit());
+        let shared = context.shared;
+        let limit = read_pool_size(shared.store.memory_limit())
+            .max(shared.spare_memory.flash_read_ahead_size());
         self.read_ahead_pool.try_reserve(place.size.into(), limit)
     }
 
@@ -252,15 +254,22 @@ pub(in crate::session) struct FlashContext<'a> {
     pub(crate) interrupt: Option<FlashInterrupt>,
     /// Number of times that the current request has been retried.
     pub(crate) repeated: u32,
+    /// See `Session::runs_ahead`. Such a session starts no urgent read.
+    pub(super) runs_ahead: bool,
 }
 
 impl<'a> FlashContext<'a> {
-    pub(crate) fn new(tier: &'a FlashTier, reads: Option<Box<SessionReads>>) -> Self {
+    pub(crate) fn new(
+        tier: &'a FlashTier,
+        reads: Option<Box<SessionReads>>,
+        runs_ahead: bool,
+    ) -> Self {
         Self {
             tier,
             reads,
             interrupt: None,
             repeated: 0,
+            runs_ahead,
         }
     }
 }

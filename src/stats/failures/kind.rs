@@ -45,6 +45,8 @@ named_enum! {
         Idle = "idle",
         /// A timeout closed a connection that had sent nothing, or whose refused requests were already counted.
         Unused = "unused",
+        /// The client did not read, and the queues had no room for the rest of its batch.
+        BatchTooLarge = "batch_too_large",
     }
 }
 
@@ -82,7 +84,8 @@ impl FailureKind {
             | Self::Revoked
             | Self::Killed
             | Self::Idle
-            | Self::Unused => FailureUnit::Connection,
+            | Self::Unused
+            | Self::BatchTooLarge => FailureUnit::Connection,
         }
     }
 }

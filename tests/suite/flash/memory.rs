@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::support::{Client, NO_EVICTION, Server};
+use crate::support::{Client, Container, NO_EVICTION, Server};
 
 /// The highest resident size so far, in MiB.
 fn peak_mib(server: &Server) -> u64 {
@@ -63,12 +63,15 @@ fn compaction_does_not_hold_a_whole_page() {
 /// Much more than a Unix socket buffers. Two such values fill the read-ahead pool.
 const LARGE: usize = 1_000_000;
 
-fn start_with_large_values() -> (Server, Client) {
+/// The container has almost no spare memory, which would enlarge that pool.
+fn start_with_large_values() -> Option<(Server, Client)> {
     let flags = "ext_page_size=2,ext_item_age=0,ext_recache_rate=0,ext_path=FOLDER/flash:32m";
-    let server = Server::start(&["-t", "2", "-s", "FOLDER/socket", "-o", flags]);
+    let container = Container::with_mib(96)?;
+    let server = container.start_bare(&["-t", "2", "-s", "FOLDER/socket", "-o", flags]);
     let mut client = connect(&server);
+    assert_eq!(client.stat("limit_maxbytes"), 64 << 20);
     store(&mut client, 0..2, |_| LARGE);
-    (server, client)
+    Some((server, client))
 }
 
 fn connect(server: &Server) -> Client {
@@ -84,7 +87,9 @@ fn stall(server: &Server, keys: &str) -> Client {
 
 #[test]
 fn slow_readers_hold_little_memory_and_block_nobody() {
-    let (server, mut client) = start_with_large_values();
+    let Some((server, mut client)) = start_with_large_values() else {
+        return;
+    };
     store(&mut client, 2..4, |_| 2_000);
     let before = peak_mib(&server);
     let slow: Vec<Client> = (0..100).map(|_| stall(&server, "0 2 1 3")).collect();
@@ -101,7 +106,9 @@ fn slow_readers_hold_little_memory_and_block_nobody() {
 
 #[test]
 fn a_slow_reader_gets_its_value_although_the_file_is_overwritten() {
-    let (server, mut client) = start_with_large_values();
+    let Some((server, mut client)) = start_with_large_values() else {
+        return;
+    };
     let [mut buffered, _also_buffered, mut deleted, mut replaced] =
         ["1", "1", "0", "1"].map(|key| stall(&server, key));
     client.ask(
@@ -119,4 +126,46 @@ fn a_slow_reader_gets_its_value_although_the_file_is_overwritten() {
     replaced.expect(value(1, LARGE) + "\r\nEND\r\n");
     client.await_stat("extstore_page_reclaims", |count| count > reclaims);
     buffered.expect(value(1, LARGE) + "\r\nEND\r\n");
+}
+
+#[test]
+fn a_batch_that_runs_ahead_blocks_nobody_while_the_pool_is_full() {
+    let Some((server, mut client)) = start_with_large_values() else {
+        return;
+    };
+    store(&mut client, 2..4, |_| 2_000);
+    let _buffered = ["0", "1"].map(|key| stall(&server, key));
+    let sets = format!("set k 0 0 100\r\n{}\r\n", value(0, 100)).repeat(8000);
+    // The first value is either sent in parts, or follows replies that the socket has refused.
+    let mut batches = [(0, "2 0 3"), (20_000, "0 1 2")].map(|(count, keys)| {
+        let mut batch = connect(&server);
+        batch.send(format!(
+            "{}get {keys}\r\n{sets}",
+            "version\r\n".repeat(count)
+        ));
+        (batch, count, keys)
+    });
+    let replies = |keys: &str| {
+        let keys = keys.split(' ').map(|key| key.parse().expect("a number"));
+        let replies = keys.map(|key| reply(key, if key < 2 { LARGE } else { 2_000 }));
+        replies.collect::<String>() + "END\r\n"
+    };
+    client.ask("get 1 2 0\r\n", replies("1 2 0"));
+    for (batch, count, keys) in &mut batches {
+        batch.expect("VERSION 1.6.46\r\n".repeat(*count));
+        batch.expect(replies(keys) + &"STORED\r\n".repeat(8000));
+    }
+}
+
+#[test]
+fn spare_memory_keeps_the_values_of_slow_readers() {
+    let flags = "ext_page_size=2,ext_item_age=0,ext_recache_rate=0,ext_path=FOLDER/flash:32m";
+    let server = Server::start(&["-t", "2", "-s", "FOLDER/socket", "-o", flags]);
+    let mut client = connect(&server);
+    store(&mut client, 0..1, |_| LARGE);
+    let slow: Vec<Client> = (0..20).map(|_| stall(&server, "0")).collect();
+    for mut client in slow {
+        client.expect(value(0, LARGE) + "\r\nEND\r\n");
+    }
+    assert_eq!(client.stat("extstore_objects_read"), 20);
 }

@@ -4,6 +4,7 @@ pub(crate) mod authority;
 pub(crate) mod cli;
 pub(crate) mod client;
 pub(crate) mod code_block;
+pub(crate) mod container;
 pub(crate) mod etcd;
 pub(crate) mod in_process;
 pub(crate) mod packet;
@@ -17,6 +18,7 @@ pub(crate) mod values;
 
 pub(crate) use authority::Authority;
 pub(crate) use client::Client;
+pub(crate) use container::Container;
 pub(crate) use etcd::Etcd;
 pub(crate) use larder_test_support::{large_pages, random, scale};
 pub(crate) use server::Server;

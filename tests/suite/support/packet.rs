@@ -9,9 +9,11 @@ pub(crate) mod opcode {
     pub(crate) const REPLACE: u8 = 0x03;
     pub(crate) const DELETE: u8 = 0x04;
     pub(crate) const INCREMENT: u8 = 0x05;
+    pub(crate) const QUIT: u8 = 0x07;
     pub(crate) const FLUSH: u8 = 0x08;
     pub(crate) const GETQ: u8 = 0x09;
     pub(crate) const NOOP: u8 = 0x0a;
+    pub(crate) const GETKQ: u8 = 0x0d;
     pub(crate) const STAT: u8 = 0x10;
     pub(crate) const SETQ: u8 = 0x11;
     pub(crate) const DELETEQ: u8 = 0x14;

@@ -246,8 +246,8 @@ spec:
               containerPort: 11211
             - name: metrics
               containerPort: 9150
-          {{- /* The memory budget of larderd on a host with 64 cores. Only a large cache needs more than the flat allowance. */}}
-          {{- $budget := add 34 (min 48 (div $memoryLimit 42)) (div $memoryLimit 300) }}
+          {{- /* The memory budget of larderd with its most workers. Only a large cache needs more than the flat allowance. */}}
+          {{- $budget := add 19 (max 15 (div $connLimit 512)) (min 48 (div $memoryLimit 42)) (div $memoryLimit 300) }}
           {{- $allowance := add 64 (div $connLimit 128) }}
           {{- if $replicates }}
           {{- $budget = add $budget 20 (mul 15 (max 1 (len ($replication.rules | default list)))) (div $memoryLimit 27) }}

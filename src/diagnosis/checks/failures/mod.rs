@@ -112,6 +112,8 @@ fn is_reported(metrics: &ServerMetrics, failures: &FailureMetrics, kind: &KindMe
 fn connection_severity(metrics: &ServerMetrics, kind: &KindMetrics) -> Severity {
     let is_harmful = match kind.kind {
         FailureKind::SlowReader => kind.count >= SLOW_READERS_MIN,
+        // The same batch will fail again.
+        FailureKind::BatchTooLarge => true,
         FailureKind::Idle => causes_reconnects(metrics, kind),
         // An operator has asked for these, and one command can close many connections.
         FailureKind::Killed | FailureKind::Revoked => false,

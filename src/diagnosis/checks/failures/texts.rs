@@ -122,6 +122,13 @@ pub(super) fn texts(kind: FailureKind) -> KindTexts {
             fix: "check whether the client is stalled or overloaded, and whether it reads the replies to its \
                 pipelines".into(),
         },
+        FailureKind::BatchTooLarge => KindTexts {
+            what: "batches too large to queue",
+            meaning: "the client sent requests without reading replies until all such batches filled their memory, \
+                which is 256 MiB, or in a container a quarter of what the cache leaves free; the connection was closed",
+            fix: "have the client send smaller multigets and pipelines, or give a container up to 1 GiB more \
+                memory than its cache needs".into(),
+        },
         FailureKind::LoginTimeout => KindTexts {
             what: "clients that did not authenticate in time",
             meaning: "the server closed the connection",

@@ -1,11 +1,16 @@
 //! One client connection: the socket, session and buffers that its worker keeps between request batches.
 //!
-//! A connection owns buffer memory only while it has a partial request or unsent output, and at most one read's worth
-//! of input and one batch of replies. An idle connection costs only this struct, its [`ConnectionInfo`] and its
-//! session.
+//! A connection owns buffer memory only while it has a partial request or unsent output. An idle connection costs only
+//! this struct, its [`ConnectionInfo`] and its session.
 //!
-//! If a client does not read its replies, the unsent output moves to the connection's buffer, and the worker stops
-//! reading from that connection. After `WRITE_TIMEOUT_S` without progress, the worker closes it.
+//! If a client does not read its replies, the connection is *blocked*. Its buffers hold at most one read's worth of
+//! input and one batch of replies, and anything more goes to the queues of `queues.rs`. After `WRITE_TIMEOUT_S` without
+//! progress, the worker closes it.
+
+mod byte_queue;
+mod queues;
+#[cfg(test)]
+mod tests;
 
 use std::collections::VecDeque;
 use std::io::IoSliceMut;
@@ -16,10 +21,12 @@ use std::sync::atomic::Ordering;
 use super::connection_table::{ConnectionInfo, PackedState};
 use crate::limits::{LINE_SIZE_MAX, LOGIN_HASH_MAX_S, LOGIN_MAX_S, WRITE_TIMEOUT_S};
 use crate::net::socket::{Received, Sending, Sent};
+use crate::net::socket_buffers;
 use crate::net::stream::Stream;
 use crate::protocol::request::CommandName;
-use crate::session::{CloseReason, ConnState, Context, Session, WaitLimit};
+use crate::session::{CloseReason, ConnState, Context, Session, SpareMemory, WaitLimit};
 use crate::stats::Counters;
+use queues::Queues;
 
 /// Number of reads that are limited to the size of a command line after a client has sent a large value; see
 /// `Connection::short_reads`. Limiting only one read would not be enough, because a get that misses often precedes the
@@ -42,6 +49,8 @@ pub(crate) struct Connection {
     /// Unsent output begins at `output_start`.
     output: Vec<u8>,
     output_start: usize,
+    /// The input that follows `input`, and the output that follows `output`.
+    queues: Option<Box<Queues>>,
 
     /// Time of the last input, in seconds of uptime.
     active_s: u32,
@@ -60,6 +69,8 @@ pub(crate) struct Connection {
 
     /// The socket may have input.
     pub(crate) readable: bool,
+    /// The socket may accept output. Trying in vain could cost a read from flash, or the expansion of a value.
+    pub(crate) writable: bool,
     pub(crate) first_read_done: bool,
     /// The client has closed its side. There may be input left to read.
     pub(crate) ended: bool,
@@ -69,6 +80,8 @@ pub(crate) struct Connection {
     short_reads: u8,
     /// Sending a large value is stalled because the socket buffer is full.
     is_value_stalled: bool,
+    /// The socket's output has a cap, and its input gets one as soon as it is known not to come from a peer.
+    pub(crate) awaits_input_cap: bool,
     /// The socket is registered for writable events.
     pub(crate) wants_writable: bool,
     /// The connection is in the worker's `ready` or `backlog` queue.
@@ -89,6 +102,8 @@ pub(crate) enum TimeoutKind {
     Login,
     /// The client does not read its replies.
     Output,
+    /// The client does not read its replies, and the queues have no room for the rest of its batch.
+    Batch,
     /// The client sends nothing.
     Input,
     /// The session's wait has reached its deadline, so the session must run again.
@@ -130,6 +145,7 @@ impl Connection {
             at_least: 1,
             output: Vec::new(),
             output_start: 0,
+            queues: None,
             active_s: now_s,
             progress_s: now_s,
             login_since_s: None,
@@ -138,10 +154,12 @@ impl Connection {
             user_version: 0,
             published_state: None,
             readable: false,
+            writable: true,
             first_read_done: false,
             ended: false,
             short_reads: 0,
             is_value_stalled: false,
+            awaits_input_cap: false,
             wants_writable: false,
             queued: false,
             resume: false,
@@ -161,7 +179,41 @@ impl Connection {
 
     /// Has unsent output.
     pub(crate) fn is_blocked(&self) -> bool {
-        self.is_value_stalled || self.output_start < self.output.len() || self.stream.is_blocked()
+        self.is_value_stalled
+            || self.output_start < self.output.len()
+            || self.stream.is_blocked()
+            || self.queued_output_size() > 0
+    }
+
+    /// Whether [`Self::receive`] may return input.
+    pub(crate) fn can_receive(&self) -> bool {
+        self.readable || self.queued_input_size() > 0
+    }
+
+    /// Gives a new TCP socket its share of the spare memory, unless that is ample.
+    pub(crate) fn cap_output(&mut self, spare_memory: &SpareMemory) {
+        let size = spare_memory.socket_buffer_size();
+        if size.is_some() && self.info.accepted.peer.is_some() {
+            socket_buffers::cap_output(&self.stream, size);
+            self.awaits_input_cap = true;
+        }
+    }
+
+    /// Completes [`Self::cap_output`] after the first request. A replication link gets no caps, because it carries the
+    /// writes of all clients, often over a longer distance.
+    #[cold]
+    pub(crate) fn cap_input(&mut self, spare_memory: &SpareMemory) {
+        match (
+            self.session.last_command(),
+            spare_memory.socket_buffer_size(),
+        ) {
+            (CommandName::Nothing, _) => return,
+            (CommandName::Replicate, _) | (_, None) => {
+                socket_buffers::cap_output(&self.stream, None)
+            }
+            (_, Some(size)) => socket_buffers::cap_input(&self.stream, size),
+        }
+        self.awaits_input_cap = false;
     }
 
     /// Has no request in progress and no unsent output.
@@ -169,7 +221,8 @@ impl Connection {
         // The delay after a wrong password does not count as a request in progress.
         let is_paused = self.session.must_log_in() && !self.session.awaits_hash();
         let waits = self.wait.is_some() && !is_paused;
-        let has_work = self.resume || waits || self.holds_input() || self.is_blocked();
+        let has_input = self.holds_input() || self.queued_input_size() > 0;
+        let has_work = self.resume || waits || has_input || self.is_blocked();
         !has_work && self.session.is_idle()
     }
 
@@ -181,7 +234,7 @@ impl Connection {
     /// Whether another worker can take over. The session must not wait for a wake-up, which would go to this worker.
     pub(crate) fn can_move(&self) -> bool {
         let may_be_woken = self.wait.is_some() || self.session.has_flash_reads();
-        !may_be_woken && !self.resume && !self.is_blocked()
+        !may_be_woken && !self.resume && !self.is_blocked() && self.queues.is_none()
     }
 
     /// Whether reading from the socket is paused because the session is suspended.
@@ -248,6 +301,11 @@ impl Connection {
 
     /// Receives once and updates `readable`.
     pub(crate) fn receive(&mut self, mut room: &mut [u8]) -> Received {
+        if self.queues.is_some()
+            && let Some(received) = self.receive_queued(room)
+        {
+            return received;
+        }
         if self.short_reads > 0 {
             let size = room.len().min(LINE_SIZE_MAX);
             room = &mut room[..size];
@@ -278,7 +336,7 @@ impl Connection {
         scratch: &mut [u8],
         context: &Context<'_>,
     ) -> Option<(Received, usize)> {
-        if self.holds_input() || !self.session.receives_value() {
+        if self.holds_input() || !self.session.receives_value() || self.queued_input_size() > 0 {
             return None;
         }
         let waiting = self.stream.waiting();
@@ -305,11 +363,13 @@ impl Connection {
     /// Sends `bytes` after any pending output, and buffers whatever the socket does not accept.
     pub(crate) fn send(&mut self, bytes: &[u8], context: &Context<'_>) -> Sent {
         if self.is_blocked() {
-            self.output.extend_from_slice(bytes);
-            return Sent::Part;
+            return self.queue_output(bytes, context);
+        }
+        if bytes.is_empty() {
+            return Sent::All;
         }
         let sending = self.stream.send(bytes);
-        self.count_sent(sending.count, context);
+        self.record_sent(sending, context);
         if sending.result == Sent::Part {
             self.output = bytes[sending.count..].to_vec();
             self.output_start = 0;
@@ -320,6 +380,9 @@ impl Connection {
 
     /// Sends `output` and the next part of a large value. Clears `output`.
     pub(crate) fn send_value(&mut self, output: &mut Vec<u8>, context: &Context<'_>) -> Sent {
+        if self.is_blocked() {
+            return self.queue_value(output, context);
+        }
         let mut sending = Sending {
             result: Sent::All,
             count: 0,
@@ -329,7 +392,7 @@ impl Connection {
             sending = self.stream.send_parts(parts);
             sending.count
         });
-        self.count_sent(sending.count, context);
+        self.record_sent(sending, context);
         if sending.result == Sent::Part {
             self.is_value_stalled = true;
             self.output = output.as_slice().to_vec();
@@ -344,10 +407,21 @@ impl Connection {
         sending.result
     }
 
+    /// Sends once. After [`Sent::All`], the connection is still blocked if it has a long queue.
     pub(crate) fn send_pending(&mut self, context: &Context<'_>) -> Sent {
-        let sending = self.stream.send(&self.output[self.output_start..]);
-        self.count_sent(sending.count, context);
-        self.output_start += sending.count;
+        if !self.writable {
+            return Sent::Part;
+        }
+        let queued = match self.output_start == self.output.len() {
+            true => self.send_queued(),
+            false => None,
+        };
+        let sending = queued.unwrap_or_else(|| {
+            let sending = self.stream.send(&self.output[self.output_start..]);
+            self.output_start += sending.count;
+            sending
+        });
+        self.record_sent(sending, context);
         if sending.moved {
             self.progress_s = context.now.uptime_s;
         }
@@ -359,9 +433,10 @@ impl Connection {
         sending.result
     }
 
-    fn count_sent(&self, size: usize, context: &Context<'_>) {
-        context.counters.bytes_written.add(size as u64);
-        self.info.bytes_written.add(size as u64);
+    fn record_sent(&mut self, sending: Sending, context: &Context<'_>) {
+        self.writable = sending.result != Sent::Part;
+        context.counters.bytes_written.add(sending.count as u64);
+        self.info.bytes_written.add(sending.count as u64);
     }
 
     pub(crate) fn count_received(&mut self, size: usize, context: &Context<'_>) {
@@ -384,7 +459,12 @@ impl Connection {
     }
 
     /// The timeout that has expired on this connection, if any.
-    pub(crate) fn timeout(&self, now_s: u32, idle_timeout_s: u32) -> Option<TimeoutKind> {
+    pub(crate) fn timeout(
+        &self,
+        now_s: u32,
+        idle_timeout_s: u32,
+        spare_memory: &SpareMemory,
+    ) -> Option<TimeoutKind> {
         let elapsed_s = |since_s: u32| now_s.saturating_sub(since_s);
         let login_max_s = if self.session.awaits_hash() && !self.ended {
             LOGIN_HASH_MAX_S
@@ -396,7 +476,11 @@ impl Connection {
             return Some(TimeoutKind::Login);
         }
         if self.is_blocked() {
-            return (elapsed_s(self.progress_s) >= WRITE_TIMEOUT_S).then_some(TimeoutKind::Output);
+            let stalled_s = elapsed_s(self.progress_s);
+            if self.is_batch_too_large(stalled_s, spare_memory) {
+                return Some(TimeoutKind::Batch);
+            }
+            return (stalled_s >= WRITE_TIMEOUT_S).then_some(TimeoutKind::Output);
         }
         if let Some(wait) = self.wait {
             return (wait.until_s <= now_s).then_some(TimeoutKind::Wait);
@@ -426,11 +510,13 @@ impl Connection {
 
     /// Updates the gauges of buffer memory.
     pub(crate) fn count_buffers(&mut self, counters: &Counters) {
-        let bytes = self.input.capacity() + self.output.capacity();
+        let input_size = self.input.capacity() + self.queued_input_size();
+        let output_size = self.output.capacity() + self.queued_output_size();
+        let bytes = input_size + output_size;
         if bytes == self.counted_bytes as usize {
             return;
         }
-        let buffers = u8::from(self.input.capacity() != 0) + u8::from(self.output.capacity() != 0);
+        let buffers = u8::from(input_size != 0) + u8::from(output_size != 0);
         let counted_bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         counters.buffer_bytes.add(counted_bytes.into());
         counters.buffer_bytes.sub(self.counted_bytes.into());
@@ -484,61 +570,3 @@ const _: () = {
     let idle = size_of::<Connection>() + size_of::<ConnectionInfo>() + 2 * size_of::<usize>() + 32;
     assert!(idle <= 512);
 };
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::net::UnixStream;
-
-    use super::super::balance::Assignment;
-    use super::super::connection_table::{AcceptInfo, BoundAddress, ConnectionTable, ListenerInfo};
-    use super::*;
-    use crate::config::Config;
-    use crate::session::testing::TestServer;
-    use crate::session::{Dialect, Next};
-
-    #[test]
-    fn a_client_that_sends_requests_but_reads_no_large_value_exceeds_its_time() {
-        let server = TestServer::new(Config::default());
-        let value = "v".repeat(1_000_000);
-        let stored = server
-            .client(1)
-            .send(format!("set big 0 0 1000000\r\n{value}\r\n").as_bytes());
-        assert_eq!(stored, b"STORED\r\n");
-        let (socket, _client) = UnixStream::pair().unwrap();
-        socket.set_nonblocking(true).unwrap();
-        let accepted = AcceptInfo {
-            peer: None,
-            local: None,
-            listener: ListenerInfo::new(BoundAddress::Unix("".into()), Dialect::Auto, None),
-            assignment: Assignment::provisional(0),
-            above_limit: false,
-            now_s: 0,
-        };
-        let info = ConnectionTable::default().insert_client(3, accepted);
-        let session = Session::new(&info.as_peer());
-        let begun_s = server.context().now.uptime_s;
-        let stream = Stream::plain(socket.into());
-        let mut connection = Connection::new(stream, session, info, begun_s);
-        let mut output = Vec::new();
-        let driven = connection
-            .session
-            .drive(&server.context(), None, b"get big\r\n", &mut output);
-        assert_eq!(driven.next, Next::SendValue);
-        assert_eq!(
-            connection.send_value(&mut output, &server.context()),
-            Sent::Part
-        );
-        connection.wants_writable = true;
-
-        server.advance(WRITE_TIMEOUT_S - 1);
-        let context = server.context();
-        assert_eq!(connection.timeout(context.now.uptime_s, 0), None);
-        // Simulate the request batch that another request from the client would trigger.
-        assert_eq!(connection.send_pending(&context), Sent::All);
-        assert_eq!(connection.send_value(&mut output, &context), Sent::Part);
-        server.advance(1);
-        let now_s = server.context().now.uptime_s;
-        assert_eq!(connection.timeout(now_s, 0), Some(TimeoutKind::Output));
-        connection.session.close(&server.context());
-    }
-}
