@@ -407,7 +407,7 @@ groups:
 
       - alert: LarderPairLagging
         expr: >-
-          larder_pair_lag_seconds > 60
+          larder_pair_lag_seconds > 10
           and ignoring (state) larder_pair_state{state=~"current|filling"} == 1
         for: 5m
         labels:

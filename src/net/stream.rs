@@ -21,11 +21,16 @@ const RECORD_SIZE_MAX: usize = 16 << 10;
 pub(crate) struct Stream {
     socket: OwnedFd,
     tls: Option<Box<TlsStream>>,
+    ends_with_reset: bool,
 }
 
 impl Stream {
     pub(crate) const fn plain(socket: OwnedFd) -> Self {
-        Self { socket, tls: None }
+        Self {
+            socket,
+            tls: None,
+            ends_with_reset: false,
+        }
     }
 
     /// Adds TLS. The stream begins with a handshake.
@@ -120,8 +125,18 @@ impl Stream {
         let _ = rustix::net::shutdown(&self.socket, Shutdown::Write);
     }
 
+    /// Makes the client see a network error when the socket is closed, instead of the end of the stream.
+    pub(crate) fn end_with_reset(&mut self) {
+        self.ends_with_reset =
+            rustix::net::sockopt::set_socket_linger(&self.socket, Some(std::time::Duration::ZERO))
+                .is_ok();
+    }
+
     /// Shuts down the write side before the socket is closed. `unread` says whether the socket may have unread input.
     pub(crate) fn finish(&mut self, unread: bool) {
+        if self.ends_with_reset {
+            return;
+        }
         self.close_write();
         if unread {
             // Discard unread input. Otherwise closing the socket resets the connection, and the client loses the last

@@ -187,6 +187,10 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
                 "source_error",
                 "error from the source; the last known list is served meanwhile",
             ),
+            (
+                "refusal",
+                "why this node [resets the connections of clients](failover.md#nodes-that-refuse-clients): `fenced`, `denied` or `awaits-primary`; absent while it serves",
+            ),
             ("config_version", "version of the node list"),
             ("config_bytes", "size of the node list"),
             ("nodes", "number of nodes"),

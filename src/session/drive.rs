@@ -14,7 +14,7 @@ use super::failures::classify;
 use super::flash::FlashQuery;
 use super::flash::tier::{FlashContext, FlashInterrupt};
 use super::prefetch::FirstRequest;
-use super::replication::held::needs_item;
+use super::replication::held::{is_never_refused, needs_item};
 use super::request_context::RequestContext;
 use super::watch::{MISS_LOCKS, RECOVERY};
 use super::{Context, Dialect, DriveResult, Next, Session, SessionState, SessionStep, WaitLimit};
@@ -389,6 +389,14 @@ impl Session {
         last: &mut Option<Result<Request<'i>, Undecoded>>,
     ) -> Option<SessionStep> {
         if ctx.watched & RECOVERY != 0 {
+            let is_exempt = match last {
+                Some(Ok(Request::Other(request))) => is_never_refused(&request.command),
+                Some(Err(Undecoded::Partial(_))) => true,
+                _ => false,
+            };
+            if !(is_exempt && batch.is_empty()) && ctx.is_refusing() {
+                return Some(SessionStep::wait(0, WaitLimit::FOR_RECOVERY));
+            }
             let mut incomplete = match last {
                 Some(Ok(Request::Key(request))) => Some(*request),
                 _ => None,

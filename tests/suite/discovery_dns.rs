@@ -546,12 +546,22 @@ fn names(count: u8, port: u16) -> String {
 #[test]
 fn a_forming_cluster_refuses_only_the_writes_that_it_would_lose() {
     const REFUSED: &str = "SERVER_ERROR the cluster is still starting, try again";
-    // With one of three nodes, a third of the keys have neither their primary nor their failover node.
-    for (existing, expected) in [(0, 200..=200), (1, 30..=110), (3, 0..=0)] {
+    // A third of the keys have neither their primary nor their failover node on the first of three nodes. Without any
+    // address, the node has no list and knows of no others.
+    for (existing, failing, expected) in [
+        (0, 0, 0..=0),
+        (1, 0, 30..=110),
+        (2, 1, 30..=110),
+        (3, 0, 0..=0),
+    ] {
         let port = free_port();
         let on_loopback = |(name, _)| (name, fresh_address());
         let all: Hosts = hosts(3).into_iter().map(on_loopback).collect();
-        let dns = NameServer::start(DnsAnswer::Hosts(all[..existing].to_vec()));
+        let failures = all[existing..][..failing]
+            .iter()
+            .map(|(name, _)| (*name, FAILURE));
+        let answers = all[..existing].iter().copied().chain(failures);
+        let dns = NameServer::start(DnsAnswer::Hosts(answers.collect()));
         let volume = ConfigMap::new(&names(3, port));
         let (name, ip) = all[0];
         let own = format!("-l{ip} -p{port} -U0 -t1 --advertise={name} --copies=s:=dalli");
@@ -581,6 +591,15 @@ fn a_forming_cluster_refuses_only_the_writes_that_it_would_lose() {
             expected.contains(&refused),
             "{refused} with {existing} nodes"
         );
+        if existing > 0 {
+            assert_eq!(
+                client.find_stat("stats cluster", "nodes").as_deref(),
+                Some("3")
+            );
+        }
+        if refused > 0 {
+            client.await_failures("cluster_forming", 2 * refused);
+        }
     }
 }
 

@@ -74,9 +74,31 @@ pub(super) struct RequestTail {
     pub(super) delayed_flushes: Vec<DelayedFlush>,
     #[serde(deserialize_with = "tail")]
     pub(super) idle_times: Option<IdleTimes>,
+    /// No process has a claim to the receiver's place. Releases up to 0.8.0 do not say.
+    #[serde(deserialize_with = "tail")]
+    pub(super) is_vacant: Option<bool>,
 }
 
 impl Request {
+    /// This request as a handshake, with which a link asks whether its peer is at another address.
+    #[must_use]
+    pub fn to_handshake(&self) -> Self {
+        Self {
+            turn: None,
+            tail: self.tail.clone().map(|tail| RequestTail {
+                idle_times: None,
+                ..tail
+            }),
+            ..*self
+        }
+    }
+
+    pub(super) fn offers_vacancy(&self) -> bool {
+        self.tail
+            .as_ref()
+            .is_some_and(|it| it.is_vacant == Some(true))
+    }
+
     /// False for a handshake, which is always small.
     pub const fn has_batch(&self) -> bool {
         self.turn.is_some()
@@ -145,6 +167,13 @@ pub enum Reply {
     NoSuchRule,
 }
 
+impl Reply {
+    /// Whether the sender replicates the rule, and is not fenced.
+    pub const fn is_from_peer(&self) -> bool {
+        !matches!(self, Self::NoSuchRule | Self::Waiting(Obstacle::Retired))
+    }
+}
+
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct HelloTail {
     /// This node's epoch in the last session in which it has applied a batch.
@@ -176,7 +205,7 @@ pub enum Obstacle {
     OtherProcess,
     /// That process has taken over from the sender for good.
     Superseded,
-    /// The node itself has been superseded.
+    /// The node itself is fenced.
     Retired,
 }
 

@@ -17,8 +17,8 @@
 //!   them.
 //! * `scanner.rs` finds the keys for resyncs and recoveries, and `sync_timeout.rs` limits the waits for them.
 //! * `readiness.rs` decides when a node may serve and stop, and `saved.rs` what survives a restart. `saved_keys.rs`
-//!   streams the dirty keys of that state.
-//! * `succession.rs` decides between two processes that claim to be the same peer.
+//!   streams the dirty keys of that state, and `clock.rs` dates it.
+//! * `succession.rs` decides between two processes that claim to be the same peer, and `fence.rs` stops the loser.
 //! * `policy.rs` lists the safeguards of the protocol, and says which of them apply in each mode.
 //! * `pair/` has the state of a pair, whose two nodes are fixed and whose single rule covers every key.
 //! * `status.rs` and `survey.rs` report on all of this.
@@ -32,9 +32,11 @@
 //! * No read returns a value that a client has overwritten or deleted, except as `docs/reference/failover.md` says.
 //! * If a node is lost while its links are current, only the writes of the last moment are lost.
 //!
-//! **Lock order:** topology, a succession, a link, stripes in ascending order, the store.
+//! **Lock order:** topology, the fence or a succession, a link, stripes in ascending order, the store.
 
+mod clock;
 mod dirty;
+mod fence;
 mod items;
 mod limits;
 mod link;
@@ -77,7 +79,7 @@ pub use pair::{
 #[doc(hidden)]
 pub use policy::Safeguard;
 #[doc(hidden)]
-pub use readiness::{HOLD_MAX, PEER_WAIT_MAX, PeerWait};
+pub use readiness::{HOLD_MAX, PEER_WAIT_MAX, PeerWait, Refusal};
 pub use rule::CopyRule;
 #[doc(hidden)]
 pub use saved::{FileKind, LoadedFile, SaveKind, SavedState, Startup};
@@ -88,7 +90,9 @@ pub use status::{Counters, Membership, RuleStatus};
 pub use sync_timeout::SyncTimeout;
 
 use super::Node;
+use clock::OrderingClock;
 use dirty::{DirtySet, Stripe, Stripes};
+use fence::Fence;
 use pair::PairState;
 use policy::Policy;
 use readiness::Readiness;
@@ -130,6 +134,13 @@ pub struct OutgoingLink {
     pub peer: Node,
 }
 
+impl OutgoingLink {
+    /// Whether the two differ at most in the peer's address.
+    pub fn is_same_link(&self, other: &Self) -> bool {
+        self.rule == other.rule && self.peer.is_same_node(&other.peer)
+    }
+}
+
 /// When the next request of a link is due.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[doc(hidden)]
@@ -166,7 +177,8 @@ pub struct Replication<C> {
     topology: RwLock<Topology<C>>,
     /// A rebalance was observed, and maintenance has yet to pause the links. The rebalance may already be over.
     saw_rebalance: AtomicBool,
-    is_superseded: AtomicBool,
+    fence: Fence,
+    clock: OrderingClock,
     readiness: Readiness,
     survey: Mutex<Survey>,
     counters: SharedCounters,
@@ -212,7 +224,8 @@ impl<C: Clone + Default + Eq> Replication<C> {
             readiness: Readiness::new(policy, items.now()),
             survey: Mutex::new(Survey::new(rule_count)),
             counters: SharedCounters::new(rule_count),
-            is_superseded: AtomicBool::new(false),
+            fence: Fence::default(),
+            clock: OrderingClock::new(file.map_or(0, |file| file.saved_at_ms), items),
             saw_rebalance: AtomicBool::new(false),
             last_id: AtomicU64::new(settings.seed),
             node,
@@ -235,11 +248,6 @@ impl<C: Clone + Default + Eq> Replication<C> {
         (0..self.rules.count()).map(|rule| self.rules.prefix(rule))
     }
 
-    /// Whether a peer has said that another process has taken this one's place. Only a restart ends that.
-    pub fn is_superseded(&self) -> bool {
-        self.is_superseded.load(Ordering::SeqCst)
-    }
-
     /// Returns a number that no other call returns, in this process or another. The numbers must stay consecutive,
     /// because peers recognize a [`Process`] by them.
     fn new_id(&self) -> u64 {
@@ -252,6 +260,9 @@ impl<C: Clone + Default + Eq> Replication<C> {
     pub fn maintain(&self, nodes: &[Node], items: &dyn Items<Cursor = C>) -> ScanStep {
         let now = items.now();
         self.tick(now);
+        // The clock must see every time that a snapshot may record.
+        self.clock.unix_ms(items);
+        self.follow_fence(items);
         match &self.pair {
             None => self.follow_cluster(nodes, items),
             Some(_) if self.topology.read().has_read_list => {}
@@ -286,13 +297,15 @@ impl<C: Clone + Default + Eq> Replication<C> {
     /// Builds the next request of a link. Returns `None` during a rebalance, or if the link no longer exists.
     pub fn request(&self, link: &OutgoingLink, items: &dyn Items<Cursor = C>) -> Option<Request> {
         let topology = self.topology.read();
-        if self.is_rebalancing(&topology, items) || self.is_superseded() {
+        if self.is_rebalancing(&topology, items) || self.fence.is_up() {
             return None;
         }
         let (links, peering) = topology.find(link)?;
-        let mut primary = links.peerings[peering].primary.lock();
         let cx = links.context(self, peering, Role::Primary, items);
-        Some(primary.request(self.is_serving(), &cx))
+        let peering = &links.peerings[peering];
+        let is_vacant =
+            (peering.succession.lock()).is_vacant(links.began, self.limits.silence, cx.now);
+        Some(peering.primary.lock().request(is_vacant, &cx))
     }
 
     /// Handles the outcome of a request.
@@ -310,8 +323,10 @@ impl<C: Clone + Default + Eq> Replication<C> {
         if self.is_rebalancing(&topology, items) {
             return Pace::Idle;
         }
-        if matches!(reply, Ok(Reply::Waiting(Obstacle::Superseded))) {
-            self.is_superseded.store(true, Ordering::SeqCst);
+        // The request may date from before this process has started over.
+        let is_own = Process(request.epoch).is(Process(self.last_id.load(Ordering::Relaxed)));
+        if is_own && matches!(reply, Ok(Reply::Waiting(Obstacle::Superseded))) {
+            self.fence.raise(&link.peer);
         }
         let is_untracked = match reply {
             Ok(Reply::NoSuchRule) => self.policy.has(Safeguard::NoRuleDrops),
@@ -361,14 +376,21 @@ impl<C: Clone + Default + Eq> Replication<C> {
 
     /// Answers the request of a primary.
     pub fn answer(&self, request: Request, items: &dyn Items<Cursor = C>) -> Reply {
-        if self.is_superseded() {
+        let name = request.link;
+        let topology = self.topology.read();
+        if self.fence.is_up() {
+            if let Some(peer) = topology
+                .nodes
+                .get(name.primary)
+                .filter(|_| request.offers_vacancy())
+            {
+                self.fence.note_vacancy(peer);
+            }
             return Reply::Waiting(Obstacle::Retired);
         }
-        let name = request.link;
         let Some(rule) = self.rules.by_hash(name.rule) else {
             return Reply::NoSuchRule;
         };
-        let topology = self.topology.read();
         if !topology.has_read_list {
             return Reply::Waiting(Obstacle::Busy);
         }

@@ -7,8 +7,8 @@
 //! On the primary of a pair, requests wait until the node is ready, however long that takes. A load balancer sends it
 //! clients only by mistake then, as after a quick restart, and soon moves them to the standby, which has their items.
 //!
-//! A standby with persistence that starts before its primary refuses requests for up to 90 seconds, by closing their
-//! connections. Holding them for that long would tie up the workers of the application.
+//! Requests wait only while their items are on the way. A node that may not serve, and is receiving nothing, has a
+//! [`Refusal`]. It then looks dead to clients, because that is the only failure that all of their libraries recognize.
 //!
 //! A `delete` runs at once, unless such a primary is out of contact, or an earlier request on its connection is
 //! blocked. If the client then disconnects, all its queued requests are discarded, and the key is not deleted.
@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use larder_base::util::named_enum::named_enum;
 use parking_lot::Mutex;
 
 use super::Replication;
@@ -71,6 +72,18 @@ pub enum PeerWait {
     Overdue,
 }
 
+named_enum! {
+    /// Why a node resets the connections of its clients.
+    pub enum Refusal {
+        /// Another process has taken this node's place.
+        Fenced = "fenced",
+        /// A standby with persistence has started before its primary, which may yet return with its items.
+        AwaitsPrimary = "awaits-primary",
+        /// A peer withholds this node's items, because the name does not lead it to this process.
+        Denied = "denied",
+    }
+}
+
 /// What workers need to know about the links, without a lock. Each vector has an element for each peering.
 #[derive(Debug)]
 struct Gates {
@@ -88,6 +101,7 @@ pub(super) struct Readiness {
     /// See [`Replication::is_holding_deletes`].
     is_holding_deletes: AtomicBool,
     is_awaiting_reboot: AtomicBool,
+    is_denied: AtomicBool,
     /// The node has been ready while it had peers. It then stays ready.
     has_synced: AtomicBool,
     is_stopping: AtomicBool,
@@ -101,6 +115,7 @@ impl Readiness {
             is_holding_requests: AtomicBool::new(true),
             is_holding_deletes: AtomicBool::new(policy.has(Safeguard::PairAwaitsStandby)),
             is_awaiting_reboot: AtomicBool::new(false),
+            is_denied: AtomicBool::new(false),
             has_synced: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             settling: Mutex::new(Settling {
@@ -108,6 +123,15 @@ impl Readiness {
                 left: Duration::ZERO,
             }),
         }
+    }
+
+    /// Holds all requests again, as at startup.
+    pub(super) fn reset(&self, policy: Policy) {
+        self.has_synced.store(false, Ordering::Relaxed);
+        self.gates.store(None);
+        self.is_holding_requests.store(true, Ordering::SeqCst);
+        self.is_holding_deletes
+            .store(policy.has(Safeguard::PairAwaitsStandby), Ordering::Relaxed);
     }
 
     /// Must be called when the links are replaced.
@@ -123,6 +147,7 @@ impl Readiness {
         });
         let holds = is_new && gates.is_some();
         self.gates.store(gates);
+        self.is_denied.store(false, Ordering::Relaxed);
         self.is_holding_requests.store(holds, Ordering::SeqCst);
     }
 }
@@ -156,6 +181,9 @@ impl<C: Clone + Default + Eq> Replication<C> {
         };
         let is_running = topology.pause.is_none();
         let is_ready = self.is_ready_in(topology, now);
+        let is_denied = |peering: &Peering<C>| peering.primary.lock().is_denied();
+        let is_denied = !is_ready && links.peerings.iter().any(is_denied);
+        readiness.is_denied.store(is_denied, Ordering::Relaxed);
         let mut is_holding = false;
         for (number, peering) in links.peerings.iter().enumerate() {
             let hides = is_running
@@ -170,7 +198,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
                 !is_ready
             } else {
                 let waits = is_running
-                    && now < links.began + HOLD_MAX
+                    && now < began(links, peering) + HOLD_MAX
                     && self.awaits_items(links, peering, now);
                 let refuses = !waits && self.awaits_reboot(links, peering, now);
                 readiness
@@ -200,8 +228,9 @@ impl<C: Clone + Default + Eq> Replication<C> {
             (primary.contact, primary.has_failed_back)
         };
         let lacks_items = if self.policy.has(Safeguard::PairHolds) {
+            let began = began(links, peering);
             let replica = peering.replica.lock();
-            !replica.is_full && !is_mute(links, &replica, MUTE_HOLD_MAX, now)
+            !replica.is_full && !is_mute(began, &replica, MUTE_HOLD_MAX, now)
         } else {
             !has_failed_back
         };
@@ -213,7 +242,9 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let Some(mut wait) = self.limits.reboot_wait else {
             return false;
         };
-        if !self.policy.has(Safeguard::PairHolds) || !self.is_holding_requests() {
+        if !self.policy.has(Safeguard::PairHolds)
+            || !self.readiness.is_holding_requests.load(Ordering::SeqCst)
+        {
             return false;
         }
         let replica = peering.replica.lock();
@@ -224,33 +255,37 @@ impl<C: Clone + Default + Eq> Replication<C> {
         now < links.began + wait && !replica.has_complete_copy()
     }
 
-    pub fn is_awaiting_reboot(&self) -> bool {
-        self.readiness.is_awaiting_reboot.load(Ordering::Relaxed)
-    }
-
-    /// Whether a request that [must wait](Self::must_wait) ends its connection instead, because no item is on its way.
-    pub fn refuses_requests(&self) -> bool {
-        self.is_awaiting_reboot() || self.is_superseded()
+    /// Why this node may not serve any request of a client. Takes no lock.
+    pub fn refusal(&self) -> Option<Refusal> {
+        let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
+        if self.fence.is_up() {
+            Some(Refusal::Fenced)
+        } else if is_set(&self.readiness.is_denied) {
+            Some(Refusal::Denied)
+        } else {
+            is_set(&self.readiness.is_awaiting_reboot).then_some(Refusal::AwaitsPrimary)
+        }
     }
 
     /// Whether [`Self::must_wait`] is true for any key.
     pub fn is_holding_requests(&self) -> bool {
-        self.readiness.is_holding_requests.load(Ordering::SeqCst) || self.is_superseded()
+        self.readiness.is_holding_requests.load(Ordering::SeqCst) || self.refusal().is_some()
     }
 
     /// Whether deletes must wait like other requests. A primary that cannot reach its standby would acknowledge them,
     /// while clients go on reading the item there.
     pub fn is_holding_deletes(&self) -> bool {
-        self.readiness.is_holding_deletes.load(Ordering::Relaxed) || self.is_superseded()
+        self.readiness.is_holding_deletes.load(Ordering::Relaxed)
     }
 
-    /// Whether the current value of a key may still be on its way from the replica node. Takes no lock.
+    /// Whether the current value of a key may still be on its way from the replica node, or the node refuses all
+    /// requests. Takes no lock.
     pub fn must_wait(&self, key: &[u8]) -> bool {
+        if self.refusal().is_some() {
+            return true;
+        }
         if !self.is_holding_requests() || !self.covers(key) {
             return false;
-        }
-        if self.is_superseded() {
-            return true;
         }
         let Some(gates) = &*self.readiness.gates.load() else {
             return true;
@@ -273,11 +308,15 @@ impl<C: Clone + Default + Eq> Replication<C> {
         })
     }
 
-    /// Whether the node has its own items and the replicas of all reachable peers, so that another node may stop.
+    /// Whether the node may take clients.
     pub fn is_ready(&self, now: Duration) -> bool {
-        let has_synced = self.readiness.has_synced.load(Ordering::Relaxed)
-            || self.is_ready_in(&self.topology.read(), now);
-        has_synced && !self.is_failing_back() && !self.is_superseded()
+        self.has_started(now) && self.refusal().is_none()
+    }
+
+    /// Whether the node has its own items and the replicas of all reachable peers, so that another node may stop.
+    pub fn has_started(&self, now: Duration) -> bool {
+        let has_synced = self.has_synced() || self.is_ready_in(&self.topology.read(), now);
+        has_synced && !self.is_failing_back()
     }
 
     fn is_failing_back(&self) -> bool {
@@ -319,6 +358,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
                 primary.answered_at,
             )
         };
+        let began = began(links, peering);
         let replica = peering.replica.lock();
         let has_items = has_failed_back || !has_keys(Role::Primary);
         let has_replicas = replica.is_full
@@ -329,7 +369,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         match contact {
             Contact::Unknown => false,
             _ if has_items && has_replicas => true,
-            Contact::Connected => has_items && is_mute(links, &replica, PEER_WAIT_MAX, now),
+            Contact::Connected => has_items && is_mute(began, &replica, PEER_WAIT_MAX, now),
             Contact::Rebalancing => now >= links.began + REBALANCE_WAIT_MAX,
             Contact::OtherSettings | Contact::Unreachable => {
                 self.gives_up(contact, is_running, links.began, now)
@@ -470,16 +510,21 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let topology = self.topology.read();
         let links = topology.links.iter().filter(|_| topology.pause.is_none());
         let mut peerings = links.flat_map(|links| links.peerings.iter().enumerate());
-        self.is_superseded() || peerings.all(|(number, peering)| test(number, peering))
+        self.fence.is_up() || peerings.all(|(number, peering)| test(number, peering))
     }
+}
+
+/// When the wait for a peer's items has begun. The time of a denial does not count.
+fn began<C: Clone + Default + Eq>(links: &Links<C>, peering: &Peering<C>) -> Duration {
+    links.began.max(peering.primary.lock().denied_at)
 }
 
 /// Whether the peer has sent no request for this long, and so evidently cannot connect to this node.
 fn is_mute<C: Clone + Default + Eq>(
-    links: &Links<C>,
+    began: Duration,
     replica: &Replica<C>,
     time: Duration,
     now: Duration,
 ) -> bool {
-    now >= links.began + time && !replica.was_heard_within(time, now)
+    now >= began + time && !replica.was_heard_within(time, now)
 }

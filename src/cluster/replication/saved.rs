@@ -9,8 +9,8 @@
 //! primary discards the file's items.
 //!
 //! A timestamp could not replace the session, because it would make an old snapshot look new each time that it is saved
-//! again. `--copies` does compare times and keeps a history of deletions, because one file there has items of many
-//! links.
+//! again. `--copies` does compare times (see `clock.rs`) and keeps a history of deletions, because one file there has
+//! items of many links.
 //!
 //! # Limitations
 //!
@@ -157,7 +157,7 @@ pub(super) struct Prior {
 }
 
 impl Prior {
-    const fn new(is_complete: bool) -> Self {
+    pub(super) const fn new(is_complete: bool) -> Self {
         Self {
             links: Vec::new(),
             is_complete,
@@ -333,17 +333,6 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     pub fn save(&self, kind: SaveKind, items: &dyn Items<Cursor = C>) -> SavedState {
-        if self.is_superseded() && kind == SaveKind::Final {
-            // The file would look newer than the replicas, so the next process starts without these items.
-            for prefix in self.prefixes() {
-                items.flush_where(prefix, None, Arc::new(|_, _| true));
-            }
-            return SavedState {
-                final_at_ms: Some(items.unix_ms()),
-                prior: Prior::new(false),
-                unrouted: SavedChanges::default(),
-            };
-        }
         let topology = self.topology.read();
         let changes = |link| match kind {
             SaveKind::Final => SavedChanges::of(&self.stripes, link),
@@ -394,7 +383,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
             prior.member = None;
         }
         let state = SavedState {
-            final_at_ms: (kind == SaveKind::Final).then(|| items.unix_ms()),
+            final_at_ms: (kind == SaveKind::Final).then(|| self.clock.unix_ms(items)),
             prior,
             unrouted: changes(None),
         };

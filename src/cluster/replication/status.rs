@@ -174,7 +174,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
             && primary.is_streaming()
             && behind < CURRENT_LAG_MAX;
         let state = match primary.contact {
-            _ if self.is_superseded() => CopyState::Apart,
+            _ if self.fence.is_up() => CopyState::Apart,
             Contact::Connected if is_current => CopyState::Current,
             Contact::Connected | Contact::Unknown => CopyState::Filling,
             Contact::Rebalancing => CopyState::Paused,

@@ -1,12 +1,13 @@
 //! Decides which process is the peer, when a replaced host keeps running or returns.
 //!
 //! The name decides: this node's own link follows it, and so knows which process it leads to. A peer that has restarted
-//! may not be reachable by its name yet, so a starting process may also take over from one that has fallen silent.
+//! may not be reachable by its name yet, so a starting process may also take over from one that has fallen silent. It
+//! is then *provisional* until the name confirms it.
 //!
 //! A predecessor that still has clients gets time to lose them, and to deliver their last changes.
 //!
 //! Once a process has taken over, its predecessor is *superseded*. That one has missed changes, and never takes part
-//! again, even if the name leads back to it. When it learns this, it stops replicating and refuses its clients.
+//! again. `fence.rs` has what it does when it learns this.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -26,7 +27,7 @@ pub(super) struct Process(pub(super) u64);
 
 impl Process {
     /// Every release counts its epochs up from a random 64-bit number, so those of one process are close together.
-    const fn is(self, other: Self) -> bool {
+    pub(super) const fn is(self, other: Self) -> bool {
         self.0.wrapping_sub(other.0).cast_signed().unsigned_abs() < 1 << 31
     }
 }
@@ -41,6 +42,7 @@ enum Standing {
 pub(super) struct Succession {
     /// The process whose batch was applied last, and the time of its last request.
     current: Option<(Process, Duration)>,
+    is_provisional: bool,
     /// When that process last had clients or their changes, and since when the name has led to a waiting successor.
     busy_at: Option<Duration>,
     handover_since: Option<Duration>,
@@ -59,6 +61,7 @@ impl Succession {
     ) -> Result<(), Obstacle> {
         if self.current.is_some_and(|(current, _)| current.is(sender)) {
             self.current = Some((sender, now));
+            self.is_provisional = self.is_provisional && !named().is_some_and(|it| it.is(sender));
             return Ok(());
         }
         let since = match self.others.iter().find(|(other, _)| other.is(sender)) {
@@ -101,8 +104,16 @@ impl Succession {
             && !previous.is(sender)
         {
             self.handover_since = None;
+            self.is_provisional = true;
             self.remember(previous, Standing::Superseded);
         }
+    }
+
+    /// Whether no process has a claim to be the peer that would keep a fenced one out. This node has been listening
+    /// since `began`.
+    pub(super) fn is_vacant(&self, began: Duration, silence: Duration, now: Duration) -> bool {
+        let heard_at = self.current.map_or(began, |(_, heard_at)| heard_at);
+        self.is_provisional || now >= heard_at + silence
     }
 
     fn remember(&mut self, process: Process, standing: Standing) {
@@ -148,6 +159,22 @@ mod tests {
             send(peer, later_epoch, false, Some(OLD), 9),
             Err(Obstacle::Superseded)
         );
+    }
+
+    #[test]
+    fn the_place_is_vacant_until_the_name_confirms_a_successor_and_once_that_is_silent() {
+        let is_vacant = |peer: &Succession, now_s| {
+            let [began, silence, now] = [0, 3, now_s].map(Duration::from_secs);
+            peer.is_vacant(began, silence, now)
+        };
+        let peer = &mut following(OLD);
+        assert!(!is_vacant(peer, 0));
+        for (named, now_s) in [(None, 1), (Some(OLD), 2)] {
+            assert_eq!(send(peer, NEW, false, named, now_s), Ok(()));
+            assert!(is_vacant(peer, now_s));
+        }
+        assert_eq!(send(peer, NEW, true, Some(NEW), 3), Ok(()));
+        assert!(!is_vacant(peer, 5) && is_vacant(peer, 6));
     }
 
     #[test]

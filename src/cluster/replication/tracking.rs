@@ -143,7 +143,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         if !has_flushed {
             return result;
         }
-        let unix_ms = items.unix_ms();
+        let unix_ms = self.clock.unix_ms(items);
         let Some(links) = &topology.links else {
             topology
                 .prior

@@ -1,6 +1,7 @@
 //! Checks that the nodes of a cluster are up, and that nodes and clients agree on the node list.
 
 use crate::cluster::config_endpoint::NodeHealth;
+use crate::cluster::replication::Refusal;
 use crate::diagnosis::Severity::{Critical, Note, Warning};
 use crate::diagnosis::fix::FixSetting::Etcd;
 use crate::diagnosis::fix::fix;
@@ -14,6 +15,7 @@ const NAMED_COUNT_MAX: usize = 5;
 pub(super) fn cluster(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let cluster = &metrics.cluster;
     let diagnoses_before = out.diagnoses.len();
+    report_refusal(cluster, out);
     report_unreachable_nodes(cluster, out);
     report_node_list(cluster, out);
     report_misrouting(cluster, out);
@@ -30,6 +32,25 @@ pub(super) fn cluster(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     } else {
         report! { out, Note; "this node does not know the state of {unknown} of {nodes} nodes"; "it would not report their failure";
         "run `larder doctor`, which connects to every node" }
+    }
+}
+
+fn report_refusal(cluster: &ClusterMetrics, out: &mut Diagnoses<'_>) {
+    let meaning = "it resets their connections, so that they treat it as down";
+    match cluster.refusal {
+        Some(Refusal::Fenced) => {
+            report! { out, Critical; "this node refuses clients, because another process has taken its name"; meaning;
+            "stop this node. To go back to it instead, point the name at this host and stop the other process; this node then recovers its items from its peers" }
+        }
+        Some(Refusal::Denied) => {
+            report! { out, Critical; "this node refuses clients, because its peers still replicate with another process of the same name"; meaning;
+            "make sure that the name resolves to this host on all other nodes; this node then recovers its items from them. If it is a copy that should not run, stop it" }
+        }
+        Some(Refusal::AwaitsPrimary) => {
+            report! { out, Warning; "this standby refuses clients, because it has started without its primary, which may return with its saved items"; meaning;
+            "start the primary. Otherwise the standby begins to serve 90 seconds after its start" }
+        }
+        None => {}
     }
 }
 

@@ -24,6 +24,9 @@ const REPORT_DELAY_MAX_S: u64 = 10;
 /// The time allowed for a resync or a failback after the nodes have reconnected.
 const RESYNC_MAX_S: u64 = 300;
 
+/// The time allowed for catching up with a burst of writes.
+const BACKLOG_MAX_S: u64 = 10;
+
 /// The time allowed for both nodes to free their expired and flushed items, after which their counts should agree.
 const SHORTFALL_MAX_S: u64 = 300;
 
@@ -145,7 +148,10 @@ fn report_unreachable(pair: &PairMetrics, out: &mut Diagnoses<'_>) {
 fn report_lag(pair: &PairMetrics, out: &mut Diagnoses<'_>) {
     let time = duration_words(pair.lag.as_secs());
     let pending = count(pair.pending_changes);
-    if pair.lag.as_secs() > RESTART_MAX_S && pair.contact_s > Some(RESYNC_MAX_S) {
+    let lag_s = pair.lag.as_secs();
+    // If the contact is older than the lag, the nodes were in sync and have fallen behind since.
+    let is_falling_behind = lag_s > BACKLOG_MAX_S && pair.contact_s > Some(lag_s + 1);
+    if is_falling_behind || lag_s > RESTART_MAX_S && pair.contact_s > Some(RESYNC_MAX_S) {
         report! { out, Warning; "replication lag is {time}, with {pending} changes pending on this node"; "a failover would cause misses or stale values";
         "check the CPU load of both nodes and the network between them, and restart neither until `larder cluster nodes` shows the peer as current" }
     } else {

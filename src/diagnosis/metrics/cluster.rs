@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::pair::PairMetrics;
 use super::table::{Row, named_fields, stats_table};
 use crate::cluster::config_endpoint::NodeHealth;
-use crate::cluster::replication::{CopyState, Membership};
+use crate::cluster::replication::{CopyState, Membership, Refusal};
 
 stats_table! {
     struct ClusterMetrics {
@@ -18,6 +18,7 @@ stats_table! {
         config_bytes: u64,
         source: String,
         source_error: Option<String>,
+        refusal: Option<Refusal>,
         node_count: u64 = "nodes",
         replication: Option<ReplicationMetrics> = "",
         pair: Option<PairMetrics> = "",
@@ -95,7 +96,7 @@ stats_table! {
     }
 }
 
-named_fields!(CopyState, Membership, NodeHealth);
+named_fields!(CopyState, Membership, NodeHealth, Refusal);
 
 impl Row for MisroutingHost {
     const FIRST: usize = 0;

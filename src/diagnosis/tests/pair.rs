@@ -246,6 +246,17 @@ fn a_peer_that_haproxy_reports_up_is_not_mistaken_for_a_dead_one() {
 }
 
 #[test]
+fn a_backlog_that_has_grown_without_an_interruption_is_a_warning() {
+    for (lag, contact, severity) in [
+        ("pair_lag_us 10000000", "pair_contact_s 100", Note),
+        ("pair_lag_us 11000000", "pair_contact_s 100", Warning),
+        ("pair_lag_us 11000000", "pair_contact_s 10", Note),
+    ] {
+        diagnose_on_both(&["pair_state filling", lag, contact], severity);
+    }
+}
+
+#[test]
 fn the_fix_for_lag_depends_on_its_cause() {
     let lag = "pair_lag_us 61000000";
     let filling = "pair_state filling";

@@ -125,7 +125,9 @@ impl DnsSource {
                 Ok(ip) => Some(ip),
                 Err(error) => {
                     let old = last_address(&node, last, &others);
-                    if old.is_none() && matches!(error, LookupError::Failure(_)) {
+                    // Without a file of names, the list would lack a node that may well exist.
+                    let is_failure = matches!(error, LookupError::Failure(_));
+                    if is_failure && old.is_none() && self.names.is_none() {
                         return Err(error.to_string());
                     }
                     missing.push(format!("{}: {error}", host.name));

@@ -44,6 +44,14 @@ impl PeerAddresses {
         }
     }
 
+    /// Must be called when the node list gives the peer another address.
+    pub(super) fn follow(&mut self, node: &Node) {
+        self.host = node.host();
+        self.confirmed_at = None;
+        self.pending = None;
+        self.looked_up_at = None;
+    }
+
     /// Returns the addresses for a new connection. Waits for a lookup only if the name has never been resolved.
     pub(super) fn get(&mut self) -> io::Result<&[SocketAddr]> {
         self.refresh(LOOKUP_INTERVAL);

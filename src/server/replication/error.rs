@@ -23,10 +23,10 @@ pub(super) const fn name_conflict(reply: &Reply) -> Option<&'static str> {
             "it cannot reach this process by its name; if this host has been replaced, stop it"
         }
         Reply::Waiting(Obstacle::Superseded) => {
-            "another process has replaced this one, which now refuses clients; stop it, or restart it to go back"
+            "another process has replaced this one, which now refuses clients; stop it, or to go back, give it the name and stop the other"
         }
         Reply::Waiting(Obstacle::Retired) => {
-            "its name leads to a process that has been replaced; correct the name, or restart that node"
+            "its name leads to a process that has been replaced; correct the name, or stop its successor"
         }
         _ => return None,
     })

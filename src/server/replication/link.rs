@@ -14,6 +14,7 @@ use super::address::PeerAddresses;
 use super::credentials::ReplicationCredentials;
 use super::error::{PeerError, name_conflict};
 use super::peer::{HANDSHAKE_TIMEOUT, PeerConnection, PeerProtocol};
+use super::scout::Scout;
 use super::timeout::BatchTimeout;
 use crate::cluster::replication::{OutgoingLink, Pace, Reply, Request};
 use crate::config::cluster::ClientCredentials;
@@ -42,6 +43,8 @@ struct LinkAccess {
     /// `None` once the handle has been dropped. The thread never holds this lock during I/O.
     shared: Mutex<Option<Arc<Shared>>>,
     failure: Mutex<Option<LinkFailure>>,
+    /// The link with another address of its peer, until the thread has taken it.
+    moved: Mutex<Option<OutgoingLink>>,
 }
 
 impl LinkAccess {
@@ -68,6 +71,7 @@ impl LinkThread {
         let access = Arc::new(LinkAccess {
             shared: Mutex::new(Some(Arc::clone(shared))),
             failure: Mutex::new(None),
+            moved: Mutex::new(None),
         });
         let sender = LinkSender {
             link: link.clone(),
@@ -76,6 +80,7 @@ impl LinkThread {
             settings: shared.runtime_config.replication_credentials(),
             addresses: PeerAddresses::new(&link.peer),
             connection: None,
+            scout: Scout::default(),
             batch_timeout: BatchTimeout::new(Instant::now()),
             grace_until: Some(Instant::now() + STARTUP_GRACE),
         };
@@ -83,6 +88,15 @@ impl LinkThread {
             .name("larder-link".to_owned())
             .spawn(move || sender.run())?;
         Ok(Self { link, access })
+    }
+
+    /// Returns whether this thread serves `link`. If the peer's address has changed, the thread is told.
+    pub(super) fn follow(&mut self, link: &OutgoingLink) -> bool {
+        if self.link != *link && self.link.is_same_link(link) {
+            self.link = link.clone();
+            *self.access.moved.lock() = Some(link.clone());
+        }
+        self.link == *link
     }
 
     /// Why the last request has failed, if it has.
@@ -106,6 +120,7 @@ struct LinkSender {
     settings: Arc<ClientCredentials>,
     addresses: PeerAddresses,
     connection: Option<PeerConnection>,
+    scout: Scout,
     batch_timeout: BatchTimeout,
     /// The end of [`STARTUP_GRACE`]. `None` once the peer has answered.
     grace_until: Option<Instant>,
@@ -124,6 +139,10 @@ impl LinkSender {
 
     /// Sends the next request, if there is one. Returns `None` if the thread must exit.
     fn take_turn(&mut self) -> Option<Pace> {
+        if let Some(link) = self.access.moved.lock().take() {
+            self.addresses.follow(&link.peer);
+            self.link = link;
+        }
         let request = self
             .access
             .with_engine(|replication, shared| replication.engine.request(&self.link, shared))?;
@@ -177,14 +196,34 @@ impl LinkSender {
         {
             reply = Err(PeerError::Stranger);
         }
-        // A replaced host that keeps running, or another server at its address, would never close this connection.
-        if connection
-            .address()
-            .is_ok_and(|address| !self.addresses.has_moved_from(address))
-        {
-            self.connection = Some(connection);
-        }
+        let is_working = reply.as_ref().is_ok_and(Reply::is_from_peer);
+        self.connection = self.follow_name(connection, is_working, request);
         reply
+    }
+
+    /// Returns the connection for the next request. A replaced host that keeps running, or another server at its
+    /// address, would never close the current one.
+    fn follow_name(
+        &mut self,
+        current: PeerConnection,
+        is_working: bool,
+        request: &Request,
+    ) -> Option<PeerConnection> {
+        let found = self.scout.take_connection();
+        if !self.addresses.has_moved_from(current.address().ok()?) {
+            return Some(current);
+        }
+        if found.is_some() || !is_working {
+            return found;
+        }
+        if self.scout.is_due() {
+            let credentials = self.current_credentials();
+            let addresses = self.addresses.get().unwrap_or_default().to_vec();
+            let peer = self.link.peer.clone();
+            self.scout
+                .start(peer, addresses, credentials, request.to_handshake());
+        }
+        Some(current)
     }
 
     fn send_batch(
@@ -231,12 +270,14 @@ impl LinkSender {
         }
     }
 
+    fn current_credentials(&self) -> ReplicationCredentials {
+        let mut credentials = self.credentials.lock();
+        credentials.reload(&self.settings);
+        credentials.clone()
+    }
+
     fn connect(&mut self) -> Result<PeerConnection, PeerError> {
-        let credentials = {
-            let mut credentials = self.credentials.lock();
-            credentials.reload(&self.settings);
-            credentials.clone()
-        };
+        let credentials = self.current_credentials();
         let addresses = self.addresses.get().map_err(PeerError::Io)?;
         PeerConnection::open(&self.link.peer, addresses, &credentials)
     }

@@ -12,7 +12,7 @@ use super::error::PeerError;
 use super::link::{LinkFailure, LinkThread};
 use super::pair_log::PairLog;
 use crate::cluster::Node;
-use crate::cluster::replication::ScanStep;
+use crate::cluster::replication::{Refusal, ScanStep};
 use crate::server::worker::mailbox::{Mailbox, WorkerMessage};
 use crate::session::{NodeReplication, Shared};
 
@@ -35,7 +35,7 @@ pub(super) struct Maintainer {
     /// The node has been holding requests or waiting for a peer ever since it got its links.
     was_waiting: bool,
     has_logged_wait: bool,
-    has_logged_successor: bool,
+    refusal: Option<Refusal>,
     /// When the node last became unready. `None` while it is ready.
     unready_since: Option<Instant>,
     /// The engine's count of recovered items when the node was last ready.
@@ -58,7 +58,7 @@ impl Maintainer {
             pair_log: PairLog::default(),
             was_waiting: true,
             has_logged_wait: false,
-            has_logged_successor: false,
+            refusal: None,
             unready_since: Some(Instant::now()),
             recovered_count: 0,
         }
@@ -84,6 +84,7 @@ impl Maintainer {
                 self.log_failures(replication, &failures);
                 let messages = failures.into_iter().map(|(peer, it)| (peer, it.message));
                 *replication.errors.lock() = messages.collect();
+                self.log_refusal(replication.engine.refusal());
                 self.log_readiness(replication);
                 self.pair_log.update(&shared);
                 if replication.engine.take_failback() {
@@ -108,7 +109,8 @@ impl Maintainer {
     /// Starts and stops threads to match the engine's links. Returns one failure for each peer with a failing link.
     fn update_links(&mut self, replication: &NodeReplication) -> Vec<(Node, LinkFailure)> {
         let wanted = replication.engine.outgoing_links();
-        self.links.retain(|thread| wanted.contains(&thread.link));
+        self.links
+            .retain_mut(|thread| wanted.iter().any(|link| thread.follow(link)));
         let mut failures = Vec::new();
         for link in wanted {
             let failure = match self.links.iter().find(|thread| thread.link == link) {
@@ -156,15 +158,29 @@ impl Maintainer {
         }
     }
 
+    fn log_refusal(&mut self, refusal: Option<Refusal>) {
+        if std::mem::replace(&mut self.refusal, refusal) == refusal {
+            return;
+        }
+        match refusal {
+            Some(Refusal::Fenced) => log::error!(
+                "replication: another process has taken this node's name; discarding the replicated items, and \
+                 refusing clients until the name leads here and that process is gone"
+            ),
+            Some(Refusal::Denied) => log::warn!(
+                "replication: refusing clients until the peers reach this process by its name"
+            ),
+            Some(Refusal::AwaitsPrimary) => log::info!(
+                "pair: refusing clients until the primary has sent its items, or has been away for 90 seconds"
+            ),
+            None => log::info!("replication: no longer refusing clients"),
+        }
+    }
+
     /// Warns if the node waits for a peer, or serves although items may be missing, and logs how many items were
     /// recovered once the node is ready.
     fn log_readiness(&mut self, replication: &NodeReplication) {
         let engine = &replication.engine;
-        if engine.is_superseded() && !std::mem::replace(&mut self.has_logged_successor, true) {
-            log::error!(
-                "replication: another process has taken this node's name; refusing clients until a restart"
-            );
-        }
         let awaits_peer = engine.peer_wait(self.shared.clock.uptime()).is_some();
         let is_slow = self
             .unready_since
@@ -185,7 +201,7 @@ impl Maintainer {
                 );
             }
         }
-        if !engine.is_ready(self.shared.clock.uptime()) {
+        if !engine.has_started(self.shared.clock.uptime()) {
             self.unready_since.get_or_insert_with(Instant::now);
         } else if let Some(since) = self.unready_since.take() {
             let before = std::mem::replace(&mut self.recovered_count, engine.recovered_count());

@@ -6,9 +6,9 @@
 //! ```
 //!
 //! Incoming links need no threads of their own, because workers answer their requests. `credentials.rs` loads what this
-//! node presents to its peers, `timeout.rs` adapts to slow links, and `error.rs` explains failures. `membership.rs`
-//! finds this node's role in a pair, and `pair_log.rs` logs what happens to the pair. Start reading at
-//! [`ReplicationThreads::start`].
+//! node presents to its peers, `timeout.rs` adapts to slow links, and `error.rs` explains failures. `address.rs` and
+//! `scout.rs` follow a peer's name. `membership.rs` finds this node's role in a pair, and `pair_log.rs` logs what
+//! happens to the pair. Start reading at [`ReplicationThreads::start`].
 
 mod address;
 mod credentials;
@@ -18,6 +18,7 @@ mod maintainer;
 mod membership;
 mod pair_log;
 mod peer;
+mod scout;
 mod timeout;
 
 use std::hash::{BuildHasher, RandomState};
@@ -107,7 +108,7 @@ impl ReplicationThreads {
         let engine = &self.replication().engine;
         let is_done = || {
             let now = self.shared.clock.uptime();
-            engine.is_ready(now)
+            engine.has_started(now)
                 || patience == Patience::Limited && engine.peer_wait(now) == Some(PeerWait::Overdue)
         };
         wait_until(&is_done, may_continue)

@@ -43,7 +43,6 @@ pub(super) struct PairLog {
     was_refused: bool,
     primary_lost_at: Option<Duration>,
     has_warned_of_restart: bool,
-    has_logged_reboot_wait: bool,
     serving: Option<PairRole>,
     counters: Counters,
 }
@@ -60,13 +59,6 @@ impl PairLog {
             return;
         };
         if let Some(replication) = shared.replication() {
-            if replication.engine.is_awaiting_reboot()
-                && !std::mem::replace(&mut self.has_logged_reboot_wait, true)
-            {
-                log::info!(
-                    "pair: refusing clients until the primary has sent its items, or has been away for 90 seconds"
-                );
-            }
             for warning in self.check_drops(replication.engine.counters()) {
                 log::warn!("pair: {warning}");
             }

@@ -281,7 +281,10 @@ impl RequestBatch<'_> {
                 Next::Wait(wait) => {
                     connection.wait = Some(wait);
                     connection.at_least = 1;
-                    if connection.is_abandoned() || self.context.shared.refuses_wait(wait) {
+                    if self.context.shared.refuses_wait(wait) {
+                        connection.stream.end_with_reset();
+                        AfterBatch::Close(CloseReason::Error)
+                    } else if connection.is_abandoned() {
                         AfterBatch::Close(CloseReason::Normal)
                     } else {
                         AfterBatch::Wait

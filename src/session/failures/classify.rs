@@ -87,12 +87,9 @@ pub(crate) const fn of_error(error: ProtocolError) -> Option<FailureKind> {
         | E::SnapshotBusy
         | E::WatcherLimit
         | E::Window => FailureKind::Rejected,
+        E::ClusterForming => FailureKind::ClusterForming,
         // These answer the probes with which clients detect auto discovery, and peers the replication protocol.
-        // Refusals are also expected while a cluster forms, and leave the operator nothing to fix.
-        E::ClusterForming
-        | E::PairHasNoNodeList
-        | E::ReplicationNotStarted
-        | E::ReplicationVersion => return None,
+        E::PairHasNoNodeList | E::ReplicationNotStarted | E::ReplicationVersion => return None,
     })
 }
 

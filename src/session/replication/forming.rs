@@ -6,7 +6,7 @@
 //!
 //! Only `--cluster-dns-names` tells a node that does not exist yet from one that is down: it has never had an address.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::cluster::Node;
 use crate::protocol::request::{KeyRequest, Operation};
@@ -22,8 +22,6 @@ const FORMING_MAX_S: u64 = 600;
 pub(super) struct Forming {
     /// Seconds of uptime.
     until_s: AtomicU64,
-    /// No name has resolved yet, so any key may belong to other nodes.
-    lacks_list: AtomicBool,
 }
 
 impl Forming {
@@ -39,18 +37,16 @@ impl Forming {
 
 impl Shared {
     /// Must be called with the served node list, at startup and whenever the engine has been given that list.
-    pub(super) fn follow_forming(&self, version: u32, nodes: &[Node]) {
+    pub(super) fn follow_forming(&self, nodes: &[Node]) {
         if self.start_config.cluster.dns_names.is_none() {
             return;
         }
-        let forming = &self.replication.forming;
-        // Until a lookup succeeds, a node lists only itself, with version 1.
-        let lacks_list = version <= 1;
-        forming.lacks_list.store(lacks_list, Ordering::Relaxed);
         let is_missing =
             |node: &Node| node.ip().is_none() && !node.is_same_node(self.endpoint.node());
-        if lacks_list || nodes.iter().any(is_missing) {
-            forming.extend(self.clock.uptime().as_secs());
+        if nodes.iter().any(is_missing) {
+            self.replication
+                .forming
+                .extend(self.clock.uptime().as_secs());
         }
     }
 
@@ -67,10 +63,8 @@ impl Shared {
             return false;
         }
         let key = request.decoded_key();
-        let lacks_list = self.replication.forming.lacks_list.load(Ordering::Relaxed);
-        self.replication().is_some_and(|it| {
-            it.engine.covers(&key) && (lacks_list || it.engine.has_no_link_for(&key))
-        })
+        self.replication()
+            .is_some_and(|it| it.engine.covers(&key) && it.engine.has_no_link_for(&key))
     }
 }
 

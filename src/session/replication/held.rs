@@ -2,12 +2,14 @@
 //!
 //! Until then a get would miss, and `add`, `incr` or `append` would act on the wrong item. A held request stays in the
 //! input buffer, and its session returns [`WaitLimit::FOR_RECOVERY`]. The request loop calls this module only while the
-//! feature bit `RECOVERY` is set.
+//! feature bit `RECOVERY` is set. On a node that may not serve at all, the worker turns that wait into a reset.
 //!
 //! [`WaitLimit::FOR_RECOVERY`]: crate::session::WaitLimit::FOR_RECOVERY
 
 use super::state::{HeldRequest, NodeReplication};
-use crate::protocol::request::Operation;
+use crate::cluster::replication::Refusal;
+use crate::protocol::admin::AdminCommand;
+use crate::protocol::request::{Operation, OtherCommand};
 use crate::session::request_context::RequestContext;
 use crate::session::{Shared, WaitLimit};
 
@@ -20,7 +22,26 @@ pub(crate) const fn needs_item(operation: &Operation) -> bool {
     }
 }
 
+/// Whether a node that may not serve still answers a command. `version` is not among them, because clients take its
+/// reply for a sign of health.
+pub(crate) const fn is_never_refused(command: &OtherCommand<'_>) -> bool {
+    matches!(
+        command,
+        OtherCommand::Admin(AdminCommand::Stats(_))
+            | OtherCommand::Copies { .. }
+            | OtherCommand::Replicate { .. }
+            | OtherCommand::SaslAuth { .. }
+            | OtherCommand::SaslList
+    )
+}
+
 impl RequestContext<'_> {
+    /// Whether this node refuses requests. If so, the session is woken in case that ends before its worker has noticed.
+    #[cold]
+    pub(crate) fn is_refusing(&self) -> bool {
+        self.shared().refusal().is_some() && self.first_held([Some(b"")].into_iter()).is_some()
+    }
+
     /// Returns the position of the first key that must wait, if there is one. If that is the very first key, the
     /// session is woken once the key can be served. `None` stands for a request that never waits.
     #[cold]
@@ -49,13 +70,14 @@ impl RequestContext<'_> {
 }
 
 impl Shared {
-    /// Whether the connection of a session that has returned this wait must be closed instead.
+    pub(crate) fn refusal(&self) -> Option<Refusal> {
+        self.replication()?.engine.refusal()
+    }
+
+    /// Whether the connection of a session that has returned this wait must be reset instead.
     #[cold]
     pub(crate) fn refuses_wait(&self, wait: WaitLimit) -> bool {
-        wait == WaitLimit::FOR_RECOVERY
-            && self
-                .replication()
-                .is_some_and(|it| it.engine.refuses_requests())
+        wait == WaitLimit::FOR_RECOVERY && self.refusal().is_some()
     }
 }
 
@@ -67,7 +89,7 @@ impl NodeReplication {
             .held
             .lock()
             .extract_if(|_, request| {
-                self.engine.refuses_requests() || !self.engine.must_wait(&request.key)
+                self.engine.refusal().is_some() || !self.engine.must_wait(&request.key)
             })
             .collect();
         for (_, request) in released {

@@ -4,7 +4,7 @@
 //! * `items.rs`: reads and writes items on behalf of the engine.
 //! * `flush.rs`: reports flushes to the engine. `session/write` reports all other changes that clients make.
 //! * `command.rs`: answers the messages of peers.
-//! * `held.rs`: suspends requests for keys that are still being recovered.
+//! * `held.rs`: suspends requests for keys that are still being recovered, and refuses all on a node that may not serve.
 //! * `forming.rs`: refuses writes for other nodes that do not exist yet.
 //! * `pair.rs`: the node's place in a pair, and what it tells its peer about itself.
 //! * `saved_state.rs`: keeps the engine's state in reserved items across a restart.
@@ -71,7 +71,7 @@ impl Shared {
         self.store
             .track_reads(prefixes.map(<[u8]>::to_vec).collect());
         let view = self.endpoint.view();
-        self.follow_forming(view.version(), view.nodes());
+        self.follow_forming(view.nodes());
         self.publish_member_status(replication);
         self.publish_recovery(replication);
         Some(replication)
@@ -115,7 +115,7 @@ impl Shared {
         let engine = &replication.engine;
         let view = Arc::clone(&self.endpoint.view());
         let step = engine.maintain(view.nodes(), self);
-        self.follow_forming(view.version(), view.nodes());
+        self.follow_forming(view.nodes());
         self.publish_recovery(replication);
 
         let now = self.clock.uptime();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::cluster::config_endpoint::{ConfigView, NodeHealth, NodeState};
 use crate::cluster::misrouting::MisroutingClient;
+use crate::cluster::replication::Refusal;
 use crate::cluster::{Node, NodeLoad};
 use crate::diagnosis::metrics::cluster::{
     ClusterMetrics, LinkMetrics, MisroutingHost, NodeMetrics,
@@ -37,6 +38,7 @@ pub(crate) struct ClusterReport {
     view: Arc<ConfigView>,
     pub(crate) source: &'static str,
     pub(crate) source_error: Option<Arc<String>>,
+    refusal: Option<Refusal>,
     pub(crate) version: u32,
     /// Number of reads of the node list or any other `config` entry.
     pub(crate) gets: u64,
@@ -86,6 +88,7 @@ impl ClusterReport {
         Self {
             source: endpoint.source(),
             source_error: endpoint.trouble(),
+            refusal: shared.refusal(),
             version: view.version(),
             gets: totals.cmd_config_get,
             sets: totals.cmd_config_set,
@@ -128,6 +131,7 @@ impl ClusterReport {
             config_bytes: self.view.cluster().bytes.len() as u64,
             source: self.source.to_owned(),
             source_error: self.source_error.as_deref().cloned(),
+            refusal: self.refusal,
             node_count: self.view.nodes().len() as u64,
             replication: self.replication.as_ref().map(ReplicationReport::table),
             pair: self.pair.as_ref().map(PairReport::table),

@@ -29,6 +29,10 @@ const REFILL_PREFIXES_MAX: usize = 64;
 /// A peer counts as unreachable after this many failed requests in a row. One failure may be a timeout under load.
 const FAILURES_MAX: u32 = 2;
 
+/// A peer that turns handshakes away for this long replicates with another process. After a mere restart, it notices
+/// sooner that the previous one is gone.
+const DENIAL_TIME: Duration = CONTACT_GAP.saturating_mul(2);
+
 /// What the last requests have shown about the peer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Contact {
@@ -103,6 +107,10 @@ pub(crate) struct Primary<C> {
     failed_at: Option<Duration>,
     /// When the peer last answered, if only with an error.
     pub(crate) answered_at: Option<Duration>,
+    /// Since when the peer has turned every handshake away.
+    turned_away_since: Option<Duration>,
+    /// When this process was last denied.
+    pub(crate) denied_at: Duration,
     /// Only handshakes are sent until this time.
     resume_at: Duration,
     sent_at: Duration,
@@ -151,6 +159,8 @@ impl<C: Clone + Default + Eq> Primary<C> {
             failure_count: 0,
             failed_at: None,
             answered_at: None,
+            turned_away_since: None,
+            denied_at: Duration::ZERO,
             resume_at: Duration::ZERO,
             sent_at: Duration::ZERO,
             synced_at: None,
@@ -213,6 +223,12 @@ impl<C: Clone + Default + Eq> Primary<C> {
                 .answered_at
                 .is_some_and(|time| now < time + CONTACT_GAP);
         is_answering.then_some(self.session.as_ref()?.peer_epoch)
+    }
+
+    /// Whether the peer withholds this node's items, because it replicates with another process under the same name.
+    pub(crate) fn is_denied(&self) -> bool {
+        self.contact == Contact::Connected
+            && (self.turned_away_since).is_some_and(|since| self.denied_at > since)
     }
 
     /// Whether the last request has failed.
@@ -280,7 +296,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
         self.session = None;
     }
 
-    pub(crate) fn request(&mut self, is_ready: bool, cx: &Context<'_, C>) -> Request {
+    pub(crate) fn request(&mut self, is_vacant: bool, cx: &Context<'_, C>) -> Request {
         if self.contact_check == ContactCheck::Due {
             self.contact_check = ContactCheck::Sent;
         }
@@ -292,7 +308,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
         Request {
             link: cx.routing.name(cx.link),
             epoch: self.epoch,
-            is_ready,
+            is_ready: cx.node.is_serving(),
             member,
             turn,
             tail: Some(RequestTail {
@@ -300,6 +316,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
                 item_count: member.and_then(|it| it.item_count),
                 delayed_flushes: cx.items.delayed_flushes(FLUSH_COUNT_MAX),
                 idle_times,
+                is_vacant: Some(is_vacant),
             }),
         }
     }
@@ -307,7 +324,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
     fn turn(&mut self, cx: &Context<'_, C>) -> Option<Turn> {
         self.advance_phase(cx);
         let session = self.session.as_ref()?;
-        let unix_ms = cx.items.unix_ms();
+        let unix_ms = cx.node.clock.unix_ms(cx.items);
         let fill = |key: &[u8], _| cx.items.read(key).map(Content::Fill);
         let mut builder = self.outbox.offer(cx, fill, |_| None);
         while session.phase == Phase::Streaming
@@ -402,6 +419,11 @@ impl<C: Clone + Default + Eq> Primary<C> {
             }
             return Pace::Idle;
         };
+        if !is_busy || self.session.is_some() {
+            self.turned_away_since = None;
+        } else if cx.now >= *self.turned_away_since.get_or_insert(cx.now) + DENIAL_TIME {
+            self.denied_at = cx.now;
+        }
         if std::mem::take(&mut self.failure_count) > 0 && cx.has(Safeguard::Settling) {
             self.resume_at = cx.now + cx.node.limits.settling;
         }

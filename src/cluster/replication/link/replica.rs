@@ -313,6 +313,10 @@ impl<C: Clone + Default + Eq> Replica<C> {
                 });
                 self.hello(epoch, cx)
             }
+            // This process has forgotten a request that it has answered, as after a virtual machine is reverted.
+            (Some(turn), Some(session)) if turn.acknowledged > session.last_number => {
+                return Reply::UnknownSession;
+            }
             (Some(mut turn), Some(session)) if turn.peer_epoch == session.epoch => {
                 if turn.number <= session.last_number && cx.has(Safeguard::Order) {
                     return Reply::Waiting(Obstacle::Busy);

@@ -179,7 +179,7 @@ pub(super) struct PairState {
     peer: Mutex<Option<PeerContact>>,
     reports: Mutex<Reports>,
     /// The previous process was serving without its peer when it stopped, so the peer was behind.
-    was_alone: bool,
+    pub(super) was_alone: AtomicBool,
     /// This node is a standby that lacks items. Health checks read this without a lock.
     lacks_copy: AtomicBool,
     /// The primary is waiting for the changes of a failover. Health checks read this without a lock.
@@ -194,7 +194,7 @@ impl PairState {
             own_status: Mutex::default(),
             peer: Mutex::default(),
             reports: Mutex::default(),
-            was_alone,
+            was_alone: AtomicBool::new(was_alone),
             is_failing_back: AtomicBool::new(false),
         }
     }
@@ -246,7 +246,9 @@ impl PairState {
     /// the standby itself has shown that it is.
     pub(super) fn may_serve_alone(&self, is_running: bool, began: Duration, now: Duration) -> bool {
         let reports = self.reports.lock();
-        self.was_alone || reports.is_down(now) || !is_running && reports.is_missing(began, now)
+        self.was_alone.load(Ordering::Relaxed)
+            || reports.is_down(now)
+            || !is_running && reports.is_missing(began, now)
     }
 
     /// The last contact, unless it is older than `age_max`.

@@ -1,6 +1,6 @@
 //! Histories in which time matters: latency, simultaneous writes, expiry, and the age of files.
 
-use super::super::{CopyState, FileKind, Items, Limits};
+use super::super::{CopyState, FileKind, Items, Limits, Reply, SaveKind};
 use super::cluster::{Cluster, Exit, TICK_MS, small_limits};
 use super::node::Origin;
 
@@ -264,4 +264,35 @@ fn a_new_node_is_not_ready_while_a_running_peer_refuses_it() {
         cluster.run(700);
         assert!(cluster.nodes[0].is_ready());
     }
+}
+
+#[test]
+fn a_snapshot_does_not_win_over_the_changes_that_follow_a_step_back_of_the_clock() {
+    let mut cluster = Cluster::small_pair(None);
+    cluster.set(0, 0);
+    cluster.set(0, 1);
+    cluster.converge();
+    cluster.nodes[0].save(FileKind::Snapshot, SaveKind::Periodic, None);
+    cluster.nodes[0].store.clock_step_ms.set(30_000);
+    let value = cluster.set(0, 0);
+    cluster.delete(0, 1);
+    cluster.converge();
+    cluster.exit(0, Exit::Crash);
+    cluster.start(0, Origin::Snapshot);
+    cluster.converge();
+    cluster.expect_on_both(0, Some(value));
+    cluster.expect_on_both(1, None);
+    cluster.verdict().unwrap();
+}
+
+#[test]
+fn a_replica_node_that_has_forgotten_a_batch_ends_the_session() {
+    let mut cluster = Cluster::small_pair(None);
+    let node = &cluster.nodes[0];
+    let link = node.outgoing(0, 1, &cluster.layout).unwrap();
+    let mut request = node.engine().request(&link, &node.store).unwrap();
+    let turn = request.turn.as_mut().unwrap();
+    turn.number += 1;
+    turn.acknowledged += 1;
+    assert!(matches!(cluster.answer(0, &request), Reply::UnknownSession));
 }

@@ -99,6 +99,13 @@ pub(super) fn texts(kind: FailureKind) -> KindTexts {
             meaning: "the command had no effect",
             fix: "run the command by hand to see the reason in its reply".into(),
         },
+        FailureKind::ClusterForming => KindTexts {
+            what: "writes refused while the cluster is starting",
+            meaning: "the nodes of these replicated keys have no address yet, so the items would be lost when they \
+                start; the refusals end at most ten minutes after this node's start",
+            fix: "start the nodes that have no address in `larder cluster nodes`, and make sure that their names \
+                resolve".into(),
+        },
         FailureKind::Abandoned => KindTexts {
             what: "clients disconnected while their request was waiting",
             meaning: "the request waited for another client's value, for flash or for a resync, and the client \

@@ -25,7 +25,7 @@ fn no_session_is_lost_if_both_nodes_reboot_and_the_standby_starts_first() {
     }
     pair.start_node(Role::Standby, &[]);
     let mut application = Application::new(pair.endpoint());
-    let is_reached = wait_until(|| application.try_exchange("version\r\n").is_some());
+    let is_reached = wait_until(|| application.try_exchange("stats cluster\r\n").is_some());
     assert!(is_reached, "{}", pair.logs());
     for key in sessions.clone().map(key) {
         // After a miss, PHP stores an empty session.

@@ -15,6 +15,7 @@ mod nodes;
 mod peer_errors;
 mod proxy;
 mod rebalancing;
+mod refusals;
 mod restarts;
 mod slow_links;
 mod status;

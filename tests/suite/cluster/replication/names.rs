@@ -1,9 +1,9 @@
 //! A standby that is known by its name, with a resolver that is slow, fails or changes its answer.
 
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
 
+use super::refusals::{ask, await_refusal};
 use super::set;
 use crate::cluster::fresh_address;
 use crate::support::process::wait_until;
@@ -13,7 +13,7 @@ use crate::support::{Client, Server, path_text};
 /// Longer than any test.
 const HANG_S: u32 = 100_000;
 
-struct NamedPair {
+pub(super) struct NamedPair {
     /// Holds the library that `resolver.c` is compiled to, and the file with its answer.
     directory: tempfile::TempDir,
     primary_port: u16,
@@ -21,7 +21,7 @@ struct NamedPair {
 }
 
 impl NamedPair {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         let source = concat!(
             env!("CARGO_MANIFEST_DIR"),
@@ -38,7 +38,7 @@ impl NamedPair {
         }
     }
 
-    fn resolve(&self, delay_s: u32, address: Option<Ipv4Addr>) {
+    pub(super) fn resolve(&self, delay_s: u32, address: Option<Ipv4Addr>) {
         let [draft, answer] = ["draft", "answer"].map(|name| self.directory.path().join(name));
         let address = address.map(|it| it.to_string()).unwrap_or_default();
         std::fs::write(&draft, format!("{delay_s} {address}")).expect("a file");
@@ -55,6 +55,7 @@ impl NamedPair {
             &format!("--advertise={name}|{address}|{port}"),
             &format!("-l{address}"),
             &format!("-p{port}"),
+            "--admin=127.0.0.1:0",
             "-t1",
             "-v",
         ];
@@ -65,24 +66,28 @@ impl NamedPair {
         Server::start_bare_with(&flags, &environment)
     }
 
-    fn start_primary(&self) -> Server {
+    pub(super) fn start_primary(&self) -> Server {
         self.start("127.0.0.1", Ipv4Addr::LOCALHOST, self.primary_port)
     }
 
-    fn start_standby(&self, address: Ipv4Addr) -> Server {
+    pub(super) fn start_standby(&self, address: Ipv4Addr) -> Server {
         self.start("standby.test", address, self.standby_port)
     }
 
+    pub(super) fn standby_at(&self, address: Ipv4Addr) -> SocketAddr {
+        (address, self.standby_port).into()
+    }
+
     fn connect_to_standby(&self, address: Ipv4Addr) -> Client {
-        Client::tcp((address, self.standby_port).into())
+        Client::tcp(self.standby_at(address))
     }
 
     #[track_caller]
-    fn await_replication(&self, primary: &Server, address: Ipv4Addr) {
-        let mut standby = self.connect_to_standby(address);
+    pub(super) fn await_replication(&self, primary: &Server, address: Ipv4Addr) {
         let is_replicated = wait_until(|| {
             set(&mut primary.connect(), "k", "v");
-            standby.command("mg k") == "HD"
+            // A standby that its primary has not found yet resets the connection.
+            ask(self.standby_at(address), "mg k").is_ok_and(|reply| reply == "HD")
         });
         assert!(is_replicated, "{}", primary.log());
     }
@@ -162,13 +167,57 @@ fn a_healthy_link_follows_the_name_and_the_replaced_node_refuses_its_clients() {
     let _standby = pair.start_standby(new);
     pair.resolve(0, Some(new));
     pair.await_replication(&primary, new);
-    let is_refused = || {
-        let mut socket = TcpStream::connect((old, pair.standby_port)).expect("a listener");
-        socket.write_all(b"mg k\r\n").expect("a connection");
-        !socket.read(&mut [0]).is_ok_and(|size| size > 0)
-    };
+    let is_refused = || ask(pair.standby_at(old), "mg k").is_err();
     assert!(wait_until(is_refused), "{}", replaced.log());
     assert!(wait_until(|| replaced
         .log()
         .contains("another process has taken this node's name")));
+}
+
+#[test]
+fn a_working_link_stays_although_the_name_leads_to_no_peer() {
+    let pair = NamedPair::new();
+    let [real, other] = [(); 2].map(|()| fresh_address());
+    pair.resolve(0, Some(real));
+    let _standby = pair.start_standby(real);
+    let primary = pair.start_primary();
+    pair.await_replication(&primary, real);
+
+    let _stranger =
+        Server::start_bare(&[&format!("-l{other}"), &format!("-p{}", pair.standby_port)]);
+    let mut witness = pair.connect_to_standby(other);
+    let before = witness.stat("total_connections");
+    pair.resolve(0, Some(other));
+    witness.await_stat("total_connections", |count| count > before + 1);
+    set(&mut primary.connect(), "later", "v");
+    let mut standby = pair.connect_to_standby(real);
+    assert!(
+        wait_until(|| standby.command("mg later") == "HD"),
+        "{}",
+        primary.log()
+    );
+}
+
+#[test]
+fn a_replaced_node_recovers_once_it_has_the_name_again_and_its_successor_is_gone() {
+    let pair = NamedPair::new();
+    let [old, new] = [(); 2].map(|()| fresh_address());
+    pair.resolve(0, Some(old));
+    let replaced = pair.start_standby(old);
+    let primary = pair.start_primary();
+    set(&mut primary.connect(), "logout", "v");
+    pair.await_replication(&primary, old);
+    let successor = pair.start_standby(new);
+    pair.resolve(0, Some(new));
+    await_refusal(&replaced, pair.standby_at(old), Some("fenced"));
+    assert_eq!(primary.connect().command("md logout"), "HD");
+
+    pair.resolve(0, Some(old));
+    drop(successor);
+    await_refusal(&replaced, pair.standby_at(old), None);
+    let mut client = pair.connect_to_standby(old);
+    assert_eq!(
+        [client.command("mg k"), client.command("mg logout")],
+        ["HD", "EN"]
+    );
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::super::super::{DelayedFlush, FileKind, PEER_WAIT_MAX, Safeguard};
 use super::super::cluster::Exit;
-use super::super::node::Origin;
+use super::super::node::{Omission, Origin};
 use super::deployment::{Command, Deployment};
 use super::safeguards::{assert_needs, filled_pair};
 use super::{PRIMARY, STANDBY};
@@ -54,9 +54,11 @@ fn an_old_snapshot_stays_old_if_it_is_saved_again() {
     });
 }
 
+/// The sessions decide, or with the files of release 0.6.0 the clock. Each must suffice.
 #[test]
 fn an_old_snapshot_stays_old_if_the_clock_is_set_back() {
-    assert_needs(Safeguard::PairSessions, 3, |pair| {
+    for omitted in [None, Some(Omission::Engine(Safeguard::PairSessions))] {
+        let mut pair = filled_pair(3, omitted);
         pair.cluster.save_snapshot(PRIMARY);
         pair.cluster.nodes[PRIMARY].store.clock_step_ms.set(600_000);
         pair.send(Command::Delete(0));
@@ -65,7 +67,8 @@ fn an_old_snapshot_stays_old_if_the_clock_is_set_back() {
         pair.await_failover();
         pair.start(PRIMARY, Origin::Snapshot);
         pair.settle();
-    });
+        pair.cluster.verdict().unwrap();
+    }
 }
 
 /// Only the file has a value that is too large to replicate.
@@ -270,7 +273,7 @@ fn a_miss_on_a_standby_that_has_booted_first_deletes_no_saved_item() {
 fn a_standby_refuses_clients_for_90_seconds_and_only_after_its_start() {
     let state = |pair: &Deployment| {
         let engine = pair.cluster.nodes[STANDBY].engine();
-        [engine.is_holding_requests(), engine.refuses_requests()]
+        [engine.is_holding_requests(), engine.refusal().is_some()]
     };
     let mut pair = filled_pair(3, None);
     reboot_standby_first(&mut pair);
