@@ -544,6 +544,7 @@ fn a_replicating_pod_has_the_same_name_for_itself_its_peers_and_its_clients() {
             &format!("- \"--advertise=$(POD_NAME).{domain}\"\n"),
             "- name: POD_NAME\n",
             "terminationGracePeriodSeconds: 780\n",
+            "            terminationGracePeriodSeconds: 30\n",
             "command: [sleep, \"150\"]\n",
             "memory: 1192Mi\n",
         ] {

@@ -286,6 +286,8 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            # A hung node cannot hand over its items, so it does not get the pod's long grace period.
+            terminationGracePeriodSeconds: 30
           securityContext:
             {{- include "larder.containerSecurityContext" . | nindent 12 }}
           volumeMounts:

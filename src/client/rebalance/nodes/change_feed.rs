@@ -16,8 +16,12 @@ use crate::cluster::own_keys::{NODE_CHANGE, is_own_key};
 use crate::protocol::client::Fields;
 use crate::protocol::client::archive::LINE_END;
 
-/// The maximum number of buffered keys. On overflow the buffer is discarded, and the feed is reported as incomplete.
-const BUFFERED_KEY_COUNT_MAX: usize = 1 << 20;
+/// The most memory that buffered keys take. On overflow the buffer is discarded, and the feed is reported as
+/// incomplete. The command may share a container with a node, which leaves it a few times this.
+const BUFFER_SIZE_MAX: usize = 16 << 20;
+
+/// The bytes that a buffered key takes beyond its length.
+const ENTRY_OVERHEAD: usize = 80;
 
 /// The timeout for catching up with a server's change log.
 const FEED_SYNC_TIMEOUT: Duration = Duration::from_secs(60);
@@ -55,6 +59,7 @@ pub(crate) struct Changes {
 #[derive(Default)]
 struct FeedState {
     buffered: BTreeMap<(usize, Vec<u8>), Effect>,
+    buffered_size: usize,
     is_incomplete: bool,
     /// When each flush takes effect, by server and prefix; `None` for `flush_all`. A new flush replaces a pending one.
     flushes: HashMap<(usize, Option<Vec<u8>>), Instant>,
@@ -198,6 +203,7 @@ impl ChangeFeed {
                 None => changes.incomplete = true,
             }
         }
+        state.buffered_size = 0;
         for ((server, key), effect) in std::mem::take(&mut state.buffered) {
             changes.items.push((server, key, effect));
         }
@@ -237,9 +243,13 @@ impl SharedFeed {
                     return;
                 }
                 state = self.state.lock();
-                if state.buffered.len() >= BUFFERED_KEY_COUNT_MAX {
+                if state.buffered_size >= BUFFER_SIZE_MAX {
                     state.buffered.clear();
+                    state.buffered_size = 0;
                     state.is_incomplete = true;
+                }
+                if !state.buffered.contains_key(&change) {
+                    state.buffered_size += change.1.len() + ENTRY_OVERHEAD;
                 }
                 let known = state.buffered.entry(change).or_insert(effect);
                 *known = known.then(effect);
@@ -266,6 +276,18 @@ impl SharedFeed {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_buffer_is_bounded_by_the_size_of_its_keys_and_reports_an_overflow() {
+        let feed = ChangeFeed::new();
+        let count = BUFFER_SIZE_MAX / 250;
+        for number in 0..count {
+            let line = format!("type=item_change key={number:0250} cmd=set action=stored cfd=0");
+            feed.shared.add(1, &feed.probe, line.as_bytes(), |_| true);
+        }
+        let changes = feed.take(Duration::ZERO).unwrap();
+        assert!(changes.incomplete && changes.items.len() < count / 2);
+    }
 
     #[test]
     fn changes_that_replication_applies_are_not_taken_for_those_of_clients() {
