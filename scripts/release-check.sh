@@ -41,7 +41,7 @@ obstacles() {
             ;;
     esac
     case $1 in
-        image-test | package-test | test-frameworks | test-kubernetes | test-newest-haproxy)
+        image-test | package-test* | test-frameworks | test-kubernetes | test-newest-haproxy)
             has apt-get || echo "needs Debian's packages"
             [ "$(id -u)" = 0 ] || has sudo || echo "needs root or sudo"
             ;;

@@ -7,7 +7,7 @@ SOAK = LARDER_TEST_TIER=all LARDER_SEED=$(SEED) LARDER_SCALE=$(or $(LARDER_SCALE
 SOAK_TEST = $(SOAK) $(CARGO) test --locked --release
 # The targets of `make release-check`, quick ones first. PARTS selects some of them.
 RELEASE_PARTS = check-dependencies check-msrv test-sanitizer test-newest-haproxy test-frameworks test-upgrade \
-	package-test image-test test-kubernetes probe fuzz $(SOAK_PARTS)
+	package-test package-test-trixie image-test test-kubernetes probe fuzz $(SOAK_PARTS)
 # Oldest supported version of Rust.
 RUST_VERSION = $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
 # Directory with bin/cargo and bin/rustc of that version, for `make check-msrv`. By default, rustup provides it.
@@ -30,7 +30,7 @@ FUZZ_TARGETS ?= $(basename $(notdir $(wildcard tests/fuzz/targets/*.rs)))
 FUZZ_SECONDS ?= 60
 
 .PHONY: release-check test-upgrade test-frameworks test-newest-haproxy test-sanitizer check-dependencies check-msrv fuzz \
-	package-test image-test test-kubernetes soak soak-store soak-simulations soak-cluster soak-pair soak-traffic soak-cold-traffic \
+	package-test package-test-trixie image-test test-kubernetes soak soak-store soak-simulations soak-cluster soak-pair soak-traffic soak-cold-traffic \
 	soak-refill soak-retention
 
 ##@ Before a release:
@@ -120,6 +120,9 @@ package-test: package $(PREVIOUS_PACKAGES)/.ready $(DEBIAN_DISK) ## Test the pac
 	done
 	tests/package/boot.sh $(DEBIAN_DISK) $(PACKAGES)/shared $(ARGS)
 
+package-test-trixie: ## The same on Debian 13, whose systemd differs
+	$(MAKE) package-test DEBIAN=trixie
+
 image-test: rust $(IMAGE_ROOT) $(COMPOSE) ## Test the container image and the Compose files, with podman and without a registry
 	@$(INSTALL) podman
 	LARDER_VERSION='$(VERSION)' $(CARGO) build --profile make-run --locked --bins
@@ -145,7 +148,7 @@ soak-store:
 	$(SOAK_TEST) --test suite warm_restart::restarts_under_load -- --nocapture
 
 soak-simulations:
-	$(SOAK_TEST) --lib -- clients_lose_nothing replication::tests::histories_ replication_adds_no_stale_values
+	$(SOAK_TEST) --lib -- clients_lose_nothing replication::tests::histories_ rivals::histories_ replication_adds_no_stale_values
 
 soak-cluster:
 	LARDER_TEST_TIMEOUT_S=600 $(SOAK_TEST) --test suite cluster::replication::large -- --ignored --nocapture --test-threads 1

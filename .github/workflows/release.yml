@@ -45,6 +45,7 @@ jobs:
           - make release-check PARTS=check-msrv
           - make release-check PARTS=test-upgrade
           - make release-check PARTS=package-test
+          - make release-check PARTS=package-test-trixie
     runs-on: ubuntu-24.04
     container:
       image: rust:1.95-bookworm

@@ -6,7 +6,7 @@
 //! * `check`, `hash_password`: `--check-config` and `--hash-password`, which exit without serving.
 //! * `daemonize`, `pidfile`: background mode (`-d`) and the PID file (`-P`).
 //! * `privileges`, `seccomp`: the user switch and resource limits, and the system call filter.
-//! * `reload`: applies changed settings on SIGHUP.
+//! * `reload`, `reload_result`: apply changed settings on SIGHUP, and tell systemd the result.
 //! * `systemd`: readiness and watchdog notifications, socket activation, and the file descriptor store.
 //! * `logging`, `startup_message`: the log format, and the messages that announce readiness.
 
@@ -17,6 +17,7 @@ mod logging;
 mod pidfile;
 mod privileges;
 mod reload;
+mod reload_result;
 mod seccomp;
 mod startup_message;
 mod systemd;
@@ -49,6 +50,7 @@ use crate::start_error::StartError;
 use crate::util::terminal;
 use pidfile::PidFile;
 use reload::{Reload, environment};
+use reload_result::ReloadResult;
 use systemd::{InheritedFds, MEMORY_NAME, SdNotify};
 
 /// Exit code for an invalid option, `EX_USAGE` in `sysexits.h`.
@@ -170,6 +172,7 @@ fn serve(
     let sd_notify = Arc::new(SdNotify::new(environment));
     // From here on, signals are queued for the signal thread.
     let signals = Signals::new(SIGNALS)?;
+    let reload_result = ReloadResult::create();
     if config.drop_privileges {
         // Check for seccomp support early: failing after the saved items have been loaded would lose them.
         seccomp::check().map_err(|error| format!("-o drop_privileges: {error}"))?;
@@ -190,7 +193,7 @@ fn serve(
     let notify = Arc::clone(&sd_notify);
     Builder::new()
         .name("larder-signals".to_owned())
-        .spawn(move || handle(signals, &control, &shared, reload, &notify))
+        .spawn(move || handle(signals, &control, &shared, reload, reload_result, &notify))
         .map_err(StartError::system)?;
     let is_prepared = starting.load(&|| sd_notify.extend_timeout("Loading the snapshot"))
         && starting.await_nodes(&|| sd_notify.extend_timeout("Waiting for the node list"));
@@ -450,15 +453,19 @@ fn handle(
     control: &RunningServer,
     shared: &Shared,
     mut reload: Reload,
+    mut reload_result: ReloadResult,
     sd_notify: &SdNotify,
 ) {
     let mut stopping_since: Option<Instant> = None;
     for signal in signals.forever() {
         match signal {
-            SIGHUP => sd_notify.during_reload(|| {
-                reload.run();
-                control.reload_cluster();
-            }),
+            SIGHUP => {
+                sd_notify.during_reload(|| {
+                    reload.run();
+                    control.reload_cluster();
+                });
+                reload_result.report(shared.runtime_config.failed_reload_parts.lock().is_empty());
+            }
             SIGUSR2 => take_snapshot(shared),
             SIGXFSZ => {}
             _ => match stopping_since {

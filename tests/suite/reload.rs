@@ -14,6 +14,7 @@ use crate::support::{Authority, Server, path_text, text_file};
 
 fn reload_scripts(unit: &str) -> Vec<String> {
     let text = fs::read_to_string(root().join("packaging").join(unit)).expect("a unit");
+    let text = text.replace("\\\n", " ");
     let commands = text
         .lines()
         .filter_map(|line| line.strip_prefix("ExecReload=/bin/sh -c "));
@@ -23,7 +24,12 @@ fn reload_scripts(unit: &str) -> Vec<String> {
 }
 
 /// Does what `systemctl reload` does, and waits for the daemon. The error is the output of the failed command.
+/// Without a runtime directory, the daemon writes no result, like those up to release 0.8.0.
 fn reload(server: &Server) -> Result<(), String> {
+    reload_in_unit(server, &[])
+}
+
+fn reload_in_unit(server: &Server, environment: &[(&str, &str)]) -> Result<(), String> {
     let finished = || {
         let log = server.log();
         log.matches("settings reloaded").count() + log.matches("reload failed").count()
@@ -36,6 +42,7 @@ fn reload(server: &Server) -> Result<(), String> {
         remove_test_variables(&mut shell);
         shell
             .args(["-c", script])
+            .envs(environment.iter().copied())
             .env("MAINPID", server.pid().to_string());
         let (code, output) = run(&mut shell, "");
         if code == Some(0) { Ok(()) } else { Err(output) }
@@ -167,5 +174,39 @@ fn doctor_and_the_dashboard_report_a_refused_value_until_it_is_corrected() {
                 "{text}"
             );
         }
+    }
+}
+
+#[test]
+fn a_reload_reports_the_result_of_the_running_daemon() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let [settings, earlier] =
+        ["larderd.conf", &format!("reload.{:032}", 1)].map(|it| directory.path().join(it));
+    fs::write(&earlier, "").expect("a file");
+    fs::write(&settings, "-I 2m\n").expect("a file");
+    let unit = [
+        ("RUNTIME_DIRECTORY", path_text(directory.path())),
+        ("INVOCATION_ID", &format!("{:032}", 2)),
+    ];
+    let port = format!("-p{}", free_port());
+    let flags = [
+        "--config",
+        path_text(&settings),
+        "-l127.0.0.1",
+        &port,
+        "-v",
+        "-odrop_privileges",
+    ];
+    let server = Server::start_bare_with(&flags, &unit);
+    assert!(!earlier.exists());
+    // Only the running daemon knows that it cannot lower `-I`.
+    for (text, is_applied) in [
+        ("-I 4m", true),
+        ("-I 1m", false),
+        ("-I many", false),
+        ("-I 4m", true),
+    ] {
+        fs::write(&settings, text).expect("a file");
+        assert_eq!(reload_in_unit(&server, &unit).is_ok(), is_applied, "{text}");
     }
 }

@@ -198,9 +198,8 @@ that are marked as reloadable below, and keeps its items and connections. If you
 `larderd` logs that the change needs a restart. What a command has changed stays, unless the file changes that setting.
 
 A reload also reads the users file, the certificates and the other files whose descriptions mention SIGHUP. If one of
-them is invalid, the others still apply, and `systemctl reload` fails. That command cannot see a valid value that only
-the running server refuses, such as a lower `-I`, or an invalid node list that `--cluster-state` makes up for. The log
-and `larder doctor` report every failure.
+them is invalid, the others still apply, and `systemctl reload` fails. So it does if the running server refuses a valid
+value, such as a lower `-I`. The log and `larder doctor` give the reason.
 ";
 
 const IGNORED: &str = "\
