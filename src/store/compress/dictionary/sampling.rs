@@ -3,6 +3,7 @@
 //! Sampling only inspects the shards, so it causes no background work.
 
 use larder_base::time::Now;
+use larder_base::util::random::Random;
 
 use crate::compress::state::SIZES;
 use crate::item::{ItemHeader, State};
@@ -157,9 +158,15 @@ impl Shard {
         is_wanted: impl Fn(usize) -> bool,
     ) -> Option<(ItemHandle, ItemHeader)> {
         let mut found = None;
+        let mut count = 0;
+        let mut random = Random::new(hash);
+        // A bucket has its items in the order in which they were stored, so each must get the same chance.
         self.for_each_live_item(hash, 1, now, |handle, header, size| {
             if is_wanted(size) {
-                found = Some((handle, header));
+                count += 1;
+                if random.below(count) == 0 {
+                    found = Some((handle, header));
+                }
             }
         });
         found
