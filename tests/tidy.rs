@@ -68,7 +68,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     (
         "client",
-        &["cluster", "diagnosis", "net", "protocol", "report"],
+        &["cluster", "diagnosis", "net", "protocol", "report", "store"],
     ),
 ];
 

@@ -107,6 +107,8 @@ pub use bulk_load::{ActiveItems, BulkLoad, RoomStep};
 #[doc(hidden)]
 pub use compress::SharedDictionaries;
 pub use compress::state::SavedDictionary;
+#[doc(hidden)]
+pub use compress::trial::SizeTrial;
 pub use config::*;
 #[doc(hidden)]
 pub use index::scan::ScanCursor;

@@ -230,13 +230,6 @@ fn size_sums_up_servers_and_names_the_prefixes_with_the_most_memory() {
         ("user".into(), "page".into()),
         "{prefixes}"
     );
-    let memcached = Server::memcached(&[]);
-    larder_fails(
-        &memcached.address().to_string(),
-        &["size"],
-        6,
-        "it is memcached, and only larderd has `stats sizing`; to size its items, load them into a larderd",
-    );
 }
 
 #[test]

@@ -258,13 +258,18 @@ Examples:
     /// Show the largest items
     #[command(after_help = help(&lists::BIG_KEYS, "Examples:\n  larder bigkeys\n  larder bigkeys --json"))]
     Bigkeys,
-    /// Predict the hit ratio at other memory sizes, or show memory use by prefix
+    /// Predict the hit ratio at other memory sizes, or what a memcached's items would take
     #[command(after_help = help(&lists::SIZES, &format!("With --by-prefix:\n\n{}", help(&lists::PREFIX_MEMORY, "\
 larderd estimates the hit ratios from the requests that it has served recently, over a few hours at most. With several servers or \
 --cluster, the results are combined.
 
+Against memcached, the command estimates what its items would take in larderd, and suggests a memory limit. It lists up \
+to two million keys, and reads up to 10,000 values within a minute, at most 2,000 or 20 MB in a second. That changes \
+no item and, from memcached 1.6, not the order of eviction. No value is shown or saved.
+
 Examples:
   larder size
+  larder -s memcached.example size
   larder size --by-prefix
   larder size --json"))))]
     Size(size::SizeArgs),

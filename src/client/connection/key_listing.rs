@@ -21,6 +21,7 @@ pub(crate) struct KeyListing {
     connection: ClientConnection,
     /// The first line of the listing, until it is taken.
     first: Option<Vec<u8>>,
+    is_in_hash_order: bool,
 }
 
 impl KeyListing {
@@ -28,7 +29,8 @@ impl KeyListing {
         let mut connection = context.connect_to(server)?;
         let until = Instant::now() + context.access.timeout;
         let mut line = request(&mut connection, "hash", until)?;
-        if line.starts_with(b"BADCLASS") {
+        let is_in_hash_order = !line.starts_with(b"BADCLASS");
+        if !is_in_hash_order {
             context.warn(&format!(
                 "{server} cannot list all keys, which needs memcached 1.6.9 or newer: items that clients are using may \
                  be missing"
@@ -37,12 +39,21 @@ impl KeyListing {
         }
         if line == b"END" || line.starts_with(b"key=") {
             let first = Some(line);
-            Ok(Self { connection, first })
+            Ok(Self {
+                connection,
+                first,
+                is_in_hash_order,
+            })
         } else if line.starts_with(b"ERROR ") || is_busy(&line) {
             Err(ClientError::Refused(text(&line)))
         } else {
             Err(reply_error(&line))
         }
+    }
+
+    /// Whether any beginning of the listing is a random sample.
+    pub(crate) const fn is_in_hash_order(&self) -> bool {
+        self.is_in_hash_order
     }
 
     /// The next item; `None` at the end.

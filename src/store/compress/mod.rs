@@ -10,6 +10,7 @@
 //! * `state.rs`: the state kept per store, shard and thread.
 //! * `census.rs`: counts compressed items per slab class, for `stats`.
 //! * `estimate.rs`: estimates what compression would save, for reports.
+//! * `trial.rs`: measures the items of another server.
 //!
 //! Start reading at `state.rs`, then `convert/background.rs`.
 
@@ -21,6 +22,7 @@ mod estimate;
 pub(super) mod state;
 #[cfg(test)]
 pub(super) mod tests;
+pub(super) mod trial;
 
 use std::sync::atomic::Ordering;
 

@@ -64,17 +64,8 @@ pub(crate) fn larderd_report(
     connection: &mut ClientConnection,
     group: &str,
 ) -> ClientResult<Report> {
-    let memcached_advice = match group {
-        "sizing" | "prefixes" => {
-            "; to size its items, load them into a larderd with `larder dump | larder load --server LARDERD`, and run \
-             `larder size` there"
-        }
-        _ => "",
-    };
     match connection.stats(&[group.as_bytes()]) {
-        Err(ClientError::Unsupported(_)) => {
-            Err(connection.lacks(&format!("stats {group}"), memcached_advice))
-        }
+        Err(ClientError::Unsupported(_)) => Err(connection.lacks(&format!("stats {group}"), "")),
         other => other,
     }
 }

@@ -1,4 +1,14 @@
 //! `larder size`: the hit ratio with less or more memory, summed over the servers, or the memory of each key prefix.
+//!
+//! Against memcached, it estimates what the items would take in larderd instead:
+//!
+//! * `sample.rs` chooses items from a listing.
+//! * `estimate.rs` reads them, and measures them in a store of its own.
+//! * `summary.rs` adds them up by prefix, and has the wording.
+
+mod estimate;
+mod sample;
+mod summary;
 
 use std::collections::BTreeMap;
 
@@ -7,7 +17,7 @@ use serde_json::json;
 
 use super::stats::larderd_report;
 use crate::client::output::report::{list_output, with_subtotal};
-use crate::client::{CliContext, ClientResult};
+use crate::client::{Address, CliContext, ClientResult};
 use crate::diagnosis::metrics::sizing::SizingStats;
 use crate::diagnosis::metrics::table::parse;
 use crate::report::figures::Report;
@@ -28,6 +38,24 @@ struct SizeEstimate {
 }
 
 pub(crate) fn run(context: &CliContext, options: &SizeArgs) -> ClientResult<()> {
+    let nodes = context.nodes()?;
+    let is_memcached = |node: &&Address| {
+        let larder = context.ask(node, |connection| connection.stats_if_any(&[b"larder"]));
+        larder.is_ok_and(|larder| larder.get("version").is_none())
+    };
+    let memcacheds: Vec<&Address> = nodes.iter().filter(is_memcached).collect();
+    if !memcacheds.is_empty() {
+        for node in nodes.iter().filter(|node| !memcacheds.contains(node)) {
+            context.warn(&format!(
+                "{node} is left out, because it does not answer as memcached"
+            ));
+        }
+        let estimate = |node: &&Address| {
+            estimate::estimate(context, node, memcacheds.len()).map_err(|error| error.at(node))
+        };
+        let estimates: ClientResult<Vec<_>> = memcacheds.iter().map(estimate).collect();
+        return context.show(summary::summarize(&estimates?));
+    }
     if options.by_prefix {
         return context.each(|_, connection| {
             let report = larderd_report(connection, "prefixes")?;
@@ -40,7 +68,6 @@ pub(crate) fn run(context: &CliContext, options: &SizeArgs) -> ClientResult<()> 
             Ok(with_subtotal((text, json), &report, "memory_percent"))
         });
     }
-    let nodes = context.nodes()?;
     // Keyed by the cache size, in percent of the current one.
     let mut sizes: BTreeMap<u64, SizeEstimate> = BTreeMap::new();
     let mut gets_per_s = 0.0;
