@@ -348,6 +348,11 @@ impl Users {
         can_have_user && self.certificate(subject).is_none()
     }
 
+    /// The pattern of a line that lets anonymous clients write every key, such as `*@:11211`.
+    pub(crate) fn open_listener(&self) -> Option<&str> {
+        self.passwordless.open_listener()
+    }
+
     /// Returns the identity of anonymous clients on this listener, or `None` if its clients must authenticate.
     pub fn guest(&self, listener: &str) -> Option<&Identity> {
         self.passwordless.anonymous_identity(listener)

@@ -145,6 +145,13 @@ impl PasswordlessUsers {
         (!best.permissions().is_none()).then_some(best)
     }
 
+    pub(super) fn open_listener(&self) -> Option<&str> {
+        let mut identities = self.anonymous.iter().map(|(_, identity)| identity);
+        identities
+            .find(|it| it.permissions().may_write_every_key())
+            .map(Identity::name)
+    }
+
     pub(super) fn identities(&self) -> impl Iterator<Item = &Identity> {
         let certificates = self.certificates.iter().map(|(_, identity)| identity);
         let anonymous = self.anonymous.iter().map(|(_, identity)| identity);

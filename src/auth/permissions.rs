@@ -57,7 +57,7 @@ impl Permissions {
         !self.read && !self.write && !self.admin
     }
 
-    pub(super) fn may_write_every_key(&self) -> bool {
+    pub(crate) fn may_write_every_key(&self) -> bool {
         self.write && self.prefixes.is_empty()
     }
 

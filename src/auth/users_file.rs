@@ -262,13 +262,13 @@ fn parse_after(
     }
     for (number, listener, permissions) in anonymous {
         let wrong = |reason: &str| (Some(number), reason.to_owned());
-        if permissions.may_write_every_key() {
+        let at = ListenerPattern::parse(listener).map_err(wrong)?;
+        if at == ListenerPattern::Everywhere && permissions.may_write_every_key() {
             return Err(wrong(
-                "anonymous clients must not write every key, or credentials would be stored as \
-                 an item; add ~PREFIX*",
+                "anonymous clients must not write every key on every listener; name a port, as in \
+                 `user *@:11211`, or add ~PREFIX*",
             ));
         }
-        let at = ListenerPattern::parse(listener).map_err(wrong)?;
         if at == ListenerPattern::Nowhere {
             warnings.push(wrong(
                 "this line has no effect: listeners have an IP address, not a host name",

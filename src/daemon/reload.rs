@@ -53,11 +53,14 @@ impl Reload {
         ];
         let failed = parts.iter().filter(|(_, result)| result.is_err());
         let failed: Vec<&str> = failed.map(|(name, _)| *name).collect();
-        for (name, is_applied) in changes(&self.initial, &self.config) {
-            if !is_applied {
-                log::warn!("changed setting needs a restart  name={name}");
-            }
+        let pending: Vec<&str> = changes(&self.initial, &self.config)
+            .into_iter()
+            .filter_map(|(name, is_applied)| (!is_applied).then_some(name))
+            .collect();
+        for name in &pending {
+            log::warn!("changed setting needs a restart  name={name}");
         }
+        *self.shared.runtime_config.pending_settings.lock() = pending;
         let applied: Vec<&str> = changes(&before, &self.config)
             .into_iter()
             .filter_map(|(name, is_applied)| is_applied.then_some(name))
@@ -211,6 +214,7 @@ impl Reload {
             format!("it must be at least twice the item size limit in effect, -I {in_effect}")
         } else if store.set_memory_limit(wanted) {
             *self.shared.runtime_config.replaced_memory_limit.lock() = None;
+            self.shared.warn_of_small_shards();
             return Ok(());
         } else {
             store.explain_refused_limit(wanted)

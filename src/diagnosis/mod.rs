@@ -235,3 +235,9 @@ impl Diagnoses<'_> {
         });
     }
 }
+
+/// Whether a lowered memory limit has left so little to each shard that its partly filled pages waste much of it.
+pub(crate) const fn are_shards_too_small(memory_limit: u64, shard_count: u64) -> bool {
+    const SHARD_SIZE_MIN: u64 = 8 << 20;
+    shard_count > 1 && memory_limit / shard_count < SHARD_SIZE_MIN
+}

@@ -473,6 +473,7 @@ pub(crate) struct TlsFailure {
     pub(crate) plain: bool,
     /// The client sent no valid certificate although one is required.
     pub(crate) certificate: bool,
+    pub(crate) is_expired: bool,
 }
 
 /// What processing the received TLS records has achieved.
@@ -576,6 +577,13 @@ impl TlsStream {
                 text: explain(&error),
                 in_handshake,
                 plain,
+                is_expired: matches!(
+                    error,
+                    rustls::Error::InvalidCertificate(
+                        rustls::CertificateError::Expired
+                            | rustls::CertificateError::ExpiredContext { .. }
+                    )
+                ),
                 certificate: matches!(
                     error,
                     rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented

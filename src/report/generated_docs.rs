@@ -63,6 +63,14 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
                 "what the last reload could not apply: `users`, `admin-token`, `certificates`, `settings` or `cluster`; otherwise `none`",
             ),
             (
+                "pending_settings",
+                "changed settings that a reload has seen, and that need a restart; absent if there are none",
+            ),
+            (
+                "open_listener",
+                "a `user` pattern that lets anonymous clients write every key; absent if there is none",
+            ),
+            (
                 "silenced_checks",
                 "the checks named by `--silence`, or `none`",
             ),
@@ -190,6 +198,10 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
             (
                 "refusal",
                 "why this node [resets the connections of clients](failover.md#nodes-that-refuse-clients): `fenced`, `denied` or `awaits-primary`; absent while it serves",
+            ),
+            (
+                "refused_writes",
+                "replicated writes that were refused because their nodes had no address yet; present only while the cluster is starting",
             ),
             ("config_version", "version of the node list"),
             ("config_bytes", "size of the node list"),

@@ -244,7 +244,7 @@ pub(crate) const TOP: List = List {
 pub(crate) const SIZES: List = List {
     id: "sizes",
     title: "Hit ratio with less or more memory",
-    empty: "Too few requests: the estimate needs 1,000 gets.",
+    empty: "The hit ratio at other sizes can be estimated after 1,000 gets.",
     summary: |report, _| {
         let sampled = match report.number("sampled_one_in") {
             0 => String::new(),
@@ -255,15 +255,13 @@ pub(crate) const SIZES: List = List {
         };
         let percent = report.number("compressed_items_percent");
         let times = format!("{}.{} times as many", percent / 100, percent / 10 % 10);
-        // Mention compression's gain only if at least 30 % more items fit. `larder doctor` uses the same threshold.
-        let compressed = match (report.word("compresses") == "yes", percent >= 130) {
-            (true, true) => format!(
+        let compressed = match (report.word("compresses") == "yes", percent) {
+            (_, 0) => String::new(),
+            (_, ..110) => "Compression would fit no more of these items.".to_owned(),
+            (true, _) => format!(
                 "Compression can fit {times} of these items as now, once less than a quarter of the memory is free."
             ),
-            (false, true) => {
-                format!("With `-o compress`, the same memory would hold {times} items.")
-            }
-            (_, false) => String::new(),
+            (false, _) => format!("With `-o compress`, the same memory would hold {times} items."),
         };
         let sentences = [sampled, compressed].into_iter();
         let sentences: Vec<String> = sentences.filter(|it| !it.is_empty()).collect();
@@ -460,7 +458,6 @@ pub(crate) const GRACE: List = List {
     id: "grace",
     title: "Cache stampedes",
     about: "Only two clients recompute a missing value. The others are served the stale value (--grace), or wait for the new one (--wait).",
-    empty: "No key prefix uses stale-while-revalidate (--grace) or request coalescing (--wait).",
     columns: columns! {
         "prefix" "Key prefix" "keys that the rule applies to";
         "grace_s" "Grace period" "how long a stale value is served after it expires";
@@ -483,7 +480,6 @@ pub(crate) const FLASH: List = List {
     id: "flash",
     title: "Flash",
     about: "Values in the files of ext_path.",
-    empty: "All values are in memory. ext_path=FILE:SIZE adds a file on an SSD.",
     columns: columns! {
         "extstore_objects_used" "Values" "number of values on flash";
         "extstore_bytes_used" "Size" "total size of the values";

@@ -405,6 +405,7 @@ impl Session {
                 None => {}
                 Some((0, request)) => {
                     self.last_command = request.name;
+                    ctx.shared().count_premature();
                     let error = ProtocolError::ClusterForming;
                     let refusal = request.refusal(error, Status::Busy);
                     let key = request.decoded_key();

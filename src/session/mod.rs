@@ -440,7 +440,7 @@ impl Session {
 
     /// True if the client has yet to authenticate. Only valid after the first `drive` call.
     pub const fn must_log_in(&self) -> bool {
-        matches!(self.auth, AuthState::Unauthenticated(_))
+        matches!(&self.auth, AuthState::Unauthenticated(client) if !client.is_undecided)
     }
 
     pub fn awaits_hash(&self) -> bool {

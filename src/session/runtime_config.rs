@@ -19,6 +19,8 @@ pub struct RuntimeConfig {
     pub(crate) replaced_memory_limit: Mutex<Option<u64>>,
     /// The parts of the last reload that failed. The reasons are only logged, because they can quote private files.
     pub(crate) failed_reload_parts: Mutex<Vec<&'static str>>,
+    /// The settings whose change a reload has seen, and that need a restart.
+    pub(crate) pending_settings: Mutex<Vec<&'static str>>,
     replication_credentials: Mutex<Arc<ClientCredentials>>,
 }
 
@@ -35,6 +37,7 @@ impl RuntimeConfig {
             crawler_tocrawl: AtomicU32::new(config.lru_crawler_tocrawl),
             replaced_memory_limit: Mutex::default(),
             failed_reload_parts: Mutex::default(),
+            pending_settings: Mutex::default(),
             silenced_checks: Mutex::new(config.silenced_checks.clone()),
             replication_credentials: Mutex::new(Arc::new(
                 config.cluster.copies_credentials.clone(),

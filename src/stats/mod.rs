@@ -263,6 +263,7 @@ impl std::ops::Index<u8> for ByClass {
 pub struct Registry {
     workers: Vec<Arc<Counters>>,
     slow: SlowLog,
+    pub(crate) causes: failures::RecentCauses,
 }
 
 impl Registry {
@@ -277,6 +278,7 @@ impl Registry {
         Self {
             workers: numbers.map(counters).collect(),
             slow: SlowLog::new(workers),
+            causes: failures::RecentCauses::default(),
         }
     }
 

@@ -598,7 +598,13 @@ fn a_forming_cluster_refuses_only_the_writes_that_it_would_lose() {
             );
         }
         if refused > 0 {
-            client.await_failures("cluster_forming", 2 * refused);
+            let output =
+                crate::support::cli::larder(&format!("{ip}:{port}"), &["--json", "doctor"], b"");
+            let seen = format!("{} replicated writes were refused", 2 * refused);
+            assert!(
+                String::from_utf8_lossy(&output.stdout).contains(&seen),
+                "{output:?}"
+            );
         }
     }
 }

@@ -61,6 +61,7 @@ mod known_vulnerabilities;
 mod late_clock;
 mod memcached_files;
 mod memory_limit;
+mod migration;
 mod monitoring;
 mod operator_access;
 mod package;

@@ -11,6 +11,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustix::process::Signal;
 use rustls::pki_types::ServerName;
@@ -172,6 +173,25 @@ fn ssl_verify_mode_controls_client_certificates() {
         assert_eq!(served, expected, "mode {mode}");
         assert!(is_served(&app, server.address()));
     }
+}
+
+#[test]
+fn doctor_names_an_expired_client_certificate() {
+    let authority = Authority::new();
+    authority.sign_for("app", Duration::ZERO);
+    let words = format!("{},ssl_verify_mode=1", authority.words());
+    let server = Server::start(&["-Z", "-o", &words]);
+    assert!(wait_until(|| !is_served(
+        &authority.client(Some("app")),
+        server.address()
+    )));
+    let ca = authority.path("ca", "pem");
+    let is_named = || {
+        let words = ["--tls-ca", path_text(&ca), "--json", "doctor"];
+        let output = crate::support::cli::larder(&server.address().to_string(), &words, b"");
+        String::from_utf8_lossy(&output.stdout).contains("the certificate of a client has expired")
+    };
+    assert!(wait_until(is_named), "{}", server.log());
 }
 
 #[test]

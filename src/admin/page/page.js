@@ -378,10 +378,11 @@
     for (let at = end - (end - zoneS) % step; at > end - spanS && end > 0; at -= step) {
       const place = x(at);
       const words = clock(at, step < 60);
-      // Keep the newest label inside the chart.
-      const middle = Math.min(place, box.width - 4 * words.length);
       parts.push(make('line', { class: 'axis', x1: place, x2: place, y1: box.height, y2: box.height + 4 }));
-      parts.push(make('text', { class: 'time', x: middle, y: box.height + 17 }, words));
+      // The newest label appears once it fits, because moving it inside would make it overlap its neighbour.
+      if (place <= box.width - 4 * words.length) {
+        parts.push(make('text', { class: 'time', x: place, y: box.height + 17 }, words));
+      }
     }
     return parts;
   }

@@ -26,6 +26,11 @@ fn word(text: &str) -> Result<String, &'static str> {
 }
 
 pub(super) fn run(context: &CliContext, tune: &Tune) -> ClientResult<()> {
+    if tune.command == "cache_memlimit" && tune.arguments[0].parse::<u64>().is_err() {
+        return Err(ClientError::usage(
+            "cache_memlimit takes a number of megabytes without a unit, such as 1024",
+        ));
+    }
     let words = [&tune.command].into_iter().chain(&tune.arguments);
     let words: Vec<&[u8]> = words.map(String::as_bytes).collect();
     context.each(|_, connection| {

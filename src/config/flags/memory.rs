@@ -172,7 +172,7 @@ pub(super) const MEMORY: &[Setting] = &[
     Setting {
         name: "compress",
         extended: Some("compress"),
-        help: "Compress cold values of 48 bytes or more while less than a quarter of the memory is free, so that \
+        help: "Compress values of 48 bytes or more while less than a quarter of the memory is free, so that \
                more items fit. Clients get their values back unchanged. Serialized objects, HTML and JSON compress \
                well, but values that the client has already compressed or encrypted do not. While any user's ACL is \
                limited to key prefixes, only values above 3 KiB are compressed.",

@@ -7,6 +7,7 @@ use crate::diagnosis::fix::FixSetting::Etcd;
 use crate::diagnosis::fix::fix;
 use crate::diagnosis::metrics::cluster::{ClusterMetrics, NodeMetrics};
 use crate::diagnosis::{Diagnoses, ServerMetrics};
+use crate::report::units::count;
 use crate::util::host_port;
 
 /// Maximum number of nodes or clients that one diagnosis names.
@@ -51,6 +52,14 @@ fn report_refusal(cluster: &ClusterMetrics, out: &mut Diagnoses<'_>) {
             "start the primary. Otherwise the standby begins to serve 90 seconds after its start" }
         }
         None => {}
+    }
+    // Once all nodes have an address, the refusals were only a part of the cluster's start.
+    let lacks_address = cluster.nodes.iter().any(|node| node.ip.is_empty());
+    if let Some(refused @ 1..) = cluster.refused_writes.filter(|_| lacks_address) {
+        let refused = count(refused);
+        report! { out, Warning; "{refused} replicated writes were refused, because their nodes have no address yet";
+        "the items would be lost when those nodes start; the refusals end ten minutes after this node's start at the latest";
+        "start the nodes that have no address in `larder cluster nodes`, and make sure that their names resolve" }
     }
 }
 

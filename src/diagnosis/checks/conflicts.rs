@@ -10,21 +10,17 @@ use crate::diagnosis::metrics::setup::{SettingConflict, SetupStats};
 use crate::diagnosis::{Diagnoses, ServerMetrics};
 use crate::stats::recent::RecentCounter::Evictions;
 
-/// Compression must make room for this many more items, in percent, before its absence counts as harm.
-const HARMFUL_LOSS_PERCENT: u64 = 30;
+pub(super) const ACL_FIX: &str = "if the applications may see each other's data, remove the ~PREFIX* patterns from the \
+    users file and `systemctl reload larderd`; otherwise give each application its own larderd";
 
 /// Reports an ACL that disables the compression of small values. Without one, advises compression where it would help.
 pub(super) fn compression(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let Some(block) = &metrics.sizing.block else {
         return memory::compression(metrics, out);
     };
-    let lost = block
-        .compressed_items
-        .unwrap_or(0)
-        .saturating_sub(block.items);
     let is_harmful = metrics.events[Evictions].recent > 0
         && memory_need(metrics) == MemoryNeed::More
-        && super::percent(lost, block.items) >= HARMFUL_LOSS_PERCENT;
+        && block.is_costly();
     let (severity, meaning) = if is_harmful {
         (
             Warning,
@@ -36,9 +32,7 @@ pub(super) fn compression(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
             "small values share a dictionary, so their compressed size could reveal what other users have stored",
         )
     };
-    let fix = "if the applications may see each other's data, remove the ~PREFIX* patterns from the users file and \
-               `systemctl reload larderd`; otherwise give each application its own larderd";
-    out.add(severity, block.describe(), meaning, fix);
+    out.add(severity, block.describe(), meaning, ACL_FIX);
 }
 
 pub(super) fn conflicts(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {

@@ -227,6 +227,12 @@ const SHARD_MIB: u64 = 32;
 
 pub(super) fn shards(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let shards = metrics.larder.shards;
+    if crate::diagnosis::are_shards_too_small(metrics.general.memory_limit, shards) {
+        let limit = count(metrics.general.memory_limit >> 20);
+        return report! { out, Warning; "the memory limit has been lowered to {limit} MiB, which is too little for {shards} shards";
+        "each shard keeps partly filled pages, so far fewer items fit than in a new cache of this size";
+        "raise the limit again, or start larderd anew with it: `systemctl stop larderd`, delete any memory file, and start it. Only a snapshot keeps the items through that" };
+    }
     let threads = metrics.general.threads;
     let wanted = threads.saturating_mul(SHARDS_PER_WORKER_MIN);
     if shards == 0 || threads < 2 || shards >= wanted {

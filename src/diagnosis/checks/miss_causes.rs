@@ -3,6 +3,7 @@
 //! larderd measures why a sample of the missing keys left the store. Without that measurement, as with memcached or
 //! with very few keys, the cause is inferred from counters and timing.
 
+use super::conflicts::ACL_FIX;
 use super::memory::{
     MemoryNeed, SETTLED_AFTER_S, limit_before_lowering_mib, memory_for_working_set, memory_need,
     top_writer,
@@ -481,6 +482,10 @@ pub(super) fn eviction(metrics: &ServerMetrics) -> Explanation {
             "evicted items: {evicted}; cache_memlimit has lowered the limit from {configured} to {limit} MiB"
         );
         return loss(seen, memory);
+    }
+    if let Some(block) = metrics.sizing.block.as_ref().filter(|it| it.is_costly()) {
+        let seen = format!("evicted items: {evicted}; {}", block.describe());
+        return loss(seen, fix!("{ACL_FIX}. Or {}", memory));
     }
     if let Some(writer) = top_writer(metrics)
         && let Some(fix) = writer.fix

@@ -10,6 +10,15 @@ use crate::diagnosis::{Diagnoses, ServerMetrics};
 use crate::stats::recent::RecentCounter::StoreNoMemory;
 use crate::util::host_network::AddressScope;
 
+/// The settings that decide who can use the cache.
+const PROTECTIVE_SETTINGS: [&str; 5] = [
+    "auth-file",
+    "enable-sasl",
+    "enable-ssl",
+    "listen",
+    "ssl-verify-mode",
+];
+
 pub(super) fn reload(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     if let Some(setup) = &metrics.larder.setup
         && !matches!(&*setup.failed_reload_parts, "" | "none")
@@ -19,12 +28,34 @@ pub(super) fn reload(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         "the previous credentials or settings still apply, and the next start may fail";
         "correct the error that `journalctl -t larderd -p err` shows, then `systemctl reload larderd`" }
     }
+    let setup = metrics.larder.setup.as_ref();
+    let Some(pending) = setup.and_then(|setup| setup.pending_settings.as_deref()) else {
+        return;
+    };
+    let names = pending.replace(',', ", ");
+    let fix =
+        "run `systemctl restart larderd`, which empties a cache without persistence or replication";
+    if pending
+        .split(',')
+        .any(|name| PROTECTIVE_SETTINGS.contains(&name))
+    {
+        report! { out, Warning; "changed settings need a restart: {names}";
+        "until then, the server admits clients as before, so it may still be open to all of them"; fix }
+    } else {
+        report! { out, Note; "changed settings need a restart: {names}"; "the previous values still apply"; fix }
+    }
 }
 
 pub(super) fn access(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let Some(settings) = &metrics.settings else {
         return;
     };
+    let setup = metrics.larder.setup.as_ref();
+    if let Some(pattern) = setup.and_then(|setup| setup.open_listener.as_ref()) {
+        report! { out, Note; "the line `user {pattern}` lets clients write every key without a password";
+        "this is meant for the time in which applications get their credentials";
+        "once `larder clients` shows no anonymous client, remove that line from the users file, and `systemctl reload larderd`" }
+    }
     let Some(address) = &settings.public_address else {
         return out.fine("reachable from this host only");
     };
@@ -45,7 +76,7 @@ pub(super) fn access(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         (false, _, AddressScope::Private | AddressScope::Unknown) => {
             report! { out, Note; "{address} is accessible without authentication, {network}";
             "every host that can reach the port can read all items, and change or delete them unless an ACL prevents it";
-            fix!("nothing, if only trusted hosts can reach it and no public address is forwarded to it; otherwise require authentication ({} FILE{})", UsersFile, tls) }
+            fix!("unless only trusted hosts can reach it and no public address is forwarded to it, require authentication ({} FILE{})", UsersFile, tls) }
         }
         (true, false, AddressScope::Public) => {
             report! { out, Warning; "{address} requires authentication but not TLS";
@@ -53,7 +84,7 @@ pub(super) fn access(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         }
         (true, false, AddressScope::Private | AddressScope::Unknown) => {
             report! { out, Note; "{address} requires authentication but not TLS, {network}";
-            "passwords and items cross the network unencrypted"; fix!("nothing, if you trust the network; otherwise {}", enable_tls) }
+            "passwords and items cross the network unencrypted"; fix!("unless you trust the network, {}", enable_tls) }
         }
     }
 }

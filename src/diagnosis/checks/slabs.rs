@@ -1,6 +1,5 @@
 //! Checks for wasted slab memory: free chunks, and padding at the end of used chunks.
 
-use super::memory::SETTLED_AFTER_S;
 use super::miss_causes::fix_for_frozen_pages;
 use super::misses::HISTORY_S_MIN;
 use super::{mib, percent};
@@ -8,7 +7,6 @@ use crate::diagnosis::Severity::{Note, Warning};
 use crate::diagnosis::fix::FixSetting::{GrowthFactor, SlabReassign, SlabSizes};
 use crate::diagnosis::fix::{Fix, fix};
 use crate::diagnosis::{Diagnoses, ServerMetrics, ServerSettings, SlabClassMetrics};
-use crate::report::units::count;
 use crate::stats::recent::RecentCounter::{Evictions, StoreNoMemory};
 
 /// Wasted memory is only reported if it is at least the memory limit divided by this number.
@@ -51,24 +49,21 @@ pub(super) fn slabs(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         let used = class.item_bytes + class.rounding_bytes;
         let is_curable =
             !metrics.is_larderd || class.requested_bytes <= class.items * FITTED_SIZE_MAX;
-        if is_curable && rounding >= worth && rounding * 10 >= used {
+        if is_curable
+            && rounding >= worth
+            && rounding * 10 >= used
+            && let Some(fix) = better_sizes(class, metrics.settings.as_ref())
+        {
             let share = percent(rounding, used);
             let size = mib(rounding);
             report! { out, Note; "class {id} wastes {share} % of its used chunks on padding ({size})";
-            "this memory cannot hold other items"; better_sizes(class, metrics.settings.as_ref()) }
+            "this memory cannot hold other items"; fix }
         }
     }
     if !is_short_of_memory {
         report! { out, Fine; "nothing has been evicted or refused: memory is not short, and items fill {in_use} % of the pages in use" }
     } else if out.diagnoses.len() == diagnoses_before && fix_for_frozen_pages(metrics).is_none() {
         report! { out, Fine; "nothing to gain: items fill {in_use} % of the pages in use" }
-    }
-    let moved = metrics.general.slabs_moved;
-    // Many slab pages move between classes while a new cache fills up, so report this only after the warm-up.
-    if moved > metrics.general.uptime_s && metrics.general.uptime_s >= SETTLED_AFTER_S {
-        let moved = count(moved);
-        report! { out, Note; "{moved} pages moved between classes, more than one per second"; "the distribution of value sizes probably keeps changing";
-        "keep values of very different sizes on separate servers" }
     }
 }
 
@@ -89,19 +84,17 @@ fn idle_memory(
             report! { out, Warning; "class {id} holds {free} of its {memory} in free chunks"; meaning;
             format!("run `larder tune slabs automove 1`, or `larder tune slabs reassign {id} 0` to move one page") }
         }
-        _ => {
-            report! { out, Note; "class {id} holds {free} of its {memory} in free chunks"; meaning;
-            "nothing: its pages move to other classes automatically" }
-        }
+        // Its pages move to other classes automatically.
+        _ => {}
     }
 }
 
-/// Suggests slab class sizes that would fit this class's items better.
-fn better_sizes(class: &SlabClassMetrics, settings: Option<&ServerSettings>) -> Fix {
+/// Suggests slab class sizes that would fit this class's items better, if any would save more than they cost.
+fn better_sizes(class: &SlabClassMetrics, settings: Option<&ServerSettings>) -> Option<Fix> {
     let mean = (class.requested_bytes / class.items.max(1)).next_multiple_of(8);
     let room = class.chunk_size;
     let items = format!("the items average {mean} bytes in chunks of {room}");
-    match settings {
+    Some(match settings {
         Some(settings) if settings.slab_sizes => {
             fix!("{items}; add {mean} to {}", SlabSizes)
         }
@@ -113,6 +106,6 @@ fn better_sizes(class: &SlabClassMetrics, settings: Option<&ServerSettings>) -> 
             )
         }
         // A list of `slab_sizes` would replace all other classes, which can waste far more.
-        _ => format!("nothing: {items}, and finer classes would cost more than they save").into(),
-    }
+        _ => return None,
+    })
 }

@@ -19,6 +19,7 @@ stats_table! {
         source: String,
         source_error: Option<String>,
         refusal: Option<Refusal>,
+        refused_writes: Option<u64>,
         node_count: u64 = "nodes",
         replication: Option<ReplicationMetrics> = "",
         pair: Option<PairMetrics> = "",

@@ -4,9 +4,11 @@
 //! append that exceeds `-I`. Neither is a refused `stats`, `config get` or SASL negotiation, because clients use those
 //! to detect features.
 
-use super::table::{KeyName, Row, stats_table};
+use super::table::{KeyName, Row, named_fields, stats_table};
 use crate::stats::Registry;
-use crate::stats::failures::{ByKind, Culprit, FailureKind, MergedFailures, failed_requests};
+use crate::stats::failures::{
+    ByKind, Culprit, FailureCause, FailureKind, MergedFailures, failed_requests,
+};
 use crate::stats::recent::{INTERVAL_S, PERIOD_S, RecentCounter, RecentCounts};
 use crate::stats::top_k::Entry;
 
@@ -36,6 +38,8 @@ stats_table! {
         short_count: u64,
         /// Seconds since the last failure.
         last_s: u64,
+        /// The specific reason for one of the last failures, if the server knows it.
+        cause: Option<FailureCause>,
         /// The names are missing if the reader may not see them.
         user: Option<String>,
         user_failures: Option<CulpritMetrics> = "user_",
@@ -59,6 +63,8 @@ stats_table! {
         requests: Option<u64>,
     }
 }
+
+named_fields!(FailureCause);
 
 impl Row for KindMetrics {
     fn id(&self, _index: usize) -> String {
@@ -95,7 +101,12 @@ impl FailureMetrics {
         let kinds = FailureKind::ALL
             .into_iter()
             .zip(long_kinds.iter().zip(&short_kinds));
-        let kinds = kinds.map(|(kind, (long, short))| KindMetrics::of(kind, long, short, now_s));
+        let kinds = kinds.map(|(kind, (long, short))| KindMetrics {
+            cause: registry
+                .causes
+                .latest(kind, long.last_s.saturating_sub(SHORT_PERIOD_S)),
+            ..KindMetrics::of(kind, long, short, now_s)
+        });
         let kinds = kinds.filter(|kind| kind.count > 0).collect();
         Self { long, short, kinds }
     }
@@ -121,6 +132,7 @@ impl KindMetrics {
             count: long.count,
             short_count: short.count,
             last_s: now_s.saturating_sub(long.last_s).into(),
+            cause: None,
             user: latest.users.top().map(name),
             user_failures: latest.users.top().map(failures),
             client: latest.hosts.top().map(name),

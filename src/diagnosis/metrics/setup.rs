@@ -10,6 +10,10 @@ stats_table! {
         silenced_checks: String,
         setting_conflicts: String,
         failed_reload_parts: String,
+        /// Changed settings that need a restart. Absent if there are none.
+        pending_settings: Option<String>,
+        /// A listener on which a `user *` line lets anonymous clients write every key.
+        open_listener: Option<String>,
         /// The memory limit without the effect of `cache_memlimit`.
         configured_maxbytes: u64,
         /// The highest memory limit whose budget fits the host or container.
@@ -24,7 +28,7 @@ stats_table! {
     #[derive(Copy)]
     struct Exposure {
         scope: AddressScope,
-        /// A client needs a password or a certificate before it can read every key.
+        /// A client needs a password or a certificate before it can read or write every key.
         is_authenticated: bool = "auth",
         is_encrypted: bool = "tls",
         /// No ACL keeps the clients of this listener from flushing the whole cache.

@@ -48,7 +48,12 @@ impl Row for SizingMetrics {
 }
 
 impl CompressionBlock {
-    /// Describes the cause and its cost in items.
+    /// Whether compression would fit at least 30% more items, as far as is known.
+    pub(crate) fn is_costly(&self) -> bool {
+        self.compressed_items
+            .is_some_and(|items| items >= self.items.saturating_add(self.items / 10 * 3))
+    }
+
     pub(crate) fn describe(&self) -> String {
         let who = match (&self.user, self.users) {
             (Some(user), 1) => format!("user `{user}` is"),
@@ -56,19 +61,8 @@ impl CompressionBlock {
             (None, 1) => "a user is".to_owned(),
             (None, users) => format!("{} users are", count(users)),
         };
-        let items = count(self.items);
-        let cost = match self.compressed_items {
-            Some(compressed) if compressed > self.items => {
-                let compressed = count(compressed);
-                format!(
-                    "with compression, the memory of these {items} items would hold {compressed}"
-                )
-            }
-            Some(_) => "compressing them would gain nothing at present".to_owned(),
-            None => "there is no estimate of the cost yet".to_owned(),
-        };
         format!(
-            "values of up to 3 KiB are not compressed, because {who} limited to key prefixes (~PREFIX*); {cost}"
+            "values of up to 3 KiB are not compressed, because {who} limited to key prefixes (~PREFIX*)"
         )
     }
 }

@@ -237,7 +237,24 @@ fn fewer_hits_beside_the_same_misses_are_no_warning() {
     let mut metrics = server(90, 40, MissCause::Expired);
     metrics.trends.hit_ratio_drop.as_mut().unwrap().gets = 150.0;
     traffic(&mut metrics).prefixes.clear();
-    expect(&metrics, "hits", Note, &["have not risen"]);
+    expect(&metrics, "hits", Fine, &["have not risen"]);
+}
+
+#[test]
+fn evictions_are_blamed_on_an_acl_that_has_ended_compression() {
+    let mut metrics = server(99, 60, MissCause::Evicted);
+    metrics.sizing.block = Some(crate::diagnosis::metrics::sizing::CompressionBlock {
+        users: 1,
+        user: Some("reports".to_owned()),
+        items: 1000,
+        compressed_items: Some(2000),
+    });
+    expect(
+        &metrics,
+        "hits",
+        Warning,
+        &["user `reports` is limited to key prefixes"],
+    );
 }
 
 /// `shop` hits as before, and a new prefix adds 800 misses per second.

@@ -627,9 +627,9 @@ fn memory_without_items_is_reported_when_memory_is_short() {
     let expected = "nothing to gain: items fill 95 % of the pages in use";
     assert_eq!(seen(&class(60, 2, 1)), expected);
     let mut idle = class(30, 1, 30);
-    assert!(seen(&idle).starts_with("class 8 holds 30.0 MiB of its 61.0 MiB in free chunks"));
-    assert_eq!(worst(&idle, "slabs"), Some(Note));
+    assert_eq!(worst(&idle, "slabs"), Some(Fine));
     change_settings(&mut idle, |all| all.slab_automove = false);
+    assert!(seen(&idle).starts_with("class 8 holds 30.0 MiB of its 61.0 MiB in free chunks"));
     assert_eq!(worst(&idle, "slabs"), Some(Warning));
     assert!(
         advice(&idle, "slabs")

@@ -119,10 +119,10 @@ fn an_acl_that_disables_compression_is_a_warning_only_if_it_costs_hits() {
         });
         let diagnosis = super::find(&metrics, "compression").unwrap();
         assert_eq!(diagnosis.severity, severity, "{diagnosis:?}");
-        let cost = "these 1,000 items would hold 1,300";
-        assert_eq!(
-            diagnosis.seen.contains(cost),
-            compressed_items == Some(1300)
+        assert!(
+            diagnosis
+                .seen
+                .ends_with("a user is limited to key prefixes (~PREFIX*)")
         );
     }
 }

@@ -11,7 +11,7 @@ use crate::net::tls::TlsFailure;
 use crate::server::control::{RunningServer, thread_cpu_us};
 use crate::session::{CloseReason, Context, Peer, Shared, first_command};
 use crate::stats::Counters;
-use crate::stats::failures::FailureKind;
+use crate::stats::failures::{FailureCause, FailureKind};
 use crate::stats::slowlog::SlowlogEntry;
 use crate::stats::worker_load::WorkerLoad;
 use crate::time::Now;
@@ -170,6 +170,10 @@ impl ThreadContext {
             &self.counters.ssl_proto_errors
         };
         counter.add(1);
+        if failure.is_expired {
+            let causes = &self.shared.registry.causes;
+            causes.note(FailureCause::ExpiredCertificate, context.now.uptime_s);
+        }
         self.count_failure(FailureKind::Tls, info, context.now);
         context.log_tls_error(&info.as_peer(), &failure.text);
         log::debug!("TLS error: {}  fd={}", failure.text, info.descriptor);

@@ -34,6 +34,11 @@ impl AuthenticatedUser {
         }))
     }
 
+    /// Whether this is an anonymous client whose login would be stored as an item.
+    pub(crate) fn would_store_login(&self) -> bool {
+        self.method == AuthMethod::Anonymous && self.identity.permissions().may_write_every_key()
+    }
+
     /// Returns the user's permissions and rate limit, or `None` if the user is unrestricted.
     pub(crate) fn rights(&self) -> Option<Arc<UserQuota>> {
         let rights = self.identity.rights();
@@ -112,6 +117,8 @@ pub(crate) struct Unauthenticated {
     pub(crate) identity: Option<Identity>,
     /// Bytes of a rejected request that must be skipped.
     pub(crate) skip: u64,
+    /// The client becomes anonymous unless its first request is a login.
+    pub(crate) is_undecided: bool,
 }
 
 /// An authentication attempt that is waiting for a password hash.

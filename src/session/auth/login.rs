@@ -7,7 +7,7 @@ use memchr::memchr;
 
 use super::identity::{AuthMethod, AuthState, AuthenticatedUser, PendingHash, Unauthenticated};
 use super::login_reply::answer_login;
-use super::sasl;
+use super::{open_listener, sasl};
 use crate::auth::{Identity, LoginResult, LoginSuccess, Users};
 use crate::limits::{LOGIN_FAILURES_MAX, LOGIN_REPLIES_SIZE_MAX, LOGIN_REQUEST_SIZE_MAX};
 use crate::protocol::ProtocolError;
@@ -19,7 +19,7 @@ use crate::session::failures::classify;
 use crate::session::request_context::RequestContext;
 use crate::session::shared::Context;
 use crate::session::{Next, Session, SessionState, SessionStep, WaitLimit};
-use crate::stats::failures::FailureKind;
+use crate::stats::failures::{FailureCause, FailureKind};
 
 /// A reload of the users file has taken away access that a connection was using.
 pub(crate) struct Revoked;
@@ -43,7 +43,19 @@ impl Session {
             }
         };
         let before = ctx.out.len();
-        let step = self.receive_login(ctx, &mut client, input);
+        let step = if client.is_undecided {
+            let users = ctx.shared().authenticator.users()?;
+            let Some(step) = open_listener::try_login(ctx, &mut client, &users, input) else {
+                match self.credentials.log_in(&users) {
+                    Some(user) => self.set_user(ctx, user),
+                    None => self.log_out(),
+                }
+                return self.require_login(ctx, input);
+            };
+            step
+        } else {
+            self.receive_login(ctx, &mut client, input)
+        };
         client.replied_size += ctx.out.len() - before;
         self.login_failures = client.failures;
         if let Some(identity) = client.identity.take() {
@@ -75,6 +87,12 @@ impl Session {
             ctx.counters().limited_connections.add(1);
         }
         match self.credentials.log_in(&users) {
+            Some(user) if user.would_store_login() && ctx.shared().authenticator.text => {
+                self.auth = AuthState::Unauthenticated(Box::new(Unauthenticated {
+                    is_undecided: true,
+                    ..Unauthenticated::default()
+                }));
+            }
             Some(user) => {
                 let fd = self.fd;
                 let name = user.identity.name();
@@ -190,7 +208,14 @@ impl Session {
                 text(ctx, client, &users, input)
             }
             // Authentication is not enabled for this protocol.
-            Some(_) | None => ctx.abort(FailureKind::Unauthenticated, 0),
+            Some(_) | None => {
+                let cause = match *first {
+                    MAGIC_REQUEST if !authenticator.sasl => FailureCause::SaslIsOff,
+                    _ => FailureCause::OtherProtocol,
+                };
+                ctx.shared().registry.causes.note(cause, ctx.now().uptime_s);
+                ctx.abort(FailureKind::Unauthenticated, 0)
+            }
         }
     }
 }

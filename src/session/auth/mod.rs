@@ -4,6 +4,7 @@
 //! Until it has one, `login.rs` handles all of its input. Afterwards, `acl.rs` checks each request. Start reading at
 //! `login.rs`.
 //!
+//! * `open_listener.rs`: tells a login from an ordinary first request, where anonymous clients may write every key.
 //! * `sasl.rs`: authentication over the binary protocol.
 //! * `login_reply.rs`: applies the result of an attempt, for both protocols.
 //! * `identity.rs`: the authentication state of one session.
@@ -16,6 +17,7 @@ mod failed_login_log;
 pub(crate) mod identity;
 pub(super) mod login;
 mod login_reply;
+mod open_listener;
 pub(crate) mod sasl;
 #[cfg(test)]
 mod tests;

@@ -333,7 +333,19 @@ impl Shared {
             return Err(LimitError::Fixed);
         }
         self.update_spare_memory();
+        self.warn_of_small_shards();
         Ok(())
+    }
+
+    /// Must be called when the memory limit has changed.
+    pub(crate) fn warn_of_small_shards(&self) {
+        let shards = self.store.shard_count();
+        if crate::diagnosis::are_shards_too_small(self.store.memory_limit(), shards as u64) {
+            log::warn!(
+                "the memory limit is too low for the number of shards, so fewer items fit; `larder doctor` has the \
+                 remedy  shards={shards}"
+            );
+        }
     }
 
     /// Must be called when the memory limit or the container may have changed. Open sockets keep their buffers.

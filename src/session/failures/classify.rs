@@ -87,9 +87,12 @@ pub(crate) const fn of_error(error: ProtocolError) -> Option<FailureKind> {
         | E::SnapshotBusy
         | E::WatcherLimit
         | E::Window => FailureKind::Rejected,
-        E::ClusterForming => FailureKind::ClusterForming,
         // These answer the probes with which clients detect auto discovery, and peers the replication protocol.
-        E::PairHasNoNodeList | E::ReplicationNotStarted | E::ReplicationVersion => return None,
+        // Refusals are also expected while a cluster forms, and `stats cluster` counts them apart.
+        E::ClusterForming
+        | E::PairHasNoNodeList
+        | E::ReplicationNotStarted
+        | E::ReplicationVersion => return None,
     })
 }
 

@@ -22,6 +22,7 @@ const FORMING_MAX_S: u64 = 600;
 pub(super) struct Forming {
     /// Seconds of uptime.
     until_s: AtomicU64,
+    refused_count: AtomicU64,
 }
 
 impl Forming {
@@ -54,6 +55,23 @@ impl Shared {
         self.replication
             .forming
             .is_active(self.clock.uptime().as_secs())
+    }
+
+    pub(crate) fn count_premature(&self) {
+        self.replication
+            .forming
+            .refused_count
+            .fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The number of writes that have been refused, for as long as more may follow.
+    pub(crate) fn premature_count(&self) -> Option<u64> {
+        let count = self
+            .replication
+            .forming
+            .refused_count
+            .load(Ordering::Relaxed);
+        self.is_forming().then_some(count)
     }
 
     /// Whether a request would store a replicated item where its client will not look once the cluster has formed.

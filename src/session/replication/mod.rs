@@ -4,7 +4,7 @@
 //! * `items.rs`: reads and writes items on behalf of the engine.
 //! * `flush.rs`: reports flushes to the engine. `session/write` reports all other changes that clients make.
 //! * `command.rs`: answers the messages of peers.
-//! * `held.rs`: suspends requests for keys that are still being recovered, and refuses all on a node that may not serve.
+//! * `held.rs`: suspends requests for keys that are still being recovered, or refuses all of them.
 //! * `forming.rs`: refuses writes for other nodes that do not exist yet.
 //! * `pair.rs`: the node's place in a pair, and what it tells its peer about itself.
 //! * `saved_state.rs`: keeps the engine's state in reserved items across a restart.

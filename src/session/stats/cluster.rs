@@ -39,6 +39,7 @@ pub(crate) struct ClusterReport {
     pub(crate) source: &'static str,
     pub(crate) source_error: Option<Arc<String>>,
     refusal: Option<Refusal>,
+    refused_writes: Option<u64>,
     pub(crate) version: u32,
     /// Number of reads of the node list or any other `config` entry.
     pub(crate) gets: u64,
@@ -89,6 +90,7 @@ impl ClusterReport {
             source: endpoint.source(),
             source_error: endpoint.trouble(),
             refusal: shared.refusal(),
+            refused_writes: shared.premature_count(),
             version: view.version(),
             gets: totals.cmd_config_get,
             sets: totals.cmd_config_set,
@@ -132,6 +134,7 @@ impl ClusterReport {
             source: self.source.to_owned(),
             source_error: self.source_error.as_deref().cloned(),
             refusal: self.refusal,
+            refused_writes: self.refused_writes,
             node_count: self.view.nodes().len() as u64,
             replication: self.replication.as_ref().map(ReplicationReport::table),
             pair: self.pair.as_ref().map(PairReport::table),

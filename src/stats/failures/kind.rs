@@ -47,8 +47,6 @@ named_enum! {
         Unused = "unused",
         /// The client did not read, and the queues had no room for the rest of its batch.
         BatchTooLarge = "batch_too_large",
-        /// A replicated write whose nodes have not started yet.
-        ClusterForming = "cluster_forming",
     }
 }
 
@@ -79,7 +77,6 @@ impl FailureKind {
             | Self::FlushLimit
             | Self::Rejected
             | Self::Abandoned
-            | Self::ClusterForming
             | Self::Datagram => FailureUnit::Request,
             Self::Tls
             | Self::SlowReader

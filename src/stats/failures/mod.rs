@@ -4,8 +4,9 @@
 //! of ten seconds, and each interval has tables of a fixed size. Successful requests never come here, and `stats reset`
 //! changes nothing.
 //!
-//! `kind.rs` has the kinds of failures. Start reading at [`FailureLog`].
+//! `kind.rs` has the kinds of failures, and `cause.rs` more specific reasons. Start reading at [`FailureLog`].
 
+mod cause;
 mod kind;
 
 use std::collections::BTreeMap;
@@ -16,6 +17,7 @@ use parking_lot::Mutex;
 use super::recent::{INTERVAL_S, PERIOD_S};
 use super::top_k::TopK;
 use super::window::Window;
+pub(crate) use cause::{FailureCause, RecentCauses};
 pub(crate) use kind::{ByKind, FailureKind, FailureUnit, failed_requests};
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -140,6 +140,9 @@ pub(crate) fn run(context: &CliContext, options: &Dump) -> ClientResult<()> {
             "an archive is not readable on a terminal: name a file, or write into a pipe",
         ));
     }
+    if !options.gzip && file.is_some_and(|path| path.extension().is_some_and(|it| it == "gz")) {
+        context.warn("the archive is not compressed despite its name; add --gzip");
+    }
     let mut known = HashSet::new();
     let archive = match file {
         Some(path) => open_archive(path, options, &mut known)?,

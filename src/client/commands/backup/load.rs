@@ -198,6 +198,13 @@ fn open_verified(context: &CliContext, file: Option<&Path>) -> ClientResult<(Box
             checksum::verify_file(context, &stdin.into())?;
             (Box::new(io::stdin().lock()), 0)
         }
+        Some(path) if path.is_dir() => {
+            let advice = "this is a directory; name one of the archives in it";
+            return Err(ClientError::file(path)(io::Error::new(
+                io::ErrorKind::IsADirectory,
+                advice,
+            )));
+        }
         Some(path) => {
             let file = File::open(path).map_err(ClientError::file(path))?;
             checksum::verify_file(context, &file)?;

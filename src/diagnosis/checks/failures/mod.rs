@@ -15,7 +15,7 @@ use crate::diagnosis::{CheckName, Diagnoses, ServerMetrics};
 use crate::report::units::{self, count, duration_words};
 use crate::stats::failures::{FailureKind, FailureUnit};
 use crate::stats::recent::RecentCounter::{ConnectionsOpened, StoreNoMemory};
-use texts::texts;
+use texts::{explain, texts};
 
 /// A user, host or key fails persistently if it has this many failures in the last minute, spread over this many
 /// seconds.
@@ -178,7 +178,7 @@ pub(super) fn failures(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         if has_other_warning(metrics, kind.kind) {
             continue;
         }
-        if severity == Note && kind.count < PERSISTENT_COUNT_MIN {
+        if severity == Note && kind.count < PERSISTENT_COUNT_MIN && kind.cause.is_none() {
             occasional.push(kind);
         } else {
             report_kind(metrics, failures, kind, severity, out);
@@ -209,7 +209,8 @@ fn report_kind(
 ) {
     let texts = texts(kind.kind);
     let seen = describe(metrics, failures, kind);
-    out.add(severity, seen, texts.meaning, texts.fix);
+    let (meaning, fix) = kind.cause.map_or((texts.meaning, texts.fix), explain);
+    out.add(severity, seen, meaning, fix);
 }
 
 /// Sums up several kinds with a few failures each, such as the typos of a telnet session.
@@ -220,7 +221,7 @@ fn report_occasional(failures: &FailureMetrics, kinds: &[&KindMetrics], out: &mu
     let kinds = kinds.collect::<Vec<_>>().join(", ");
     let period = duration_words(failures.long.period_s.max(1));
     report! { out, Note; "occasional failures in the last {period}: {kinds}";
-    "clients got an error or had to reconnect"; "nothing, unless they recur: `larder stats failures` names the clients" }
+    "clients got an error or had to reconnect"; "if they recur, find the clients with `larder stats failures`" }
 }
 
 /// Describes the failures, as in `120 requests (12 %) were denied by an ACL in the last minute; user app, client ...`.

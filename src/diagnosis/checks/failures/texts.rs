@@ -2,7 +2,7 @@
 
 use crate::diagnosis::fix::FixSetting::{BufferLimit, IdleTimeout, ItemSize, Memory, Wait};
 use crate::diagnosis::fix::{Fix, fix};
-use crate::stats::failures::FailureKind;
+use crate::stats::failures::{FailureCause, FailureKind};
 
 pub(super) struct KindTexts {
     /// Begins the observation.
@@ -99,13 +99,6 @@ pub(super) fn texts(kind: FailureKind) -> KindTexts {
             meaning: "the command had no effect",
             fix: "run the command by hand to see the reason in its reply".into(),
         },
-        FailureKind::ClusterForming => KindTexts {
-            what: "writes refused while the cluster is starting",
-            meaning: "the nodes of these replicated keys have no address yet, so the items would be lost when they \
-                start; the refusals end at most ten minutes after this node's start",
-            fix: "start the nodes that have no address in `larder cluster nodes`, and make sure that their names \
-                resolve".into(),
-        },
         FailureKind::Abandoned => KindTexts {
             what: "clients disconnected while their request was waiting",
             meaning: "the request waited for another client's value, for flash or for a resync, and the client \
@@ -163,5 +156,24 @@ pub(super) fn texts(kind: FailureKind) -> KindTexts {
             meaning: "a client, such as a health check, connects without sending a request",
             fix: "have the client close its connections".into(),
         },
+    }
+}
+
+/// The meaning and the fix that replace the general ones of a kind.
+pub(super) fn explain(cause: FailureCause) -> (&'static str, Fix) {
+    match cause {
+        FailureCause::SaslIsOff => (
+            "a client uses the binary protocol, which needs SASL, and this server has SASL disabled",
+            "add `enable-sasl` (-S) to the configuration, and restart larderd".into(),
+        ),
+        FailureCause::OtherProtocol => (
+            "a client uses a protocol in which this server or port accepts no login",
+            "have the client use the binary protocol with SASL, or for the text protocol set `auth-file` (-Y) and \
+             restart larderd".into(),
+        ),
+        FailureCause::ExpiredCertificate => (
+            "the certificate of a client has expired, so it cannot connect",
+            "issue that client a new certificate, and restart it".into(),
+        ),
     }
 }

@@ -70,7 +70,7 @@ fn drop_of_all_keys(metrics: &ServerMetrics, fall: HitRatioDrop, out: &mut Diagn
         let keys = keys(group);
         return report! { out, Note; "{seen}: clients look up {keys} that nobody stores, and the other keys hit as before";
         "this is normal for a denylist or a lock, where a miss is the answer";
-        "nothing, unless these misses reach a database: then store the results, and also empty ones if clients may learn late of a new entry, which rules out denylists and locks" };
+        "if these misses reach a database, store the results, and also empty ones if clients may learn late of a new entry, which rules out denylists and locks" };
     }
     if let Some(group) = added_traffic(metrics).first() {
         return report_added_traffic(&seen, group, out);
@@ -81,8 +81,7 @@ fn drop_of_all_keys(metrics: &ServerMetrics, fall: HitRatioDrop, out: &mut Diagn
     // At night, fewer hits remain beside the same misses. A loss of items is an incident even then.
     let has_more_misses = misses_before.is_none_or(|before| misses > MISS_RISE_MIN * before);
     if !has_more_misses && cause.kind != CauseKind::Loss {
-        return report! { out, Note; "{seen}, but the misses per second have not risen";
-        "the database behind the cache has no additional load"; "nothing, if clients are expected to send fewer gets now" };
+        return report! { out, Fine; "{seen}, but the misses per second have not risen" };
     }
     let has_tripled = misses_before.is_some() && 100.0 - fall.now >= 3.0 * (100.0 - fall.before);
     let severity = match fall.now {
@@ -104,7 +103,7 @@ fn report_added_traffic(seen: &str, group: &KeyGroup, out: &mut Diagnoses<'_>) {
     let client = mostly_from(group.miss_client.as_deref());
     report! { out, Note; "{seen}: additional gets for {keys} miss{client}, while the existing traffic hits as before";
     "this is normal for a new feature whose keys are not cached yet, or are meant to be absent, such as request IDs";
-    "nothing, unless these misses overload a database: then use `larder clients` to look for a crawler, and check \
+    "if these misses overload a database, use `larder clients` to look for a crawler, and check \
     whether the keys contain a timestamp or a random part" }
 }
 

@@ -321,3 +321,29 @@ fn dangerous_and_ambiguous_users_files_are_rejected() {
         crate::auth::users_file::parse(users.as_bytes(), [1; 32]).unwrap();
     }
 }
+
+#[test]
+fn a_first_set_on_an_open_port_is_a_login_only_if_it_is_valid() {
+    let server = server("root:root\nuser *@:11211 +@read +@write\n");
+    let connect = || server.client_at(1, "127.0.0.1:11211", None);
+    let is_root = "flush_prefix none\r\nverbosity 0\r\n";
+    for split in 0..24 {
+        let (start, rest) = "set auth 0 0 9\r\nroot root\r\n".split_at(split);
+        let mut client = connect();
+        assert_eq!(client.request(start) + &client.request(rest), "STORED\r\n");
+        assert_eq!(client.request(is_root), "OK\r\nOK\r\n");
+        assert_eq!(connect().request("get auth\r\n"), "END\r\n");
+    }
+    for value in ["root cause", "other root", "x", &"x".repeat(2000)] {
+        let size = value.len();
+        let mut client = connect();
+        let replies = client.request(&format!(
+            "set k 0 0 {size}\r\n{value}\r\nget k\r\n{is_root}"
+        ));
+        assert_eq!(
+            replies,
+            format!("STORED\r\nVALUE k 0 {size}\r\n{value}\r\nEND\r\nOK\r\n{DENIED}")
+        );
+    }
+    assert_eq!(status(&connect().send(&get("k"))), Some(0));
+}

@@ -35,7 +35,10 @@ pub(crate) fn setup(shared: &Shared, config: &Config) -> SetupStats {
     let sockets = sockets.iter().filter(|listen| !listen.is_local());
     let udp = sockets.max_by_key(|listen| network.scope_of(&listen.host));
     let replaced_limit = *shared.runtime_config.replaced_memory_limit.lock();
+    let pending = shared.runtime_config.pending_settings.lock();
     SetupStats {
+        pending_settings: (!pending.is_empty()).then(|| list(&pending)),
+        open_listener: users.and_then(Users::open_listener).map(str::to_owned),
         silenced_checks: list(&checks),
         setting_conflicts: list(&conflicts),
         failed_reload_parts: list(&shared.runtime_config.failed_reload_parts.lock()),
@@ -90,9 +93,9 @@ fn exposure(
     let address = host_port::join(&listen.host, listen.port.unwrap_or(0));
     let anonymous = users.and_then(|users| users.guest(&address));
     let anonymous = anonymous.map(|identity| identity.permissions());
-    // The users file never lets anonymous clients write every key.
-    let is_open =
-        anonymous.is_some_and(|acl| acl.allows(Permission::Read) && acl.prefixes().is_empty());
+    let is_open = anonymous.is_some_and(|acl| {
+        acl.allows(Permission::Read) && acl.prefixes().is_empty() || acl.may_write_every_key()
+    });
     Exposure {
         scope: network.scope_of(&listen.host),
         is_authenticated: users.is_some() && !is_open || certificates >= Some(verify::REQUIRE),

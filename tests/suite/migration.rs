@@ -1,0 +1,197 @@
+//! The way from memcached to an authenticated larderd: `larder size`, an open port, and what doctor says meanwhile.
+
+use std::fs;
+use std::process::Command;
+
+use rustix::process::Signal;
+
+use crate::support::cli::{larder, larder_fails, larder_json, larder_ok};
+use crate::support::process::wait_until;
+use crate::support::random::SeededRandom;
+use crate::support::server::{free_port, larderd};
+use crate::support::third_party::{needs, run};
+use crate::support::{Client, Server, path_text, text_file};
+
+/// Values of 600 bytes: older ones that do not compress, and as many newer ones that do.
+fn fill(server: &Server, count: u64) {
+    let mut random = SeededRandom::from_seed(1);
+    let mut client = server.connect();
+    for number in 0..2 * count {
+        let (prefix, value): (_, Vec<u8>) = if number < count {
+            ("blob", random.noise(600))
+        } else {
+            let field = |name| {
+                format!(
+                    "\"{name}_of_the_customer\": \"secret-{}\", ",
+                    random.below(100)
+                )
+            };
+            let text: String = ('a'..='z').map(field).collect();
+            ("row", text.as_bytes()[..600].to_vec())
+        };
+        client.send(
+            [
+                format!("set {prefix}:{number} 0 0 600 noreply\r\n").as_bytes(),
+                &value,
+                b"\r\n",
+            ]
+            .concat(),
+        );
+    }
+    client.ask("mn\r\n", "MN\r\n");
+}
+
+#[test]
+fn size_predicts_the_memory_for_the_items_of_a_memcached_and_leaves_them_unread() {
+    needs!("memcached");
+    let memcached = Server::memcached(&[]);
+    let address = memcached.address().to_string();
+    assert!(larder_ok(&address, &["size"]).contains("no items"));
+    fill(&memcached, 1000);
+    let estimate = larder_json(&address, &["size"]);
+    let gain = |prefix: &str| {
+        let mut rows = estimate["prefixes"].as_array().expect("a list").iter();
+        let row = rows.find(|row| row["prefix"] == prefix).expect(prefix);
+        let bytes = |name: &str| row[name].as_f64().expect(name);
+        bytes("memcached_bytes") / bytes("larder_bytes")
+    };
+    assert!(
+        (0.95..1.2).contains(&gain("blob:")) && gain("row:") > 2.5,
+        "{estimate}"
+    );
+    let text = larder_ok(&address, &["size"]);
+    assert!(
+        text.starts_with("These items take 1.45 MiB in memcached") && !text.contains("secret"),
+        "{text}"
+    );
+    assert!(text.ends_with("set `memory-limit 16`.\n"), "{text}");
+    let listing = larder_ok(&address, &["--json", "keys"]);
+    assert!(listing.contains("\"fetched\":false") && !listing.contains("\"fetched\":true"));
+
+    let unlisted = Server::memcached(&["-X"]);
+    larder_fails(
+        &unlisted.address().to_string(),
+        &["size"],
+        6,
+        "cannot list the items",
+    );
+}
+
+#[test]
+fn the_daemons_own_estimate_does_not_favor_the_newest_items() {
+    let server = Server::start(&[]);
+    fill(&server, 20_000);
+    let percent = || {
+        let percent = server
+            .connect()
+            .find_stat("stats sizing", "compressible_percent")?;
+        percent.parse::<u64>().ok().filter(|it| *it > 110)
+    };
+    assert!(wait_until(|| percent().is_some()));
+    // Half of the items do not shrink, so at most twice as many fit.
+    assert!(percent().is_none_or(|it| it < 200), "{:?}", percent());
+}
+
+fn doctor(server: &Server, words: &[&str]) -> String {
+    let output = larder(
+        &server.address().to_string(),
+        &[words, &["--json", "doctor"]].concat(),
+        b"",
+    );
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+#[test]
+fn clients_get_their_passwords_while_an_open_port_serves_the_others() {
+    let port = free_port();
+    let hash = run(
+        Command::new(larderd()).args(["--hash-password", "shop"]),
+        "secret\n",
+    );
+    let users = text_file(&format!("{}user *@:{port} +@read +@write\n", hash.1));
+    let server = Server::start_bare(&[
+        "-l127.0.0.1",
+        &format!("-p{port}"),
+        "-Y",
+        path_text(users.path()),
+    ]);
+    let connect = || Client::tcp(server.address());
+    let mut anonymous = connect();
+    anonymous.ask("set note 0 0 11\r\nshop closed\r\n", "STORED\r\n");
+    let mut moved = connect();
+    moved.ask(
+        "set auth 0 0 11\r\nshop secret\r\nmg note v\r\n",
+        "STORED\r\nVA 11\r\nshop closed\r\n",
+    );
+    anonymous.ask("mg auth\r\n", "EN\r\n");
+    assert!(
+        doctor(&server, &[]).contains(&format!("`user *@:{port}` lets clients write every key"))
+    );
+    assert_eq!(
+        anonymous.find_stat("stats sizing", "acl_prefix_users"),
+        None
+    );
+
+    fs::write(users.path(), hash.1).expect("a file");
+    server.signal(Signal::HUP);
+    assert!(wait_until(
+        || connect().command("mg note") == "CLIENT_ERROR unauthenticated"
+    ));
+    moved.ask("mg note\r\n", "HD\r\n");
+}
+
+#[test]
+fn doctor_warns_while_authentication_waits_for_a_restart() {
+    let (settings, users) = (text_file(""), text_file("shop:secret\n"));
+    let server = Server::start(&["--config", path_text(settings.path())]);
+    fs::write(
+        settings.path(),
+        format!("auth-file {}\n", path_text(users.path())),
+    )
+    .expect("a file");
+    server.signal(Signal::HUP);
+    assert!(wait_until(
+        || doctor(&server, &[]).contains("may still be open to all")
+    ));
+}
+
+#[test]
+fn doctor_names_sasl_as_what_a_binary_client_lacks() {
+    let (users, password) = (text_file("shop:secret\n"), text_file("secret\n"));
+    let server = Server::start(&["-Y", path_text(users.path())]);
+    let login = [
+        "--user",
+        "shop",
+        "--password-file",
+        path_text(password.path()),
+    ];
+    let refused = larder(
+        &server.address().to_string(),
+        &[&login[..], &["--binary", "get", "k"]].concat(),
+        b"",
+    );
+    assert!(!refused.status.success());
+    assert!(
+        wait_until(|| doctor(&server, &login).contains("enable-sasl")),
+        "{}",
+        doctor(&server, &login)
+    );
+}
+
+#[test]
+fn a_limit_that_is_too_low_for_the_shards_is_a_warning() {
+    let server = Server::start(&["-m512", "-t1"]);
+    for (limit, is_too_low) in [(128, false), (127, true)] {
+        assert_eq!(
+            server.connect().command(&format!("cache_memlimit {limit}")),
+            "OK"
+        );
+        assert_eq!(
+            doctor(&server, &[]).contains("too little for 16 shards"),
+            is_too_low
+        );
+    }
+    assert!(wait_until(|| server
+        .log()
+        .contains("too low for the number of shards")));
+}
