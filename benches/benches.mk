@@ -21,8 +21,11 @@ check-hit-ratios: ## Compare hit ratios with benches/hit_ratio/recorded.txt
 bench: ## Benchmark store, protocols and sessions in process
 	$(CARGO) bench --locked --bench store --bench protocol --bench session
 
-figures: ## Print the tables of docs/performance.md; PEER=FILE and VALKEY=FILE select the other servers
-	$(MAKE) --no-print-directory compare ARGS='--manual --seconds 0.6'
+figures: ## Print the tables of docs/performance.md, and draw the README's chart; PEER=FILE and VALKEY=FILE select the other servers
+	mkdir -p target
+	{ $(MAKE) --no-print-directory compare ARGS='--manual --seconds 0.6' || rm target/figures.md; } | tee target/figures.md
+	python3 -B benches/chart.py target/figures.md > target/gain.svg
+	mv target/gain.svg docs/images/gain.svg
 	$(MAKE) --no-print-directory hit-ratio TRACE=twitter SEGCACHE= ARGS=
 
 compare: deps $(VALUES)/.ready ## Compare speed and memory with memcached and Valkey; PEER=FILE and VALKEY=FILE select them

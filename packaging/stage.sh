@@ -46,7 +46,7 @@ put $doc README.md CHANGELOG.md
 put $doc/grafana packaging/grafana/larder.json
 put $doc/prometheus packaging/prometheus/larder.rules.yml
 # Running an example leaves files beside it, so these patterns name what belongs to it.
-for file in docs/*.md docs/reference/*.md docs/development/*.md docs/images/*.png docs/examples/*.* docs/examples/django/*.py \
+for file in docs/*.md docs/reference/*.md docs/development/*.md docs/images/*.* docs/examples/*.* docs/examples/django/*.py \
     docs/examples/django/shop/*.py docs/examples/express/*.js docs/examples/flask/*.py docs/examples/php/*.php \
     docs/examples/python/*.py docs/examples/rails/*.rb; do
     put_as "$doc/$file" "$file"

@@ -136,9 +136,8 @@ fn the_django_example_works() {
 
 #[test]
 #[ignore = "installs packages: make test-frameworks"]
-fn the_flask_example_of_getting_started_works() {
-    let blocks = section("docs/getting-started.md", "3. Run an application");
-    run_application("flask", &blocks, "");
+fn the_flask_example_works() {
+    run_application("flask", &section(EXAMPLES, "Flask"), "");
 }
 
 #[test]
