@@ -71,6 +71,10 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
                 "a `user` pattern that lets anonymous clients write every key; absent if there is none",
             ),
             (
+                "open_listener_idle_s",
+                "time since such an anonymous client last connected; absent if none has",
+            ),
+            (
                 "silenced_checks",
                 "the checks named by `--silence`, or `none`",
             ),

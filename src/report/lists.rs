@@ -36,7 +36,7 @@ pub(crate) const CLIENTS: List = List {
     columns: columns! {
         "id" "ID" "connection ID, as accepted by `larder clients kill`";
         "addr" "Address" "host and port of the client";
-        "user" "User" "authenticated user; - for an anonymous client";
+        "user" "User" "authenticated user, the pattern of a `user *` line, or - without either";
         "last_command" "Command" "most recent command";
         "requests_per_s" "Requests/s" "over the last few seconds";
         "requests" "Requests" "total for this connection; a multiget counts as one";

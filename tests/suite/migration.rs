@@ -124,9 +124,9 @@ fn clients_get_their_passwords_while_an_open_port_serves_the_others() {
         "STORED\r\nVA 11\r\nshop closed\r\n",
     );
     anonymous.ask("mg auth\r\n", "EN\r\n");
-    assert!(
-        doctor(&server, &[]).contains(&format!("`user *@:{port}` lets clients write every key"))
-    );
+    assert!(doctor(&server, &[]).contains(&format!(
+        "`user *@:{port}` lets clients write every key without a password; the last one connected"
+    )));
     assert_eq!(
         anonymous.find_stat("stats sizing", "acl_prefix_users"),
         None

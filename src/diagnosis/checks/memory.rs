@@ -364,7 +364,7 @@ pub(super) fn evictions(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         MemoryNeed::More => report! { out, Note; "evicted items: {evicted}{last}";
         "more memory would raise the hit ratio"; more_memory(metrics) },
         MemoryNeed::Unknown => report! { out, Note; "evicted items: {evicted}{last}";
-        "this is normal for a full cache, but lowers the hit ratio if the items are still needed"; fix!("if the hit ratio stays too low, {}", more_memory(metrics)) },
+        "this is normal for a full cache, but lowers the hit ratio if the items are still needed"; "check the hit ratio again in a few minutes" },
         MemoryNeed::Enough | MemoryNeed::Less => {
             report! { out, Fine; "evicted items: {evicted}{last}; more memory would barely raise the hit ratio" }
         }

@@ -7,6 +7,7 @@ use crate::diagnosis::fix::FixSetting::{
 };
 use crate::diagnosis::fix::{Fix, fix};
 use crate::diagnosis::{Diagnoses, ServerMetrics};
+use crate::report::units::duration_words;
 use crate::stats::recent::RecentCounter::StoreNoMemory;
 use crate::util::host_network::AddressScope;
 
@@ -50,11 +51,23 @@ pub(super) fn access(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let Some(settings) = &metrics.settings else {
         return;
     };
-    let setup = metrics.larder.setup.as_ref();
-    if let Some(pattern) = setup.and_then(|setup| setup.open_listener.as_ref()) {
-        report! { out, Note; "the line `user {pattern}` lets clients write every key without a password";
+    if let Some(setup) = &metrics.larder.setup
+        && let Some(pattern) = &setup.open_listener
+    {
+        let is_public = !settings.login
+            && settings.public_address.is_some()
+            && settings.scope == AddressScope::Public;
+        let severity = if is_public { Critical } else { Note };
+        let last = match setup.open_listener_idle_s {
+            Some(idle_s) => format!("the last one connected {} ago", duration_words(idle_s)),
+            None => "none has connected since the start".to_owned(),
+        };
+        report! { out, severity; "the line `user {pattern}` lets clients write every key without a password; {last}";
         "this is meant for the time in which applications get their credentials";
-        "once `larder clients` shows no anonymous client, remove that line from the users file, and `systemctl reload larderd`" }
+        "once no such client connects, and `larder clients` lists none, remove that line from the users file, and `systemctl reload larderd`" }
+        if !settings.login {
+            return;
+        }
     }
     let Some(address) = &settings.public_address else {
         return out.fine("reachable from this host only");
@@ -64,7 +77,13 @@ pub(super) fn access(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     } else {
         fix!(", with {} for TLS", Tls)
     };
-    let enable_tls = fix!("enable TLS: {} {}=FILE,ssl_key=FILE", Tls, Certificate);
+    let enable_tls = match metrics.larder.certificate {
+        Some(_) => fix!(
+            "remove the `notls:` address from {}, once no client uses it",
+            Listen
+        ),
+        None => fix!("enable TLS: {} {}=FILE,ssl_key=FILE", Tls, Certificate),
+    };
     let network = network(settings.scope);
     match (settings.login, settings.tls, settings.scope) {
         (true, true, _) => report! { out, Fine; "{address} requires authentication and TLS" },

@@ -14,6 +14,8 @@ stats_table! {
         pending_settings: Option<String>,
         /// A listener on which a `user *` line lets anonymous clients write every key.
         open_listener: Option<String>,
+        /// Seconds since such a client last connected.
+        open_listener_idle_s: Option<u64>,
         /// The memory limit without the effect of `cache_memlimit`.
         configured_maxbytes: u64,
         /// The highest memory limit whose budget fits the host or container.

@@ -85,6 +85,8 @@ pub struct Authenticator {
     pub(crate) sasl: bool,
     /// Version of the loaded users file. Each reload increments it.
     generation: AtomicU32,
+    /// One more than the uptime in seconds at which a client last connected that may write every key anonymously.
+    open_client_s: AtomicU32,
     pub failed_logins: FailedLoginLog,
 }
 
@@ -102,6 +104,7 @@ impl Authenticator {
             text: config.auth_file.is_some(),
             sasl: config.sasl,
             generation: AtomicU32::new(0),
+            open_client_s: AtomicU32::new(0),
             failed_logins: FailedLoginLog::default(),
         })
     }
@@ -113,6 +116,17 @@ impl Authenticator {
     /// Returns the version of the loaded users file. Each reload increments it.
     pub(crate) fn generation(&self) -> u32 {
         self.generation.load(Ordering::Acquire)
+    }
+
+    pub(super) fn note_open_client(&self, now_s: u32) {
+        self.open_client_s
+            .store(now_s.saturating_add(1), Ordering::Relaxed);
+    }
+
+    /// Seconds since [`Self::note_open_client`], if that has been called.
+    pub(crate) fn open_idle_s(&self, now_s: u32) -> Option<u32> {
+        let at_s = self.open_client_s.load(Ordering::Relaxed).checked_sub(1)?;
+        Some(now_s.saturating_sub(at_s))
     }
 
     pub(crate) fn has_sasl(&self) -> bool {

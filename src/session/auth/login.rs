@@ -126,6 +126,11 @@ impl Session {
     }
 
     fn set_user(&mut self, ctx: &mut RequestContext<'_>, user: Box<AuthenticatedUser>) {
+        if user.would_store_login() {
+            ctx.shared()
+                .authenticator
+                .note_open_client(ctx.now().uptime_s);
+        }
         ctx.set_rights(user.rights());
         self.auth = AuthState::Authenticated(Some(user));
         self.count_user_change();

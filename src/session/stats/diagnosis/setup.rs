@@ -39,6 +39,10 @@ pub(crate) fn setup(shared: &Shared, config: &Config) -> SetupStats {
     SetupStats {
         pending_settings: (!pending.is_empty()).then(|| list(&pending)),
         open_listener: users.and_then(Users::open_listener).map(str::to_owned),
+        open_listener_idle_s: shared
+            .authenticator
+            .open_idle_s(shared.clock.now().uptime_s)
+            .map(u64::from),
         silenced_checks: list(&checks),
         setting_conflicts: list(&conflicts),
         failed_reload_parts: list(&shared.runtime_config.failed_reload_parts.lock()),

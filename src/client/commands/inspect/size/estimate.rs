@@ -82,8 +82,11 @@ pub(super) fn estimate(
     server_count: usize,
 ) -> ClientResult<Estimate> {
     let share = u32::try_from(server_count).unwrap_or(u32::MAX);
-    let stats = context.ask(server, |connection| connection.stats(&[]))?;
-    let slabs = context.ask(server, |connection| connection.stats(&[b"slabs"]))?;
+    let mut connection = context.connect_to(server)?;
+    let stats = connection.stats(&[])?;
+    let slabs = connection.stats(&[b"slabs"])?;
+    // The server's idle timeout could close it during the listing.
+    drop(connection);
     let listed = list(context, server, &stats, &slabs, share).map_err(|error| match error {
         ClientError::Refused(_) | ClientError::Unsupported(_) => ClientError::refused(format!(
             "cannot list the items, which needs `lru_crawler metadump` in the text protocol; memcached must run its \

@@ -17,7 +17,7 @@ use serde_json::json;
 
 use super::stats::larderd_report;
 use crate::client::output::report::{list_output, with_subtotal};
-use crate::client::{Address, CliContext, ClientResult};
+use crate::client::{Address, CliContext, ClientConnection, ClientResult};
 use crate::diagnosis::metrics::sizing::SizingStats;
 use crate::diagnosis::metrics::table::parse;
 use crate::report::figures::Report;
@@ -40,7 +40,8 @@ struct SizeEstimate {
 pub(crate) fn run(context: &CliContext, options: &SizeArgs) -> ClientResult<()> {
     let nodes = context.nodes()?;
     let is_memcached = |node: &&Address| {
-        let larder = context.ask(node, |connection| connection.stats_if_any(&[b"larder"]));
+        let larder = ClientConnection::open(node, &context.access)
+            .and_then(|mut it| it.stats_if_any(&[b"larder"]));
         larder.is_ok_and(|larder| larder.get("version").is_none())
     };
     let memcacheds: Vec<&Address> = nodes.iter().filter(is_memcached).collect();

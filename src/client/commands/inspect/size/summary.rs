@@ -95,7 +95,7 @@ fn by_prefix<'a>(shares: &[&'a Share], total: f64, part_count: usize) -> Vec<(&'
     clippy::cast_sign_loss,
     reason = "sizes are positive, and far below 2^64"
 )]
-const fn whole(number: f64) -> u64 {
+fn whole(number: f64) -> u64 {
     number.round() as u64
 }
 
