@@ -37,7 +37,8 @@ fn run_examples(server: &Server) -> Vec<(String, Option<i32>, String)> {
     let examples = examples(&larder::client::command());
     assert!(examples.len() >= larder::client::command().get_subcommands().count());
     let nodes = ["11298", "11299"].map(|port| (port, Server::start(&[])));
-    for mut example in examples {
+    for example in examples {
+        let mut example = example.replace("memcached.example", &address);
         if nodes.iter().any(|(port, _)| example.contains(port)) {
             for (port, node) in &nodes {
                 example = example.replace(port, &node.address().port().to_string());

@@ -382,7 +382,7 @@ fn without_a_dns_server_the_system_resolver_is_used() {
 }
 
 #[test]
-fn a_name_that_the_system_cannot_resolve_is_no_missing_name() {
+fn a_name_whose_lookup_fails_is_listed_without_an_address() {
     let Some(network) = Ipv4Network::new("d") else {
         return;
     };
@@ -408,10 +408,13 @@ fn a_name_that_the_system_cannot_resolve_is_no_missing_name() {
         &enter,
         &[&["--cluster-dns-names", &list], &words[..]].concat(),
     );
-    let is_logged = wait_until(|| server.log().contains("no new list: 2 names: "));
+    let is_logged = wait_until(|| server.log().contains("1 of 2 hosts have no address"));
     assert!(is_logged, "{}", server.log());
     let mut client = Client::unix(&server.socket());
-    assert!(!listed(&mut client).0.contains(&node(0)));
+    assert_eq!(
+        listed(&mut client).0,
+        format!("{} cache-1.cache.lan||11311", node(0))
+    );
     dns.set_answer(DnsAnswer::Hosts(hosts(2)));
     let nodes = [0, 1].map(node).join(" ");
     assert!(

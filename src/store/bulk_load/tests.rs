@@ -175,7 +175,8 @@ fn a_huge_batch_leaves_part_of_its_work_to_the_following_ones() {
     let has_finished_pass_after = |size| {
         load.announce(size);
         while store.make_room(&load, NOW) == RoomStep::More {}
-        load.state.lock().cursor.is_none()
+        let state = load.state.lock();
+        state.pass_dictionaries.is_some() && state.cursor.is_none()
     };
     assert!(store.totals().curr_items * 1000 > BATCH_WORK_MAX);
     assert!(!has_finished_pass_after(16 << 20));
