@@ -7,7 +7,7 @@ import sys
 
 COLUMN = "Items relative to memcached"
 WIDTH, ROW_HEIGHT, TOP = 720, 30, 44
-BARS_LEFT, BARS_WIDTH = 280, 390
+BARS_LEFT, BARS_WIDTH = 310, 360
 STYLE = """text { font: 14px sans-serif; fill: #1f2328 } .strong { font-weight: bold }
 rect { fill: #2f81f7 } line { stroke: #1f2328; stroke-dasharray: 4 3 }
 @media (prefers-color-scheme: dark) { text { fill: #e6edf3 } line { stroke: #e6edf3 } }"""
@@ -33,7 +33,7 @@ def draw(rows: list[tuple[str, float]]) -> str:
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{bottom + 28}">',
         f"<style>{STYLE}</style>",
-        f'<text class="strong" x="{BARS_LEFT}" y="22">Items that larder holds in the same memory</text>',
+        f'<text class="strong" x="{BARS_LEFT}" y="22">Generated items that fit into the same memory</text>',
     ]
     for number, (name, gain) in enumerate(rows):
         top, width = TOP + ROW_HEIGHT * number, round(gain * scale)
