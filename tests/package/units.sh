@@ -78,8 +78,13 @@ start_changed_units() {
 have_items() {
     for name in groups:1301 account:1302 variables:1303 credentials:1304; do
         is_new "larderd@${name%:*}"
-        systemctl reload "larderd@${name%:*}"
         test "$(larder --server "127.0.0.1:${name#*:}" get name)" = "${name%:*}"
+    done
+}
+# Only for this version: on Debian 13, release 0.8.0 fails every reload of a unit with credentials.
+reload_changed_units() {
+    for name in groups account variables credentials; do
+        systemctl reload "larderd@$name"
     done
 }
 # Replaces the package by that of the previous release, with its settings.
@@ -536,6 +541,7 @@ released() {
     install_deb /shared/larder.deb
     grep -q '^keep-memory' /etc/larder/larderd.conf
     test "$(larder get kept)" = yes
+    reload_changed_units
     have_items
 
     install_deb /shared/previous.deb
@@ -654,6 +660,7 @@ rpm_released() {
     rpm --upgrade --nodeps /shared/larder.rpm
     is_new larderd
     test "$(larder get kept)" = yes
+    reload_changed_units
     have_items
     is larderd@refused MainPID "$refused"
     rm /etc/larder/refused.conf

@@ -113,7 +113,8 @@ fn more_values_than_are_read_at_once_are_all_found() {
     client.await_stat("extstore_objects_used", |count| count == COUNT);
     client.ask(format!("{line}\r\n"), format!("{reply}END\r\n"));
     client.ask(requests, replies);
-    // Clients that do not read their replies hold few of these values.
+    // Clients that do not read the 2.7 GB of their replies hold only what a host lends for that, 256 MiB.
+    // `memory.rs` has the bounds in a tight container.
     let size = resident_size(server.pid());
     let hits = client.stat("get_hits");
     let clients: Vec<Client> = (0..100)
@@ -125,7 +126,7 @@ fn more_values_than_are_read_at_once_are_all_found() {
         .collect();
     client.await_stat("get_hits", |count| count >= hits + 400);
     let growth = resident_size(server.pid()).saturating_sub(size) >> 20;
-    assert!(growth < 150, "grew by {growth} MiB");
+    assert!(growth < 256 + 100, "grew by {growth} MiB");
     drop(clients);
 }
 

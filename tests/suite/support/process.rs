@@ -169,7 +169,25 @@ fn field_kib(pid: u32, name: &str) -> u64 {
     digits.and_then(|digits| digits.parse().ok()).unwrap_or(0)
 }
 
-/// The part of [`resident_size`] without code, of which the kernel reads more at any time.
+/// The part of [`resident_size`] without the program: its code, of which the kernel reads more at any time, and its
+/// relocated tables, which count as anonymous and take almost 1 MiB in an unoptimized build.
 pub(crate) fn anonymous_size(pid: u32) -> u64 {
-    field_kib(pid, "RssAnon:") * 1024
+    let program = std::fs::read_link(format!("/proc/{pid}/exe")).expect("a process");
+    let program = program.to_string_lossy();
+    let mappings = std::fs::read_to_string(format!("/proc/{pid}/smaps")).expect("a process");
+    let (mut is_program, mut kib) = (false, 0);
+    for line in mappings.lines() {
+        let mut words = line.split_whitespace();
+        match words.next() {
+            Some("Anonymous:") if !is_program => {
+                kib += words
+                    .next()
+                    .and_then(|it| it.parse::<u64>().ok())
+                    .expect(line);
+            }
+            Some(word) if !word.ends_with(':') => is_program = line.ends_with(&*program),
+            _ => {}
+        }
+    }
+    kib * 1024
 }

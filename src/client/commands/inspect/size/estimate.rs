@@ -88,10 +88,9 @@ pub(super) fn estimate(
     // The server's idle timeout could close it during the listing.
     drop(connection);
     let listed = list(context, server, &stats, &slabs, share).map_err(|error| match error {
-        ClientError::Refused(_) | ClientError::Unsupported(_) => ClientError::refused(format!(
-            "cannot list the items, which needs `lru_crawler metadump` in the text protocol; memcached must run its \
-             LRU crawler, and not have -X or -S ({error})"
-        )),
+        ClientError::Refused(_) | ClientError::Unsupported(_) => {
+            ClientError::unsupported(format!("cannot list the items for an estimate: {error}"))
+        }
         other => other,
     })?;
 
