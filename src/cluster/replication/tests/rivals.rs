@@ -1,7 +1,8 @@
 //! Two hosts claim the place of one node, while their common peer's DNS answers, the network and the processes change.
 //!
 //! Clients write on the peer, which never fails. So it must always have the latest values, and a rival that has been
-//! able to reach it for a while must refuse its clients, hold them, or have no other value.
+//! able to reach it for a while must refuse its clients, hold them, or have no other value. If the name leads nowhere,
+//! however, the peer cannot send its changes to the rival that it still accepts. That is a partition.
 
 use super::super::{
     Change, Failure, Items, Limits, Mark, Obstacle, Refusal, Reply, Request, ScanStep,
@@ -22,6 +23,8 @@ struct Rival {
     node: SimulatedNode,
     is_cut_off: bool,
     was_fenced: bool,
+    /// The peer has answered its last request without naming an obstacle.
+    is_accepted: bool,
 }
 
 impl Rival {
@@ -128,7 +131,9 @@ impl World {
             let peer = &self.peer;
             exchange(&rival.node, 1 - self.place, &self.layout, |request| {
                 let answer = || transmit(&peer.engine().answer(transmit(request), &peer.store));
-                (!rival.is_cut_off).then(answer)
+                let reply = (!rival.is_cut_off).then(answer);
+                rival.is_accepted = !matches!(reply, None | Some(Reply::Waiting(_)));
+                reply
             });
             let is_fenced = rival.refusal() == Some(Refusal::Fenced);
             self.fence_count += usize::from(is_fenced && !rival.was_fenced);
@@ -160,7 +165,11 @@ impl World {
         if self.values(&self.peer) != self.latest {
             return Err("the peer has lost a change");
         }
-        for rival in self.rivals.iter().filter(|rival| rival.is_reachable()) {
+        let leads_nowhere = self.connected.is_none() && !self.rivals[self.named].is_reachable();
+        for rival in &self.rivals {
+            if !rival.is_reachable() || (leads_nowhere && rival.is_accepted) {
+                continue;
+            }
             for (key, value) in self.values(&rival.node).into_iter().enumerate() {
                 let is_served = !rival.node.engine().must_wait(&self.layout.keys[key]);
                 if is_served && value.is_some() && value != self.latest[key] {
