@@ -1,8 +1,8 @@
 //! Two hosts claim the place of one node, while their common peer's DNS answers, the network and the processes change.
 //!
 //! Clients write on the peer, which never fails. So it must always have the latest values, and a rival that has been
-//! able to reach it for a while must refuse its clients, hold them, or have no other value. If the name leads nowhere,
-//! however, the peer cannot send its changes to the rival that it still accepts. That is a partition.
+//! able to reach it for a while must refuse its clients, hold them, or have no other value. If the name leads to a dead
+//! or fenced host, however, the peer cannot send its changes to the rival that it accepts. That is a partition.
 
 use super::super::{
     Change, Failure, Items, Limits, Mark, Obstacle, Refusal, Reply, Request, ScanStep,
@@ -165,7 +165,9 @@ impl World {
         if self.values(&self.peer) != self.latest {
             return Err("the peer has lost a change");
         }
-        let leads_nowhere = self.connected.is_none() && !self.rivals[self.named].is_reachable();
+        let named = &self.rivals[self.named];
+        let leads_nowhere = self.connected.is_none()
+            && (!named.is_reachable() || named.refusal() == Some(Refusal::Fenced));
         for rival in &self.rivals {
             if !rival.is_reachable() || (leads_nowhere && rival.is_accepted) {
                 continue;
