@@ -81,4 +81,4 @@ case $tier in
         ;;
 esac
 # The reasons of failures would otherwise be thousands of lines back.
-[ -e "$work/passed" ] || { grep -a -A 4 ' panicked at ' "$work/results" >&2; exit 1; }
+[ -e "$work/passed" ] || { grep -a -A 12 ' panicked at ' "$work/results" >&2; exit 1; }

@@ -37,6 +37,10 @@ fn run_examples(server: &Server) -> Vec<(String, Option<i32>, String)> {
     let examples = examples(&larder::client::command());
     assert!(examples.len() >= larder::client::command().get_subcommands().count());
     let nodes = ["11298", "11299"].map(|port| (port, Server::start(&[])));
+    let store_items = || {
+        let sets = "set greeting 0 0 5\r\nhello\r\nset visits 0 0 1\r\n7\r\n";
+        server.connect().ask(sets, "STORED\r\n".repeat(2));
+    };
     for example in examples {
         let mut example = example.replace("memcached.example", &address);
         if nodes.iter().any(|(port, _)| example.contains(port)) {
@@ -49,8 +53,10 @@ fn run_examples(server: &Server) -> Vec<(String, Option<i32>, String)> {
             // Runs until it is stopped, see `cluster_dev_runs_until_it_is_stopped`.
             continue;
         }
-        let sets = "set greeting 0 0 5\r\nhello\r\nset visits 0 0 1\r\n7\r\n";
-        server.connect().ask(sets, "STORED\r\n".repeat(2));
+        // In a cluster, this server may not own the keys. `cluster clean` would rightly doubt its --placement.
+        if !example.starts_with("larder cluster") {
+            store_items();
+        }
         let output = Command::new("/bin/sh")
             .args(["-c", &example])
             .current_dir(folder.path())
@@ -65,6 +71,7 @@ fn run_examples(server: &Server) -> Vec<(String, Option<i32>, String)> {
         } else if example.starts_with("larder bench") {
             // Each later rebalance would migrate the thousands of items of the load test.
             server.connect().ask("flush_all\r\n", "OK\r\n");
+            store_items();
         }
     }
     failed
