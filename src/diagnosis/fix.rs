@@ -132,11 +132,13 @@ impl Fix {
                     .push_str("; then `systemctl reload larderd`, which keeps all items");
             }
             Some(ChangeCost::RestartOfPeers) if is_pair => {
-                "interrupts replication, and so empties the cache unless keep-memory is set"
+                "interrupts replication, and so keeps the items with keep-memory, but otherwise empties the cache"
             }
             Some(_) if is_pair => "keeps all items if you restart one node at a time",
-            Some(ChangeCost::ColdRestart) => "empties the cache unless --snapshot is set",
-            Some(_) => "empties the cache unless keep-memory is set",
+            Some(ChangeCost::ColdRestart) => {
+                "keeps the items with --snapshot, but otherwise empties the cache"
+            }
+            Some(_) => "keeps the items with keep-memory, but otherwise empties the cache",
         };
         let restarting = self
             .settings
@@ -181,8 +183,10 @@ mod tests {
 
     #[test]
     fn a_fix_says_if_its_settings_need_a_restart() {
-        let restart = |names, unless| {
-            format!("; {names} needs a restart, which empties the cache unless {unless} is set")
+        let restart = |names, option| {
+            format!(
+                "; {names} needs a restart, which keeps the items with {option}, but otherwise empties the cache"
+            )
         };
         let reload = "; then `systemctl reload larderd`, which keeps all items";
         for (settings, expected) in [

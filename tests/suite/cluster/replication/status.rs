@@ -106,7 +106,7 @@ fn warm_restarts_with_the_corrected_rule_keep_the_items_and_end_the_warning() {
         ("--copies=t:=gomemcache", "Correct --copies on all nodes"),
     ] {
         let mut cluster = Cluster::start(2, &[rule, "-m16", "-eFILES.memory"]);
-        let cost = "--copies needs a restart, which empties the cache unless keep-memory is set";
+        let cost = "--copies needs a restart, which keeps the items with keep-memory, but otherwise empties the cache";
         fill_until_reported(&cluster, "1", &format!("{fix}; {cost}"));
         cluster.flags[0] = RULE.to_owned();
         for index in 0..2 {

@@ -133,8 +133,9 @@ impl Trial {
         } else {
             "keep-memory"
         };
-        let promise =
-            format!("needs a restart, which empties the cache unless {protection} is set");
+        let promise = format!(
+            "needs a restart, which keeps the items with {protection}, but otherwise empties the cache"
+        );
         assert!(fix.ends_with(&promise), "{fix}");
         self.site.server.signal(Signal::TERM);
         assert!(self.site.server.await_exit().success());
