@@ -11,7 +11,7 @@ use crate::support::cli::{larder, larder_ok, shell_command};
 use crate::support::code_block::code_blocks;
 use crate::support::third_party::{needs, run};
 
-const PAGE: &str = "docs/backups.md";
+const PAGE: &str = "docs/persistence.md";
 
 /// Starts servers that all list each other.
 fn start_cluster(count: usize) -> Vec<Server> {

@@ -1,5 +1,5 @@
-//! The guide `docs/replicated-clusters.md`, the steps for replication in `docs/tls-and-authentication.md`, and the
-//! table of web frameworks in `docs/reference/failover.md`.
+//! The guide `docs/reference/replicated-clusters.md`, the steps for replication in `docs/tls-and-authentication.md`,
+//! and the table of web frameworks in `docs/reference/failover.md`.
 //!
 //! A client library learns that a node is down by failing, so the outcome depends on how long the web server keeps a
 //! client object. Run the tests with `--nocapture` to see the figures for the table.

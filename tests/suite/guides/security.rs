@@ -20,7 +20,7 @@ use crate::support::third_party::{Tunnel, needs, python, root, run};
 
 pub(super) const TUTORIAL: &str = "docs/tls-and-authentication.md";
 pub(super) const REPLICATION_STEP: &str = "4. Add credentials for replication";
-const ROTATION: &str = "docs/rotating-credentials.md";
+const FIRST_ROTATION_STEP: &str = "Renew a certificate";
 pub(super) const CLIENTS: &str = "docs/clients.md";
 
 /// Unlike the real command, `systemctl reload` waits until the reload is complete, because a script is faster than an
@@ -127,11 +127,13 @@ impl Drop for Host {
     }
 }
 
-/// The blocks of the guide, without the step for replication. `failover.rs` runs that one.
+/// The blocks that set up a server, without the step for replication. `failover.rs` runs that one.
 fn single_server_steps() -> Vec<CodeBlock> {
-    let mut blocks = code_blocks(TUTORIAL);
-    blocks.retain(|block| block.section != REPLICATION_STEP);
+    let blocks = code_blocks(TUTORIAL).into_iter();
     blocks
+        .take_while(|block| block.section != FIRST_ROTATION_STEP)
+        .filter(|block| block.section != REPLICATION_STEP)
+        .collect()
 }
 
 fn shell_block(text: &str) -> CodeBlock {
@@ -153,7 +155,8 @@ fn the_guides_to_tls_and_credential_rotation_work() {
         cp /etc/larder/shop.pem /etc/larder/first.pem
         cp /etc/larder/shop.key /etc/larder/first.key",
     ));
-    blocks.extend(code_blocks(ROTATION));
+    let guide = code_blocks(TUTORIAL).into_iter();
+    blocks.extend(guide.skip_while(|block| block.section != FIRST_ROTATION_STEP));
     // Claims that the page makes without showing a command.
     let with_certificate = |name: &str| {
         shell_block(&format!(

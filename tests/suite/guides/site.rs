@@ -1,4 +1,5 @@
-//! A web site as `docs/replicated-clusters.md` builds it: three nodes, an application behind its web server, and users.
+//! A web site as `docs/reference/replicated-clusters.md` builds it: three nodes, an application behind its web server,
+//! and users.
 //!
 //! All files and commands come from the manual and its examples. Only addresses, ports and `/etc/larder` are replaced.
 
@@ -36,7 +37,7 @@ pub(super) fn section(page: &str, heading: &str) -> Vec<CodeBlock> {
 /// The code blocks under a heading of the guide to replicated clusters.
 #[track_caller]
 pub(super) fn recipe(heading: &str) -> Vec<CodeBlock> {
-    section("docs/replicated-clusters.md", heading)
+    section("docs/reference/replicated-clusters.md", heading)
 }
 
 /// The `sh` block that begins with these words.
