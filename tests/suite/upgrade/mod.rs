@@ -253,7 +253,7 @@ fn a_dump_keeps_the_items_through_a_downgrade() {
     let server = Server::start(&flags);
     use_program(None);
     let has_snapshot = server.connect().command("mg k") == "HD";
-    assert_eq!(has_snapshot, !server.log().contains("snapshot not loaded"));
+    assert_eq!(has_snapshot, !server.log().contains("another version"));
     larder_ok(&server.address().to_string(), &["load", path_text(&dump)]);
     server.connect().ask("mg k v\r\n", "VA 1\r\nv\r\n");
 }
