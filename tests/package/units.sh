@@ -584,6 +584,8 @@ installed_again() {
 # larderd never takes the port of memcached: after the installation, after an upgrade, and when memcached stops for a while.
 port_in_use() {
     dpkg --purge larder
+    # Debian 13 adds this address, and the virtual machine has no IPv6.
+    sed -i '/^-l ::1/d' /etc/memcached.conf
     systemctl enable --now memcached
     await 'ss -ltn | grep -q 127.0.0.1:11211'
     install_deb /shared/larder.deb
