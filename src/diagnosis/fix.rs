@@ -132,7 +132,7 @@ impl Fix {
                     .push_str("; then `systemctl reload larderd`, which keeps all items");
             }
             Some(ChangeCost::RestartOfPeers) if is_pair => {
-                "interrupts replication, and so keeps the items with keep-memory, but otherwise empties the cache"
+                "interrupts replication, so only keep-memory keeps the items; without it, the restart empties the cache"
             }
             Some(_) if is_pair => "keeps all items if you restart one node at a time",
             Some(ChangeCost::ColdRestart) => {
