@@ -6,6 +6,7 @@
 //! * `get.rs`: lookups.
 //! * `pins.rs`: pins, which keep a large value unchanged while it is sent in parts.
 //! * `put.rs`: set, add, replace and cas.
+//! * `chain_rewrite.rs`: their fallback in a full store that may not evict.
 //! * `delete.rs`, `arithmetic.rs` and `touch.rs`: delete, incr and decr, and changes of the expiry.
 //! * `append.rs`: append and prepend.
 //! * `backdate.rs`: the idle time of items that come from another node.
@@ -18,6 +19,7 @@
 pub(super) mod append;
 mod arithmetic;
 mod backdate;
+mod chain_rewrite;
 mod delete;
 pub(super) mod get;
 #[cfg(test)]
