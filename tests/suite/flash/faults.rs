@@ -169,6 +169,94 @@ fn a_full_disk_works_like_a_full_file() {
     assert!(log.contains("flash tier saved"), "{log}");
 }
 
+/// A file system that copies on write needs free space even to overwrite a page.
+#[test]
+fn no_page_is_dropped_while_none_can_be_overwritten() {
+    needs!("strace");
+    let folder = tempfile::tempdir().expect("a folder");
+    let flags = FLAGS.replace("FOLDER", path_text(folder.path()));
+    let flags = ["-m", "8", "-o", &flags];
+    let fault = "pwrite64:error=ENOSPC:when=11+";
+    let Some(server) = start_with_fault(&folder.path().join("flash"), fault, &flags) else {
+        return;
+    };
+    let mut client = server.connect();
+    let value = "v".repeat(600_000);
+    let mut stored = 0;
+    // The writer drops pages only while memory is full.
+    assert!(wait_until(|| {
+        let request = format!("set {stored} 0 0 {}\r\n{value}\r\n", value.len());
+        client.ask(request, "STORED\r\n");
+        stored += 1;
+        client.ask("debugtime +2\r\n", "OK\r\n");
+        client.await_stat("extstore_objects_written", |count| count >= stored.min(10));
+        client.stat("evictions") >= 20
+    }));
+    assert!(client.stat("extstore_write_errors") > 0);
+    assert_eq!(client.stat("extstore_page_evictions"), 0);
+    for number in 0..10 {
+        let reply = format!("VA {}\r\n{value}\r\n", value.len());
+        client.ask(format!("mg {number} v\r\n"), reply);
+    }
+}
+
+#[test]
+fn recent_values_displace_old_stubs_while_the_device_fails_or_hangs() {
+    const OLD_COUNT: usize = 12_000;
+    const NEW_COUNT: usize = 80;
+    needs!("strace");
+    for fault in ["error=EIO", "delay_enter=3600000000"] {
+        let folder = tempfile::tempdir().expect("a folder");
+        let items = folder.path().join("items");
+        let flash = FLAGS.replace("FOLDER", path_text(folder.path()));
+        let flags = ["-m", "4", "-e", path_text(&items), "-o", &flash];
+        let mut server = Server::start(&flags);
+        let mut client = server.connect();
+        let value = "v".repeat(600);
+        for end in (1000..=OLD_COUNT).step_by(1000) {
+            let request = |number| format!("ms {number:0200} 600\r\n{value}\r\n");
+            client.ask_all((end - 1000..end).map(|number| (request(number), "HD\r\n".to_owned())));
+            client.ask("debugtime +2\r\n", "OK\r\n");
+            if end <= OLD_COUNT * 3 / 4 {
+                client.await_stat("extstore_objects_used", |count| count == end as u64);
+            }
+        }
+        drop(client);
+        server.signal(Signal::TERM);
+        assert!(server.await_exit().success(), "{}", server.log());
+
+        let fault = format!("pwrite64:{fault}");
+        let Some(server) = start_with_fault(&folder.path().join("flash"), &fault, &flags) else {
+            return;
+        };
+        let _tracer = Tracer::of(&server);
+        let mut client = server.connect();
+        let value = "v".repeat(20_000);
+        let set = |number| (format!("ms {number} 20000\r\n{value}\r\n"), "HD\r\n");
+        let (request, reply) = set(NEW_COUNT);
+        client.ask(request, reply);
+        client.ask("debugtime +2\r\n", "OK\r\n");
+        assert!(wait_until(|| has_begun_to_write(&server)));
+        client.ask("debugtime +60\r\n", "OK\r\n");
+        for (request, reply) in (0..NEW_COUNT).map(set) {
+            client.ask(request, reply);
+        }
+        for number in 0..NEW_COUNT {
+            client.ask(format!("mg {number}\r\n"), "HD\r\n");
+        }
+    }
+}
+
+/// Whether a write to flash has failed, or is under way.
+fn has_begun_to_write(server: &Server) -> bool {
+    let is_writing = |task: fs::DirEntry| {
+        let call = fs::read_to_string(task.path().join("syscall")).unwrap_or_default();
+        call.starts_with(&format!("{} ", nix::libc::SYS_pwrite64))
+    };
+    let tasks = fs::read_dir(format!("/proc/{}/task", server.pid())).expect("a process");
+    server.connect().stat("extstore_write_errors") > 0 || tasks.flatten().any(is_writing)
+}
+
 #[test]
 fn writes_go_on_after_an_error() {
     needs!("strace");

@@ -6,6 +6,7 @@
 
 mod cases;
 mod daemon;
+mod flash;
 pub(crate) mod moves;
 mod oracle;
 mod search;
@@ -75,6 +76,27 @@ fn the_store_keeps_recent_items() {
 #[test]
 fn the_store_keeps_recent_items_among_large_compressed_ones() {
     search(2, Workload::with_large_values, &SMALL, SimulatedStore::new);
+}
+
+#[test]
+fn the_store_keeps_recent_items_beside_flash() {
+    search(
+        everyday_or(2, 6),
+        Workload::with_flash,
+        &SMALL,
+        SimulatedStore::new,
+    );
+}
+
+#[test]
+#[ignore = "takes minutes; part of `make soak`"]
+fn the_store_keeps_recent_items_beside_flash_in_many_workloads() {
+    search(
+        scaled(2, 50, 300),
+        Workload::with_flash,
+        &USUAL,
+        SimulatedStore::new,
+    );
 }
 
 #[test]

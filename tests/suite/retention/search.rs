@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use super::oracle::{Entry, ExactLru, Key};
 use super::workload::{
-    Content, Phase, Usage, VALUE_SIZE_MAX, Workload, fraction, logarithmic, whole,
+    Content, Device, Flash, Phase, Usage, VALUE_SIZE_MAX, Workload, fraction, logarithmic, whole,
 };
 use crate::support::random::SeededRandom;
 use crate::support::values::document;
@@ -64,6 +64,10 @@ pub(super) trait Cache {
     fn delete(&mut self, keys: &[String]);
     /// Moves the clock, and gives background work a turn.
     fn advance(&mut self, seconds: u32);
+    /// Only the simulated store has a flash tier.
+    fn set_device(&mut self, device: Device) {
+        assert_eq!(device, Device::Fast);
+    }
 }
 
 /// The rule must hold for each kind of item by itself.
@@ -110,6 +114,8 @@ struct Search<'a, C> {
     groups: Vec<GroupState>,
     phase: usize,
     clock_s: u32,
+    /// The last second in which the traffic has outrun a flash device that works.
+    outrun_at_s: Option<u32>,
     checks: BTreeMap<Kind, Checks>,
 }
 
@@ -132,7 +138,8 @@ pub(super) fn violations_across<C: Cache>(
         search.phase = number;
         search.run(phase);
     }
-    assert!(!search.checks.is_empty(), "nothing was checked");
+    let has_checked = !search.checks.is_empty() || search.outrun_at_s.is_some();
+    assert!(has_checked, "nothing was checked");
     let checks = search.checks.iter();
     checks
         .filter(|(_, checks)| checks.have_failed())
@@ -176,18 +183,23 @@ impl<'a, C: Cache> Search<'a, C> {
             random,
             phase: 0,
             clock_s: 0,
+            outrun_at_s: None,
             checks: BTreeMap::new(),
         }
     }
 
     fn run(&mut self, phase: &Phase) {
         self.advance(phase.pause_s);
+        self.cache.set_device(phase.device);
         let memory = (self.workload.layout.megabytes << 20) as f64;
         let steps = whole(phase.volume * f64::from(STEPS)).max(1);
         let step_size = memory / f64::from(STEPS) / phase.weights.iter().sum::<f64>();
         let requests_max = memory / MEMORY_PER_REQUEST / steps as f64;
         let mut elapsed = 0;
         for step in 1..=steps {
+            if matches!(phase.device, Device::Slow | Device::Stalled) {
+                self.outrun_at_s = Some(self.clock_s);
+            }
             for (group, weight) in phase.weights.iter().enumerate() {
                 let state = &mut self.groups[group];
                 state.owed += requests_max.min(step_size * weight / state.mean_size);
@@ -312,12 +324,20 @@ impl<'a, C: Cache> Search<'a, C> {
         }
     }
 
+    /// The rule's exception: a burst may have evicted this value while it was waiting for the flash writer.
+    fn was_in_burst(&self, entry: Entry) -> bool {
+        // The size of an item's slab class decides whether it moves, and that is up to a quarter larger.
+        let moves = |flash: Flash| entry.size * 5 / 4 > flash.item_size as usize;
+        self.workload.flash.is_some_and(moves) && Some(entry.used_at_s) <= self.outrun_at_s
+    }
+
     fn check(&mut self, keys: &[Key], found: &[bool]) {
         assert_eq!(keys.len(), found.len());
         for (&key, is_found) in keys.iter().zip(found) {
             let ttl_s = self.workload.groups[key.group].ttl_s;
             let is_live = |entry: Entry| ttl_s == 0 || self.clock_s + 1 < entry.used_at_s + ttl_s;
-            if !self.oracle.get(key).is_some_and(is_live) {
+            let is_promised = |entry| is_live(entry) && !self.was_in_burst(entry);
+            if !self.oracle.get(key).is_some_and(is_promised) {
                 continue;
             }
             let kind = Kind {

@@ -61,6 +61,26 @@ impl Group {
     }
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Flash {
+    /// Items up to this size stay in memory.
+    pub(super) item_size: u32,
+    /// The share of the memory that stubs take before the first phase, and the size of their keys.
+    pub(super) stub_share: f64,
+    pub(super) key_size: usize,
+}
+
+/// How the device of the flash tier keeps up with the clients.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Device {
+    Fast,
+    /// It takes an eighth of the traffic.
+    Slow,
+    /// It takes nothing, but has not failed.
+    Stalled,
+    Failed,
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Phase {
     /// The share of each group in the traffic, by bytes.
@@ -71,6 +91,7 @@ pub(super) struct Phase {
     pub(super) pace_s: u32,
     /// Seconds without requests before the phase.
     pub(super) pause_s: u32,
+    pub(super) device: Device,
 }
 
 impl Phase {
@@ -80,6 +101,7 @@ impl Phase {
             volume,
             pace_s,
             pause_s: 0,
+            device: Device::Fast,
         }
     }
 }
@@ -117,6 +139,7 @@ pub(super) struct Workload {
     pub(super) seed: u64,
     pub(super) layout: Layout,
     pub(super) policy: Policy,
+    pub(super) flash: Option<Flash>,
     pub(super) groups: Vec<Group>,
     pub(super) phases: Vec<Phase>,
 }
@@ -127,6 +150,7 @@ impl Workload {
             seed: 0,
             layout,
             policy: Policy::Segmented,
+            flash: None,
             groups: groups.to_vec(),
             phases: phases.to_vec(),
         }
@@ -153,6 +177,7 @@ impl Workload {
             seed,
             layout: one_of(random, layouts),
             policy,
+            flash: None,
             groups,
             phases,
         }
@@ -168,6 +193,24 @@ impl Workload {
             group.size = whole(logarithmic(random, 4000.0, 300_000.0));
         }
         workload.phases[0].volume = 3.5;
+        workload
+    }
+
+    /// Like [`Self::random`], but with a flash tier. The second group has items around the size from which they move.
+    pub(super) fn with_flash(seed: u64, layouts: &[Layout]) -> Self {
+        use Device::{Failed, Fast, Slow, Stalled};
+        let mut workload = Self::random(seed, layouts);
+        let random = &mut SeededRandom::from_seed(seed.rotate_left(32));
+        let item_size = one_of(random, &[512, 512, 2000, 8000]);
+        workload.flash = Some(Flash {
+            item_size,
+            stub_share: one_of(random, &[0.0, 0.3, 1.1, 1.1]),
+            key_size: one_of(random, &[40, 120, 220]),
+        });
+        workload.groups[1].size = whole(logarithmic(random, 200.0, item_size.into()));
+        for phase in &mut workload.phases {
+            phase.device = one_of(random, &[Fast, Fast, Fast, Slow, Stalled, Failed]);
+        }
         workload
     }
 }
@@ -232,6 +275,7 @@ fn random_phase(random: &mut SeededRandom, group_count: usize) -> Phase {
         volume: logarithmic(random, 0.2, 2.5),
         pace_s: one_of(random, &[10, 10, 30, 30, 300]),
         pause_s: one_of(random, &[0, 0, 0, 5, 600]),
+        device: Device::Fast,
     }
 }
 

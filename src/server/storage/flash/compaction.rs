@@ -102,7 +102,8 @@ impl FlashWriter {
         let max_frag = self.tier.tuning.lock().max_frag;
         let mut buckets = [BucketPages::default(); FlashBucket::ALL.len()];
         for (page, state) in self.files.pages.states().enumerate() {
-            if state.version == 0 && !self.is_usable(page) {
+            // Dropping or compacting a page without disk space would gain nothing.
+            if !self.has_space(page) || state.version == 0 && !self.is_usable(page) {
                 continue;
             }
             let bucket = &mut buckets[state.free_bucket as usize];
@@ -146,7 +147,9 @@ impl FlashWriter {
                 return None;
             }
             let (oldest, _) = source.oldest?;
-            self.free(oldest);
+            if self.drop_page(oldest) == Progress::Idle {
+                return None;
+            }
             return match self.is_usable(oldest) {
                 true => Some(oldest),
                 false => self.take_page(bucket),
@@ -167,6 +170,15 @@ impl FlashWriter {
                 self.free(page);
             }
         }
+    }
+
+    /// Frees a page with its live values, unless the disk could not store others in their place.
+    fn drop_page(&mut self, page: usize) -> Progress {
+        if !self.can_overwrite(page) {
+            return Progress::Idle;
+        }
+        self.free(page);
+        Progress::More
     }
 
     /// Frees a page. Returns the number of live values that it held, which become cache misses.
@@ -202,11 +214,7 @@ impl FlashWriter {
         }
         let buckets = self.buckets();
         let oldest = buckets[page_source(&buckets, bucket) as usize].oldest;
-        let Some((page, _)) = oldest else {
-            return Progress::Idle;
-        };
-        self.free(page);
-        Progress::More
+        oldest.map_or(Progress::Idle, |(page, _)| self.drop_page(page))
     }
 
     /// Starts a compaction if few flash pages are free. If there is no free page for the relocated values and
@@ -232,8 +240,7 @@ impl FlashWriter {
                 return Progress::Idle;
             }
             if let Some((oldest, _)) = state.oldest {
-                self.free(oldest);
-                return Progress::More;
+                return self.drop_page(oldest);
             }
         }
         let has_cold = state_of(FlashBucket::ColdCompact).pages > 0;
@@ -291,8 +298,7 @@ impl FlashWriter {
                 if drop_oldest == DropOldest::Yes
                     && let Some((oldest, _)) = spare.oldest
                 {
-                    self.free(oldest);
-                    return Progress::More;
+                    return self.drop_page(oldest);
                 }
                 return Progress::Idle;
             }

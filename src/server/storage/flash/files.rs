@@ -313,7 +313,7 @@ impl FlashFiles {
     }
 
     /// Reads a part of a page.
-    fn read_part(&self, page: usize, offset: u64, size: u64) -> io::Result<Vec<u8>> {
+    pub(super) fn read_part(&self, page: usize, offset: u64, size: u64) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; usize::try_from(size).unwrap_or(0)];
         let (file, at) = self.position(page, offset);
         file.read_exact_at(&mut bytes, at)?;

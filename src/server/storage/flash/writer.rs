@@ -4,7 +4,8 @@
 //! slow, items are evicted as without flash. Only bulk loads, and sets with `-M`, wait for it to free memory.
 //!
 //! **Full disk:** pages that have been written before already have their disk space, and can be reused. The other pages
-//! are skipped until the file system has room again, so the tier behaves as if its file were smaller.
+//! are skipped until the file system has room again, so the tier behaves as if its file were smaller. A file system
+//! that copies on write cannot even overwrite a page then, and the values on flash stay as they are.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use crossbeam_channel::{Receiver, select};
 
 use super::super::store_lease::StoreLease;
 use super::files::{FlashFiles, PageFill};
-use crate::limits::COPY_SIZE_MAX;
+use crate::limits::{COPY_SIZE_MAX, FLASH_WINDOW_SIZE};
 use crate::session::Shared;
 use crate::session::flash::tier::{FlashCounters, FlashTier};
 use crate::store::Pin;
@@ -30,6 +31,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Pause after a write error.
 const ERROR_PAUSE: Duration = Duration::from_secs(1);
+
+/// A device counts as failed once it has held up the writer for this long, in seconds.
+const STALL_TIMEOUT_S: u32 = 10;
 
 /// Delay before retrying pages that did not fit on the disk.
 const FULL_PAUSE: Duration = Duration::from_secs(60);
@@ -99,6 +103,8 @@ pub(super) struct FlashWriter {
     /// Shards are served round-robin, so that all keep the same fraction of their values in memory.
     next_shard: usize,
     failed_at: Option<Instant>,
+    /// The last value could not be written, because of an error or for lack of a page.
+    is_failing: bool,
     /// No page was free for the last value.
     full: bool,
     /// For each page, whether its disk space is allocated.
@@ -155,6 +161,7 @@ impl FlashWriter {
             buffer: Vec::new(),
             next_shard: 0,
             failed_at: None,
+            is_failing: false,
             full: false,
         }
     }
@@ -170,6 +177,7 @@ impl FlashWriter {
         let mut pause = PAUSE_MIN;
         loop {
             let now = self.shared.clock.now();
+            self.report_health();
             self.retry_full_disks();
             let request = self.tier.room_requests.first();
             pages.set_demand(request.as_ref().map_or(0, |request| request.size));
@@ -225,6 +233,19 @@ impl FlashWriter {
             writing,
             reclaiming,
         }
+    }
+
+    /// Tells the store whether values can move to flash. The report expires, in case the next write hangs.
+    fn report_health(&self) {
+        let until_s = self
+            .shared
+            .clock
+            .now()
+            .uptime_s
+            .saturating_add(STALL_TIMEOUT_S);
+        self.files
+            .pages
+            .set_working_until((!self.is_failing).then_some(until_s));
     }
 
     /// Whether writing is paused after a write error.
@@ -313,7 +334,9 @@ impl FlashWriter {
         if is_full && self.tier.tuning.lock().item_age_s != u32::MAX {
             self.overdue = Some(bucket);
         }
-        moved_count + self.flush(begin, &mut batch, now)
+        moved_count += self.flush(begin, &mut batch, now);
+        self.is_failing |= is_full;
+        moved_count
     }
 
     /// Writes the buffered records to the flash page and offset in `begin`. Returns how many values were moved to
@@ -360,6 +383,8 @@ impl FlashWriter {
             .lease
             .during_io(|| files.write(page, offset, &self.buffer));
         self.buffer.clear();
+        self.is_failing = written.is_err();
+        self.report_health();
         if let Err(error) = &written {
             FlashCounters::add(&self.tier.counts.write_errors, 1);
             self.files.warn_unwritable(page, error);
@@ -379,10 +404,29 @@ impl FlashWriter {
         written
     }
 
-    /// Whether a free page can be written: it has disk space or can get it, and no reply still needs its old records.
+    /// Whether a page has disk space, or can get it.
+    pub(super) fn has_space(&self, page: usize) -> bool {
+        self.space[page] || self.full_at[self.files.file_of(page)].is_none()
+    }
+
+    /// Whether a free page can be written: it has space, and no reply still needs its old records.
     pub(super) fn is_usable(&self, page: usize) -> bool {
-        let has_space = self.space[page] || self.full_at[self.files.file_of(page)].is_none();
-        has_space && !self.files.pages.is_pinned(page)
+        self.has_space(page) && !self.files.pages.is_pinned(page)
+    }
+
+    /// Whether a page with live values could be reused. On a full disk, this writes its first records again to find out.
+    pub(super) fn can_overwrite(&mut self, page: usize) -> bool {
+        if self.full_at[self.files.file_of(page)].is_none() {
+            return true;
+        }
+        debug_assert!(self.buffer.is_empty(), "records belong to an open page");
+        let size = self.fills[page].written.min(FLASH_WINDOW_SIZE);
+        let Ok(records) = self.lease.during_io(|| self.files.read_part(page, 0, size)) else {
+            // Nobody can read these values anyway.
+            return true;
+        };
+        self.buffer.extend_from_slice(&records);
+        self.write_buffer(OpenPage { page, offset: 0 }).is_ok()
     }
 
     /// Checks whether a file system that was full has room again, once every [`FULL_PAUSE`].
