@@ -15,7 +15,7 @@ struct Archive {
     large_value: fn(usize) -> String,
 }
 
-const ARCHIVES: [Archive; 4] = [
+const ARCHIVES: [Archive; 5] = [
     Archive {
         name: "full-compressed-0.5.0.tar.gz",
         small_count: 3500,
@@ -38,6 +38,12 @@ const ARCHIVES: [Archive; 4] = [
         name: "full-compressed-0.8.0.tar.gz",
         small_count: 500,
         large_count: 136,
+        large_value: table_row,
+    },
+    Archive {
+        name: "full-compressed-0.9.0.tar.gz",
+        small_count: 500,
+        large_count: 139,
         large_value: table_row,
     },
 ];
