@@ -344,7 +344,7 @@ fn monitor_shows_events() {
 fn monitor_does_not_watch_what_can_end_an_old_memcached() {
     needs!("memcached");
     let server = Server::memcached(&[]);
-    if server.connect().command("version").as_str() >= "VERSION 1.6.46" {
+    if server.version() >= (1, 6, 46) {
         return;
     }
     let address = server.address().to_string();

@@ -139,8 +139,8 @@ fn seeds() -> Vec<u64> {
 fn larderd_and_memcached_reply_the_same_in_text() {
     needs!("memcached");
     let memcached = Server::memcached(&[]);
-    let version = memcached.connect().command("version");
-    let is_new = version.as_str() >= "VERSION 1.6.45";
+    let version = memcached.version();
+    let is_new = version >= (1, 6, 45);
     let larder = Server::start(&[]);
     for seed in seeds() {
         let mut random = SeededRandom::from_seed(seed);
@@ -160,7 +160,7 @@ fn larderd_and_memcached_reply_the_same_in_text() {
             before.push_back(request.escape_debug().to_string());
             assert!(
                 got == wanted,
-                "seed {seed}, {version}\n  {before:#?}\n  larder {}\n  theirs {}",
+                "seed {seed}, memcached {version:?}\n  {before:#?}\n  larder {}\n  theirs {}",
                 show(&got),
                 show(&wanted)
             );

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::support::third_party::needs;
-use crate::support::transcript::{Transcript, Version, Wire};
+use crate::support::transcript::{Transcript, Wire};
 use crate::support::{Client, Server};
 
 /// Connections of one transcript to a server.
@@ -113,7 +113,7 @@ fn larderd_answers_a_transcript_sent_as_one_pipeline() {
 fn memcached_answers_as_written() {
     needs!("memcached");
     let server = Server::memcached(&[]);
-    let version = server_version(&server);
+    let version = server.version();
     run_all(|transcript| match transcript.oracle {
         Some(since) if since <= version => {
             // Its clock cannot be stopped, so a TTL may be off by one second.
@@ -125,15 +125,4 @@ fn memcached_answers_as_written() {
         }
         _ => Ok(()),
     });
-}
-
-fn server_version(server: &Server) -> Version {
-    let answer = server.connect().command("version");
-    let text = answer.strip_prefix("VERSION ").expect("a version");
-    let mut numbers = text.split('.').map(|part| {
-        let digits: String = part.chars().take_while(char::is_ascii_digit).collect();
-        digits.parse().unwrap_or(0)
-    });
-    let mut next = || numbers.next().unwrap_or(0);
-    (next(), next(), next())
 }

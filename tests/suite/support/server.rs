@@ -187,6 +187,12 @@ os.execv(sys.argv[1], sys.argv[1:])
         std::fs::read_to_string(self.folder.path().join("ports")).unwrap_or_default()
     }
 
+    /// The version that the server reports to clients.
+    pub(crate) fn version(&self) -> Version {
+        let reply = self.connect().command("version");
+        parse_version(reply.strip_prefix("VERSION ").expect("a version"))
+    }
+
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
@@ -303,6 +309,22 @@ pub(crate) fn free_port() -> u16 {
 
 thread_local! {
     static PROGRAM: RefCell<Option<PathBuf>> = const { RefCell::new(None) };
+}
+
+/// Major, minor and patch number. As text, 0.10.0 would sort before 0.9.0.
+pub(crate) type Version = (u32, u32, u32);
+
+/// Ignores what follows the third number.
+#[track_caller]
+pub(crate) fn parse_version(text: &str) -> Version {
+    let mut numbers = text.split(|letter: char| !letter.is_ascii_digit());
+    let mut next = || {
+        numbers
+            .next()
+            .and_then(|number| number.parse().ok())
+            .expect("three numbers")
+    };
+    (next(), next(), next())
 }
 
 /// Selects another larderd for all servers that this test starts from now on.

@@ -26,8 +26,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::client::show;
-
-pub(crate) type Version = (u32, u32, u32);
+use super::server::{Version, parse_version};
 
 pub(crate) struct Transcript {
     pub(crate) name: String,
@@ -324,12 +323,7 @@ fn differ(wanted: &str, got: &str) -> String {
 }
 
 fn version(text: &str) -> Option<Version> {
-    if text == "never" {
-        return None;
-    }
-    let mut numbers = text.split('.').map(|part| part.parse().expect("a version"));
-    let mut next = || numbers.next().expect("three numbers");
-    Some((next(), next(), next()))
+    (text != "never").then(|| parse_version(text))
 }
 
 fn action(line: &str, at: &str) -> (char, Action) {
