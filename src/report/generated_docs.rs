@@ -158,6 +158,10 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
                 "directory of the snapshot, its free disk space, and the space to keep free: the larger of `bytes` and the current snapshot",
             ),
             (
+                "snapshot_preserved_files`, `snapshot_preserved_bytes",
+                "number and total size of the snapshots that are preserved because they were not loaded completely",
+            ),
+            (
                 "tls_certificate_starts",
                 "start of the certificate's validity, in Unix time",
             ),

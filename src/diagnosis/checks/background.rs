@@ -1,7 +1,7 @@
 //! Checks of background work: TLS certificates, snapshots and flash.
 
 use super::events;
-use crate::diagnosis::Severity::{Critical, Warning};
+use crate::diagnosis::Severity::{Critical, Note, Warning};
 use crate::diagnosis::metrics::setup::{CertificateValidity, SnapshotSpace};
 use crate::diagnosis::{Diagnoses, ServerMetrics};
 use crate::report::units::{duration_words, size};
@@ -50,6 +50,32 @@ pub(super) fn certificate(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     }
 }
 
+/// The name comes from the server, and the operator pastes it into a shell.
+fn shell_directory(space: &SnapshotSpace) -> &str {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-@".contains(&byte);
+    if space.directory.bytes().all(is_plain) {
+        &space.directory
+    } else {
+        "SNAPSHOT_DIRECTORY"
+    }
+}
+
+/// The fix does not suggest restoring one, because its values may have been stale for months.
+fn preserved_snapshots(space: &SnapshotSpace, out: &mut Diagnoses<'_>) {
+    let files = space.preserved_files;
+    if files == 0 {
+        return;
+    }
+    let total = size(space.preserved_bytes as f64);
+    let directory = shell_directory(space);
+    out.add(
+        Note,
+        format!("snapshots that were not loaded completely: {files}, with {total} on disk"),
+        "larderd has preserved them, but never loads them by itself; the log of each such start has the cause",
+        format!("list them with `ls -l {directory}/*.not-loaded*`, and delete those that you no longer need"),
+    );
+}
+
 /// The current snapshot stays until the next one is complete, so its space does not count as free.
 fn snapshot_space(space: &SnapshotSpace, out: &mut Diagnoses<'_>) {
     if space.free_bytes >= space.expected_bytes {
@@ -57,13 +83,7 @@ fn snapshot_space(space: &SnapshotSpace, out: &mut Diagnoses<'_>) {
     }
     let expected = size(space.expected_bytes as f64);
     let free = size(space.free_bytes as f64);
-    // The name comes from the server, and the operator pastes it into a shell.
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-@".contains(&byte);
-    let directory = if space.directory.bytes().all(is_plain) {
-        &space.directory
-    } else {
-        "SNAPSHOT_DIRECTORY"
-    };
+    let directory = shell_directory(space);
     out.add(
         Warning,
         format!("the next snapshot may need {expected}, but its disk has {free} free"),
@@ -75,6 +95,7 @@ fn snapshot_space(space: &SnapshotSpace, out: &mut Diagnoses<'_>) {
 pub(super) fn snapshot(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     if let Some(space) = &metrics.larder.snapshot_space {
         snapshot_space(space, out);
+        preserved_snapshots(space, out);
     }
     if metrics.events[SnapshotFailures].is_unresolved(metrics.events[Snapshots].last_s) {
         let failures = metrics.events[SnapshotFailures].describe(metrics.period_s);

@@ -1,11 +1,13 @@
 //! Snapshots: writing, restoring, errors, and commands that request them.
 
+mod preserved;
+
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::os::unix::net::UnixDatagram;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::process::Signal;
@@ -48,12 +50,28 @@ impl Setup {
 
     /// Names of all files in the folder.
     fn names(&self) -> Vec<String> {
-        let files = std::fs::read_dir(self.folder.path()).expect("a folder");
-        let name = |entry: std::fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
-        let mut names: Vec<String> = files.map(|entry| name(entry.expect("a file"))).collect();
-        names.sort();
-        names
+        names_in(self.folder.path())
     }
+
+    /// Returns a path to the server's small disk. The open directory keeps it accessible after the server has exited.
+    fn small_disk_of(&self, server: &Server) -> (std::fs::File, PathBuf) {
+        let inside = format!(
+            "/proc/{}/root{}",
+            server.pid(),
+            path_text(self.folder.path())
+        );
+        let directory = std::fs::File::open(inside).expect("the server's directory");
+        let path = format!("/proc/self/fd/{}", directory.as_raw_fd());
+        (directory, path.into())
+    }
+}
+
+fn names_in(directory: &Path) -> Vec<String> {
+    let files = std::fs::read_dir(directory).expect("a folder");
+    let name = |entry: std::fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
+    let mut names: Vec<String> = files.map(|entry| name(entry.expect("a file"))).collect();
+    names.sort();
+    names
 }
 
 fn own_stat(server: &Server, name: &str) -> u64 {
@@ -316,9 +334,9 @@ fn a_snapshot_is_compressed_with_and_without_encryption() {
     }
 }
 
-/// Starts a server whose snapshot is on a disk of 1 MiB, which only that server sees. Returns `None`, and reports the
-/// test as skipped, if mounts are not permitted.
-fn start_on_small_disk(setup: &Setup) -> Option<Server> {
+/// Starts a server whose snapshot is on a disk of 1 MiB, which only that server sees. The script `prepare` runs there
+/// first. Returns `None`, and reports the test as skipped, if mounts are not permitted.
+fn start_on_small_disk(setup: &Setup, prepare: &str) -> Option<Server> {
     let directory = path_text(setup.folder.path());
     let mount = format!("mount -t tmpfs -o size=1m larder {directory}");
     let mut probe = std::process::Command::new("unshare");
@@ -327,7 +345,8 @@ fn start_on_small_disk(setup: &Setup) -> Option<Server> {
         skip("mounts are not permitted");
         return None;
     }
-    let script = format!("set -- unshare -m sh -c '{mount}; exec \"$@\"' sh \"$@\"");
+    let prepare = format!("{mount}; (cd {directory}; {prepare})");
+    let script = format!("set -- unshare -m sh -c '{prepare}; exec \"$@\"' sh \"$@\"");
     Some(Server::start_after(
         &script,
         &setup.flags(&["-o", "drop_privileges"]),
@@ -337,23 +356,17 @@ fn start_on_small_disk(setup: &Setup) -> Option<Server> {
 #[test]
 fn the_final_snapshot_takes_the_space_of_the_previous_one() {
     let setup = Setup::new();
-    let Some(server) = start_on_small_disk(&setup) else {
+    let Some(server) = start_on_small_disk(&setup, "true") else {
         return;
     };
-    // An open directory keeps the disk accessible after the server has exited.
-    let inside = format!(
-        "/proc/{}/root{}",
-        server.pid(),
-        path_text(setup.folder.path())
-    );
-    let disk = std::fs::File::open(inside).expect("the server's directory");
+    let (_open, disk) = setup.small_disk_of(&server);
     let value = incompressible(600_000);
     let mut client = server.connect();
     client.ask(format!("ms k 600000\r\n{value}\r\n"), "HD\r\n");
     write_snapshot(&server);
     client.ask("ms later 1\r\nv\r\n", "HD\r\n");
     let log = stop(server, Signal::TERM);
-    let written = format!("/proc/self/fd/{}/snapshot", disk.as_raw_fd());
+    let written = disk.join("snapshot");
     assert!(std::fs::copy(written, &setup.file).is_ok(), "{log}");
     assert_eq!(setup.start(&[]).connect().stat("curr_items"), 2);
 }
@@ -362,7 +375,7 @@ fn the_final_snapshot_takes_the_space_of_the_previous_one() {
 fn doctor_warns_before_a_snapshot_fails_for_lack_of_space() {
     let setup = Setup::new();
     let directory = path_text(setup.folder.path());
-    let Some(server) = start_on_small_disk(&setup) else {
+    let Some(server) = start_on_small_disk(&setup, "true") else {
         return;
     };
     let address = server.address().to_string();
@@ -594,7 +607,7 @@ fn a_corrupt_snapshot_is_ignored_with_one_warning() {
 }
 
 #[test]
-fn a_snapshot_that_cannot_be_read_is_kept_unless_there_is_a_copy() {
+fn a_snapshot_that_cannot_be_read_is_kept() {
     let setup = Setup::new();
     let kept = setup.folder.path().join("snapshot.not-loaded");
     let server = setup.start(&[]);
@@ -618,11 +631,14 @@ fn a_snapshot_that_cannot_be_read_is_kept_unless_there_is_a_copy() {
         write_snapshot(&server);
         write_snapshot(&server);
         kill(server);
-        assert_eq!(std::fs::read(&kept).expect("a snapshot"), other_version);
-        assert_eq!(setup.names(), ["snapshot", "snapshot.not-loaded"]);
+        assert_eq!(std::fs::read(&kept).expect("a snapshot"), *content);
         let server = setup.start(&[]);
         assert!(!server.log().contains("not loaded"), "{}", server.log());
     }
+    let names = ["snapshot", "snapshot.not-loaded", "snapshot.not-loaded.1"];
+    assert_eq!(setup.names(), names);
+    let first = std::fs::read(setup.folder.path().join(names[2]));
+    assert_eq!(first.expect("a snapshot"), other_version);
 }
 
 #[test]
@@ -651,7 +667,7 @@ fn a_snapshot_is_kept_only_if_a_lower_limit_drops_many_items_or_any_without_evic
         std::fs::write(&setup.file, &whole).expect("a snapshot");
         let log = stop(setup.start(&[flag]), Signal::TERM);
         assert!(log.contains("items do not fit"), "{log}");
-        assert_eq!(log.contains("their snapshot is kept"), is_kept, "{log}");
+        assert_eq!(log.contains("snapshot is kept"), is_kept, "{log}");
         assert!(
             std::fs::read(&kept).ok().as_ref() == is_kept.then_some(&whole),
             "{flag}"
