@@ -1,14 +1,16 @@
-//! `larder keys` and `dump` against a memcached that is in use.
+//! `larder keys`, `dump` and `size` against a memcached that is in use.
 
 use std::collections::HashSet;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpListener;
-use std::process::Stdio;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, Receiver};
 use std::thread;
 
 use crate::support::Server;
-use crate::support::cli::{command, larder, larder_ok};
+use crate::support::cli::{LARDER, command, larder, larder_json, larder_ok};
+use crate::support::process::{Running, test_timeout};
 use crate::support::third_party::needs;
 
 /// With keys of this length, the listing is several times larger than the socket buffers.
@@ -19,8 +21,8 @@ fn key(number: usize) -> String {
 }
 
 fn filled_memcached() -> Server {
-    // A hash table that does not have to grow.
-    let server = Server::memcached(&["-m", "128", "-o", "hashpower=17"]);
+    // A hash table that does not have to grow, and one worker, so that any blocked request stops the server.
+    let server = Server::memcached(&["-m", "128", "-t", "1", "-o", "hashpower=17"]);
     let mut client = server.connect();
     let set = |number| {
         (
@@ -87,6 +89,110 @@ fn a_stalled_reader_of_the_keys_does_not_keep_memcached_waiting() {
     output.read_to_string(&mut keys).expect("the other keys");
     assert_eq!(keys.lines().count(), ITEM_COUNT);
     assert!(stalled.wait().expect("an exit").success());
+}
+
+/// A relay to `server` that stops forwarding when a listing begins. The receiver then gets the link, to keep it open.
+fn breaking_link(server: SocketAddr) -> (String, Receiver<TcpStream>) {
+    let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a listener");
+    let address = listener.local_addr().expect("an address").to_string();
+    let (sender, receiver) = mpsc::channel();
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let link = TcpStream::connect(server).expect("a connection");
+            let [mut requests, mut upstream] =
+                [&client, &link].map(|it| it.try_clone().expect("a socket"));
+            thread::spawn(move || io::copy(&mut requests, &mut upstream));
+            let sender = sender.clone();
+            thread::spawn(move || {
+                let mut lines = BufReader::new(&link).lines().map_while(Result::ok);
+                let is_listing = lines
+                    .any(|line| line.starts_with("key=") || write!(&client, "{line}\r\n").is_err());
+                if is_listing {
+                    let _ended = sender.send(link);
+                }
+            });
+        }
+    });
+    (address, receiver)
+}
+
+#[test]
+fn memcached_keeps_serving_if_the_link_of_size_breaks_and_the_operator_tries_again() {
+    needs!("memcached");
+    let server = filled_memcached();
+    let (relay, broken) = breaking_link(server.address());
+    let _size = Running::start(command().args(["-s", &relay, "size"]));
+    let _link = broken.recv_timeout(test_timeout()).expect("a listing");
+    read(&server, 0..ITEM_COUNT);
+
+    let address = server.address().to_string();
+    let mut again = Command::new(LARDER);
+    again.args(["--timeout", "1", "-s", &address, "size"]);
+    let again = again.output().expect("the client");
+    read(&server, 0..1);
+    let error = String::from_utf8_lossy(&again.stderr);
+    assert!(error.contains("busy listing its keys"), "{error}");
+}
+
+/// A memcached of this version that counts `stored` items of 100 bytes, and lists `listed` of them. The receiver learns
+/// whether the listing was read to its end.
+fn mock_memcached(version: &'static str, stored: usize, listed: usize) -> (String, Receiver<bool>) {
+    let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a listener");
+    let address = listener.local_addr().expect("an address").to_string();
+    let (sender, receiver) = mpsc::channel();
+    // The listing must not fit into the socket buffers.
+    let padding = "x".repeat((16 << 20) / listed);
+    let item = format!("key=a exp=-1 cls=1 size=100 {padding}\n");
+    thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let requests = BufReader::new(stream.try_clone().expect("a socket"));
+            for line in requests.lines().map_while(Result::ok) {
+                let reply = if line == "stats" {
+                    let bytes = 100 * stored;
+                    format!(
+                        "STAT version {version}\r\nSTAT curr_items {stored}\r\nSTAT bytes {bytes}\r\nEND"
+                    )
+                } else if line.starts_with("lru_crawler metadump") {
+                    let _ended =
+                        sender.send((0..listed).all(|_| stream.write_all(item.as_bytes()).is_ok()));
+                    "END".to_owned()
+                } else if line == "stats slabs" {
+                    "END".to_owned()
+                } else if line.starts_with("mg a ") {
+                    "VA 1\r\nv".to_owned()
+                } else {
+                    "ERROR".to_owned()
+                };
+                let _gone = stream.write_all(format!("{reply}\r\n").as_bytes());
+            }
+        }
+    });
+    (address, receiver)
+}
+
+#[test]
+fn a_listing_is_not_closed_near_its_end_if_that_can_crash_the_server() {
+    for (version, stored, listed, is_read_to_end) in [
+        ("1.6.25", 5000, 5000, true),
+        // Most items have been flushed.
+        ("1.6.19", 1_000_000, 1000, true),
+        ("1.6.25", 1_000_000, 1_000_000, false),
+        ("1.6.26", 5000, 5000, false),
+    ] {
+        let (address, ended) = mock_memcached(version, stored, listed);
+        assert_eq!(larder_ok(&address, &["keys", "--limit", "1"]), "a\n");
+        let ended = ended.recv_timeout(test_timeout());
+        assert_eq!(ended, Ok(is_read_to_end), "{version} with {stored} items");
+    }
+}
+
+#[test]
+fn size_is_less_certain_if_an_old_memcached_lists_only_a_part_of_its_items() {
+    for (stored, is_less_certain) in [(500, false), (1000, true)] {
+        let (address, _ended) = mock_memcached("1.6.18", stored, 500);
+        let notes = larder_json(&address, &["size"])["notes"].to_string();
+        assert_eq!(notes.contains("less certain"), is_less_certain, "{notes}");
+    }
 }
 
 /// Lists the keys of a server that gives these replies to `lru_crawler metadump`, each after the named argument.

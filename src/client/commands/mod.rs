@@ -36,6 +36,11 @@ use crate::report::lists;
 use backup::{dump, load, snapshot};
 use inspect::{clients, diagnosis, info, latency, monitor, size, stats, top};
 
+/// Help for the commands that need a complete listing.
+const OLD_LISTING: &str = "\
+memcached before 1.6.19 stops serving if the network fails or the command is suspended while it lists the keys, so run \
+the command on that server's host.";
+
 /// Command-line client for larderd and memcached
 #[derive(clap::Parser)]
 #[command(name = "larder", version = VERSION, infer_long_args = true, max_term_width = 100)]
@@ -236,16 +241,17 @@ Examples:
   larder inspect greeting --json")]
     Inspect(keys::Inspect),
     /// Print the keys of all items, one per line, unsorted
-    #[command(after_help = "\
+    #[command(after_help = format!("\
 Keys that are not text, or contain spaces or control characters, are printed as base64:TEXT. Every command \
 accepts this form. --json prints one object per line.
 
-The keys of a memcached are first collected in a temporary file, because a slow reader would harm that server.
+The keys of a memcached are first collected in a temporary file, because a slow reader would harm that server. \
+{OLD_LISTING}
 
 Examples:
   larder keys --prefix user:
   larder keys --long --limit 10
-  larder keys --json | head -n 3")]
+  larder keys --json | head -n 3"))]
     Keys(keys::KeysArgs),
     /// Show the most requested keys and key prefixes
     #[command(after_help = help(&lists::HOT_KEYS, "\
@@ -263,9 +269,9 @@ Examples:
 larderd estimates the hit ratios from the requests that it has served recently, over a few hours at most. With several servers or \
 --cluster, the results are combined.
 
-Against memcached, the command estimates what its items would take in larderd, and suggests a memory limit. It lists up \
-to two million keys, and reads up to 10,000 values within a minute, at most 2,000 or 20 MB in a second. That changes \
-no item and, from memcached 1.6, not the order of eviction. No value is shown or saved.
+Against memcached, the command estimates what its items would take in larderd, and suggests a memory limit. It lists \
+keys for up to 15 seconds, and then reads up to 10,000 values within 30 seconds, at most 2,000 or 20 MB in a second. \
+That changes no value, no TTL and, from memcached 1.6, not the order of eviction. No value is shown or saved.
 
 Examples:
   larder size
@@ -274,7 +280,7 @@ Examples:
   larder size --json"))))]
     Size(size::SizeArgs),
     /// Back up all items to a file or to standard output
-    #[command(after_help = "\
+    #[command(after_help = format!("\
 An archive is a list of meta commands. Its expiry times are absolute, so the clocks of the source and the target \
 server must agree. Keys above 186 bytes that contain spaces or control characters are skipped and reported.
 
@@ -295,11 +301,13 @@ FILE to compress its items again.
 If some of several servers fail, they are reported and the items of the others are saved. The exit code is then \
 nonzero, and --keep deletes nothing.
 
+{OLD_LISTING}
+
 Examples:
   larder dump items.larder
   larder dump --resume items.larder
   larder dump --gzip --keep 7 .
-  larder dump --prefix user: | larder load --add")]
+  larder dump --prefix user: | larder load --add"))]
     Dump(dump::Dump),
     /// Restore items from a file or from standard input
     #[command(after_help = "\

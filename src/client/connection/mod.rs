@@ -6,7 +6,8 @@
 //! * `requests.rs`: the cache commands, in the text, meta and binary protocols.
 //! * `authentication.rs`, `scram.rs`: authentication.
 //! * `address.rs`, `stream.rs`, `tls.rs`: server addresses, sockets and TLS.
-//! * `server_clock.rs`: the server's current time, for absolute expiries.
+//! * `key_listing.rs`: lists the items without harming the server.
+//! * `server_clock.rs`, `server_version.rs`: the server's current time, for absolute expiries, and its version.
 //! * `local_servers.rs`: finds servers on this host, for the hint after a failed connection attempt.
 
 pub(super) mod address;
@@ -16,6 +17,7 @@ pub(super) mod local_servers;
 pub mod requests;
 pub(crate) mod scram;
 pub(super) mod server_clock;
+pub(super) mod server_version;
 pub mod stream;
 #[cfg(test)]
 mod tests;
@@ -324,6 +326,7 @@ impl ClientConnection {
         self.input.extend_from_slice(&[0; READ_SIZE]);
         let result = loop {
             if self.interrupt.is_set() {
+                self.input.truncate(filled);
                 return Err(ClientError::Interrupted);
             }
             match self.stream.read(&mut self.input[filled..]) {

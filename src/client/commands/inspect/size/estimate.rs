@@ -4,27 +4,20 @@
 //! read one at a time, at a limited rate, and without counting as a use. They stay in this process's memory.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, RandomState};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::sample::{Candidate, Sampler, weight};
-use crate::client::connection::key_listing::KeyListing;
+use super::listing::{ServerStats, list};
+use super::sample::{Candidate, weight};
 use crate::client::connection::reply_error;
-use crate::client::key::is_nameable;
 use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientResult};
 use crate::protocol::client::Reply;
-use crate::protocol::client::archive::ListedItem;
-use crate::report::figures::Report;
 use crate::report::units;
 use crate::store::{Put, SizeTrial};
 use crate::time::Expiry;
 use crate::util::random::Random;
 
-/// The limits of a whole run, which its servers share.
-const LISTED_COUNT_MAX: usize = 2_000_000;
-const LISTING_TIME_MAX: Duration = Duration::from_secs(15);
-const SAMPLE_COUNT_MAX: usize = 10_000;
+/// The limit of a whole run, which its servers share.
 const READING_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The most that is read from a server in a second.
@@ -33,10 +26,6 @@ const BYTES_PER_S: f64 = 20e6;
 
 /// The number of values that a dictionary is trained from.
 const TRAINING_COUNT: usize = 5000;
-
-/// In memcached: the size of a slab page, and an item's share of the hash table.
-const PAGE_SIZE: u64 = 1 << 20;
-const HASH_ENTRY_SIZE: u64 = 8;
 
 /// What larderd needs beyond the chunks of its items: for pages that are partly filled, and the ends of full ones.
 const PAGE_OVERHEAD: f64 = 1.04;
@@ -55,17 +44,8 @@ pub(super) struct Estimate {
     pub(super) shares: Vec<Share>,
     pub(super) listed_count: usize,
     pub(super) has_flash: bool,
-    /// Only the beginning of a listing was read whose order is not random.
+    /// Only a part of the items was listed, and not in random order.
     pub(super) is_biased: bool,
-}
-
-/// What has been read of a listing.
-struct Listed {
-    sampler: Sampler,
-    count: usize,
-    /// What all items of the server take, in bytes.
-    memory: f64,
-    is_biased: bool,
 }
 
 /// What is kept of a sampled value.
@@ -83,11 +63,14 @@ pub(super) fn estimate(
 ) -> ClientResult<Estimate> {
     let share = u32::try_from(server_count).unwrap_or(u32::MAX);
     let mut connection = context.connect_to(server)?;
-    let stats = connection.stats(&[])?;
-    let slabs = connection.stats(&[b"slabs"])?;
+    let stats = ServerStats {
+        general: connection.stats(&[])?,
+        slabs: connection.stats(&[b"slabs"])?,
+        items: connection.stats_if_any(&[b"items"])?,
+    };
     // The server's idle timeout could close it during the listing.
     drop(connection);
-    let listed = list(context, server, &stats, &slabs, share).map_err(|error| match error {
+    let listed = list(context, server, &stats, share).map_err(|error| match error {
         ClientError::Refused(_) | ClientError::Unsupported(_) => {
             ClientError::unsupported(format!("cannot list the items for an estimate: {error}"))
         }
@@ -121,7 +104,7 @@ pub(super) fn estimate(
         ));
     }
 
-    let mut shares = measure(sample, threshold)?;
+    let mut shares = measure(sample, threshold, &listed.class_weights)?;
     // This also accounts for the items that were not listed, or have vanished since.
     let scale = listed.memory / shares.iter().map(|it| it.memcached_bytes).sum::<f64>();
     for share in &mut shares {
@@ -131,61 +114,9 @@ pub(super) fn estimate(
     Ok(Estimate {
         shares,
         listed_count: listed.count,
-        has_flash: stats.number("extstore_objects_used") > 0,
+        has_flash: stats.general.number("extstore_objects_used") > 0,
         is_biased: listed.is_biased,
     })
-}
-
-fn list(
-    context: &CliContext,
-    server: &Address,
-    stats: &Report,
-    slabs: &Report,
-    share: u32,
-) -> ClientResult<Listed> {
-    let mut page_shares = BTreeMap::new();
-    let mut memory_of = |item: &ListedItem| {
-        let page_share = page_shares.entry(item.class).or_insert_with(|| {
-            let chunks = slabs.number(&format!("{}:chunks_per_page", item.class));
-            PAGE_SIZE.checked_div(chunks).unwrap_or(0)
-        });
-        // An item above the largest chunk is a chain, which wastes little.
-        item.size.max(*page_share) + HASH_ENTRY_SIZE
-    };
-    let mut listing = KeyListing::begin(context, server)?;
-    let until = Instant::now() + LISTING_TIME_MAX / share;
-    let mut listed = Listed {
-        sampler: Sampler::new(
-            SAMPLE_COUNT_MAX.div_ceil(share as usize),
-            RandomState::new().hash_one(0),
-        ),
-        count: 0,
-        memory: 0.0,
-        is_biased: false,
-    };
-    let mut size = 0.0;
-    while let Some(item) = listing.next()? {
-        let memory = memory_of(&item);
-        listed.count += 1;
-        listed.memory += memory as f64;
-        size += item.size as f64;
-        if is_nameable(&item.key) {
-            listed.sampler.offer(item.key, item.size, memory);
-        }
-        if !listed.count.is_multiple_of(1000) {
-            continue;
-        }
-        let count = units::count(listed.count as u64);
-        context
-            .progress
-            .show(format!("{server}: {count} keys listed"));
-        if listed.count >= LISTED_COUNT_MAX / share as usize || Instant::now() >= until {
-            listed.memory *= (stats.number("bytes") as f64 / size).max(1.0);
-            listed.is_biased = !listing.is_in_hash_order();
-            break;
-        }
-    }
-    Ok(listed)
 }
 
 /// Reads values at a limited rate.
@@ -260,13 +191,20 @@ impl Reader {
     }
 }
 
-fn measure(sample: Vec<(Candidate, Kept)>, threshold: u64) -> ClientResult<Vec<Share>> {
+fn measure(
+    sample: Vec<(Candidate, Kept)>,
+    threshold: u64,
+    class_weights: &BTreeMap<u64, f64>,
+) -> ClientResult<Vec<Share>> {
+    let weight = |candidate: &Candidate| {
+        weight(candidate.memory, threshold) * class_weights.get(&candidate.class).unwrap_or(&1.0)
+    };
     // The daemon trains on a uniform sample, so the preference for large items must be undone.
     let mut total = 0.0;
     let mut small = Vec::new();
     for (candidate, kept) in &sample {
         if let Kept::Value(_, value) = kept {
-            total += weight(candidate.memory, threshold);
+            total += weight(candidate);
             small.push((total, &value[..]));
         }
     }
@@ -284,7 +222,7 @@ fn measure(sample: Vec<(Candidate, Kept)>, threshold: u64) -> ClientResult<Vec<S
                 .map_or(candidate.memory, u64::from),
             Kept::Memory(memory) => *memory,
         };
-        let weight = weight(candidate.memory, threshold);
+        let weight = weight(&candidate);
         Share {
             memcached_bytes: weight * candidate.memory as f64,
             larder_bytes: weight * memory as f64 * PAGE_OVERHEAD,

@@ -9,7 +9,7 @@ use std::collections::BinaryHeap;
 
 use crate::util::random::Random;
 
-/// Reading the key is the only way to learn its value, so the sample has just the key and the sizes.
+/// Reading the key is the only way to learn its value, so the sample has just the key, the sizes and the class.
 #[derive(Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct Candidate {
     pub(super) priority: u64,
@@ -18,6 +18,7 @@ pub(super) struct Candidate {
     pub(super) size: u64,
     /// What the item takes in memcached, in bytes.
     pub(super) memory: u64,
+    pub(super) class: u64,
 }
 
 pub(super) struct Sampler {
@@ -38,7 +39,7 @@ impl Sampler {
         }
     }
 
-    pub(super) fn offer(&mut self, key: Vec<u8>, size: u64, memory: u64) {
+    pub(super) fn offer(&mut self, key: Vec<u8>, size: u64, memory: u64, class: u64) {
         const STEPS: u64 = 1 << 24;
         let priority = memory.saturating_mul(STEPS) / (1 + self.random.below(STEPS));
         if priority <= self.threshold {
@@ -49,6 +50,7 @@ impl Sampler {
             key,
             size,
             memory,
+            class,
         }));
         if self.kept.len() > self.count_max
             && let Some(Reverse(lowest)) = self.kept.pop()
@@ -78,7 +80,7 @@ mod tests {
         let mut sampler = Sampler::new(4000, 1);
         for number in 0..200_000 {
             let memory = if number < 2000 { 9900 } else { 100 };
-            sampler.offer(Vec::new(), memory, memory);
+            sampler.offer(Vec::new(), memory, memory, 1);
         }
         let (sample, beyond) = sampler.finish();
         for (part, threshold) in [
@@ -100,7 +102,7 @@ mod tests {
     fn a_short_listing_is_kept_whole() {
         let mut sampler = Sampler::new(3, 1);
         for memory in [100, 200, 300] {
-            sampler.offer(Vec::new(), memory, memory);
+            sampler.offer(Vec::new(), memory, memory, 1);
         }
         let (sample, threshold) = sampler.finish();
         assert_eq!((sample.len(), threshold), (3, 0));
