@@ -7,6 +7,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use crate::client::connection::key_listing::{Coverage, KeyListing};
+use crate::client::connection::passive_read::PassiveRead;
 use crate::client::connection::reply_error;
 use crate::client::connection::server_clock::unix_now;
 use crate::client::key::{Key, key_prefix, shown, with_bytes};
@@ -177,7 +178,7 @@ pub(crate) struct Inspect {
 pub(crate) fn inspect(context: &CliContext, options: &Inspect) -> ClientResult<()> {
     let key = &options.key;
     let mut connection = context.connect_for(key)?;
-    let found = metadata(&mut connection, key)?;
+    let found = metadata(context, &mut connection, key)?;
     let value = |name: &str| found.get(name).filter(|value| !value.is_null());
     if let Some(only) = &options.only {
         let value = value(only)
@@ -202,16 +203,24 @@ pub(crate) fn inspect(context: &CliContext, options: &Inspect) -> ClientResult<(
 }
 
 /// Reads an item's metadata, using meta commands that do not count as an access.
-fn metadata(connection: &mut ClientConnection, key: &[u8]) -> ClientResult<Value> {
+fn metadata(
+    context: &CliContext,
+    connection: &mut ClientConnection,
+    key: &[u8],
+) -> ClientResult<Value> {
+    let mut read = PassiveRead::begin(connection, key)?;
     // Ask for the key to be echoed (`k`) only if it is text. Some server releases lose the base64 flag `b`, and would
     // echo a binary key unencoded.
     let more = if is_key(key) { " k" } else { "" };
-    let line = connection.ask(&format!("mg KEY s f c t l h u{more}"), key)?;
+    let line = connection.ask(&format!("mg KEY {} s f t l h{more}", read.flags()), key)?;
     let flags = match Reply::parse(&line) {
         Reply::Head(flags) => flags,
         Reply::NotFound => return Err(ClientError::NotFound),
         _ => return Err(reply_error(&line)),
     };
+    read.note(key, flags);
+    let has_returned_token = read.settle(connection)?;
+    read.warn(context);
     let mut metadata = json!({
         "size": flags.number(b's'), "flags": flags.number(b'f'), "cas": flags.number(b'c'),
         // A TTL of -1 (no expiry) does not parse as an unsigned number, and so becomes null.
@@ -224,6 +233,10 @@ fn metadata(connection: &mut ClientConnection, key: &[u8]) -> ClientResult<Value
     if line.starts_with(b"ME ") {
         metadata["class"] = json!(Fields(&line).number("cls"));
         metadata["memory"] = json!(Fields(&line).number("size"));
+        if has_returned_token {
+            // That may have changed the CAS value.
+            metadata["cas"] = json!(Fields(&line).number("cas"));
+        }
     }
     Ok(metadata)
 }

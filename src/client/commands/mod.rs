@@ -41,6 +41,12 @@ const OLD_LISTING: &str = "\
 memcached before 1.6.19 stops serving if the network fails or the command is suspended while it lists the keys, so run \
 the command on that server's host.";
 
+/// Help for the commands that read items as an observer.
+const STALE_ITEMS: &str = "\
+On memcached, reading an item that `md I` has marked stale takes its recache token (W). The command returns the token, \
+which before 1.6.27 changes that item's CAS value. It keeps the token if it is interrupted at that moment, and also, \
+with a warning, before 1.6.13 and with -C. No client is then told to recompute that item.";
+
 /// Command-line client for larderd and memcached
 #[derive(clap::Parser)]
 #[command(name = "larder", version = VERSION, infer_long_args = true, max_term_width = 100)]
@@ -235,10 +241,12 @@ Examples:
     )]
     Delete(items::ItemKeys),
     /// Print the metadata of an item, without counting as an access
-    #[command(after_help = "Examples:
+    #[command(after_help = format!("{STALE_ITEMS}
+
+Examples:
   larder inspect greeting
   larder inspect greeting --only class
-  larder inspect greeting --json")]
+  larder inspect greeting --json"))]
     Inspect(keys::Inspect),
     /// Print the keys of all items, one per line, unsorted
     #[command(after_help = format!("\
@@ -265,7 +273,7 @@ Examples:
     #[command(after_help = help(&lists::BIG_KEYS, "Examples:\n  larder bigkeys\n  larder bigkeys --json"))]
     Bigkeys,
     /// Predict the hit ratio at other memory sizes, or what a memcached's items would take
-    #[command(after_help = help(&lists::SIZES, &format!("With --by-prefix:\n\n{}", help(&lists::PREFIX_MEMORY, "\
+    #[command(after_help = help(&lists::SIZES, &format!("With --by-prefix:\n\n{}", help(&lists::PREFIX_MEMORY, &format!("\
 larderd estimates the hit ratios from the requests that it has served recently, over a few hours at most. With several servers or \
 --cluster, the results are combined.
 
@@ -273,11 +281,13 @@ Against memcached, the command estimates what its items would take in larderd, a
 keys for up to 15 seconds, and then reads up to 10,000 values within 30 seconds, at most 2,000 or 20 MB in a second. \
 That changes no value, no TTL and, from memcached 1.6, not the order of eviction. No value is shown or saved.
 
+{STALE_ITEMS}
+
 Examples:
   larder size
   larder -s memcached.example size
   larder size --by-prefix
-  larder size --json"))))]
+  larder size --json")))))]
     Size(size::SizeArgs),
     /// Back up all items to a file or to standard output
     #[command(after_help = format!("\
@@ -302,6 +312,8 @@ If some of several servers fail, they are reported and the items of the others a
 nonzero, and --keep deletes nothing.
 
 {OLD_LISTING}
+
+{STALE_ITEMS}
 
 Examples:
   larder dump items.larder

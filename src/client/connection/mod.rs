@@ -6,7 +6,7 @@
 //! * `requests.rs`: the cache commands, in the text, meta and binary protocols.
 //! * `authentication.rs`, `scram.rs`: authentication.
 //! * `address.rs`, `stream.rs`, `tls.rs`: server addresses, sockets and TLS.
-//! * `key_listing.rs`: lists the items without harming the server.
+//! * `key_listing.rs`, `passive_read.rs`: list and read items without harming the server or its applications.
 //! * `server_clock.rs`, `server_version.rs`: the server's current time, for absolute expiries, and its version.
 //! * `local_servers.rs`: finds servers on this host, for the hint after a failed connection attempt.
 
@@ -14,6 +14,7 @@ pub(super) mod address;
 pub(super) mod authentication;
 pub(super) mod key_listing;
 pub(super) mod local_servers;
+pub(super) mod passive_read;
 pub mod requests;
 pub(crate) mod scram;
 pub(super) mod server_clock;

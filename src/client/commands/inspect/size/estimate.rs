@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::listing::{ServerStats, list};
 use super::sample::{Candidate, weight};
+use crate::client::connection::passive_read::PassiveRead;
 use crate::client::connection::reply_error;
 use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientResult};
 use crate::protocol::client::Reply;
@@ -78,7 +79,7 @@ pub(super) fn estimate(
     })?;
 
     let (candidates, mut threshold) = listed.sampler.finish();
-    let mut reader = Reader::new(context.connect_to(server)?);
+    let mut reader = Reader::new(context.connect_to(server)?)?;
     let large = SizeTrial::new(std::iter::empty())?;
     let total = candidates.len();
     let mut sample = Vec::new();
@@ -98,6 +99,7 @@ pub(super) fn estimate(
         );
     }
     drop(large);
+    reader.passive.warn(context);
     if reader.lacks_meta {
         context.warn(&format!(
             "{server} is older than 1.6, so reading the sample has counted as a use of its items"
@@ -122,6 +124,7 @@ pub(super) fn estimate(
 /// Reads values at a limited rate.
 struct Reader {
     connection: ClientConnection,
+    passive: PassiveRead,
     begun: Instant,
     /// The earliest time of the next read.
     due: Instant,
@@ -129,14 +132,15 @@ struct Reader {
 }
 
 impl Reader {
-    fn new(connection: ClientConnection) -> Self {
+    fn new(mut connection: ClientConnection) -> ClientResult<Self> {
         let begun = Instant::now();
-        Self {
+        Ok(Self {
+            passive: PassiveRead::begin(&mut connection, b"larder")?,
             connection,
             begun,
             due: begun,
             lacks_meta: false,
-        }
+        })
     }
 
     /// Returns `None` if the item is gone.
@@ -174,12 +178,16 @@ impl Reader {
             ..Put::SET
         };
         if !self.lacks_meta {
-            let line = self.connection.ask("mg KEY u f t v", key)?;
+            let request = format!("mg KEY {} f t v", self.passive.flags());
+            let line = self.connection.ask(&request, key)?;
             match Reply::parse(&line) {
                 Reply::MetaValue(size, flags) => {
                     let client_flags = flags.number(b'f').and_then(|it| it.try_into().ok());
                     let put = put(client_flags.unwrap_or(0), flags.number(b't').is_some());
-                    return Ok(Some((put, self.connection.block(size)?)));
+                    let value = self.connection.block(size)?;
+                    self.passive.note(key, flags);
+                    self.passive.settle(&mut self.connection)?;
+                    return Ok(Some((put, value)));
                 }
                 Reply::NotFound => return Ok(None),
                 Reply::Refused(b"ERROR") => self.lacks_meta = true,
