@@ -157,6 +157,28 @@ fn without_hard_links_a_snapshot_is_promised_only_once_it_is_renamed() {
 }
 
 #[test]
+fn an_outdated_snapshot_does_not_return_because_it_is_preserved() {
+    needs!("strace");
+    let setup = Setup::new();
+    setup.fill(&[], 1);
+    // As in a directory that has become read-only, the snapshot can be neither replaced nor removed. The first rename
+    // is that of the file with the ports.
+    let faults = "-e inject=/^rename:error=EACCES:when=2+ -e inject=/^unlink:error=EACCES";
+    let Some(mut server) = start_traced(faults, &setup.flags(&[LOW_LIMIT])) else {
+        return;
+    };
+    server.connect().ask("ms 0 1 F2\r\nv\r\n", "HD\r\n");
+    server.signal(Signal::TERM);
+    server.await_exit();
+    let log = server.log();
+    assert!(log.contains("preserved snapshot is lost"), "{log}");
+    setup
+        .start(&[HIGH_LIMIT])
+        .connect()
+        .ask("mg 0 f\r\n", "EN\r\n");
+}
+
+#[test]
 fn a_full_disk_at_shutdown_removes_earlier_snapshots_but_not_the_promised_one() {
     let setup = Setup::new();
     let prepare = "head -c 300000 /dev/zero > snapshot.not-loaded; \

@@ -155,7 +155,7 @@ impl PreservedSnapshots {
             .collect()
     }
 
-    fn is_current_linked(&self) -> bool {
+    pub(super) fn is_current_linked(&self) -> bool {
         let identity = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
         identity(&self.current).is_some_and(|current| identity(&self.newest) == Some(current))
     }
