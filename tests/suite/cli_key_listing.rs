@@ -178,12 +178,22 @@ fn a_listing_is_not_closed_near_its_end_if_that_can_crash_the_server() {
         ("1.6.19", 1_000_000, 1000, true),
         ("1.6.25", 1_000_000, 1_000_000, false),
         ("1.6.26", 5000, 5000, false),
+        ("1.6.18", 5000, 5000, false),
     ] {
         let (address, ended) = mock_memcached(version, stored, listed);
         assert_eq!(larder_ok(&address, &["keys", "--limit", "1"]), "a\n");
         let ended = ended.recv_timeout(test_timeout());
         assert_eq!(ended, Ok(is_read_to_end), "{version} with {stored} items");
     }
+}
+
+#[test]
+fn no_further_server_is_listed_once_the_limit_is_reached() {
+    let mocks = [(); 2].map(|()| mock_memcached("1.6.25", 5000, 5000));
+    let servers = format!("{},{}", mocks[0].0, mocks[1].0);
+    assert_eq!(larder_ok(&servers, &["keys", "--limit", "1"]), "a\n");
+    let listed = mocks.iter().filter(|(_, ended)| ended.try_recv().is_ok());
+    assert_eq!(listed.count(), 1);
 }
 
 #[test]

@@ -83,6 +83,9 @@ pub(crate) fn keys(context: &CliContext, options: &KeysArgs) -> ClientResult<()>
         if output.push(context, &out)?.is_break() || output.finish(context)?.is_break() {
             return Ok(());
         }
+        if left == 0 {
+            break;
+        }
     }
     if is_terminal && left == limit {
         context.print_status("no keys");

@@ -44,8 +44,9 @@ the command on that server's host.";
 /// Help for the commands that read items as an observer.
 const STALE_ITEMS: &str = "\
 On memcached, reading an item that `md I` has marked stale takes its recache token (W). The command returns the token, \
-which before 1.6.27 changes that item's CAS value. It keeps the token if it is interrupted at that moment, and also, \
-with a warning, before 1.6.13 and with -C. No client is then told to recompute that item.";
+which before 1.6.27 changes that item's CAS value. If it is interrupted, it keeps the tokens of the items that it is \
+reading, which for dump are up to 1,000. Before 1.6.13 and with -C, it keeps all tokens, and warns. No client is told \
+to recompute an item whose token was kept. The reads also count in memcached's get_hits and get_misses.";
 
 /// Command-line client for larderd and memcached
 #[derive(clap::Parser)]

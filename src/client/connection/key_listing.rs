@@ -9,8 +9,8 @@
 //! * Before 1.6.19, the hash walk holds an item lock while it waits for its reader, which soon stops all workers. A
 //!   sample therefore uses the LRU walk there, and a complete listing of a remote server causes a warning.
 //! * From 1.6.19 to 1.6.43, the LRU walk overruns its buffer if the reader stalls, so it is never used there.
-//! * Before 1.6.26, closing a listing just before its end can crash the server, so a dropped listing is read to its end
-//!   if that is near.
+//! * From 1.6.19 to 1.6.25, closing a listing just before its end can crash the server, so a dropped listing is read to
+//!   its end if that is near. Older versions would hold their item locks meanwhile.
 //! * While a listing waits for its reader, the request for another one can block a worker, so it is not sent.
 
 use std::net::SocketAddr;
@@ -101,7 +101,8 @@ impl KeyListing {
                 first: Some(line),
                 is_in_hash_order,
                 left_count: stats.number("curr_items"),
-                is_safe_to_close: !is_before(SAFE_CLOSE_SINCE),
+                is_safe_to_close: is_before(UNLOCKED_HASH_WALK_SINCE)
+                    || !is_before(SAFE_CLOSE_SINCE),
             })
         } else if line.starts_with(b"ERROR ") || is_busy(&line) {
             Err(ClientError::Refused(text(&line)))
