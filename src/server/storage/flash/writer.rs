@@ -414,7 +414,7 @@ impl FlashWriter {
         self.has_space(page) && !self.files.pages.is_pinned(page)
     }
 
-    /// Whether a page with live values could be reused. On a full disk, this writes its first records again to find out.
+    /// Whether a page with live values could be reused. On a full disk, this rewrites its first records to find out.
     pub(super) fn can_overwrite(&mut self, page: usize) -> bool {
         if self.full_at[self.files.file_of(page)].is_none() {
             return true;
