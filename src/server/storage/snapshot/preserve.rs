@@ -152,6 +152,7 @@ impl PreservedSnapshots {
         paths
             .into_iter()
             .filter_map(|path| file_size(path))
+            .filter(|size| *size > 0)
             .collect()
     }
 
@@ -177,6 +178,10 @@ impl PreservedSnapshots {
         let Some(size) = file_size(&self.newest) else {
             return Ok(());
         };
+        // A failed shutdown may have emptied it.
+        if size == 0 {
+            return fs::remove_file(&self.newest);
+        }
         let target = match file_size(&self.first) {
             None => &self.first,
             Some(_) => &self.largest,
