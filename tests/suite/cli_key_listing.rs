@@ -178,7 +178,8 @@ fn a_listing_is_not_closed_near_its_end_if_that_can_crash_the_server() {
         ("1.6.19", 1_000_000, 1000, true),
         ("1.6.25", 1_000_000, 1_000_000, false),
         ("1.6.26", 5000, 5000, false),
-        ("1.6.18", 5000, 5000, false),
+        ("1.6.18", 5000, 5000, true),
+        ("1.6.18", 90_000, 90_000, false),
     ] {
         let (address, ended) = mock_memcached(version, stored, listed);
         assert_eq!(larder_ok(&address, &["keys", "--limit", "1"]), "a\n");

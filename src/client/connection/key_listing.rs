@@ -9,8 +9,8 @@
 //! * Before 1.6.19, the hash walk holds an item lock while it waits for its reader, which soon stops all workers. A
 //!   sample therefore uses the LRU walk there, and a complete listing of a remote server causes a warning.
 //! * From 1.6.19 to 1.6.43, the LRU walk overruns its buffer if the reader stalls, so it is never used there.
-//! * From 1.6.19 to 1.6.25, closing a listing just before its end can crash the server, so a dropped listing is read to
-//!   its end if that is near. Older versions would hold their item locks meanwhile.
+//! * Before 1.6.26, closing a listing just before its end can crash the server, so a dropped listing is read to its end
+//!   if that is near.
 //! * While a listing waits for its reader, the request for another one can block a worker, so it is not sent.
 
 use std::net::SocketAddr;
@@ -30,6 +30,9 @@ const SAFE_CLOSE_SINCE: ServerVersion = ServerVersion(1, 6, 26);
 
 /// A listing with fewer items left is near its end. The server is ahead of the reader by what the socket buffers hold.
 const NEAR_END_COUNT: u64 = 100_000;
+
+/// The same before 1.6.19, where the crash is much rarer, and a long rest over a slow link would stall the server.
+const LOCKED_NEAR_END_COUNT: u64 = 10_000;
 
 /// The end is looked for among this many further items in any case, because `curr_items` includes expired and flushed
 /// items, which are not listed.
@@ -53,6 +56,7 @@ pub(crate) struct KeyListing {
     is_in_hash_order: bool,
     /// The number of unread items, according to `curr_items`.
     left_count: u64,
+    near_end_count: u64,
     /// The server has no defect in closing, or the listing has ended.
     is_safe_to_close: bool,
 }
@@ -101,8 +105,12 @@ impl KeyListing {
                 first: Some(line),
                 is_in_hash_order,
                 left_count: stats.number("curr_items"),
-                is_safe_to_close: is_before(UNLOCKED_HASH_WALK_SINCE)
-                    || !is_before(SAFE_CLOSE_SINCE),
+                is_safe_to_close: !is_before(SAFE_CLOSE_SINCE),
+                near_end_count: if is_before(UNLOCKED_HASH_WALK_SINCE) {
+                    LOCKED_NEAR_END_COUNT
+                } else {
+                    NEAR_END_COUNT
+                },
             })
         } else if line.starts_with(b"ERROR ") || is_busy(&line) {
             Err(ClientError::Refused(text(&line)))
@@ -141,7 +149,7 @@ impl Drop for KeyListing {
         self.connection.interrupt = Interrupt::default();
         let mut count = 0;
         while !self.is_safe_to_close
-            && (count < LOOKAHEAD_COUNT || self.left_count < NEAR_END_COUNT)
+            && (count < LOOKAHEAD_COUNT || self.left_count < self.near_end_count)
             && self.next().is_ok()
         {
             count += 1;
