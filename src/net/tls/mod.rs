@@ -1,0 +1,9 @@
+//! The server side of TLS: `certificates.rs` loads the configuration, and `stream.rs` encrypts one connection.
+//!
+//! Handshakes run in dedicated threads, see `server/accept/tls_handshake.rs`. The client side is in `net/outgoing.rs`.
+
+mod certificates;
+mod stream;
+
+pub use certificates::{ServerTls, TlsError};
+pub(crate) use stream::{HANDSHAKE_RECORD, TlsFailure, TlsStream};
