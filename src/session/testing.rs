@@ -120,7 +120,7 @@ impl TestServer {
 /// A session and its input buffer.
 pub(crate) struct TestClient<'s> {
     server: &'s TestServer,
-    session: Session,
+    pub(super) session: Session,
     /// Input that the session has not consumed.
     pending: Vec<u8>,
     pub(super) last: Option<Next>,

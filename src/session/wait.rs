@@ -31,12 +31,6 @@ impl WaitLimit {
         reads: true,
     };
 
-    /// Waits until replication has recovered the request's key. If the client closes the connection meanwhile, the
-    /// session must not be driven again: the client has given up, and may have stored a newer value on another node.
-    ///
-    /// The deadline is never reached, and only distinguishes this wait from the others.
-    pub(crate) const FOR_RECOVERY: Self = Self::until(u32::MAX - 1);
-
     pub const fn until(until_s: u32) -> Self {
         Self {
             until_s,
