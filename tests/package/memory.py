@@ -3,6 +3,7 @@
 Usage: memory.py SCENARIO. units.sh calls it in the virtual machine of boot.sh.
 """
 
+import contextlib
 import itertools
 import pathlib
 import random
@@ -16,6 +17,8 @@ UNIT_MIB = 128
 READERS = 200
 WRITERS = 200
 PAGE_SIZE = 200_000
+# Both shares of the queues have at least this size together.
+QUEUES_SIZE = 12 << 20
 DELETES = 1_000_000
 # One in this many deleted keys has a session.
 SESSION_ONE_IN = 10
@@ -125,13 +128,14 @@ class Node:
                 return first + 10
         raise AssertionError("the cache does not get full")
 
-    def read_pages(self, page_count):
+    def read_pages(self, page_count, prepare=lambda: None):
         """Many clients request pages, and read the replies only after another client has written more rows."""
         found = self.ask(b"mg page:%d k u q\r\n" % number for number in range(page_count))
         numbers = [int(number) for number in re.findall(rb"page:(\d+)", found)]
         clients = [Client(self.address) for _ in range(READERS)]
         hits = 0
         for _ in range(3):
+            prepare()
             requested = [RANDOM.sample(numbers, 2) for _ in clients]
             for client, pages in zip(clients, requested):
                 client.send(b"get page:%d page:%d\r\n" % tuple(pages))
@@ -140,6 +144,21 @@ class Node:
                 reply = client.receive()
                 hits += all(page(number) in reply for number in pages)
         assert hits > 2 * READERS, f"only {hits} requests have found their pages"
+
+    def write_pages(self, prepare=lambda: None):
+        """Many clients send pages while the daemon does not run, as when it has used up its CPU quota."""
+        clients = [Client(self.address) for _ in range(WRITERS)]
+        for client in clients:
+            client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * PAGE_SIZE)
+            client.ask([b"mg missing\r\n"])
+        for burst in range(6):
+            prepare()
+            systemctl("kill", "--signal=STOP", self.unit)
+            for number, client in enumerate(clients):
+                client.send(store(b"upload:%d:%d" % (burst, number), RANDOM.randbytes(PAGE_SIZE)))
+            systemctl("kill", "--signal=CONT", self.unit)
+            for client in clients:
+                assert client.receive() == b"MN\r\n"
 
 
 def page(number):
@@ -161,25 +180,39 @@ def readers():
 
 
 def writers():
-    """Many clients send pages while the daemon does not run, as when it has used up its CPU quota."""
     with Node("127.0.0.2") as node:
         node.fill()
-        clients = [Client(node.address) for _ in range(WRITERS)]
-        for client in clients:
-            client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * PAGE_SIZE)
-            client.ask([b"mg missing\r\n"])
-        for burst in range(6):
-            systemctl("kill", "--signal=STOP", node.unit)
-            for number, client in enumerate(clients):
-                client.send(store(b"upload:%d:%d" % (burst, number), RANDOM.randbytes(PAGE_SIZE)))
-            systemctl("kill", "--signal=CONT", node.unit)
-            for client in clients:
-                assert client.receive() == b"MN\r\n"
+        node.write_pages()
 
 
 def flash():
     with Node("127.0.0.2", "-o ext_path={state}/flash:256m") as node:
         node.read_pages(node.fill(lambda node: node.number("extstore_bytes_written") > 300 << 20))
+
+
+def queues():
+    """Paused clients fill both shares of the queues, while others read pages from flash or write them."""
+    key = b"k" * 200
+    requests = b"get %s\r\n" % key * 100
+    paused = []
+
+    def fill_queues():
+        # New clients, because the write timeout may be about to close the earlier ones.
+        for client in paused:
+            client.socket.close()
+        wait_until("empty queues", lambda: node.number("read_buf_bytes") < QUEUES_SIZE // 8)
+        node.ask([store(key, b"v" * 300)])
+        paused[:] = [Client(node.address) for _ in range(2)]
+        for client in paused:
+            client.socket.settimeout(3)
+            with contextlib.suppress(TimeoutError):
+                while True:
+                    client.socket.sendall(requests)
+        assert node.number("read_buf_bytes") >= QUEUES_SIZE
+
+    with Node("127.0.0.2", "-o ext_path={state}/flash:256m") as node:
+        node.read_pages(node.fill(lambda node: node.number("extstore_bytes_written") > 300 << 20), fill_queues)
+        node.write_pages(fill_queues)
 
 
 def snapshot():
@@ -229,5 +262,5 @@ def lone_standby():
 if __name__ == "__main__":
     # The machine is so small that the kernel's limit for all sockets would drop packets before the unit's limit matters.
     pathlib.Path("/proc/sys/net/ipv4/tcp_mem").write_text("65536 65536 65536")
-    scenarios = (readers, writers, flash, snapshot, lone_primary, lone_standby)
+    scenarios = (readers, writers, flash, queues, snapshot, lone_primary, lone_standby)
     {scenario.__name__: scenario for scenario in scenarios}[sys.argv[1]]()

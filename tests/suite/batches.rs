@@ -1,19 +1,20 @@
 //! Clients that send a whole batch before they read a reply, as most libraries do.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::process::Command;
 use std::thread;
+use std::time::Duration;
 
 use rustls::{ClientConnection, StreamOwned};
 use socket2::SockRef;
 
 use crate::support::cli::larder;
 use crate::support::packet::{Packet, opcode as op};
-use crate::support::process::{resident_size, test_timeout};
+use crate::support::process::{resident_size, test_timeout, wait_until};
 use crate::support::third_party::{in_path, needs, python, root, run};
-use crate::support::{Authority, Container, Server};
+use crate::support::{Authority, Client, Container, Server};
 
 /// The requests in a batch. Keys and values are long, so that few requests exceed the socket buffers.
 const COUNTS: [usize; 2] = [1000, 10_000];
@@ -26,6 +27,9 @@ const FLAGS: [&str; 3] = ["-m1024", "-t2", "-C"];
 /// The container of the chart's default `-m 1024`, and one with ample memory, in MiB.
 const CHART_MIB: u64 = 1120;
 const ROOMY_MIB: u64 = 2200;
+
+/// What the queues of one client may hold in the chart's container, in bytes.
+const CHART_SHARE: u64 = 20 << 20;
 
 #[derive(Clone, Copy, Debug)]
 enum Protocol {
@@ -167,7 +171,7 @@ impl Transport {
         match self {
             Self::Tcp => exchange(connect(server), requests),
             Self::Unix => {
-                crate::support::Client::unix(&server.socket()).sync();
+                Client::unix(&server.socket()).sync();
                 exchange(narrow(UnixStream::connect(server.socket())?), requests)
             }
             Self::Tls => {
@@ -179,6 +183,57 @@ impl Transport {
                 )
             }
         }
+    }
+}
+
+/// A client that requests the same item without end.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Neighbour {
+    /// It reads more slowly than it writes.
+    Streaming,
+    Paused,
+}
+
+impl Neighbour {
+    /// Runs `work` once this client holds nearly `share` bytes of the server's memory.
+    fn beside<R>(self, server: &Server, share: u64, work: impl FnOnce() -> R) -> R {
+        let key = "n".repeat(KEY_SIZE);
+        let mut witness = server.connect();
+        witness.ask(
+            Protocol::Text.set(&key, &"v".repeat(VALUE_SIZE)),
+            "STORED\r\n",
+        );
+        let requests = format!("get {key}\r\n").repeat(100);
+        let before = witness.stat("read_buf_bytes");
+        let socket = connect(server);
+        thread::scope(|scope| {
+            scope.spawn(|| while (&socket).write_all(requests.as_bytes()).is_ok() {});
+            scope.spawn(|| {
+                let mut replies = [0; 16 << 10];
+                while self == Self::Streaming
+                    && (&socket).read(&mut replies).is_ok_and(|size| size > 0)
+                {
+                    thread::sleep(Duration::from_millis(10));
+                }
+            });
+            let _closer = Closer(&socket);
+            witness.await_stat("read_buf_bytes", |size| size >= before + share * 9 / 10);
+            work()
+        })
+    }
+}
+
+fn slow_clients_closed(client: &mut Client) -> String {
+    let count = client.find_stat("stats larder", "slow_client_closed");
+    count.expect("a counter")
+}
+
+/// Ends the threads that use a socket, also if the test fails.
+struct Closer<'a>(&'a TcpStream);
+
+impl Drop for Closer<'_> {
+    fn drop(&mut self) {
+        let _closed = self.0.shutdown(Shutdown::Both);
     }
 }
 
@@ -199,18 +254,78 @@ fn every_batch_gets_the_replies_of_memcached() {
                 None => Server::start_bare(&flags),
                 Some(container) => container.start_bare(&flags),
             };
-            for batch in &batches {
-                let replies = transport.exchange(&server, &authority, &batch.requests);
-                let outcome = replies.map(|replies| replies == batch.replies);
-                assert!(
-                    matches!(outcome, Ok(true)),
-                    "{}, over {transport:?}, in {container_mib:?} MiB: {outcome:?}\n{}",
-                    batch.name,
-                    server.log()
-                );
+            let check = |neighbour: Option<Neighbour>| {
+                for batch in &batches {
+                    let replies = transport.exchange(&server, &authority, &batch.requests);
+                    let outcome = replies.map(|replies| replies == batch.replies);
+                    assert!(
+                        matches!(outcome, Ok(true)),
+                        "{}, over {transport:?}, in {container_mib:?} MiB, beside {neighbour:?}: {outcome:?}\n{}",
+                        batch.name,
+                        server.log()
+                    );
+                }
+            };
+            check(None);
+            if container_mib == Some(CHART_MIB) && matches!(transport, Transport::Tcp) {
+                for neighbour in [Neighbour::Streaming, Neighbour::Paused] {
+                    neighbour.beside(&server, CHART_SHARE, || check(Some(neighbour)));
+                    server
+                        .connect()
+                        .await_stat("read_buf_bytes", |size| size < CHART_SHARE / 10);
+                }
             }
         }
     }
+}
+
+#[test]
+fn the_promised_multiget_completes_beside_a_client_that_fills_its_share() {
+    const COUNT: usize = 250_000;
+    let Some(container) = Container::with_mib(CHART_MIB) else {
+        return;
+    };
+    let (key, value) = ("k".repeat(40), "v".repeat(100));
+    let request = format!("get{}\r\nquit\r\n", format!(" {key}").repeat(COUNT));
+    let expected = format!("VALUE {key} 0 100\r\n{value}\r\n").repeat(COUNT) + "END\r\n";
+    for neighbour in [Neighbour::Streaming, Neighbour::Paused] {
+        let server = container.start(&FLAGS[..2]);
+        let mut witness = server.connect();
+        witness.ask(Protocol::Text.set(&key, &value), "STORED\r\n");
+        neighbour.beside(&server, CHART_SHARE, || {
+            let replies = exchange(connect(&server), request.as_bytes());
+            assert!(
+                replies.is_ok_and(|it| it == expected.as_bytes()),
+                "{neighbour:?}"
+            );
+            assert_eq!(slow_clients_closed(&mut witness), "0", "{neighbour:?}");
+        });
+    }
+}
+
+#[test]
+fn a_reader_may_pause_while_its_queues_are_at_the_buffer_limit() {
+    const COUNT: usize = 100_000;
+    let server = Server::start(&["-t1", "-o", "read_buf_mem_limit=4"]);
+    let mut witness = server.connect();
+    let (key, value) = ("k".repeat(KEY_SIZE), "v".repeat(VALUE_SIZE));
+    witness.ask(Protocol::Text.set(&key, &value), "STORED\r\n");
+    let requests = format!("get {key}\r\n").repeat(COUNT) + "quit\r\n";
+    let before = witness.stat("read_buf_bytes");
+    let socket = connect(&server);
+    let mut replies = Vec::new();
+    thread::scope(|scope| {
+        scope.spawn(|| (&socket).write_all(requests.as_bytes()).expect("a peer"));
+        let _closer = Closer(&socket);
+        witness.await_stat("read_buf_bytes", |size| size >= before + (2 << 20));
+        witness.ask("debugtime +10\r\n", "OK\r\n");
+        // The worker has checked its timeouts after the first of these.
+        witness.sync();
+        assert!(witness.stat("read_buf_bytes") < before + (3 << 20));
+        (&socket).read_to_end(&mut replies).expect("all replies");
+    });
+    let hit = format!("VALUE {key} 0 {VALUE_SIZE}\r\n{value}\r\nEND\r\n");
+    assert!(replies == hit.repeat(COUNT).as_bytes());
 }
 
 /// Runs a script of `tests/clients` that stores and reads 40,000 keys at once, in the chart's container.
@@ -242,30 +357,47 @@ fn php_completes_its_batches() {
 }
 
 #[test]
-fn a_batch_beyond_the_bound_is_refused_and_explained() {
+fn a_batch_beyond_the_bound_is_explained_whichever_side_gives_up() {
     let Some(container) = Container::with_mib(128) else {
         return;
     };
-    let server = container.start(&["-m128", "-t2"]);
+    // With one worker, the replies to the witness show that it has seen the clock move.
+    let server = container.start(&["-m128", "-t1"]);
     let mut witness = server.connect();
     let (key, value) = ("k".repeat(KEY_SIZE), "v".repeat(VALUE_SIZE));
     witness.ask(Protocol::Text.set(&key, &value), "STORED\r\n");
     let keys = format!(" {key}").repeat(10_000);
-    let before = resident_size(server.pid());
-    let mut stream = connect(&server);
-    stream.write_all(b"get").expect("a peer");
-    let mut growth = 0;
-    // A gigabyte.
-    let refused = (0..400).find(|_| {
-        growth = growth.max(resident_size(server.pid()).saturating_sub(before));
-        witness.sync();
-        stream.write_all(keys.as_bytes()).is_err()
-    });
-    assert!(
-        refused.is_some() && growth < 12 << 20,
-        "{refused:?}, {growth} bytes"
-    );
-    witness.await_failures("batch_too_large", 1);
+    let resident_before = resident_size(server.pid());
+    let buffers_before = witness.stat("read_buf_bytes");
+    // Sends a batch without end, and returns the number of such batches that the server has reported.
+    let mut attempt = |is_patient: bool| {
+        let stream = connect(&server);
+        (&stream).write_all(b"get").expect("a peer");
+        thread::scope(|scope| {
+            let writer = scope.spawn(|| while (&stream).write_all(keys.as_bytes()).is_ok() {});
+            let _closer = Closer(&stream);
+            witness.await_stat("read_buf_bytes", |size| size >= buffers_before + (8 << 20));
+            let growth = resident_size(server.pid()).saturating_sub(resident_before);
+            assert!(growth < 12 << 20, "{growth} bytes");
+            let mut seconds = 0;
+            assert!(wait_until(|| {
+                witness.ask("debugtime +5\r\n", "OK\r\n");
+                seconds += 5;
+                if is_patient {
+                    writer.is_finished()
+                } else {
+                    seconds >= 20
+                }
+            }));
+        });
+        drop(stream);
+        witness.await_stat("read_buf_bytes", |size| size < buffers_before + (1 << 20));
+        witness.find_stat("stats failures", "kind:batch_too_large:count")
+    };
+    assert_eq!(attempt(true).as_deref(), Some("1"));
+    // The kernel may have taken a few bytes of the replies at the last moment, which counts as reading.
+    assert!(wait_until(|| attempt(false).as_deref() == Some("2")));
+    assert_eq!(slow_clients_closed(&mut witness), "1");
     assert!(
         server.log().contains("have filled the 8 MiB"),
         "{}",

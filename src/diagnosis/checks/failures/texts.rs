@@ -124,10 +124,11 @@ pub(super) fn texts(kind: FailureKind) -> KindTexts {
         },
         FailureKind::BatchTooLarge => KindTexts {
             what: "batches too large to queue",
-            meaning: "the client sent requests without reading replies until all such batches filled their memory, \
-                which is 256 MiB, or in a container a quarter of what the cache leaves free; the connection was closed",
-            fix: "have the client send smaller multigets and pipelines, or give a container up to 1 GiB more \
-                memory than its cache needs".into(),
+            meaning: "the client sent requests without reading replies until the queues had no room for more, and one \
+                side timed out; a batch may take 256 MiB, in a container a quarter of what the cache leaves free, and \
+                at most half of read_buf_mem_limit",
+            fix: "have the client send smaller multigets and pipelines, check for paused clients with `larder clients`, \
+                or give a container up to 1 GiB more memory than its cache needs".into(),
         },
         FailureKind::LoginTimeout => KindTexts {
             what: "clients that did not authenticate in time",

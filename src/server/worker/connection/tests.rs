@@ -1,6 +1,6 @@
 //! Tests of one connection over a real socket, without a worker.
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -10,12 +10,13 @@ use socket2::SockRef;
 use super::*;
 use crate::config::Config;
 use crate::limits::SCRATCH_SIZE;
+use crate::net::socket_buffers;
 use crate::server::worker::balance::Assignment;
 use crate::server::worker::connection_table::{
     AcceptInfo, BoundAddress, ConnectionTable, ListenerInfo,
 };
 use crate::session::testing::TestServer;
-use crate::session::{Dialect, Next};
+use crate::session::{Dialect, Next, SpareMemory};
 
 fn accept(server: &TestServer, socket: OwnedFd) -> Connection {
     let options = SockRef::from(&socket);
@@ -51,7 +52,6 @@ fn blocked(server: &TestServer) -> (Connection, UnixStream) {
         .drive(&context, None, b"get big\r\n", &mut output);
     assert_eq!(driven.next, Next::SendValue);
     assert_eq!(connection.send_value(&mut output, &context), Sent::Part);
-    connection.wants_writable = true;
     (connection, client)
 }
 
@@ -59,90 +59,108 @@ fn blocked(server: &TestServer) -> (Connection, UnixStream) {
 fn a_client_that_sends_requests_but_reads_no_large_value_exceeds_its_time() {
     let server = TestServer::new(Config::default());
     let (mut connection, _client) = blocked(&server);
-    let spare_memory = SpareMemory::new(None);
     server.advance(WRITE_TIMEOUT_S - 1);
     let context = server.context();
-    assert_eq!(
-        connection.timeout(context.now.uptime_s, 0, &spare_memory),
-        None
-    );
+    assert_eq!(connection.timeout(context.now.uptime_s, 0), None);
     // The worker tries again every second while the client is sending.
-    connection.writable = true;
-    assert_eq!(connection.send_pending(&context), Sent::All);
+    assert_eq!(connection.flush(&context), Sent::All);
     assert_eq!(connection.send_value(&mut Vec::new(), &context), Sent::Part);
     server.advance(1);
     let now_s = server.context().now.uptime_s;
-    assert_eq!(
-        connection.timeout(now_s, 0, &spare_memory),
-        Some(TimeoutKind::Output)
-    );
+    assert_eq!(connection.timeout(now_s, 0), Some(TimeoutKind::Output));
     connection.session.close(&server.context());
 }
 
+/// Sends 64 KiB, and lets the connection queue them if that is its next step. Returns that step.
+fn send_more(server: &TestServer, connection: &mut Connection, client: &mut UnixStream) -> Step {
+    client.write_all(&vec![b'k'; SCRATCH_SIZE]).unwrap();
+    connection.inbound.mark_readable();
+    let step = connection.next_step(&server.context());
+    if step == Step::ReadAhead {
+        connection.read_ahead(&mut vec![0; SCRATCH_SIZE]).unwrap();
+        connection.count_memory(&server.context());
+    }
+    step
+}
+
 #[test]
-fn a_batch_is_refused_only_if_it_is_large_and_stalled_at_the_bound() {
+fn a_blocked_connection_reads_ahead_then_runs_ahead_and_sends_when_it_can() {
     let server = TestServer::new(Config::default());
     let (mut connection, mut client) = blocked(&server);
-    let spare_memory = Arc::new(SpareMemory::new(Some(0)));
-    let bound = usize::try_from(spare_memory.queues_size_max()).unwrap();
-    let now_s = server.context().now.uptime_s;
-    let timeout_after =
-        |connection: &Connection, seconds| connection.timeout(now_s + seconds, 0, &spare_memory);
-    let mut send = |connection: &mut Connection, size| {
-        client.write_all(&vec![b'k'; size]).unwrap();
-        connection.readable = true;
-        connection
-            .queue_input(&mut vec![0; SCRATCH_SIZE], &spare_memory)
-            .unwrap();
-    };
-    for _ in 0..4 {
-        send(&mut connection, 64 << 10);
-    }
-    // Other connections fill the queues.
-    spare_memory.count_queued(bound);
-    send(&mut connection, 1);
-    assert_eq!(connection.queued_size(), 256 << 10);
-    assert_eq!(timeout_after(&connection, 10), None);
+    let context = server.context();
+    connection.resume();
+    assert_eq!(connection.next_step(&context), Step::Sleep);
+    let steps = [(); 2].map(|()| send_more(&server, &mut connection, &mut client));
+    assert_eq!(steps, [Step::ReadAhead; 2]);
+    assert_eq!(connection.next_step(&context), Step::Execute);
+    connection.send_value(&mut Vec::new(), &context);
+    assert_eq!(connection.next_step(&context), Step::Sleep);
 
-    spare_memory.count_dequeued(bound);
-    send(&mut connection, 1);
-    spare_memory.count_queued(bound);
-    // The client has sent its whole batch.
-    assert_eq!(timeout_after(&connection, 10), None);
-    send(&mut connection, 1);
-    assert_eq!(timeout_after(&connection, 2), None);
-    assert_eq!(timeout_after(&connection, 3), Some(TimeoutKind::Batch));
-    spare_memory.count_dequeued(bound);
-    assert_eq!(timeout_after(&connection, 10), None);
-    connection.session.close(&server.context());
+    assert!(client.read(&mut vec![0; 1 << 20]).unwrap() > 0);
+    connection.outbound.mark_writable();
+    assert_eq!(connection.next_step(&context), Step::Send);
+    connection.session.close(&context);
+}
+
+#[test]
+fn a_connection_without_room_waits_until_there_is_some_or_until_the_write_timeout() {
+    let server = TestServer::new(Config::default());
+    let (mut connection, mut client) = blocked(&server);
+    let context = server.context();
+    let spare_memory = &context.shared.spare_memory;
+    let share = usize::try_from(spare_memory.largest_queues_share()).unwrap();
+    spare_memory.recount_queued(0, share);
+    assert_eq!(
+        send_more(&server, &mut connection, &mut client),
+        Step::ReadAhead
+    );
+    spare_memory.recount_queued(0, share - 1);
+    assert_eq!(
+        send_more(&server, &mut connection, &mut client),
+        Step::AwaitRoom
+    );
+
+    let timeout_after = |seconds| connection.timeout(context.now.uptime_s + seconds, 0);
+    assert_eq!(timeout_after(WRITE_TIMEOUT_S - 1), None);
+    assert_eq!(timeout_after(WRITE_TIMEOUT_S), Some(TimeoutKind::Output));
+    spare_memory.recount_queued(share - 1, 0);
+    assert_eq!(connection.next_step(&context), Step::ReadAhead);
+    connection.session.close(&context);
 }
 
 #[test]
 fn only_clients_in_a_tight_container_get_smaller_socket_buffers() {
     let server = TestServer::new(Config::default());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let buffers_after = |spare_size, request: &str| {
+    // Whether the input has a fixed size, and the cap of the output: at the start, and after the request.
+    let caps = |spare_size, request: &str| {
         let _client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let mut connection = accept(&server, listener.accept().unwrap().0.into());
-        let spare_memory = SpareMemory::new(spare_size);
-        connection.cap_output(&spare_memory);
-        for input in ["", request] {
+        let first_size = SockRef::from(&connection.stream)
+            .recv_buffer_size()
+            .unwrap();
+        let spare_memory = SpareMemory::new(&Config::default());
+        spare_memory.resize(spare_size, true);
+        connection.cap_socket(&spare_memory);
+        ["", request].map(|input| {
             connection
                 .session
                 .drive(&server.context(), None, input.as_bytes(), &mut Vec::new());
-            if connection.awaits_input_cap {
-                connection.cap_input(&spare_memory);
-            }
-        }
-        let options = SockRef::from(&connection.stream);
-        (
-            options.recv_buffer_size().unwrap(),
-            options.tcp_notsent_lowat().unwrap(),
-        )
+            connection.settle_socket_cap(&spare_memory);
+            let options = SockRef::from(&connection.stream);
+            let is_fixed = socket_buffers::is_input_capped(&connection.stream)?;
+            assert!(options.recv_buffer_size().unwrap() >= first_size);
+            Some((is_fixed, options.tcp_notsent_lowat().unwrap()))
+        })
     };
-    let on_host = buffers_after(None, "get k\r\n");
-    assert_eq!(on_host.1, 0);
-    assert_eq!(buffers_after(Some(1 << 30), "get k\r\n"), on_host);
-    assert_eq!(buffers_after(Some(0), "get k\r\n"), (80 << 10, 16 << 10));
-    assert_eq!(buffers_after(Some(0), "replicate 0\r\n"), on_host);
+    let on_host = caps(None, "get k\r\n");
+    if on_host[0].is_none() {
+        // This kernel cannot tell.
+        return;
+    }
+    let (none, both) = (Some((false, 0)), Some((true, 16 << 10)));
+    assert_eq!(on_host, [none; 2]);
+    assert_eq!(caps(Some(1 << 30), "get k\r\n"), [none; 2]);
+    assert_eq!(caps(Some(0), "get k\r\n"), [both; 2]);
+    assert_eq!(caps(Some(0), "replicate 0\r\n"), [both, none]);
 }
