@@ -304,6 +304,30 @@ fn the_promised_multiget_completes_beside_a_client_that_fills_its_share() {
 }
 
 #[test]
+fn multigets_that_overfill_the_second_share_complete_beside_a_streaming_client() {
+    const COUNT: usize = 14_000;
+    const SHARE: u64 = 8 << 20;
+    let server = Server::start(&["-t2", "-o", "read_buf_mem_limit=16"]);
+    let (key, value) = ("k".repeat(KEY_SIZE), "v".repeat(VALUE_SIZE));
+    server
+        .connect()
+        .ask(Protocol::Text.set(&key, &value), "STORED\r\n");
+    let request = format!("get {key}\r\n").repeat(COUNT) + "quit\r\n";
+    let expected = format!("VALUE {key} 0 {VALUE_SIZE}\r\n{value}\r\nEND\r\n").repeat(COUNT);
+    Neighbour::Streaming.beside(&server, SHARE, || {
+        let streams = [(); 12].map(|()| connect(&server));
+        thread::scope(|scope| {
+            for stream in streams {
+                scope.spawn(|| {
+                    let replies = exchange(stream, request.as_bytes());
+                    assert!(replies.is_ok_and(|it| it == expected.as_bytes()));
+                });
+            }
+        });
+    });
+}
+
+#[test]
 fn a_reader_may_pause_while_its_queues_are_at_the_buffer_limit() {
     const COUNT: usize = 100_000;
     let server = Server::start(&["-t1", "-o", "read_buf_mem_limit=4"]);
@@ -398,11 +422,7 @@ fn a_batch_beyond_the_bound_is_explained_whichever_side_gives_up() {
     // The kernel may have taken a few bytes of the replies at the last moment, which counts as reading.
     assert!(wait_until(|| attempt(false).as_deref() == Some("2")));
     assert_eq!(slow_clients_closed(&mut witness), "1");
-    assert!(
-        server.log().contains("have filled the 8 MiB"),
-        "{}",
-        server.log()
-    );
+    assert!(server.log().contains("exceeded 8 MiB"), "{}", server.log());
     let doctor = larder(&server.address().to_string(), &["doctor"], b"");
     let text = String::from_utf8_lossy(&doctor.stdout);
     assert!(text.contains("batches too large to queue"), "{text}");

@@ -15,35 +15,42 @@ impl Worker {
         }
     }
 
-    /// Lets the waiting connections use the room that another one has freed.
+    /// Tells the workers that have waiting connections that a connection has emptied its queues.
     #[cold]
-    pub(super) fn offer_room(&mut self) {
+    pub(super) fn offer_room(&self) {
+        for worker in &self.thread.server.workers {
+            worker.offer_room();
+        }
+    }
+
+    pub(super) fn use_room(&mut self) {
         for &key in &self.awaiting_room {
             schedule(&mut self.backlog, &mut self.connections[key], key);
         }
     }
 
-    /// Must be called once a second, because other workers may have freed room. It also retries the output, because the
-    /// kernel reports the progress of a slow reader only once a third of its buffer is free.
+    /// Must be called once a second, because queues also shrink without becoming empty. It also retries the output,
+    /// because the kernel reports the progress of a slow reader only once a third of its buffer is free.
     pub(super) fn poll_awaiting_room(&mut self) {
         for &key in &self.awaiting_room {
             self.connections[key].outbound.mark_writable();
         }
-        self.offer_room();
+        self.use_room();
     }
 
     /// Whether the client cannot send the rest of its pipeline, and does not read either.
     pub(super) fn is_stuck_without_room(&self, key: usize) -> bool {
         let connection = &self.connections[key];
-        connection.registration.awaits_room && !connection.is_client_reading(self.now.uptime_s)
+        connection.registration.awaits_room
+            && !connection.outbound.is_client_streaming(self.now.uptime_s)
     }
 
     /// Reports that a stuck connection is ending. Most clients give up before the write timeout.
     #[cold]
     pub(super) fn report_long_pipeline(&mut self, key: usize) {
         let warning = format!(
-            "lost a client that sent a batch without reading replies: such batches have filled the {} MiB that one of \
-             them may take; send smaller batches, or leave a container more memory beyond -m",
+            "lost a client that sent a batch without reading replies: it exceeded {} MiB, or other batches had \
+             filled the queues; send smaller batches, or leave a container more memory beyond -m",
             self.thread
                 .shared
                 .spare_memory

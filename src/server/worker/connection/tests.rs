@@ -52,6 +52,7 @@ fn blocked(server: &TestServer) -> (Connection, UnixStream) {
         .drive(&context, None, b"get big\r\n", &mut output);
     assert_eq!(driven.next, Next::SendValue);
     assert_eq!(connection.send_value(&mut output, &context), Sent::Part);
+    connection.registration.wants_writable = true;
     (connection, client)
 }
 
