@@ -30,7 +30,7 @@ impl Connection {
         }
         socket_buffers::cap_output(&self.stream, size);
         self.socket_cap = if socket_buffers::is_input_capped(&self.stream).is_some() {
-            socket_buffers::cap_new_input(&self.stream, size);
+            socket_buffers::cap_input(&self.stream, size);
             SocketCap::Both
         } else {
             SocketCap::OutputOnly

@@ -137,9 +137,6 @@ fn only_clients_in_a_tight_container_get_smaller_socket_buffers() {
     let caps = |spare_size, request: &str| {
         let _client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let mut connection = accept(&server, listener.accept().unwrap().0.into());
-        let first_size = SockRef::from(&connection.stream)
-            .recv_buffer_size()
-            .unwrap();
         let spare_memory = SpareMemory::new(&Config::default());
         spare_memory.resize(spare_size, true);
         connection.cap_socket(&spare_memory);
@@ -150,7 +147,9 @@ fn only_clients_in_a_tight_container_get_smaller_socket_buffers() {
             connection.settle_socket_cap(&spare_memory);
             let options = SockRef::from(&connection.stream);
             let is_fixed = socket_buffers::is_input_capped(&connection.stream)?;
-            assert!(options.recv_buffer_size().unwrap() >= first_size);
+            if is_fixed {
+                assert_eq!(options.recv_buffer_size().unwrap(), 80 << 10);
+            }
             Some((is_fixed, options.tcp_notsent_lowat().unwrap()))
         })
     };
