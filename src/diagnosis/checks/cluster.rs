@@ -41,10 +41,10 @@ fn report_refusal(cluster: &ClusterMetrics, out: &mut Diagnoses<'_>) {
     match cluster.refusal {
         Some(Refusal::Fenced) => {
             report! { out, Critical; "this node refuses clients, because another process has taken its name"; meaning;
-            "stop this node. To go back to it instead, point the name at this host and stop the other process; this node then recovers its items from its peers" }
+            "stop this node. To go back to it instead, point the name at this host and stop the other process; this node then recovers the replicated items from its peers" }
         }
         Some(Refusal::Denied) => {
-            report! { out, Critical; "this node refuses clients, because its peers still replicate with another process of the same name"; meaning;
+            report! { out, Critical; "this node refuses clients, because its peers still know another process by its name"; meaning;
             "make sure that the name resolves to this host on all other nodes; this node then recovers its items from them. If it is a copy that should not run, stop it" }
         }
         Some(Refusal::AwaitsPrimary) => {

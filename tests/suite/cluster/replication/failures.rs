@@ -40,6 +40,38 @@ fn requests_that_have_waited_in_a_hanging_node_bring_no_old_values() {
 }
 
 #[test]
+fn batches_that_outlast_the_pause_after_a_hang_bring_no_old_values() {
+    let cluster = Cluster::start(2, &[RULE]);
+    let keys = cluster.fill("1");
+    cluster.await_current();
+    let [first, second] = [0, 1].map(|index| &cluster.servers[index]);
+    let connect = |key| {
+        let mut client = first.connect();
+        client.sync();
+        (key, client)
+    };
+    let given_up: Vec<_> = keys.iter().cycle().take(400).map(connect).collect();
+    first.pause();
+    // Each batch fits into the socket of the hanging node.
+    let filler = "ms s:filler 0 q\r\n\r\n".repeat(2000);
+    for (key, mut client) in given_up {
+        client.send(format!("{filler}set {key} 0 0 4 noreply\r\nlate\r\n"));
+    }
+    let mut client = second.connect();
+    for key in &keys {
+        set(&mut client, key, "2");
+    }
+    assert!(wait_until(|| link_states(second)[0].0 == "apart"));
+    first.signal(Signal::CONT);
+    (first.connect()).await_stat("curr_connections", |count| count < 10);
+    cluster.await_current();
+    for server in [first, second] {
+        let is_late = |key: &&String| value(server, key).as_deref() == Some("late");
+        assert_eq!(keys.iter().filter(is_late).count(), 0);
+    }
+}
+
+#[test]
 fn an_empty_host_recovers_the_items_of_the_node_that_it_replaces() {
     let mut cluster = Cluster::start(3, &[RULE]);
     let sessions = Keys::sessions(0..3000);

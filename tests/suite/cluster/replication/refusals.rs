@@ -149,7 +149,7 @@ fn a_node_that_may_not_serve_is_no_worse_for_clients_than_a_stopped_one() {
         denied,
         pair.standby_at(new),
         "denied",
-        "still replicate with another process",
+        "still know another process by its name",
     );
 
     let open = TcpStream::connect(pair.standby_at(old)).expect("a listener");

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use super::pages::Pages;
 use super::request::{Protocol, Request, TTL_STEP, Verb, binary_serving_pid, is_miss, key_name};
-use crate::cluster::pair::application::{Application, serving_pid};
+use crate::cluster::pair::application::{Application, exchange_lines, serving_pid};
 use crate::cluster::pair::haproxy::Endpoint;
 use crate::cluster::pair::{Pair, Role};
 use crate::support::process::wait_until;
@@ -35,6 +35,11 @@ const REST: Duration = Duration::from_secs(2);
 const RETURN_TIME: Duration = Duration::from_secs(10);
 
 const BURSTS_PER_ROUND: usize = 4;
+
+/// A batch with `noreply` ends with this many keys. The other sets before them keep a node busy.
+const BATCH_KEY_COUNT: usize = 12;
+const BATCH_FILLER_COUNT: usize = 3000;
+
 const ROUND_INTERVAL: Duration = Duration::from_millis(60);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -275,6 +280,9 @@ impl Checker {
         {
             pages.trickle(&worker.endpoint);
         }
+        if self.pages.is_some() && self.random.below(8) == 0 {
+            self.send_batch();
+        }
         for _ in 0..BURSTS_PER_ROUND {
             let Some(key) = self.choose_key() else { return };
             for _ in 0..=self.random.below(3) {
@@ -287,6 +295,40 @@ impl Checker {
                 if !self.check(verb, key) {
                     return;
                 }
+            }
+        }
+    }
+
+    /// Sets some keys with `noreply`. They are in doubt unless the request after them gets its reply.
+    fn send_batch(&mut self) {
+        self.serial += 1;
+        let value = self.serial.to_string();
+        let mut numbers = Vec::new();
+        let mut requests = String::new();
+        for _ in 0..BATCH_KEY_COUNT {
+            let number = self.random.below(ACTIVE_KEYS.end);
+            let key = &self.keys[number];
+            if key.certainty == Certainty::Certain && key.has_rested() && !self.is_avoided(number) {
+                numbers.push(number);
+                let (name, size) = (key_name(number), value.len());
+                requests += &format!("set {name} 0 0 {size} noreply\r\n{value}\r\n");
+            }
+        }
+        let filler = "set filler 0 0 1 noreply\r\nx\r\n".repeat(BATCH_FILLER_COUNT);
+        let mut client = (self.workers[self.worker].endpoint.connect()).expect("HAProxy");
+        let is_executed = exchange_lines(&mut client, &(filler + &requests)).is_some();
+        if is_executed {
+            Application::new(self.oracle.address()).send_quiet(&requests);
+        } else {
+            self.report.broken_count += 1;
+        }
+        let time = self.episode_start.elapsed();
+        for number in numbers {
+            let key = &mut self.keys[number];
+            key.written_at = Some(Instant::now());
+            key.last_write = format!("batch {value} of worker {} at {time:.2?}", self.worker);
+            if !is_executed {
+                key.certainty = Certainty::InDoubt;
             }
         }
     }

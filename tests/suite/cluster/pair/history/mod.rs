@@ -5,7 +5,8 @@
 //! compares every reply with that of the plain node, and all keys on both nodes at the end of each episode.
 //!
 //! The histories of the soak test resemble production. They have three HAProxy hosts, a full cache (`pages.rs`), clock
-//! steps (`clock.rs`), a link that is slow at times, and the procedures of the manual (`procedure.rs`).
+//! steps (`clock.rs`), a link that is slow at times, batches with `noreply`, and the procedures of the manual
+//! (`procedure.rs`).
 //!
 //! The seed selects the persistence, the faults and their durations. The timing differs from run to run.
 
