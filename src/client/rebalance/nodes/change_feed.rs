@@ -1,27 +1,21 @@
 //! Collects the writes of clients from several servers, using `watch changes`.
 //!
-//! One thread per server accumulates the wanted keys, without duplicates, until the caller takes them. If the server
-//! dropped events or too many keys accumulate, [`Changes::incomplete`] is set, and the caller must compare all items.
+//! One thread per server buffers the changes of the wanted keys until the caller takes them. If the server dropped
+//! events or the buffer failed, [`Changes::incomplete`] is set, and the caller must compare all items.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
+use super::change_buffer::{ChangeBuffer, SpilledChanges};
 use crate::client::connection::{reply_error, text};
 use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientResult};
 use crate::cluster::own_keys::{NODE_CHANGE, is_own_key};
 use crate::protocol::client::Fields;
 use crate::protocol::client::archive::LINE_END;
-
-/// The most memory that buffered keys take. On overflow the buffer is discarded, and the feed is reported as
-/// incomplete. The command may share a container with a node, which leaves it a few times this.
-const BUFFER_SIZE_MAX: usize = 16 << 20;
-
-/// The bytes that a buffered key takes beyond its length.
-const ENTRY_OVERHEAD: usize = 80;
 
 /// The timeout for catching up with a server's change log.
 const FEED_SYNC_TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,10 +41,15 @@ impl Effect {
     }
 }
 
-/// The changes that clients have made, each with the index of its server.
+/// The index of a server, a key, and what a client has done to it there.
+pub(crate) type Change = (usize, Vec<u8>, Effect);
+
+/// The changes that clients have made.
 #[derive(Default)]
 pub(crate) struct Changes {
-    pub(crate) items: Vec<(usize, Vec<u8>, Effect)>,
+    pub(crate) items: Vec<Change>,
+    /// The changes of further keys did not fit in memory. [`ChangeFeed::take_spilled`] returns them.
+    pub(crate) has_spilled: bool,
     pub(crate) flushed_prefixes: Vec<(usize, Vec<u8>)>,
     /// Some changes are missing, or all items of a server were flushed.
     pub(crate) incomplete: bool,
@@ -58,8 +57,9 @@ pub(crate) struct Changes {
 
 #[derive(Default)]
 struct FeedState {
-    buffered: BTreeMap<(usize, Vec<u8>), Effect>,
-    buffered_size: usize,
+    buffered: ChangeBuffer,
+    /// Why the buffer was last discarded, until that has been reported.
+    buffer_error: Option<ClientError>,
     is_incomplete: bool,
     /// When each flush takes effect, by server and prefix; `None` for `flush_all`. A new flush replaces a pending one.
     flushes: HashMap<(usize, Option<Vec<u8>>), Instant>,
@@ -70,6 +70,14 @@ struct FeedState {
     error: Option<ClientError>,
     /// Servers whose feed has failed.
     failed: HashSet<usize>,
+}
+
+impl FeedState {
+    fn discard_buffer(&mut self, cause: ClientError) {
+        self.buffered = ChangeBuffer::default();
+        self.buffer_error = Some(cause);
+        self.is_incomplete = true;
+    }
 }
 
 #[derive(Default)]
@@ -83,6 +91,8 @@ pub(crate) struct ChangeFeed {
     /// A key that this program writes as a marker. When the server reports that write, all earlier changes have been
     /// received too. The event also reveals the id of this program's own connection.
     probe: Vec<u8>,
+    /// The rest of the changes that were taken last.
+    spilled: SpilledChanges,
 }
 
 impl ChangeFeed {
@@ -90,6 +100,7 @@ impl ChangeFeed {
         Self {
             shared: Arc::default(),
             probe: [NODE_CHANGE, std::process::id().to_string().as_bytes()].concat(),
+            spilled: SpilledChanges::default(),
         }
     }
 
@@ -179,8 +190,8 @@ impl ChangeFeed {
         Err(ClientError::refused(words).at(address))
     }
 
-    /// Takes all changes. Waits up to `wait` for the first.
-    pub(crate) fn take(&self, wait: Duration) -> ClientResult<Changes> {
+    /// Takes all changes, and drops any that the last call has left unread. Waits up to `wait` for the first.
+    pub(crate) fn take(&mut self, wait: Duration) -> ClientResult<Changes> {
         let mut state = self.shared.state.lock();
         let is_waiting = |state: &mut FeedState| {
             let is_due = state.flushes.values().any(|due| *due <= Instant::now());
@@ -192,8 +203,16 @@ impl ChangeFeed {
         if let Some(error) = state.error.take() {
             return Err(error);
         }
+        let buffered = std::mem::take(&mut state.buffered).finish();
+        let (items, spilled) = buffered.unwrap_or_else(|error| {
+            state.discard_buffer(error);
+            Default::default()
+        });
+        self.spilled = spilled;
         let now = Instant::now();
         let mut changes = Changes {
+            items,
+            has_spilled: !self.spilled.is_empty(),
             incomplete: std::mem::take(&mut state.is_incomplete),
             ..Changes::default()
         };
@@ -203,11 +222,17 @@ impl ChangeFeed {
                 None => changes.incomplete = true,
             }
         }
-        state.buffered_size = 0;
-        for ((server, key), effect) in std::mem::take(&mut state.buffered) {
-            changes.items.push((server, key, effect));
-        }
         Ok(changes)
+    }
+
+    /// Returns the next part of the changes that [`Self::take`] has left in files. Empty at the end.
+    pub(super) fn take_spilled(&mut self) -> ClientResult<Vec<Change>> {
+        self.spilled.next_part()
+    }
+
+    /// Returns the cause if buffered changes have been discarded since the last call.
+    pub(super) fn take_buffer_error(&self) -> Option<ClientError> {
+        self.shared.state.lock().buffer_error.take()
     }
 }
 
@@ -233,26 +258,19 @@ impl SharedFeed {
             }
             _ if is_own => return,
             Some(key) => {
-                let change = (server, key);
-                if is_own_key(&change.1) || state.buffered.get(&change) == Some(&effect) {
+                let entry = (key, server);
+                if is_own_key(&entry.0) || state.buffered.effect(&entry) == Some(effect) {
                     return;
                 }
                 // `is_wanted` is slow, so release the lock around it.
                 drop(state);
-                if !is_wanted(&change.1) {
+                if !is_wanted(&entry.0) {
                     return;
                 }
                 state = self.state.lock();
-                if state.buffered_size >= BUFFER_SIZE_MAX {
-                    state.buffered.clear();
-                    state.buffered_size = 0;
-                    state.is_incomplete = true;
+                if let Err(error) = state.buffered.push((server, entry.0, effect)) {
+                    state.discard_buffer(error);
                 }
-                if !state.buffered.contains_key(&change) {
-                    state.buffered_size += change.1.len() + ENTRY_OVERHEAD;
-                }
-                let known = state.buffered.entry(change).or_insert(effect);
-                *known = known.then(effect);
             }
             // A flush, or lines that the server has dropped.
             None => {
@@ -278,20 +296,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_buffer_is_bounded_by_the_size_of_its_keys_and_reports_an_overflow() {
-        let feed = ChangeFeed::new();
-        let count = BUFFER_SIZE_MAX / 250;
+    fn changes_that_do_not_fit_in_memory_are_kept() {
+        let mut feed = ChangeFeed::new();
+        let count = (16 << 20) / 250;
         for number in 0..count {
             let line = format!("type=item_change key={number:0250} cmd=set action=stored cfd=0");
             feed.shared.add(1, &feed.probe, line.as_bytes(), |_| true);
         }
         let changes = feed.take(Duration::ZERO).unwrap();
-        assert!(changes.incomplete && changes.items.len() < count / 2);
+        assert!(!changes.incomplete && changes.has_spilled);
+        let sizes = std::iter::repeat_with(|| feed.take_spilled().unwrap().len());
+        let spilled: usize = sizes.take_while(|size| *size > 0).sum();
+        assert_eq!(changes.items.len() + spilled, count);
     }
 
     #[test]
     fn changes_that_replication_applies_are_not_taken_for_those_of_clients() {
-        let feed = ChangeFeed::new();
+        let mut feed = ChangeFeed::new();
         for line in [
             "type=item_change key=replica cmd=copies action=deleted cfd=0",
             "type=item_change key=session cmd=delete action=deleted cfd=0",

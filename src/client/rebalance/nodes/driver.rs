@@ -437,8 +437,14 @@ impl<'c, 's> ClusterDriver<'c, 's> {
                     self.sync_feed()?;
                 }
                 reply.set(self.feed.take(wait.unwrap_or_default())?);
+                if let Some(cause) = self.feed.take_buffer_error() {
+                    self.nodes.context.warn(&format!(
+                        "cannot buffer the writes of clients, so all keys are compared again: {cause}"
+                    ));
+                }
                 channel.now.set(now());
             }
+            Some(ClusterRequest::SpilledChanges(reply)) => reply.set(self.feed.take_spilled()?),
             Some(ClusterRequest::Publish(until, reply)) => {
                 // Once the list is published, recovering from a node failure deletes recently written keys.
                 self.feed.check()?;

@@ -176,12 +176,12 @@ impl KeyTextFile {
     }
 }
 
-fn create() -> ClientResult<BufWriter<File>> {
+pub(super) fn create() -> ClientResult<BufWriter<File>> {
     let file = tempfile::tempfile_in(directory()).map_err(failed)?;
     Ok(BufWriter::new(file))
 }
 
-fn rewind(writer: BufWriter<File>) -> ClientResult<BufReader<File>> {
+pub(super) fn rewind(writer: BufWriter<File>) -> ClientResult<BufReader<File>> {
     let file = writer.into_inner();
     let mut file = file.map_err(|error| failed(error.into_error()))?;
     file.rewind().map_err(failed)?;
@@ -195,7 +195,7 @@ fn directory() -> PathBuf {
     writable.unwrap_or_else(env::temp_dir)
 }
 
-fn failed(cause: impl Into<io::Error>) -> ClientError {
+pub(super) fn failed(cause: impl Into<io::Error>) -> ClientError {
     ClientError::file(&directory())(cause.into())
 }
 

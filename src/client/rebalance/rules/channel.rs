@@ -17,7 +17,7 @@ use super::super::detect_placement::Certainty;
 use super::node_memory::NodeMemory;
 use super::routes::Routes;
 use crate::client::ClientResult;
-use crate::client::rebalance::nodes::change_feed::Changes;
+use crate::client::rebalance::nodes::change_feed::{Change, Changes};
 use crate::protocol::client::archive::ListedItem;
 
 /// Index of a node in [`Routes::nodes`].
@@ -85,6 +85,8 @@ requests! {
     /// Returns the client writes since the last call. Waits up to `wait` for the first write; with `None`, waits until
     /// all writes made so far have been reported.
     Changes, changes(wait: Option<Duration>) -> Changes;
+    /// Returns the next part of those writes, if they did not all fit in memory. Empty at the end.
+    SpilledChanges, spilled_changes() -> Vec<Change>;
     /// Starts publishing the new list, or polls a publication in progress. Publishing does not start once the deadline
     /// `until` has passed.
     Publish, publish(until: Duration) -> PublishState;
@@ -116,6 +118,7 @@ impl ClusterRequest {
             | Self::FlushPrefix(node, ..) => vec![*node],
             Self::Migrate(from, to, ..) => vec![*from, *to],
             Self::Changes(..)
+            | Self::SpilledChanges(_)
             | Self::Publish(..)
             | Self::CheckList(_)
             | Self::DetectSchemes(_)

@@ -1,6 +1,6 @@
 //! The logic of key migration, as a state machine without I/O.
 //!
-//! * `phases.rs`: the phases of a rebalance. Start reading here.
+//! * `phases/`: the phases of a rebalance. Start reading here.
 //! * `sync.rs`: decides for each key what to migrate or delete, and resolves conflicts.
 //! * `duplicates.rs`: finds the stale items after a rebalance for all hashing schemes.
 //! * `channel.rs`: the requests that the state machine makes of the cluster.

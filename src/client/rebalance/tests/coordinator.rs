@@ -536,6 +536,7 @@ impl SimulatedCoordinator {
                     PublishState::NotStarted
                 });
             }
+            ClusterRequest::SpilledChanges(reply) => reply.set(Vec::new()),
             ClusterRequest::CheckList(reply) => {
                 let expected = match self.is_syncing {
                     true => &self.new,

@@ -28,7 +28,7 @@ use super::node_memory::NodeMemory;
 use super::routes::{NodeSet, Routes};
 use super::sync::KeySource;
 use crate::client::key::is_nameable;
-use crate::client::rebalance::nodes::change_feed::Effect;
+use crate::client::rebalance::nodes::change_feed::{Change, Effect};
 use crate::client::rebalance::record::{RebalanceRecord, RebalanceStage};
 use crate::client::rebalance::summary::MigrationCounts;
 use crate::client::{ClientError, ClientResult};
@@ -44,8 +44,19 @@ const LAG_MAX: Duration = Duration::from_secs(1);
 /// How long the migration may take to catch up with client writes.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How long a scan may lag behind client writes, and how long resyncs are repeated once the new list is published.
+/// Giving up costs more there than it does in [`CATCH_UP_TIMEOUT`], so a burst of writes must not cause it.
+const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// How often publishing may miss its deadline for starting.
+const PUBLISH_MISS_COUNT_MAX: u32 = 60;
+
 /// The longest that a node's `watch changes` stream is assumed to take to report a deletion.
 const FEED_DELAY_MAX: Duration = Duration::from_millis(100);
+
+/// The most unconfirmed items that are remembered while spilled changes are migrated. The others stay unconfirmed, and
+/// become misses if all keys have to be compared again.
+const UNCONFIRMED_COUNT_MAX: usize = 1 << 15;
 
 /// The batch size for migrating keys that clients have changed.
 const CHANGED_COUNT: usize = 100;
@@ -73,6 +84,14 @@ const ORPHANS_OF_UNKNOWN_SCHEME: ClientError = ClientError::ConditionFailed(
 const NO_ROOM_FOR_DUPLICATES: ClientError = ClientError::ConditionFailed(
     "too few requests to detect the hashing scheme, and too little memory to migrate the keys for all schemes: name \
      the clients with --placement. Nothing was changed",
+);
+
+const TOO_MANY_WRITES: ClientError = ClientError::ConditionFailed(
+    "clients change items faster than they can be migrated; retry when there are fewer writes",
+);
+
+const TOO_SLOW_TO_PUBLISH: ClientError = ClientError::ConditionFailed(
+    "the nodes answer too slowly to keep up with the writes of clients; run the command closer to them",
 );
 
 pub(crate) struct RebalanceOptions {
@@ -138,7 +157,7 @@ pub(crate) struct Rebalance<'p> {
     /// Client writes may have been missed, because no coordinator was running, or because a node has failed or come
     /// back.
     is_interrupted: bool,
-    /// All client writes up to this time have been migrated.
+    /// When the migration last caught up with client writes.
     synced: Duration,
     /// Set if the last rebalance has left duplicates, and the hashing scheme is still unknown.
     pub(super) duplicates: Option<Duplicates>,
@@ -505,10 +524,19 @@ impl<'p> Rebalance<'p> {
     /// Scans all nodes and synchronizes every key between its old and new node, forwarding client writes along the way.
     async fn sync_all(&mut self, list: ListFrom) -> ClientResult<()> {
         let begun = self.channel.now.get();
+        let mut lagging_since = None;
         for node in self.reachable() {
             let mut from = list;
             while let Some(items) = self.list(node, &mut from).await? {
+                let round_begun = self.channel.now.get();
                 self.forward_changes(Some(Duration::ZERO)).await?;
+                // Under overload, forwarding leaves the scan so little time that it would take days.
+                let now = self.channel.now.get();
+                if now - round_begun < LAG_MAX {
+                    lagging_since = None;
+                } else if now > *lagging_since.get_or_insert(now) + OVERLOAD_TIMEOUT {
+                    return Err(TOO_MANY_WRITES);
+                }
                 let mut keys = Vec::with_capacity(items.len());
                 for item in items {
                     if !is_nameable(&item.key) {
@@ -592,7 +620,21 @@ impl<'p> Rebalance<'p> {
                 self.is_incomplete |= result == FlushResult::Rejected;
             }
         }
-        for (node, key, effect) in changes.items {
+        self.sync_changes(changes.items).await?;
+        while changes.has_spilled
+            && let items = self.channel.spilled_changes().await
+            && !items.is_empty()
+        {
+            self.lock.renew_if_due().await?;
+            self.unconfirmed.truncate(UNCONFIRMED_COUNT_MAX);
+            self.sync_changes(items).await?;
+        }
+        self.confirm(begun).await
+    }
+
+    /// Synchronizes the keys of these changes, and those that are queued.
+    async fn sync_changes(&mut self, changes: Vec<Change>) -> ClientResult<()> {
+        for (node, key, effect) in changes {
             if is_nameable(&key) {
                 self.queue_change(node, key, effect);
             }
@@ -602,7 +644,7 @@ impl<'p> Rebalance<'p> {
             let batch = pending.by_ref().take(CHANGED_COUNT).collect();
             self.sync(batch, KeySource::ChangeFeed).await?;
         }
-        self.confirm(begun).await
+        Ok(())
     }
 
     /// Marks migrated items as confirmed once they are older than `FEED_DELAY_MAX`. If a client had deleted the key on
@@ -631,6 +673,13 @@ impl<'p> Rebalance<'p> {
             let wait = (!left.is_zero()).then_some(left.min(CHANGE_POLL_TIMEOUT));
             self.forward_changes(wait).await?;
             while std::mem::take(&mut self.is_incomplete) {
+                let timeout = match self.is_published {
+                    true => OVERLOAD_TIMEOUT,
+                    false => CATCH_UP_TIMEOUT,
+                };
+                if resynced_at.is_some_and(|at| self.channel.now.get() > at + timeout) {
+                    return Err(TOO_MANY_WRITES);
+                }
                 self.compared_from = self.cas_range.next;
                 self.sync_all(ListFrom::NewListing).await?;
                 if self.channel.now.get() > until {
@@ -642,14 +691,17 @@ impl<'p> Rebalance<'p> {
             if !left.is_zero() || !self.pending.is_empty() && !is_late {
                 continue;
             }
-            if now - begun < LAG_MAX || self.is_published && is_late {
+            if now - begun < LAG_MAX {
                 self.synced = begun;
                 return Ok(());
             }
             if is_late {
-                return Err(ClientError::ConditionFailed(
-                    "clients change items faster than they can be migrated; retry when there are fewer writes",
-                ));
+                if !self.is_published {
+                    return Err(TOO_MANY_WRITES);
+                }
+                // Clients already have the new list, so the lag must not hold up `publish`.
+                self.synced = now;
+                return Ok(());
             }
         }
     }
@@ -689,10 +741,12 @@ impl<'p> Rebalance<'p> {
         }
         // Start publishing only while the migration is at most `LAG_MAX` behind the client writes. If this process was
         // suspended, the writes made meanwhile are thus migrated first. The limit must not be stricter than the one in
-        // `catch_up`, or this loop might never end.
+        // `catch_up`, or publishing might never start.
+        let mut miss_count = 0;
         loop {
             match self.channel.publish(self.synced + LAG_MAX).await {
-                PublishState::NotStarted => {}
+                PublishState::NotStarted if miss_count < PUBLISH_MISS_COUNT_MAX => miss_count += 1,
+                PublishState::NotStarted => return Err(TOO_SLOW_TO_PUBLISH),
                 PublishState::InProgress => self.is_published = true,
                 PublishState::Done => break,
             }
@@ -769,54 +823,4 @@ impl<'p> Rebalance<'p> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::client::rebalance::nodes::change_feed::Changes;
-    use crate::client::rebalance::rules::channel::ClusterRequest;
-    use crate::client::rebalance::rules::routes::Failover;
-    use crate::cluster::placement::{Client, PlacementRules};
-
-    /// Catches up with a change feed that loses events this many times. Each full resync outlasts the timeout.
-    fn catch_up_after_losses(mut loss_count: u32) -> ClientResult<()> {
-        let rules = PlacementRules {
-            clients: vec![Client::Gomemcache],
-            unhashed: Vec::new(),
-        };
-        let nodes = ["a||1", "b||1"].map(|node| node.parse().unwrap());
-        let routes = Routes::new(&rules, &nodes[..1], &nodes, Failover::default());
-        let options = RebalanceOptions {
-            refresh: Duration::ZERO,
-            rate: None,
-            unix_us: 0,
-            lists: Vec::new(),
-            reachable: vec![0],
-            listed: vec![0],
-            found: None,
-        };
-        let channel = RequestChannel::default();
-        let mut rebalance = Rebalance::new(&channel, Arc::new(routes), Certainty::Named, options);
-        channel.drive(rebalance.catch_up(None), |request| {
-            match request {
-                ClusterRequest::Changes(_, reply) => {
-                    reply.set(Changes {
-                        incomplete: loss_count > 0,
-                        ..Changes::default()
-                    });
-                    loss_count = loss_count.saturating_sub(1);
-                }
-                ClusterRequest::List(_, _, reply) => {
-                    channel.now.set(channel.now.get() + 9 * CATCH_UP_TIMEOUT);
-                    reply.set(Vec::new());
-                }
-                _ => unreachable!("another request"),
-            }
-            Ok(())
-        })
-    }
-
-    #[test]
-    fn one_long_resync_does_not_count_as_falling_behind() {
-        assert!(catch_up_after_losses(1).is_ok());
-        assert!(catch_up_after_losses(2).is_err());
-    }
-}
+mod tests;
