@@ -24,6 +24,12 @@ pub(crate) const READ_AGE_MAX: Duration = Duration::from_secs(5);
 /// A lock check that took longer than this is repeated, because the coordinator may have been suspended during it.
 const REPLY_AGE_MAX: Duration = Duration::from_secs(2);
 
+/// How often in a row a lock check is attempted.
+const CHECK_COUNT_MAX: u32 = 60;
+
+/// How long a node may take to pause replication and drop its replicas.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(600);
+
 const RENEW_INTERVAL: Duration = Duration::from_secs(2);
 
 const BUSY: ClientError =
@@ -35,6 +41,14 @@ const LOST: ClientError = ClientError::ConditionFailed(
 
 const UNCONFIRMED: ClientError = ClientError::ConditionFailed(
     "no reachable node confirms that this rebalance is still the current one; repeat the command unless another has finished it",
+);
+
+const UNVERIFIABLE: ClientError = ClientError::ConditionFailed(
+    "cannot verify the rebalance lock: a node answers too slowly, or keeps losing the lock's item",
+);
+
+const NOT_PAUSED: ClientError = ClientError::ConditionFailed(
+    "a node has not paused replication within ten minutes; `larder --cluster doctor` may show why",
 );
 
 /// The reason why a node could not be locked.
@@ -96,7 +110,11 @@ impl<'p> RebalanceLock<'p> {
     /// clients.
     async fn wait_for_replicas_to_drop(&mut self, nodes: &[NodeIndex]) -> ClientResult<()> {
         for &node in nodes {
+            let until = self.channel.now.get() + PAUSE_TIMEOUT;
             while self.channel.has_replicas(node).await {
+                if self.channel.now.get() > until {
+                    return Err(NOT_PAUSED);
+                }
                 self.renew_if_due().await?;
             }
         }
@@ -176,7 +194,7 @@ impl<'p> RebalanceLock<'p> {
 
     /// Verifies that the lock is still held. Must be called before each batch of writes to a node.
     pub(crate) async fn check(&mut self, node: NodeIndex) -> ClientResult<()> {
-        loop {
+        for _ in 0..CHECK_COUNT_MAX {
             let asked = self.channel.now.get();
             let held = self.held.iter().find(|(other, _)| *other == node);
             let Some((_, cas)) = held.copied() else {
@@ -192,6 +210,7 @@ impl<'p> RebalanceLock<'p> {
                 return Ok(());
             }
         }
+        Err(UNVERIFIABLE)
     }
 
     /// Renews the lock when it is due. Must be called at least every few seconds.

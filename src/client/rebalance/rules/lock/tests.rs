@@ -150,3 +150,36 @@ fn a_suspension_while_locking_a_node_does_not_hide_another_coordinator() {
     });
     assert_eq!(result.unwrap_err().to_string(), LOST.to_string());
 }
+
+/// Acquires and checks the lock on a node that takes this long for each reply.
+fn lock_slow_node(reply_time: Duration, has_replicas: bool) -> String {
+    let mut cluster = Cluster::default();
+    let channel = RequestChannel::default();
+    let mut lock = RebalanceLock::new(&channel, b"own".to_vec());
+    let future = async {
+        lock.acquire(&[0]).await?;
+        lock.check(0).await
+    };
+    let result = channel.drive(future, |request| {
+        channel.now.set(channel.now.get() + reply_time);
+        assert!(channel.now.get().as_secs() < 7200, "it does not end");
+        match request {
+            ClusterRequest::HasReplicas(_, reply) => reply.set(has_replicas),
+            other => cluster.serve(other),
+        }
+        Ok(())
+    });
+    result.unwrap_err().to_string()
+}
+
+#[test]
+fn a_lock_check_ends_if_every_reply_is_late() {
+    let error = lock_slow_node(REPLY_AGE_MAX, false);
+    assert!(error.contains("too slowly"), "{error}");
+}
+
+#[test]
+fn locking_ends_if_a_node_never_pauses_replication() {
+    let error = lock_slow_node(Duration::from_secs(1), true);
+    assert!(error.contains("has not paused replication"), "{error}");
+}
