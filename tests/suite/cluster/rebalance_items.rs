@@ -15,6 +15,7 @@ use super::rebalance::{
 };
 use super::sampling::{sampled, sampled_json, sampled_ok};
 use crate::support::cli::{larder_fails, larder_json, larder_ok, larder_with};
+use crate::support::process::wait_until;
 use crate::support::random::SeededRandom;
 use crate::support::server::free_port;
 use crate::support::third_party::needs;
@@ -248,6 +249,37 @@ fn with_a_nodes_file_the_command_waits_for_the_new_list() {
     // The node that leaves is asked.
     change(&["leave", &name(&servers[0])], 1, 3);
     assert_eq!(count(&servers[1], &keys), keys.len());
+}
+
+#[test]
+fn a_node_that_hangs_before_it_reads_the_file_does_not_block_a_change_forever() {
+    let ports = [(); 3].map(|()| free_port());
+    let list = |version: u32, ports: &[u16]| {
+        let entry = |port| format!("127.0.0.1|127.0.0.1|{port}\n");
+        let entries: String = ports.iter().map(entry).collect();
+        format!("version {version}\n{entries}")
+    };
+    let file = text_file(&list(1, &ports[..2]));
+    let source = format!("--cluster-file={}", file.path().display());
+    let servers = ports.map(|port| {
+        let port = format!("-p{port}");
+        Server::start_bare(&["-l127.0.0.1", &port, "-U0", &source])
+    });
+    fill(Rules::Ketama, &[&servers[0], &servers[1]], "key", 100);
+    let join = ["join", &node(&servers[2]), "--timeout=2"];
+    let mut change = RunningChange::start(&servers[0], &[&join, &QUICK[..]].concat());
+    let mut lines = BufReader::new(change.errors())
+        .lines()
+        .map_while(Result::ok);
+    assert!(lines.any(|line| line.contains("Now change the list")));
+    servers[1].pause();
+    std::fs::write(file.path(), list(2, &ports)).expect("a file");
+    servers.iter().for_each(|server| server.signal(Signal::HUP));
+    assert!(wait_until(|| change.has_ended()));
+    let errors: String = lines.collect();
+    let cause = format!("{} does not answer", node(&servers[1]));
+    assert!(errors.contains(&cause), "{errors}");
+    assert!(!change.end().status.success(), "{errors}");
 }
 
 #[test]

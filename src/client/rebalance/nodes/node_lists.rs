@@ -311,17 +311,26 @@ pub(crate) fn wait_until_declared(
     }
     // Clients may also fetch the list from nodes that are leaving.
     let all: BTreeSet<&Node> = old.nodes().iter().chain(new.nodes()).collect();
+    // The nodes that did not answer the previous poll. A node that hangs or refuses clients still accepts
+    // connections, but one lost connection does not show that it is down.
+    let mut silent = BTreeSet::new();
     loop {
         let mut newest = None;
         let mut waiting = None;
         let mut missed = 0;
         for node in &all {
             let connection = context.connect_to(&address(node));
-            match connection.map(|mut connection| served(&mut connection)) {
+            let reply = connection.map(|mut connection| served(&mut connection));
+            let was_silent = silent.remove(node);
+            let is_silent = matches!(&reply, Ok(Err(error)) if error.is_connection_lost());
+            if is_silent {
+                silent.insert(node);
+            }
+            match reply {
                 Ok(Ok(served)) if served.nodes() == new.nodes() => newest = Some(served),
-                Ok(_) => waiting = Some(node),
+                Ok(_) if !(is_silent && was_silent) => waiting = Some(node),
                 // A node that is down will read the new list at startup.
-                Err(_) => missed += usize::from(new.nodes().contains(node)),
+                _ => missed += usize::from(new.nodes().contains(node)),
             }
         }
         match (newest, waiting) {
