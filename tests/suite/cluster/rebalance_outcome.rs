@@ -94,6 +94,27 @@ fn a_nearly_empty_cluster_can_be_changed_repeatedly_without_a_placement() {
     assert_eq!(stored_count(&all[..2], &keys), 20);
 }
 
+#[test]
+fn a_rebalance_warns_if_it_keeps_keys_for_schemes_that_disagree() {
+    let servers = cluster(2);
+    fill(RULES, &[&servers[0], &servers[1]], "key", 30);
+    let new = Server::start(&[]);
+    let warns = |words: &[&str]| {
+        let join = ["cluster", "join", &node(&new)];
+        let output = larder(
+            &name(&servers[0]),
+            &[&join, &NAMED[..], words].concat(),
+            b"",
+        );
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{errors}");
+        errors.contains("stale values")
+    };
+    assert!(!warns(&["--dry-run"]));
+    assert!(warns(&["--placement=dalli", "--dry-run"]));
+    assert!(warns(&["--placement=dalli"]));
+}
+
 /// Three nodes, of which the last has joined for all hashing schemes, and their keys.
 fn cluster_with_duplicates() -> (Vec<Server>, Vec<String>) {
     let mut servers = cluster(2);
