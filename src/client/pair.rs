@@ -16,7 +16,15 @@ impl PairStats {
     /// Returns `None` if the server belongs to no pair, or does not show its stats to this user.
     pub(super) fn read(connection: &mut ClientConnection) -> ClientResult<Option<Self>> {
         let report = connection.stats_if_any(&[b"cluster"])?;
-        Ok(report.get("pair").is_some().then_some(Self(report)))
+        Ok(Self::from_report(report).ok())
+    }
+
+    /// Hands the reply back if it is not that of a pair.
+    pub(super) fn from_report(report: Report) -> Result<Self, Report> {
+        match report.get("pair") {
+            Some(_) => Ok(Self(report)),
+            None => Err(report),
+        }
     }
 
     /// The address of the node that has answered, which HAProxy may have chosen.

@@ -20,7 +20,8 @@ use crate::client::rebalance;
 use crate::client::rebalance::nodes::node_lists;
 use crate::client::rebalance::nodes::node_lists::{Membership, node_list};
 use crate::client::rebalance::{RebalanceArgs, Resumed};
-use crate::client::{CliContext, ClientConnection, ClientError, ClientResult};
+use crate::client::refusing_node::RefusingNode;
+use crate::client::{CliContext, ClientConnection, ClientError, ClientResult, CommandOutput};
 use crate::cluster::placement::{Client, Placement};
 use crate::cluster::{Node, NodeList};
 use crate::protocol::ProtocolError;
@@ -277,17 +278,28 @@ fn expect_no_pair(context: &CliContext, node: &Node) -> ClientResult<()> {
 }
 
 fn nodes(context: &CliContext) -> ClientResult<()> {
-    let membership = node_lists::membership(&mut context.connect()?)?;
-    match membership {
-        Membership::Cluster(node_list) => cluster_nodes(context, &node_list),
-        Membership::Pair(pair) => {
-            let (text, nodes) = pair.members();
-            context.show((text, json!({ "pair": pair.json(), "nodes": nodes })))
+    let connection = context.connect();
+    let output = match connection.and_then(|mut it| node_lists::membership(&mut it)) {
+        Ok(Membership::Cluster(node_list)) => cluster_nodes(&cluster_report(context, &node_list)?),
+        Ok(Membership::Pair(pair)) => pair_nodes(&pair),
+        Err(error) => {
+            let node = RefusingNode::find(context, &error).ok_or(error)?;
+            context.warn(&node.warning());
+            match PairStats::from_report(node.report) {
+                Ok(pair) => pair_nodes(&pair),
+                Err(report) => cluster_nodes(&report),
+            }
         }
-    }
+    };
+    context.show(output)
 }
 
-fn cluster_nodes(context: &CliContext, node_list: &NodeList) -> ClientResult<()> {
+fn pair_nodes(pair: &PairStats) -> CommandOutput {
+    let (text, nodes) = pair.members();
+    (text, json!({ "pair": pair.json(), "nodes": nodes }))
+}
+
+fn cluster_report(context: &CliContext, node_list: &NodeList) -> ClientResult<Report> {
     let mut report = context.connect()?.stats(&[b"cluster"]).unwrap_or_default();
     // ElastiCache and memcached do not have this report.
     if report.0.is_empty() {
@@ -299,6 +311,10 @@ fn cluster_nodes(context: &CliContext, node_list: &NodeList) -> ClientResult<()>
             report.add(format!("node:{index}:port"), node.port());
         }
     }
+    Ok(report)
+}
+
+fn cluster_nodes(report: &Report) -> CommandOutput {
     let rows = report.rows("node");
     let nodes = rows.iter().map(|node| {
         let [name, ip, state] = ["name", "ip", "state"].map(|name| node.get(name).unwrap_or_default());
@@ -317,9 +333,9 @@ fn cluster_nodes(context: &CliContext, node_list: &NodeList) -> ClientResult<()>
         "nodes": nodes.collect::<Vec<_>>(),
     });
     if report.get("copies").is_some() {
-        json["replication"] = replication_json(&report);
+        json["replication"] = replication_json(report);
     }
-    context.show((list_text(&lists::CLUSTER, &report, &rows), json))
+    (list_text(&lists::CLUSTER, report, &rows), json)
 }
 
 /// Converts the replication fields of `stats cluster` to the object that `/api/v1/cluster` has.

@@ -92,10 +92,17 @@ fn assert_looks_dead(node: Server, address: SocketAddr, refusal: &str, cause: &s
         [503, 200],
         "{refusal}"
     );
-    let diagnosis = larder(&address.to_string(), &["doctor"], b"").stdout;
-    let diagnosis = String::from_utf8_lossy(&diagnosis);
-    let words: Vec<_> = diagnosis.split_whitespace().collect();
-    assert!(words.join(" ").contains(cause), "{diagnosis}");
+    for command in [&["doctor"][..], &["--cluster", "doctor"]] {
+        let diagnosis = larder(&address.to_string(), command, b"").stdout;
+        let diagnosis = String::from_utf8_lossy(&diagnosis);
+        let words: Vec<_> = diagnosis.split_whitespace().collect();
+        assert!(words.join(" ").contains(cause), "{command:?}: {diagnosis}");
+    }
+    let nodes = larder(&address.to_string(), &["cluster", "nodes"], b"");
+    let errors = String::from_utf8_lossy(&nodes.stderr);
+    assert!(nodes.status.success(), "{errors}");
+    assert!(errors.contains(&format!("({refusal})")), "{errors}");
+    assert!(String::from_utf8_lossy(&nodes.stdout).contains("standby"));
 
     let failover = Server::start(&[]);
     let refused = read_sessions(address, &failover);

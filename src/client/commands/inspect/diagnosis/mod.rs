@@ -12,6 +12,7 @@ use clap::Args;
 use clap::builder::PossibleValuesParser;
 
 use crate::client::error::is_timeout;
+use crate::client::refusing_node::RefusingNode;
 use crate::client::{Address, CliContext, ClientError, ClientResult};
 use crate::diagnosis::{self, CheckName, Diagnosis, Severity};
 
@@ -37,7 +38,11 @@ impl Examination {
 }
 
 pub(crate) fn run(context: &CliContext, options: &DoctorArgs) -> ClientResult<()> {
-    let servers = match context.all_nodes() {
+    let servers = context.all_nodes().or_else(|error| {
+        let node = RefusingNode::find(context, &error).ok_or(error)?;
+        Ok(node.all_nodes(context))
+    });
+    let servers = match servers {
         Ok(servers) => servers,
         // With `--cluster`, no server has sent its node list. The error is that of the last one.
         Err(error) => {
