@@ -163,6 +163,10 @@ class Pod:
                 os.chown(directory, 0, group)
                 directory.chmod(0o2777 if "emptyDir" in volume else 0o2755)
             files, mode = self._files(volume)
+            if "configMap" in volume:
+                for path in directory.iterdir():
+                    if path.name not in files:
+                        path.unlink()
             for name, content in files.items():
                 path = directory / name
                 if not path.exists() or path.read_bytes() != content:
@@ -174,6 +178,8 @@ class Pod:
     def _files(self, volume):
         """Returns the contents of a volume's files by name, and their mode."""
         if source := volume.get("configMap"):
+            if source.get("optional") and not self.control_plane.config_maps.get(self.namespace, source["name"]):
+                return {}, None
             data = self._data(self.control_plane.config_maps, source["name"])
             return {name: text.encode() for name, text in data.items()}, source["defaultMode"]
         if source := volume.get("secret"):
