@@ -3,10 +3,13 @@
 import time
 
 from application import keeping_sessions, running_application, settle, start_pod
-from release import CHART, CLUSTER, NAME, NO_PAUSE, SHARDED
+from release import CHART, CLUSTER, NAME, NO_PAUSE, PAIR, SHARDED
 from support import SOURCE, check
 
 HELM_TIMEOUT = 300
+# In seconds. A pod of a pair keeps serving for STOP_DELAY, in addition to the pause.
+SHORT_PAUSE = 30
+STOP_DELAY = 30
 
 
 def install(release, topology):
@@ -31,6 +34,52 @@ def update(release, topology):
         release.upgrade("memoryLimit=128")
         release.wait_for_rollout()
         check(all(node.state == "gone" for node in old_nodes), "a pod was not replaced")
+
+
+def crashing_update(release):
+    """The new standby crashes soon after it is ready. The update must not have stopped the primary by then."""
+    release.install(PAIR, f"minReadySeconds={SHORT_PAUSE}")
+    with keeping_sessions(release):
+        primary, old_standby = release.nodes()
+        release.upgrade("memoryLimit=128")
+        release.wait_for("the standby to stop", old_standby.is_deleted)
+        standby = release.wait_for_pod(old_standby.name, "ready")
+        crash = time.monotonic() + SHORT_PAUSE / 3
+        release.wait_for("the crash", lambda: primary.is_deleted() or time.monotonic() > crash)
+        check(not primary.is_deleted(), "the update stopped the primary before the new standby had stayed ready")
+        standby.kill()
+        release.wait_for_pod(standby.name, "unready")
+        release.helm("rollback", "cache")
+        release.kubectl("delete", "pod", standby.name)
+    check(not primary.is_deleted(), "the primary was replaced")
+
+
+def single_pause(release):
+    """An update pauses only before it deletes a pod. An eviction afterwards still pauses in the preStop hook."""
+    release.install(PAIR, f"minReadySeconds={SHORT_PAUSE}")
+    primary, _ = release.nodes()
+    release.upgrade("memoryLimit=128")
+    took = _time_to_stop(release, primary)
+    check(STOP_DELAY - 5 < took < STOP_DELAY + SHORT_PAUSE - 5, f"the updated pod stopped after {took:.0f} s")
+    release.wait_for_rollout()
+    _, standby = release.nodes()
+    release.kubectl("delete", "pod", standby.name, "--wait=false")
+    took = _time_to_stop(release, standby)
+    check(took > STOP_DELAY + SHORT_PAUSE - 5, f"the evicted pod stopped after {took:.0f} s")
+
+
+def scale_up(release):
+    """An upgrade that replaces no pod must not delay new ones, but it must not end the pause of a running update."""
+    release.install(CLUSTER, "replicaCount=2")
+    old_nodes = release.nodes()
+    release.upgrade("replicaCount=3")
+    check(not release.stateful_set()["spec"].get("minReadySeconds"), "the new pod has to wait")
+    release.wait_for_rollout()
+    check(not any(node.is_deleted() for node in old_nodes), "a pod was replaced")
+    release.upgrade("memoryLimit=128")
+    release.wait_for("the update", lambda: release.stateful_set()["status"].get("updatedReplicas", 0) < 3)
+    release.upgrade()
+    check(release.stateful_set()["spec"].get("minReadySeconds") == 90, "repeating the upgrade ended the pause")
 
 
 def rollback(release, topology):
@@ -69,8 +118,9 @@ def upgrade(release, topology):
         release.helm("upgrade", "cache", SOURCE / CHART, "--reuse-values", "--dry-run=server")
         release.helm("upgrade", "cache", SOURCE / CHART)
         hook = old_nodes[0].main.spec["lifecycle"]["preStop"]["exec"]["command"]
-        pause = int(hook[-1]) + release.stateful_set()["spec"].get("minReadySeconds", 0)
-        check(pause == (150 if topology == CLUSTER else 120), f"the pause between the old pods is {pause} s")
+        check(int(hook[-1]) == (150 if topology == CLUSTER else 120), f"the hook of the old pods is {hook}")
+        pause = release.stateful_set()["spec"].get("minReadySeconds", 0)
+        check(pause == 90, f"the pause after a new pod is {pause} s")
         release.wait_for_rollout()
         nodes = release.nodes()
         check(all(old.main.image != new.main.image for old, new in zip(old_nodes, nodes)), "a pod has the old image")
@@ -90,6 +140,15 @@ def change_rules(release):
     release.upgrade()
     release.upgrade("replication.rules=null")
     check(release.policy() == "OrderedReady", "removing the rule changed the policy")
+
+
+def _time_to_stop(release, pod):
+    release.wait_for(f"the deletion of {pod.name}", pod.is_deleted)
+    deleted = time.monotonic()
+    release.wait_for(f"{pod.name} to stop", lambda: pod.state == "gone")
+    took = time.monotonic() - deleted
+    release.log(f"{pod.name} took {took:.0f} s to stop")
+    return took
 
 
 def _arguments(pod):

@@ -19,6 +19,9 @@ SCENARIOS = {
     )
     for name, topology in (("cluster", CLUSTER), ("pair", PAIR))
 } | {
+    "pair-crashing-update": lifecycle.crashing_update,
+    "pair-single-pause": lifecycle.single_pause,
+    "cluster-scale-up": lifecycle.scale_up,
     "sharded-resize": partial(resize.resize, topology=SHARDED),
     "sharded-resize-empty": resize.resize_empty,
     "cluster-spread-hosts": partial(hosts.spreading, across="hosts", zones="aaa"),

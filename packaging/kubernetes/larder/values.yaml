@@ -21,9 +21,13 @@ replicaCount: 3
 listedCount: null
 
 # Pause between two pods during an update, in seconds. Clients need this time to find the new address of a pod: without it, all pods
-# could be replaced before they know one. With replication, the pause is part of the preStop hook, so that it does not
-# delay an installation. It then applies to drains too, and a change replaces the pods.
+# could be replaced before they know one. An update stops at a new pod that does not stay ready for this long. With
+# replication, the pause applies to drains too, and a change replaces the pods.
 minReadySeconds: 90
+
+# Argo CD and `helm template` render an installation, which has no wait for a new pod to stay ready if it replicates. Set
+# this once the release is installed. It restarts no node, but pods are then also created minReadySeconds apart.
+isUpgrade: false
 
 # By default, an existing StatefulSet keeps its policy, which Kubernetes cannot change. A new one gets OrderedReady if it
 # replicates, which makes rollbacks safe, and otherwise Parallel. `helm template` and Argo CD cannot see the existing

@@ -545,7 +545,7 @@ fn a_replicating_pod_has_the_same_name_for_itself_its_peers_and_its_clients() {
             "- name: POD_NAME\n",
             "terminationGracePeriodSeconds: 780\n",
             "            terminationGracePeriodSeconds: 30\n",
-            "command: [sleep, \"150\"]\n",
+            " || sleep 90; sleep 60\n",
             "memory: 1192Mi\n",
         ] {
             assert!(pod_template(&all).contains(line), "{line} in {all}");

@@ -125,7 +125,9 @@ fn clients_of_the_chart_reach_a_pair_only_through_haproxy() {
     let headless = object(&all, "Service", "cache-larder-nodes");
     assert!(headless.contains("publishNotReadyAddresses: true\n"));
     assert!(all.contains("\n  serviceName: cache-larder-nodes\n"));
-    assert!(!pod_template(&all).contains("configMap"));
+    // A pair has no node list.
+    assert_eq!(pod_template(&all).matches("configMap").count(), 1);
+    assert!(pod_template(&all).contains("configMap:\n            name: cache-larder-update\n"));
     for (kind, name) in [
         ("StatefulSet", "cache-larder"),
         ("Deployment", "cache-larder-haproxy"),

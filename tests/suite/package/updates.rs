@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::fs;
 
-use super::{CHART_RULES, manifests, notes, packaging, pod_template, render};
+use super::{CHART_RULES, manifests, notes, object, packaging, pod_template, render};
 use crate::support::third_party::needs;
 
 /// The fields of `spec` that Kubernetes refuses to change.
@@ -61,20 +61,45 @@ fn unchanged_values_render_the_immutable_fields_of_the_last_release() {
 }
 
 #[test]
-fn a_release_that_replicates_pauses_before_a_pod_stops_and_not_before_one_is_created() {
+fn an_installation_that_replicates_pauses_before_a_pod_stops_and_not_before_one_is_created() {
     needs!("helm");
     for (topology, delay) in [(CHART_RULES, 60), ("pair=true", 30)] {
         for (value, pause) in [("null", 90), ("0", 0), ("200", 200)] {
             let all = manifests(&[topology, &format!("minReadySeconds={value}")]);
             for line in [
                 "\n  minReadySeconds: 0\n",
-                &format!("command: [sleep, \"{}\"]\n", delay + pause),
+                &format!(" || sleep {pause}; sleep {delay}\n"),
                 &format!("terminationGracePeriodSeconds: {}\n", delay + pause + 630),
             ] {
                 assert!(all.contains(line), "{line} in {all}");
             }
         }
     }
+}
+
+#[test]
+fn an_upgrade_pauses_after_a_new_pod_and_tells_only_outdated_pods_to_skip_their_pause() {
+    needs!("helm");
+    let target = |all: &str| {
+        let config_map = object(all, "ConfigMap", "cache-larder-update");
+        config_map.split('"').nth(1).expect("a hash").to_owned()
+    };
+    for topology in [CHART_RULES, "pair=true"] {
+        let installation = manifests(&[topology]);
+        assert_eq!(target(&installation), "");
+
+        let upgrade = manifests(&[topology, "isUpgrade=true"]);
+        assert!(upgrade.contains("\n  minReadySeconds: 90\n"), "{upgrade}");
+        assert_eq!(pod_template(&upgrade), pod_template(&installation));
+        let hook = format!("grep -qsvx {} ", target(&upgrade));
+        assert!(pod_template(&upgrade).contains(&hook), "{upgrade}");
+
+        let update = manifests(&[topology, "isUpgrade=true", "image.tag=next"]);
+        assert_ne!(target(&update), target(&upgrade));
+    }
+    let resized = manifests(&[CHART_RULES, "replicaCount=5", "listedCount=4"]);
+    let unchanged = manifests(&[CHART_RULES]);
+    assert_eq!(pod_template(&resized), pod_template(&unchanged));
 }
 
 #[test]

@@ -67,6 +67,11 @@ seccompProfile:
 {{- if or .Values.pair (include "larder.hasRules" .) }}true{{ end }}
 {{- end }}
 
+{{/* The pause between two pods, in seconds. Not with `default`, which replaces 0, too. */}}
+{{- define "larder.pause" -}}
+{{ kindIs "invalid" .Values.minReadySeconds | ternary 90 .Values.minReadySeconds | int }}
+{{- end }}
+
 {{/*
 With Parallel, a rollback replaces the last pod even while another one is down, so both nodes of a key can be lost. The
 field is immutable, so an existing StatefulSet keeps its policy. `lookup` finds nothing in `helm template`.

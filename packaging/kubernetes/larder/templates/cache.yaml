@@ -1,10 +1,7 @@
 {{- $name := include "larder.fullname" . }}
 {{- $labels := include "larder.labels" . }}
-{{- $memoryLimit := include "larder.number" .Values.memoryLimit | int64 }}
-{{- $connLimit := include "larder.number" .Values.connLimit | int64 }}
 {{- $domain := include "larder.domain" . }}
 {{- $replicates := include "larder.replicates" . }}
-{{- $replication := .Values.replication | default dict }}
 {{- $isPair := .Values.pair | default false }}
 apiVersion: v1
 kind: Service
@@ -134,6 +131,33 @@ spec:
   podMetricsEndpoints:
     - port: metrics
 {{- end }}
+{{- $template := include "larder.nodeTemplate" . }}
+{{- $hash := fromYaml $template | toJson | sha256sum | trunc 16 }}
+{{- $pause := include "larder.pause" . }}
+{{- if $replicates }}
+{{- /*
+With OrderedReady, minReadySeconds also delays the creation of pods, so only an upgrade that has pods to replace sets it.
+Otherwise, the preStop hook has the pause. `lookup` finds nothing in `helm template`.
+*/}}
+{{- $existing := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $hasTemplate := dig "spec" "template" dict $existing | toJson | contains $hash }}
+{{- $isRolledOut := eq (dig "status" "currentRevision" "" $existing) (dig "status" "updateRevision" "" $existing) }}
+{{- $isUpdate := and (or .Release.IsUpgrade .Values.isUpgrade) (not (and $hasTemplate $isRolledOut)) }}
+{{- if not $isUpdate }}
+{{- $pause = 0 }}
+{{- end }}
+---
+# The pod template that an update leads to, if the StatefulSet pauses between pods. The preStop hook reads it.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-update
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- $labels | nindent 4 }}
+data:
+  template: "{{ if $isUpdate }}{{ $hash }}{{ end }}"
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -146,27 +170,25 @@ spec:
   serviceName: {{ include "larder.headlessService" . }}
   replicas: {{ $isPair | ternary 2 .Values.replicaCount }}
   podManagementPolicy: {{ include "larder.podManagementPolicy" . }}
-  {{- /* Not with `default`, which replaces 0, too. */}}
-  {{- $pause := kindIs "invalid" .Values.minReadySeconds | ternary 90 .Values.minReadySeconds | int }}
-  {{- $stopDelay := add $pause (ternary 30 60 $isPair) }}
-  {{- if $replicates }}
-  {{- /*
-  With OrderedReady, minReadySeconds also delays the creation of pods, so the preStop hook has the pause instead. The
-  field only makes up for a shorter hook in the pods that this upgrade replaces.
-  */}}
-  {{- $oldDelay := $stopDelay }}
-  {{- range lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "template" "spec" "containers" list }}
-  {{- if eq .name "larderd" }}
-  {{- $oldDelay = dig "lifecycle" "preStop" "exec" "command" (list 0) . | last | int }}
-  {{- end }}
-  {{- end }}
-  {{- $pause = sub $stopDelay $oldDelay | max 0 | min $pause }}
-  {{- end }}
   minReadySeconds: {{ $pause }}
   selector:
     matchLabels:
       {{- $labels | nindent 6 }}
   template:
+    {{- $template | replace "@TEMPLATE_HASH@" $hash }}
+
+{{- /* An installation and an upgrade must render the same pod template, or the first upgrade would replace all pods. */}}
+{{- define "larder.nodeTemplate" }}
+{{- $name := include "larder.fullname" . }}
+{{- $labels := include "larder.labels" . }}
+{{- $memoryLimit := include "larder.number" .Values.memoryLimit | int64 }}
+{{- $connLimit := include "larder.number" .Values.connLimit | int64 }}
+{{- $domain := include "larder.domain" . }}
+{{- $replicates := include "larder.replicates" . }}
+{{- $replication := .Values.replication | default dict }}
+{{- $isPair := .Values.pair | default false }}
+{{- $pause := include "larder.pause" . }}
+{{- $stopDelay := ternary 30 60 $isPair }}
     metadata:
       {{- $annotations := dict "prometheus.io/scrape" "true" "prometheus.io/port" "9150" }}
       {{- include "larder.podMetadata" (dict "Values" .Values "labels" $labels "annotations" $annotations) | nindent 6 }}
@@ -176,7 +198,7 @@ spec:
       automountServiceAccountToken: false
       {{- if or $isPair $replicates }}
       # The preStop hook, up to ten minutes for replication to catch up, and the default of 30 for the rest.
-      terminationGracePeriodSeconds: {{ add $stopDelay 630 }}
+      terminationGracePeriodSeconds: {{ add $pause $stopDelay 630 }}
       {{- end }}
       {{- include "larder.podSettings" . | nindent 6 }}
       affinity:
@@ -266,11 +288,15 @@ spec:
             {{- end }}
           {{- if or $isPair $replicates }}
           # Another node may have just been replaced. Cluster DNS can give out its old address for 30 seconds, and the
-          # clients of a sharded cluster can then avoid it for 30 more. The value minReadySeconds is added to that.
+          # clients of a sharded cluster can then avoid it for 30 more. The value minReadySeconds is added to that,
+          # unless an update to another pod template has already paused.
           lifecycle:
             preStop:
               exec:
-                command: [sleep, "{{ $stopDelay }}"]
+                command:
+                  - sh
+                  - -c
+                  - grep -qsvx @TEMPLATE_HASH@ /run/larder-update/template || sleep {{ $pause }}; sleep {{ $stopDelay }}
           {{- end }}
           readinessProbe:
             httpGet:
@@ -298,6 +324,10 @@ spec:
             - name: nodes
               mountPath: /etc/larder/cluster
             {{- end }}
+            {{- if $replicates }}
+            - name: larder-update
+              mountPath: /run/larder-update
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -309,6 +339,14 @@ spec:
           configMap:
             name: {{ $name }}-nodes
         {{- end }}
+        {{- if $replicates }}
+        - name: larder-update
+          configMap:
+            name: {{ $name }}-update
+            # A rollback to an older chart deletes it.
+            optional: true
+        {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+{{- end }}
