@@ -317,6 +317,38 @@ fn a_fenced_node_returns_only_with_the_name_and_at_once_if_its_successor_is_sile
 }
 
 #[test]
+fn a_node_that_returns_from_a_fence_takes_no_other_keys_with_its_flush_or_overflow() {
+    for has_flushed in [false, true] {
+        World::each(|mut world| {
+            world.rivals[0].is_cut_off = true;
+            world.run(2000);
+            let node = &world.rivals[0].node;
+            if has_flushed {
+                node.engine().flush(b"", &node.store, || ((), true));
+            } else {
+                for mut stripe in node.engine().stripes.each() {
+                    stripe.sets.iter_mut().for_each(|set| set.overflow_at(0));
+                }
+            }
+            world.start(1);
+            world.named = 1;
+            world.run(3000);
+            for key in world.keys.clone() {
+                world.write_on(Some(1), key, true);
+            }
+            world.rivals[0].is_cut_off = false;
+            world.run(3000);
+            assert_eq!(world.rivals[0].refusal(), Some(Refusal::Fenced));
+            world.kill(1);
+            world.named = 0;
+            world.run(8000);
+            assert!(world.serves_all(0));
+            assert_eq!(world.values_of_peers(), world.latest);
+        });
+    }
+}
+
+#[test]
 fn either_peer_ends_a_fence() {
     for stopped in 0..2 {
         let mut world = World::new(Layout::new(3, 1, 1), 0);
