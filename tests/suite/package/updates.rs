@@ -96,6 +96,9 @@ fn an_upgrade_pauses_after_a_new_pod_and_tells_only_outdated_pods_to_skip_their_
 
         let update = manifests(&[topology, "isUpgrade=true", "image.tag=next"]);
         assert_ne!(target(&update), target(&upgrade));
+
+        let parallel = manifests(&[topology, "isUpgrade=true", "podManagementPolicy=Parallel"]);
+        assert_eq!(target(&parallel), "");
     }
     let resized = manifests(&[CHART_RULES, "replicaCount=5", "listedCount=4"]);
     let unchanged = manifests(&[CHART_RULES]);

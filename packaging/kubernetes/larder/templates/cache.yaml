@@ -146,6 +146,8 @@ Otherwise, the preStop hook has the pause. `lookup` finds nothing in `helm templ
 {{- if not $isUpdate }}
 {{- $pause = 0 }}
 {{- end }}
+{{- /* With Parallel, Kubernetes before 1.34 ignores minReadySeconds in an update, so the hook must keep its pause. */}}
+{{- $isOrdered := eq (include "larder.podManagementPolicy" .) "OrderedReady" }}
 ---
 # The pod template that an update leads to, if the StatefulSet pauses between pods. The preStop hook reads it.
 apiVersion: v1
@@ -156,7 +158,7 @@ metadata:
   labels:
     {{- $labels | nindent 4 }}
 data:
-  template: "{{ if $isUpdate }}{{ $hash }}{{ end }}"
+  template: "{{ if and $isUpdate $isOrdered }}{{ $hash }}{{ end }}"
 {{- end }}
 ---
 apiVersion: apps/v1
