@@ -103,10 +103,9 @@ impl Session {
             return false;
         }
         // A quiet get may be the first of a pipeline whose later keys match a rule.
-        request.reply.quiet
-            || request.base64
-            || self.waits > 0
-            || shared.miss_wait.filter.may_match(request.key)
+        // These three reasons share one branch, because every get tests them.
+        let reasons = u8::from(request.reply.quiet) | u8::from(request.base64) | self.waits;
+        reasons != 0 || shared.miss_wait.filter.may_match(request.key)
     }
 
     /// Decides whether the get at the front of the input must wait for other clients. Returns `None` if it can be
