@@ -243,7 +243,7 @@ impl World {
         self.peers.iter().all(|peer| peer.accepts[rival])
     }
 
-    /// Whether the key's peer accepts the rival, but cannot send to it because the name leads to no process that answers.
+    /// Whether the key's peer accepts the rival, but cannot send to it because the name leads nowhere.
     pub(super) fn is_partitioned(&self, rival: usize, key: usize) -> bool {
         let peer = self.peer_of(key);
         let named = &self.rivals[peer.named];
