@@ -81,7 +81,8 @@ impl PassiveRead {
         connection.send(&std::mem::take(&mut self.returns))
     }
 
-    /// Returns the tokens and waits until the server has them. No read may be in flight. True if there were any.
+    /// Gives the tokens back, and waits until the server has them. No read may be in flight. Returns whether any token
+    /// was given back.
     pub(crate) fn settle(&mut self, connection: &mut ClientConnection) -> ClientResult<bool> {
         if !std::mem::take(&mut self.has_returned) {
             return Ok(false);
