@@ -276,9 +276,11 @@ fn a_node_that_hangs_before_it_reads_the_file_does_not_block_a_change_forever() 
     std::fs::write(file.path(), list(2, &ports)).expect("a file");
     servers.iter().for_each(|server| server.signal(Signal::HUP));
     assert!(wait_until(|| change.has_ended()));
-    let errors: String = lines.collect();
+    let errors = lines.collect::<Vec<_>>().join("\n");
     let cause = format!("{} does not answer", node(&servers[1]));
     assert!(errors.contains(&cause), "{errors}");
+    let last = errors.lines().last().expect("an error");
+    assert!(last.contains(&servers[1].address().to_string()), "{errors}");
     assert!(!change.end().status.success(), "{errors}");
 }
 

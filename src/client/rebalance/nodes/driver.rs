@@ -471,7 +471,8 @@ impl<'c, 's> ClusterDriver<'c, 's> {
                 if !self.lost.is_empty()
                     && let Some(error) = self.failure.take()
                 {
-                    return Err(error);
+                    let lost = self.lost.iter().map(|index| &self.routes.nodes[*index]);
+                    return Err(node_lists::error_at(lost, error));
                 }
                 reply.set(());
             }

@@ -163,12 +163,20 @@ pub(crate) fn failure_of<'n>(
     nodes: impl IntoIterator<Item = &'n Node>,
     text: &'static str,
 ) -> ClientError {
+    error_at(nodes, ClientError::ConditionFailed(text))
+}
+
+/// Prefixes an error with the names of these nodes, unless it already names a server.
+pub(crate) fn error_at<'n>(
+    nodes: impl IntoIterator<Item = &'n Node>,
+    error: ClientError,
+) -> ClientError {
+    if matches!(error, ClientError::At(..) | ClientError::Connect { .. }) {
+        return error;
+    }
     let name = |node: &Node| format!("{}:{}", node.name(), node.port());
     let names: Vec<_> = nodes.into_iter().map(name).collect();
-    ClientError::At(
-        names.join(", "),
-        Box::new(ClientError::ConditionFailed(text)),
-    )
+    ClientError::At(names.join(", "), Box::new(error))
 }
 
 /// The result of publishing a node list.
