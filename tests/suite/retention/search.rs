@@ -138,8 +138,7 @@ pub(super) fn violations_across<C: Cache>(
         search.phase = number;
         search.run(phase);
     }
-    let has_checked = !search.checks.is_empty() || search.outrun_at_s.is_some();
-    assert!(has_checked, "nothing was checked");
+    assert!(!search.checks.is_empty(), "nothing was checked");
     let checks = search.checks.iter();
     checks
         .filter(|(_, checks)| checks.have_failed())

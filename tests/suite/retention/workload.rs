@@ -211,6 +211,13 @@ impl Workload {
         for phase in &mut workload.phases {
             phase.device = one_of(random, &[Fast, Fast, Fast, Slow, Stalled, Failed]);
         }
+        // A burst may evict all values that can move, so the search needs others to check.
+        if matches!(workload.phases[0].device, Slow | Stalled) {
+            workload.groups.push(Group::new(Usage::Session, 330, 0.1));
+            for phase in &mut workload.phases {
+                phase.weights.push(0.1);
+            }
+        }
         workload
     }
 }
