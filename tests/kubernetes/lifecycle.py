@@ -3,13 +3,14 @@
 import time
 
 from application import keeping_sessions, running_application, settle, start_pod
+from dns import CACHE_SECONDS
 from release import CHART, CLUSTER, NAME, NO_PAUSE, PAIR, SHARDED
 from support import SOURCE, check
 
 HELM_TIMEOUT = 300
-# In seconds. A pod of a pair keeps serving for STOP_DELAY, in addition to the pause.
-SHORT_PAUSE = 30
-STOP_DELAY = 30
+# In seconds. A stopping pod keeps serving for STOP_DELAY, in addition to the pause.
+SHORT_PAUSE = 60
+STOP_DELAY = {PAIR: 30, CLUSTER: 60}
 
 
 def install(release, topology):
@@ -40,10 +41,7 @@ def crashing_update(release):
     """The new standby crashes soon after it is ready. The update must not have stopped the primary by then."""
     release.install(PAIR, f"minReadySeconds={SHORT_PAUSE}")
     with keeping_sessions(release):
-        primary, old_standby = release.nodes()
-        release.upgrade("memoryLimit=128")
-        release.wait_for("the standby to stop", old_standby.is_deleted)
-        standby = release.wait_for_pod(old_standby.name, "ready")
+        primary, standby = _update_first_pod(release)
         crash = time.monotonic() + SHORT_PAUSE / 3
         release.wait_for("the crash", lambda: primary.is_deleted() or time.monotonic() > crash)
         check(not primary.is_deleted(), "the update stopped the primary before the new standby had stayed ready")
@@ -54,18 +52,32 @@ def crashing_update(release):
     check(not primary.is_deleted(), "the primary was replaced")
 
 
-def single_pause(release):
-    """An update pauses only before it deletes a pod. An eviction afterwards still pauses in the preStop hook."""
-    release.install(PAIR, f"minReadySeconds={SHORT_PAUSE}")
-    primary, _ = release.nodes()
-    release.upgrade("memoryLimit=128")
-    took = _time_to_stop(release, primary)
-    check(STOP_DELAY - 5 < took < STOP_DELAY + SHORT_PAUSE - 5, f"the updated pod stopped after {took:.0f} s")
+def single_pause(release, topology, policy):
+    """An update pauses either before it deletes a pod or in its preStop hook. A later eviction pauses in the hook."""
+    release.install(topology, "replicaCount=2", f"minReadySeconds={SHORT_PAUSE}", f"podManagementPolicy={policy}")
+    last, _ = _update_first_pod(release)
+    ready = time.monotonic()
+    release.wait_for(f"the deletion of {last.name}", last.is_deleted)
+    waited = time.monotonic() - ready
+    release.log(f"the controller waited {waited:.0f} s")
+    has_waited = waited > SHORT_PAUSE - 5
+    check(has_waited or policy == "Parallel", "the controller did not wait")
+    check(_hook_pauses(release, last, topology) != has_waited, "the update did not pause exactly once")
     release.wait_for_rollout()
-    _, standby = release.nodes()
-    release.kubectl("delete", "pod", standby.name, "--wait=false")
-    took = _time_to_stop(release, standby)
-    check(took > STOP_DELAY + SHORT_PAUSE - 5, f"the evicted pod stopped after {took:.0f} s")
+    time.sleep(SHORT_PAUSE)
+    _, updated = release.nodes()
+    release.kubectl("delete", "pod", updated.name, "--wait=false")
+    check(_hook_pauses(release, updated, topology), "the evicted pod did not pause")
+
+
+def drain_during_update(release):
+    """An eviction does not wait for minReadySeconds, so an outdated pod must still pause after a new one."""
+    release.install(PAIR)
+    primary, _ = _update_first_pod(release)
+    # The hook must see that the standby is new, and not merely fail to reach it.
+    time.sleep(CACHE_SECONDS)
+    release.kubectl("delete", "pod", primary.name, "--wait=false")
+    check(_hook_pauses(release, primary, PAIR), "the evicted pod did not pause")
 
 
 def scale_up(release):
@@ -142,13 +154,22 @@ def change_rules(release):
     check(release.policy() == "OrderedReady", "removing the rule changed the policy")
 
 
-def _time_to_stop(release, pod):
+def _update_first_pod(release):
+    """Begins an update of two nodes. Returns the outdated pod and the new one, as soon as that is ready."""
+    last, first = release.nodes()
+    release.upgrade("memoryLimit=128")
+    release.wait_for(f"the deletion of {first.name}", first.is_deleted)
+    return last, release.wait_for_pod(first.name, "ready")
+
+
+def _hook_pauses(release, pod, topology):
     release.wait_for(f"the deletion of {pod.name}", pod.is_deleted)
     deleted = time.monotonic()
     release.wait_for(f"{pod.name} to stop", lambda: pod.state == "gone")
     took = time.monotonic() - deleted
     release.log(f"{pod.name} took {took:.0f} s to stop")
-    return took
+    check(took > STOP_DELAY[topology] - 5, f"{pod.name} stopped too early")
+    return took > STOP_DELAY[topology] + SHORT_PAUSE - 5
 
 
 def _arguments(pod):

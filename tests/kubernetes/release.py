@@ -93,7 +93,8 @@ class Release:
                 and all(pod.state == "ready" and not pod.is_deleted() for pod in self.pods())
             )
 
-        self.wait_for("the rollout", is_complete)
+        # The controller can wait twice minReadySeconds before each of three pods, and a hook takes up to 150 seconds.
+        self.wait_for("the rollout", is_complete, timeout=1200)
 
     def wait_for_replication(self):
         """Waits until each node is in sync with all others."""

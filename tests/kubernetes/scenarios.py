@@ -20,7 +20,9 @@ SCENARIOS = {
     for name, topology in (("cluster", CLUSTER), ("pair", PAIR))
 } | {
     "pair-crashing-update": lifecycle.crashing_update,
-    "pair-single-pause": lifecycle.single_pause,
+    "cluster-single-pause": partial(lifecycle.single_pause, topology=CLUSTER, policy="Parallel"),
+    "pair-single-pause": partial(lifecycle.single_pause, topology=PAIR, policy="OrderedReady"),
+    "pair-drain-during-update": lifecycle.drain_during_update,
     "cluster-scale-up": lifecycle.scale_up,
     "sharded-resize": partial(resize.resize, topology=SHARDED),
     "sharded-resize-empty": resize.resize_empty,

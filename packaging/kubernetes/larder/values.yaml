@@ -21,8 +21,12 @@ replicaCount: 3
 listedCount: null
 
 # Pause between two pods during an update, in seconds. Clients need this time to find the new address of a pod: without it, all pods
-# could be replaced before they know one. An update stops at a new pod that does not stay ready for this long. With
-# replication, the pause applies to drains too, and a change replaces the pods.
+# could be replaced before they know one. An update stops at a new pod that does not stay ready for this long.
+# Kubernetes often waits up to twice as long.
+#
+# With replication, a change replaces the pods, and the pause applies to drains too. A pod that an update is due to
+# replace skips it if all nodes have been up for this long. After an update, pods that are missing at the same time are
+# also created this far apart, until a `helm upgrade` that replaces no pod.
 minReadySeconds: 90
 
 # Argo CD and `helm template` render an installation, which has no wait for a new pod to stay ready if it replicates. Set

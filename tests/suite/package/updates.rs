@@ -98,7 +98,7 @@ fn an_upgrade_pauses_after_a_new_pod_and_tells_only_outdated_pods_to_skip_their_
         assert_ne!(target(&update), target(&upgrade));
 
         let parallel = manifests(&[topology, "isUpgrade=true", "podManagementPolicy=Parallel"]);
-        assert_eq!(target(&parallel), "");
+        assert_eq!(target(&parallel), target(&upgrade));
     }
     let resized = manifests(&[CHART_RULES, "replicaCount=5", "listedCount=4"]);
     let unchanged = manifests(&[CHART_RULES]);

@@ -146,10 +146,8 @@ Otherwise, the preStop hook has the pause. `lookup` finds nothing in `helm templ
 {{- if not $isUpdate }}
 {{- $pause = 0 }}
 {{- end }}
-{{- /* With Parallel, Kubernetes before 1.34 ignores minReadySeconds in an update, so the hook must keep its pause. */}}
-{{- $isOrdered := eq (include "larder.podManagementPolicy" .) "OrderedReady" }}
 ---
-# The pod template that an update leads to, if the StatefulSet pauses between pods. The preStop hook reads it.
+# The pod template that an update leads to. The preStop hook reads it.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -158,7 +156,7 @@ metadata:
   labels:
     {{- $labels | nindent 4 }}
 data:
-  template: "{{ if and $isUpdate $isOrdered }}{{ $hash }}{{ end }}"
+  template: "{{ if $isUpdate }}{{ $hash }}{{ end }}"
 {{- end }}
 ---
 apiVersion: apps/v1
@@ -291,14 +289,30 @@ spec:
           {{- if or $isPair $replicates }}
           # Another node may have just been replaced. Cluster DNS can give out its old address for 30 seconds, and the
           # clients of a sharded cluster can then avoid it for 30 more. The value minReadySeconds is added to that,
-          # unless an update to another pod template has already paused.
+          # unless an update has already paused. An outdated pod checks that by the uptime of the nodes, because an
+          # eviction does not wait, and neither does an update with the policy Parallel before Kubernetes 1.34.
           lifecycle:
             preStop:
               exec:
                 command:
                   - sh
                   - -c
-                  - grep -qsvx @TEMPLATE_HASH@ /run/larder-update/template || sleep {{ $pause }}; sleep {{ $stopDelay }}
+                  - |
+                    metrics() {
+                      timeout 5 bash -c 'exec <> "/dev/tcp/$0/9150" && printf "GET /metrics HTTP/1.0\r\n\r\n" >&0 && cat' "$1"
+                    }
+                    update_has_paused() {
+                      grep -qsvx @TEMPLATE_HASH@ /run/larder-update/template || return
+                      {{- if $isPair }}
+                      for node in {{ $name }}-0.{{ $domain }}. {{ $name }}-1.{{ $domain }}.; do
+                      {{- else }}
+                      for node in $(cut -d: -f1 /etc/larder/cluster/nodes); do
+                      {{- end }}
+                        uptime=$(metrics "$node" | sed -n 's/^memcached_uptime_seconds //p')
+                        [ "${uptime:-0}" -ge {{ $pause }} ] || return
+                      done
+                    }
+                    update_has_paused || sleep {{ $pause }}; sleep {{ $stopDelay }}
           {{- end }}
           readinessProbe:
             httpGet:
