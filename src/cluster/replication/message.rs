@@ -8,6 +8,7 @@
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use larder_base::util::owned_key::Key;
@@ -62,6 +63,9 @@ pub struct Request {
     pub(super) turn: Option<Turn>,
     #[serde(deserialize_with = "tail")]
     pub(super) tail: Option<RequestTail>,
+    /// The address that the request came from, which the receiver takes from the connection.
+    #[serde(skip)]
+    pub source: Option<IpAddr>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]

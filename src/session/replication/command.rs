@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::cluster::replication::Reply;
+use crate::cluster::replication::{Reply, Request};
 use crate::protocol::ProtocolError;
 use crate::protocol::binary::Status;
 use crate::protocol::request::OtherRequest;
@@ -113,7 +113,8 @@ impl Session {
             (PeerCommand::Copies, _) => shared.answer_copies(message),
             (PeerCommand::Replicate, None) => Some(encode(&Reply::NoSuchRule)),
             (PeerCommand::Replicate, Some(replication)) => {
-                let request = postcard::from_bytes(message).ok()?;
+                let mut request: Request = postcard::from_bytes(message).ok()?;
+                request.source = shared.server.client_address(ctx.fd).parse().ok();
                 Some(encode(&replication.engine.answer(request, shared)))
             }
         };

@@ -318,6 +318,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
                 idle_times,
                 is_vacant: Some(is_vacant),
             }),
+            source: None,
         }
     }
 

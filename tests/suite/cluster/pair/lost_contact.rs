@@ -85,6 +85,28 @@ fn a_primary_that_cannot_resolve_the_standby_stays_unready_until_it_can() {
     finish_rolling_restart(&mut pair);
 }
 
+#[test]
+fn a_crashed_primary_recovers_at_its_address_although_the_standby_cannot_connect_to_it() {
+    needs!("haproxy");
+    let Some(mut pair) = Pair::require_network(&[]) else {
+        return;
+    };
+    start_all(&mut pair, SESSIONS);
+    pair.stop(Role::Primary, Signal::KILL);
+    pair.await_stat(Role::Standby, "pair_state", "apart");
+    let address = pair.address(Role::Primary);
+    pair.network().block_port(Host::Primary, address.port());
+    pair.start_node(Role::Primary, &[]);
+
+    // The request waits for the recovery, whereas a denied node would reset the connection.
+    let host = pair.network().namespace(Host::Primary);
+    let mut client = host.visit(|| Client::tcp(address));
+    client.ask(format!("mg {}\r\n", key(0)), "HD\r\n");
+    pair.await_ready(Role::Primary);
+    pair.network().heal();
+    assert_has_all(&pair, Role::Primary, SESSIONS, 1);
+}
+
 /// After a quick restart, HAProxy sends clients to the primary until its second check has failed.
 #[test]
 fn a_primary_that_waits_for_the_standby_answers_no_request_with_a_miss() {

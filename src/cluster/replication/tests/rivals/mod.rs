@@ -30,6 +30,10 @@ fn any_world(dice: &mut Dice) -> World {
     if let Some(second) = world.peers.get_mut(1) {
         second.dns_delay_ms = dice.pick(&[0, 500, 3000]);
     }
+    // Behind NAT, each rival looks like a restart of the other.
+    if dice.chance(20) {
+        world.sources[1] = world.sources[0];
+    }
     world
 }
 
@@ -227,6 +231,18 @@ fn a_process_without_the_name_recovers_at_once_after_a_clean_stop_and_late_after
             assert!(seconds.is_some_and(|it| expected_s.contains(&it)));
         });
     }
+}
+
+#[test]
+fn a_crashed_node_recovers_at_once_at_its_address_although_its_peers_cannot_connect_to_it() {
+    World::each(|mut world| {
+        world.rivals[0].is_firewalled = true;
+        world.run(5000);
+        world.kill(0);
+        world.start(0);
+        let seconds = world.seconds_until(|world| world.is_accepted(0) && world.serves_own(0));
+        assert!(seconds.is_some_and(|it| it < 3), "{seconds:?}");
+    });
 }
 
 #[test]

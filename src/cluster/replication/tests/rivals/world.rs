@@ -1,5 +1,7 @@
 //! Two rivals and their peers, which exchange one request on each link in every tick.
 
+use std::net::IpAddr;
+
 use super::super::super::{
     Change, Failure, Items, Limits, Mark, Refusal, Reply, Request, ScanStep,
 };
@@ -14,6 +16,8 @@ pub(super) const TICK_MS: u64 = 50;
 pub(super) struct Rival {
     pub(super) node: SimulatedNode,
     pub(super) is_cut_off: bool,
+    /// A firewall lets only its own connections pass.
+    pub(super) is_firewalled: bool,
     was_fenced: bool,
 }
 
@@ -27,7 +31,7 @@ impl Rival {
     }
 
     fn answer(&self, request: &Request) -> Option<Reply> {
-        self.is_reachable().then(|| answer(&self.node, request))?
+        (self.is_reachable() && !self.is_firewalled).then(|| answer(&self.node, request, None))?
     }
 }
 
@@ -53,6 +57,8 @@ pub(super) struct World {
     pub(super) keys: Vec<usize>,
     pub(super) peers: Vec<Peer>,
     pub(super) rivals: [Rival; 2],
+    /// Where the peers see each rival connect from.
+    pub(super) sources: [IpAddr; 2],
     /// The rival that the name server names.
     pub(super) named: usize,
     pub(super) latest: Vec<Option<Version>>,
@@ -80,6 +86,7 @@ impl World {
             layout,
             place,
             rivals: Default::default(),
+            sources: [1, 2].map(|host| [10, 0, 0, host].into()),
             named: 0,
             fence_count: 0,
             now: 0,
@@ -175,7 +182,7 @@ impl World {
         self.send_to_rivals();
         for from in self.peers.iter().filter(|peer| peer.node.is_up()) {
             for to in self.peers.iter().filter(|to| to.place != from.place) {
-                let send = |request: &Request| answer(&to.node, request);
+                let send = |request: &Request| answer(&to.node, request, None);
                 exchange(&from.node, to.place, &self.layout, send);
             }
         }
@@ -184,9 +191,10 @@ impl World {
     fn send_from_rivals(&mut self) {
         let rivals = self.rivals.iter_mut().enumerate();
         for (number, rival) in rivals.filter(|(_, rival)| rival.node.is_up()) {
+            let source = Some(self.sources[number]);
             for peer in &mut self.peers {
                 exchange(&rival.node, peer.place, &self.layout, |request| {
-                    let reply = (!rival.is_cut_off).then(|| answer(&peer.node, request));
+                    let reply = (!rival.is_cut_off).then(|| answer(&peer.node, request, source));
                     let reply = reply.flatten();
                     peer.accepts[number] = !matches!(reply, None | Some(Reply::Waiting(_)));
                     reply
@@ -276,8 +284,12 @@ fn start(node: &mut SimulatedNode, place: usize, layout: &Layout) {
     node.start(Origin::Empty, place, layout, limits);
 }
 
-fn answer(node: &SimulatedNode, request: &Request) -> Option<Reply> {
-    let answer = || transmit(&node.engine().answer(transmit(request), &node.store));
+fn answer(node: &SimulatedNode, request: &Request, source: Option<IpAddr>) -> Option<Reply> {
+    let request = Request {
+        source,
+        ..transmit(request)
+    };
+    let answer = || transmit(&node.engine().answer(request, &node.store));
     node.is_up().then(answer)
 }
 
