@@ -15,7 +15,7 @@ use std::fmt;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use super::pages::Pages;
+use super::pages::{AGING_TIME, Pages};
 use super::request::{Protocol, Request, TTL_STEP, Verb, binary_serving_pid, is_miss, key_name};
 use crate::cluster::pair::application::{Application, exchange_lines, serving_pid};
 use crate::cluster::pair::haproxy::Endpoint;
@@ -206,6 +206,13 @@ impl Checker {
                 key.certainty = Certainty::InDoubt;
             }
         }
+    }
+
+    /// An archive has no access times, so a load gives the whole cache the same idle time, and a resync passes on
+    /// nothing finer. On a new standby, the retention rule therefore covers only the sessions that were used later.
+    pub(super) fn use_sessions_after_load(&self, pair: &Pair) {
+        std::thread::sleep(AGING_TIME);
+        read_all(|requests| pair.exchange(Role::Primary, requests));
     }
 
     fn expected_items(&self) -> Vec<Option<Item>> {

@@ -25,7 +25,7 @@ const GENERATIONS_PER_FILL: usize = 24;
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Recency is known only to the second, so pages count as older only after this time.
-const AGING_TIME: Duration = Duration::from_secs(3);
+pub(super) const AGING_TIME: Duration = Duration::from_secs(3);
 
 fn page(number: usize) -> &'static str {
     document(number, SIZES[number % SIZES.len()])

@@ -195,6 +195,7 @@ impl Episode<'_> {
         self.start_standby_as_primary();
         self.pair.await_ready(Role::Primary);
         self.larder(Role::Primary, &["load", "--add", &dump]);
+        self.checker.use_sessions_after_load(self.pair);
         self.add_new_standby();
     }
 
