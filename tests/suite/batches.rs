@@ -304,6 +304,25 @@ fn the_promised_multiget_completes_beside_a_client_that_fills_its_share() {
 }
 
 #[test]
+fn a_multiget_completes_beside_a_streaming_client_in_a_tight_container() {
+    const COUNT: usize = 10_000;
+    let Some(container) = Container::with_mib(128) else {
+        return;
+    };
+    let server = container.start(&["-m128", "-t2"]);
+    let (key, value) = ("k".repeat(KEY_SIZE), "v".repeat(VALUE_SIZE));
+    server
+        .connect()
+        .ask(Protocol::Text.set(&key, &value), "STORED\r\n");
+    let request = format!("get{}\r\nquit\r\n", format!(" {key}").repeat(COUNT));
+    let expected = format!("VALUE {key} 0 {VALUE_SIZE}\r\n{value}\r\n").repeat(COUNT) + "END\r\n";
+    Neighbour::Streaming.beside(&server, 8 << 20, || {
+        let replies = exchange(connect(&server), request.as_bytes());
+        assert!(replies.is_ok_and(|it| it == expected.as_bytes()));
+    });
+}
+
+#[test]
 fn multigets_that_overfill_the_second_share_complete_beside_a_streaming_client() {
     const COUNT: usize = 14_000;
     const SHARE: u64 = 8 << 20;
