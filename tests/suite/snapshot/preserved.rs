@@ -82,16 +82,17 @@ fn the_advice_restores_the_newest_values_also_the_second_time() {
 }
 
 #[test]
-fn a_crash_loop_preserves_a_snapshot_once_and_only_until_it_is_loaded() {
+fn a_crash_loop_leaves_a_snapshot_under_its_only_name() {
     let setup = Setup::new();
     fs::write(setup.preserved(""), "earlier").expect("a file");
     let snapshot = setup.fill(&[], 1);
     for _ in 0..3 {
         let server = setup.start(&[LOW_LIMIT]);
-        assert!(server.log().contains(PROMISE), "{}", server.log());
+        let log = server.log();
+        assert!(log.contains("return to") && !log.contains(PROMISE), "{log}");
         kill(server);
-        setup.expect_preserved("", &snapshot);
-        assert_eq!(setup.names().len(), 3);
+        assert!(fs::read(&setup.file).expect("the snapshot") == snapshot);
+        assert_eq!(setup.names(), ["snapshot", "snapshot.not-loaded.1"]);
     }
     expect_items(&setup.start(&[HIGH_LIMIT]), 1);
     assert_eq!(setup.names(), ["snapshot", "snapshot.not-loaded.1"]);
@@ -161,9 +162,9 @@ fn an_outdated_snapshot_does_not_return_because_it_is_preserved() {
     needs!("strace");
     let setup = Setup::new();
     setup.fill(&[], 1);
-    // As in a directory that has become read-only, the snapshot can be neither replaced nor removed. The first rename
-    // is that of the file with the ports.
-    let faults = "-e inject=/^rename:error=EACCES:when=2+ -e inject=/^unlink:error=EACCES";
+    // As in a directory that has become read-only, the snapshot cannot be linked, replaced or removed. The first
+    // rename is that of the file with the ports.
+    let faults = "-e inject=/^rename:error=EACCES:when=2+ -e inject=/^unlink,linkat:error=EACCES";
     let Some(mut server) = start_traced(faults, &setup.flags(&[LOW_LIMIT])) else {
         return;
     };
@@ -171,7 +172,10 @@ fn an_outdated_snapshot_does_not_return_because_it_is_preserved() {
     server.signal(Signal::TERM);
     server.await_exit();
     let log = server.log();
-    assert!(log.contains("preserved snapshot is lost"), "{log}");
+    assert!(
+        log.contains("cannot keep") && !log.contains(PROMISE),
+        "{log}"
+    );
     setup
         .start(&[HIGH_LIMIT])
         .connect()
@@ -215,6 +219,7 @@ fn doctor_notes_preserved_snapshots_until_they_are_deleted() {
         let mut notes = findings.iter().filter(|it| it["severity"] == "note");
         notes.any(|it| it["seen"].as_str().is_some_and(|text| text.contains(seen)))
     };
+    write_snapshot(&server);
     assert!(wait_until(|| has_note("not loaded completely: 2,")));
     for suffix in ["", ".1"] {
         fs::remove_file(setup.preserved(suffix)).expect("a preserved snapshot");

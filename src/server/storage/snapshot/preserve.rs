@@ -9,12 +9,11 @@
 //! Age alone does not decide which ones stay. Repeated starts with a wrong setting can each preserve a snapshot with
 //! fewer items than the one before, and must not displace the complete one.
 //!
-//! Startup preserves the snapshot with a hard link. It thus remains FILE too, and a start after a crash can load it. If
-//! the link fails, the snapshot is renamed when the next one replaces it. Only then does the log promise it.
+//! The snapshot remains FILE until the next one replaces it, so a start after a crash can load it. Only then does it get
+//! its new name, and only then does the log say that it is kept.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
@@ -40,22 +39,13 @@ impl Cause {
     }
 }
 
-/// The state of the snapshot that startup has found.
-#[derive(Clone, Debug, Default)]
-enum State {
-    #[default]
-    Unneeded,
-    /// It could not be linked, so FILE is its only name.
-    Pending(Vec<Cause>),
-    Preserved,
-}
-
 pub(super) struct PreservedSnapshots {
     current: PathBuf,
     newest: PathBuf,
     first: PathBuf,
     largest: PathBuf,
-    state: Mutex<State>,
+    /// Why FILE must be preserved. Empty if it need not be.
+    causes: Mutex<Vec<Cause>>,
 }
 
 impl PreservedSnapshots {
@@ -70,74 +60,46 @@ impl PreservedSnapshots {
             newest: with_suffix(".not-loaded"),
             first: with_suffix(".not-loaded.1"),
             largest: with_suffix(".not-loaded.2"),
-            state: Mutex::default(),
+            causes: Mutex::default(),
         }
     }
 
-    /// Preserves the snapshot that startup has found.
+    /// Marks the snapshot that startup has found to be preserved.
     pub(super) fn add(&self, causes: Vec<Cause>) {
-        let state = match self.name_current(|from, to| fs::hard_link(from, to)) {
-            Ok(()) => {
-                self.announce(&causes);
-                State::Preserved
-            }
-            Err(error) => {
-                log::warn!(
-                    "cannot keep the last snapshot yet; copy it before the next one replaces it  file={} error={error}",
-                    self.current.display()
-                );
-                State::Pending(causes)
-            }
-        };
-        *self.state.lock() = state;
-    }
-
-    /// Removes the link that a crashed process has made to a snapshot which has now been loaded after all.
-    pub(super) fn release_current(&self) {
-        if self.is_current_linked() && atomic_file::remove(&self.newest).is_ok() {
-            let file = self.newest.display();
-            log::info!("the preserved snapshot is loaded, removed its second name  file={file}");
+        // An earlier snapshot must give up the name now. After a crash, the advice would otherwise restore that one.
+        match self.vacate_newest() {
+            Ok(()) => self.announce("will be renamed before it is replaced", &causes),
+            Err(error) => log::warn!(
+                "cannot keep the last snapshot yet; copy it before the next one replaces it  file={} error={error}",
+                self.current.display()
+            ),
         }
+        *self.causes.lock() = causes;
     }
 
     /// Must be called before FILE is replaced or removed.
     pub(super) fn before_replacement(&self) {
-        let State::Pending(causes) = self.state.lock().clone() else {
+        let causes = std::mem::take(&mut *self.causes.lock());
+        if causes.is_empty() {
             return;
-        };
-        // Prefer a hard link, so that the snapshot never disappears. Not all file systems support one.
-        let link_or_rename =
-            |from: &Path, to: &Path| fs::hard_link(from, to).or_else(|_| fs::rename(from, to));
-        let state = match self.name_current(link_or_rename) {
-            Ok(()) => {
-                self.announce(&causes);
-                State::Preserved
-            }
+        }
+        match self.name_current() {
+            Ok(()) => self.announce("is kept", &causes),
             Err(error) => {
                 let file = self.current.display();
                 log::warn!("cannot keep the last snapshot  file={file} error={error}");
-                State::Unneeded
             }
-        };
-        *self.state.lock() = state;
+        }
     }
 
     /// Whether FILE is a snapshot that must outlast this process.
     pub(super) fn is_current_needed(&self) -> bool {
-        match *self.state.lock() {
-            State::Unneeded => false,
-            State::Pending(_) => true,
-            // A later snapshot may have replaced FILE, or the operator may have deleted the link.
-            State::Preserved => self.is_current_linked(),
-        }
+        !self.causes.lock().is_empty()
     }
 
-    /// Removes one preserved snapshot to free disk space, the newest last. Fails if there is none but FILE itself.
+    /// Removes one preserved snapshot to free disk space, the newest last. Fails if there is none.
     pub(super) fn remove_one(&self) -> io::Result<()> {
-        let mut paths = vec![&self.largest, &self.first];
-        if !(self.is_current_needed() && self.is_current_linked()) {
-            paths.push(&self.newest);
-        }
+        let paths = [&self.largest, &self.first, &self.newest];
         let path = paths.into_iter().find(|path| file_size(path).is_some());
         let path = path.ok_or(ErrorKind::NotFound)?;
         atomic_file::remove(path)?;
@@ -152,23 +114,15 @@ impl PreservedSnapshots {
         paths
             .into_iter()
             .filter_map(|path| file_size(path))
-            .filter(|size| *size > 0)
             .collect()
     }
 
-    pub(super) fn is_current_linked(&self) -> bool {
-        let identity = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
-        identity(&self.current).is_some_and(|current| identity(&self.newest) == Some(current))
-    }
-
-    /// Gives FILE the name of the newest preserved snapshot, by calling `name` with both paths.
-    fn name_current(&self, name: impl Fn(&Path, &Path) -> io::Result<()>) -> io::Result<()> {
-        // In a crash loop, each start finds the same snapshot, which must not displace the others.
-        if self.is_current_linked() {
-            return Ok(());
-        }
+    /// Gives FILE the name of the newest preserved snapshot.
+    fn name_current(&self) -> io::Result<()> {
         self.vacate_newest()?;
-        name(&self.current, &self.newest)?;
+        // Prefer a hard link, so that FILE never disappears. Not all file systems support one.
+        fs::hard_link(&self.current, &self.newest)
+            .or_else(|_| fs::rename(&self.current, &self.newest))?;
         // Without the sync, a power failure could give the name back to an older snapshot.
         let _ = File::open(atomic_file::directory(&self.newest)).and_then(|it| it.sync_all());
         Ok(())
@@ -178,10 +132,6 @@ impl PreservedSnapshots {
         let Some(size) = file_size(&self.newest) else {
             return Ok(());
         };
-        // A failed shutdown may have emptied it.
-        if size == 0 {
-            return fs::remove_file(&self.newest);
-        }
         let target = match file_size(&self.first) {
             None => &self.first,
             Some(_) => &self.largest,
@@ -205,15 +155,15 @@ impl PreservedSnapshots {
         Ok(())
     }
 
-    fn announce(&self, causes: &[Cause]) {
+    fn announce(&self, state: &str, causes: &[Cause]) {
         let file = self.current.display();
         let kept_as = self.newest.display();
         let fixes: Option<Vec<&str>> = causes.iter().map(|cause| cause.fix()).collect();
         match fixes {
-            None => log::warn!("the last snapshot is kept  file={file} kept_as={kept_as}"),
+            None => log::warn!("the last snapshot {state}  file={file} kept_as={kept_as}"),
             // A memory file would be newer, so the renamed snapshot would be ignored, and then overwritten.
             Some(fixes) => log::warn!(
-                "the last snapshot is kept; to return to it, which undoes all later changes, stop larderd, {}, rename \
+                "the last snapshot {state}; to return to it, which undoes all later changes, stop larderd, {}, rename \
                  kept_as to file, delete any memory file (-e), and only then start again; otherwise delete kept_as  \
                  file={file} kept_as={kept_as}",
                 fixes.join(", ")
