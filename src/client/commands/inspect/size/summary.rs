@@ -147,7 +147,7 @@ fn notes(estimates: &[Estimate], shares: &[&Share], total: Memory) -> Vec<String
         );
     }
     if estimates.iter().any(|it| it.is_biased) {
-        notes.push("The estimate is less certain, because memcached counts more items than it has listed. Before 1.6.19, those may be the items in use, and not only expired ones.".to_owned());
+        notes.push("The estimate is less certain, because memcached counts more items than it has listed. Before 1.6.19, it lists the oldest first and skips those in use. Over a slow link, fewer are listed, so run the command on its host.".to_owned());
     }
     if estimates.iter().any(|it| it.has_flash) {
         notes.push("Values on flash are not included.".to_owned());
