@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use rustls::{ClientConnection, StreamOwned};
-use socket2::SockRef;
+use socket2::{Domain, SockRef, Socket, Type};
 
 use crate::support::cli::larder;
 use crate::support::packet::{Packet, opcode as op};
@@ -134,7 +134,12 @@ fn narrow<S: std::os::fd::AsFd>(socket: S) -> S {
 }
 
 fn connect(server: &Server) -> TcpStream {
-    narrow(TcpStream::connect(server.address()).expect("a listener"))
+    let address = server.address();
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None);
+    // A buffer that is fixed after the handshake can drop packets, whose retransmission then backs off for minutes.
+    let socket = narrow(socket.expect("a socket"));
+    socket.connect(&address.into()).expect("a listener");
+    socket.into()
 }
 
 fn exchange(mut stream: impl Read + Write, requests: &[u8]) -> std::io::Result<Vec<u8>> {
