@@ -9,8 +9,8 @@
 //! Age alone does not decide which ones stay. Repeated starts with a wrong setting can each preserve a snapshot with
 //! fewer items than the one before, and must not displace the complete one.
 //!
-//! The snapshot remains FILE until the next one replaces it, so a start after a crash can load it. Only then does it get
-//! its new name, and only then does the log say that it is kept.
+//! The snapshot remains FILE until the next one replaces it, so a start after a crash can load it. Only then does it
+//! get its new name, and only then does the log say that it is kept.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
