@@ -2,7 +2,7 @@
 
 use super::{Connection, State};
 use crate::server::worker::connection_table::{ConnectionTable, PackedState};
-use crate::session::{ConnState, Context, Queued};
+use crate::session::{ConnState, Context};
 
 /// What was last published of a connection. Most request batches change none of it, and then write no shared memory.
 #[derive(Default)]
@@ -10,8 +10,6 @@ pub(super) struct Gauges {
     /// All bytes of both directions, and those of them that are in the queues.
     memory_size: u32,
     queued_size: u32,
-    /// The queued bytes belong to a streaming client.
-    is_streaming: bool,
     /// The directions that hold memory.
     buffer_count: u8,
     /// A different `Session::user_version` means that the client has since authenticated as another user.
@@ -20,11 +18,8 @@ pub(super) struct Gauges {
 }
 
 impl Gauges {
-    pub(super) const fn queued(&self) -> Queued {
-        Queued {
-            size: self.queued_size,
-            is_streaming: self.is_streaming,
-        }
+    pub(super) const fn queued_size(&self) -> usize {
+        self.queued_size as usize
     }
 }
 
@@ -54,16 +49,10 @@ impl Connection {
     fn publish_memory(&mut self, sizes: [usize; 2], queued_size: usize, context: &Context<'_>) {
         let narrow = |size: usize| u32::try_from(size).expect("buffers and queues are bounded");
         let gauges = &mut self.gauges;
-        let queued = Queued {
-            size: narrow(queued_size),
-            is_streaming: queued_size != 0
-                && self.outbound.is_client_streaming(context.now.uptime_s),
-        };
-        if queued != gauges.queued() {
+        if queued_size != gauges.queued_size() {
             let spare_memory = &context.shared.spare_memory;
-            spare_memory.recount_queued(gauges.queued(), queued);
-            gauges.queued_size = queued.size;
-            gauges.is_streaming = queued.is_streaming;
+            spare_memory.recount_queued(gauges.queued_size(), queued_size);
+            gauges.queued_size = narrow(queued_size);
         }
         let size = sizes[0] + sizes[1];
         if narrow(size) == gauges.memory_size {

@@ -16,7 +16,7 @@ use crate::server::worker::connection_table::{
     AcceptInfo, BoundAddress, ConnectionTable, ListenerInfo,
 };
 use crate::session::testing::TestServer;
-use crate::session::{Dialect, Next, Queued, SpareMemory};
+use crate::session::{Dialect, Next, SpareMemory};
 
 fn accept(server: &TestServer, socket: OwnedFd) -> Connection {
     let options = SockRef::from(&socket);
@@ -109,17 +109,13 @@ fn a_connection_without_room_waits_until_there_is_some_or_until_the_write_timeou
     let (mut connection, mut client) = blocked(&server);
     let context = server.context();
     let spare_memory = &context.shared.spare_memory;
-    let paused = |size| Queued {
-        size,
-        is_streaming: false,
-    };
-    let share = u32::try_from(spare_memory.largest_queues_share()).unwrap();
-    spare_memory.recount_queued(paused(0), paused(share));
+    let share = usize::try_from(spare_memory.largest_queues_share()).unwrap();
+    spare_memory.recount_queued(0, share);
     assert_eq!(
         send_more(&server, &mut connection, &mut client),
         Step::ReadAhead
     );
-    spare_memory.recount_queued(paused(0), paused(share - 1));
+    spare_memory.recount_queued(0, share - 1);
     assert_eq!(
         send_more(&server, &mut connection, &mut client),
         Step::AwaitRoom
@@ -128,7 +124,7 @@ fn a_connection_without_room_waits_until_there_is_some_or_until_the_write_timeou
     let timeout_after = |seconds| connection.timeout(context.now.uptime_s + seconds, 0);
     assert_eq!(timeout_after(WRITE_TIMEOUT_S - 1), None);
     assert_eq!(timeout_after(WRITE_TIMEOUT_S), Some(TimeoutKind::Output));
-    spare_memory.recount_queued(paused(share - 1), paused(0));
+    spare_memory.recount_queued(share - 1, 0);
     assert_eq!(connection.next_step(&context), Step::ReadAhead);
     connection.session.close(&context);
 }
