@@ -1,8 +1,8 @@
 //! The context in which requests execute: shared state, output buffer, permissions, and the limit on queued replies.
 
 use std::cell::Cell;
-use std::sync::Arc;
 
+use super::auth::identity::Rights;
 use super::flash::tier::FlashContext;
 use super::prefetch::FirstRequest;
 use super::shared::{Context, Shared};
@@ -38,7 +38,7 @@ pub(super) struct RequestContext<'a> {
     /// A failure has been counted, which the session must attribute to its client.
     pub(super) has_failed: Cell<bool>,
     /// Permissions and rate limit. `None` allows everything. Set it with [`Self::set_rights`].
-    pub(super) rights: Option<Arc<UserQuota>>,
+    pub(super) rights: Option<Rights>,
     /// Whether this client may be chosen to recompute an expired value, see [`GraceRole`]. Cached here because every
     /// get needs it.
     pub(super) getter_role: GraceRole,
@@ -62,7 +62,7 @@ impl<'a> RequestContext<'a> {
         context: &'a Context<'a>,
         out: &'a mut Vec<u8>,
         fd: u64,
-        rights: Option<Arc<UserQuota>>,
+        rights: Option<Rights>,
     ) -> Self {
         let begun_at = out.len();
         Self {
@@ -101,7 +101,7 @@ impl<'a> RequestContext<'a> {
         self.context.now
     }
 
-    pub(super) fn set_rights(&mut self, rights: Option<Arc<UserQuota>>) {
+    pub(super) fn set_rights(&mut self, rights: Option<Rights>) {
         self.getter_role = getter_role(rights.as_deref());
         self.rights = rights;
     }

@@ -13,8 +13,6 @@
 //! `noreply` suppresses the errors for a denied or rate-limited request. The meta flag `q` and the quiet binary opcodes
 //! do not.
 
-use std::sync::Arc;
-
 use crate::auth::{Permission, UserQuota};
 use crate::cluster::own_keys::is_own_key;
 use crate::config::Config;
@@ -337,11 +335,11 @@ impl RequestContext<'_> {
             // One denied key rejects the whole command. Each key counts toward the rate limit when it is answered.
             return Tokens::new(list.keys).try_for_each(|key| self.permits(need, Some(key)));
         }
-        let is_limited = |rights: &Arc<UserQuota>| !rights.permissions().prefixes().is_empty();
+        let is_limited = |rights: &UserQuota| !rights.permissions().prefixes().is_empty();
         let (need, prefix) = match request.command {
             // For a user who is restricted to key prefixes, `flush_all` only flushes those prefixes.
             OtherCommand::Flush { prefix: None, .. }
-                if self.rights.as_ref().is_some_and(is_limited) =>
+                if self.rights.as_deref().is_some_and(is_limited) =>
             {
                 (Permission::Write, None)
             }

@@ -1,5 +1,6 @@
 //! A client's identity, which comes from a password, a certificate, or the anonymous user of its listener.
 
+use std::ops::Deref;
 use std::sync::Arc;
 
 use super::authenticator::HashJob;
@@ -9,10 +10,24 @@ use crate::protocol::ReplyFormat;
 
 #[derive(Debug)]
 pub(crate) struct AuthenticatedUser {
-    pub(crate) identity: Identity,
+    /// Belongs to this connection alone, see [`Rights`].
+    pub(crate) identity: Arc<Identity>,
     /// Counts this connection toward the `conns` limit of the user.
     _permit: ConnectionPermit,
     method: AuthMethod,
+}
+
+/// A user's permissions and rate limit, for the duration of a request batch. Its reference count is that of one
+/// connection, because all workers would write to the count of the quota itself.
+#[derive(Clone)]
+pub(crate) struct Rights(Arc<Identity>);
+
+impl Deref for Rights {
+    type Target = UserQuota;
+
+    fn deref(&self) -> &UserQuota {
+        self.0.rights()
+    }
 }
 
 /// How an identity was established. The same credential is checked again after a reload of the users file.
@@ -29,7 +44,7 @@ impl AuthenticatedUser {
     pub(crate) fn new(identity: &Identity, method: AuthMethod) -> Option<Box<Self>> {
         Some(Box::new(Self {
             _permit: identity.rights().acquire_connection()?,
-            identity: identity.clone(),
+            identity: Arc::new(identity.clone()),
             method,
         }))
     }
@@ -40,9 +55,9 @@ impl AuthenticatedUser {
     }
 
     /// Returns the user's permissions and rate limit, or `None` if the user is unrestricted.
-    pub(crate) fn rights(&self) -> Option<Arc<UserQuota>> {
-        let rights = self.identity.rights();
-        (!rights.is_unlimited()).then(|| Arc::clone(rights))
+    pub(crate) fn rights(&self) -> Option<Rights> {
+        let is_restricted = !self.identity.rights().is_unlimited();
+        is_restricted.then(|| Rights(Arc::clone(&self.identity)))
     }
 }
 

@@ -167,7 +167,7 @@ impl Session {
         };
         let renewed = self.credentials.renew(user, &users).ok_or(Revoked)?;
         let is_same = renewed.permissions() == user.identity.permissions();
-        user.identity = renewed.clone();
+        user.identity = renewed.clone().into();
         let is_in_command = match &self.state {
             SessionState::Command | SessionState::SkipLine => false,
             SessionState::Long(command) => command.conn_state() != ConnState::Swallow,
