@@ -115,11 +115,15 @@ pub use index::scan::ScanCursor;
 #[doc(hidden)]
 pub use maintenance::share::ShardShare;
 pub use ops::get::{Fetched, Hit};
+#[doc(hidden)]
+pub use ops::scan::SampleWalk;
 pub use ops::scan::{BigKeyScan, ClassWalk, LargeItem, Largest, SizeWalk};
 #[doc(hidden)]
 pub use replicas::{Compress, ItemStamp, ReplicaStats};
 pub use sizing::simulation::{SizeEstimate, SizingReport};
 pub use stampede::computing_clients::ComputingClients;
+#[doc(hidden)]
+pub use stats::ClassStatsWalk;
 #[cfg(any(test, fuzzing))]
 pub use testing::model;
 pub use warm_restart::format_001::StoreMeta001;

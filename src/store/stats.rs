@@ -3,6 +3,8 @@
 //! Listings walk the index instead of the pages, so they also find an item that moves during the listing. A rare class
 //! is instead read from its LRU queues under one lock, unless its compressed items share those queues with many others.
 
+use std::ops::Range;
+
 use larder_base::time::Now;
 
 use super::api::{ClassStats, DumpCursor, ItemInfo, SlabCounters, StoreCounters, StoreTotals};
@@ -13,7 +15,7 @@ use super::progress::Progress;
 use super::replicas::ItemStamp;
 use super::shard::Shard;
 use super::slot::Exempt;
-use super::{Store, index};
+use super::{Store, flush, index};
 
 /// `compression_saves` is rounded down to a multiple of this, so that it does not leak the compressed size of a single
 /// value.
@@ -28,6 +30,20 @@ fn wire_power(buckets: u64) -> u32 {
     (buckets * index::LOAD_MAX as u64 * 2 / 3)
         .next_power_of_two()
         .ilog2()
+}
+
+/// [`Store::class_stats`] in progress.
+#[derive(Debug)]
+pub struct ClassStatsWalk {
+    next_shard: usize,
+    /// The report would count the chunks of flushed items, so these steps free some. In a large cache, maintenance
+    /// frees the rest.
+    flush_steps: Range<usize>,
+    stats: Vec<ClassStats>,
+    /// The stats of compressed items are summed separately and added last. For large values, `count_in_wire_chunks`
+    /// converts the number of our chunks to the number of memcached's. A compressed item is in the chunks of another
+    /// class, so it is left out of that conversion, and counts as one chunk.
+    compressed: Vec<CompressedSums>,
 }
 
 impl Store {
@@ -104,7 +120,7 @@ impl Store {
         let pool = self.common.pool.state();
         totals.page_size = self.common.pool.page_size();
         totals.free_pages += u64::from(pool.warm);
-        totals.malloced_bytes = (u64::from(pool.lent) + u64::from(pool.warm)) * totals.page_size;
+        totals.malloced_bytes = self.malloced_bytes();
         // `mem_requested` counts sizes as memcached would. That overstates small and compressed items, so cap it at the
         // memory in use.
         let memory_bytes = u64::from(pool.lent) * totals.page_size;
@@ -121,35 +137,72 @@ impl Store {
         totals
     }
 
+    /// [`StoreTotals::curr_items`], at a fraction of the cost.
+    #[doc(hidden)]
+    pub fn item_count(&self) -> u64 {
+        let counts = self.slots.iter().map(|slot| slot.inspect().item_count());
+        counts.sum()
+    }
+
+    /// [`StoreTotals::malloced_bytes`], without locking a shard.
+    #[doc(hidden)]
+    pub fn malloced_bytes(&self) -> u64 {
+        let pool = self.common.pool.state();
+        (u64::from(pool.lent) + u64::from(pool.warm)) * self.common.pool.page_size()
+    }
+
     /// Returns the stats of each slab class, indexed by class id.
     pub fn class_stats(&self, now: Now) -> Vec<ClassStats> {
-        self.free_flushed(now);
+        let mut walk = self.begin_class_stats();
+        loop {
+            if let Some(stats) = self.class_stats_step(&mut walk, now) {
+                return stats;
+            }
+        }
+    }
+
+    /// Begins [`Self::class_stats`] for a caller that has other work to do between its steps.
+    #[doc(hidden)]
+    pub fn begin_class_stats(&self) -> ClassStatsWalk {
         let classes = &self.common.classes;
-        let mut stats: Vec<ClassStats> = (0..=classes.max())
+        let stats: Vec<ClassStats> = (0..=classes.max())
             .map(|class| ClassStats {
                 chunk_size: classes.wire_size(class),
                 ..ClassStats::default()
             })
             .collect();
-        // The stats of compressed items are summed separately and added last. For large values, `count_in_wire_chunks`
-        // converts the number of our chunks to the number of memcached's. A compressed item is in the chunks of
-        // another class, so it is left out of that conversion, and counts as one chunk.
-        let mut compressed = vec![CompressedSums::default(); stats.len()];
-        for slot in &self.slots {
-            let shard = slot.lock(now);
-            shard.add_class_stats(&mut stats, now);
-            for (id, sums) in (0..).zip(&mut compressed) {
+        ClassStatsWalk {
+            next_shard: 0,
+            flush_steps: 0..flush::STEPS_MAX,
+            compressed: vec![CompressedSums::default(); stats.len()],
+            stats,
+        }
+    }
+
+    /// Locks at most one shard. The last step returns the stats.
+    #[doc(hidden)]
+    pub fn class_stats_step(&self, walk: &mut ClassStatsWalk, now: Now) -> Option<Vec<ClassStats>> {
+        if let Some(slot) = self.slots.get(walk.next_shard) {
+            let mut shard = slot.lock(now);
+            if walk.flush_steps.next().is_some() && shard.free_flushed_step(now).has_more() {
+                return None;
+            }
+            shard.add_class_stats(&mut walk.stats, now);
+            for (id, sums) in (0..).zip(&mut walk.compressed) {
                 sums.merge(shard.compressed_census().owned(id));
             }
+            walk.next_shard += 1;
+            return None;
         }
+        let mut stats = std::mem::take(&mut walk.stats);
         let page_size = self.common.pool.page_size();
-        for ((id, class), compressed) in (0..).zip(&mut stats).zip(&compressed) {
-            if classes.exceeds_chunks(id) {
+        for ((id, class), compressed) in (0..).zip(&mut stats).zip(&walk.compressed) {
+            if self.common.classes.exceeds_chunks(id) {
                 class.count_in_wire_chunks();
             }
             class.add_owned(compressed, page_size);
         }
-        stats
+        Some(stats)
     }
 
     /// Resets the counters, as `stats reset` does. Gauges are not affected.
@@ -236,9 +289,14 @@ impl Shard {
         }
     }
 
+    fn item_count(&self) -> u64 {
+        let (flushed_items, _) = self.unfreed_flushed_items();
+        self.index.len() as u64 - flushed_items
+    }
+
     fn add_totals(&self, totals: &mut StoreTotals) {
-        let (flushed_items, flushed_bytes) = self.unfreed_flushed_items();
-        totals.curr_items += self.index.len() as u64 - flushed_items;
+        let (_, flushed_bytes) = self.unfreed_flushed_items();
+        totals.curr_items += self.item_count();
         totals.general.add(&self.totals);
         totals.compressed_items += self.compressed_item_count();
         totals.compression_saves += self.compression_saved_bytes();

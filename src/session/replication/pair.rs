@@ -117,8 +117,7 @@ impl Shared {
         };
         let mut item_count = slot.item_count.lock();
         item_count.take_if(|(_, counted_at)| now >= *counted_at + ITEM_COUNT_INTERVAL);
-        let (item_count, _) =
-            *item_count.get_or_insert_with(|| (self.store.totals().curr_items, now));
+        let (item_count, _) = *item_count.get_or_insert_with(|| (self.store.item_count(), now));
         let workers = self.registry.workers().iter();
         let request_count = workers.map(|counters| key_request_count(counters)).sum();
         let mut traffic = slot.traffic.lock();

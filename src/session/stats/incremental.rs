@@ -1,5 +1,5 @@
 //! Streams lists of sockets, cluster nodes and prefixes in batches as the client reads them, so that a long list
-//! neither delays other clients nor needs a large buffer.
+//! neither delays other clients nor needs a large buffer. Reports about slab classes are likewise summed in steps.
 //!
 //! Each list has a cursor. Sockets that open or close during the listing may be missing; all others are listed exactly
 //! once.
@@ -14,8 +14,10 @@ use crate::session::request_context::RequestContext;
 use crate::session::shared::CURSOR_START;
 use crate::session::stats::clients::{ClientReport, SocketKind};
 use crate::session::stats::cluster::ClusterReport;
+use crate::session::stats::slabs::SlabsReport;
 use crate::session::stats::writer::StatsWriter;
-use crate::session::{DatagramReply, ReplyProgress, Session};
+use crate::session::{DatagramReply, ReplyProgress, Session, Shared};
+use crate::time::Now;
 
 /// Maximum number of cluster nodes per batch.
 const NODE_COUNT_MAX: usize = 64;
@@ -59,6 +61,26 @@ pub(crate) fn cluster(session: &mut Session, ctx: &RequestContext<'_>, format: R
         } else {
             ControlFlow::Break(())
         }
+    });
+}
+
+/// `stats items`, `stats slabs` and `stats waste`, one shard at a time.
+pub(crate) fn slabs(
+    session: &mut Session,
+    ctx: &RequestContext<'_>,
+    format: ReplyFormat,
+    write: fn(&Shared, Now, &SlabsReport, &mut StatsWriter<'_>),
+) {
+    let mut walk = ctx.store().begin_class_stats();
+    start(session, format, move |ctx| {
+        let shared = ctx.shared();
+        let now = ctx.now();
+        let Some(stats) = shared.store.class_stats_step(&mut walk, now) else {
+            return ControlFlow::Continue(());
+        };
+        let report = SlabsReport::of(shared, stats);
+        format.fields(ctx.out, |out| write(shared, now, &report, out));
+        ControlFlow::Break(())
     });
 }
 

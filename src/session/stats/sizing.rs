@@ -42,7 +42,7 @@ fn acl_cost(shared: &Shared) -> Option<CompressionBlock> {
         .authenticator
         .users()
         .filter(|users| users.are_separated())?;
-    let items = shared.store.totals().curr_items;
+    let items = shared.store.item_count();
     let gain_percent = shared.store.gain_at_last_training();
     Some(CompressionBlock {
         users: users.acl_summary().prefix_users as u64,

@@ -45,8 +45,13 @@ impl SlabReport {
 }
 
 impl SlabsReport {
+    /// Visits all shards in one call, which takes milliseconds. Workers use `incremental::slabs` instead.
     pub(crate) fn take(shared: &Shared, now: Now) -> Self {
-        let stats = shared.store.class_stats(now).into_iter();
+        Self::of(shared, shared.store.class_stats(now))
+    }
+
+    pub(super) fn of(shared: &Shared, stats: Vec<ClassStats>) -> Self {
+        let stats = stats.into_iter();
         let slabs = stats.zip(shared.registry.totals().classes).enumerate();
         // There is no class 0.
         let slabs = slabs.skip(1);
@@ -54,7 +59,7 @@ impl SlabsReport {
             slabs: slabs
                 .map(|(id, (stats, counts))| SlabReport { id, stats, counts })
                 .collect(),
-            malloced_bytes: shared.store.totals().malloced_bytes,
+            malloced_bytes: shared.store.malloced_bytes(),
             queues: shared.start_config.store.lru.maintainer,
             temp: shared.store.lru().temporary_ttl_s.is_some(),
         }

@@ -28,8 +28,6 @@ mod prefix_set;
 pub(super) mod prefixes;
 pub(super) mod state;
 
-use std::ops::Range;
-
 use larder_base::time::Now;
 use larder_base::uptime::Uptime;
 
@@ -47,8 +45,9 @@ use prefixes::{PrefixFlushGuard, PrefixTable};
 pub(super) const STEPS_MAX: usize = 128;
 
 impl ShardSlot {
-    /// Frees flushed items until none are left or `steps` is used up.
-    pub(super) fn free_flushed(&self, now: Now, steps: &mut Range<usize>) {
+    /// Frees flushed items until none are left, for at most [`STEPS_MAX`] steps.
+    pub(super) fn free_flushed(&self, now: Now) {
+        let mut steps = 0..STEPS_MAX;
         while steps.next().is_some() && self.lock(now).free_flushed_step(now).has_more() {}
     }
 }
@@ -75,15 +74,6 @@ impl Store {
         self.flush(None, now);
         for slot in &self.slots {
             while slot.lock(now).free_flushed_step(now).has_more() {}
-        }
-    }
-
-    /// Frees flushed items before a slab class report, which would otherwise count their chunks. The work is bounded,
-    /// so in a large cache maintenance frees the rest.
-    pub(super) fn free_flushed(&self, now: Now) {
-        let mut steps = 0..STEPS_MAX;
-        for slot in &self.slots {
-            slot.free_flushed(now, &mut steps);
         }
     }
 

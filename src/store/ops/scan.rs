@@ -122,6 +122,14 @@ impl SizeWalk {
     }
 }
 
+/// [`Store::sample`] in progress.
+#[derive(Debug)]
+pub struct SampleWalk {
+    cursor: DumpCursor,
+    items_left: usize,
+    steps_left: usize,
+}
+
 /// A search for the largest items. It works down from the largest slab class, and stops after the class in which it has
 /// found enough items. It also stops after `SEARCH_COUNT_MAX` chunks, so if most items are in one class, the result
 /// covers only some of them. After a class with compressed items, the search turns to the smaller classes that hold
@@ -343,22 +351,38 @@ impl Store {
     /// Visits about `count` items, or all if there are fewer. Items are ordered by hash, so this is a random sample. A
     /// different `draw` selects a different sample.
     pub fn sample(&self, draw: u32, count: usize, now: Now, visit: &mut dyn FnMut(&ItemInfo<'_>)) {
-        let items: u64 = self.totals().curr_items;
+        let mut walk = self.begin_sample(draw, count);
+        while self.sample_step(&mut walk, now, visit).has_more() {}
+    }
+
+    /// Begins [`Self::sample`] for a caller that has other work to do between its steps.
+    #[doc(hidden)]
+    pub fn begin_sample(&self, draw: u32, count: usize) -> SampleWalk {
         let mut cursor = DumpCursor::default();
-        if items > count as u64 {
+        if self.item_count() > count as u64 {
             // Start at a shard in the first half, so that the remaining shards hold enough items for the sample.
             cursor.position = ScanCursor::at_shard(draw as usize % self.slots.len().div_ceil(2));
         }
-        let mut shown = 0;
-        for _ in 0..SAMPLE_LOCKS_MAX {
-            let done = self.dump(&mut cursor, u64::MAX, now, INDEX_STEP, &mut |item| {
-                shown += 1;
-                visit(item);
-            });
-            if done || shown >= count {
-                return;
-            }
+        SampleWalk {
+            cursor,
+            items_left: count,
+            steps_left: SAMPLE_LOCKS_MAX,
         }
+    }
+
+    #[doc(hidden)]
+    pub fn sample_step(
+        &self,
+        walk: &mut SampleWalk,
+        now: Now,
+        visit: &mut dyn FnMut(&ItemInfo<'_>),
+    ) -> Progress {
+        let is_at_end = self.dump(&mut walk.cursor, u64::MAX, now, INDEX_STEP, &mut |item| {
+            walk.items_left = walk.items_left.saturating_sub(1);
+            visit(item);
+        });
+        walk.steps_left -= 1;
+        Progress::more_if(!is_at_end && walk.items_left > 0 && walk.steps_left > 0)
     }
 }
 

@@ -26,8 +26,22 @@ pub(crate) fn metrics(shared: &Shared, now: Now) -> ServerMetrics {
 
 pub(super) fn metrics_for(shared: &Shared, now: Now, disclosure: Disclosure) -> ServerMetrics {
     let daemon = DaemonReport::take(shared, now);
+    let mut metrics = read_groups(shared, &daemon, disclosure, |_| true);
+    metrics.classes = classes(shared, now);
+    metrics
+}
+
+/// The metrics from the wanted groups of `stats`, without the slab classes.
+fn read_groups(
+    shared: &Shared,
+    daemon: &DaemonReport,
+    disclosure: Disclosure,
+    is_wanted: fn(&str) -> bool,
+) -> ServerMetrics {
+    let now = daemon.now;
     let stats = |group: &str| {
         Ok::<_, Infallible>(report(|out| match group {
+            _ if !is_wanted(group) => {}
             "" => daemon.general(out),
             "settings" => daemon.settings(out),
             "larder" => {
@@ -43,17 +57,19 @@ pub(super) fn metrics_for(shared: &Shared, now: Now, disclosure: Disclosure) -> 
             "traffic" if disclosure.keys => out.table(&traffic(shared, now)),
             "sizing" => out.table(&sizing_with_user(shared)),
             "cluster" => ClusterReport::take(shared).write(out),
-            // Slab class memory is filled in below.
             _ => {}
         }))
     };
-    let Ok(mut metrics) = ServerMetrics::read(stats);
-    metrics.classes = classes(shared, now);
+    let Ok(metrics) = ServerMetrics::read(stats);
     metrics
 }
 
 /// Memory of the slab classes that have pages.
 pub(crate) fn classes(shared: &Shared, now: Now) -> Vec<SlabClassMetrics> {
+    classes_of(shared, now, &SlabsReport::take(shared, now))
+}
+
+fn classes_of(shared: &Shared, now: Now, slabs: &SlabsReport) -> Vec<SlabClassMetrics> {
     // Estimate the share of items with an expiry from a sample. Each class has a pair of counts: items sampled, and
     // sampled items with an expiry.
     let mut sampled = [(0_u64, 0_u64); SLAB_CLASS_COUNT_MAX];
@@ -64,7 +80,6 @@ pub(crate) fn classes(shared: &Shared, now: Now) -> Vec<SlabClassMetrics> {
             *expiries += u64::from(item.expiry.uptime_s() != 0);
         }
     });
-    let slabs = SlabsReport::take(shared, now);
     let classes = slabs.with_pages().map(|slab| {
         let stats = &slab.stats;
         let items = slab.items();
@@ -108,19 +123,24 @@ pub(crate) fn total(classes: &[SlabClassMetrics]) -> SlabClassMetrics {
 }
 
 /// `stats waste`.
-pub(crate) fn waste(shared: &Shared, now: Now, out: &mut StatsWriter<'_>) {
+pub(crate) fn waste(shared: &Shared, now: Now, slabs: &SlabsReport, out: &mut StatsWriter<'_>) {
     fn memory(class: &SlabClassMetrics, out: &mut StatsWriter<'_>) {
         out.table(class);
         out.add("page_end_bytes", page_end_bytes(class));
     }
-    let metrics = metrics(shared, now);
+    let daemon = DaemonReport::take(shared, now);
+    let disclosure = Disclosure::to_admin_page(&shared.start_config);
+    // A worker's clients are waiting, so read only what the check of the slab classes needs.
+    let is_wanted = |group: &str| matches!(group, "" | "settings" | "larder" | "recent");
+    let mut metrics = read_groups(shared, &daemon, disclosure, is_wanted);
+    metrics.classes = classes_of(shared, now, slabs);
     for class in &metrics.classes {
         let mut out = out.row("", class.id);
         out.add("chunk_size", class.chunk_size);
         memory(class, &mut out);
     }
     memory(&total(&metrics.classes), out);
-    let store = shared.store.totals();
+    let store = &daemon.store;
     out.add("free_page_bytes", store.free_pages * store.page_size);
     let diagnoses = diagnosis::examine(&metrics).into_iter();
     for (index, diagnosis) in diagnoses

@@ -16,11 +16,8 @@ use crate::stats::key_prefix::{GroupTotal, count_prefixes, split_with_subtotal};
 use crate::store::{DumpCursor, ItemInfo};
 use crate::time::Now;
 
-/// Number of items that a scan visits each time it takes a lock.
+/// Number of items that a scan visits before the worker yields to other clients.
 const STEP_COUNT: usize = 256;
-
-/// Number of batches of [`STEP_COUNT`] items that a scan visits before the worker yields to other clients.
-const STEPS_MAX: usize = 4;
 
 /// The items of all keys with one prefix.
 #[derive(Clone, Copy, Debug, Default)]
@@ -61,15 +58,38 @@ struct PrefixMemory {
     all: PrefixUse,
 }
 
-/// Estimates `stats prefixes` from a random sample, which takes about a millisecond.
+/// Estimates `stats prefixes` from a random sample, which takes milliseconds. Workers use [`sample_in_steps`].
 pub(crate) fn sample(shared: &Shared, now: Now, out: &mut StatsWriter<'_>) {
     let store = &shared.store;
     let mut memory = PrefixMemory::new(shared);
     store.sample(now.uptime_s, PREFIX_SAMPLE_COUNT, now, &mut |item| {
         memory.add(item, now);
     });
-    out.add("sampled_items", memory.all.items);
-    memory.write(shared, now, store.totals().curr_items, out);
+    memory.write_estimate(shared, now, out);
+}
+
+pub(in crate::session) fn sample_in_steps(
+    session: &mut Session,
+    ctx: &RequestContext<'_>,
+    format: ReplyFormat,
+) {
+    let draw = ctx.now().uptime_s;
+    let mut walk = ctx.store().begin_sample(draw, PREFIX_SAMPLE_COUNT);
+    let mut memory = PrefixMemory::new(ctx.shared());
+    session.start_steps(DatagramReply::Joined, move |ctx| {
+        let shared = ctx.shared();
+        let now = ctx.now();
+        let mut visit = |item: &ItemInfo<'_>| memory.add(item, now);
+        if shared
+            .store
+            .sample_step(&mut walk, now, &mut visit)
+            .has_more()
+        {
+            return ReplyProgress::More;
+        }
+        format.list(ctx.out, |out| memory.write_estimate(shared, now, out));
+        ReplyProgress::Complete
+    });
 }
 
 impl PrefixMemory {
@@ -100,6 +120,11 @@ impl PrefixMemory {
             count(b"");
         }
         count_prefixes(item.key, self.delimiter, self.all.memory_bytes, count);
+    }
+
+    fn write_estimate(&mut self, shared: &Shared, now: Now, out: &mut StatsWriter<'_>) {
+        out.add("sampled_items", self.all.items);
+        self.write(shared, now, shared.store.item_count(), out);
     }
 
     /// Writes the prefixes that use the most memory, largest first. The counts are scaled up from the visited items to
@@ -168,11 +193,8 @@ pub(in crate::session) fn scan(
         let shared = ctx.shared();
         let now = ctx.now();
         let mut visit = |item: &ItemInfo<'_>| memory.add(item, now);
-        let is_done = (0..STEPS_MAX).any(|_| {
-            shared
-                .store
-                .dump(&mut cursor, u64::MAX, now, STEP_COUNT, &mut visit)
-        });
+        let store = &shared.store;
+        let is_done = store.dump(&mut cursor, u64::MAX, now, STEP_COUNT, &mut visit);
         if !is_done {
             return ReplyProgress::More;
         }

@@ -242,7 +242,9 @@ fn the_memory_of_prefixes_is_estimated_from_a_sample_of_many_items() {
     assert_eq!(seen["prefix:1:items"], "75000");
 
     client.request(&set(PREFIX_SCAN_COUNT_MAX));
-    let seen = report(&mut server.client(2), "prefixes");
+    let mut operator = server.client(2);
+    let seen = report(&mut operator, "prefixes");
+    assert!(operator.turns > 100, "other clients are served in between");
     let of = |name: &str| -> u64 { seen[name].parse().unwrap() };
     assert!(of("sampled_items") < 10_000, "{seen:?}");
     assert_eq!(of("items"), PREFIX_SCAN_COUNT_MAX + 1);
