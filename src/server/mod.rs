@@ -533,7 +533,7 @@ pub(crate) fn check_replication_credentials(config: &Config) -> Result<(), Start
     ReplicationCredentials::load(config).map(drop)
 }
 
-/// Lowers the connection limit if the open file limit is too low for it.
+/// Lowers the connection limit if the open file limit is too low for it, and prepares the kernel for that many.
 pub fn fit_connection_limit(config: &mut Config) -> Result<(), StartError> {
     let connections = raise_descriptor_limit(config)?;
     if connections < config.conn_limit {
@@ -544,19 +544,34 @@ pub fn fit_connection_limit(config: &mut Config) -> Result<(), StartError> {
         );
         config.conn_limit = connections;
     }
+    grow_descriptor_table(spare_descriptors(config) + u64::from(connections));
     Ok(())
 }
 
-/// Raises the open file limit to what `-c` needs, or as far as permitted. Returns the number of connections that fit.
-/// Fails if the limit is less than half of `-c`.
-pub fn raise_descriptor_limit(config: &Config) -> Result<u32, StartError> {
+/// Makes the kernel allocate its table of descriptors now. It otherwise doubles the table inside `accept`, and in a
+/// process with threads, each doubling blocks the worker for tens of milliseconds.
+fn grow_descriptor_table(count: u64) {
+    // A huge `-c` is seldom reached, so the table gets at most 65,536 entries here, which take 512 KiB.
+    let highest = u16::try_from(count - 1).unwrap_or(u16::MAX);
+    // The duplicate is closed at once, but the table never shrinks. After an error, it grows on demand.
+    let _ = rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), highest.into());
+}
+
+/// The descriptors that the server needs beside those of its clients.
+fn spare_descriptors(config: &Config) -> u64 {
     let workers = config.store.workers as u64;
     let links = match config.cluster.pair {
         Some(_) => PAIR_DESCRIPTORS + ADMIN_PAIR_DESCRIPTORS,
         None => config.cluster.copies.len() as u64 * DESCRIPTORS_PER_RULE,
     };
     let links = links + OperatorAccess::new(&config.cluster).replication_descriptors();
-    let spare = workers.saturating_mul(2) + config.admin.descriptors() + SPARE_DESCRIPTORS + links;
+    workers.saturating_mul(2) + config.admin.descriptors() + SPARE_DESCRIPTORS + links
+}
+
+/// Raises the open file limit to what `-c` needs, or as far as permitted. Returns the number of connections that fit.
+/// Fails if the limit is less than half of `-c`.
+pub fn raise_descriptor_limit(config: &Config) -> Result<u32, StartError> {
+    let spare = spare_descriptors(config);
     let wanted = u64::from(config.conn_limit);
     let needed = wanted + spare;
     let limit = rustix::process::getrlimit(Resource::Nofile);

@@ -121,16 +121,6 @@ impl Worker {
         }
     }
 
-    /// Calls [`Self::rebalance`] for every connection.
-    pub(super) fn rebalance_all(&mut self) {
-        let connections = self.connections.iter();
-        let provisional = connections.filter(|(_, connection)| connection.is_provisional());
-        let keys: Vec<usize> = provisional.map(|(key, _)| key).collect();
-        for key in keys {
-            self.rebalance(key);
-        }
-    }
-
     /// Gives a connection its final worker, if its assignment is provisional and it is long-lived or busy.
     #[inline(never)]
     pub(super) fn rebalance(&mut self, key: usize) {

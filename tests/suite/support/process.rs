@@ -142,6 +142,11 @@ pub(crate) fn thread_count(pid: u32) -> u64 {
     field_kib(pid, "Threads:")
 }
 
+/// The number of entries in the kernel's table of descriptors.
+pub(crate) fn descriptor_table_size(pid: u32) -> u64 {
+    field_kib(pid, "FDSize:")
+}
+
 pub(crate) fn descriptor_count(pid: u32) -> usize {
     std::fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count)
 }

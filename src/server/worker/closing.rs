@@ -1,0 +1,109 @@
+//! Closing connections.
+//!
+//! Closing a socket takes as long as several requests, and thousands of clients can leave or time out together. An
+//! event loop iteration therefore closes only some, and defers the others. Their input is not deferred, because a
+//! client may rely on a last write with `noreply`.
+
+use std::collections::VecDeque;
+
+use super::Worker;
+use super::connection::Connection;
+use crate::session::CloseReason;
+use crate::stats::failures::FailureKind;
+
+/// The number of connections that any iteration may close.
+const CLOSE_COUNT_MIN: usize = 8;
+
+#[derive(Default)]
+pub(super) struct Closing {
+    deferred: VecDeque<(usize, CloseReason)>,
+    /// The connections that this iteration has added, and those that it has closed or deferred.
+    added_count: usize,
+    ended_count: usize,
+}
+
+impl Closing {
+    pub(super) fn is_empty(&self) -> bool {
+        self.deferred.is_empty()
+    }
+
+    /// Must be called for each new connection. Closes that lag behind them would exhaust the connection limit.
+    pub(super) const fn allow_one_more(&mut self) {
+        self.added_count += 1;
+    }
+
+    /// Must be called if a deferred connection is closed ahead of its turn.
+    pub(super) fn forget(&mut self, key: usize) {
+        self.deferred.retain(|(other, _)| *other != key);
+    }
+
+    const fn allowance(&self) -> usize {
+        CLOSE_COUNT_MIN + self.added_count
+    }
+}
+
+impl Worker {
+    /// Closes a connection now, or in a later iteration if this one has closed many. It executes no further request.
+    #[inline(never)]
+    pub(super) fn close_soon(&mut self, key: usize, reason: CloseReason) {
+        let connection = &mut self.connections[key];
+        self.closing.ended_count += 1;
+        // A connection with a request in progress may hold memory that others are waiting for.
+        let may_wait = connection.is_idle() && !connection.registration.is_scheduled;
+        if !may_wait || self.closing.ended_count <= self.closing.allowance() {
+            return self.close(key, reason);
+        }
+        connection.registration.is_scheduled = true;
+        connection.registration.is_closing = true;
+        self.closing.deferred.push_back((key, reason));
+    }
+
+    /// Ends an iteration that has served `ready_count` connections. It may close one more for each of those that
+    /// remains, so that closing keeps up on a busy worker.
+    #[inline]
+    pub(super) fn close_deferred(&mut self, ready_count: usize) {
+        let closing = &mut self.closing;
+        let count = (closing.allowance() + ready_count).saturating_sub(closing.ended_count);
+        closing.added_count = 0;
+        closing.ended_count = 0;
+        for _ in 0..count {
+            let Some((key, reason)) = self.closing.deferred.pop_front() else {
+                break;
+            };
+            let registration = &mut self.connections[key].registration;
+            registration.is_scheduled = false;
+            registration.is_closing = false;
+            self.close(key, reason);
+        }
+    }
+
+    pub(super) fn close_if(&mut self, is_closed: impl Fn(&Connection) -> bool) {
+        let connections = self.connections.iter();
+        let closed = connections.filter(|(_, connection)| is_closed(connection));
+        let keys: Vec<usize> = closed.map(|(key, _)| key).collect();
+        for key in keys {
+            self.close(key, CloseReason::Shutdown);
+        }
+    }
+
+    pub(super) fn close(&mut self, key: usize, reason: CloseReason) {
+        if reason == CloseReason::Error && self.is_stuck_without_room(key) {
+            self.report_long_pipeline(key);
+        }
+        let mut connection = self.remove_connection(key);
+        let context = self.thread.context(self.now);
+        // The pause after a failed authentication is also a wait, but no request is left unanswered.
+        if connection.wait().is_some()
+            && reason == CloseReason::Normal
+            && !connection.session.must_log_in()
+        {
+            connection
+                .session
+                .count_failure(&context, FailureKind::Abandoned);
+        }
+        connection.session.close(&context);
+        let unread = connection.inbound.unread_in_socket();
+        let Connection { stream, info, .. } = connection;
+        self.thread.close(&context, stream, &info, reason, unread);
+    }
+}

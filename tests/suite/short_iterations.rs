@@ -1,0 +1,115 @@
+//! Work that grows with the connections, shards or items is spread over many iterations of a worker.
+
+use larder::config::{Config, Listen};
+
+use crate::support::process::{descriptor_limit, descriptor_table_size, skip, wait_until};
+use crate::support::{Client, Server};
+
+const CROWD: u64 = 400;
+
+/// A server in this process with one worker.
+struct OneWorker(larder::server::Server);
+
+impl OneWorker {
+    fn start(change: fn(&mut Config)) -> Self {
+        let mut config = Config {
+            listen: vec![Listen::host("127.0.0.1")],
+            tcp_port: -1,
+            ..Config::default()
+        };
+        config.store.workers = 1;
+        change(&mut config);
+        Self(larder::server::Server::start(config).expect("a free port"))
+    }
+
+    fn connect(&self) -> Client {
+        Client::tcp(self.0.tcp_addresses[0])
+    }
+
+    fn iterations_of(&self, work: impl FnOnce()) -> u64 {
+        let count = || self.0.shared.registry.totals().passes;
+        let before = count();
+        work();
+        count() - before
+    }
+}
+
+fn crowd(connect: impl Fn() -> Client) -> Vec<Client> {
+    descriptor_limit();
+    let mut clients: Vec<_> = (0..CROWD).map(|_| connect()).collect();
+    clients.iter_mut().for_each(Client::sync);
+    clients
+}
+
+#[test]
+fn the_descriptor_table_has_its_size_before_clients_connect() {
+    if descriptor_limit() < 4000 {
+        return skip("this process may not open 4000 descriptors");
+    }
+    let server = Server::start(&["-c3000"]);
+    server.connect().sync();
+    assert!(descriptor_table_size(server.pid()) > 3000);
+}
+
+#[test]
+fn connections_that_time_out_together_are_closed_in_many_iterations() {
+    let server = OneWorker::start(|config| config.idle_timeout_s = 1000);
+    // The second crowd arrives after the worker has had no deadline.
+    for round in 1..=2 {
+        let mut clients = crowd(|| server.connect());
+        let iterations = server.iterations_of(|| {
+            server.0.shared.clock.shift(2000);
+            clients.iter_mut().for_each(Client::expect_close);
+        });
+        assert!(iterations >= CROWD / 16, "{iterations}");
+        assert_eq!(server.0.shared.registry.totals().idle_kicks, round * CROWD);
+    }
+}
+
+#[test]
+fn a_connection_that_was_active_at_its_first_deadline_times_out_later() {
+    let server = OneWorker::start(|config| config.idle_timeout_s = 1000);
+    let mut client = server.connect();
+    for _ in 0..3 {
+        client.sync();
+        server.0.shared.clock.shift(600);
+    }
+    server.0.shared.clock.shift(600);
+    client.expect_close();
+}
+
+#[test]
+fn a_request_waits_for_the_last_writes_of_a_crowd_but_not_for_its_closes() {
+    let server = Server::start(&["-t1"]);
+    let mut witness = server.connect();
+    witness.ask("set count 0 0 1\r\n0\r\n", "STORED\r\n");
+    let mut clients = crowd(|| server.connect());
+    server.pause();
+    for client in &mut clients {
+        client.send("incr count 1 noreply\r\nquit\r\n");
+        client.finish_sending();
+    }
+    witness.send("incr count 0\r\nstats\r\n");
+    server.signal(rustix::process::Signal::CONT);
+    assert_eq!(witness.line(), CROWD.to_string());
+    let open = loop {
+        if let Some(count) = witness.line().strip_prefix("STAT curr_connections ") {
+            break count.parse::<u64>().expect("a number");
+        }
+    };
+    assert!(open > CROWD / 2, "{open}");
+    clients.iter_mut().for_each(Client::expect_close);
+    while witness.line() != "END" {}
+    assert!(wait_until(|| witness.stat("curr_connections") == 1));
+}
+
+#[test]
+fn reports_about_all_shards_take_several_iterations() {
+    let server = OneWorker::start(|config| config.store.memory_limit = 512 << 20);
+    let mut client = server.connect();
+    client.ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
+    for request in ["stats items", "stats slabs", "stats waste"] {
+        let iterations = server.iterations_of(|| assert!(!client.list(request).is_empty()));
+        assert!(iterations >= 3, "{request}: {iterations}");
+    }
+}
