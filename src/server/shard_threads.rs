@@ -34,8 +34,9 @@ const REST_MIN: Duration = Duration::from_millis(8);
 /// After a backlog, a thread returns without being woken. Its rest doubles each time that it finds none, up to this.
 const REST_MAX: Duration = Duration::from_millis(64);
 
-/// A thread yields its core to a waiting worker several times in each step, unless its backlog has lasted this long.
-const YIELDING_MAX: Duration = Duration::from_millis(50);
+/// A thread yields its core to a waiting worker several times in each step, unless that has delayed its backlog by this
+/// long. On a saturated core it would otherwise starve, and values would be evicted instead of compressed.
+const DELAY_MAX: Duration = Duration::from_millis(50);
 
 /// The means to wake the shard threads. They exit when it is dropped.
 pub(super) struct ShardThreads {
@@ -103,14 +104,13 @@ impl ShardThread {
     fn work(&mut self) -> ControlFlow<()> {
         let store = &self.shared.store;
         let mut rest = None;
-        let mut behind_since = None;
+        let mut delay = Duration::ZERO;
         loop {
             let began = Instant::now();
             let cpu_before = cpu_time();
             let now = self.shared.clock.now();
             let is_training = self.trains && store.renew_dictionary(now).has_more();
-            let is_urgent = behind_since.is_some_and(|since| began - since > YIELDING_MAX);
-            let give_way: fn() = if is_urgent {
+            let give_way: fn() = if delay > DELAY_MAX {
                 || ()
             } else {
                 std::thread::yield_now
@@ -118,10 +118,15 @@ impl ShardThread {
             let is_behind = store
                 .maintain_share(&mut self.share, give_way, now)
                 .has_more();
-            behind_since = is_behind.then(|| behind_since.unwrap_or(began));
             // Time in which the thread waited for a core or a lock counts toward its pause.
             let cost = cpu_time() - cpu_before;
-            let pause = (PERIOD * cost).saturating_sub(began.elapsed());
+            let elapsed = began.elapsed();
+            let pause = (PERIOD * cost).saturating_sub(elapsed);
+            delay = if is_behind {
+                (delay + elapsed).saturating_sub(PERIOD * cost)
+            } else {
+                Duration::ZERO
+            };
             if is_training || is_behind {
                 std::thread::sleep(pause.max(PAUSE_MIN));
                 rest = Some(REST_MIN);
