@@ -1,6 +1,6 @@
 //! Worst-case latency of one client while others cause expensive work: `make probe` prints a table.
 //!
-//! One connection sends a get every millisecond, timed from its scheduled start. Meanwhile the index
+//! The probe sends a get every millisecond, timed from its scheduled start. Meanwhile the index
 //! grows, memory is full, pages move, items are flushed or dumped, or many clients connect, stop reading
 //! or send large values. Each scenario has a new server, and the two servers alternate.
 //!
@@ -19,6 +19,7 @@ use larder::client::loadgen::{self, Arrivals, Limit, LoadSpec};
 use rustix::thread::gettid;
 
 mod compressible;
+mod flood;
 #[path = "../load/mod.rs"]
 #[expect(dead_code, reason = "other benches use the rest")]
 mod load_tools;
@@ -30,7 +31,7 @@ mod scenarios;
 use load_tools::report::{self, unknown, value};
 use load_tools::server::Server;
 use load_tools::{is_quick, program};
-use scenarios::{SCENARIOS, Scenario};
+use scenarios::{Round, SCENARIOS, Scenario};
 
 const HELP: &str = "\
 usage: make probe [PEER=FILE] [ARGS='OPTION...']
@@ -46,6 +47,12 @@ environment:
 
 /// Requests of the probe per second.
 const PROBE_RATE: f64 = 1000.0;
+
+/// Enough connections to reach every worker.
+const PROBE_CONNECTION_COUNT: usize = 16;
+
+/// Enough keys to reach every shard.
+const PROBE_KEY_COUNT: u64 = 2000;
 
 /// Requests that the probe may have in flight. If it awaited each reply, it would fall further behind in every event
 /// loop iteration that takes over a millisecond, and report that backlog as a pause of the server.
@@ -84,6 +91,7 @@ fn run(arguments: &[String]) -> io::Result<()> {
          | above 1 ms |"
     )?;
     writeln!(out, "|---|---|---|---|---|---|---|---|---|")?;
+    flood::prepare();
     for scenario in SCENARIOS {
         if !scenario.name.contains(&options.only) {
             continue;
@@ -159,15 +167,21 @@ fn probe(program: &Path, scenario: &Scenario, options: &Options) -> io::Result<H
     if options.fifo {
         set_realtime(&["--all-tasks", "--pid", "5", &server.pid().to_string()])?;
     }
-    let scale = if options.quick { 20 } else { 1 };
-    (scenario.prepare)(&server, scale)?;
     let length = Duration::from_secs_f64(options.seconds);
     let mut spec = server.load();
-    // A key size that the other clients do not use. The key may be evicted; misses count too.
+    let mut round = Round {
+        server,
+        length: length.mul_f64(0.8),
+        divisor: if options.quick { 20 } else { 1 },
+        pool: Vec::new(),
+    };
+    (scenario.prepare)(&mut round)?;
+    spec.keys.count = PROBE_KEY_COUNT;
+    // A key size that the other clients do not use. The keys may be evicted; misses count too.
     spec.keys.key_size = 30;
-    loadgen::fill(&spec, 0..1).map_err(io::Error::other)?;
+    loadgen::fill(&spec, 0..PROBE_KEY_COUNT).map_err(io::Error::other)?;
     let spec = LoadSpec {
-        connections: 1,
+        connections: PROBE_CONNECTION_COUNT,
         depth: PROBE_DEPTH,
         arrivals: Arrivals::Open {
             rate: PROBE_RATE,
@@ -189,7 +203,7 @@ fn probe(program: &Path, scenario: &Scenario, options: &Options) -> io::Result<H
         })?;
         // The probe starts before the load and ends after it.
         thread::sleep(Duration::from_millis(250));
-        (scenario.load)(&server, length.mul_f64(0.8), scale)?;
+        (scenario.load)(&mut round)?;
         let outcome = probe
             .join()
             .map_err(|_| io::Error::other("the probe panicked"))??;

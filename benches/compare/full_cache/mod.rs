@@ -37,7 +37,8 @@ pub(crate) fn compare(options: &Options, cores: &[usize]) -> io::Result<()> {
     let mut out = io::stdout();
     writeln!(
         out,
-        "\nFull caches with `-m {}` and one worker. CPU time is per operation in batches, and speed is memcached's \
+        "\nFull caches with `-m {}` (four times that for chunks and thumbnails) and one worker. \
+         CPU time is per operation in batches, and speed is memcached's \
          CPU time divided by larderd's:\n\n\
          | Workload | Hits, memcached | Hits, larderd | CPU time, memcached | CPU time, larderd | Speed in batches | \
          Speed, one at a time |\n|---|---|---|---|---|---|---|",
@@ -70,7 +71,7 @@ fn row(options: &Options, workload: &Workload) -> io::Result<String> {
     let memory_mib = if options.quick {
         8
     } else {
-        options.values_memory_mib
+        options.values_memory_mib * workload.memory_factor
     };
     let scaled = |count: u64| count * memory_mib / 64;
     let mut run = Run {

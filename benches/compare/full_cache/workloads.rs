@@ -39,6 +39,8 @@ pub(super) struct Workload {
     pub(super) name: &'static str,
     /// Groups of values, each with its relative share of the keys.
     kinds: &'static [(&'static [Kind], usize)],
+    /// Multiplies the memory, so that large values do not replace the whole cache within a second.
+    pub(super) memory_factor: u64,
     pub(super) key_count: u64,
     /// `None` if each key is used once.
     pub(super) zipf_exponent: Option<f64>,
@@ -53,6 +55,7 @@ pub(super) struct Workload {
 const INCOMPRESSIBLE: Workload = Workload {
     name: "small values, incompressible",
     kinds: &[(SMALL_NOISE, 1)],
+    memory_factor: 1,
     key_count: 600_000,
     zipf_exponent: Some(0.9),
     write_share: 0.0,
@@ -65,6 +68,7 @@ const INCOMPRESSIBLE: Workload = Workload {
 const CHUNKS: Workload = Workload {
     name: "chunks of 200 KB, incompressible",
     kinds: &[(&[Noise(30_000, 370_000)], 1)],
+    memory_factor: 4,
     key_count: 1500,
     batch_size: 2,
     warm_up_operations: 3000,
