@@ -89,7 +89,7 @@ for subject; do
     case $subject in
         rust) install_rust ;;
         package-lists) run_apt update ;;
-        debootstrap | python3 | valgrind | zstd) need "$subject" ;;
+        debootstrap | pkg-config | python3 | valgrind | zstd) need "$subject" ;;
         dpkg-dev) need dpkg-shlibdeps dpkg-dev ;;
         libssl-dev) need_if_fails 'pkg-config libssl-dev' pkg-config --exists openssl ;;
         linters)

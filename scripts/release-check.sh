@@ -27,6 +27,9 @@ obstacles() {
         check-msrv)
             [ -n "${MSRV_TOOLCHAIN:-}" ] || has rustup || echo "needs rustup or MSRV_TOOLCHAIN"
             ;;
+        check-sharing)
+            [ "$(uname -m)" = x86_64 ] || echo "needs x86-64"
+            ;;
         test-sanitizer)
             rustup run nightly rustc --version > /dev/null 2>&1 || echo "needs a nightly Rust from rustup"
             ;;

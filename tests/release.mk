@@ -6,7 +6,7 @@ SEED = $(or $(LARDER_SEED),$(shell date +%s))
 SOAK = LARDER_TEST_TIER=all LARDER_SEED=$(SEED) LARDER_SCALE=$(or $(LARDER_SCALE),full)
 SOAK_TEST = $(SOAK) $(CARGO) test --locked --release
 # The targets of `make release-check`, quick ones first. PARTS selects some of them.
-RELEASE_PARTS = check-dependencies check-msrv test-sanitizer test-newest-haproxy test-frameworks test-upgrade \
+RELEASE_PARTS = check-dependencies check-msrv check-sharing test-sanitizer test-newest-haproxy test-frameworks test-upgrade \
 	package-test package-test-trixie image-test test-kubernetes probe fuzz $(SOAK_PARTS)
 # Oldest supported version of Rust.
 RUST_VERSION = $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
@@ -31,7 +31,7 @@ FUZZ_SECONDS ?= 60
 
 .PHONY: release-check test-upgrade test-frameworks test-newest-haproxy test-sanitizer check-dependencies check-msrv fuzz \
 	package-test package-test-trixie image-test test-kubernetes soak soak-store soak-simulations soak-cluster soak-pair soak-traffic soak-cold-traffic \
-	soak-refill soak-retention
+	soak-refill soak-retention check-sharing
 
 ##@ Before a release:
 
@@ -92,6 +92,11 @@ check-msrv: ## Check all targets with the oldest supported Rust; MSRV_TOOLCHAIN=
 	"$$toolchain/bin/cargo" check --locked --no-default-features --bin larderd --target-dir target/msrv 2> $$log && \
 		! grep -q 'generated [0-9]* warning' $$log || { \
 		cat $$log >&2; echo "larderd must build without the feature client, and without warnings" >&2; exit 1; }
+
+check-sharing: rust ## Check that gets and sets write no cache line that all workers share (valgrind)
+	@$(INSTALL) pkg-config python3 valgrind
+	$(CARGO) build --locked --release --bin larderd
+	python3 -B benches/sharing/check.py target/release/larderd
 
 fuzz: $(TOOLS)/cargo-fuzz ## Fuzz parsers and store; FUZZ_TARGETS=text FUZZ_SECONDS=600 runs one target
 	@set -e; for target in $(FUZZ_TARGETS); do \
