@@ -123,7 +123,7 @@ impl ShardThread {
             let elapsed = began.elapsed();
             let pause = (PERIOD * cost).saturating_sub(elapsed);
             delay = if is_behind {
-                (delay + elapsed).saturating_sub(PERIOD * cost)
+                delay + elapsed.saturating_sub(PERIOD * cost)
             } else {
                 Duration::ZERO
             };
