@@ -15,6 +15,7 @@ impl OneWorker {
         let mut config = Config {
             listen: vec![Listen::host("127.0.0.1")],
             tcp_port: -1,
+            backlog: 500,
             ..Config::default()
         };
         config.store.workers = 1;
@@ -39,6 +40,13 @@ fn crowd(connect: impl Fn() -> Client) -> Vec<Client> {
     let mut clients: Vec<_> = (0..CROWD).map(|_| connect()).collect();
     clients.iter_mut().for_each(Client::sync);
     clients
+}
+
+/// Reads the reply to `stats`.
+fn open_connections(client: &mut Client) -> u64 {
+    let lines = std::iter::repeat_with(|| client.line()).take_while(|line| line != "END");
+    let counts = lines.filter_map(|line| line.strip_prefix("STAT curr_connections ")?.parse().ok());
+    counts.last().expect("the number of connections")
 }
 
 #[test]
@@ -80,7 +88,7 @@ fn a_connection_that_was_active_at_its_first_deadline_times_out_later() {
 
 #[test]
 fn a_request_waits_for_the_last_writes_of_a_crowd_but_not_for_its_closes() {
-    let server = Server::start(&["-t1"]);
+    let server = Server::start(&["-t1", "-b500"]);
     let mut witness = server.connect();
     witness.ask("set count 0 0 1\r\n0\r\n", "STORED\r\n");
     let mut clients = crowd(|| server.connect());
@@ -92,15 +100,24 @@ fn a_request_waits_for_the_last_writes_of_a_crowd_but_not_for_its_closes() {
     witness.send("incr count 0\r\nstats\r\n");
     server.signal(rustix::process::Signal::CONT);
     assert_eq!(witness.line(), CROWD.to_string());
-    let open = loop {
-        if let Some(count) = witness.line().strip_prefix("STAT curr_connections ") {
-            break count.parse::<u64>().expect("a number");
-        }
-    };
+    let open = open_connections(&mut witness);
     assert!(open > CROWD / 2, "{open}");
     clients.iter_mut().for_each(Client::expect_close);
-    while witness.line() != "END" {}
     assert!(wait_until(|| witness.stat("curr_connections") == 1));
+}
+
+#[test]
+fn a_crowd_that_has_left_keeps_no_slots_near_the_connection_limit() {
+    let server = Server::start(&["-t1", "-c450"]);
+    let mut witness = server.connect();
+    let clients = crowd(|| server.connect());
+    server.pause();
+    for mut client in clients {
+        client.finish_sending();
+    }
+    witness.send("stats\r\n");
+    server.signal(rustix::process::Signal::CONT);
+    assert_eq!(open_connections(&mut witness), 1);
 }
 
 #[test]

@@ -46,15 +46,17 @@ impl Worker {
     /// Closes a connection now, or in a later iteration if this one has closed many. It executes no further request.
     #[inline(never)]
     pub(super) fn close_soon(&mut self, key: usize, reason: CloseReason) {
-        let connection = &mut self.connections[key];
+        let connection = &self.connections[key];
         self.closing.ended_count += 1;
         // A connection with a request in progress may hold memory that others are waiting for.
         let may_wait = connection.is_idle() && !connection.registration.is_scheduled;
-        if !may_wait || self.closing.ended_count <= self.closing.allowance() {
+        if !may_wait || self.closing.ended_count <= self.closing.allowance() || self.is_near_limit()
+        {
             return self.close(key, reason);
         }
-        connection.registration.is_scheduled = true;
-        connection.registration.is_closing = true;
+        let registration = &mut self.connections[key].registration;
+        registration.is_scheduled = true;
+        registration.is_closing = true;
         self.closing.deferred.push_back((key, reason));
     }
 
@@ -63,18 +65,27 @@ impl Worker {
     #[inline]
     pub(super) fn close_deferred(&mut self, ready_count: usize) {
         let closing = &mut self.closing;
-        let count = (closing.allowance() + ready_count).saturating_sub(closing.ended_count);
+        let mut count = (closing.allowance() + ready_count).saturating_sub(closing.ended_count);
         closing.added_count = 0;
         closing.ended_count = 0;
-        for _ in 0..count {
-            let Some((key, reason)) = self.closing.deferred.pop_front() else {
-                break;
-            };
+        while let Some(&(key, reason)) = self.closing.deferred.front()
+            && (count > 0 || self.is_near_limit())
+        {
+            self.closing.deferred.pop_front();
+            count = count.saturating_sub(1);
             let registration = &mut self.connections[key].registration;
             registration.is_scheduled = false;
             registration.is_closing = false;
             self.close(key, reason);
         }
+    }
+
+    /// Whether the clients of a full accept queue would exceed the connection limit. A deferred close keeps its slot,
+    /// and could then get one of them refused.
+    fn is_near_limit(&self) -> bool {
+        let limit = &self.thread.server.connection_limit;
+        let backlog = self.thread.shared.start_config.backlog;
+        limit.open() >= limit.limit().saturating_sub(backlog) as usize
     }
 
     pub(super) fn close_if(&mut self, is_closed: impl Fn(&Connection) -> bool) {
