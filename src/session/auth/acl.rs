@@ -301,6 +301,8 @@ impl RequestContext<'_> {
         }
     }
 
+    // As a call, it costs a get a dozen instructions even without an ACL.
+    #[inline(always)]
     fn check_key(
         &self,
         operation: &Operation,
