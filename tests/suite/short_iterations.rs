@@ -15,7 +15,6 @@ impl OneWorker {
         let mut config = Config {
             listen: vec![Listen::host("127.0.0.1")],
             tcp_port: -1,
-            backlog: 500,
             ..Config::default()
         };
         config.store.workers = 1;
@@ -37,9 +36,13 @@ impl OneWorker {
 
 fn crowd(connect: impl Fn() -> Client) -> Vec<Client> {
     descriptor_limit();
-    let mut clients: Vec<_> = (0..CROWD).map(|_| connect()).collect();
-    clients.iter_mut().for_each(Client::sync);
-    clients
+    // One at a time, so that no thread is still accepting afterwards.
+    let served = |_| {
+        let mut client = connect();
+        client.sync();
+        client
+    };
+    (0..CROWD).map(served).collect()
 }
 
 /// Reads the reply to `stats`.
@@ -88,7 +91,7 @@ fn a_connection_that_was_active_at_its_first_deadline_times_out_later() {
 
 #[test]
 fn a_request_waits_for_the_last_writes_of_a_crowd_but_not_for_its_closes() {
-    let server = Server::start(&["-t1", "-b500"]);
+    let server = Server::start(&["-t1"]);
     let mut witness = server.connect();
     witness.ask("set count 0 0 1\r\n0\r\n", "STORED\r\n");
     let mut clients = crowd(|| server.connect());
@@ -107,17 +110,18 @@ fn a_request_waits_for_the_last_writes_of_a_crowd_but_not_for_its_closes() {
 }
 
 #[test]
-fn a_crowd_that_has_left_keeps_no_slots_near_the_connection_limit() {
-    let server = Server::start(&["-t1", "-c450"]);
-    let mut witness = server.connect();
-    let clients = crowd(|| server.connect());
-    server.pause();
-    for mut client in clients {
-        client.finish_sending();
+fn a_crowd_that_replaces_another_at_the_connection_limit_is_not_refused() {
+    if descriptor_limit() < 4000 {
+        return skip("this process may not open 4000 descriptors");
     }
-    witness.send("stats\r\n");
+    let server = Server::start(&["-t1", "-c1210"]);
+    // More than one poll reports, so that the worker sees most of them leave before it accepts.
+    let mut clients: Vec<_> = (0..3).flat_map(|_| crowd(|| server.connect())).collect();
+    server.pause();
+    clients.iter_mut().for_each(Client::finish_sending);
+    let mut next: Vec<_> = (0..CROWD).map(|_| server.connect()).collect();
     server.signal(rustix::process::Signal::CONT);
-    assert_eq!(open_connections(&mut witness), 1);
+    next.iter_mut().for_each(Client::sync);
 }
 
 #[test]

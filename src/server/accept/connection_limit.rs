@@ -21,6 +21,8 @@ pub(crate) struct ConnectionLimit {
     /// Open connections plus reservations. It is separate from `open` because a reservation may find no connection, and
     /// must then neither appear in `stats` nor cause another client to be rejected.
     taken: AtomicUsize,
+    /// Open connections that have ended, and whose worker is about to close them.
+    closing: AtomicUsize,
     /// The acceptor is paused until a connection closes.
     waiting: AtomicBool,
     rejected: AtomicU64,
@@ -82,6 +84,7 @@ impl ConnectionLimit {
             acceptor,
             open: AtomicUsize::new(0),
             taken: AtomicUsize::new(0),
+            closing: AtomicUsize::new(0),
             waiting: AtomicBool::new(false),
             rejected: AtomicU64::new(0),
             descriptor_shortages: AtomicU64::new(0),
@@ -92,9 +95,21 @@ impl ConnectionLimit {
         }
     }
 
-    /// Whether another connection fits under the limit. Another thread may have reserved the free slot.
+    /// Whether another connection fits under the limit. Another thread may have reserved the free slot, or may have yet
+    /// to close its connection.
     pub(crate) fn has_room(&self) -> bool {
-        self.open.load(Ordering::SeqCst) < self.limit() as usize
+        let closing = self.closing.load(Ordering::SeqCst);
+        self.open.load(Ordering::SeqCst).saturating_sub(closing) < self.limit() as usize
+    }
+
+    /// Makes a new client wait for the slot of a connection that has ended, instead of being rejected.
+    pub(crate) fn begin_deferred_close(&self) {
+        self.closing.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Must be called after that connection's [`Self::release`].
+    pub(crate) fn end_deferred_close(&self) {
+        self.closing.fetch_sub(1, Ordering::SeqCst);
     }
 
     pub(crate) fn limit(&self) -> u32 {

@@ -75,7 +75,7 @@ enum Halt {
     BatchLimit,
     /// The connection limit is reached.
     Full,
-    /// Workers have reserved the remaining slots under the connection limit, and may not need them.
+    /// Workers have reserved the remaining slots and may not need them, or are about to close their connections.
     Reserved,
     /// `accept` failed, for example for lack of descriptors. No event reports the recovery, so it is retried on a
     /// timer.

@@ -32,9 +32,10 @@ impl Closing {
         self.added_count += 1;
     }
 
-    /// Must be called if a deferred connection is closed ahead of its turn.
+    /// Must be called when a deferred connection is closed, which is normally the first.
     pub(super) fn forget(&mut self, key: usize) {
-        self.deferred.retain(|(other, _)| *other != key);
+        let index = self.deferred.iter().position(|(other, _)| *other == key);
+        self.deferred.remove(index.expect("the close was deferred"));
     }
 
     const fn allowance(&self) -> usize {
@@ -49,15 +50,17 @@ impl Worker {
         let connection = &self.connections[key];
         self.closing.ended_count += 1;
         // A connection with a request in progress may hold memory that others are waiting for.
-        let may_wait = connection.is_idle() && !connection.registration.is_scheduled;
-        if !may_wait || self.closing.ended_count <= self.closing.allowance() || self.is_near_limit()
-        {
+        let may_wait = connection.is_idle()
+            && !connection.registration.is_scheduled
+            && !connection.info.accepted.above_limit;
+        if !may_wait || self.closing.ended_count <= self.closing.allowance() {
             return self.close(key, reason);
         }
         let registration = &mut self.connections[key].registration;
         registration.is_scheduled = true;
         registration.is_closing = true;
         self.closing.deferred.push_back((key, reason));
+        self.thread.server.connection_limit.begin_deferred_close();
     }
 
     /// Ends an iteration that has served `ready_count` connections. It may close one more for each of those that
@@ -65,27 +68,13 @@ impl Worker {
     #[inline]
     pub(super) fn close_deferred(&mut self, ready_count: usize) {
         let closing = &mut self.closing;
-        let mut count = (closing.allowance() + ready_count).saturating_sub(closing.ended_count);
+        let count = (closing.allowance() + ready_count).saturating_sub(closing.ended_count);
         closing.added_count = 0;
         closing.ended_count = 0;
-        while let Some(&(key, reason)) = self.closing.deferred.front()
-            && (count > 0 || self.is_near_limit())
-        {
-            self.closing.deferred.pop_front();
-            count = count.saturating_sub(1);
-            let registration = &mut self.connections[key].registration;
-            registration.is_scheduled = false;
-            registration.is_closing = false;
+        for _ in 0..count.min(closing.deferred.len()) {
+            let (key, reason) = self.closing.deferred[0];
             self.close(key, reason);
         }
-    }
-
-    /// Whether the clients of a full accept queue would exceed the connection limit. A deferred close keeps its slot,
-    /// and could then get one of them refused.
-    fn is_near_limit(&self) -> bool {
-        let limit = &self.thread.server.connection_limit;
-        let backlog = self.thread.shared.start_config.backlog;
-        limit.open() >= limit.limit().saturating_sub(backlog) as usize
     }
 
     pub(super) fn close_if(&mut self, is_closed: impl Fn(&Connection) -> bool) {
@@ -101,6 +90,7 @@ impl Worker {
         if reason == CloseReason::Error && self.is_stuck_without_room(key) {
             self.report_long_pipeline(key);
         }
+        let was_deferred = self.connections[key].registration.is_closing;
         let mut connection = self.remove_connection(key);
         let context = self.thread.context(self.now);
         // The pause after a failed authentication is also a wait, but no request is left unanswered.
@@ -116,5 +106,8 @@ impl Worker {
         let unread = connection.inbound.unread_in_socket();
         let Connection { stream, info, .. } = connection;
         self.thread.close(&context, stream, &info, reason, unread);
+        if was_deferred {
+            self.thread.server.connection_limit.end_deferred_close();
+        }
     }
 }
