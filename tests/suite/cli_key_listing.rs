@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver};
 use std::thread;
+use std::time::Duration;
 
 use crate::support::Server;
 use crate::support::cli::{LARDER, command, larder, larder_json, larder_ok};
@@ -134,8 +135,8 @@ fn memcached_keeps_serving_if_the_link_of_size_breaks_and_the_operator_tries_aga
     assert!(error.contains("busy listing its keys"), "{error}");
 }
 
-/// A memcached of this version that counts `stored` items of 100 bytes, and lists `listed` of them. The receiver learns
-/// whether the listing was read to its end.
+/// A memcached of this version that counts `stored` items of 100 bytes, and lists `listed` of them, as slowly as a
+/// distant one. The receiver learns whether the listing was read to its end.
 fn mock_memcached(version: &'static str, stored: usize, listed: usize) -> (String, Receiver<bool>) {
     let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a listener");
     let address = listener.local_addr().expect("an address").to_string();
@@ -153,8 +154,12 @@ fn mock_memcached(version: &'static str, stored: usize, listed: usize) -> (Strin
                         "STAT version {version}\r\nSTAT curr_items {stored}\r\nSTAT bytes {bytes}\r\nEND"
                     )
                 } else if line.starts_with("lru_crawler metadump") {
-                    let _ended =
-                        sender.send((0..listed).all(|_| stream.write_all(item.as_bytes()).is_ok()));
+                    let _ended = sender.send((0..listed).all(|number| {
+                        if number % listed.div_ceil(1000) == 0 {
+                            thread::sleep(Duration::from_millis(2));
+                        }
+                        stream.write_all(item.as_bytes()).is_ok()
+                    }));
                     "END".to_owned()
                 } else if line == "stats slabs" {
                     "END".to_owned()
@@ -178,14 +183,39 @@ fn a_listing_is_not_closed_near_its_end_if_that_can_crash_the_server() {
         ("1.6.19", 1_000_000, 1000, true),
         ("1.6.25", 1_000_000, 1_000_000, false),
         ("1.6.26", 5000, 5000, false),
-        ("1.6.18", 5000, 5000, true),
-        ("1.6.18", 90_000, 90_000, false),
+        // The server would hold an item lock meanwhile.
+        ("1.6.18", 5000, 5000, false),
     ] {
         let (address, ended) = mock_memcached(version, stored, listed);
         assert_eq!(larder_ok(&address, &["keys", "--limit", "1"]), "a\n");
         let ended = ended.recv_timeout(test_timeout());
         assert_eq!(ended, Ok(is_read_to_end), "{version} with {stored} items");
     }
+}
+
+#[test]
+fn a_listing_of_an_old_memcached_is_not_closed_just_before_its_end() {
+    let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a listener");
+    let address = listener.local_addr().expect("an address").to_string();
+    let arguments = ["-s", &address, "keys", "--limit", "1"];
+    let _keys = Running::start(command().args(arguments).stdout(Stdio::null()));
+    let begin_listing = |mut stream: &TcpStream| {
+        let mut requests = BufReader::new(stream).lines().map_while(Result::ok);
+        requests.any(|line| {
+            let reply = match line.as_str() {
+                "stats" => "STAT version 1.6.18\r\nSTAT curr_items 1\r\nEND\r\n",
+                "lru_crawler metadump hash" => "key=a exp=-1\n",
+                _ => "ERROR\r\n",
+            };
+            stream.write_all(reply.as_bytes()).is_ok() && reply.starts_with("key=")
+        })
+    };
+    let stream = listener.incoming().flatten().find(begin_listing);
+    let stream = stream.expect("a listing");
+    let timeout = Some(Duration::from_millis(500));
+    stream.set_read_timeout(timeout).expect("a timeout");
+    let read = stream.peek(&mut [0]).map_err(|error| error.kind());
+    assert_eq!(read, Err(io::ErrorKind::WouldBlock));
 }
 
 #[test]

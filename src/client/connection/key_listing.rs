@@ -10,7 +10,7 @@
 //!   sample therefore uses the LRU walk there, and a complete listing of a remote server causes a warning.
 //! * From 1.6.19 to 1.6.43, the LRU walk overruns its buffer if the reader stalls, so it is never used there.
 //! * Before 1.6.26, closing a listing just before its end can crash the server, so a dropped listing is read to its end
-//!   if that is near, unless a network would make the hash walk hold its locks meanwhile.
+//!   if that is near. Before 1.6.19, that gets little time, because a slow link makes the server wait.
 //! * While a listing waits for its reader, the request for another one can block a worker, so it is not sent.
 
 use std::net::SocketAddr;
@@ -31,12 +31,12 @@ const SAFE_CLOSE_SINCE: ServerVersion = ServerVersion(1, 6, 26);
 /// A listing with fewer items left is near its end. The server is ahead of the reader by what the socket buffers hold.
 const NEAR_END_COUNT: u64 = 100_000;
 
-/// The same before 1.6.19, where the crash is much rarer, and a long rest through a tunnel would stall the server.
-const LOCKED_NEAR_END_COUNT: u64 = 10_000;
-
 /// The end is looked for among this many further items in any case, because `curr_items` includes expired and flushed
 /// items, which are not listed.
 const LOOKAHEAD_COUNT: u64 = 2000;
+
+/// How long a dropped listing is read on before 1.6.19. A short one ends in this time, unless the link is slow.
+const LOCKED_DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Delay between retries while the server is busy with another crawl, or is growing its hash table.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -56,8 +56,8 @@ pub(crate) struct KeyListing {
     is_in_hash_order: bool,
     /// The number of unread items, according to `curr_items`.
     left_count: u64,
-    near_end_count: u64,
-    /// The server has no defect in closing, reading on would harm it more, or the listing has ended.
+    drain_timeout: Duration,
+    /// The server has no defect in closing, or the listing has ended.
     is_safe_to_close: bool,
 }
 
@@ -76,10 +76,10 @@ impl KeyListing {
             Coverage::Complete => HASH_WALK_SINCE,
             Coverage::Sample => UNLOCKED_HASH_WALK_SINCE,
         });
-        let may_stall_server = is_in_hash_order
+        if is_in_hash_order
             && is_before(UNLOCKED_HASH_WALK_SINCE)
-            && is_remote(connection.local_address(), connection.peer_address());
-        if may_stall_server {
+            && is_remote(connection.local_address(), connection.peer_address())
+        {
             context.warn(&format!(
                 "{server} is older than memcached 1.6.19, and stops serving if the network fails or this command is \
                  suspended while it lists the keys; it is safer to run the command on that host"
@@ -105,11 +105,11 @@ impl KeyListing {
                 first: Some(line),
                 is_in_hash_order,
                 left_count: stats.number("curr_items"),
-                is_safe_to_close: may_stall_server || !is_before(SAFE_CLOSE_SINCE),
-                near_end_count: if is_before(UNLOCKED_HASH_WALK_SINCE) {
-                    LOCKED_NEAR_END_COUNT
+                is_safe_to_close: !is_before(SAFE_CLOSE_SINCE),
+                drain_timeout: if is_before(UNLOCKED_HASH_WALK_SINCE) {
+                    LOCKED_DRAIN_TIMEOUT
                 } else {
-                    NEAR_END_COUNT
+                    Duration::MAX
                 },
             })
         } else if line.starts_with(b"ERROR ") || is_busy(&line) {
@@ -147,9 +147,11 @@ impl Drop for KeyListing {
     fn drop(&mut self) {
         // Ctrl-C at the prompt may be the reason for the drop. A second one still terminates the program.
         self.connection.interrupt = Interrupt::default();
+        let began = Instant::now();
         let mut count = 0;
         while !self.is_safe_to_close
-            && (count < LOOKAHEAD_COUNT || self.left_count < self.near_end_count)
+            && (count < LOOKAHEAD_COUNT || self.left_count < NEAR_END_COUNT)
+            && began.elapsed() < self.drain_timeout
             && self.next().is_ok()
         {
             count += 1;
