@@ -82,6 +82,16 @@ fn the_advice_restores_the_newest_values_also_the_second_time() {
 }
 
 #[test]
+fn a_snapshot_that_the_operator_has_renamed_keeps_its_name() {
+    let setup = Setup::new();
+    let snapshot = setup.fill(&[], 1);
+    let server = setup.start(&[LOW_LIMIT]);
+    fs::rename(&setup.file, setup.preserved("")).expect("the snapshot");
+    stop(server, Signal::TERM);
+    setup.expect_preserved("", &snapshot);
+}
+
+#[test]
 fn a_crash_loop_leaves_a_snapshot_under_its_only_name() {
     let setup = Setup::new();
     fs::write(setup.preserved(""), "earlier").expect("a file");

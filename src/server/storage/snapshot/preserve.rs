@@ -119,6 +119,8 @@ impl PreservedSnapshots {
 
     /// Gives FILE the name of the newest preserved snapshot.
     fn name_current(&self) -> io::Result<()> {
+        // If the operator has already renamed FILE, the snapshot must keep that name.
+        self.current.symlink_metadata()?;
         self.vacate_newest()?;
         // Prefer a hard link, so that FILE never disappears. Not all file systems support one.
         fs::hard_link(&self.current, &self.newest)
