@@ -10,7 +10,7 @@
 mod stalls;
 mod world;
 
-use super::super::{Items, Obstacle, Refusal, Reply};
+use super::super::{Change, Items, Obstacle, Refusal, Reply};
 use super::layout::Layout;
 use super::store::Version;
 use super::{Dice, seeds};
@@ -332,36 +332,68 @@ fn a_fenced_node_returns_only_with_the_name_and_at_once_if_its_successor_is_sile
     });
 }
 
+/// Cuts off the first rival for `change`, replaces it, and writes all keys on the successor. Then the name goes back.
+fn go_back_to_a_fenced_node(world: &mut World, change: impl Fn(&World)) {
+    world.rivals[0].is_cut_off = true;
+    world.run(2000);
+    change(world);
+    world.start(1);
+    world.named = 1;
+    world.run(3000);
+    for key in world.keys.clone() {
+        world.write_on(Some(1), key, true);
+    }
+    world.rivals[0].is_cut_off = false;
+    world.run(3000);
+    assert_eq!(world.rivals[0].refusal(), Some(Refusal::Fenced));
+    world.kill(1);
+    world.named = 0;
+}
+
 #[test]
 fn a_node_that_returns_from_a_fence_takes_no_other_keys_with_its_flush_or_overflow() {
     for has_flushed in [false, true] {
         World::each(|mut world| {
-            world.rivals[0].is_cut_off = true;
-            world.run(2000);
-            let node = &world.rivals[0].node;
-            if has_flushed {
-                node.engine().flush(b"", &node.store, || ((), true));
-            } else {
-                for mut stripe in node.engine().stripes.each() {
-                    stripe.sets.iter_mut().for_each(|set| set.overflow_at(0));
+            go_back_to_a_fenced_node(&mut world, |world| {
+                let node = &world.rivals[0].node;
+                if has_flushed {
+                    node.engine().flush(b"", &node.store, || ((), true));
+                } else {
+                    for mut stripe in node.engine().stripes.each() {
+                        stripe.sets.iter_mut().for_each(|set| set.overflow_at(0));
+                    }
                 }
-            }
-            world.start(1);
-            world.named = 1;
-            world.run(3000);
-            for key in world.keys.clone() {
-                world.write_on(Some(1), key, true);
-            }
-            world.rivals[0].is_cut_off = false;
-            world.run(3000);
-            assert_eq!(world.rivals[0].refusal(), Some(Refusal::Fenced));
-            world.kill(1);
-            world.named = 0;
+            });
             world.run(8000);
             assert!(world.serves_all(0));
             assert_eq!(world.values_of_peers(), world.latest);
         });
     }
+}
+
+#[test]
+fn a_node_that_was_fenced_with_a_full_dirty_set_has_room_for_writes_when_it_returns() {
+    let mark_dirty = |world: &World, number: u64| {
+        let key = format!("{number:0200}");
+        let node = &world.rivals[0].node;
+        node.change(key.as_bytes(), Change::Stored, |_| Some(Change::Stored));
+    };
+    let mut world = World::new(Layout::pair(4), 0);
+    go_back_to_a_fenced_node(&mut world, |world| {
+        (0..20_000).for_each(|number| mark_dirty(world, number));
+    });
+    for tick in 0..8000 / TICK_MS {
+        world.run(TICK_MS);
+        if world.rivals[0].refusal().is_none() {
+            mark_dirty(&world, 20_000 + tick);
+        }
+        let engine = world.rivals[0].node.engine();
+        for stripe in engine.stripes.each() {
+            assert!(stripe.sets.iter().all(|set| set.inferred_above().is_none()));
+        }
+    }
+    assert!(world.serves_all(0));
+    assert_eq!(world.values_of_peers(), world.latest);
 }
 
 #[test]
