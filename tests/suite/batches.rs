@@ -310,7 +310,8 @@ fn the_promised_multiget_completes_beside_a_client_that_fills_its_share() {
 
 #[test]
 fn a_multiget_completes_beside_a_streaming_client_in_a_tight_container() {
-    const COUNT: usize = 10_000;
+    // More than the second share.
+    const COUNT: usize = 24_000;
     let Some(container) = Container::with_mib(128) else {
         return;
     };
