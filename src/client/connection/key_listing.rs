@@ -35,7 +35,8 @@ const NEAR_END_COUNT: u64 = 100_000;
 /// items, which are not listed.
 const LOOKAHEAD_COUNT: u64 = 2000;
 
-/// How long a dropped listing is read on before 1.6.19. A short one ends in this time, unless the link is slow.
+/// Before 1.6.19, no further line of a dropped listing is read after this time. A short listing has ended by then,
+/// unless the link is slow. A link that has stopped would not carry the close either, so it gets the usual timeout.
 const LOCKED_DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Delay between retries while the server is busy with another crawl, or is growing its hash table.
