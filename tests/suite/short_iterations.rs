@@ -3,7 +3,7 @@
 use larder::config::{Config, Listen};
 
 use crate::support::process::{descriptor_limit, descriptor_table_size, skip, wait_until};
-use crate::support::{Client, Server};
+use crate::support::{Client, Server, path_text, text_file};
 
 const CROWD: u64 = 400;
 
@@ -122,6 +122,30 @@ fn a_crowd_that_replaces_another_at_the_connection_limit_is_not_refused() {
     let mut next: Vec<_> = (0..CROWD).map(|_| server.connect()).collect();
     server.signal(rustix::process::Signal::CONT);
     next.iter_mut().for_each(Client::sync);
+}
+
+#[test]
+fn a_crowd_that_replaces_another_at_the_limit_of_its_user_can_log_in() {
+    const LOGIN: &str = "set auth 0 0 6\r\napp pw\r\n";
+    let users = text_file(&format!("app:pw\nuser app +@all conns={CROWD}\n"));
+    let server = Server::start(&["-t1", "-Y", path_text(users.path())]);
+    descriptor_limit();
+    let log_in = |_| {
+        let mut client = server.connect();
+        client.ask(LOGIN, "STORED\r\n");
+        client
+    };
+    let mut clients: Vec<_> = (0..CROWD).map(log_in).collect();
+    let mut others: Vec<_> = (0..CROWD / 4).map(|_| server.connect()).collect();
+    clients[0].await_stat("curr_connections", |count| count == CROWD + CROWD / 4);
+    clients[0].sync();
+    server.pause();
+    clients.iter_mut().for_each(Client::finish_sending);
+    others.iter_mut().for_each(|client| client.send(LOGIN));
+    server.signal(rustix::process::Signal::CONT);
+    for client in &mut others {
+        assert_eq!(client.line(), "STORED");
+    }
 }
 
 #[test]

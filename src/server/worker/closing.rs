@@ -56,9 +56,10 @@ impl Worker {
         if !may_wait || self.closing.ended_count <= self.closing.allowance() {
             return self.close(key, reason);
         }
-        let registration = &mut self.connections[key].registration;
-        registration.is_scheduled = true;
-        registration.is_closing = true;
+        let connection = &mut self.connections[key];
+        connection.session.release_user_slot();
+        connection.registration.is_scheduled = true;
+        connection.registration.is_closing = true;
         self.closing.deferred.push_back((key, reason));
         self.thread.server.connection_limit.begin_deferred_close();
     }

@@ -12,8 +12,8 @@ use crate::protocol::ReplyFormat;
 pub(crate) struct AuthenticatedUser {
     /// Belongs to this connection alone, see [`Rights`].
     pub(crate) identity: Arc<Identity>,
-    /// Counts this connection toward the `conns` limit of the user.
-    _permit: ConnectionPermit,
+    /// Counts this connection toward the `conns` limit of the user, until it has ended.
+    permit: Option<ConnectionPermit>,
     method: AuthMethod,
 }
 
@@ -43,7 +43,7 @@ impl AuthenticatedUser {
     /// `None` if the user has reached its connection limit.
     pub(crate) fn new(identity: &Identity, method: AuthMethod) -> Option<Box<Self>> {
         Some(Box::new(Self {
-            _permit: identity.rights().acquire_connection()?,
+            permit: Some(identity.rights().acquire_connection()?),
             identity: Arc::new(identity.clone()),
             method,
         }))
@@ -113,6 +113,12 @@ impl AuthState {
         match self {
             Self::Authenticated(user) => user.as_deref(),
             Self::Unknown | Self::Unauthenticated(_) => None,
+        }
+    }
+
+    pub(crate) fn release_permit(&mut self) {
+        if let Self::Authenticated(Some(user)) = self {
+            user.permit = None;
         }
     }
 }
