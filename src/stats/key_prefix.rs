@@ -46,7 +46,15 @@ pub(crate) fn prefix_sizes(key: &[u8], delimiter: u8) -> impl Iterator<Item = us
 
 /// Splits each dominant group into its subgroups. Keys that belong to no large subgroup stay in the parent's row.
 pub fn split_groups<T: GroupTotal>(groups: &mut HashMap<Box<[u8]>, T>, delimiter: u8, total: u64) {
-    let counted = groups.clone();
+    // There can be thousands of small groups, so they are neither cloned nor looked up.
+    let is_large = |group: &T| 100 * group.amount() >= PART_PERCENT_MIN * total;
+    let mut counted = HashMap::new();
+    groups.retain(|prefix, group| {
+        if is_large(group) {
+            counted.insert(prefix.clone(), group.clone());
+        }
+        is_large(group) || !prefix.contains(&delimiter)
+    });
     for (prefix, part) in &counted {
         let Some(size) = prefix_sizes(prefix, delimiter).last() else {
             continue;
@@ -56,9 +64,7 @@ pub fn split_groups<T: GroupTotal>(groups: &mut HashMap<Box<[u8]>, T>, delimiter
             .get(parent)
             .is_some_and(|group| is_dominant(group, total));
         match groups.get_mut(parent) {
-            Some(group) if is_split && 100 * part.amount() >= PART_PERCENT_MIN * total => {
-                group.subtract(part);
-            }
+            Some(group) if is_split => group.subtract(part),
             _ => drop(groups.remove(prefix)),
         }
     }
@@ -73,7 +79,7 @@ pub(crate) fn split_with_subtotal<T: GroupTotal>(
 ) -> Option<(Box<[u8]>, T)> {
     let dominant = groups
         .iter()
-        .find(|(prefix, group)| !prefix.contains(&delimiter) && is_dominant(*group, total))
+        .find(|(prefix, group)| is_dominant(*group, total) && !prefix.contains(&delimiter))
         .map(|(prefix, group)| (prefix.clone(), group.clone()));
     split_groups(groups, delimiter, total);
     let (prefix, subtotal) = dominant?;

@@ -7,6 +7,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use crate::limits::ITEM_SAMPLE_COUNT;
 use crate::protocol::ReplyFormat;
 use crate::protocol::binary;
 use crate::protocol::text::reply;
@@ -14,10 +15,11 @@ use crate::session::request_context::RequestContext;
 use crate::session::shared::CURSOR_START;
 use crate::session::stats::clients::{ClientReport, SocketKind};
 use crate::session::stats::cluster::ClusterReport;
+use crate::session::stats::daemon::DaemonReport;
+use crate::session::stats::diagnosis::health::{self, ExpirySample};
 use crate::session::stats::slabs::SlabsReport;
 use crate::session::stats::writer::StatsWriter;
-use crate::session::{DatagramReply, ReplyProgress, Session, Shared};
-use crate::time::Now;
+use crate::session::{DatagramReply, ReplyProgress, Session};
 
 /// Maximum number of cluster nodes per batch.
 const NODE_COUNT_MAX: usize = 64;
@@ -64,22 +66,50 @@ pub(crate) fn cluster(session: &mut Session, ctx: &RequestContext<'_>, format: R
     });
 }
 
-/// `stats items`, `stats slabs` and `stats waste`, one shard at a time.
+/// `stats items` and `stats slabs`, one shard at a time.
 pub(crate) fn slabs(
     session: &mut Session,
     ctx: &RequestContext<'_>,
     format: ReplyFormat,
-    write: fn(&Shared, Now, &SlabsReport, &mut StatsWriter<'_>),
+    write: fn(&SlabsReport, &mut StatsWriter<'_>),
 ) {
     let mut walk = ctx.store().begin_class_stats();
     start(session, format, move |ctx| {
-        let shared = ctx.shared();
-        let now = ctx.now();
-        let Some(stats) = shared.store.class_stats_step(&mut walk, now) else {
+        let Some(stats) = ctx.store().class_stats_step(&mut walk, ctx.now()) else {
             return ControlFlow::Continue(());
         };
-        let report = SlabsReport::of(shared, stats);
-        format.fields(ctx.out, |out| write(shared, now, &report, out));
+        let report = SlabsReport::of(ctx.shared(), stats);
+        format.fields(ctx.out, |out| write(&report, out));
+        ControlFlow::Break(())
+    });
+}
+
+/// `stats waste`: first the daemon's totals, then a sample of the items, and then the slab classes.
+pub(crate) fn waste(session: &mut Session, ctx: &RequestContext<'_>, format: ReplyFormat) {
+    let daemon = DaemonReport::take(ctx.shared(), ctx.now());
+    let mut sample_walk = Some(
+        ctx.store()
+            .begin_sample(ctx.now().uptime_s, ITEM_SAMPLE_COUNT),
+    );
+    let mut sampled = ExpirySample::EMPTY;
+    let mut class_walk = ctx.store().begin_class_stats();
+    start(session, format, move |ctx| {
+        let shared = ctx.shared();
+        let now = ctx.now();
+        if let Some(walk) = &mut sample_walk {
+            let progress = shared
+                .store
+                .sample_step(walk, now, &mut |item| sampled.add(item));
+            if !progress.has_more() {
+                sample_walk = None;
+            }
+            return ControlFlow::Continue(());
+        }
+        let Some(stats) = shared.store.class_stats_step(&mut class_walk, now) else {
+            return ControlFlow::Continue(());
+        };
+        let classes = health::classes_of(&SlabsReport::of(shared, stats), &sampled);
+        format.fields(ctx.out, |out| health::waste(shared, &daemon, classes, out));
         ControlFlow::Break(())
     });
 }

@@ -43,9 +43,9 @@ pub(in crate::session) fn stats(
             prefix_memory::scan(session, ctx, format);
         }
         Stats::Prefixes => prefix_memory::sample_in_steps(session, ctx, format),
-        Stats::Items => incremental::slabs(session, ctx, format, |_, _, it, out| it.items(out)),
-        Stats::Slabs => incremental::slabs(session, ctx, format, |_, _, it, out| it.slabs(out)),
-        Stats::Waste => incremental::slabs(session, ctx, format, health::waste),
+        Stats::Items => incremental::slabs(session, ctx, format, SlabsReport::items),
+        Stats::Slabs => incremental::slabs(session, ctx, format, SlabsReport::slabs),
+        Stats::Waste => incremental::waste(session, ctx, format),
         Stats::Sizes if ctx.shared().start_config.track_sizes => {
             metadump::sizes(session, format);
         }
@@ -127,7 +127,12 @@ fn write(shared: &Shared, now: Now, group: Stats<'_>, out: &mut StatsWriter<'_>)
         Stats::Settings => DaemonReport::take(shared, now).settings(out),
         Stats::Items => SlabsReport::take(shared, now).items(out),
         Stats::Slabs => SlabsReport::take(shared, now).slabs(out),
-        Stats::Waste => health::waste(shared, now, &SlabsReport::take(shared, now), out),
+        Stats::Waste => health::waste(
+            shared,
+            &DaemonReport::take(shared, now),
+            health::classes(shared, now),
+            out,
+        ),
         Stats::Sizes => out.add("sizes_status", "disabled"),
         Stats::Recent => out.table(&recent(shared, now)),
         Stats::Failures => {

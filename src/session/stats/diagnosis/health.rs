@@ -14,6 +14,7 @@ use crate::session::stats::keys::hot_keys;
 use crate::session::stats::sizing::sizing_with_user;
 use crate::session::stats::slabs::SlabsReport;
 use crate::session::stats::writer::{StatsWriter, report};
+use crate::store::ItemInfo;
 use crate::time::Now;
 
 /// Size of the expiry field, in bytes, in an item that has one.
@@ -64,26 +65,35 @@ fn read_groups(
     metrics
 }
 
-/// Memory of the slab classes that have pages.
-pub(crate) fn classes(shared: &Shared, now: Now) -> Vec<SlabClassMetrics> {
-    classes_of(shared, now, &SlabsReport::take(shared, now))
-}
+/// For each slab class, the number of sampled items, and of those that have an expiry.
+pub(crate) struct ExpirySample([(u64, u64); SLAB_CLASS_COUNT_MAX]);
 
-fn classes_of(shared: &Shared, now: Now, slabs: &SlabsReport) -> Vec<SlabClassMetrics> {
-    // Estimate the share of items with an expiry from a sample. Each class has a pair of counts: items sampled, and
-    // sampled items with an expiry.
-    let mut sampled = [(0_u64, 0_u64); SLAB_CLASS_COUNT_MAX];
-    let store = &shared.store;
-    store.sample(now.uptime_s, ITEM_SAMPLE_COUNT, now, &mut |item| {
-        if let Some((items, expiries)) = sampled.get_mut(usize::from(item.class)) {
+impl ExpirySample {
+    pub(crate) const EMPTY: Self = Self([(0, 0); SLAB_CLASS_COUNT_MAX]);
+
+    pub(crate) fn add(&mut self, item: &ItemInfo<'_>) {
+        if let Some((items, expiries)) = self.0.get_mut(usize::from(item.class)) {
             *items += 1;
             *expiries += u64::from(item.expiry.uptime_s() != 0);
         }
+    }
+}
+
+/// Memory of the slab classes that have pages.
+pub(crate) fn classes(shared: &Shared, now: Now) -> Vec<SlabClassMetrics> {
+    let mut sampled = ExpirySample::EMPTY;
+    let store = &shared.store;
+    store.sample(now.uptime_s, ITEM_SAMPLE_COUNT, now, &mut |item| {
+        sampled.add(item)
     });
+    classes_of(&SlabsReport::take(shared, now), &sampled)
+}
+
+pub(crate) fn classes_of(slabs: &SlabsReport, sampled: &ExpirySample) -> Vec<SlabClassMetrics> {
     let classes = slabs.with_pages().map(|slab| {
         let stats = &slab.stats;
         let items = slab.items();
-        let (sample, expiries) = sampled.get(slab.id).copied().unwrap_or_default();
+        let (sample, expiries) = sampled.0.get(slab.id).copied().unwrap_or_default();
         let expiry_bytes = items * expiries / sample.max(1) * EXPIRY_SIZE;
         let item_bytes = (stats.item_bytes + expiry_bytes).min(stats.used_bytes);
         SlabClassMetrics {
@@ -123,17 +133,21 @@ pub(crate) fn total(classes: &[SlabClassMetrics]) -> SlabClassMetrics {
 }
 
 /// `stats waste`.
-pub(crate) fn waste(shared: &Shared, now: Now, slabs: &SlabsReport, out: &mut StatsWriter<'_>) {
+pub(crate) fn waste(
+    shared: &Shared,
+    daemon: &DaemonReport,
+    classes: Vec<SlabClassMetrics>,
+    out: &mut StatsWriter<'_>,
+) {
     fn memory(class: &SlabClassMetrics, out: &mut StatsWriter<'_>) {
         out.table(class);
         out.add("page_end_bytes", page_end_bytes(class));
     }
-    let daemon = DaemonReport::take(shared, now);
     let disclosure = Disclosure::to_admin_page(&shared.start_config);
     // A worker's clients are waiting, so read only what the check of the slab classes needs.
     let is_wanted = |group: &str| matches!(group, "" | "settings" | "larder" | "recent");
-    let mut metrics = read_groups(shared, &daemon, disclosure, is_wanted);
-    metrics.classes = classes_of(shared, now, slabs);
+    let mut metrics = read_groups(shared, daemon, disclosure, is_wanted);
+    metrics.classes = classes;
     for class in &metrics.classes {
         let mut out = out.row("", class.id);
         out.add("chunk_size", class.chunk_size);

@@ -138,9 +138,16 @@ impl PrefixMemory {
         out.add("items", items);
         out.add("memory_bytes", scaled(self.all.memory_bytes));
         let subtotal = split_with_subtotal(&mut self.found, self.delimiter, self.all.memory_bytes);
-        let mut prefixes: Vec<_> = self.found.iter().collect();
-        prefixes.sort_by_key(|(prefix, used)| (Reverse(used.memory_bytes), *prefix));
-        prefixes.truncate(MEMORY_PREFIX_COUNT);
+        let mut prefixes: Vec<_> = self
+            .found
+            .iter()
+            .map(|(prefix, used)| (&**prefix, used))
+            .collect();
+        if prefixes.len() > MEMORY_PREFIX_COUNT {
+            prefixes.select_nth_unstable_by_key(MEMORY_PREFIX_COUNT, rank);
+            prefixes.truncate(MEMORY_PREFIX_COUNT);
+        }
+        prefixes.sort_by_key(rank);
         let write_row =
             |prefix: &[u8], used: &PrefixUse, hot: Option<&HotKey>, out: &mut StatsWriter<'_>| {
                 out.add("prefix", StatValue::Key(prefix));
@@ -166,8 +173,11 @@ impl PrefixMemory {
         };
         for (index, (prefix, used)) in prefixes.into_iter().enumerate() {
             // The row of a split prefix has only the keys that belong to none of its parts.
-            let hot = if subtotal.as_ref().is_some_and(|(split, _)| split == prefix) {
-                hottest.prefixes.iter().find(|hot| hot.name == *prefix)
+            let hot = if subtotal
+                .as_ref()
+                .is_some_and(|(split, _)| **split == *prefix)
+            {
+                hottest.prefixes.iter().find(|hot| *hot.name == *prefix)
             } else {
                 requests_of(prefix)
             };
@@ -179,6 +189,11 @@ impl PrefixMemory {
             out.add(SUBTOTAL, "yes");
         }
     }
+}
+
+/// Orders the prefixes by their memory, and then by name.
+fn rank<'a>((prefix, used): &(&'a [u8], &PrefixUse)) -> (Reverse<u64>, &'a [u8]) {
+    (Reverse(used.memory_bytes), prefix)
 }
 
 /// Computes `stats prefixes` exactly, with an incremental scan of all items that yields to other clients.
