@@ -22,7 +22,7 @@ from scenarios import SCENARIOS
 from support import SCRATCH, Failure, log, run
 
 # Seconds between the starts of two scenarios. Installing all at once overloads two cores, and clients then time out.
-STAGGER = 15
+STAGGER = 30
 
 
 def parse_arguments():
