@@ -89,6 +89,13 @@ impl ListenerInfo {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct PackedState(u32);
 
+/// Differs from every real state, whose last byte is 0.
+impl Default for PackedState {
+    fn default() -> Self {
+        Self(u32::MAX)
+    }
+}
+
 impl PackedState {
     pub(crate) fn new(state: ConnState, command: CommandName, dialect: Dialect) -> Self {
         let bytes = [state as u8, command as u8, dialect as u8, 0];

@@ -14,7 +14,7 @@ pub(super) struct Gauges {
     buffer_count: u8,
     /// A different `Session::user_version` means that the client has since authenticated as another user.
     user_version: u8,
-    state: Option<PackedState>,
+    state: PackedState,
 }
 
 impl Gauges {
@@ -79,8 +79,8 @@ impl Connection {
         };
         let command = self.session.last_command();
         let state = PackedState::new(conn_state, command, self.session.dialect());
-        if self.gauges.state != Some(state) {
-            self.gauges.state = Some(state);
+        if self.gauges.state != state {
+            self.gauges.state = state;
             self.info.set_state(state);
         }
         let user_version = self.session.user_version();

@@ -32,7 +32,7 @@ pub(crate) struct Inbound {
     buffer: Vec<u8>,
     start: usize,
     /// Bytes of input that the session needs before it can continue.
-    needed_size: usize,
+    needed_size: u32,
     queue: ByteQueue,
     /// The socket may have input.
     is_readable: bool,
@@ -102,12 +102,12 @@ impl Inbound {
     }
 
     /// Records how much input the session needs, counted from the start of the leftover.
-    pub(crate) const fn set_needed_size(&mut self, size: usize) {
-        self.needed_size = size;
+    pub(crate) fn set_needed_size(&mut self, size: usize) {
+        self.needed_size = u32::try_from(size).unwrap_or(u32::MAX);
     }
 
     pub(crate) const fn is_enough(&self, size: usize) -> bool {
-        size >= self.needed_size
+        size >= self.needed_size as usize
     }
 
     /// Returns the buffer and the position of the leftover in it.
