@@ -66,6 +66,9 @@ def send(workload: str, port: int) -> None:
     stats = ask(clients[0], b"stats")
     if evicts and b"STAT evictions 0\r" in stats:
         sys.exit("error: the cache is not full")
+    # A connection gets its final worker after up to 32 requests, and then reads the load of the others once.
+    for client in clients * 33:
+        ask(client, b"version", b"")
     ask(clients[0], b"get sharing:mark")
     for number in range(REQUEST_COUNT):
         client = clients[number % len(clients)]
