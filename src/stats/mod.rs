@@ -305,6 +305,14 @@ impl Registry {
 
     /// Keys and prefixes with the most samples in the last minute, at most `count_max` of each.
     pub fn hottest(&self, now_s: u32, count_max: usize) -> HotKeyReport {
+        self.hottest_with_unsplit_prefixes(now_s, count_max).0
+    }
+
+    pub(crate) fn hottest_with_unsplit_prefixes(
+        &self,
+        now_s: u32,
+        count_max: usize,
+    ) -> (HotKeyReport, Vec<hot_keys::HotKey>) {
         let samplers = self.workers.iter().map(|counters| &counters.sampler);
         sampler::hottest(samplers, now_s, count_max)
     }

@@ -320,11 +320,12 @@ impl HotKeyReport {
 }
 
 /// Merges the samples of all workers into at most `count_max` keys and prefixes.
+/// Also returns all counted prefixes before they are split, each with the longer ones that begin with it.
 pub(super) fn hottest<'s>(
     samplers: impl Iterator<Item = &'s Sampler>,
     now_s: u32,
     count_max: usize,
-) -> HotKeyReport {
+) -> (HotKeyReport, Vec<HotKey>) {
     let mut report = HotKeyReport::default();
     let mut first_s = now_s;
     let mut keys = Vec::new();
@@ -345,15 +346,18 @@ pub(super) fn hottest<'s>(
         }
     }
     report.keys = merge(keys.into_iter(), count_max);
-    let prefixes = merge(prefixes.into_iter(), usize::MAX).into_iter();
-    let mut groups = prefixes.map(|hot| (hot.name.clone(), hot)).collect();
+    let prefixes = merge(prefixes.into_iter(), usize::MAX);
+    let mut groups = prefixes
+        .iter()
+        .map(|hot| (hot.name.clone(), hot.clone()))
+        .collect();
     let subtotal = split_with_subtotal(&mut groups, delimiter, report.samples);
     report.prefix_subtotal = subtotal.map(|(_, hot)| hot);
     report.prefixes = merge(groups.into_values(), count_max);
     // One full window, and the elapsed part of the current one.
     let window_s = WINDOW_S + now_s % WINDOW_S;
     report.window_s = window_s.min(now_s - first_s).max(1);
-    report
+    (report, prefixes)
 }
 
 #[cfg(test)]
@@ -422,7 +426,7 @@ mod tests {
             samplers[1].note(b"user:2", KeyAccess::Hit, 0, 100);
         }
         samplers[0].note(b"plain", KeyAccess::Miss, 0, 100);
-        let hottest = hottest(samplers.iter(), 106, 2);
+        let (hottest, _) = hottest(samplers.iter(), 106, 2);
         assert_eq!((hottest.samples, hottest.window_s), (181, 6));
         let seen: Vec<_> = hottest
             .keys
@@ -457,7 +461,7 @@ mod tests {
         let mut totals = TtlTotals::default();
         sampler.add_to(&mut totals);
         assert_eq!((totals.hits, totals.stores), ([0; 6], [0; 6]));
-        assert!(hottest([&sampler].into_iter(), 50, 9).keys.is_empty());
+        assert!(hottest([&sampler].into_iter(), 50, 9).0.keys.is_empty());
     }
 
     #[test]

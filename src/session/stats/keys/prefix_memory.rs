@@ -165,10 +165,14 @@ impl PrefixMemory {
                 }
                 out.add("mean_idle_s", used.idle_s / used.items.max(1));
             };
-        let hottest = shared.registry.hottest(now.uptime_s, MEMORY_PREFIX_COUNT);
+        let (hottest, unsplit) = shared
+            .registry
+            .hottest_with_unsplit_prefixes(now.uptime_s, MEMORY_PREFIX_COUNT);
+        // A prefix can be split by its memory, but not by its requests.
         let requests_of = |prefix: &[u8]| {
             hottest
                 .prefixes_with_subtotal()
+                .chain(&unsplit)
                 .find(|hot| *hot.name == *prefix)
         };
         for (index, (prefix, used)) in prefixes.into_iter().enumerate() {
