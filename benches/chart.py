@@ -9,8 +9,7 @@ COLUMN = "Items relative to memcached"
 WIDTH, ROW_HEIGHT, TOP = 720, 30, 44
 BARS_LEFT, BARS_WIDTH = 310, 360
 STYLE = """text { font: 14px sans-serif; fill: #1f2328 } .strong { font-weight: bold }
-rect { fill: #2f81f7 } line { stroke: #1f2328; stroke-dasharray: 4 3 }
-@media (prefers-color-scheme: dark) { text { fill: #e6edf3 } line { stroke: #e6edf3 } }"""
+rect { fill: #2f81f7 } line { stroke: #1f2328; stroke-dasharray: 4 3 } .page { fill: #fff }"""
 
 
 def cells(line: str) -> list[str]:
@@ -33,6 +32,8 @@ def draw(rows: list[tuple[str, float]]) -> str:
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{bottom + 28}">',
         f"<style>{STYLE}</style>",
+        # An image cannot know the color of the page, only the system's theme.
+        '<rect class="page" width="100%" height="100%" rx="6"/>',
         f'<text class="strong" x="{BARS_LEFT}" y="22">Generated items that fit into the same memory</text>',
     ]
     for number, (name, gain) in enumerate(rows):
