@@ -179,6 +179,10 @@ pub fn check(config: &Config) -> Result<(), StartError> {
         bind_tcp(host, 0, &mut FdStore::default())
             .map_err(|error| StartError::listen(&config.admin, "--admin", &error))?;
     }
+    check_token(config)
+}
+
+pub(crate) fn check_token(config: &Config) -> Result<(), StartError> {
     let token = config.admin_token_file.as_deref();
     let auth = AdminAuth::new(&config.admin, token);
     auth.map(drop).map_err(StartError::new)

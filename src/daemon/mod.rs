@@ -177,6 +177,7 @@ fn serve(
         // Check for seccomp support early: failing after the saved items have been loaded would lose them.
         seccomp::check().map_err(|error| format!("-o drop_privileges: {error}"))?;
     }
+    let first_user = nix::unistd::Uid::effective();
     let (mut starting, admin) = start(&loaded, inherited, &sd_notify)?;
     let control = Arc::clone(&starting.server().control);
     let shared = Arc::clone(&starting.server().shared);
@@ -184,6 +185,7 @@ fn serve(
         arguments,
         is_compress_given: loaded.is_given("compress"),
         is_threads_given: loaded.is_given("threads"),
+        was_root: first_user != nix::unistd::Uid::effective(),
         initial: loaded.config.clone(),
         config: loaded.config,
         shared: Arc::clone(&shared),

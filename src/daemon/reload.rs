@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use log::Level;
 
+use super::check::pending::check_new_files;
 use super::logging;
 use crate::admin::AdminHandle;
 use crate::config::Config;
@@ -39,6 +40,8 @@ pub(super) struct Reload {
     pub(super) is_compress_given: bool,
     /// The server was started with `-t`.
     pub(super) is_threads_given: bool,
+    /// The server was started as root, and has since switched its user.
+    pub(super) was_root: bool,
 }
 
 impl Reload {
@@ -150,12 +153,25 @@ impl Reload {
             self.apply_item_size(new),
             self.apply_connection_limit(new),
             self.apply_replication_credentials(new),
+            self.check_next_start(new),
         ];
         self.shared.update_spare_memory();
         self.apply(new);
         self.config = loaded.config;
         self.log_kept_values();
         results.into_iter().collect()
+    }
+
+    fn check_next_start(&self, new: &Config) -> Result<(), Failed> {
+        let errors = check_new_files(&self.initial, new, self.was_root);
+        for error in &errors {
+            log::error!("the next start would fail: {error}");
+        }
+        if errors.is_empty() {
+            Ok(())
+        } else {
+            Err(Failed)
+        }
     }
 
     /// An operator may have reloaded in order to undo a command such as `cache_memlimit`.
@@ -369,6 +385,7 @@ mod tests {
             admin: None,
             is_compress_given: false,
             is_threads_given: false,
+            was_root: false,
         }
     }
 

@@ -6,7 +6,6 @@
 
 use std::fs::{self, File};
 use std::io::Write;
-use std::path::PathBuf;
 
 const PREFIX: &str = "reload.";
 
@@ -28,7 +27,8 @@ impl ReloadResult {
 }
 
 fn create_file() -> Option<File> {
-    let directory = PathBuf::from(std::env::var_os("RUNTIME_DIRECTORY")?);
+    // A drop-in can add further directories.
+    let directory = std::env::split_paths(&std::env::var_os("RUNTIME_DIRECTORY")?).next()?;
     let invocation = std::env::var("INVOCATION_ID").ok()?;
     for entry in fs::read_dir(&directory).ok()?.flatten() {
         let name = entry.file_name();

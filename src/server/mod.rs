@@ -22,6 +22,7 @@ mod accept;
 mod auth;
 mod cluster;
 mod control;
+mod input_files;
 mod maintenance;
 mod pressure;
 mod replication;
@@ -38,6 +39,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+
+pub(crate) use input_files::InputFiles;
 
 use crossbeam_channel::{Receiver, Sender};
 use rustix::process::{Resource, Rlimit};

@@ -102,6 +102,51 @@ fn every_file_can_fail_a_reload() {
 }
 
 #[test]
+fn a_reload_fails_if_the_next_start_could_not_use_a_new_file() {
+    let config = text_file("");
+    let directories = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let [first, second] = directories.each_ref().map(|it| path_text(it.path()));
+    let list = format!("{first}:{second}");
+    let environment = [
+        ("RUNTIME_DIRECTORY", &*list),
+        ("INVOCATION_ID", "1"),
+        ("CREDENTIALS_DIRECTORY", second),
+    ];
+    let server = Server::start_with(&["-v", "--config", path_text(config.path())], &environment);
+    let [valid, invalid] = ["app:secret\n", "user nobody +@none\n"].map(text_file);
+    let [valid, invalid] = [&valid, &invalid].map(|file| path_text(file.path()));
+    for (settings, is_usable) in [
+        (format!("auth-file {first}/missing"), false),
+        (format!("auth-file {invalid}"), false),
+        (format!("auth-file {valid}"), true),
+        // systemd provides a new credential only at the next start.
+        (format!("auth-file {second}/users"), true),
+        (format!("enable-ssl\nssl-chain-cert {valid}"), false),
+        (
+            format!("admin-token-file {first}/missing\nadmin 127.0.0.1:0"),
+            false,
+        ),
+        (format!("cluster-file {first}/missing"), false),
+        (format!("snapshot {first}/missing/snapshot"), false),
+        (format!("snapshot {first}/snapshot"), true),
+    ] {
+        fs::write(config.path(), format!("{settings}\n")).expect("a file");
+        let before = server.log().len();
+        assert_eq!(
+            reload_in_unit(&server, &environment).is_ok(),
+            is_usable,
+            "{settings}"
+        );
+        let log = server.log().split_off(before);
+        assert_eq!(
+            log.contains("the next start would fail"),
+            !is_usable,
+            "{settings}: {log}"
+        );
+    }
+}
+
+#[test]
 fn check_config_accepts_a_missing_node_list_if_the_node_can_start_from_its_state() {
     for option in ["--cluster-file", "--cluster-dns-names"] {
         let directory = tempfile::tempdir().expect("a directory");

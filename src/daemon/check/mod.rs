@@ -9,8 +9,10 @@
 //! code at 0, but the configuration is not reported as valid.
 //!
 //! Start reading at `run`. `paths.rs` checks files and directories, and `report.rs` collects the results.
+//! `pending.rs` has the part of the check that a reload runs.
 
 mod paths;
+pub(super) mod pending;
 mod report;
 
 use std::net::SocketAddr;

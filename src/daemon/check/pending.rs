@@ -1,0 +1,92 @@
+//! Checks the files that a reloaded configuration names for the next start.
+//!
+//! Only new files are checked. The running daemon may have opened the others with privileges that it has given up.
+
+use std::fs::File;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use super::paths::{self, DaemonUser};
+use super::report::CheckReport;
+use crate::admin;
+use crate::config::Config;
+use crate::net::tls::ServerTls;
+use crate::server::{InputFiles, Server};
+
+/// Where systemd puts the files of `LoadCredential=`, when it starts a unit.
+const CREDENTIALS_DIRECTORY: &str = "/run/credentials";
+
+/// Returns why a start with `new` would fail. `was_root` says that this daemon was started as root.
+pub(in crate::daemon) fn check_new_files(
+    running: &Config,
+    new: &Config,
+    was_root: bool,
+) -> Vec<String> {
+    let mut report = CheckReport {
+        errors: Vec::new(),
+        caveats: Vec::new(),
+    };
+    let may_appear = |path: &&Path| match File::open(path).map_err(|error| error.kind()) {
+        Err(ErrorKind::PermissionDenied) => was_root,
+        Err(ErrorKind::NotFound) => is_credential(path),
+        _ => false,
+    };
+    let must_check = |files: &dyn Fn(&Config) -> Vec<&Path>| {
+        files(new) != files(running) && !files(new).iter().any(may_appear)
+    };
+    for input in InputFiles::ALL {
+        if must_check(&|config| input.paths(config)) {
+            report.require(Server::check_input(input, new));
+        }
+    }
+    if must_check(&|config| config.admin_token_file.as_deref().into_iter().collect()) {
+        report.require(admin::check_token(new));
+    }
+    if must_check(&admin_tls_files) && report.errors.is_empty() {
+        report.require(ServerTls::load_for_admin(new));
+    }
+    check_new_outputs(running, new, was_root, &mut report);
+    report.errors
+}
+
+fn is_credential(path: &Path) -> bool {
+    let own = std::env::var_os("CREDENTIALS_DIRECTORY");
+    path.starts_with(CREDENTIALS_DIRECTORY) || own.is_some_and(|own| path.starts_with(own))
+}
+
+fn admin_tls_files(config: &Config) -> Vec<&Path> {
+    let files = [&config.tls.chain_cert, &config.tls.key]
+        .into_iter()
+        .flatten();
+    files
+        .filter(|_| config.admin_tls)
+        .map(PathBuf::as_path)
+        .collect()
+}
+
+/// Checks the files that the daemon creates.
+fn check_new_outputs(running: &Config, new: &Config, was_root: bool, report: &mut CheckReport) {
+    let if_new = |path: fn(&Config) -> &Option<PathBuf>| {
+        path(new).clone().filter(|_| path(new) != path(running))
+    };
+    let mut outputs = Config {
+        snapshot_file: if_new(|config| &config.snapshot_file),
+        memory_file: if_new(|config| &config.memory_file),
+        ..Config::default()
+    };
+    if new.flash.files != running.flash.files {
+        outputs.flash.files.clone_from(&new.flash.files);
+    }
+    // Root creates these before it switches the user.
+    if !was_root {
+        outputs.cluster.state_file = if_new(|config| &config.cluster.state_file);
+        if new.admin != running.admin {
+            outputs.admin.clone_from(&new.admin);
+        }
+        if let Some(path) = if_new(|config| &config.unix_socket) {
+            paths::check_socket("-s", &path, report);
+        }
+        paths::check_before_switch(&outputs, report);
+    }
+    paths::check_after_switch(&outputs, DaemonUser::Known, report);
+}
