@@ -76,7 +76,7 @@ groups:
           rule: hits
         annotations:
           summary: "The hit ratio of {{ $labels.instance }} fell to {{ $value | humanizePercentage }}: run `larder doctor` to find the cause"
-          description: "The misses add load to the database behind the cache. Check that TTLs are as long as items are needed; `larder monitor fetchers` shows the keys that miss."
+          description: "The misses may add load to the database behind the cache. Check that TTLs are as long as items are needed; `larder monitor fetchers` shows the keys that miss."
 
       - alert: MemcachedHitRatioFell
         expr: >-
@@ -88,7 +88,7 @@ groups:
           rule: hits
         annotations:
           summary: "The hit ratio of {{ $labels.instance }} fell to {{ $value | humanizePercentage }}: run `larder doctor` to find the cause"
-          description: "The misses add load to the database behind the cache. Check that TTLs are as long as items are needed; `larder monitor fetchers` shows the keys that miss."
+          description: "The misses may add load to the database behind the cache. Check that TTLs are as long as items are needed; `larder monitor fetchers` shows the keys that miss."
 
       - alert: MemcachedOutOfMemoryErrors
         expr: sum without (slab) (rate(memcached_slab_items_outofmemory_total[5m])) > 0

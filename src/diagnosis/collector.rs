@@ -1,6 +1,7 @@
 //! Collects what the workers and the store have sampled. The maintenance thread records, and reports only read.
 
 use super::metrics::bandwidth::ReplyGrowth;
+use super::metrics::command_mix::CommandMix;
 use super::metrics::contention::locks::LockItem;
 use super::metrics::contention::{Contention, ContentionReading};
 use super::metrics::pressure::PressureMetrics;
@@ -25,6 +26,7 @@ pub(crate) struct Collector {
     pub(crate) latencies: Latencies,
     pub(crate) startup: Startup,
     pub(crate) shortfall: Shortfall,
+    pub(crate) command_mix: CommandMix,
     traffic: Traffic,
     contention: Contention,
 }
@@ -102,6 +104,7 @@ impl Collector {
                 slow_log: SlowLogMetrics::of(&registry.slow().newest(), now.unix_s),
             }),
             trends: Trends::find(history, now.unix_s),
+            command_changes: self.command_mix.changes(now.uptime_s),
             startup: self.startup.report,
             reply_growth,
             traffic: Some(traffic.group(&traffic.total)),

@@ -10,6 +10,7 @@ named_enum! {
         Bandwidth = "bandwidth",
         Certificate = "certificate",
         Cluster = "cluster",
+        Commands = "commands",
         Compression = "compression",
         Conflicts = "conflicts",
         Connections = "connections",

@@ -171,6 +171,36 @@ pub(super) fn traffic(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     }
 }
 
+pub(super) fn commands(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    for change in &metrics.command_changes {
+        let command = change.command.replace("cas", "cas commands");
+        let verb = if change.now > change.before {
+            "rose"
+        } else {
+            "fell"
+        };
+        let before = rounded(change.before);
+        let now = rounded(change.now);
+        let what = match change.result.as_deref() {
+            Some(result) => {
+                let result = result.replace("not_stored", "were not stored");
+                format!("the share of {command} that {result} {verb} from {before} % to {now} %")
+            }
+            None => format!("{command} {verb} from {before} to {now} per second"),
+        };
+        let minute = metrics
+            .general
+            .time
+            .saturating_sub_unsigned(change.since_s)
+            .div_euclid(60);
+        let clock = format!("{:02}:{:02}", minute / 60 % 24, minute % 60);
+        let since = duration_words(change.since_s);
+        report! { out, Note; "{what} at {clock} UTC, {since} ago";
+        "an application or a job may have changed, started or stopped";
+        "unless this was planned, look for a deploy or a failure at that time" }
+    }
+}
+
 /// With fewer requests per connection than this, clients are not reusing their connections.
 const REUSE_MIN: u64 = 2;
 

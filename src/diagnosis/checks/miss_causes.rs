@@ -44,6 +44,10 @@ const WRITE_FAILURES: [FailureKind; 6] = [
     FailureKind::Malformed,
 ];
 
+/// A cache does not warm up if its misses are for keys that do not exist, as with a static table.
+pub(super) const IF_REFILLED: &str =
+    "if clients store the keys that miss, wait for the hit ratio to rise";
+
 const EXPIRY_FIX: &str = "use longer TTLs, unless clients rely on this expiry, for example to end sessions or to see fresh data";
 
 /// The fix for items that are already expired when they are stored.
@@ -203,7 +207,7 @@ fn explain_unstored(
     }
     if is_stored && cause == MissCause::NewKey {
         return Some(CauseKind::OtherKeys.with(
-            format!("most misses are for {keys} that had never been stored{client}"),
+            format!("most misses are for {keys} that are new to the cache{client}"),
             format!(
                 "check whether the keys contain a timestamp, a random part or a new version{}",
                 node_list_hint(metrics)
@@ -216,17 +220,27 @@ fn explain_unstored(
         let others = self::keys(other);
         let writer = mostly_from(other.set_client.as_deref());
         return Some(CauseKind::OtherKeys.with(
-            format!("clients read {keys} that nobody stores{client}, and store {others} that nobody reads{writer}"),
-            format!("check whether readers and writers build different keys{}", node_list_hint(metrics)),
+            format!("clients miss {keys}{client}, and store {others} that are seldom read{writer}"),
+            format!(
+                "check whether readers and writers build different keys{}",
+                node_list_hint(metrics)
+            ),
         ));
     }
     if let Some(explanation) = stopped_writer(group) {
         return Some(explanation);
     }
     Some(CauseKind::AbsentKeys.with(
-        format!("most misses are for {keys} that nobody stores{client}"),
-        "check that whatever should store these keys is running; if they do not exist, and clients may learn late that one was created, cache their absence with a short TTL",
+        format!("most misses are for {keys}{client}, which may not exist: {}", misses_and_stores(group)),
+        "if something should store these keys, check that it is running; if they do not exist, and clients may learn late that one was created, cache their absence with a short TTL",
     ))
+}
+
+/// The samples of stores leave out failed adds, appends and the counters that an increment creates.
+pub(super) fn misses_and_stores(group: &KeyGroup) -> String {
+    let misses = rounded(group.now.misses);
+    let stores = rounded(group.now.sets);
+    format!("the sampled requests show about {misses} misses and {stores} stored values per second")
 }
 
 /// Explains the misses of keys that used to be stored and to hit, and that no client stores now. An application that
@@ -356,13 +370,16 @@ fn startup(metrics: &ServerMetrics) -> Option<Explanation> {
     let is_cold = metrics.trends.hit_ratio_drop.is_none()
         && metrics.events[Evictions].total == 0
         && (1..SETTLED_AFTER_S).contains(&metrics.general.uptime_s);
+    let uptime = duration_words(metrics.general.uptime_s);
+    let prevention = if metrics.is_larderd {
+        "; with keep-memory, items survive the next restart"
+    } else {
+        ""
+    };
     is_cold.then(|| {
         CauseKind::Refill.with(
-            format!(
-                "the server started {} ago",
-                duration_words(metrics.general.uptime_s)
-            ),
-            "wait for the cache to warm up; with keep-memory, items survive the next restart",
+            format!("the server started {uptime} ago, which may be the cause"),
+            format!("{IF_REFILLED}{prevention}"),
         )
     })
 }
@@ -414,20 +431,19 @@ fn flush_all(metrics: &ServerMetrics) -> Explanation {
         group,
         &seen,
         fix!(
-            "wait for the cache to warm up; if no application relies on flush_all, {} disables it",
+            "{IF_REFILLED}; if no application relies on flush_all, {} disables it",
             NoFlushAll
         ),
     )
 }
 
 fn flush_prefix(traffic: &TrafficMetrics, group: &KeyGroup) -> Explanation {
-    const WAIT: &str = "wait for the flushed keys to be stored again";
     let keys = keys(group);
     let Some(total) = &traffic.flush_total else {
         let seen = format!(
             "{keys} were invalidated several minutes ago, by flush_prefix or by replication"
         );
-        return single_flush(Some(group), &seen, WAIT);
+        return single_flush(Some(group), &seen, IF_REFILLED);
     };
     let mut flushes = traffic.flushes.iter();
     let named = flushes.find(|it| {
@@ -446,7 +462,7 @@ fn flush_prefix(traffic: &TrafficMetrics, group: &KeyGroup) -> Explanation {
     let last = duration_words(flushes.last_s);
     if flushes.count < REPEATED_FLUSHES_MIN {
         let seen = format!("a flush_prefix{target}{client} invalidated {keys} {last} ago");
-        return single_flush(Some(group), &seen, WAIT);
+        return single_flush(Some(group), &seen, IF_REFILLED);
     }
     let span_s = flushes.first_s.saturating_sub(flushes.last_s).max(1);
     let rate = rounded(60.0 * (flushes.count - 1) as f64 / span_s as f64);
@@ -493,8 +509,7 @@ pub(super) fn eviction(metrics: &ServerMetrics) -> Explanation {
         let seen = format!("evicted items: {evicted}; {}", writer.seen);
         return loss(seen, fix!("{}; otherwise {}", fix, memory));
     }
-    let mut seen =
-        format!("the working set no longer fits in {limit} MiB (evicted items: {evicted})");
+    let mut seen = format!("the working set may not fit in {limit} MiB (evicted items: {evicted})");
     if let Some(traffic) = &metrics.traffic
         && let Some(prefix) = &traffic.main_group(|group| group.now.stored_bytes()).prefix
     {

@@ -67,6 +67,7 @@ pub(crate) const CHECKS: [Check; CheckName::ALL.len()] = checks! {
     Bandwidth:    bandwidth::bandwidth,        Symptom, [Requests];
     Load:         load::load,                  Traffic, [Requests];
     Traffic:      load::traffic,               Unchecked, [Requests];
+    Commands:     load::commands,              Symptom, [Requests];
     Reload:       settings::reload,            Setting, [];
     Access:       settings::access,            Setting, [];
     Udp:          settings::udp,               Setting, [];

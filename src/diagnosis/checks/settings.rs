@@ -60,11 +60,11 @@ pub(super) fn access(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         let severity = if is_public { Critical } else { Note };
         let last = match setup.open_listener_idle_s {
             Some(idle_s) => format!("the last one connected {} ago", duration_words(idle_s)),
-            None => "none has connected since the start".to_owned(),
+            None => "no anonymous client has used it since the start".to_owned(),
         };
         report! { out, severity; "the line `user {pattern}` lets clients write every key without a password; {last}";
         "this is meant for the time in which applications get their credentials";
-        "once no such client connects, and `larder clients` lists none, remove that line from the users file, and `systemctl reload larderd`" }
+        "once no such client connects, and `larder clients` lists none, remove that line from the users file, and `systemctl reload larderd`; before you close the listener too, see in `larder clients` when anybody last used it" }
         if !settings.login {
             return;
         }

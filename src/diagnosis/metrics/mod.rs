@@ -5,6 +5,7 @@
 pub(super) mod bandwidth;
 pub(super) mod classes;
 pub(crate) mod cluster;
+pub(super) mod command_mix;
 pub(super) mod contention;
 pub(crate) mod failures;
 pub(crate) mod hot_keys;
@@ -25,6 +26,7 @@ pub(super) mod trends;
 use self::bandwidth::{ReplyGrowth, ReplyKeys};
 use self::classes::{SlabClassMetrics, classes};
 use self::cluster::ClusterMetrics;
+use self::command_mix::CommandChange;
 use self::contention::{ContentionKeys, ContentionMetrics};
 use self::failures::FailureMetrics;
 use self::hot_keys::{HotKeyStats, KeyTraffic, PrefixTraffic};
@@ -92,6 +94,7 @@ pub(crate) struct ServerMetrics {
     pub(crate) events: Events,
     pub(crate) get_p99_us: Option<u64>,
     pub(crate) trends: Trends,
+    pub(crate) command_changes: Vec<CommandChange>,
     pub(crate) startup: Option<StartupMetrics>,
     pub(crate) pressure: Option<PressureMetrics>,
     pub(crate) failures: Option<FailureMetrics>,
@@ -141,6 +144,7 @@ impl ServerMetrics {
             events: recent.events.with_totals(&totals),
             get_p99_us: recent.get_p99_us,
             trends: recent.trends,
+            command_changes: recent.command_changes,
             startup: recent.startup,
             pressure: recent.pressure,
             failures: FailureMetrics::read("", &stats("failures")?),

@@ -6,6 +6,7 @@
 use std::ops::{Index, IndexMut};
 
 use super::bandwidth::{ReplyGrowth, ReplyKeys};
+use super::command_mix::CommandChange;
 use super::contention::{ContentionKeys, ContentionMetrics};
 use super::pressure::PressureMetrics;
 use super::startup::StartupMetrics;
@@ -28,6 +29,7 @@ stats_table! {
         get_p99_us: Option<u64>,
         pressure: Option<PressureMetrics> = "",
         trends: Trends = "",
+        command_changes: Vec<CommandChange> = "change:",
         startup: Option<StartupMetrics> = "startup:",
         reply_growth: Option<ReplyGrowth> = "replies:",
         traffic: Option<KeyGroup> = "traffic:all:",

@@ -223,13 +223,13 @@ fn a_steady_low_hit_ratio_is_judged_by_its_cause() {
     }
     let mut absent = server(0, 0, MissCause::Unwritten);
     traffic(&mut absent).prefixes[0].now.sets = 0.0;
-    expect(&absent, "hits", Note, &["`shop` that nobody stores"]);
+    expect(&absent, "hits", Note, &["`shop`", "which may not exist"]);
     let mut cold = server(5, 5, MissCause::NewKey);
     cold.general.uptime_s = 60;
     expect(&cold, "hits", Note, &["the server started"]);
     let mut stuck = server(0, 0, MissCause::NewKey);
     stuck.general.uptime_s = 120;
-    expect(&stuck, "hits", Warning, &["had never been stored"]);
+    expect(&stuck, "hits", Warning, &["are new to the cache"]);
 }
 
 #[test]
@@ -288,10 +288,10 @@ fn lookups_of_absent_keys_are_a_note_unless_other_keys_suffer() {
         &hidden,
         "hits",
         Note,
-        &["`revoked` keys that nobody stores"],
+        &["`revoked` keys that may not exist"],
     );
     hide_keys(&mut hidden);
-    expect(&hidden, "hits", Note, &["keys that nobody stores"]);
+    expect(&hidden, "hits", Note, &["keys that may not exist"]);
     let changes: [fn(&mut TrafficMetrics); 3] = [
         |used_to_hit| used_to_hit.prefixes[1].before = Some(rates(99)),
         |replaced| replaced.prefixes[0].now.hits = 100.0,
@@ -410,7 +410,7 @@ fn an_outgrown_cache_is_told_how_much_memory_it_needs() {
         &metrics,
         "hits",
         Warning,
-        &["working set no longer fits", "raise -m", "128 MiB"],
+        &["working set may not fit", "raise -m", "128 MiB"],
     );
 }
 

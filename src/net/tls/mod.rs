@@ -6,4 +6,4 @@ mod certificates;
 mod stream;
 
 pub use certificates::{ServerTls, TlsError};
-pub(crate) use stream::{HANDSHAKE_RECORD, TlsFailure, TlsStream};
+pub(crate) use stream::{HANDSHAKE_RECORD, TlsFailure, TlsFault, TlsStream};

@@ -22,11 +22,44 @@ pub(crate) const HANDSHAKE_RECORD: u8 = 22;
 pub(crate) struct TlsFailure {
     pub(crate) text: String,
     pub(crate) in_handshake: bool,
+    pub(crate) fault: Option<TlsFault>,
+}
+
+/// The mistakes of a client that have their own advice.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum TlsFault {
     /// The client did not speak TLS at all.
-    pub(crate) plain: bool,
-    /// The client sent no valid certificate although one is required.
-    pub(crate) certificate: bool,
-    pub(crate) is_expired: bool,
+    Plaintext,
+    NoCertificate,
+    ExpiredCertificate,
+    UnknownIssuer,
+    OtherInvalidCertificate,
+    /// The client has rejected the certificate of the server.
+    DistrustedServer,
+    Incompatible,
+}
+
+impl TlsFault {
+    const fn of(error: &rustls::Error) -> Option<Self> {
+        use rustls::AlertDescription::{
+            BadCertificate, CertificateExpired, CertificateUnknown, UnknownCA,
+        };
+        use rustls::CertificateError::{Expired, ExpiredContext, UnknownIssuer};
+        use rustls::Error::{
+            AlertReceived, InvalidCertificate, NoCertificatesPresented, PeerIncompatible,
+        };
+        Some(match error {
+            NoCertificatesPresented => Self::NoCertificate,
+            InvalidCertificate(Expired | ExpiredContext { .. }) => Self::ExpiredCertificate,
+            InvalidCertificate(UnknownIssuer) => Self::UnknownIssuer,
+            InvalidCertificate(_) => Self::OtherInvalidCertificate,
+            AlertReceived(BadCertificate | CertificateExpired | CertificateUnknown | UnknownCA) => {
+                Self::DistrustedServer
+            }
+            PeerIncompatible(_) => Self::Incompatible,
+            _ => return None,
+        })
+    }
 }
 
 /// What processing the received TLS records has achieved.
@@ -136,22 +169,15 @@ impl TlsStream {
     fn decrypt(&mut self, socket: BorrowedFd<'_>) -> Decrypted {
         let in_handshake = self.connection.is_handshaking();
         if let Err(error) = self.connection.process_new_packets() {
-            let plain = in_handshake && self.first != Some(HANDSHAKE_RECORD);
+            let fault = if in_handshake && self.first != Some(HANDSHAKE_RECORD) {
+                Some(TlsFault::Plaintext)
+            } else {
+                TlsFault::of(&error)
+            };
             self.failure = Some(TlsFailure {
                 text: explain(&error),
                 in_handshake,
-                plain,
-                is_expired: matches!(
-                    error,
-                    rustls::Error::InvalidCertificate(
-                        rustls::CertificateError::Expired
-                            | rustls::CertificateError::ExpiredContext { .. }
-                    )
-                ),
-                certificate: matches!(
-                    error,
-                    rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented
-                ),
+                fault,
             });
             // Sends the alert, if the client still reads.
             self.flush(socket, &mut false);

@@ -72,6 +72,8 @@ pub(crate) struct ListenerInfo {
     /// Client certificate mode (`config::tls::verify`). `None` without TLS.
     pub(crate) tls: Option<u8>,
     name: Arc<str>,
+    /// One more than the uptime in seconds at which a client last connected or sent input, or zero.
+    used_s: AtomicU32,
 }
 
 impl ListenerInfo {
@@ -81,7 +83,21 @@ impl ListenerInfo {
             bound_address,
             dialect,
             tls,
+            used_s: AtomicU32::new(0),
         })
+    }
+
+    /// All workers share the listener, so this writes at most once a second.
+    pub(crate) fn note_use(&self, now_s: u32) {
+        let used_s = now_s.saturating_add(1);
+        if self.used_s.load(Ordering::Relaxed) < used_s {
+            self.used_s.store(used_s, Ordering::Relaxed);
+        }
+    }
+
+    fn unused_s(&self, now_s: u32) -> Option<u32> {
+        let used_s = self.used_s.load(Ordering::Relaxed).checked_sub(1)?;
+        Some(now_s.saturating_sub(used_s))
     }
 }
 
@@ -360,6 +376,7 @@ impl ConnectionInfo {
             last_command: command.name(),
             age_s: now_s.saturating_sub(self.accepted.now_s),
             idle_s: now_s.saturating_sub(self.active_s()),
+            listener_unused_s: self.accepted.listener.unused_s(now_s),
             requests: self.requests.get(),
             bytes_read: self.bytes_read.get(),
             bytes_written: self.bytes_written.get(),
@@ -431,6 +448,7 @@ impl ConnectionTable {
         accepted: AcceptInfo,
     ) -> Arc<ConnectionInfo> {
         let id = self.count.fetch_add(1, Ordering::Relaxed) + 1;
+        accepted.listener.note_use(accepted.now_s);
         if id.is_multiple_of(HOST_SAMPLE_INTERVAL) {
             self.sample_host(accepted.peer.map(|(ip, _)| ip));
         }

@@ -4,6 +4,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::authenticator::HashJob;
+use super::open_listener::OpenClient;
 use crate::auth::sasl::Exchange;
 use crate::auth::{CertificateSubject, ConnectionPermit, Identity, UserQuota, Users};
 use crate::protocol::ReplyFormat;
@@ -104,6 +105,8 @@ pub(crate) enum AuthState {
     Unknown,
     /// Only authentication requests and `quit` are accepted.
     Unauthenticated(Box<Unauthenticated>),
+    /// Requests are served, but the first `set` may be a login.
+    Open(Box<OpenClient>),
     /// Requests are served. `None` if the daemon has no users.
     Authenticated(Option<Box<AuthenticatedUser>>),
 }
@@ -112,12 +115,29 @@ impl AuthState {
     pub(crate) fn user(&self) -> Option<&AuthenticatedUser> {
         match self {
             Self::Authenticated(user) => user.as_deref(),
+            Self::Open(client) => Some(&client.user),
             Self::Unknown | Self::Unauthenticated(_) => None,
         }
     }
 
+    pub(super) fn user_mut(&mut self) -> Option<&mut AuthenticatedUser> {
+        match self {
+            Self::Authenticated(user) => user.as_deref_mut(),
+            Self::Open(client) => Some(&mut client.user),
+            Self::Unknown | Self::Unauthenticated(_) => None,
+        }
+    }
+
+    pub(crate) fn awaits_hash(&self) -> bool {
+        match self {
+            Self::Unauthenticated(client) => client.pending.is_some(),
+            Self::Open(client) => client.login.pending.is_some(),
+            Self::Unknown | Self::Authenticated(_) => false,
+        }
+    }
+
     pub(crate) fn release_permit(&mut self) {
-        if let Self::Authenticated(Some(user)) = self {
+        if let Some(user) = self.user_mut() {
             user.permit = None;
         }
     }
@@ -138,8 +158,6 @@ pub(crate) struct Unauthenticated {
     pub(crate) identity: Option<Identity>,
     /// Bytes of a rejected request that must be skipped.
     pub(crate) skip: u64,
-    /// The client becomes anonymous unless its first request is a login.
-    pub(crate) is_undecided: bool,
 }
 
 /// An authentication attempt that is waiting for a password hash.

@@ -7,7 +7,8 @@ use memchr::memchr;
 
 use super::identity::{AuthMethod, AuthState, AuthenticatedUser, PendingHash, Unauthenticated};
 use super::login_reply::answer_login;
-use super::{open_listener, sasl};
+use super::open_listener::{self, FrontRequest, OpenClient};
+use super::sasl;
 use crate::auth::{Identity, LoginResult, LoginSuccess, Users};
 use crate::limits::{LOGIN_FAILURES_MAX, LOGIN_REPLIES_SIZE_MAX, LOGIN_REQUEST_SIZE_MAX};
 use crate::protocol::ProtocolError;
@@ -37,25 +38,14 @@ impl Session {
         }
         let mut client = match std::mem::take(&mut self.auth) {
             AuthState::Unauthenticated(client) => client,
+            AuthState::Open(client) => return self.look_for_login(ctx, client, input),
             authenticated => {
                 self.auth = authenticated;
                 return None;
             }
         };
         let before = ctx.out.len();
-        let step = if client.is_undecided {
-            let users = ctx.shared().authenticator.users()?;
-            let Some(step) = open_listener::try_login(ctx, &mut client, &users, input) else {
-                match self.credentials.log_in(&users) {
-                    Some(user) => self.set_user(ctx, user),
-                    None => self.log_out(),
-                }
-                return self.require_login(ctx, input);
-            };
-            step
-        } else {
-            self.receive_login(ctx, &mut client, input)
-        };
+        let step = self.receive_login(ctx, &mut client, input);
         client.replied_size += ctx.out.len() - before;
         self.login_failures = client.failures;
         if let Some(identity) = client.identity.take() {
@@ -68,6 +58,47 @@ impl Session {
         } else {
             step
         })
+    }
+
+    /// Handles input before the first `set` on an open listener. Returns `None` if it is an ordinary request.
+    fn look_for_login(
+        &mut self,
+        ctx: &mut RequestContext<'_>,
+        mut client: Box<OpenClient>,
+        input: &[u8],
+    ) -> Option<SessionStep> {
+        let authenticator = &ctx.shared().authenticator;
+        let request = match (input.first(), authenticator.users()) {
+            (Some(first), _) if self.is_binary(*first) => FrontRequest::Anonymous,
+            (Some(_), Some(users)) if self.is_between_requests() => {
+                client.try_login(ctx, &users, input)
+            }
+            _ => FrontRequest::Other,
+        };
+        if !client.was_anonymous && !input.is_empty() && !matches!(request, FrontRequest::Login(_))
+        {
+            client.was_anonymous = true;
+            authenticator.note_open_client(ctx.now().uptime_s);
+        }
+        let identity = client.login.identity.take();
+        self.auth = match request {
+            FrontRequest::Anonymous => AuthState::Authenticated(Some(client.user)),
+            FrontRequest::Other | FrontRequest::Login(_) => AuthState::Open(client),
+        };
+        match (request, identity) {
+            (FrontRequest::Login(step), Some(identity)) => Some(self.log_in(ctx, &identity, step)),
+            (FrontRequest::Login(step), None) => Some(step),
+            (FrontRequest::Anonymous | FrontRequest::Other, _) => None,
+        }
+    }
+
+    /// Lowers the number of requests that may be executed together, so that a first `set` is not among them.
+    #[cold]
+    pub(in crate::session) fn allowance_before_login(&self, input: &[u8], allowance: u32) -> u32 {
+        match self.auth {
+            AuthState::Open(_) => allowance.min(open_listener::count_before_set(input)),
+            _ => allowance,
+        }
     }
 
     /// Sets the identity of a new client from its certificate or listener.
@@ -88,10 +119,9 @@ impl Session {
         }
         match self.credentials.log_in(&users) {
             Some(user) if user.would_store_login() && ctx.shared().authenticator.text => {
-                self.auth = AuthState::Unauthenticated(Box::new(Unauthenticated {
-                    is_undecided: true,
-                    ..Unauthenticated::default()
-                }));
+                ctx.set_rights(user.rights());
+                self.auth = AuthState::Open(OpenClient::new(user));
+                self.count_user_change();
             }
             Some(user) => {
                 let fd = self.fd;
@@ -159,7 +189,7 @@ impl Session {
         context: &Context<'_>,
     ) -> Result<(), Revoked> {
         self.users_generation = context.shared.authenticator.generation();
-        let AuthState::Authenticated(Some(user)) = &mut self.auth else {
+        let Some(user) = self.auth.user_mut() else {
             return Ok(());
         };
         let Some(users) = context.shared.authenticator.users() else {
@@ -218,7 +248,7 @@ impl Session {
                     MAGIC_REQUEST if !authenticator.sasl => FailureCause::SaslIsOff,
                     _ => FailureCause::OtherProtocol,
                 };
-                ctx.shared().registry.causes.note(cause, ctx.now().uptime_s);
+                ctx.note_cause(cause);
                 ctx.abort(FailureKind::Unauthenticated, 0)
             }
         }

@@ -1,68 +1,116 @@
-//! The first request on a listener whose anonymous clients may write every key.
+//! The first `set` on a listener whose anonymous clients may write every key.
 //!
 //! In the text protocol, a login is a `set`. A client that has been given its password before it has moved to another
 //! port would store that password as an item. A first `set` is therefore a login if its value is a user's name and
-//! password. Any other is an ordinary request.
+//! password, apart from trailing whitespace. Any other is an ordinary request, and so is everything before it.
 
 use memchr::memchr;
 
-use super::identity::Unauthenticated;
+use super::identity::{AuthenticatedUser, Unauthenticated};
 use super::login_reply::answer_login;
 use crate::auth::{LoginResult, Users};
-use crate::limits::LOGIN_REQUEST_SIZE_MAX;
+use crate::limits::{BATCH_COUNT_MAX, LOGIN_REQUEST_SIZE_MAX};
 use crate::protocol::ReplyFormat;
 use crate::protocol::text::login::{self, LoginLine};
 use crate::session::request_context::RequestContext;
 use crate::session::{SessionStep, WaitLimit};
 
-/// Returns `None` if the request is no login. The input is consumed only once that is decided.
-pub(super) fn try_login(
-    ctx: &mut RequestContext<'_>,
-    client: &mut Unauthenticated,
-    users: &Users,
-    input: &[u8],
-) -> Option<SessionStep> {
-    let start = &input[..input.len().min(LOGIN_REQUEST_SIZE_MAX)];
-    let Some(line_end) = memchr(b'\n', start) else {
-        let may_be = |verb: &[u8]| verb.starts_with(start) || start.starts_with(verb);
-        let is_incomplete =
-            start.len() < LOGIN_REQUEST_SIZE_MAX && (may_be(b"set ") || may_be(b"ms "));
-        return is_incomplete.then(|| SessionStep::read(0, input.len() + 1));
-    };
-    let LoginLine::Login { size, welcome } = login::line(&input[..=line_end]) else {
-        return None;
-    };
-    let size = usize::try_from(size)
-        .ok()
-        .filter(|size| *size <= LOGIN_REQUEST_SIZE_MAX)?;
-    let total = line_end + 1 + size + 2;
-    let Some(block) = input.get(line_end + 1..total) else {
-        return Some(SessionStep::read(0, total));
-    };
-    let (name, password) = login::pair(block).ok()?;
-    users.known_name(name)?;
+/// An anonymous client that has not sent a `set` yet.
+#[derive(Debug)]
+pub(crate) struct OpenClient {
+    pub(super) user: Box<AuthenticatedUser>,
+    pub(super) login: Unauthenticated,
+    /// It has sent a request that is no login.
+    pub(super) was_anonymous: bool,
+    /// How many of the [`spellings`] of the password have been refused.
+    refused_count: usize,
+}
 
-    let outcome = match client.pending.take() {
-        None => users.check(name, password),
-        Some(pending) => match pending.job.result.get().cloned() {
-            Some(success) => LoginResult::Granted(success?.identity),
-            None => {
-                client.pending = Some(pending);
-                return Some(SessionStep::wait(0, WaitLimit::NO_LIMIT));
-            }
-        },
-    };
-    let consumed = match outcome {
-        LoginResult::Refused => return None,
-        LoginResult::Slow(_) => 0,
-        LoginResult::Granted(_) => total,
-    };
-    Some(answer_login(
-        ctx,
-        client,
-        outcome,
-        consumed,
-        ReplyFormat::Text,
-        welcome,
-    ))
+/// What the request at the front of the input is.
+pub(super) enum FrontRequest {
+    /// No `set`, or not known yet.
+    Other,
+    /// An ordinary `set`, or a request of the binary protocol. No later request is a login.
+    Anonymous,
+    /// A `set` that is a login, or that may turn out to be one.
+    Login(SessionStep),
+}
+
+impl OpenClient {
+    pub(super) fn new(user: Box<AuthenticatedUser>) -> Box<Self> {
+        Box::new(Self {
+            user,
+            login: Unauthenticated::default(),
+            was_anonymous: false,
+            refused_count: 0,
+        })
+    }
+
+    /// The input is consumed only by a login that has succeeded.
+    pub(super) fn try_login(
+        &mut self,
+        ctx: &mut RequestContext<'_>,
+        users: &Users,
+        input: &[u8],
+    ) -> FrontRequest {
+        let start = &input[..input.len().min(LOGIN_REQUEST_SIZE_MAX)];
+        let line = memchr(b'\n', start).map_or(&[][..], |end| &input[..=end]);
+        let LoginLine::Login { size, welcome } = login::line(line) else {
+            return FrontRequest::Other;
+        };
+        let size = match usize::try_from(size) {
+            Ok(size) if size <= LOGIN_REQUEST_SIZE_MAX => size,
+            _ => return FrontRequest::Anonymous,
+        };
+        let total = line.len() + size + 2;
+        let Some(block) = input.get(line.len()..total) else {
+            return FrontRequest::Login(SessionStep::read(0, total));
+        };
+        let (name, password) = match login::pair(block) {
+            Ok((name, password)) if users.known_name(name).is_some() => (name, password),
+            _ => return FrontRequest::Anonymous,
+        };
+        for password in &spellings(password)[self.refused_count..] {
+            let outcome = match self.login.pending.take() {
+                None => users.check(name, password),
+                Some(pending) => match pending.job.result.get().cloned() {
+                    Some(Some(success)) => LoginResult::Granted(success.identity),
+                    Some(None) => LoginResult::Refused,
+                    None => {
+                        self.login.pending = Some(pending);
+                        return FrontRequest::Login(SessionStep::wait(0, WaitLimit::NO_LIMIT));
+                    }
+                },
+            };
+            let consumed = match outcome {
+                LoginResult::Refused => {
+                    self.refused_count += 1;
+                    continue;
+                }
+                LoginResult::Slow(_) => 0,
+                LoginResult::Granted(_) => total,
+            };
+            let format = ReplyFormat::Text;
+            let step = answer_login(ctx, &mut self.login, outcome, consumed, format, welcome);
+            return FrontRequest::Login(step);
+        }
+        FrontRequest::Anonymous
+    }
+}
+
+/// The passwords that a client can mean. A password may itself end in a space, and its file in a line break.
+fn spellings(sent: &[u8]) -> Vec<&[u8]> {
+    let is_text = |byte: &u8| !matches!(byte, b'\r' | b'\n');
+    let line = &sent[..sent.iter().rposition(is_text).map_or(0, |last| last + 1)];
+    let mut spellings = vec![line, sent.trim_ascii_end(), sent];
+    spellings.sort_by_key(|it| it.len());
+    spellings.dedup();
+    spellings
+}
+
+/// How many requests may be executed without passing a `set`: the reads at the front of the input, or else one.
+pub(super) fn count_before_set(input: &[u8]) -> u32 {
+    let lines = input.split(|byte| *byte == b'\n').take(BATCH_COUNT_MAX);
+    let reads = lines.take_while(|line| line.starts_with(b"get") || line.starts_with(b"mg "));
+    u32::try_from(reads.count().max(1)).expect("a prefetch group is small")
 }

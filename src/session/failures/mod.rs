@@ -15,7 +15,7 @@ use super::{Context, Next, Session, SessionStep};
 use crate::protocol::binary::{self, ReplyHeader, Status};
 use crate::protocol::request::KeyRequest;
 use crate::protocol::{ProtocolError, ReplyFormat};
-use crate::stats::failures::{FailedKey, FailingClient, FailureKind};
+use crate::stats::failures::{FailedKey, FailingClient, FailureCause, FailureKind};
 
 /// At most this many successful requests of a connection are set against one failure. Otherwise hours of good traffic
 /// would hide that the connection is failing now.
@@ -30,6 +30,15 @@ impl RequestContext<'_> {
             self.counters().failures.add(kind, key, self.now().uptime_s);
             self.has_failed.set(true);
         }
+    }
+
+    /// Records the specific reason for a failure, which must also be counted.
+    #[cold]
+    pub(super) fn note_cause(&self, cause: FailureCause) {
+        self.shared()
+            .registry
+            .causes
+            .note(cause, self.now().uptime_s);
     }
 
     /// Like [`Self::count_failure`], for a request that has a key but no value.

@@ -30,6 +30,8 @@ pub struct ClientReport {
     pub(crate) last_command: &'static str,
     pub(crate) age_s: u32,
     pub(crate) idle_s: u32,
+    /// Time since any client connected to this socket's listener or sent input, if one has.
+    pub(crate) listener_unused_s: Option<u32>,
     pub(crate) requests: u64,
     pub(crate) bytes_read: u64,
     pub(crate) bytes_written: u64,
@@ -64,5 +66,8 @@ impl ClientReport {
         }
         out.add("state", self.state);
         out.add("secs_since_last_cmd", self.idle_s);
+        if let (SocketKind::Listener, Some(unused_s)) = (self.kind, self.listener_unused_s) {
+            out.add("unused_s", unused_s);
+        }
     }
 }

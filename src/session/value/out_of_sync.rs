@@ -12,7 +12,7 @@ use crate::session::request_context::RequestContext;
 use crate::session::{
     ConnState, DatagramReply, LongCommand, Next, Session, SessionState, SessionStep,
 };
-use crate::stats::failures::FailureKind;
+use crate::stats::failures::{FailureCause, FailureKind};
 
 #[derive(Debug)]
 struct OutOfSync;
@@ -33,7 +33,14 @@ impl Session {
         let line_end = memchr::memchr(b'\n', input).unwrap_or(input.len() - 1);
         let kind = match refusal.error {
             Some(error) => classify::of_error(error),
-            None => Some(FailureKind::ProtocolError),
+            None => {
+                if text::is_packet(input) {
+                    ctx.note_cause(FailureCause::UnexpectedBinary);
+                } else if memchr::memmem::find(&input[..line_end], b" HTTP/").is_some() {
+                    ctx.note_cause(FailureCause::Http);
+                }
+                Some(FailureKind::ProtocolError)
+            }
         };
         self.refuse(ctx, &refusal.of_line(line_end + 1), kind, None)
     }

@@ -12,6 +12,18 @@ named_enum! {
         /// A client speaks another protocol in which the server accepts no login.
         OtherProtocol = "other_protocol",
         ExpiredCertificate = "expired_certificate",
+        NoCertificate = "no_certificate",
+        /// A client's certificate is not from a CA of the server.
+        UnknownIssuer = "unknown_issuer",
+        /// A client has sent an alert about the certificate of the server.
+        DistrustedServer = "distrusted_server",
+        /// A client shares no version or cipher suite with the server.
+        IncompatibleTls = "incompatible_tls",
+        PlaintextOnTlsPort = "plaintext_on_tls_port",
+        TlsOnPlaintextPort = "tls_on_plaintext_port",
+        Http = "http",
+        /// A client speaks the binary protocol where text is expected.
+        UnexpectedBinary = "unexpected_binary",
     }
 }
 
@@ -19,7 +31,15 @@ impl FailureCause {
     const fn kind(self) -> FailureKind {
         match self {
             Self::SaslIsOff | Self::OtherProtocol => FailureKind::Unauthenticated,
-            Self::ExpiredCertificate => FailureKind::Tls,
+            Self::ExpiredCertificate
+            | Self::NoCertificate
+            | Self::UnknownIssuer
+            | Self::DistrustedServer
+            | Self::IncompatibleTls
+            | Self::PlaintextOnTlsPort => FailureKind::Tls,
+            Self::TlsOnPlaintextPort | Self::Http | Self::UnexpectedBinary => {
+                FailureKind::ProtocolError
+            }
         }
     }
 }

@@ -225,13 +225,13 @@ fn django_fails_over_with_tls_and_authentication() {
     secure(&site, &section(CLIENTS, "TLS in Django and Flask"));
     assert_no_session_is_lost(&mut site, &gunicorn());
     site.await_current();
-    let check = section(TUTORIAL, "6. Test the connection");
+    let check = section(TUTORIAL, "7. Test the connection");
     let variables = [
         command(&check, "export LARDER_SERVER").lines().next(),
         command(&check, "export LARDER_USER").lines().next(),
     ];
     let variables = variables.map(|line| line.expect("a line")).join("\n");
-    let variables = variables.replace("cache-1.example", "10.0.0.1");
+    let variables = variables.replace("cache-1.example:11212", "10.0.0.1:11211");
     let nodes = site.run(&format!("{variables}\nlarder cluster nodes"));
     assert!(nodes.contains("current"), "{nodes}");
 }

@@ -20,6 +20,7 @@ use crate::support::third_party::{Tunnel, needs, python, root, run};
 
 pub(super) const TUTORIAL: &str = "docs/tls-and-authentication.md";
 pub(super) const REPLICATION_STEP: &str = "4. Add credentials for replication";
+const LIVE_CACHE_STEPS: [&str; 2] = ["5. Keep the old port open", "9. Close the old port"];
 const FIRST_ROTATION_STEP: &str = "Renew a certificate";
 pub(super) const CLIENTS: &str = "docs/clients.md";
 
@@ -31,6 +32,11 @@ reloads=0
 systemctl() {
   case "$*" in
   'restart larderd')
+    if [ -e /etc/larder/larderd.pid ]; then
+      kill "$(cat /etc/larder/larderd.pid)"
+      while [ -e /etc/larder/larderd.pid ]; do sleep 0.02; done
+    fi
+    reloads=0
     larderd --config /etc/larder/larderd.conf $ACCOUNT --admin 127.0.0.1:0 \
       -d -P /etc/larder/larderd.pid > /etc/larder/log 2>&1 ;;
   'reload larderd')
@@ -52,14 +58,18 @@ larder() {
 struct Host {
     directory: tempfile::TempDir,
     port: u16,
+    /// The same as `port`, unless the steps for a live cache are followed.
+    tls_port: u16,
 }
 
 impl Host {
     /// A host with the configuration file of the package.
     fn new() -> Self {
+        let port = free_port();
         let host = Self {
             directory: tempfile::tempdir().expect("a directory"),
-            port: free_port(),
+            port,
+            tls_port: port,
         };
         let packaged = root().join("packaging/larderd.conf.example");
         let packaged = std::fs::read_to_string(packaged).expect("the packaged configuration");
@@ -70,9 +80,10 @@ impl Host {
 
     /// Replaces the address, port and directory of the manual with those of this test.
     fn localize(&self, text: &str) -> String {
-        text.replace("cache-1.example:11211", "10.0.0.1:11211")
+        text.replace("cache-1.example:1121", "10.0.0.1:1121")
             .replace("10.0.0.1", "127.0.0.2")
             .replace("11211", &self.port.to_string())
+            .replace("11212", &self.tls_port.to_string())
             .replace("/etc/larder", path_text(self.directory.path()))
     }
 
@@ -150,6 +161,11 @@ fn shell_block(text: &str) -> CodeBlock {
 fn the_guides_to_tls_and_credential_rotation_work() {
     needs!("openssl");
     let mut blocks = single_server_steps();
+    let closing = blocks
+        .iter()
+        .position(|block| block.section == LIVE_CACHE_STEPS[1]);
+    let anonymous = "(unset LARDER_USER LARDER_PASSWORD_FILE LARDER_TLS_CA; command larder -s 127.0.0.1:11211 get greeting)";
+    blocks.insert(closing.expect("the last step"), shell_block(anonymous));
     blocks.push(shell_block(
         "larder stats larder
         cp /etc/larder/shop.pem /etc/larder/first.pem
@@ -167,10 +183,12 @@ fn the_guides_to_tls_and_credential_rotation_work() {
     blocks.extend([with_certificate("first"), with_certificate("shop")]);
     blocks.push(shell_block(
         r#"printf 'set any 0 0 73\r\noperator %s\r\nrefresh_certs\r\nquit\r\n' "$(cat operator.password)" |
-        openssl s_client -quiet -verify_return_error -CAfile ca.pem -connect 127.0.0.1:11211"#,
+        openssl s_client -quiet -verify_return_error -CAfile ca.pem -connect 127.0.0.1:11212"#,
     ));
 
-    let outputs = Host::new().follow(&blocks);
+    let mut host = Host::new();
+    host.tls_port = free_port();
+    let outputs = host.follow(&blocks);
     let output_of = |words: &str| {
         let index = blocks.iter().position(|block| block.text.contains(words));
         outputs[index.expect(words)].as_str()
@@ -183,7 +201,8 @@ fn the_guides_to_tls_and_credential_rotation_work() {
         fingerprints.len() == 2 && fingerprints[0] == fingerprints[1],
         "{fingerprints:?}"
     );
-    assert!(output_of("larder clients").contains("USER"));
+    assert_eq!(output_of(anonymous).trim_end(), "hello");
+    assert!(output_of("larder clients").contains("LAST USED"));
     assert!(output_of("--tls-cert first.pem").starts_with("error: "));
     assert_eq!(output_of("--tls-cert shop.pem").trim_end(), "hello");
     assert_eq!(output_of("refresh_certs"), "STORED\r\nOK\r\n");
@@ -216,7 +235,13 @@ fn the_client_settings_for_tls_and_authentication_work() {
         "SASL modules"
     );
     let host = Host::new();
-    host.follow(&single_server_steps());
+    let mut blocks = single_server_steps();
+    blocks.retain(|block| !LIVE_CACHE_STEPS.contains(&block.section.as_str()));
+    blocks.insert(
+        1,
+        shell_block("echo 'listen 10.0.0.1,127.0.0.1' >> /etc/larder/larderd.conf"),
+    );
+    host.follow(&blocks);
     let assert_prints_hello = |command: &mut Command, program: &str| {
         let (code, output) = run(command, &host.localize(program));
         assert_eq!((code, output.trim_end()), (Some(0), "hello"), "{program}");

@@ -8,10 +8,11 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use crate::client::connection::expect_done;
-use crate::client::output::report::list_output;
+use crate::client::output::report::{align, list_output};
 use crate::client::{CliContext, ClientConnection, ClientError, ClientResult};
 use crate::protocol::client::is_key;
 use crate::report::figures::Report;
+use crate::report::units::duration_words;
 use crate::report::{List, lists};
 
 /// Time between the two samples that request rates are computed from, the same as the default of `larder top`.
@@ -52,8 +53,47 @@ pub(crate) fn run(context: &CliContext, options: &Clients) -> ClientResult<()> {
     context.each(|_, connection| {
         let limit = limit.and_then(|limit| usize::try_from(limit).ok());
         let (list, report) = busiest_clients(connection, limit.unwrap_or(usize::MAX))?;
-        Ok(list_output(list, &report, &report.rows("")))
+        let (mut text, json) = list_output(list, &report, &report.rows(""));
+        if !context.json {
+            text += &listener_use(connection)?;
+        }
+        Ok((text, json))
     })
+}
+
+/// Says when each listener was last used. Empty for a server that has only one, or that does not report it.
+fn listener_use(connection: &mut ClientConnection) -> ClientResult<String> {
+    let mut listeners: Vec<(String, Option<u64>)> = Vec::new();
+    let mut address = String::new();
+    let read = connection.stats_each(
+        &[b"conns"],
+        &mut |name, value| match name.rsplit(':').next() {
+            Some("addr") => address = value,
+            Some("state") if value == "conn_listening" => listeners.push((address.clone(), None)),
+            Some("unused_s") => {
+                if let Some((_, unused_s)) = listeners.last_mut() {
+                    *unused_s = value.parse().ok();
+                }
+            }
+            _ => {}
+        },
+    );
+    if let Err(error @ (ClientError::Broken(_) | ClientError::Interrupted)) = read {
+        return Err(error);
+    }
+    // This command has just used one of them.
+    if listeners.len() < 2 || listeners.iter().all(|(_, unused_s)| unused_s.is_none()) {
+        return Ok(String::new());
+    }
+    let mut lines = vec![vec!["LISTENER".to_owned(), "LAST USED".to_owned()]];
+    for (address, unused_s) in listeners {
+        let last = match unused_s {
+            Some(unused_s) => format!("{} ago", duration_words(unused_s)),
+            None => "not since the start".to_owned(),
+        };
+        lines.push(vec![address, last]);
+    }
+    Ok(format!("\n{}", align(&lines, &[])))
 }
 
 /// Returns the `limit` busiest clients and the total number connected. memcached has no per-client counters, so its

@@ -176,5 +176,38 @@ pub(super) fn explain(cause: FailureCause) -> (&'static str, Fix) {
             "the certificate of a client has expired, so it cannot connect",
             "issue that client a new certificate, and restart it".into(),
         ),
+        FailureCause::NoCertificate => (
+            "a client has sent no certificate, and this port requires one",
+            "configure that client with a certificate and its key".into(),
+        ),
+        FailureCause::UnknownIssuer => (
+            "the certificate of a client is not from a CA in `ssl-ca-cert`",
+            "issue that client a certificate from your CA, or add its CA to that file and `systemctl reload larderd`".into(),
+        ),
+        FailureCause::DistrustedServer => (
+            "a client has rejected the server's certificate",
+            "give that client the server's CA, and check that the certificate is valid and lists the name that the \
+             client connects to".into(),
+        ),
+        FailureCause::IncompatibleTls => (
+            "a client offers no TLS version or algorithm that this server accepts",
+            "update that client, or check `ssl-min-version` and `ssl-ciphers`".into(),
+        ),
+        FailureCause::PlaintextOnTlsPort => (
+            "a client does not use TLS, and this port requires it",
+            "enable TLS in that client".into(),
+        ),
+        FailureCause::TlsOnPlaintextPort => (
+            "a client uses TLS on a port without TLS",
+            "give that client a port with TLS, or turn off its TLS".into(),
+        ),
+        FailureCause::Http => (
+            "a client has sent an HTTP request to the cache port",
+            "point health checks and scrapers at the admin listener".into(),
+        ),
+        FailureCause::UnexpectedBinary => (
+            "a client has sent a binary request where the port or its connection uses the text protocol",
+            "switch that client to the text protocol, or allow both protocols with `protocol auto` (-B) and restart larderd".into(),
+        ),
     }
 }

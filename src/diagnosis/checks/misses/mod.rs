@@ -4,7 +4,9 @@
 mod added;
 
 use self::added::{absent_lookups, added_traffic, has_only_gained_misses, includes};
-use super::miss_causes::{CauseKind, explain, explain_prefix, mostly_from, stampede};
+use super::miss_causes::{
+    CauseKind, explain, explain_prefix, misses_and_stores, mostly_from, stampede,
+};
 use super::percent;
 use crate::diagnosis::CheckName;
 use crate::diagnosis::Severity::{Critical, Note, Warning};
@@ -41,7 +43,7 @@ const PREFIX_MISSES_MIN: f64 = 2.0;
 const PREFIX_DROP_MIN: f64 = 25.0;
 const PREFIX_ERRORS_MIN: f64 = 6.0;
 
-const MEANING: &str = "the misses add load to the database behind the cache";
+const MEANING: &str = "the misses may add load to the database behind the cache";
 
 pub(super) fn hits(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let first = out.diagnoses.len();
@@ -68,7 +70,8 @@ fn drop_of_all_keys(metrics: &ServerMetrics, fall: HitRatioDrop, out: &mut Diagn
     let seen = format!("the hit ratio fell from {before} % to {now} % {since} ago");
     if let Some(group) = absent_lookups(metrics).first() {
         let keys = keys(group);
-        return report! { out, Note; "{seen}: clients look up {keys} that nobody stores, and the other keys hit as before";
+        let rates = misses_and_stores(group);
+        return report! { out, Note; "{seen}: clients look up {keys} that may not exist, and the other keys hit as before; for those keys, {rates}";
         "this is normal for a denylist or a lock, where a miss is the answer";
         "if these misses reach a database, store the results, and also empty ones if clients may learn late of a new entry, which rules out denylists and locks" };
     }

@@ -6,7 +6,7 @@
 #[cfg(test)]
 mod tests;
 
-use super::miss_causes::{CauseKind, explain};
+use super::miss_causes::{CauseKind, IF_REFILLED, explain};
 use crate::diagnosis::Severity::{Note, Warning};
 use crate::diagnosis::metrics::startup::StartupMetrics;
 use crate::diagnosis::{Diagnoses, ServerMetrics};
@@ -70,10 +70,10 @@ pub(super) fn restart(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
             "the server started {uptime} ago with an empty cache, under load: {miss_percent} % of the gets in the last \
              minute missed (about {rate} per second, {total} since startup)"
         ),
-        "if this was a restart, the items are lost, and the misses add load to the database behind the cache",
+        "if this was a restart, the items are lost, and the misses may add load to the database behind the cache",
         format!(
             "if the start was not planned, look for the cause of the exit in the service's log, and for the OOM killer \
-             in `dmesg`; wait for the cache to warm up; {prevention}"
+             in `dmesg`; {IF_REFILLED}; {prevention}"
         ),
     );
 }

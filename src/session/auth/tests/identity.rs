@@ -347,3 +347,33 @@ fn a_first_set_on_an_open_port_is_a_login_only_if_it_is_valid() {
     }
     assert_eq!(status(&connect().send(&get("k"))), Some(0));
 }
+
+#[test]
+fn a_password_is_not_stored_after_other_requests_or_with_trailing_whitespace() {
+    let server = server("root:root\nuser *@:11211 +@read +@write\n");
+    let connect = || server.client_at(1, "127.0.0.1:11211", None);
+    let many_gets = "mg none q\r\n".repeat(40);
+    for before in [
+        "",
+        "version\r\n",
+        "get a b\r\nget c\r\n",
+        "add a 0 0 3\r\nget\r\n",
+        &many_gets,
+    ] {
+        for value in ["root root", "root root\n", "root root \r\n"] {
+            let login = format!("set auth 0 0 {}\r\n{value}\r\n", value.len());
+            let replies = connect().request(&format!("{before}{login}verbosity 0\r\n"));
+            assert!(
+                replies.ends_with("STORED\r\nOK\r\n"),
+                "{before}{login}{replies}"
+            );
+            assert_eq!(
+                connect().request("get auth\r\n"),
+                "END\r\n",
+                "{before}{login}"
+            );
+        }
+    }
+    let second = "set a 0 0 1\r\nx\r\nset b 0 0 9\r\nroot root\r\nmg b\r\n";
+    assert_eq!(connect().request(second), "STORED\r\nSTORED\r\nHD\r\n");
+}

@@ -145,6 +145,11 @@ impl Shared {
         let mut collector = self.collector.lock();
         collector.take_samples(&self.registry, &self.store, delimiter, now);
         collector.latencies.record(latency, now.uptime_s);
+        let workers = self.registry.workers().iter();
+        let not_stored = workers.map(|it| it.contention.not_stored.get()).sum();
+        collector
+            .command_mix
+            .record(&reading.totals, not_stored, now.uptime_s);
         collector
             .startup
             .record(&reading.totals, reading.store.curr_items, now.uptime_s);
