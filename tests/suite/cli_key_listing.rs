@@ -10,7 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::support::Server;
-use crate::support::cli::{LARDER, command, larder, larder_json, larder_ok};
+use crate::support::cli::{LARDER, command, larder, larder_fails, larder_json, larder_ok};
 use crate::support::process::{Running, test_timeout};
 use crate::support::third_party::needs;
 
@@ -173,6 +173,17 @@ fn mock_memcached(version: &'static str, stored: usize, listed: usize) -> (Strin
         }
     });
     (address, receiver)
+}
+
+#[test]
+fn a_memcached_that_is_too_old_for_a_command_is_refused_with_the_reason() {
+    for (version, command, reason) in [
+        ("1.5.3", "size", "older than 1.5.4"),
+        ("1.5.22", "dump", "needs the meta commands"),
+    ] {
+        let (address, _) = mock_memcached(version, 1000, 1000);
+        larder_fails(&address, &[command], 6, reason);
+    }
 }
 
 #[test]

@@ -64,7 +64,8 @@ fn size_predicts_the_memory_for_the_items_of_a_memcached_and_leaves_them_unread(
         text.starts_with("These items take 1.45 MiB in memcached") && !text.contains("secret"),
         "{text}"
     );
-    assert!(text.ends_with("set `memory-limit 16`.\n"), "{text}");
+    assert!(text.ends_with("times as many of these items.\n"), "{text}");
+    assert_eq!(estimate["memory_limit_mib"], 16);
     let listing = larder_ok(&address, &["--json", "keys"]);
     assert!(listing.contains("\"fetched\":false") && !listing.contains("\"fetched\":true"));
 
@@ -75,6 +76,95 @@ fn size_predicts_the_memory_for_the_items_of_a_memcached_and_leaves_them_unread(
         6,
         "cannot list the items",
     );
+}
+
+#[test]
+fn the_suggested_limit_suits_the_options_and_the_evictions_of_a_memcached() {
+    needs!("memcached");
+    for (options, count, limit) in [
+        (["-m", "64", "-I", "16m"], 100, 32),
+        (["-m", "20", "-I", "1m"], 20_000, 20),
+    ] {
+        let memcached = Server::memcached(&options);
+        fill(&memcached, count);
+        let estimate = larder_json(&memcached.address().to_string(), &["size"]);
+        assert_eq!(estimate["memory_limit_mib"], limit, "{estimate}");
+    }
+}
+
+#[test]
+fn size_neither_counts_nor_reads_the_values_on_flash() {
+    needs!("memcached");
+    let folder = tempfile::tempdir().expect("a directory");
+    let flash = format!(
+        "ext_page_size=8,ext_path={}/flash:64m,ext_wbuf_size=2,ext_item_age=0,ext_recache_rate=0,ext_max_sleep=10000",
+        path_text(folder.path())
+    );
+    let memcached = Server::memcached(&["-m", "32", "-o", &flash]);
+    let mut client = memcached.connect();
+    let value = "v".repeat(50_000);
+    let set = |number| {
+        (
+            format!("set v:{number} 0 0 50000\r\n{value}\r\n"),
+            "STORED\r\n".to_owned(),
+        )
+    };
+    client.ask_all((0..200).map(set));
+    client.await_stat("extstore_objects_used", |count| count == 200);
+    let estimate = larder_json(&memcached.address().to_string(), &["size"]);
+    assert!(
+        estimate["memcached_bytes"].as_u64() < Some(100_000),
+        "{estimate}"
+    );
+    assert_eq!(client.stat("get_extstore"), 0);
+}
+
+#[test]
+fn a_memcached_without_the_text_protocol_is_refused_with_that_reason() {
+    needs!("memcached");
+    let memcached = Server::memcached(&["-B", "binary"]);
+    for command in ["size", "dump"] {
+        larder_fails(
+            &memcached.address().to_string(),
+            &[command],
+            6,
+            "only the binary protocol",
+        );
+    }
+}
+
+#[test]
+fn clients_shows_when_each_listener_was_last_used() {
+    let [used, unused] = [(); 2].map(|()| free_port());
+    let server = Server::start(&["-l", &format!("127.0.0.1:{used},127.0.0.1:{unused}")]);
+    Client::tcp(([127, 0, 0, 1], used).into()).ask("mn\r\n", "MN\r\n");
+    let text = larder_ok(&server.address().to_string(), &["clients"]);
+    let row = |port| {
+        text.lines()
+            .find(|it| it.starts_with(&format!("tcp:127.0.0.1:{port} ")))
+    };
+    assert!(row(used).is_some_and(|it| it.ends_with(" ago")), "{text}");
+    assert!(
+        row(unused).is_some_and(|it| it.ends_with("not since the start")),
+        "{text}"
+    );
+}
+
+#[test]
+fn doctor_says_why_a_connection_was_closed() {
+    for (request, cause) in [
+        (&b"GET / HTTP/1.1\r\n"[..], "an HTTP request"),
+        (b"\x16\x03\x01\x02\x00", "uses TLS on a port without TLS"),
+        (b"mn\r\n\x80\x0a\x00\x00", "a binary request"),
+    ] {
+        let server = Server::start(&[]);
+        server.connect().send(request);
+        assert!(
+            wait_until(|| doctor(&server, &[]).contains(cause)),
+            "{}",
+            doctor(&server, &[])
+        );
+    }
 }
 
 #[test]
@@ -122,6 +212,10 @@ fn clients_get_their_passwords_while_an_open_port_serves_the_others() {
     moved.ask(
         "set auth 0 0 11\r\nshop secret\r\nmg note v\r\n",
         "STORED\r\nVA 11\r\nshop closed\r\n",
+    );
+    connect().ask(
+        "mn\r\nset auth 0 0 12\r\nshop secret\n\r\n",
+        "MN\r\nSTORED\r\n",
     );
     anonymous.ask("mg auth\r\n", "EN\r\n");
     assert!(doctor(&server, &[]).contains(&format!(

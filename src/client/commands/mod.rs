@@ -278,9 +278,11 @@ Examples:
 larderd estimates the hit ratios from the requests that it has served recently, over a few hours at most. With several servers or \
 --cluster, the results are combined.
 
-Against memcached, the command estimates what its items would take in larderd, and suggests a memory limit. It lists \
+Against memcached, the command estimates what its items would take in larderd. With --json, memory_limit_mib is a \
+limit that holds them, or today's if the server evicts or has extstore. The command lists \
 keys for up to 15 seconds, and then reads up to 10,000 values within 30 seconds, at most 2,000 or 20 MB in a second. \
-That changes no value, no TTL and, from memcached 1.6, not the order of eviction. No value is shown or saved.
+That changes no value, no TTL and, from memcached 1.6, not the order of eviction. No value is shown or saved, \
+and none is read from flash.
 
 {STALE_ITEMS}
 
@@ -409,6 +411,9 @@ Examples:
     #[command(after_help = help(&lists::CLIENTS, "\
 The command takes a second to measure request rates. With memcached, it shows `stats conns` and cannot close \
 connections.
+
+If larderd has several listeners, a second table shows when any client last connected to each or sent a request. In \
+`larder stats conns`, that is unused_s.
 
 Examples:
   larder clients

@@ -24,6 +24,8 @@ use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientRe
 use crate::protocol::client::archive::{ListedItem, listed};
 use crate::report::figures::Report;
 
+/// Older listings have no end, and no sizes.
+const LISTING_SINCE: ServerVersion = ServerVersion(1, 5, 4);
 const HASH_WALK_SINCE: ServerVersion = ServerVersion(1, 6, 9);
 const UNLOCKED_HASH_WALK_SINCE: ServerVersion = ServerVersion(1, 6, 19);
 const SAFE_CLOSE_SINCE: ServerVersion = ServerVersion(1, 6, 26);
@@ -73,6 +75,9 @@ impl KeyListing {
         let stats = connection.stats_if_any(&[])?;
         let version = stats.get("version").and_then(ServerVersion::parse);
         let is_before = |fixed| version.is_some_and(|version| version < fixed);
+        if is_before(LISTING_SINCE) {
+            return Err(unlistable("its version is older than 1.5.4"));
+        }
         let mut is_in_hash_order = !is_before(match coverage {
             Coverage::Complete => HASH_WALK_SINCE,
             Coverage::Sample => UNLOCKED_HASH_WALK_SINCE,
@@ -158,6 +163,22 @@ impl Drop for KeyListing {
             count += 1;
         }
     }
+}
+
+/// Fails at once for a server that speaks only the binary protocol, where a listing would run into the timeout.
+pub(crate) fn require_text_protocol(context: &CliContext, server: &Address) -> ClientResult<()> {
+    if ClientConnection::is_binary_only(server, &context.access)? {
+        return Err(unlistable(
+            "it speaks only the binary protocol, as with SASL (-S)",
+        ));
+    }
+    Ok(())
+}
+
+fn unlistable(cause: &str) -> ClientError {
+    ClientError::unsupported(format!(
+        "it cannot list its keys, because {cause}. To replace it, give larderd the same -m, and start with an empty cache"
+    ))
 }
 
 /// Whether a network lies between the ends of a connection. Those of a Unix socket have no address.

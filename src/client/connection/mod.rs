@@ -35,6 +35,7 @@ use zeroize::Zeroizing;
 use super::error::{ConnectionLimit, TLS_ALERT, is_timeout};
 use super::repl::interrupt::Interrupt;
 use super::{ClientError, ClientResult};
+use crate::protocol::binary::Opcode;
 use crate::protocol::client::binary::{self, ClientRequest, Packet};
 use crate::protocol::client::{self as wire, Malformed, Reply};
 use address::Address;
@@ -82,6 +83,10 @@ const NEEDS_BINARY: &str = "a memcached with -B binary needs --binary";
 const ANONYMOUS_NEEDS_SASL: &str =
     "SASL authentication (-S), needed where the users file has `user *`";
 
+/// Error text for a command of the text protocol on such a server.
+const ANONYMOUS_PORT: &str = "this command needs the text protocol, in which larder sends no password to a port that \
+    admits anonymous clients; use another port, or run it without --user and LARDER_USER";
+
 #[derive(Clone, Default)]
 pub struct ConnectOptions {
     /// Timeout for connecting, and for each read and write.
@@ -117,6 +122,8 @@ pub struct ClientConnection {
     /// The connection uses the binary protocol. The server picks the protocol from the first byte, so it cannot change
     /// later.
     pub(super) binary: bool,
+    /// Why a binary connection cannot run a command of the text protocol.
+    text_obstacle: &'static str,
     /// The server does not require authentication, so the password was not sent.
     pub(super) skipped_authentication: bool,
     /// The server has sent [`AT_LIMIT`].
@@ -152,11 +159,30 @@ impl ClientConnection {
             Err(error) => return Err(error),
         };
         connection = Self::connect(address, access, true)?;
+        if is_anonymous {
+            connection.text_obstacle = ANONYMOUS_PORT;
+        }
         connection.skipped_authentication =
             connection.authenticate_sasl(login)? == AuthOutcome::Skipped;
         match is_anonymous && connection.skipped_authentication {
             true => Err(ClientError::unsupported(ANONYMOUS_NEEDS_SASL)),
             false => Ok(connection),
+        }
+    }
+
+    /// Whether the server closes a connection at a text request, and answers a binary one, as with SASL alone.
+    pub(super) fn is_binary_only(address: &Address, access: &ConnectOptions) -> ClientResult<bool> {
+        let mut connection = Self::connect(address, access, false)?;
+        // Such a server waits silently for anything that is shorter than the header of a packet.
+        let asked = connection.command(&[format!("{:<24}", "stats").as_bytes()]);
+        match asked.and_then(|()| connection.line()) {
+            Err(ClientError::Broken(cause)) if is_disconnect(&cause) => {
+                let version = ClientRequest::new(Opcode::Version, b"", b"");
+                Ok(Self::connect(address, access, true)?
+                    .exchange(&version, |_| ())
+                    .is_ok())
+            }
+            answer => answer.map(|_| false),
         }
     }
 
@@ -167,6 +193,7 @@ impl ClientConnection {
             stream,
             tls: access.tls.clone(),
             binary,
+            text_obstacle: "this command needs the text protocol",
             skipped_authentication: false,
             is_refused: false,
             interrupt: access.interrupt.clone(),
@@ -240,9 +267,7 @@ impl ClientConnection {
 
     fn send_text(&mut self, request: &[u8]) -> ClientResult<()> {
         if self.binary {
-            return Err(ClientError::unsupported(
-                "this command needs the text protocol",
-            ));
+            return Err(ClientError::unsupported(self.text_obstacle));
         }
         self.send(request)
     }

@@ -5,6 +5,9 @@
 pub(crate) struct ServerVersion(pub(crate) u32, pub(crate) u32, pub(crate) u32);
 
 impl ServerVersion {
+    /// The first version with the meta commands. 1.5.19 to 1.5.22 have a draft with another syntax.
+    pub(crate) const META: Self = Self(1, 6, 0);
+
     /// Ignores a packager's suffix, as in `1.6.45_2`.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split(|letter: char| !letter.is_ascii_digit());

@@ -12,6 +12,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{CertificateError, ClientConfig, ClientConnection};
 use socket2::Socket;
 
+use crate::client::error::is_timeout;
 use crate::client::{ClientError, ClientResult};
 use crate::cluster::Node;
 use crate::limits::CERTIFICATE_FILE_SIZE_MAX;
@@ -111,6 +112,11 @@ impl ClientTls {
 fn handshake_error(error: io::Error) -> io::Error {
     if error.kind() == io::ErrorKind::UnexpectedEof {
         return io::Error::other("TLS: the server closed the connection; is TLS enabled there?");
+    }
+    if is_timeout(&error) {
+        return io::Error::other(
+            "TLS: the server did not answer the handshake in time; is TLS enabled there?",
+        );
     }
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     match cause {

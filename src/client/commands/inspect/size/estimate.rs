@@ -9,8 +9,10 @@ use std::time::{Duration, Instant};
 
 use super::listing::{ServerStats, list};
 use super::sample::{Candidate, weight};
+use super::vanished::estimate_vanished;
 use crate::client::connection::passive_read::PassiveRead;
 use crate::client::connection::reply_error;
+use crate::client::connection::server_version::ServerVersion;
 use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientResult};
 use crate::protocol::client::Reply;
 use crate::report::units;
@@ -38,6 +40,8 @@ pub(super) struct Share {
     pub(super) memcached_bytes: f64,
     pub(super) larder_bytes: f64,
     pub(super) is_large: bool,
+    /// The item was gone before it could be read, so `larder_bytes` is a guess.
+    pub(super) has_vanished: bool,
 }
 
 #[derive(Debug, Default)]
@@ -45,6 +49,8 @@ pub(super) struct Estimate {
     pub(super) shares: Vec<Share>,
     pub(super) listed_count: usize,
     pub(super) has_flash: bool,
+    /// The lowest `-m` that suits the server's options and its evictions, in bytes.
+    pub(super) limit_min: u64,
     /// Only a part of the items was listed, and not in random order.
     pub(super) is_biased: bool,
 }
@@ -54,6 +60,7 @@ enum Kept {
     /// A small value, which can be measured only once the dictionary is known.
     Value(Put, Vec<u8>),
     Memory(u64),
+    Vanished,
 }
 
 /// `server_count` is the number of servers that share the limits of the run.
@@ -66,6 +73,7 @@ pub(super) fn estimate(
     let mut connection = context.connect_to(server)?;
     let stats = ServerStats {
         general: connection.stats(&[])?,
+        settings: connection.stats_if_any(&[b"settings"])?,
         slabs: connection.stats(&[b"slabs"])?,
         items: connection.stats_if_any(&[b"items"])?,
     };
@@ -79,7 +87,7 @@ pub(super) fn estimate(
     })?;
 
     let (candidates, mut threshold) = listed.sampler.finish();
-    let mut reader = Reader::new(context.connect_to(server)?)?;
+    let mut reader = Reader::new(context.connect_to(server)?, &stats)?;
     let large = SizeTrial::new(std::iter::empty())?;
     let total = candidates.len();
     let mut sample = Vec::new();
@@ -92,11 +100,8 @@ pub(super) fn estimate(
         context
             .progress
             .show(format!("{server}: measuring item {number} of {total}"));
-        sample.extend(
-            reader
-                .sample(&candidate, &large)?
-                .map(|kept| (candidate, kept)),
-        );
+        let kept = reader.sample(&candidate, &large)?;
+        sample.push((candidate, kept));
     }
     drop(large);
     reader.passive.warn(context);
@@ -107,7 +112,8 @@ pub(super) fn estimate(
     }
 
     let mut shares = measure(sample, threshold, &listed.class_weights)?;
-    // This also accounts for the items that were not listed, or have vanished since.
+    estimate_vanished(&mut shares);
+    // This also accounts for the items that were not listed.
     let scale = listed.memory / shares.iter().map(|it| it.memcached_bytes).sum::<f64>();
     for share in &mut shares {
         share.memcached_bytes *= scale;
@@ -117,8 +123,22 @@ pub(super) fn estimate(
         shares,
         listed_count: listed.count,
         has_flash: stats.general.number("extstore_objects_used") > 0,
+        limit_min: limit_min(&stats),
         is_biased: listed.is_biased,
     })
+}
+
+fn limit_min(stats: &ServerStats) -> u64 {
+    // A server that is short of memory holds fewer items than its clients want.
+    let is_short = ["evictions", "store_no_memory"]
+        .iter()
+        .any(|name| stats.general.number(name) > 0);
+    let today = if is_short || stats.has_flash() {
+        stats.general.number("limit_maxbytes")
+    } else {
+        0
+    };
+    today.max(stats.settings.number("item_size_max").saturating_mul(2))
 }
 
 /// Reads values at a limited rate.
@@ -132,32 +152,39 @@ struct Reader {
 }
 
 impl Reader {
-    fn new(mut connection: ClientConnection) -> ClientResult<Self> {
+    fn new(mut connection: ClientConnection, stats: &ServerStats) -> ClientResult<Self> {
         let begun = Instant::now();
+        let version = stats.general.get("version").and_then(ServerVersion::parse);
+        let lacks_meta = version.is_some_and(|version| version < ServerVersion::META);
+        let passive = if lacks_meta {
+            PassiveRead::default()
+        } else {
+            PassiveRead::begin(&mut connection, b"larder")?
+        };
         Ok(Self {
-            passive: PassiveRead::begin(&mut connection, b"larder")?,
+            passive,
             connection,
             begun,
             due: begun,
-            lacks_meta: false,
+            lacks_meta,
         })
     }
 
-    /// Returns `None` if the item is gone.
-    fn sample(&mut self, candidate: &Candidate, large: &SizeTrial) -> ClientResult<Option<Kept>> {
-        if candidate.size > SizeTrial::SIZE_MAX.into() {
-            return Ok(Some(Kept::Memory(candidate.memory)));
-        }
+    fn sample(&mut self, candidate: &Candidate, large: &SizeTrial) -> ClientResult<Kept> {
+        let listed_size = match candidate.size {
+            Some(size) if size <= SizeTrial::SIZE_MAX.into() => size,
+            _ => return Ok(Kept::Memory(candidate.memory)),
+        };
         sleep(self.due.saturating_duration_since(Instant::now()));
         let read_at = Instant::now();
         let found = self.read(&candidate.key)?;
         let size = found.as_ref().map_or(0, |(_, value)| value.len());
         self.due =
             read_at + Duration::from_secs_f64((size as f64 / BYTES_PER_S).max(1.0 / READS_PER_S));
-        Ok(found.map(|(put, value)| {
-            if size as u64 > candidate.size {
-                // The value is on flash, and only its header is in memory.
-                Kept::Memory(candidate.memory)
+        Ok(found.map_or(Kept::Vanished, |(put, value)| {
+            if size as u64 > listed_size {
+                // The listed item has been replaced.
+                Kept::Vanished
             } else if size <= SizeTrial::SMALL_SIZE_MAX {
                 Kept::Value(put, value)
             } else {
@@ -229,12 +256,14 @@ fn measure(
                 .memory_of(&candidate.key, put, value)
                 .map_or(candidate.memory, u64::from),
             Kept::Memory(memory) => *memory,
+            Kept::Vanished => candidate.memory,
         };
         let weight = weight(&candidate);
         Share {
             memcached_bytes: weight * candidate.memory as f64,
             larder_bytes: weight * memory as f64 * PAGE_OVERHEAD,
             is_large: matches!(kept, Kept::Memory(_)),
+            has_vanished: matches!(kept, Kept::Vanished),
             key: candidate.key,
         }
     };

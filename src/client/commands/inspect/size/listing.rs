@@ -23,11 +23,33 @@ const LISTED_SHARE_MIN: f64 = 0.95;
 const PAGE_SIZE: u64 = 1 << 20;
 const HASH_ENTRY_SIZE: u64 = 8;
 
-/// The replies to `stats`, `stats slabs` and `stats items`.
+/// The replies to `stats`, and to its groups `settings`, `slabs` and `items`.
 pub(super) struct ServerStats {
     pub(super) general: Report,
+    pub(super) settings: Report,
     pub(super) slabs: Report,
     pub(super) items: Report,
+}
+
+impl ServerStats {
+    pub(super) fn has_flash(&self) -> bool {
+        self.general.get("extstore_limit_maxbytes").is_some()
+    }
+
+    /// The size above which a listed item of this class has only its header in memory. memcached lists the size with
+    /// the value. The class with the largest chunk holds chains instead.
+    fn flash_threshold(&self, class: u64) -> u64 {
+        let chunk_size = self.slabs.number(&format!("{class}:chunk_size"));
+        let largest = self
+            .settings
+            .get("slab_chunk_max")
+            .and_then(|it| it.parse().ok());
+        if self.has_flash() && (1..largest.unwrap_or(PAGE_SIZE / 2)).contains(&chunk_size) {
+            chunk_size
+        } else {
+            u64::MAX
+        }
+    }
 }
 
 /// What has been read of a listing.
@@ -46,6 +68,7 @@ pub(super) struct Listed {
 struct ListedClass {
     /// A chunk's share of a page, in bytes.
     page_share: u64,
+    flash_threshold: u64,
     count: u64,
     memory: u64,
 }
@@ -75,17 +98,25 @@ pub(super) fn list(
                 page_share: PAGE_SIZE
                     .checked_div(stats.slabs.number(&name))
                     .unwrap_or(0),
+                flash_threshold: stats.flash_threshold(item.class),
                 ..ListedClass::default()
             }
         });
+        let is_on_flash = item.size > class.flash_threshold;
+        let size_in_memory = item.size.min(class.flash_threshold);
         // An item above the largest chunk is a chain, which wastes little.
-        let memory = item.size.max(class.page_share) + HASH_ENTRY_SIZE;
+        let memory = size_in_memory.max(class.page_share) + HASH_ENTRY_SIZE;
         class.count += 1;
         class.memory += memory;
         count += 1;
-        size += item.size as f64;
+        size += size_in_memory as f64;
         if is_nameable(&item.key) {
-            sampler.offer(item.key, item.size, memory, item.class);
+            sampler.offer(
+                item.key,
+                (!is_on_flash).then_some(item.size),
+                memory,
+                item.class,
+            );
         }
         if count.is_multiple_of(1000) {
             let shown = units::count(count as u64);

@@ -14,8 +14,8 @@ use crate::util::random::Random;
 pub(super) struct Candidate {
     pub(super) priority: u64,
     pub(super) key: Vec<u8>,
-    /// Key, value and header, in bytes.
-    pub(super) size: u64,
+    /// Key, value and header, in bytes. `None` if the value is on flash.
+    pub(super) size: Option<u64>,
     /// What the item takes in memcached, in bytes.
     pub(super) memory: u64,
     pub(super) class: u64,
@@ -39,7 +39,7 @@ impl Sampler {
         }
     }
 
-    pub(super) fn offer(&mut self, key: Vec<u8>, size: u64, memory: u64, class: u64) {
+    pub(super) fn offer(&mut self, key: Vec<u8>, size: Option<u64>, memory: u64, class: u64) {
         const STEPS: u64 = 1 << 24;
         let priority = memory.saturating_mul(STEPS) / (1 + self.random.below(STEPS));
         if priority <= self.threshold {
@@ -80,7 +80,7 @@ mod tests {
         let mut sampler = Sampler::new(4000, 1);
         for number in 0..200_000 {
             let memory = if number < 2000 { 9900 } else { 100 };
-            sampler.offer(Vec::new(), memory, memory, 1);
+            sampler.offer(Vec::new(), Some(memory), memory, 1);
         }
         let (sample, beyond) = sampler.finish();
         for (part, threshold) in [
@@ -102,7 +102,7 @@ mod tests {
     fn a_short_listing_is_kept_whole() {
         let mut sampler = Sampler::new(3, 1);
         for memory in [100, 200, 300] {
-            sampler.offer(Vec::new(), memory, memory, 1);
+            sampler.offer(Vec::new(), Some(memory), memory, 1);
         }
         let (sample, threshold) = sampler.finish();
         assert_eq!((sample.len(), threshold), (3, 0));

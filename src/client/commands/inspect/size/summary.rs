@@ -1,4 +1,4 @@
-//! Turns the estimates for memcached servers into a sentence, a table of key prefixes and a suggested limit.
+//! Turns the estimates for memcached servers into a table of key prefixes, a few sentences, and for the JSON a limit.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,14 @@ const ROW_COUNT_MAX: usize = 8;
 
 /// A prefix with more than this share of the memory is split at its next colon, if it has at most this many parts.
 const SPLIT_SHARE: f64 = 0.8;
-const PART_COUNT_MAX: usize = 4;
+pub(super) const PART_COUNT_MAX: usize = 4;
+
+/// A prefix with a smaller share of the memory, or with fewer sampled items, may be an identifier, and is not shown.
+const ROW_SHARE_MIN: f64 = 0.01;
+const ROW_ITEM_COUNT_MIN: usize = 5;
+
+/// The items that could not be read are mentioned from this share of the memory.
+const VANISHED_SHARE_MIN: f64 = 0.05;
 
 /// The widths of a prefix and of the longest bar, with which the table fits into 80 columns.
 const PREFIX_WIDTH: usize = 28;
@@ -40,6 +47,7 @@ const LIMIT_MIN_MIB: u64 = 16;
 struct Memory {
     memcached: f64,
     larder: f64,
+    sampled_count: usize,
 }
 
 impl Memory {
@@ -47,7 +55,16 @@ impl Memory {
         shares.into_iter().fold(Self::default(), |sum, share| Self {
             memcached: sum.memcached + share.memcached_bytes,
             larder: sum.larder + share.larder_bytes,
+            sampled_count: sum.sampled_count + 1,
         })
+    }
+
+    fn plus(self, other: Self) -> Self {
+        Self {
+            memcached: self.memcached + other.memcached,
+            larder: self.larder + other.larder,
+            sampled_count: self.sampled_count + other.sampled_count,
+        }
     }
 
     fn gain(self) -> f64 {
@@ -56,7 +73,7 @@ impl Memory {
 }
 
 /// A key up to its colon with this number, or up to its last one. The rest is often an identifier or a secret.
-fn prefix(key: &[u8], part_count: usize) -> &[u8] {
+pub(super) fn prefix(key: &[u8], part_count: usize) -> &[u8] {
     let colons = key.iter().enumerate().filter(|(_, byte)| **byte == b':');
     &key[..colons.take(part_count).last().map_or(0, |(at, _)| at + 1)]
 }
@@ -136,12 +153,16 @@ fn table(rows: &[(&[u8], Memory)], rest: Memory) -> String {
 
 fn notes(estimates: &[Estimate], shares: &[&Share], total: Memory) -> Vec<String> {
     let mut notes = Vec::new();
-    if shares.len() < SAMPLE_COUNT_MIN {
-        let count = units::counted(shares.len() as u64, "item");
+    let vanished = Memory::of(shares.iter().copied().filter(|it| it.has_vanished));
+    let have_many_vanished = vanished.memcached > VANISHED_SHARE_MIN * total.memcached;
+    let has_flash = estimates.iter().any(|it| it.has_flash);
+    let measured_count = shares.len() - vanished.sampled_count;
+    if measured_count < SAMPLE_COUNT_MIN {
+        let count = units::counted(measured_count as u64, "item");
         notes.push(format!(
             "The sample has only {count}, which is too few for a reliable estimate."
         ));
-    } else if total.gain() < GAIN_MIN {
+    } else if total.gain() < GAIN_MIN && !have_many_vanished && !has_flash {
         notes.push(
             "There is little memory to gain, because these values do not compress.".to_owned(),
         );
@@ -149,8 +170,15 @@ fn notes(estimates: &[Estimate], shares: &[&Share], total: Memory) -> Vec<String
     if estimates.iter().any(|it| it.is_biased) {
         notes.push("The estimate is less certain, because memcached counts more items than it has listed. Before 1.6.19, it lists the oldest first and skips those in use. Over a slow link, fewer are listed, so run the command on its host.".to_owned());
     }
-    if estimates.iter().any(|it| it.has_flash) {
-        notes.push("Values on flash are not included.".to_owned());
+    if have_many_vanished {
+        let size = units::size(vanished.memcached);
+        notes.push(format!(
+            "Items of {size} expired or changed before they could be read. They count like the others with their \
+             prefix, or else without a gain."
+        ));
+    }
+    if has_flash {
+        notes.push("Values on flash are not included, only their keys.".to_owned());
     }
     let large = Memory::of(
         shares
@@ -172,26 +200,29 @@ fn notes(estimates: &[Estimate], shares: &[&Share], total: Memory) -> Vec<String
 pub(super) fn summarize(estimates: &[Estimate]) -> CommandOutput {
     let shares: Vec<&Share> = estimates.iter().flat_map(|it| &it.shares).collect();
     let total = Memory::of(shares.iter().copied());
-    let mut rows = by_prefix(&shares, total.memcached, 1);
-    let rest =
-        rows.drain(ROW_COUNT_MAX.min(rows.len())..)
-            .fold(Memory::default(), |sum, (_, it)| Memory {
-                memcached: sum.memcached + it.memcached,
-                larder: sum.larder + it.larder,
-            });
-    let largest = estimates
+    let measured_count = shares.iter().filter(|it| !it.has_vanished).count();
+    let mut rows = Vec::new();
+    let mut rest = Memory::default();
+    for (prefix, memory) in by_prefix(&shares, total.memcached, 1) {
+        let is_common = memory.memcached >= ROW_SHARE_MIN * total.memcached
+            && memory.sampled_count >= ROW_ITEM_COUNT_MIN;
+        if is_common && rows.len() < ROW_COUNT_MAX {
+            rows.push((prefix, memory));
+        } else {
+            rest = rest.plus(memory);
+        }
+    }
+    let limit = |it: &Estimate| whole(Memory::of(&it.shares).larder * HEADROOM).max(it.limit_min);
+    let limit_mib = estimates
         .iter()
-        .map(|it| Memory::of(&it.shares).larder)
-        .fold(0.0, f64::max);
-    let limit_mib = whole(largest * HEADROOM)
-        .div_ceil(1 << 20)
-        .max(LIMIT_MIN_MIB);
+        .map(|it| limit(it).div_ceil(1 << 20))
+        .fold(LIMIT_MIN_MIB, u64::max);
     let notes = notes(estimates, &shares, total);
     let row_json = |(prefix, memory): &(&[u8], Memory)| json!({ "prefix": shown(prefix), "memcached_bytes": whole(memory.memcached), "larder_bytes": whole(memory.larder) });
     let json = json!({
         "servers": estimates.len(),
         "listed_items": estimates.iter().map(|it| it.listed_count).sum::<usize>(),
-        "sampled_items": shares.len(),
+        "sampled_items": measured_count,
         "memcached_bytes": whole(total.memcached),
         "larder_bytes": whole(total.larder),
         "memory_limit_mib": (!shares.is_empty()).then_some(limit_mib),
@@ -205,19 +236,24 @@ pub(super) fn summarize(estimates: &[Estimate]) -> CommandOutput {
         );
     }
     let [before, after] = [total.memcached, total.larder].map(units::size);
-    let each = if estimates.len() > 1 {
-        " on each server"
-    } else {
-        ""
-    };
     let head = format!(
         "These items take {before} in memcached, and would take about {after} in larder.\n"
     );
-    let advice = format!("To keep as many items, set `memory-limit {limit_mib}`{each}.\n");
+    let factor = match format!("{:.1} times ", total.gain()) {
+        factor if factor.starts_with("1.0 ") => String::new(),
+        factor => factor,
+    };
+    let place = if estimates.iter().any(|it| it.has_flash) {
+        " in memory"
+    } else {
+        ""
+    };
+    let result =
+        format!("With the same `-m`, larder holds about {factor}as many of these items{place}.\n");
     let end = notes
         .iter()
         .fold(String::new(), |text, note| text + note + "\n")
-        + &advice;
+        + &result;
     let [head, end] = [head, end].map(|text| wrap(&text, std::io::stdout()));
     (format!("{head}\n{}\n{end}", table(&rows, rest)), json)
 }
@@ -233,6 +269,7 @@ mod tests {
                 memcached_bytes: f64::from(1 << 20),
                 larder_bytes: f64::from(1 << 20) / gain,
                 is_large,
+                has_vanished: false,
             })
         });
         Estimate {
@@ -259,7 +296,23 @@ mod tests {
             "{text}"
         );
         assert!(text.contains("4.0x  #####...............\n"), "{text}");
-        assert!(text.ends_with("set `memory-limit 374`.\n"), "{text}");
+        assert!(
+            text.ends_with("larder holds about 3.1 times as many of these items.\n"),
+            "{text}"
+        );
+        assert_eq!(json["memory_limit_mib"], 374);
+    }
+
+    #[test]
+    fn identifiers_at_the_start_of_keys_are_not_shown() {
+        for count in [3, 50, 500] {
+            let (text, json) = summarize(&[estimate(&[
+                ("id#:session", count, 1.0, false),
+                ("id#:cart", count, 1.0, false),
+            ])]);
+            assert_eq!(json["prefixes"], json!([]));
+            assert!(text.contains("(others)") && !text.contains("id1"), "{text}");
+        }
     }
 
     #[test]
