@@ -129,6 +129,7 @@ fn a_reload_fails_if_the_next_start_could_not_use_a_new_file() {
         (format!("cluster-file {first}/missing"), false),
         (format!("snapshot {first}/missing/snapshot"), false),
         (format!("snapshot {first}/snapshot"), true),
+        (format!("unix-socket {first}/missing/socket"), false),
     ] {
         fs::write(config.path(), format!("{settings}\n")).expect("a file");
         let before = server.log().len();

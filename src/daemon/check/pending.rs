@@ -10,8 +10,10 @@ use super::paths::{self, DaemonUser};
 use super::report::CheckReport;
 use crate::admin;
 use crate::config::Config;
+use crate::config::admin::AdminListen;
 use crate::net::tls::ServerTls;
 use crate::server::{InputFiles, Server};
+use crate::util::atomic_file::directory;
 
 /// Where systemd puts the files of `LoadCredential=`, when it starts a unit.
 const CREDENTIALS_DIRECTORY: &str = "/run/credentials";
@@ -26,23 +28,29 @@ pub(in crate::daemon) fn check_new_files(
         errors: Vec::new(),
         caveats: Vec::new(),
     };
-    let may_appear = |path: &&Path| match File::open(path).map_err(|error| error.kind()) {
-        Err(ErrorKind::PermissionDenied) => was_root,
-        Err(ErrorKind::NotFound) => is_credential(path),
-        _ => false,
-    };
-    let must_check = |files: &dyn Fn(&Config) -> Vec<&Path>| {
-        files(new) != files(running) && !files(new).iter().any(may_appear)
+    let must_check = |files: &dyn Fn(&Config) -> Vec<&Path>, is_read_as_root: bool| {
+        let may_become_readable =
+            |path: &&Path| match File::open(path).map_err(|error| error.kind()) {
+                Err(ErrorKind::PermissionDenied) => is_read_as_root,
+                Err(ErrorKind::NotFound) => is_credential(path),
+                _ => false,
+            };
+        files(new) != files(running) && !files(new).iter().any(may_become_readable)
     };
     for input in InputFiles::ALL {
-        if must_check(&|config| input.paths(config)) {
+        // Only the users file is opened after the switch of the user.
+        let is_read_as_root = was_root && !matches!(input, InputFiles::Users);
+        if must_check(&|config| input.paths(config), is_read_as_root) {
             report.require(Server::check_input(input, new));
         }
     }
-    if must_check(&|config| config.admin_token_file.as_deref().into_iter().collect()) {
+    if must_check(
+        &|config| config.admin_token_file.as_deref().into_iter().collect(),
+        was_root,
+    ) {
         report.require(admin::check_token(new));
     }
-    if must_check(&admin_tls_files) && report.errors.is_empty() {
+    if must_check(&admin_tls_files, was_root) && report.errors.is_empty() {
         report.require(ServerTls::load_for_admin(new));
     }
     check_new_outputs(running, new, was_root, &mut report);
@@ -77,16 +85,18 @@ fn check_new_outputs(running: &Config, new: &Config, was_root: bool, report: &mu
     if new.flash.files != running.flash.files {
         outputs.flash.files.clone_from(&new.flash.files);
     }
-    // Root creates these before it switches the user.
-    if !was_root {
-        outputs.cluster.state_file = if_new(|config| &config.cluster.state_file);
-        if new.admin != running.admin {
-            outputs.admin.clone_from(&new.admin);
-        }
-        if let Some(path) = if_new(|config| &config.unix_socket) {
-            paths::check_socket("-s", &path, report);
-        }
-        paths::check_before_switch(&outputs, report);
+    // Root creates these before it switches the user, so only a missing directory is sure to be an error.
+    let is_checkable =
+        |path: &PathBuf| !was_root || directory(path).try_exists().is_ok_and(|exists| !exists);
+    outputs.cluster.state_file = if_new(|config| &config.cluster.state_file).filter(is_checkable);
+    if new.admin != running.admin
+        && matches!(&new.admin, AdminListen::Unix(path) if is_checkable(path))
+    {
+        outputs.admin.clone_from(&new.admin);
     }
+    if let Some(path) = if_new(|config| &config.unix_socket).filter(is_checkable) {
+        paths::check_socket("-s", &path, report);
+    }
+    paths::check_before_switch(&outputs, report);
     paths::check_after_switch(&outputs, DaemonUser::Known, report);
 }

@@ -4,6 +4,7 @@
 //! read one at a time, at a limited rate, and without counting as a use. They stay in this process's memory.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -29,6 +30,9 @@ const BYTES_PER_S: f64 = 20e6;
 
 /// The number of values that a dictionary is trained from.
 const TRAINING_COUNT: usize = 5000;
+
+/// What a listed size has beyond the key and the value, in bytes. It depends on the version, the options and the flags.
+const HEADER_SIZES: RangeInclusive<u64> = 32..=80;
 
 /// What larderd needs beyond the chunks of its items: for pages that are partly filled, and the ends of full ones.
 const PAGE_OVERHEAD: f64 = 1.04;
@@ -80,7 +84,10 @@ pub(super) fn estimate(
     // The server's idle timeout could close it during the listing.
     drop(connection);
     let listed = list(context, server, &stats, share).map_err(|error| match error {
-        ClientError::Refused(_) | ClientError::Unsupported(_) => {
+        ClientError::Unsupported(cause) => {
+            ClientError::unsupported(format!("cannot list the items for an estimate: {cause}"))
+        }
+        ClientError::Refused(_) => {
             ClientError::unsupported(format!("cannot list the items for an estimate: {error}"))
         }
         other => other,
@@ -182,8 +189,9 @@ impl Reader {
         self.due =
             read_at + Duration::from_secs_f64((size as f64 / BYTES_PER_S).max(1.0 / READS_PER_S));
         Ok(found.map_or(Kept::Vanished, |(put, value)| {
-            if size as u64 > listed_size {
-                // The listed item has been replaced.
+            let header_size = listed_size.saturating_sub((candidate.key.len() + size) as u64);
+            if !HEADER_SIZES.contains(&header_size) {
+                // The listed item has been replaced by one of another size.
                 Kept::Vanished
             } else if size <= SizeTrial::SMALL_SIZE_MAX {
                 Kept::Value(put, value)

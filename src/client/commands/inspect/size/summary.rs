@@ -18,9 +18,11 @@ const ROW_COUNT_MAX: usize = 8;
 const SPLIT_SHARE: f64 = 0.8;
 pub(super) const PART_COUNT_MAX: usize = 4;
 
-/// A prefix with a smaller share of the memory, or with fewer sampled items, may be an identifier, and is not shown.
+/// A prefix with a smaller share of the memory is not shown, because it may be an identifier.
 const ROW_SHARE_MIN: f64 = 0.01;
-const ROW_ITEM_COUNT_MIN: usize = 5;
+
+/// A prefix of this many sampled items belongs to no single user, even if it looks like an identifier.
+const SHARED_COUNT_MIN: usize = 100;
 
 /// The items that could not be read are mentioned from this share of the memory.
 const VANISHED_SHARE_MIN: f64 = 0.05;
@@ -76,6 +78,16 @@ impl Memory {
 pub(super) fn prefix(key: &[u8], part_count: usize) -> &[u8] {
     let colons = key.iter().enumerate().filter(|(_, byte)| **byte == b':');
     &key[..colons.take(part_count).last().map_or(0, |(at, _)| at + 1)]
+}
+
+/// Whether a prefix has a number, an address, a long token or binary data.
+fn resembles_identifier(prefix: &[u8]) -> bool {
+    let mut words = prefix.split(|byte| !byte.is_ascii_alphanumeric());
+    prefix.iter().filter(|byte| byte.is_ascii_digit()).count() >= 4
+        || prefix
+            .iter()
+            .any(|byte| *byte == b'@' || !byte.is_ascii_graphic())
+        || words.any(|word| word.len() >= 16)
 }
 
 /// Groups the items by prefix, largest first.
@@ -205,7 +217,7 @@ pub(super) fn summarize(estimates: &[Estimate]) -> CommandOutput {
     let mut rest = Memory::default();
     for (prefix, memory) in by_prefix(&shares, total.memcached, 1) {
         let is_common = memory.memcached >= ROW_SHARE_MIN * total.memcached
-            && memory.sampled_count >= ROW_ITEM_COUNT_MIN;
+            && (memory.sampled_count >= SHARED_COUNT_MIN || !resembles_identifier(prefix));
         if is_common && rows.len() < ROW_COUNT_MAX {
             rows.push((prefix, memory));
         } else {
@@ -304,14 +316,19 @@ mod tests {
     }
 
     #[test]
-    fn identifiers_at_the_start_of_keys_are_not_shown() {
+    fn identifiers_are_not_shown_but_a_prefix_of_a_few_large_items_is() {
         for count in [3, 50, 500] {
-            let (text, json) = summarize(&[estimate(&[
-                ("id#:session", count, 1.0, false),
-                ("id#:cart", count, 1.0, false),
-            ])]);
-            assert_eq!(json["prefixes"], json!([]));
-            assert!(text.contains("(others)") && !text.contains("id1"), "{text}");
+            let mut kinds = vec![("#e41d07c9:cart", count, 1.0, false); 6];
+            kinds.extend([
+                ("report:#", 2 + count / 5, 1.0, true),
+                ("release-20261231:#", 100, 1.0, false),
+            ]);
+            let (text, json) = summarize(&[estimate(&kinds)]);
+            assert_eq!(json["prefixes"].as_array().unwrap().len(), 2, "{text}");
+            assert!(
+                text.contains("release-") && !text.contains("e41d"),
+                "{text}"
+            );
         }
     }
 
