@@ -127,7 +127,7 @@ pub const CERTIFICATE_FILE_SIZE_MAX: u64 = 1 << 20;
 /// Number of bytes that each partial request counts towards `read_buf_mem_limit`. Same as memcached's buffer size.
 pub const READ_BUFFER_SIZE: u64 = 16 << 10;
 
-/// Maximum number of connections that the acceptor thread takes from one listener before it turns to other work.
+/// Maximum number of connections that are accepted from one listener before the thread turns to other work.
 pub const ACCEPT_COUNT_MAX: usize = 64;
 
 /// Largest authentication request, in bytes: command line, name and password. Bounds the memory that an unauthenticated

@@ -13,13 +13,10 @@ use rustix::io::Errno;
 
 use super::Worker;
 use super::balance::Assignment;
+use crate::limits::ACCEPT_COUNT_MAX;
 use crate::server::accept::connection_limit::ConnectionLimit;
 use crate::server::accept::listener::Listener;
 use crate::server::accept::new_client::{NewClient, is_connection_error};
-
-/// Connections that a worker accepts for one event. Each takes as long as a dozen requests, so it leaves a longer queue
-/// to the acceptor thread.
-const ACCEPT_COUNT_MAX: usize = 8;
 
 /// The state in which a worker leaves an accept queue.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
