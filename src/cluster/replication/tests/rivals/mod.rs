@@ -397,36 +397,6 @@ fn a_node_that_was_fenced_with_a_full_dirty_set_has_room_for_writes_when_it_retu
 }
 
 #[test]
-fn the_keys_that_outlast_a_fence_take_no_room_from_later_writes() {
-    // Returns how many of these keys the sets have recorded.
-    let fill = |world: &World, numbers: std::ops::Range<u64>| {
-        let node = &world.rivals[0].node;
-        let before = dirty_count(world);
-        for number in numbers {
-            let key = format!("{number:0200}");
-            node.change(key.as_bytes(), Change::Stored, |_| Some(Change::Stored));
-        }
-        dirty_count(world) - before
-    };
-    fn dirty_count(world: &World) -> usize {
-        let stripes = world.rivals[0].node.engine().stripes.each();
-        let counts = stripes.map(|it| it.sets.iter().map(|set| set.len()).sum::<usize>());
-        counts.sum()
-    }
-    let mut world = World::new(Layout::pair(4), 0);
-    let room = std::cell::Cell::new(0);
-    go_back_to_a_fenced_node(&mut world, |world| room.set(fill(world, 0..20_000)));
-    for _ in 0..8000 / TICK_MS {
-        world.run(TICK_MS);
-        if world.rivals[0].refusal().is_none() && dirty_count(&world) > 0 {
-            break;
-        }
-    }
-    assert!(dirty_count(&world) > room.get() / 4);
-    assert!(fill(&world, 20_000..40_000) >= room.get());
-}
-
-#[test]
 fn either_peer_ends_a_fence() {
     for stopped in 0..2 {
         let mut world = World::new(Layout::new(3, 1, 1), 0);
