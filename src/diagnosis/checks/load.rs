@@ -173,7 +173,13 @@ pub(super) fn traffic(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
 
 pub(super) fn commands(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     for change in &metrics.command_changes {
-        let command = change.command.replace("cas", "cas commands");
+        let command = match change.command.as_str() {
+            "cas" => "cas commands without an error".to_owned(),
+            name @ ("increments" | "decrements") => {
+                format!("{name} that neither failed nor created a counter")
+            }
+            name => format!("{name} without an error"),
+        };
         let verb = if change.now > change.before {
             "rose"
         } else {
@@ -184,7 +190,9 @@ pub(super) fn commands(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         let what = match change.result.as_deref() {
             Some(result) => {
                 let result = result.replace("not_stored", "were not stored");
-                format!("the share of {command} that {result} {verb} from {before} % to {now} %")
+                format!(
+                    "among the {command}, the share that {result} {verb} from {before} % to {now} %"
+                )
             }
             None => format!("{command} {verb} from {before} to {now} per second"),
         };

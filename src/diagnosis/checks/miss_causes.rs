@@ -8,6 +8,7 @@ use super::memory::{
     MemoryNeed, SETTLED_AFTER_S, limit_before_lowering_mib, memory_for_working_set, memory_need,
     top_writer,
 };
+use super::misses::PREFIX_SAMPLES_MIN;
 use super::percent;
 use crate::diagnosis::fix::FixSetting::{Grace, NoFlushAll, SlabReassign, Wait};
 use crate::diagnosis::fix::{Fix, Goal, fix};
@@ -187,12 +188,18 @@ fn explain_unstored(
     group: &KeyGroup,
     cause: Option<MissCause>,
 ) -> Option<Explanation> {
-    let keys = keys(group);
-    let client = mostly_from(group.miss_client.as_deref());
     // A prefix with few keys may have none in the sample of attributed misses.
     let Some(cause) = cause else {
         return stopped_writer(group);
     };
+    // Among many small prefixes, a sample or two would single out any one.
+    let group = if group.now.get_samples >= PREFIX_SAMPLES_MIN {
+        group
+    } else {
+        &traffic.total
+    };
+    let keys = keys(group);
+    let client = mostly_from(group.miss_client.as_deref());
     let is_stored = 4.0 * group.now.sets > group.now.misses;
     let is_absent = !is_stored && cause == MissCause::Unwritten;
     if let Some(crawler) = additional_gets(metrics).filter(|_| !is_absent) {
@@ -216,7 +223,7 @@ fn explain_unstored(
     }
     let unread = traffic.top_prefix(|other| other.now.sets - 10.0 * other.now.hits);
     let unread = unread.filter(|other| 2.0 * other.now.sets >= group.now.misses);
-    if let Some(other) = unread {
+    if let Some(other) = unread.filter(|_| group.now.hit_percent() < 50.0) {
         let others = self::keys(other);
         let writer = mostly_from(other.set_client.as_deref());
         return Some(CauseKind::OtherKeys.with(

@@ -1,6 +1,7 @@
 //! Sudden and lasting changes in how often each kind of command is sent, and in its results.
 //!
-//! The counters are exact, and are compared in steps of ten seconds over the last hour.
+//! The counters are exact, and are compared in steps of ten seconds over the last hour. They leave out the requests
+//! that fail with an error, and the increments and decrements that create their counter.
 
 use super::table::{Row, stats_table};
 use crate::stats::Totals;
@@ -120,7 +121,7 @@ fn differs_in_rate(one: Level, other: Level) -> bool {
     let falls = |(high, high_others): Level, (low, low_others): Level| {
         // What would be left if the rate had followed the others down.
         let expected = high * (low_others / high_others.max(1.0)).min(1.0);
-        expected >= COUNT_MIN && expected >= RATE_FACTOR * low
+        low_others.min(expected) >= COUNT_MIN && expected >= RATE_FACTOR * low
     };
     falls(one, other) || falls(other, one)
 }
@@ -132,16 +133,17 @@ fn differs_in_share((one, of_one): Level, (other, of_other): Level) -> bool {
 
 /// Returns the index of the first step after the change, the level before it, and the current one.
 fn find_change(levels: &[Level], differs: Differs) -> Option<(usize, Level, Level)> {
-    let mean = |steps: &[Level; STEADY_STEPS]| {
-        let mean_of =
-            |part: fn(&Level) -> f64| steps.iter().map(part).sum::<f64>() / STEADY_STEPS as f64;
-        (mean_of(|it| it.0), mean_of(|it| it.1))
+    // A mean could be a level that never occurred.
+    let median = |steps: &[Level; STEADY_STEPS]| {
+        let mut sorted = *steps;
+        sorted.sort_by(|one, other| one.0.total_cmp(&other.0));
+        sorted[STEADY_STEPS / 2]
     };
-    let now = mean(levels.last_chunk()?);
+    let now = median(levels.last_chunk()?);
     // This step and the next can have some of both levels.
     let last = levels.iter().rposition(|level| differs(*level, now))?;
     let steady = levels[..last].last_chunk()?;
-    let before = mean(steady);
+    let before = median(steady);
     let after = levels.get(last + 2..)?;
     let is_lasting = after.len() >= STEADY_STEPS
         && steady.iter().all(|level| differs(*level, now))
@@ -182,6 +184,10 @@ mod tests {
         let usual = (299, 2000, 900, 0);
         assert_eq!(changes(&[usual, (81, 2000, 0, 0)]), ["touches 900 0 80"]);
         assert_eq!(changes(&[usual, (81, 9000, 900, 0)]), ["gets 2000 9000 80"]);
+        assert_eq!(
+            changes(&[usual, (30, 2000, 30, 0), (81, 2000, 0, 0)]),
+            ["touches 900 0 80"]
+        );
         assert_eq!(changes(&[usual, (81, 2000, 900, 450)]), ["missed 0 50 80"]);
         assert_eq!(
             changes(&[(299, 2000, 0, 0), (1801, 2000, 5, 0)]),
@@ -200,6 +206,7 @@ mod tests {
             &[usual, (300, 0, 0, 0)],
             &[(300, 0, 0, 0), usual],
             &[(300, 2000, 0, 0), (300, 20, 0, 0)],
+            &[(300, 40, 1, 0), (300, 400, 1, 0)],
             &[usual, (40, 2000, 0, 0)],
             &[usual, (100, 2000, 0, 0), (100, 2000, 900, 0)],
             &[usual, (120, 2000, 9000, 0), usual],

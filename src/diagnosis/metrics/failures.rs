@@ -101,11 +101,16 @@ impl FailureMetrics {
         let kinds = FailureKind::ALL
             .into_iter()
             .zip(long_kinds.iter().zip(&short_kinds));
-        let kinds = kinds.map(|(kind, (long, short))| KindMetrics {
-            cause: registry
+        let kinds = kinds.map(|(kind, (long, short))| {
+            let mut metrics = KindMetrics::of(kind, long, short, now_s);
+            let (count, period_s) = match metrics.short_count {
+                0 => (metrics.count, PERIOD_S),
+                count => (count, SHORT_PERIOD_S),
+            };
+            metrics.cause = registry
                 .causes
-                .latest(kind, long.last_s.saturating_sub(SHORT_PERIOD_S)),
-            ..KindMetrics::of(kind, long, short, now_s)
+                .main(kind, count, now_s.saturating_sub(period_s));
+            metrics
         });
         let kinds = kinds.filter(|kind| kind.count > 0).collect();
         Self { long, short, kinds }

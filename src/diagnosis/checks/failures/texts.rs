@@ -184,6 +184,14 @@ pub(super) fn explain(cause: FailureCause) -> (&'static str, Fix) {
             "the certificate of a client is not from a CA in `ssl-ca-cert`",
             "issue that client a certificate from your CA, or add its CA to that file and `systemctl reload larderd`".into(),
         ),
+        FailureCause::InvalidCertificate => (
+            "the server has refused the certificate of a client",
+            "look for `client certificate refused` in `journalctl -t larderd`, which has the reason".into(),
+        ),
+        FailureCause::NotBinary => (
+            "a client has sent something other than a binary request where the port or its connection uses the binary protocol",
+            "switch that client to the binary protocol, or allow both protocols with `protocol auto` (-B) and restart larderd".into(),
+        ),
         FailureCause::DistrustedServer => (
             "a client has rejected the server's certificate",
             "give that client the server's CA, and check that the certificate is valid and lists the name that the \

@@ -35,7 +35,7 @@ const USELESS_PERCENT: f64 = 15.0;
 /// A prefix is judged on its own if it has this share of the gets, this many sampled gets, and this many misses per
 /// second.
 const PREFIX_SHARE_MIN: f64 = 0.02;
-const PREFIX_SAMPLES_MIN: u64 = 8;
+pub(super) const PREFIX_SAMPLES_MIN: u64 = 8;
 const PREFIX_MISSES_MIN: f64 = 2.0;
 
 /// The hit ratio of a prefix is estimated from samples. A drop must be this large, in percentage points and in standard
