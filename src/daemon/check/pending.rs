@@ -28,19 +28,21 @@ pub(in crate::daemon) fn check_new_files(
         errors: Vec::new(),
         caveats: Vec::new(),
     };
-    let must_check = |files: &dyn Fn(&Config) -> Vec<&Path>, is_read_as_root: bool| {
+    let must_check = |files: &dyn Fn(&Config) -> Vec<&Path>, may_have_other_rights: bool| {
         let may_become_readable =
             |path: &&Path| match File::open(path).map_err(|error| error.kind()) {
-                Err(ErrorKind::PermissionDenied) => is_read_as_root,
+                Err(ErrorKind::PermissionDenied) => may_have_other_rights,
                 Err(ErrorKind::NotFound) => is_credential(path),
                 _ => false,
             };
         files(new) != files(running) && !files(new).iter().any(may_become_readable)
     };
+    // This process cannot tell what another user may open.
+    let keeps_user = !was_root || new.user == running.user;
     for input in InputFiles::ALL {
         // Only the users file is opened after the switch of the user.
-        let is_read_as_root = was_root && !matches!(input, InputFiles::Users);
-        if must_check(&|config| input.paths(config), is_read_as_root) {
+        let may_have_other_rights = was_root && !(keeps_user && matches!(input, InputFiles::Users));
+        if must_check(&|config| input.paths(config), may_have_other_rights) {
             report.require(Server::check_input(input, new));
         }
     }
@@ -53,7 +55,9 @@ pub(in crate::daemon) fn check_new_files(
     if must_check(&admin_tls_files, was_root) && report.errors.is_empty() {
         report.require(ServerTls::load_for_admin(new));
     }
-    check_new_outputs(running, new, was_root, &mut report);
+    if keeps_user {
+        check_new_outputs(running, new, was_root, &mut report);
+    }
     report.errors
 }
 

@@ -223,7 +223,8 @@ fn explain_unstored(
     }
     let unread = traffic.top_prefix(|other| other.now.sets - 10.0 * other.now.hits);
     let unread = unread.filter(|other| 2.0 * other.now.sets >= group.now.misses);
-    if let Some(other) = unread.filter(|_| group.now.hit_percent() < 50.0) {
+    if let Some(other) = unread.filter(|_| group.prefix.is_some() || group.now.hit_percent() < 50.0)
+    {
         let others = self::keys(other);
         let writer = mostly_from(other.set_client.as_deref());
         return Some(CauseKind::OtherKeys.with(
@@ -238,7 +239,7 @@ fn explain_unstored(
         return Some(explanation);
     }
     Some(CauseKind::AbsentKeys.with(
-        format!("most misses are for {keys}{client}, which may not exist: {}", misses_and_stores(group)),
+        format!("most misses are for {keys} that may not exist{client}: {}", misses_and_stores(group)),
         "if something should store these keys, check that it is running; if they do not exist, and clients may learn late that one was created, cache their absence with a short TTL",
     ))
 }
@@ -263,7 +264,7 @@ fn stopped_writer(group: &KeyGroup) -> Option<Explanation> {
     let state = match group.main_cause() {
         Some(MissCause::Expired) => "have expired",
         _ if has_ttl => "have probably expired",
-        _ => "are gone",
+        _ => "miss",
     };
     let ttl = if has_ttl {
         format!("with a mean TTL of {} s", rounded(before.ttl_s))

@@ -133,17 +133,22 @@ fn differs_in_share((one, of_one): Level, (other, of_other): Level) -> bool {
 
 /// Returns the index of the first step after the change, the level before it, and the current one.
 fn find_change(levels: &[Level], differs: Differs) -> Option<(usize, Level, Level)> {
-    // A mean could be a level that never occurred.
-    let median = |steps: &[Level; STEADY_STEPS]| {
-        let mut sorted = *steps;
-        sorted.sort_by(|one, other| one.0.total_cmp(&other.0));
-        sorted[STEADY_STEPS / 2]
+    // Steps that differ from the last one are left out, because their mean would be a level that never occurred.
+    let final_level = |steps: &[Level; STEADY_STEPS]| {
+        let alike = || {
+            steps
+                .iter()
+                .filter(|it| !differs(**it, steps[STEADY_STEPS - 1]))
+        };
+        let mean =
+            |part: fn(&Level) -> f64| alike().map(part).sum::<f64>() / alike().count() as f64;
+        (mean(|it| it.0), mean(|it| it.1))
     };
-    let now = median(levels.last_chunk()?);
+    let now = final_level(levels.last_chunk()?);
     // This step and the next can have some of both levels.
     let last = levels.iter().rposition(|level| differs(*level, now))?;
     let steady = levels[..last].last_chunk()?;
-    let before = median(steady);
+    let before = final_level(steady);
     let after = levels.get(last + 2..)?;
     let is_lasting = after.len() >= STEADY_STEPS
         && steady.iter().all(|level| differs(*level, now))
@@ -186,7 +191,7 @@ mod tests {
         assert_eq!(changes(&[usual, (81, 9000, 900, 0)]), ["gets 2000 9000 80"]);
         assert_eq!(
             changes(&[usual, (30, 2000, 30, 0), (81, 2000, 0, 0)]),
-            ["touches 900 0 80"]
+            ["touches 30 0 80"]
         );
         assert_eq!(changes(&[usual, (81, 2000, 900, 450)]), ["missed 0 50 80"]);
         assert_eq!(

@@ -223,7 +223,7 @@ fn a_steady_low_hit_ratio_is_judged_by_its_cause() {
     }
     let mut absent = server(0, 0, MissCause::Unwritten);
     traffic(&mut absent).prefixes[0].now.sets = 0.0;
-    expect(&absent, "hits", Note, &["`shop`", "which may not exist"]);
+    expect(&absent, "hits", Note, &["`shop`", "that may not exist"]);
     let mut cold = server(5, 5, MissCause::NewKey);
     cold.general.uptime_s = 60;
     expect(&cold, "hits", Note, &["the server started"]);

@@ -160,62 +160,63 @@ pub(super) fn texts(kind: FailureKind) -> KindTexts {
     }
 }
 
-/// The meaning and the fix that replace the general ones of a kind.
+/// The meaning and the fix that replace the general ones of a kind. The client with the most failures can have another
+/// cause than most others.
 pub(super) fn explain(cause: FailureCause) -> (&'static str, Fix) {
     match cause {
         FailureCause::SaslIsOff => (
-            "a client uses the binary protocol, which needs SASL, and this server has SASL disabled",
+            "in most cases, a client uses the binary protocol, which needs SASL, and this server has SASL disabled",
             "add `enable-sasl` (-S) to the configuration, and restart larderd".into(),
         ),
         FailureCause::OtherProtocol => (
-            "a client uses a protocol in which this server or port accepts no login",
+            "in most cases, a client uses a protocol in which this server or port accepts no login",
             "have the client use the binary protocol with SASL, or for the text protocol set `auth-file` (-Y) and \
              restart larderd".into(),
         ),
         FailureCause::ExpiredCertificate => (
-            "the certificate of a client has expired, so it cannot connect",
-            "issue that client a new certificate, and restart it".into(),
+            "in most cases, the certificate of a client has expired, so it cannot connect",
+            "issue such a client a new certificate, and restart it".into(),
         ),
         FailureCause::NoCertificate => (
-            "a client has sent no certificate, and this port requires one",
-            "configure that client with a certificate and its key".into(),
+            "in most cases, a client has sent no certificate, and this port requires one",
+            "configure such a client with a certificate and its key".into(),
         ),
         FailureCause::UnknownIssuer => (
-            "the certificate of a client is not from a CA in `ssl-ca-cert`",
-            "issue that client a certificate from your CA, or add its CA to that file and `systemctl reload larderd`".into(),
+            "in most cases, the certificate of a client is not from a CA in `ssl-ca-cert`",
+            "issue such a client a certificate from your CA, or add its CA to that file and `systemctl reload larderd`".into(),
         ),
         FailureCause::InvalidCertificate => (
-            "the server has refused the certificate of a client",
+            "in most cases, the server has refused the certificate of a client",
             "look for `client certificate refused` in `journalctl -t larderd`, which has the reason".into(),
         ),
         FailureCause::NotBinary => (
-            "a client has sent something other than a binary request where the port or its connection uses the binary protocol",
-            "switch that client to the binary protocol, or allow both protocols with `protocol auto` (-B) and restart larderd".into(),
+            "in most cases, a client has sent something other than a binary request where the port or its connection uses the binary protocol",
+            "check that such a client uses the binary protocol with correct lengths, or allow both protocols with `protocol auto` (-B) and restart larderd".into(),
         ),
         FailureCause::DistrustedServer => (
-            "a client has rejected the server's certificate",
-            "give that client the server's CA, and check that the certificate is valid and lists the name that the \
+            "in most cases, a client has rejected the server's certificate",
+            "give such a client the server's CA, and check that the certificate is valid and lists the name that the \
              client connects to".into(),
         ),
         FailureCause::IncompatibleTls => (
-            "a client offers no TLS version or algorithm that this server accepts",
-            "update that client, or check `ssl-min-version` and `ssl-ciphers`".into(),
+            "in most cases, a client offers no TLS version or algorithm that this server accepts",
+            "update such a client, or check `ssl-min-version` and `ssl-ciphers`".into(),
         ),
         FailureCause::PlaintextOnTlsPort => (
-            "a client does not use TLS, and this port requires it",
-            "enable TLS in that client".into(),
+            "in most cases, a client does not use TLS, and this port requires it",
+            "enable TLS in such a client".into(),
         ),
         FailureCause::TlsOnPlaintextPort => (
-            "a client uses TLS on a port without TLS",
-            "give that client a port with TLS, or turn off its TLS".into(),
+            "in most cases, a client uses TLS on a port without TLS",
+            "give such a client a port with TLS, or turn off its TLS".into(),
         ),
         FailureCause::Http => (
-            "a client has sent an HTTP request to the cache port",
+            "in most cases, a client has sent an HTTP request to the cache port",
             "point health checks and scrapers at the admin listener".into(),
         ),
         FailureCause::UnexpectedBinary => (
-            "a client has sent a binary request where the port or its connection uses the text protocol",
-            "switch that client to the text protocol, or allow both protocols with `protocol auto` (-B) and restart larderd".into(),
+            "in most cases, a client has sent a binary request where the port or its connection uses the text protocol",
+            "switch such a client to the text protocol, or allow both protocols with `protocol auto` (-B) and restart larderd".into(),
         ),
     }
 }

@@ -21,8 +21,12 @@ pub(super) const PART_COUNT_MAX: usize = 4;
 /// A prefix with a smaller share of the memory is not shown, because it may be an identifier.
 const ROW_SHARE_MIN: f64 = 0.01;
 
-/// A prefix of this many sampled items belongs to no single user, even if it looks like an identifier.
-const SHARED_COUNT_MIN: usize = 100;
+/// Among more prefixes than this, one with fewer sampled items than that is probably an identifier.
+const FEW_PREFIXES_MAX: usize = 16;
+const ROW_ITEM_COUNT_MIN: usize = 5;
+
+/// A prefix with this share of the memory, in a reliable sample, is no single user's, whatever it looks like.
+const SHARED_SHARE_MIN: f64 = 0.1;
 
 /// The items that could not be read are mentioned from this share of the memory.
 const VANISHED_SHARE_MIN: f64 = 0.05;
@@ -80,14 +84,24 @@ pub(super) fn prefix(key: &[u8], part_count: usize) -> &[u8] {
     &key[..colons.take(part_count).last().map_or(0, |(at, _)| at + 1)]
 }
 
-/// Whether a prefix has a number, an address, a long token or binary data.
+/// Whether a prefix has a long number, a random token, an address or binary data.
 fn resembles_identifier(prefix: &[u8]) -> bool {
-    let mut words = prefix.split(|byte| !byte.is_ascii_alphanumeric());
-    prefix.iter().filter(|byte| byte.is_ascii_digit()).count() >= 4
-        || prefix
-            .iter()
-            .any(|byte| *byte == b'@' || !byte.is_ascii_graphic())
-        || words.any(|word| word.len() >= 16)
+    let count = |is_counted: fn(&u8) -> bool| prefix.iter().filter(|it| is_counted(it)).count();
+    let digit_count = count(u8::is_ascii_digit);
+    let is_mixed =
+        count(u8::is_ascii_lowercase) > 0 && count(u8::is_ascii_uppercase) + digit_count >= 5;
+    digit_count >= 5
+        || (is_mixed && count(u8::is_ascii_uppercase) > 0)
+        || count(|it| *it == b'@' || !it.is_ascii_graphic()) > 0
+}
+
+/// Whether a prefix gets a row. Keys can begin with an identifier, such as that of a session, which is a secret.
+fn is_shown(prefix: &[u8], memory: Memory, total: Memory, prefix_count: usize) -> bool {
+    let share = memory.memcached / total.memcached;
+    let is_shared = share >= SHARED_SHARE_MIN && memory.sampled_count >= SAMPLE_COUNT_MIN;
+    let is_one_of_many =
+        prefix_count > FEW_PREFIXES_MAX && memory.sampled_count < ROW_ITEM_COUNT_MIN;
+    is_shared || (share >= ROW_SHARE_MIN && !is_one_of_many && !resembles_identifier(prefix))
 }
 
 /// Groups the items by prefix, largest first.
@@ -215,10 +229,9 @@ pub(super) fn summarize(estimates: &[Estimate]) -> CommandOutput {
     let measured_count = shares.iter().filter(|it| !it.has_vanished).count();
     let mut rows = Vec::new();
     let mut rest = Memory::default();
-    for (prefix, memory) in by_prefix(&shares, total.memcached, 1) {
-        let is_common = memory.memcached >= ROW_SHARE_MIN * total.memcached
-            && (memory.sampled_count >= SHARED_COUNT_MIN || !resembles_identifier(prefix));
-        if is_common && rows.len() < ROW_COUNT_MAX {
+    let prefixes = by_prefix(&shares, total.memcached, 1);
+    for &(prefix, memory) in &prefixes {
+        if rows.len() < ROW_COUNT_MAX && is_shown(prefix, memory, total, prefixes.len()) {
             rows.push((prefix, memory));
         } else {
             rest = rest.plus(memory);
@@ -316,12 +329,12 @@ mod tests {
     }
 
     #[test]
-    fn identifiers_are_not_shown_but_a_prefix_of_a_few_large_items_is() {
+    fn identifiers_are_not_shown_but_a_version_that_many_keys_share_is() {
         for count in [3, 50, 500] {
             let mut kinds = vec![("#e41d07c9:cart", count, 1.0, false); 6];
             kinds.extend([
-                ("report:#", 2 + count / 5, 1.0, true),
-                ("release-20261231:#", 100, 1.0, false),
+                ("report:#", 5 + count / 5, 1.0, true),
+                ("release-20261231:#", 400, 1.0, false),
             ]);
             let (text, json) = summarize(&[estimate(&kinds)]);
             assert_eq!(json["prefixes"].as_array().unwrap().len(), 2, "{text}");
@@ -329,6 +342,19 @@ mod tests {
                 text.contains("release-") && !text.contains("e41d"),
                 "{text}"
             );
+        }
+    }
+
+    #[test]
+    fn tokens_and_one_of_many_names_are_hidden_but_ordinary_words_are_not() {
+        for (key, count, is_hidden) in [
+            ("V1StGXR8_Z5jdHi6B-myT:#", 30, true),
+            ("user#:session", 40, true),
+            ("productRecommendations:#", 30, false),
+            ("report2026:#", 4, false),
+        ] {
+            let (_, json) = summarize(&[estimate(&[(key, count, 1.0, false)])]);
+            assert_eq!(json["prefixes"] == json!([]), is_hidden, "{key}");
         }
     }
 
