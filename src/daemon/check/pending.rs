@@ -55,9 +55,7 @@ pub(in crate::daemon) fn check_new_files(
     if must_check(&admin_tls_files, was_root) && report.errors.is_empty() {
         report.require(ServerTls::load_for_admin(new));
     }
-    if keeps_user {
-        check_new_outputs(running, new, was_root, &mut report);
-    }
+    check_new_outputs(running, new, was_root, keeps_user, &mut report);
     report.errors
 }
 
@@ -76,29 +74,37 @@ fn admin_tls_files(config: &Config) -> Vec<&Path> {
         .collect()
 }
 
-/// Checks the files that the daemon creates.
-fn check_new_outputs(running: &Config, new: &Config, was_root: bool, report: &mut CheckReport) {
+/// Checks the files that the daemon creates. With other rights than this process has, only a missing directory is sure
+/// to be an error.
+fn check_new_outputs(
+    running: &Config,
+    new: &Config,
+    was_root: bool,
+    keeps_user: bool,
+    report: &mut CheckReport,
+) {
+    let lacks_directory = |path: &PathBuf| directory(path).try_exists().is_ok_and(|exists| !exists);
+    let before_switch = |path: &PathBuf| !was_root || lacks_directory(path);
+    let after_switch = |path: &PathBuf| keeps_user || lacks_directory(path);
     let if_new = |path: fn(&Config) -> &Option<PathBuf>| {
         path(new).clone().filter(|_| path(new) != path(running))
     };
     let mut outputs = Config {
-        snapshot_file: if_new(|config| &config.snapshot_file),
-        memory_file: if_new(|config| &config.memory_file),
+        snapshot_file: if_new(|config| &config.snapshot_file).filter(after_switch),
+        memory_file: if_new(|config| &config.memory_file).filter(after_switch),
         ..Config::default()
     };
-    if new.flash.files != running.flash.files {
-        outputs.flash.files.clone_from(&new.flash.files);
-    }
-    // Root creates these before it switches the user, so only a missing directory is sure to be an error.
-    let is_checkable =
-        |path: &PathBuf| !was_root || directory(path).try_exists().is_ok_and(|exists| !exists);
-    outputs.cluster.state_file = if_new(|config| &config.cluster.state_file).filter(is_checkable);
+    let flash_files = new.flash.files.iter();
+    let flash_files =
+        flash_files.filter(|file| !running.flash.files.contains(file) && after_switch(&file.path));
+    outputs.flash.files = flash_files.cloned().collect();
+    outputs.cluster.state_file = if_new(|config| &config.cluster.state_file).filter(before_switch);
     if new.admin != running.admin
-        && matches!(&new.admin, AdminListen::Unix(path) if is_checkable(path))
+        && matches!(&new.admin, AdminListen::Unix(path) if before_switch(path))
     {
         outputs.admin.clone_from(&new.admin);
     }
-    if let Some(path) = if_new(|config| &config.unix_socket).filter(is_checkable) {
+    if let Some(path) = if_new(|config| &config.unix_socket).filter(before_switch) {
         paths::check_socket("-s", &path, report);
     }
     paths::check_before_switch(&outputs, report);

@@ -37,6 +37,7 @@ stats_table! {
     struct CommandChange {
         command: String,
         /// With a result, `before` and `now` are its share in percent. Otherwise they are commands per second.
+        /// Each is the mean of a minute.
         result: Option<String>,
         before: f64,
         now: f64,
@@ -133,22 +134,16 @@ fn differs_in_share((one, of_one): Level, (other, of_other): Level) -> bool {
 
 /// Returns the index of the first step after the change, the level before it, and the current one.
 fn find_change(levels: &[Level], differs: Differs) -> Option<(usize, Level, Level)> {
-    // Steps that differ from the last one are left out, because their mean would be a level that never occurred.
-    let final_level = |steps: &[Level; STEADY_STEPS]| {
-        let alike = || {
-            steps
-                .iter()
-                .filter(|it| !differs(**it, steps[STEADY_STEPS - 1]))
-        };
-        let mean =
-            |part: fn(&Level) -> f64| alike().map(part).sum::<f64>() / alike().count() as f64;
-        (mean(|it| it.0), mean(|it| it.1))
+    let mean = |steps: &[Level; STEADY_STEPS]| {
+        let mean_of =
+            |part: fn(&Level) -> f64| steps.iter().map(part).sum::<f64>() / STEADY_STEPS as f64;
+        (mean_of(|it| it.0), mean_of(|it| it.1))
     };
-    let now = final_level(levels.last_chunk()?);
+    let now = mean(levels.last_chunk()?);
     // This step and the next can have some of both levels.
     let last = levels.iter().rposition(|level| differs(*level, now))?;
     let steady = levels[..last].last_chunk()?;
-    let before = final_level(steady);
+    let before = mean(steady);
     let after = levels.get(last + 2..)?;
     let is_lasting = after.len() >= STEADY_STEPS
         && steady.iter().all(|level| differs(*level, now))
@@ -189,10 +184,6 @@ mod tests {
         let usual = (299, 2000, 900, 0);
         assert_eq!(changes(&[usual, (81, 2000, 0, 0)]), ["touches 900 0 80"]);
         assert_eq!(changes(&[usual, (81, 9000, 900, 0)]), ["gets 2000 9000 80"]);
-        assert_eq!(
-            changes(&[usual, (30, 2000, 30, 0), (81, 2000, 0, 0)]),
-            ["touches 30 0 80"]
-        );
         assert_eq!(changes(&[usual, (81, 2000, 900, 450)]), ["missed 0 50 80"]);
         assert_eq!(
             changes(&[(299, 2000, 0, 0), (1801, 2000, 5, 0)]),

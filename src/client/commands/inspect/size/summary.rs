@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::json;
 
 use super::estimate::{Estimate, Share};
+use super::identifiers::is_identifier;
 use crate::client::CommandOutput;
 use crate::client::key::shown;
 use crate::client::output::report::align;
@@ -20,13 +21,6 @@ pub(super) const PART_COUNT_MAX: usize = 4;
 
 /// A prefix with a smaller share of the memory is not shown, because it may be an identifier.
 const ROW_SHARE_MIN: f64 = 0.01;
-
-/// Among more prefixes than this, one with fewer sampled items than that is probably an identifier.
-const FEW_PREFIXES_MAX: usize = 16;
-const ROW_ITEM_COUNT_MIN: usize = 5;
-
-/// A prefix with this share of the memory, in a reliable sample, is no single user's, whatever it looks like.
-const SHARED_SHARE_MIN: f64 = 0.1;
 
 /// The items that could not be read are mentioned from this share of the memory.
 const VANISHED_SHARE_MIN: f64 = 0.05;
@@ -53,7 +47,6 @@ const LIMIT_MIN_MIB: u64 = 16;
 struct Memory {
     memcached: f64,
     larder: f64,
-    sampled_count: usize,
 }
 
 impl Memory {
@@ -61,7 +54,6 @@ impl Memory {
         shares.into_iter().fold(Self::default(), |sum, share| Self {
             memcached: sum.memcached + share.memcached_bytes,
             larder: sum.larder + share.larder_bytes,
-            sampled_count: sum.sampled_count + 1,
         })
     }
 
@@ -69,7 +61,6 @@ impl Memory {
         Self {
             memcached: self.memcached + other.memcached,
             larder: self.larder + other.larder,
-            sampled_count: self.sampled_count + other.sampled_count,
         }
     }
 
@@ -82,26 +73,6 @@ impl Memory {
 pub(super) fn prefix(key: &[u8], part_count: usize) -> &[u8] {
     let colons = key.iter().enumerate().filter(|(_, byte)| **byte == b':');
     &key[..colons.take(part_count).last().map_or(0, |(at, _)| at + 1)]
-}
-
-/// Whether a prefix has a long number, a random token, an address or binary data.
-fn resembles_identifier(prefix: &[u8]) -> bool {
-    let count = |is_counted: fn(&u8) -> bool| prefix.iter().filter(|it| is_counted(it)).count();
-    let digit_count = count(u8::is_ascii_digit);
-    let is_mixed =
-        count(u8::is_ascii_lowercase) > 0 && count(u8::is_ascii_uppercase) + digit_count >= 5;
-    digit_count >= 5
-        || (is_mixed && count(u8::is_ascii_uppercase) > 0)
-        || count(|it| *it == b'@' || !it.is_ascii_graphic()) > 0
-}
-
-/// Whether a prefix gets a row. Keys can begin with an identifier, such as that of a session, which is a secret.
-fn is_shown(prefix: &[u8], memory: Memory, total: Memory, prefix_count: usize) -> bool {
-    let share = memory.memcached / total.memcached;
-    let is_shared = share >= SHARED_SHARE_MIN && memory.sampled_count >= SAMPLE_COUNT_MIN;
-    let is_one_of_many =
-        prefix_count > FEW_PREFIXES_MAX && memory.sampled_count < ROW_ITEM_COUNT_MIN;
-    is_shared || (share >= ROW_SHARE_MIN && !is_one_of_many && !resembles_identifier(prefix))
 }
 
 /// Groups the items by prefix, largest first.
@@ -182,7 +153,7 @@ fn notes(estimates: &[Estimate], shares: &[&Share], total: Memory) -> Vec<String
     let vanished = Memory::of(shares.iter().copied().filter(|it| it.has_vanished));
     let have_many_vanished = vanished.memcached > VANISHED_SHARE_MIN * total.memcached;
     let has_flash = estimates.iter().any(|it| it.has_flash);
-    let measured_count = shares.len() - vanished.sampled_count;
+    let measured_count = shares.iter().filter(|it| !it.has_vanished).count();
     if measured_count < SAMPLE_COUNT_MIN {
         let count = units::counted(measured_count as u64, "item");
         notes.push(format!(
@@ -229,9 +200,10 @@ pub(super) fn summarize(estimates: &[Estimate]) -> CommandOutput {
     let measured_count = shares.iter().filter(|it| !it.has_vanished).count();
     let mut rows = Vec::new();
     let mut rest = Memory::default();
-    let prefixes = by_prefix(&shares, total.memcached, 1);
-    for &(prefix, memory) in &prefixes {
-        if rows.len() < ROW_COUNT_MAX && is_shown(prefix, memory, total, prefixes.len()) {
+    let keys: Vec<&[u8]> = shares.iter().map(|it| &it.key[..]).collect();
+    for (prefix, memory) in by_prefix(&shares, total.memcached, 1) {
+        let is_large = memory.memcached >= ROW_SHARE_MIN * total.memcached;
+        if is_large && rows.len() < ROW_COUNT_MAX && !is_identifier(prefix, &keys) {
             rows.push((prefix, memory));
         } else {
             rest = rest.plus(memory);
@@ -329,32 +301,11 @@ mod tests {
     }
 
     #[test]
-    fn identifiers_are_not_shown_but_a_version_that_many_keys_share_is() {
-        for count in [3, 50, 500] {
-            let mut kinds = vec![("#e41d07c9:cart", count, 1.0, false); 6];
-            kinds.extend([
-                ("report:#", 5 + count / 5, 1.0, true),
-                ("release-20261231:#", 400, 1.0, false),
-            ]);
-            let (text, json) = summarize(&[estimate(&kinds)]);
-            assert_eq!(json["prefixes"].as_array().unwrap().len(), 2, "{text}");
-            assert!(
-                text.contains("release-") && !text.contains("e41d"),
-                "{text}"
-            );
-        }
-    }
-
-    #[test]
-    fn tokens_and_one_of_many_names_are_hidden_but_ordinary_words_are_not() {
-        for (key, count, is_hidden) in [
-            ("V1StGXR8_Z5jdHi6B-myT:#", 30, true),
-            ("user#:session", 40, true),
-            ("productRecommendations:#", 30, false),
-            ("report2026:#", 4, false),
-        ] {
-            let (_, json) = summarize(&[estimate(&[(key, count, 1.0, false)])]);
-            assert_eq!(json["prefixes"] == json!([]), is_hidden, "{key}");
+    fn identifiers_at_the_start_of_keys_are_not_shown() {
+        for count in [12, 500] {
+            let (text, json) = summarize(&[estimate(&[("user#:session", count, 1.0, false)])]);
+            assert_eq!(json["prefixes"], json!([]));
+            assert!(text.contains("(others)"), "{text}");
         }
     }
 
