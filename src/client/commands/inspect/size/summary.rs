@@ -187,7 +187,7 @@ fn notes(estimates: &[Estimate], shares: &[&Share], total: Memory) -> Vec<String
     if saved > LARGE_SAVING_MIN * total.memcached {
         let saved = units::size(saved);
         notes.push(format!(
-            "{saved} of the saving comes from compressing values above 3 KiB, which can take up to three times \
+            "{saved} of the saving comes from compressing values above 3 KiB, which can take more than twice \
              memcached's CPU time for them. `compress-size-max 3k` turns that off."
         ));
     }
