@@ -203,7 +203,7 @@ pub(super) fn commands(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
             .div_euclid(60);
         let clock = format!("{:02}:{:02}", minute / 60 % 24, minute % 60);
         let since = duration_words(change.since_s);
-        report! { out, Note; "{what} at {clock} UTC, {since} ago; the figures are means of the minute before that, and of the last one";
+        report! { out, Note; "{what} at {clock} UTC, {since} ago; the figures are means of a minute shortly before that, and of a recent one";
         "an application or a job may have changed, started or stopped";
         "unless this was planned, look for a deploy or a failure at that time" }
     }

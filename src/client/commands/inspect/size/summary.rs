@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use serde_json::json;
 
 use super::estimate::{Estimate, Share};
-use super::identifiers::is_identifier;
 use crate::client::CommandOutput;
 use crate::client::key::shown;
 use crate::client::output::report::align;
@@ -19,7 +18,8 @@ const ROW_COUNT_MAX: usize = 8;
 const SPLIT_SHARE: f64 = 0.8;
 pub(super) const PART_COUNT_MAX: usize = 4;
 
-/// A prefix with a smaller share of the memory is not shown, because it may be an identifier.
+/// A prefix with a smaller share of the memory is not shown, because it may be an identifier. The text of a prefix
+/// cannot tell: ordinary ones contain hashes and dates too.
 const ROW_SHARE_MIN: f64 = 0.01;
 
 /// The items that could not be read are mentioned from this share of the memory.
@@ -200,10 +200,9 @@ pub(super) fn summarize(estimates: &[Estimate]) -> CommandOutput {
     let measured_count = shares.iter().filter(|it| !it.has_vanished).count();
     let mut rows = Vec::new();
     let mut rest = Memory::default();
-    let keys: Vec<&[u8]> = shares.iter().map(|it| &it.key[..]).collect();
     for (prefix, memory) in by_prefix(&shares, total.memcached, 1) {
         let is_large = memory.memcached >= ROW_SHARE_MIN * total.memcached;
-        if is_large && rows.len() < ROW_COUNT_MAX && !is_identifier(prefix, &keys) {
+        if is_large && rows.len() < ROW_COUNT_MAX {
             rows.push((prefix, memory));
         } else {
             rest = rest.plus(memory);
@@ -302,7 +301,7 @@ mod tests {
 
     #[test]
     fn identifiers_at_the_start_of_keys_are_not_shown() {
-        for count in [12, 500] {
+        for count in [101, 500] {
             let (text, json) = summarize(&[estimate(&[("user#:session", count, 1.0, false)])]);
             assert_eq!(json["prefixes"], json!([]));
             assert!(text.contains("(others)"), "{text}");
