@@ -134,6 +134,23 @@ fn a_memcached_without_the_text_protocol_is_refused_with_that_reason() {
 }
 
 #[test]
+fn size_estimates_the_other_servers_beside_one_without_the_text_protocol() {
+    needs!("memcached");
+    let [binary, usual] = ["binary", "auto"].map(|it| Server::memcached(&["-B", it]));
+    usual.connect().ask("set a:1 0 0 1\r\nx\r\n", "STORED\r\n");
+    let servers = format!("{},{}", binary.address(), usual.address());
+    assert_eq!(larder_json(&servers, &["size"])["listed_items"], 1);
+}
+
+#[test]
+fn size_asks_for_a_login_if_larderd_offers_only_sasl() {
+    let users = text_file("app:secret\n");
+    let server = Server::start_with(&["-S"], &[("MEMCACHED_SASL_PWDB", path_text(users.path()))]);
+    let advice = "If it is larderd, log in with --user";
+    larder_fails(&server.address().to_string(), &["size"], 6, advice);
+}
+
+#[test]
 fn clients_shows_when_each_listener_was_last_used() {
     let [used, unused] = [(); 2].map(|()| free_port());
     let server = Server::start(&["-l", &format!("127.0.0.1:{used},127.0.0.1:{unused}")]);
