@@ -68,10 +68,10 @@ impl Session {
         input: &[u8],
     ) -> Option<SessionStep> {
         let authenticator = &ctx.shared().authenticator;
-        let request = match (input.first(), authenticator.users()) {
-            (Some(first), _) if self.is_binary(*first) => FrontRequest::Anonymous,
-            (Some(_), Some(users)) if self.is_between_requests() => {
-                client.try_login(ctx, &users, input)
+        let request = match input.first() {
+            Some(first) if self.is_binary(*first) => FrontRequest::Anonymous,
+            Some(_) if self.is_between_requests() && !open_listener::begins_with_read(input) => {
+                client.try_login(ctx, input)
             }
             _ => FrontRequest::Other,
         };

@@ -4,11 +4,11 @@
 //! port would store that password as an item. A first `set` is therefore a login if its value is a user's name and
 //! password, apart from trailing whitespace. Any other is an ordinary request, and so is everything before it.
 
-use memchr::memchr;
+use memchr::{memchr, memchr_iter};
 
 use super::identity::{AuthenticatedUser, Unauthenticated};
 use super::login_reply::answer_login;
-use crate::auth::{LoginResult, Users};
+use crate::auth::LoginResult;
 use crate::limits::{BATCH_COUNT_MAX, LOGIN_REQUEST_SIZE_MAX};
 use crate::protocol::ReplyFormat;
 use crate::protocol::text::login::{self, LoginLine};
@@ -47,12 +47,7 @@ impl OpenClient {
     }
 
     /// The input is consumed only by a login that has succeeded.
-    pub(super) fn try_login(
-        &mut self,
-        ctx: &mut RequestContext<'_>,
-        users: &Users,
-        input: &[u8],
-    ) -> FrontRequest {
+    pub(super) fn try_login(&mut self, ctx: &mut RequestContext<'_>, input: &[u8]) -> FrontRequest {
         let start = &input[..input.len().min(LOGIN_REQUEST_SIZE_MAX)];
         let line = memchr(b'\n', start).map_or(&[][..], |end| &input[..=end]);
         let LoginLine::Login { size, welcome } = login::line(line) else {
@@ -65,6 +60,9 @@ impl OpenClient {
         let total = line.len() + size + 2;
         let Some(block) = input.get(line.len()..total) else {
             return FrontRequest::Login(SessionStep::read(0, total));
+        };
+        let Some(users) = ctx.shared().authenticator.users() else {
+            return FrontRequest::Anonymous;
         };
         let (name, password) = match login::pair(block) {
             Ok((name, password)) if users.known_name(name).is_some() => (name, password),
@@ -108,9 +106,17 @@ fn spellings(sent: &[u8]) -> Vec<&[u8]> {
     spellings
 }
 
+/// A client that only reads never leaves this state, so its requests are not parsed twice.
+pub(super) fn begins_with_read(input: &[u8]) -> bool {
+    input.starts_with(b"get") || input.starts_with(b"mg ")
+}
+
 /// How many requests may be executed without passing a `set`: the reads at the front of the input, or else one.
 pub(super) fn count_before_set(input: &[u8]) -> u32 {
-    let lines = input.split(|byte| *byte == b'\n').take(BATCH_COUNT_MAX);
-    let reads = lines.take_while(|line| line.starts_with(b"get") || line.starts_with(b"mg "));
-    u32::try_from(reads.count().max(1)).expect("a prefetch group is small")
+    if !begins_with_read(input) {
+        return 1;
+    }
+    let line_ends = memchr_iter(b'\n', input).take(BATCH_COUNT_MAX - 1);
+    let further_reads = line_ends.take_while(|end| begins_with_read(&input[end + 1..]));
+    u32::try_from(1 + further_reads.count()).expect("a prefetch group is small")
 }
