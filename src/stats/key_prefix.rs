@@ -19,7 +19,10 @@ const SPLIT_PERCENT: u64 = 80;
 
 /// A subgroup with a smaller percentage stays in its parent, so that user IDs and the like do not get rows of their
 /// own.
-const PART_PERCENT_MIN: u64 = 2;
+const PART_PERCENT_MIN: usize = 2;
+
+/// The most groups, at all levels together, that can reach that percentage.
+pub(crate) const LARGE_GROUP_COUNT_MAX: usize = PART_COUNT_MAX * 100 / PART_PERCENT_MIN;
 
 /// The totals of the keys that have one prefix.
 pub trait GroupTotal: Clone {
@@ -44,16 +47,29 @@ pub(crate) fn prefix_sizes(key: &[u8], delimiter: u8) -> impl Iterator<Item = us
     (first..key.len()).filter(move |&at| is_end(key[at]))
 }
 
+fn is_large(group: &impl GroupTotal, total: u64) -> bool {
+    100 * group.amount() >= PART_PERCENT_MIN as u64 * total
+}
+
+/// False for a small subgroup, which [`split_groups`] ignores.
+pub(crate) fn may_get_row(
+    prefix: &[u8],
+    group: &impl GroupTotal,
+    delimiter: u8,
+    total: u64,
+) -> bool {
+    is_large(group, total) || !prefix.contains(&delimiter)
+}
+
 /// Splits each dominant group into its subgroups. Keys that belong to no large subgroup stay in the parent's row.
 pub fn split_groups<T: GroupTotal>(groups: &mut HashMap<Box<[u8]>, T>, delimiter: u8, total: u64) {
     // There can be thousands of small groups, so they are neither cloned nor looked up.
-    let is_large = |group: &T| 100 * group.amount() >= PART_PERCENT_MIN * total;
     let mut counted = HashMap::new();
     groups.retain(|prefix, group| {
-        if is_large(group) {
+        if is_large(group, total) {
             counted.insert(prefix.clone(), group.clone());
         }
-        is_large(group) || !prefix.contains(&delimiter)
+        may_get_row(prefix, group, delimiter, total)
     });
     for (prefix, part) in &counted {
         let Some(size) = prefix_sizes(prefix, delimiter).last() else {

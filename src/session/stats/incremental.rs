@@ -84,7 +84,7 @@ pub(crate) fn slabs(
     });
 }
 
-/// `stats waste`: first the daemon's totals, then a sample of the items, and then the slab classes.
+/// `stats waste`: first the daemon's totals, then a sample of the items, the other metrics, and the slab classes.
 pub(crate) fn waste(session: &mut Session, ctx: &RequestContext<'_>, format: ReplyFormat) {
     let daemon = DaemonReport::take(ctx.shared(), ctx.now());
     let mut sample_walk = Some(
@@ -92,6 +92,7 @@ pub(crate) fn waste(session: &mut Session, ctx: &RequestContext<'_>, format: Rep
             .begin_sample(ctx.now().uptime_s, ITEM_SAMPLE_COUNT),
     );
     let mut sampled = ExpirySample::EMPTY;
+    let mut metrics = None;
     let mut class_walk = ctx.store().begin_class_stats();
     start(session, format, move |ctx| {
         let shared = ctx.shared();
@@ -105,11 +106,15 @@ pub(crate) fn waste(session: &mut Session, ctx: &RequestContext<'_>, format: Rep
             }
             return ControlFlow::Continue(());
         }
+        let Some(metrics) = &mut metrics else {
+            metrics = Some(health::waste_metrics(shared, &daemon));
+            return ControlFlow::Continue(());
+        };
         let Some(stats) = shared.store.class_stats_step(&mut class_walk, now) else {
             return ControlFlow::Continue(());
         };
-        let classes = health::classes_of(&SlabsReport::of(shared, stats), &sampled);
-        format.fields(ctx.out, |out| health::waste(shared, &daemon, classes, out));
+        metrics.classes = health::classes_of(&SlabsReport::of(shared, stats), &sampled);
+        format.fields(ctx.out, |out| health::waste(&daemon, metrics, out));
         ControlFlow::Break(())
     });
 }

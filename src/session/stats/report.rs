@@ -127,12 +127,12 @@ fn write(shared: &Shared, now: Now, group: Stats<'_>, out: &mut StatsWriter<'_>)
         Stats::Settings => DaemonReport::take(shared, now).settings(out),
         Stats::Items => SlabsReport::take(shared, now).items(out),
         Stats::Slabs => SlabsReport::take(shared, now).slabs(out),
-        Stats::Waste => health::waste(
-            shared,
-            &DaemonReport::take(shared, now),
-            health::classes(shared, now),
-            out,
-        ),
+        Stats::Waste => {
+            let daemon = DaemonReport::take(shared, now);
+            let mut metrics = health::waste_metrics(shared, &daemon);
+            metrics.classes = health::classes(shared, now);
+            health::waste(&daemon, &metrics, out);
+        }
         Stats::Sizes => out.add("sizes_status", "disabled"),
         Stats::Recent => out.table(&recent(shared, now)),
         Stats::Failures => {

@@ -132,22 +132,19 @@ pub(crate) fn total(classes: &[SlabClassMetrics]) -> SlabClassMetrics {
     }
 }
 
-/// `stats waste`.
-pub(crate) fn waste(
-    shared: &Shared,
-    daemon: &DaemonReport,
-    classes: Vec<SlabClassMetrics>,
-    out: &mut StatsWriter<'_>,
-) {
+/// What the check of the slab classes needs besides those classes. A worker's clients are waiting, so it reads no more.
+pub(crate) fn waste_metrics(shared: &Shared, daemon: &DaemonReport) -> ServerMetrics {
+    let disclosure = Disclosure::to_admin_page(&shared.start_config);
+    let is_wanted = |group: &str| matches!(group, "" | "settings" | "larder" | "recent");
+    read_groups(shared, daemon, disclosure, is_wanted)
+}
+
+/// `stats waste`. `metrics` are the [`waste_metrics`], with the slab classes.
+pub(crate) fn waste(daemon: &DaemonReport, metrics: &ServerMetrics, out: &mut StatsWriter<'_>) {
     fn memory(class: &SlabClassMetrics, out: &mut StatsWriter<'_>) {
         out.table(class);
         out.add("page_end_bytes", page_end_bytes(class));
     }
-    let disclosure = Disclosure::to_admin_page(&shared.start_config);
-    // A worker's clients are waiting, so read only what the check of the slab classes needs.
-    let is_wanted = |group: &str| matches!(group, "" | "settings" | "larder" | "recent");
-    let mut metrics = read_groups(shared, daemon, disclosure, is_wanted);
-    metrics.classes = classes;
     for class in &metrics.classes {
         let mut out = out.row("", class.id);
         out.add("chunk_size", class.chunk_size);
@@ -156,7 +153,7 @@ pub(crate) fn waste(
     memory(&total(&metrics.classes), out);
     let store = &daemon.store;
     out.add("free_page_bytes", store.free_pages * store.page_size);
-    let diagnoses = diagnosis::examine(&metrics).into_iter();
+    let diagnoses = diagnosis::examine(metrics).into_iter();
     for (index, diagnosis) in diagnoses
         .filter(|diagnosis| diagnosis.subject == CheckName::Slabs.name())
         .enumerate()

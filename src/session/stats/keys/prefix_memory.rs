@@ -1,8 +1,9 @@
 //! `stats prefixes`: which key prefixes use the memory.
 
-use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::cmp::Ordering;
+use std::collections::{HashMap, hash_map};
 
+use ahash::AHashMap;
 use memchr::memchr;
 
 use crate::limits::{MEMORY_PREFIX_COUNT, MEMORY_PREFIX_COUNT_MAX, PREFIX_SAMPLE_COUNT};
@@ -12,11 +13,13 @@ use crate::session::request_context::RequestContext;
 use crate::session::stats::writer::{StatValue, StatsWriter};
 use crate::session::{DatagramReply, ReplyProgress, Session, Shared};
 use crate::stats::hot_keys::{HotKey, KeyAccess};
-use crate::stats::key_prefix::{GroupTotal, count_prefixes, split_with_subtotal};
-use crate::store::{DumpCursor, ItemInfo};
+use crate::stats::key_prefix::{
+    GroupTotal, LARGE_GROUP_COUNT_MAX, count_prefixes, may_get_row, split_with_subtotal,
+};
+use crate::store::{DumpCursor, ItemInfo, Store};
 use crate::time::Now;
 
-/// Number of items that a scan visits before the worker yields to other clients.
+/// Number of items, or of prefixes, that a report visits before the worker yields to other clients.
 const STEP_COUNT: usize = 256;
 
 /// The items of all keys with one prefix.
@@ -53,9 +56,26 @@ impl GroupTotal for PrefixUse {
 struct PrefixMemory {
     delimiter: u8,
     /// Keys without a delimiter have the prefix `""`.
-    found: HashMap<Box<[u8]>, PrefixUse>,
+    found: AHashMap<Box<[u8]>, PrefixUse>,
     /// Totals of all visited items, including those whose prefix did not fit into `found`.
     all: PrefixUse,
+}
+
+type Row = (Box<[u8]>, PrefixUse);
+
+/// Finds the largest of the prefixes in steps, because there can be thousands.
+struct Ranking {
+    delimiter: u8,
+    all: PrefixUse,
+    unranked: hash_map::IntoIter<Box<[u8]>, PrefixUse>,
+    largest: Vec<Row>,
+}
+
+/// Which items a report has visited.
+#[derive(Clone, Copy)]
+enum Coverage {
+    Sample,
+    All,
 }
 
 /// Estimates `stats prefixes` from a random sample, which takes milliseconds. Workers use [`sample_in_steps`].
@@ -65,7 +85,9 @@ pub(crate) fn sample(shared: &Shared, now: Now, out: &mut StatsWriter<'_>) {
     store.sample(now.uptime_s, PREFIX_SAMPLE_COUNT, now, &mut |item| {
         memory.add(item, now);
     });
-    memory.write_estimate(shared, now, out);
+    let mut ranking = memory.into_ranking();
+    while ranking.step() == ReplyProgress::More {}
+    ranking.write(shared, now, Coverage::Sample, out);
 }
 
 pub(in crate::session) fn sample_in_steps(
@@ -75,21 +97,53 @@ pub(in crate::session) fn sample_in_steps(
 ) {
     let draw = ctx.now().uptime_s;
     let mut walk = ctx.store().begin_sample(draw, PREFIX_SAMPLE_COUNT);
+    let step = report_step(ctx, format, Coverage::Sample, move |store, now, visit| {
+        ReplyProgress::more_if(store.sample_step(&mut walk, now, visit).has_more())
+    });
+    session.start_steps(DatagramReply::Joined, step);
+}
+
+/// Computes `stats prefixes` exactly, with an incremental scan of all items that yields to other clients.
+pub(in crate::session) fn scan(
+    session: &mut Session,
+    ctx: &RequestContext<'_>,
+    format: ReplyFormat,
+) {
+    let mut cursor = DumpCursor::default();
+    let step = report_step(ctx, format, Coverage::All, move |store, now, visit| {
+        ReplyProgress::more_if(!store.dump(&mut cursor, u64::MAX, now, STEP_COUNT, visit))
+    });
+    session.start_steps(DatagramReply::Refused, step);
+}
+
+/// The function that takes one step of a report: first `walk` visits the items, and then their prefixes are ranked.
+fn report_step<W>(
+    ctx: &RequestContext<'_>,
+    format: ReplyFormat,
+    coverage: Coverage,
+    mut walk: W,
+) -> impl FnMut(&mut RequestContext<'_>) -> ReplyProgress + use<W>
+where
+    W: FnMut(&Store, Now, &mut dyn FnMut(&ItemInfo<'_>)) -> ReplyProgress,
+{
     let mut memory = PrefixMemory::new(ctx.shared());
-    session.start_steps(DatagramReply::Joined, move |ctx| {
+    let mut ranking = None;
+    move |ctx| {
         let shared = ctx.shared();
         let now = ctx.now();
-        let mut visit = |item: &ItemInfo<'_>| memory.add(item, now);
-        if shared
-            .store
-            .sample_step(&mut walk, now, &mut visit)
-            .has_more()
-        {
+        let Some(ranking) = &mut ranking else {
+            let progress = walk(&shared.store, now, &mut |item| memory.add(item, now));
+            if progress == ReplyProgress::Complete {
+                ranking = Some(std::mem::take(&mut memory).into_ranking());
+            }
+            return ReplyProgress::More;
+        };
+        if ranking.step() == ReplyProgress::More {
             return ReplyProgress::More;
         }
-        format.list(ctx.out, |out| memory.write_estimate(shared, now, out));
+        format.list(ctx.out, |out| ranking.write(shared, now, coverage, out));
         ReplyProgress::Complete
-    });
+    }
 }
 
 impl PrefixMemory {
@@ -122,14 +176,40 @@ impl PrefixMemory {
         count_prefixes(item.key, self.delimiter, self.all.memory_bytes, count);
     }
 
-    fn write_estimate(&mut self, shared: &Shared, now: Now, out: &mut StatsWriter<'_>) {
-        out.add("sampled_items", self.all.items);
-        self.write(shared, now, shared.store.item_count(), out);
+    fn into_ranking(self) -> Ranking {
+        Ranking {
+            delimiter: self.delimiter,
+            all: self.all,
+            unranked: self.found.into_iter(),
+            largest: Vec::new(),
+        }
+    }
+}
+
+impl Ranking {
+    /// Drops some of the prefixes that cannot appear in the report.
+    fn step(&mut self) -> ReplyProgress {
+        let total = self.all.memory_bytes;
+        let some = self.unranked.by_ref().take(STEP_COUNT);
+        self.largest
+            .extend(some.filter(|(prefix, used)| may_get_row(prefix, used, self.delimiter, total)));
+        // A split can remove any large group, and smaller ones then take its row.
+        keep_largest(
+            &mut self.largest,
+            MEMORY_PREFIX_COUNT + LARGE_GROUP_COUNT_MAX,
+        );
+        ReplyProgress::more_if(self.unranked.len() > 0)
     }
 
-    /// Writes the prefixes that use the most memory, largest first. The counts are scaled up from the visited items to
-    /// a total of `items`.
-    fn write(&mut self, shared: &Shared, now: Now, items: u64, out: &mut StatsWriter<'_>) {
+    /// Writes the prefixes that use the most memory, largest first. The counts of a sample are scaled up to all items.
+    fn write(&mut self, shared: &Shared, now: Now, coverage: Coverage, out: &mut StatsWriter<'_>) {
+        let items = match coverage {
+            Coverage::All => self.all.items,
+            Coverage::Sample => {
+                out.add("sampled_items", self.all.items);
+                shared.store.item_count()
+            }
+        };
         let visited = self.all.items.max(1);
         let scaled = |part: u64| {
             let whole = u128::from(part) * u128::from(items) / u128::from(visited);
@@ -137,17 +217,11 @@ impl PrefixMemory {
         };
         out.add("items", items);
         out.add("memory_bytes", scaled(self.all.memory_bytes));
-        let subtotal = split_with_subtotal(&mut self.found, self.delimiter, self.all.memory_bytes);
-        let mut prefixes: Vec<_> = self
-            .found
-            .iter()
-            .map(|(prefix, used)| (&**prefix, used))
-            .collect();
-        if prefixes.len() > MEMORY_PREFIX_COUNT {
-            prefixes.select_nth_unstable_by_key(MEMORY_PREFIX_COUNT, rank);
-            prefixes.truncate(MEMORY_PREFIX_COUNT);
-        }
-        prefixes.sort_by_key(rank);
+        let mut groups: HashMap<_, _> = self.largest.drain(..).collect();
+        let subtotal = split_with_subtotal(&mut groups, self.delimiter, self.all.memory_bytes);
+        let mut prefixes: Vec<_> = groups.into_iter().collect();
+        keep_largest(&mut prefixes, MEMORY_PREFIX_COUNT);
+        prefixes.sort_by(by_rank);
         let write_row =
             |prefix: &[u8], used: &PrefixUse, hot: Option<&HotKey>, out: &mut StatsWriter<'_>| {
                 out.add("prefix", StatValue::Key(prefix));
@@ -175,13 +249,10 @@ impl PrefixMemory {
                 .chain(&unsplit)
                 .find(|hot| *hot.name == *prefix)
         };
-        for (index, (prefix, used)) in prefixes.into_iter().enumerate() {
+        for (index, (prefix, used)) in prefixes.iter().enumerate() {
             // The row of a split prefix has only the keys that belong to none of its parts.
-            let hot = if subtotal
-                .as_ref()
-                .is_some_and(|(split, _)| **split == *prefix)
-            {
-                hottest.prefixes.iter().find(|hot| *hot.name == *prefix)
+            let hot = if subtotal.as_ref().is_some_and(|(split, _)| split == prefix) {
+                hottest.prefixes.iter().find(|hot| *hot.name == **prefix)
             } else {
                 requests_of(prefix)
             };
@@ -196,30 +267,14 @@ impl PrefixMemory {
 }
 
 /// Orders the prefixes by their memory, and then by name.
-fn rank<'a>((prefix, used): &(&'a [u8], &PrefixUse)) -> (Reverse<u64>, &'a [u8]) {
-    (Reverse(used.memory_bytes), prefix)
+fn by_rank((a, a_use): &Row, (b, b_use): &Row) -> Ordering {
+    let by_memory = b_use.memory_bytes.cmp(&a_use.memory_bytes);
+    by_memory.then_with(|| a.cmp(b))
 }
 
-/// Computes `stats prefixes` exactly, with an incremental scan of all items that yields to other clients.
-pub(in crate::session) fn scan(
-    session: &mut Session,
-    ctx: &RequestContext<'_>,
-    format: ReplyFormat,
-) {
-    let mut cursor = DumpCursor::default();
-    let mut memory = PrefixMemory::new(ctx.shared());
-    session.start_steps(DatagramReply::Refused, move |ctx| {
-        let shared = ctx.shared();
-        let now = ctx.now();
-        let mut visit = |item: &ItemInfo<'_>| memory.add(item, now);
-        let store = &shared.store;
-        let is_done = store.dump(&mut cursor, u64::MAX, now, STEP_COUNT, &mut visit);
-        if !is_done {
-            return ReplyProgress::More;
-        }
-        format.list(ctx.out, |out| {
-            memory.write(shared, now, memory.all.items, out)
-        });
-        ReplyProgress::Complete
-    });
+fn keep_largest(rows: &mut Vec<Row>, count: usize) {
+    if rows.len() > count {
+        rows.select_nth_unstable_by(count, by_rank);
+        rows.truncate(count);
+    }
 }

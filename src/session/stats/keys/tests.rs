@@ -252,6 +252,25 @@ fn the_memory_of_prefixes_is_estimated_from_a_sample_of_many_items() {
 }
 
 #[test]
+fn the_largest_of_thousands_of_prefixes_are_ranked_in_steps() {
+    let server = server(1);
+    let mut client = server.client(1);
+    let set = |key: String, size| format!("set {key} 0 0 {size} noreply\r\n{:0>size$}\r\n", "");
+    for number in 0..3000 {
+        let size = if number % 30 == 0 { 200 } else { 1 };
+        client.request(&set(format!("t{number:04}:cart"), size));
+    }
+    let mut operator = server.client(2);
+    let seen = report(&mut operator, "prefixes");
+    for rank in 1..=100 {
+        let expected = format!("t{:04}", 30 * (rank - 1));
+        assert_eq!(seen[&format!("prefix:{rank}:prefix")], expected);
+    }
+    assert_eq!(seen.get("prefix:101:prefix"), None);
+    assert!(operator.turns > 20, "{}", operator.turns);
+}
+
+#[test]
 fn a_word_before_all_keys_is_split_by_the_next_parts() {
     let server = server(1);
     let mut client = server.client(1);
