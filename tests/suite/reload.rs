@@ -1,13 +1,14 @@
 //! A failed reload fails, and is reported until a reload succeeds. The tests run the commands of the packaged units.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
 use crate::acl::log_in;
 use crate::admin::{admin_address, get, scrape, start};
 use crate::support::cli::larder;
-use crate::support::process::wait_until;
+use crate::support::process::{is_root, skip, wait_until};
 use crate::support::server::{free_port, remove_test_variables};
 use crate::support::third_party::{root, run};
 use crate::support::{Authority, Server, path_text, text_file};
@@ -144,6 +145,36 @@ fn a_reload_fails_if_the_next_start_could_not_use_a_new_file() {
             !is_usable,
             "{settings}: {log}"
         );
+    }
+}
+
+#[test]
+fn a_reload_knows_which_files_the_next_start_opens_as_root() {
+    if !is_root() {
+        return skip("this test needs root");
+    }
+    let config = text_file("");
+    fs::set_permissions(config.path(), fs::Permissions::from_mode(0o644)).expect("a file");
+    let server = Server::start(&["-v", "-u", "nobody", "--config", path_text(config.path())]);
+    let only_for_root = text_file("app:0123456789abcdef\n");
+    let file = path_text(only_for_root.path());
+    for (settings, is_usable) in [
+        (format!("admin-token-file {file}\nadmin 127.0.0.1:0"), true),
+        (
+            format!("admin-token-file {file}.missing\nadmin 127.0.0.1:0"),
+            false,
+        ),
+        // This file is opened after the switch of the user.
+        (format!("auth-file {file}"), false),
+        ("unix-socket /run/larder-test.socket".to_owned(), true),
+        ("unix-socket /run/missing/larder.socket".to_owned(), false),
+    ] {
+        fs::write(config.path(), format!("{settings}\n")).expect("a file");
+        let before = server.log().len();
+        reload(&server).expect("no result without a runtime directory");
+        let log = server.log().split_off(before);
+        let has_failed = log.contains("the next start would fail");
+        assert_eq!(has_failed, !is_usable, "{settings}: {log}");
     }
 }
 

@@ -140,6 +140,34 @@ fn a_slow_reader_gets_all_replies_over_tls() {
 }
 
 #[test]
+fn the_cause_of_failed_handshakes_is_reported() {
+    let authority = Authority::new();
+    let other_authority = Authority::new();
+    authority.sign("app");
+    other_authority.sign("app");
+    for ending in ["pem", "key"] {
+        let foreign = other_authority.path("app", ending);
+        fs::copy(foreign, authority.path("foreign", ending)).unwrap();
+    }
+    let words = format!("{},ssl_verify_mode=2", authority.words());
+    for (client, cause) in [
+        (authority.client(None), "no_certificate"),
+        // The two authorities have the same name, so it is the signature that fails.
+        (authority.client(Some("foreign")), "invalid_certificate"),
+        (other_authority.client(Some("app")), "distrusted_server"),
+    ] {
+        let server = Server::start(&["-Z", "-o", &words]);
+        for _ in 0..5 {
+            assert!(!is_served(&client, server.address()));
+        }
+        let mut operator = connect(&authority.client(Some("app")), server.address());
+        let is_reported =
+            || stat(&mut operator, " failures", "tls:cause").is_some_and(|it| it == cause);
+        assert!(wait_until(is_reported), "{cause}");
+    }
+}
+
+#[test]
 fn ssl_verify_mode_controls_client_certificates() {
     let authority = Authority::new();
     let other_authority = Authority::new();
