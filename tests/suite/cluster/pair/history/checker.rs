@@ -7,7 +7,8 @@
 //!   and its next request overwrites it.
 //! * The write in doubt may still reach the primary, where it conflicts with the overwrite. Until the episode ends,
 //!   the key may therefore miss, but it must never have a stale value.
-//! * A standby that has started without its primary accepts a delete, but cannot tell whether the item exists.
+//! * A node that has not recovered a key yet accepts a delete, but cannot tell whether the item exists. Clients reach
+//!   such a node if it is a standby that has started alone, or a primary on a new host.
 //! * A primary that has started without its standby lacks the writes that the standby took last. Those keys rest until
 //!   both nodes are back.
 

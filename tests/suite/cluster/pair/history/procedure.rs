@@ -160,7 +160,10 @@ impl Episode<'_> {
         self.checker.run_for(STEP_TIME);
         self.replaced = Some(self.pair.replace_host(role));
         self.pair.start_node(role, &[]);
+        // HAProxy can follow the name to a new primary before its next health check.
+        self.checker.may_delete_blindly = role == Role::Primary;
         self.run_until(|pair| is_healthy(pair) && pair.is_ready(role));
+        self.checker.may_delete_blindly = false;
         self.pair.network().heal();
         self.checker.run_for(RIVALRY_TIME);
         self.run_until(is_healthy);
