@@ -34,11 +34,11 @@ run: rust ## Build larderd and serve 127.0.0.1:11211, with the dashboard on port
 install-client: rust ## Install the client `larder` in ~/.cargo/bin
 	$(CARGO) install --profile make-run --locked --path . --bin larder
 
-test: rust ## Run the tests that need only Rust, a C compiler and optionally Python
+test: rust ## Run the quick tests, which need only Rust, a C compiler and optionally Python
 	@scripts/install-pymemcache.sh target/pymemcache || echo "Continuing without pymemcache, which needs Python 3 with pip or venv."
 	@CARGO='$(CARGO)' scripts/test.sh basic $(ARGS)
 
-test-all: rust deps ## Install third-party programs on Debian, and run their tests too
+test-all: rust deps ## Install third-party programs on Debian, and run their tests and the long ones too
 	@CARGO='$(CARGO)' scripts/test.sh all $(ARGS)
 
 check: rust check-scripts ## Check format, lints, project rules and documentation

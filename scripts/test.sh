@@ -1,7 +1,7 @@
 #!/bin/sh
 # Runs a tier of tests, and reports those that did not run. Rust's test harness would count them as passed.
 #
-#   test.sh basic [ARGUMENT...]   tests that need no third-party programs; writes the names of the others to a file
+#   test.sh basic [ARGUMENT...]   quick tests that need no third-party programs; writes the names of the others to a file
 #   test.sh rest                  the tests in that file
 #   test.sh all [ARGUMENT...]     both
 #
@@ -27,7 +27,7 @@ case $tier in
     rest)
         [ -s "$left" ] || { echo "$left is missing or empty: run 'make test' first" >&2; exit 1; }
         # shellcheck disable=SC2046 # Each name is one argument.
-        set -- --test suite -- --exact $(cat "$left")
+        set -- --tests -- --exact $(cat "$left")
         ;;
 esac
 
@@ -73,7 +73,7 @@ case $tier in
     basic)
         sed -n "s/^test \(.*\) \.\.\. $deferred.*/\1/p" "$work/results" > "$left"
         echo "$(count ignored) slow tests are left to 'make release-check'."
-        echo "$(count "$deferred") tests are left to 'make test-all', which installs what they need:"
+        echo "$(count "$deferred") tests are left to 'make test-all', because they need:"
         sed -n "s/^test .* \.\.\. $deferred//p" "$work/results" | sort | uniq -c | sort -rn
         ;;
     rest)

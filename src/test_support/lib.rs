@@ -4,3 +4,4 @@ pub mod corpus;
 pub mod large_pages;
 pub mod random;
 pub mod scale;
+pub mod tier;

@@ -7,8 +7,9 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use crate::support::cli::{LARDER, larder};
-use crate::support::process::{is_root, skip, test_timeout_s};
+use crate::support::process::{is_root, test_timeout_s};
 use crate::support::third_party::needs;
+use crate::support::tier::skip;
 use crate::support::{Server, path_text, server, text_file, third_party};
 
 /// A line of a users file, made by `larderd --hash-password`.
@@ -52,6 +53,7 @@ fn contains(received: &Mutex<Vec<u8>>, word: &[u8]) -> bool {
 
 #[test]
 fn scram_is_used_instead_of_the_password_where_possible() {
+    larder_test_support::long_running!();
     let password = text_file("secret\n");
     let login = [
         "--user",

@@ -271,6 +271,7 @@ fn clients_are_listed_and_killed() {
 
 #[test]
 fn the_client_with_the_most_requests_now_is_listed_first() {
+    larder_test_support::long_running!();
     let server = Server::start(&[]);
     let address = server.address().to_string();
     // Many requests, but none now.

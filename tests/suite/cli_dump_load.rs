@@ -12,9 +12,10 @@ use std::thread;
 use crate::support::cli::{
     LARDER, command, larder, larder_fails, larder_json, larder_ok, larder_with, shell_command,
 };
-use crate::support::process::{Running, skip, wait_until};
+use crate::support::process::{Running, wait_until};
 use crate::support::server::free_port;
 use crate::support::third_party::{needs, run};
+use crate::support::tier::skip;
 use crate::support::{Server, path_text, text_file};
 
 /// Flags, expiry and value by key.
@@ -186,6 +187,7 @@ fn gunzip(path: &Path) -> Vec<u8> {
 
 #[test]
 fn a_compressed_dump_is_resumed_wherever_it_was_cut() {
+    larder_test_support::long_running!();
     let from = Server::start(&[]);
     fill(&from, 30);
     let address = from.address().to_string();
@@ -381,6 +383,7 @@ fn a_dash_is_standard_output_or_input() {
 
 #[test]
 fn archives_compressed_by_gzip_are_loaded() {
+    larder_test_support::long_running!();
     let from = Server::start(&[]);
     fill(&from, 200);
     let folder = tempfile::tempdir().expect("a folder");
@@ -413,6 +416,7 @@ fn archives_compressed_by_gzip_are_loaded() {
 
 #[test]
 fn a_damaged_gzip_file_stores_nothing_and_a_damaged_pipe_advises_a_flush() {
+    larder_test_support::long_running!();
     let (from, to) = (Server::start(&[]), Server::start(&[]));
     fill(&from, 5000);
     let mut bytes = larder(&from.address().to_string(), &["dump", "--gzip"], b"").stdout;
@@ -702,6 +706,7 @@ fn load_distributes_items_by_the_placement_of_the_client() {
 
 #[test]
 fn an_interrupted_load_to_several_servers_is_resumed() {
+    larder_test_support::long_running!();
     let from = Server::start(&[]);
     fill(&from, 300);
     let nodes = [(); 2].map(|()| Server::start(&[]));

@@ -188,6 +188,7 @@ fn a_memcached_that_is_too_old_for_a_command_is_refused_with_the_reason() {
 
 #[test]
 fn a_listing_is_not_closed_near_its_end_if_that_can_crash_the_server() {
+    larder_test_support::long_running!();
     for (version, stored, listed, is_read_to_end) in [
         ("1.6.25", 5000, 5000, true),
         // Most items have been flushed.
@@ -240,6 +241,7 @@ fn no_further_server_is_listed_once_the_limit_is_reached() {
 
 #[test]
 fn size_is_less_certain_if_an_old_memcached_lists_only_a_part_of_its_items() {
+    larder_test_support::long_running!();
     for (stored, is_less_certain) in [(500, false), (1000, true)] {
         let (address, _ended) = mock_memcached("1.6.18", stored, 500);
         let notes = larder_json(&address, &["size"])["notes"].to_string();

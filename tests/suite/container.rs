@@ -6,9 +6,10 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use crate::package::manifests;
-use crate::support::process::{skip, wait_until};
+use crate::support::process::wait_until;
 use crate::support::server::{larderd, remove_test_variables};
 use crate::support::third_party::needs;
+use crate::support::tier::skip;
 use crate::support::values::incompressible;
 use crate::support::{Container, NO_EVICTION, Server, path_text};
 
@@ -224,6 +225,7 @@ fn a_warm_restart_keeps_the_items_while_the_limit_is_lowered_and_restored() {
 
 #[test]
 fn a_container_that_is_too_small_for_the_stored_items_leaves_their_snapshot() {
+    larder_test_support::long_running!();
     let Some(container) = Container::with_mib(128) else {
         return;
     };
@@ -275,6 +277,7 @@ fn a_memory_file_on_disk_may_be_larger_than_the_container() {
 
 #[test]
 fn features_take_their_memory_from_a_limit_that_is_too_tight() {
+    larder_test_support::long_running!();
     let Some(container) = Container::with_mib(128) else {
         return;
     };

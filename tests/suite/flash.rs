@@ -90,6 +90,7 @@ fn values_on_flash_are_read_in_the_order_of_the_requests() {
 
 #[test]
 fn more_values_than_are_read_at_once_are_all_found() {
+    larder_test_support::long_running!();
     const COUNT: u64 = 16;
     let server = Server::start(&["-o", FLAGS]);
     let mut client = server.connect();
@@ -237,6 +238,7 @@ fn values_on_flash_outlive_a_clean_stop_and_no_crash() {
 
 #[test]
 fn restarts_drop_no_values_while_memory_is_free() {
+    larder_test_support::long_running!();
     const COUNT: u64 = 1_000;
     let folder = tempfile::tempdir().expect("a folder");
     let snapshot = folder.path().join("snapshot");
@@ -270,6 +272,7 @@ fn restarts_drop_no_values_while_memory_is_free() {
 
 #[test]
 fn idle_values_replace_the_oldest_ones_in_a_full_file() {
+    larder_test_support::long_running!();
     const COUNT: u64 = 500;
     let value = "v".repeat(40_000);
     for options in [
@@ -378,6 +381,7 @@ fn last_number(line: &str) -> u64 {
 
 #[test]
 fn values_on_disk_are_encrypted_with_a_key() {
+    larder_test_support::long_running!();
     let folder = tempfile::tempdir().expect("a folder");
     let here = folder.path().to_str().expect("text");
     fs::write(folder.path().join("key"), [7; 32]).expect("a key");
@@ -425,6 +429,7 @@ fn values_on_disk_are_encrypted_with_a_key() {
 
 #[test]
 fn nothing_is_evicted_while_the_file_has_space() {
+    larder_test_support::long_running!();
     /// Sets before the writer is awaited. Their values fit into the pages that it keeps free.
     const STEP: usize = 50;
     const PAGE_SIZE: u64 = 16 << 10;
@@ -476,6 +481,7 @@ fn a_full_file_is_not_rewritten() {
 
 #[test]
 fn without_evictions_no_value_on_flash_is_dropped() {
+    larder_test_support::long_running!();
     let flags = "ext_page_size=2,ext_item_age=0,ext_path=FOLDER/flash:8m";
     let value = "v".repeat(3_000);
     for setting in NO_EVICTION {
@@ -495,6 +501,7 @@ fn without_evictions_no_value_on_flash_is_dropped() {
 
 #[test]
 fn without_evictions_no_set_fails_while_the_file_has_space() {
+    larder_test_support::long_running!();
     for option in NO_EVICTION {
         /// Sent together by each client, so that memory is full before values are on flash.
         const PIPELINE: usize = 50;
@@ -535,6 +542,7 @@ fn without_evictions_no_set_fails_while_the_file_has_space() {
 
 #[test]
 fn items_of_dropped_pages_do_not_fill_the_memory() {
+    larder_test_support::long_running!();
     let flags = ["-m", "16", "-o", "ext_page_size=2,ext_path=FOLDER/flash:8m"];
     let server = Server::start(&flags);
     let mut client = server.connect();

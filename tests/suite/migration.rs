@@ -186,6 +186,7 @@ fn doctor_says_why_a_connection_was_closed() {
 
 #[test]
 fn the_daemons_own_estimate_does_not_favor_the_newest_items() {
+    larder_test_support::long_running!();
     let server = Server::start(&[]);
     fill(&server, 20_000);
     let percent = || {

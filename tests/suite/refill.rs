@@ -322,6 +322,7 @@ fn check_all_limits(values: Values, flags: &[&str]) {
 
 #[test]
 fn a_full_cache_of_json_fits_again() {
+    larder_test_support::long_running!();
     check_all_limits(Values::Json, &[]);
 }
 
@@ -341,6 +342,7 @@ fn a_full_cache_of_html_fits_again() {
 
 #[test]
 fn a_full_cache_of_html_fits_again_without_eviction() {
+    larder_test_support::long_running!();
     for option in NO_EVICTION.into_iter().take(everyday_or(1, 2)) {
         check_all_limits(Values::Html, &[option]);
     }
@@ -348,6 +350,7 @@ fn a_full_cache_of_html_fits_again_without_eviction() {
 
 #[test]
 fn a_full_cache_of_large_values_fits_again() {
+    larder_test_support::long_running!();
     check_all_limits(Values::Large, &[]);
 }
 
@@ -375,6 +378,7 @@ fn a_full_cache_of_large_values_survives_a_rolling_restart_of_a_pair() {
 
 #[test]
 fn less_memory_keeps_the_newest_items_and_reports_the_others() {
+    larder_test_support::long_running!();
     let mut cache = Source::with_size(Values::Json, 12 << 20);
     let check = |cache: &Source, target: &Server, reported: u64| {
         let kept = target.connect().stat("curr_items");
@@ -409,6 +413,7 @@ fn less_memory_keeps_the_newest_items_and_reports_the_others() {
 
 #[test]
 fn a_load_that_fits_is_not_compressed() {
+    larder_test_support::long_running!();
     // More than half of the memory of the targets.
     let mut cache = Source::with_size(Values::Json, 2200 << 10);
     let flags = ["-m4"];

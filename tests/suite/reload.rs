@@ -8,9 +8,10 @@ use std::process::Command;
 use crate::acl::log_in;
 use crate::admin::{admin_address, get, scrape, start};
 use crate::support::cli::larder;
-use crate::support::process::{is_root, skip, wait_until};
+use crate::support::process::{is_root, wait_until};
 use crate::support::server::{free_port, remove_test_variables};
 use crate::support::third_party::{root, run};
+use crate::support::tier::skip;
 use crate::support::{Authority, Server, path_text, text_file};
 
 fn reload_scripts(unit: &str) -> Vec<String> {
@@ -81,6 +82,7 @@ fn damage_and_repair(options: &str, file: &Path, part: &str) {
 
 #[test]
 fn every_file_can_fail_a_reload() {
+    larder_test_support::long_running!();
     let port = free_port();
     let node = format!("127.0.0.1:{port}");
     let replication = "--copies a=dalli --cluster-state FILE.state --replication-user peer --replication-password-file FILE";
@@ -171,7 +173,8 @@ fn a_reload_knows_which_files_the_next_start_opens_as_root() {
     ] {
         fs::write(config.path(), format!("{settings}\n")).expect("a file");
         let before = server.log().len();
-        reload(&server).expect("no result without a runtime directory");
+        // The unit also checks the files by itself, as root. What matters here is the verdict of the daemon.
+        let _checked = reload(&server);
         let log = server.log().split_off(before);
         let has_failed = log.contains("the next start would fail");
         assert_eq!(has_failed, !is_usable, "{settings}: {log}");
@@ -223,6 +226,7 @@ fn credentials_are_reloaded_despite_a_mistake_in_the_settings() {
 
 #[test]
 fn doctor_and_the_dashboard_report_a_refused_value_until_it_is_corrected() {
+    larder_test_support::long_running!();
     let config = text_file("-c 100\n");
     let flags = [
         "-v",

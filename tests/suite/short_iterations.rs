@@ -2,7 +2,8 @@
 
 use larder::config::{Config, Listen};
 
-use crate::support::process::{descriptor_limit, descriptor_table_size, skip, wait_until};
+use crate::support::process::{descriptor_limit, descriptor_table_size, wait_until};
+use crate::support::tier::skip;
 use crate::support::{Client, Server, path_text, text_file};
 
 const CROWD: u64 = 400;

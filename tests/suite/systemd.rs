@@ -15,9 +15,10 @@ use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
 use rustix::process::Signal;
 
-use crate::support::process::{Running, is_root, skip, test_timeout, wait_until};
+use crate::support::process::{Running, is_root, test_timeout, wait_until};
 use crate::support::server::{larderd, run};
 use crate::support::third_party::{in_path, needs};
+use crate::support::tier::skip;
 use crate::support::{Client, Server};
 
 /// The service manager's end of `NOTIFY_SOCKET`.

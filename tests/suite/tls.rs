@@ -162,7 +162,7 @@ fn the_cause_of_failed_handshakes_is_reported() {
         }
         let mut operator = connect(&authority.client(Some("app")), server.address());
         let is_reported =
-            || stat(&mut operator, " failures", "tls:cause").is_some_and(|it| it == cause);
+            || stat(&mut operator, " failures", "kind:tls:cause").is_some_and(|it| it == cause);
         assert!(wait_until(is_reported), "{cause}");
     }
 }
@@ -639,6 +639,7 @@ fn a_tls_client_above_the_connection_limit_is_closed_without_text() {
 
 #[test]
 fn certificates_are_reloaded_while_clients_connect() {
+    larder_test_support::long_running!();
     let authority = Authority::new();
     let server = Server::start(&["-Z", "-o", &authority.words()]);
     let config = authority.client(None);

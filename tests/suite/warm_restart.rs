@@ -9,10 +9,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::process::Signal;
 
-use crate::support::process::{Running, is_root, skip, test_timeout, wait_until};
+use crate::support::process::{Running, is_root, test_timeout, wait_until};
 use crate::support::random::SeededRandom;
 use crate::support::scale::scaled;
 use crate::support::server::run;
+use crate::support::tier::skip;
 use crate::support::values::incompressible;
 use crate::support::{Client, Server, path_text, text_file};
 
@@ -242,6 +243,7 @@ fn value_of(key: &str, number: u64, size: usize) -> Vec<u8> {
 
 #[test]
 fn a_corrupt_or_truncated_memory_file_serves_no_wrong_value() {
+    larder_test_support::long_running!();
     let setup = Setup::new();
     let server = setup.start(&["-m", "8", "-I", "1m"]);
     let mut client = server.connect();
@@ -425,6 +427,7 @@ impl History {
 
 #[test]
 fn restarts_under_load_never_return_unwritten_values() {
+    larder_test_support::long_running!();
     let setup = Setup::new();
     let mut histories: Vec<History> = (0..3).map(|_| History::default()).collect();
     let mut kept = 0;

@@ -303,6 +303,7 @@ mod tests {
 
     #[test]
     fn it_behaves_like_a_sorted_map_while_it_grows_and_shrinks() {
+        larder_test_support::long_running!();
         let mut random = Random::new(1);
         let mut map = PackedMap::default();
         let mut model = BTreeMap::<Vec<u8>, _>::new();

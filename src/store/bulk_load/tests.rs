@@ -43,6 +43,7 @@ pub(super) fn load_one(store: &Store, load: &BulkLoad, number: usize, value: &[u
 
 #[test]
 fn three_times_the_memory_is_loaded_with_and_without_maintenance() {
+    larder_test_support::long_running!();
     for maintenance_interval in [usize::MAX, 10] {
         let store = compressing(2);
         let load = BulkLoad::new(ActiveItems::Skip);
@@ -61,6 +62,7 @@ fn three_times_the_memory_is_loaded_with_and_without_maintenance() {
 
 #[test]
 fn the_dictionary_follows_a_change_of_the_values() {
+    larder_test_support::long_running!();
     let store = compressing(2);
     let load = BulkLoad::new(ActiveItems::Skip);
     for number in 0..5000 {
@@ -72,6 +74,7 @@ fn the_dictionary_follows_a_change_of_the_values() {
 
 #[test]
 fn a_load_into_a_full_cache_gets_its_own_dictionary() {
+    larder_test_support::long_running!();
     const EARLIER: Now = Now {
         uptime_s: NOW.uptime_s - 60,
         unix_s: NOW.unix_s - 60,
@@ -92,6 +95,7 @@ fn a_load_into_a_full_cache_gets_its_own_dictionary() {
 
 #[test]
 fn the_working_set_of_a_running_server_stays_plain() {
+    larder_test_support::long_running!();
     for (active_items, is_compressed) in [(ActiveItems::Skip, false), (ActiveItems::Compress, true)]
     {
         let store = compressing(2);
@@ -116,6 +120,7 @@ fn the_working_set_of_a_running_server_stays_plain() {
 
 #[test]
 fn nothing_is_compressed_while_compression_is_off_or_limited_to_smaller_values() {
+    larder_test_support::long_running!();
     for size_max in [0, 500] {
         let store = compressing(2);
         store.set_packing(size_max);
@@ -166,6 +171,7 @@ fn an_item_that_changes_during_a_step_keeps_its_new_value() {
 
 #[test]
 fn a_huge_batch_leaves_part_of_its_work_to_the_following_ones() {
+    larder_test_support::long_running!();
     let store = compressing(8);
     store.compress_with(record(0, 0));
     for number in 0..30_000 {

@@ -233,6 +233,7 @@ fn items_return_although_the_clock_is_behind_and_expire_once_it_is_set() {
 
 #[test]
 fn items_changed_during_a_snapshot_have_a_complete_value() {
+    larder_test_support::long_running!();
     let store = filled(&testing::config(64), 300);
     let bytes = taken(&store, |step| {
         // Overwrite, delete, evict and move items while their values are copied.
@@ -359,6 +360,7 @@ fn a_pending_flush_stays_pending() {
 
 #[test]
 fn a_smaller_store_restores_some_items_and_counts_the_others() {
+    larder_test_support::long_running!();
     let store = filled(&testing::config(64), 300);
     let bytes = taken(&store, |_| ());
     let mut config = testing::config(8);

@@ -18,6 +18,7 @@ macro_rules! promises {
     ($($name:ident: $policies:expr,)*) => {
         $(#[test]
         fn $name() {
+            larder_test_support::long_running!();
             check($policies, Cache::$name);
         })*
     };

@@ -83,6 +83,7 @@ fn read_list(server: &Server) -> (u32, String) {
 
 #[test]
 fn doctor_compares_the_nodes_of_two_lists_and_not_their_versions() {
+    larder_test_support::long_running!();
     let both = [(); 2].map(|()| FileCluster::start("version 1\na||11211\n"));
     let nodes = both.each_ref().map(|it| node(it.server()));
     let serve = |cluster: &FileCluster, version: u32, nodes: &[String]| {

@@ -187,6 +187,7 @@ pub(super) fn check(application: &mut Application, result: &Value) {
 
 #[test]
 fn clients_with_a_ring_notice_no_node_change() {
+    larder_test_support::long_running!();
     let servers = cluster(3);
     let new = Server::start(&["-m", "64"]);
     let first = &servers[0];
@@ -197,6 +198,7 @@ fn clients_with_a_ring_notice_no_node_change() {
 
 #[test]
 fn clients_by_list_order_notice_no_node_change() {
+    larder_test_support::long_running!();
     let servers = cluster(3);
     let new = Server::start(&["-m", "64"]);
     let first = &servers[0];
@@ -207,6 +209,7 @@ fn clients_by_list_order_notice_no_node_change() {
 
 #[test]
 fn pymemcache_notices_no_replaced_node() {
+    larder_test_support::long_running!();
     let servers = cluster(3);
     let new = Server::start(&["-m", "64"]);
     let application = Application::new(Rules::Pymemcache, servers[0].address(), key_count());
@@ -290,6 +293,7 @@ impl WritePacer {
 
 #[test]
 fn a_change_ends_while_clients_write_all_items_all_the_time() {
+    larder_test_support::long_running!();
     let servers = cluster(2);
     let new = Server::start(&["-m", "64"]);
     let rules = Rules::Pymemcache;
@@ -303,6 +307,7 @@ fn a_change_ends_while_clients_write_all_items_all_the_time() {
 
 #[test]
 fn clients_with_an_old_list_prevent_the_next_change_until_they_are_restarted() {
+    larder_test_support::long_running!();
     let servers = cluster(2);
     let new = Server::start(&["-m", "64"]);
     let first = name(&servers[0]);
@@ -447,6 +452,7 @@ pub(super) fn start_join(old: &Server, new: &Server, more: &[&str]) -> RunningCh
 
 #[test]
 fn flushed_items_do_not_return_with_a_copy() {
+    larder_test_support::long_running!();
     let servers = cluster(1);
     let (old, new) = (&servers[0], Server::start(&["-m", "64"]));
     let keys = fill(Rules::Ketama, &[old], "key", 3000);
@@ -461,6 +467,7 @@ fn flushed_items_do_not_return_with_a_copy() {
 
 #[test]
 fn items_of_a_flushed_prefix_do_not_return_with_a_copy() {
+    larder_test_support::long_running!();
     let servers = cluster(1);
     let (old, new) = (&servers[0], Server::start(&["-m", "64"]));
     let flushed = fill(Rules::Ketama, &[old], "flushed:", 1500);
@@ -508,6 +515,7 @@ fn value(client: &mut Client, key: &str) -> Option<String> {
 
 #[test]
 fn changes_that_the_log_has_dropped_are_copied() {
+    larder_test_support::long_running!();
     let servers = cluster(1);
     let (old, new) = (&servers[0], Server::start(&["-m", "64"]));
     let keys = fill(Rules::Ketama, &[old], &long_prefix("key"), 3000);
@@ -537,6 +545,7 @@ fn changes_that_the_log_has_dropped_are_copied() {
 
 #[test]
 fn changes_that_the_log_of_the_new_node_has_dropped_are_not_undone() {
+    larder_test_support::long_running!();
     let servers = cluster(1);
     let (old, new) = (&servers[0], Server::start(&["-m", "64"]));
     let keys = fill(Rules::Ketama, &[old], &long_prefix("key"), 3000);

@@ -33,12 +33,14 @@ fn repeat_after_a_copy_is_interrupted_by(signal: Signal) {
 
 #[test]
 fn a_change_that_was_stopped_can_be_repeated() {
+    larder_test_support::long_running!();
     // Like Ctrl-C, but not ignored where the tests run in the background.
     repeat_after_a_copy_is_interrupted_by(Signal::TERM);
 }
 
 #[test]
 fn a_change_that_was_killed_can_be_repeated() {
+    larder_test_support::long_running!();
     repeat_after_a_copy_is_interrupted_by(Signal::KILL);
 }
 
@@ -79,16 +81,19 @@ fn finish_after_the_publication(leaves: bool) {
 
 #[test]
 fn a_published_join_is_finished_by_the_same_command() {
+    larder_test_support::long_running!();
     finish_after_the_publication(false);
 }
 
 #[test]
 fn a_published_leave_is_finished_by_the_same_command() {
+    larder_test_support::long_running!();
     finish_after_the_publication(true);
 }
 
 #[test]
 fn a_second_change_at_the_same_time_is_refused() {
+    larder_test_support::long_running!();
     let servers = cluster(1);
     let new = [(); 2].map(|()| Server::start(&["-m", "64"]));
     let keys = fill(Rules::Ketama, &[&servers[0]], "key", 3000);
@@ -146,15 +151,18 @@ fn repeat_without(lost: usize, is_published: bool) {
 
 #[test]
 fn a_join_is_repeated_after_an_old_node_has_died_during_the_copy() {
+    larder_test_support::long_running!();
     repeat_without(1, false);
 }
 
 #[test]
 fn a_join_is_finished_after_an_old_node_has_died() {
+    larder_test_support::long_running!();
     repeat_without(1, true);
 }
 
 #[test]
 fn a_join_is_finished_after_the_new_node_has_died() {
+    larder_test_support::long_running!();
     repeat_without(2, true);
 }

@@ -70,6 +70,7 @@ fn moved_items_keep_key_flags_expiry_stale_mark_and_value() {
 
 #[test]
 fn a_node_to_which_items_cannot_move_is_refused_before_anything_changes() {
+    larder_test_support::long_running!();
     let servers = cluster(1);
     let keys = fill(Rules::Ketama, &[&servers[0]], "key", 1000);
     for (flag, code, reason) in [
@@ -91,6 +92,7 @@ fn a_node_to_which_items_cannot_move_is_refused_before_anything_changes() {
 
 #[test]
 fn users_with_a_prefix_or_a_rate_limit_cannot_move_items() {
+    larder_test_support::long_running!();
     let users = "root:pw\npart:pw\nuser part +@all ~key:*\nslow:pw\nuser slow +@all rate=300\n";
     let users = text_file(users);
     let servers = [(); 2].map(|()| Server::start(&["-S", "-Y", path_text(users.path())]));
@@ -150,6 +152,7 @@ fn items_move_over_tls() {
 
 #[test]
 fn clean_deletes_the_copies_that_a_join_without_moving_has_left() {
+    larder_test_support::long_running!();
     let servers = [(); 3].map(|()| Server::start(&["-m", "64"]));
     connect(&servers[..2]);
     let first = name(&servers[0]);
@@ -184,6 +187,7 @@ fn clean_deletes_the_copies_that_a_join_without_moving_has_left() {
 
 #[test]
 fn clean_refuses_behind_a_load_balancer() {
+    larder_test_support::long_running!();
     let servers = cluster(2);
     let stopped = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -207,6 +211,7 @@ fn clean_refuses_behind_a_load_balancer() {
 
 #[test]
 fn with_a_nodes_file_the_command_waits_for_the_new_list() {
+    larder_test_support::long_running!();
     let file = text_file("");
     let ports = [free_port(), free_port()];
     let line = |port: u16| format!("127.0.0.1|127.0.0.1|{port}\n");
@@ -253,6 +258,7 @@ fn with_a_nodes_file_the_command_waits_for_the_new_list() {
 
 #[test]
 fn a_node_that_hangs_before_it_reads_the_file_does_not_block_a_change_forever() {
+    larder_test_support::long_running!();
     let ports = [(); 3].map(|()| free_port());
     let list = |version: u32, ports: &[u16]| {
         let entry = |port| format!("127.0.0.1|127.0.0.1|{port}\n");
@@ -286,6 +292,7 @@ fn a_node_that_hangs_before_it_reads_the_file_does_not_block_a_change_forever() 
 
 #[test]
 fn a_killed_change_of_dns_names_is_finished_without_stopped_nodes() {
+    larder_test_support::long_running!();
     let file = text_file("");
     let ports = [(); 3].map(|()| free_port());
     let declare = |ports: &[u16]| {

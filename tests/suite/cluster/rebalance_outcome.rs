@@ -54,6 +54,7 @@ fn expect_late_clients(output: &Output, server: &Server) {
 
 #[test]
 fn the_stored_keys_of_a_quiet_cluster_show_the_hashing_scheme() {
+    larder_test_support::long_running!();
     let servers = cluster(2);
     let new = Server::start(&[]);
     let all = [&servers[0], &servers[1], &new];
@@ -67,6 +68,7 @@ fn the_stored_keys_of_a_quiet_cluster_show_the_hashing_scheme() {
 
 #[test]
 fn a_nearly_empty_cluster_can_be_changed_repeatedly_without_a_placement() {
+    larder_test_support::long_running!();
     let servers = cluster(2);
     let new = Server::start(&[]);
     let all = [&servers[0], &servers[1], &new];
@@ -96,6 +98,7 @@ fn a_nearly_empty_cluster_can_be_changed_repeatedly_without_a_placement() {
 
 #[test]
 fn a_rebalance_warns_if_it_keeps_keys_for_schemes_that_disagree() {
+    larder_test_support::long_running!();
     let servers = cluster(2);
     fill(RULES, &[&servers[0], &servers[1]], "key", 30);
     let new = Server::start(&[]);
@@ -143,16 +146,19 @@ fn leave_with_incomplete_duplicates(lose_items: fn(&mut Vec<Server>)) {
 
 #[test]
 fn the_duplicates_of_a_failed_node_do_not_count_as_deleted() {
+    larder_test_support::long_running!();
     leave_with_incomplete_duplicates(|servers| drop(servers.pop()));
 }
 
 #[test]
 fn the_duplicates_of_a_flushed_node_do_not_count_as_deleted() {
+    larder_test_support::long_running!();
     leave_with_incomplete_duplicates(|servers| servers[2].connect().ask("flush_all\r\n", "OK\r\n"));
 }
 
 #[test]
 fn unrecorded_orphans_are_not_migrated_for_all_hashing_schemes() {
+    larder_test_support::long_running!();
     for (count, is_rewritten) in [(20, true), (150, false)] {
         let servers = cluster(2);
         let new = Server::start(&[]);
@@ -172,6 +178,7 @@ fn unrecorded_orphans_are_not_migrated_for_all_hashing_schemes() {
 
 #[test]
 fn a_wrong_placement_deletes_nothing_after_a_change_without_migration() {
+    larder_test_support::long_running!();
     let servers = [(); 3].map(|()| Server::start(&[]));
     let all = servers.each_ref();
     fill(RULES, &all[..2], "key", 300);
@@ -185,6 +192,7 @@ fn a_wrong_placement_deletes_nothing_after_a_change_without_migration() {
 
 #[test]
 fn a_join_for_all_hashing_schemes_stops_if_the_items_do_not_fit() {
+    larder_test_support::long_running!();
     // The keys of a single node fit every scheme.
     let old = Server::start(&["-m", "64"]);
     let new = Server::start(&["-m", "4"]);
@@ -199,6 +207,7 @@ fn a_join_for_all_hashing_schemes_stops_if_the_items_do_not_fit() {
 
 #[test]
 fn a_quiet_cluster_can_be_cleaned_after_a_change_without_migration() {
+    larder_test_support::long_running!();
     let servers = [(); 3].map(|()| Server::start(&[]));
     connect(&servers[..2]);
     let all = servers.each_ref();
@@ -219,6 +228,7 @@ fn a_quiet_cluster_can_be_cleaned_after_a_change_without_migration() {
 
 #[test]
 fn leave_fails_until_clients_have_left_the_node_but_ignores_monitoring() {
+    larder_test_support::long_running!();
     let servers = cluster(2);
     let all = [&servers[0], &servers[1]];
     let keys = fill(RULES, &all, "key", 100);
@@ -269,6 +279,7 @@ fn a_change_fails_until_every_node_has_the_list() {
 
 #[test]
 fn a_repeated_change_still_fails_for_a_node_that_never_got_the_list() {
+    larder_test_support::long_running!();
     let mut servers = Vec::from([(); 3].map(|()| start_on(free_port())));
     connect(&servers);
     fill(RULES, &Vec::from_iter(&servers), "key", 100);

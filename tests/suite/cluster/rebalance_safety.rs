@@ -95,6 +95,7 @@ fn keys_on(server: &Server, all: &[&Server], prefix: &str, count: usize) -> Vec<
 
 #[test]
 fn sessions_locks_and_counters_are_the_same_for_clients_with_the_old_and_the_new_list() {
+    larder_test_support::long_running!();
     const ROUNDS: usize = 6;
     let servers = cluster(2);
     let new = Server::start(&["-m", "64"]);
@@ -178,6 +179,7 @@ impl LastingServer {
 
 #[test]
 fn changes_reach_all_clients_while_another_node_restarts() {
+    larder_test_support::long_running!();
     let lasting = LastingServer::new();
     let mut servers = vec![lasting.start(), Server::start(&["-m", "64"])];
     connect(&servers);
@@ -228,6 +230,7 @@ fn changes_reach_all_clients_while_another_node_restarts() {
 
 #[test]
 fn without_requests_old_copies_prevent_the_next_change_also_after_a_restart() {
+    larder_test_support::long_running!();
     let lasting = [(); 3].map(|()| LastingServer::new());
     let mut servers = lasting.each_ref().map(LastingServer::start);
     connect(&servers[..2]);
@@ -254,6 +257,7 @@ fn without_requests_old_copies_prevent_the_next_change_also_after_a_restart() {
 
 #[test]
 fn without_requests_no_value_is_old_after_changes_with_named_clients() {
+    larder_test_support::long_running!();
     let servers = cluster(2);
     let new = Server::start(&["-m", "64"]);
     let old = [&servers[0], &servers[1]];
@@ -273,6 +277,7 @@ fn without_requests_no_value_is_old_after_changes_with_named_clients() {
 
 #[test]
 fn a_suspended_change_ends_if_another_operator_has_changed_the_nodes() {
+    larder_test_support::long_running!();
     let servers = cluster(1);
     let new = [(); 2].map(|()| Server::start(&["-m", "64"]));
     let first = &servers[0];
@@ -313,6 +318,7 @@ fn a_suspended_change_ends_if_another_operator_has_changed_the_nodes() {
 
 #[test]
 fn a_join_that_is_finished_later_keeps_what_clients_have_written_meanwhile() {
+    larder_test_support::long_running!();
     let servers = cluster(2);
     let new = Server::start(&["-m", "64"]);
     let all = [&servers[0], &servers[1], &new];
@@ -366,6 +372,7 @@ fn moved_items_keep_their_time_to_live_if_the_clocks_differ() {
 
 #[test]
 fn a_wrong_placement_is_refused_while_clients_are_active() {
+    larder_test_support::long_running!();
     let servers = cluster(2);
     let new = Server::start(&["-m", "64"]);
     let application = Application::new(Rules::Pymemcache, servers[0].address(), 2000);
@@ -382,6 +389,7 @@ fn a_wrong_placement_is_refused_while_clients_are_active() {
 
 #[test]
 fn without_requests_a_placement_is_refused_if_most_items_are_elsewhere() {
+    larder_test_support::long_running!();
     let servers = [(); 3].map(|()| Server::start(&["-m", "64"]));
     connect(&servers);
     let all = servers.each_ref();
@@ -416,6 +424,7 @@ fn without_requests_a_placement_is_refused_if_most_items_are_elsewhere() {
 
 #[test]
 fn cas_numbers_of_moved_items_are_exact_in_a_double() {
+    larder_test_support::long_running!();
     let servers = cluster(1);
     let new = Server::start(&["-m", "64"]);
     let keys = fill(Rules::Ketama, &[&servers[0]], "key", 500);
@@ -435,6 +444,7 @@ fn cas_numbers_of_moved_items_are_exact_in_a_double() {
 
 #[test]
 fn named_clients_end_the_refusal_because_of_old_copies() {
+    larder_test_support::long_running!();
     let servers = cluster(2);
     let new = Server::start(&["-m", "64"]);
     let old = [&servers[0], &servers[1]];

@@ -8,8 +8,9 @@ use std::process::Command;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{FLAGS, ITEM_COUNT, expect_all, expect_misses, fill, reply, set};
-use crate::support::process::{skip, wait_until};
+use crate::support::process::wait_until;
 use crate::support::third_party::needs;
+use crate::support::tier::skip;
 use crate::support::{Server, path_text};
 
 /// Changes each value on flash.
@@ -142,6 +143,7 @@ fn expect_newest_on_flash(server: &Server) {
 
 #[test]
 fn a_full_disk_works_like_a_full_file() {
+    larder_test_support::long_running!();
     let folder = tempfile::tempdir().expect("a folder");
     let here = folder.path().to_str().expect("text");
     let flags = FLAGS.replace("FOLDER", here);

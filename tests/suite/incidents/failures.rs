@@ -5,6 +5,7 @@ use crate::support::process::wait_until;
 
 #[test]
 fn a_value_that_is_too_large_is_named_with_its_key_and_size() {
+    larder_test_support::long_running!();
     let mut site = Site::start_with_good_past(&[]);
     let set = format!("set catalog 0 0 1100000\r\n{}\r\n", "x".repeat(1_100_000));
     let words = ["catalog", "1,100,000 bytes", "127.0.0.1", "raise -I"];

@@ -19,6 +19,7 @@ fn request_and_store(client: &mut Client, keys: impl Iterator<Item = String>) {
 
 #[test]
 fn a_deploy_with_a_new_key_prefix() {
+    larder_test_support::long_running!();
     let words = [
         "the hit ratio fell from 100 % to 0 %",
         "seconds ago",
@@ -32,6 +33,7 @@ fn a_deploy_with_a_new_key_prefix() {
 /// Both versions share the prefix `shop`, whose subtotal must not be taken for the cause.
 #[test]
 fn a_deploy_with_a_new_version_behind_a_common_prefix() {
+    larder_test_support::long_running!();
     let words = ["100 % of the misses are for the prefix", "shop:v2"];
     let mut site = Site::start_with_good_past(&[]);
     // Afterwards, the samples of the hot keys have only the new prefix.
@@ -43,6 +45,7 @@ fn a_deploy_with_a_new_version_behind_a_common_prefix() {
 
 #[test]
 fn a_client_that_sends_flush_all_again_and_again() {
+    larder_test_support::long_running!();
     let mut site = Site::start_with_good_past(&[]);
     let mut script = site.server.connect();
     let words = [
@@ -60,6 +63,7 @@ fn a_client_that_sends_flush_all_again_and_again() {
 
 #[test]
 fn a_restart() {
+    larder_test_support::long_running!();
     drop(Site::start_with_good_past(&[]));
     let words = [
         "the server started",
@@ -73,6 +77,7 @@ fn a_restart() {
 
 #[test]
 fn many_clients_that_compute_a_popular_page_when_it_expires() {
+    larder_test_support::long_running!();
     let mut site = Site::start_with_good_past(&[]);
     let mut crowd: Vec<Client> = (0..CROWD).map(|_| site.server.connect()).collect();
     let words = ["page:front", "at once", "--grace", "--wait"];
@@ -90,6 +95,7 @@ fn many_clients_that_compute_a_popular_page_when_it_expires() {
 
 #[test]
 fn too_little_memory() {
+    larder_test_support::long_running!();
     let mut site = Site::start_with_good_past(&["-m", "8"]);
     let mut client = site.server.connect();
     site.expect_cause(
@@ -104,6 +110,7 @@ fn too_little_memory() {
 
 #[test]
 fn a_crawler_that_reads_each_key_once() {
+    larder_test_support::long_running!();
     let mut site = Site::start_with_good_past(&["-m", "8"]);
     let mut crawler = site.server.connect();
     let mut round = 0;
@@ -126,6 +133,7 @@ fn a_crawler_that_reads_each_key_once() {
 
 #[test]
 fn a_client_that_sends_flush_prefix_again_and_again() {
+    larder_test_support::long_running!();
     let mut site = Site::start_with_good_past(&[]);
     let mut script = site.server.connect();
     let words = [
@@ -143,6 +151,7 @@ fn a_client_that_sends_flush_prefix_again_and_again() {
 
 #[test]
 fn evictions_that_lower_the_hit_ratio_by_a_few_points() {
+    larder_test_support::long_running!();
     let mut site = Site::start_with_good_past(&["-m", "8"]);
     let mut client = site.server.connect();
     let keys = || (0..2000).map(|number| format!("page:n{number}"));

@@ -9,10 +9,11 @@ use std::process::Command;
 
 use crate::admin::admin_address;
 use crate::connections::Ipv4Network;
-use crate::support::process::{Running, skip, wait_until};
+use crate::support::process::{Running, wait_until};
 use crate::support::server::{self, Server};
 use crate::support::terminal::{CTRL_C, Terminal};
 use crate::support::third_party::{in_path, needs, python, run};
+use crate::support::tier::skip;
 use crate::support::{Client, path_text, text_file};
 
 #[path = "../../../packaging/generate.rs"]

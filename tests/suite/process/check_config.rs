@@ -4,8 +4,9 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
-use crate::support::process::{is_root, skip};
+use crate::support::process::is_root;
 use crate::support::server::{Exited, free_port, run};
+use crate::support::tier::skip;
 use crate::support::{Server, path_text};
 
 const VALID: &str = "The configuration is valid.\n";
@@ -54,6 +55,7 @@ fn assert_caveat(checked: &Exited, setting: &str) {
 
 #[test]
 fn files_that_startup_cannot_use_are_errors() {
+    larder_test_support::long_running!();
     let directory = tempfile::tempdir().expect("a directory");
     let directory = directory.path();
     write(&directory.join("text"), "Not larderd's file.\n", 0o600);

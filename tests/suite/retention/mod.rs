@@ -65,6 +65,7 @@ fn search_across<C: Cache>(
 
 #[test]
 fn the_store_keeps_recent_items() {
+    larder_test_support::long_running!();
     search(
         everyday_or(3, 12),
         Workload::random,
@@ -75,11 +76,13 @@ fn the_store_keeps_recent_items() {
 
 #[test]
 fn the_store_keeps_recent_items_among_large_compressed_ones() {
+    larder_test_support::long_running!();
     search(2, Workload::with_large_values, &SMALL, SimulatedStore::new);
 }
 
 #[test]
 fn the_store_keeps_recent_items_beside_flash() {
+    larder_test_support::long_running!();
     search(
         everyday_or(2, 6),
         Workload::with_flash,
@@ -102,6 +105,7 @@ fn the_store_keeps_recent_items_beside_flash_in_many_workloads() {
 
 #[test]
 fn the_store_keeps_recent_items_across_snapshots() {
+    larder_test_support::long_running!();
     search_across(
         everyday_or(1, 4),
         Workload::random,
@@ -125,6 +129,7 @@ fn the_daemon_keeps_recent_items_across_rebalancing() {
 
 #[test]
 fn the_daemon_keeps_recent_items() {
+    larder_test_support::long_running!();
     search(2, Workload::random, &SMALL, Daemon::start);
 }
 

@@ -15,9 +15,10 @@ use rustix::process::Signal;
 use crate::admin::{admin_address, get, request};
 use crate::flash::faults::start_with_fault;
 use crate::support::cli::{larder, larder_fails, larder_json, larder_ok};
-use crate::support::process::{skip, wait_until};
+use crate::support::process::wait_until;
 use crate::support::server::run;
 use crate::support::third_party::needs;
+use crate::support::tier::skip;
 use crate::support::values::{document, incompressible};
 use crate::support::{Client, NO_EVICTION, Server, path_text, text_file};
 
@@ -253,6 +254,7 @@ fn load(client: u64, address: SocketAddr, answered: &AtomicU64) {
 
 #[test]
 fn values_are_intact_after_sigkill_under_load() {
+    larder_test_support::long_running!();
     let setup = Setup::new();
     let mut restored = 0;
     for round in 0..3 {
@@ -643,6 +645,7 @@ fn a_snapshot_that_cannot_be_read_is_kept() {
 
 #[test]
 fn a_snapshot_is_kept_only_if_a_lower_limit_drops_many_items_or_any_without_eviction() {
+    larder_test_support::long_running!();
     let setup = Setup::new();
     let kept = setup.folder.path().join("snapshot.not-loaded");
     let server = setup.start(&["-I", "2m"]);

@@ -20,6 +20,7 @@ fn start(folder: &Path) -> Server {
 
 #[test]
 fn memory_files_of_all_versions_open_whole_and_stay_whole() {
+    larder_test_support::long_running!();
     for version in ["0.1.0", "0.2.0", "002", "003", "004", "005", "0.9.0"] {
         let folder = unpacked(&format!("memory-{version}.tar.gz"));
         // The second start opens what this version has saved.
@@ -43,6 +44,7 @@ fn a_stored_large_value_is_still_compressed() {
 
 #[test]
 fn memory_of_all_versions_in_the_fd_store_opens_whole() {
+    larder_test_support::long_running!();
     needs!("python3");
     for version in ["0.1.0", "0.2.0", "002", "0.4.0", "0.7.0", "0.8.0", "0.9.0"] {
         let folder = unpacked(&format!("kept-memory-{version}.tar.gz"));

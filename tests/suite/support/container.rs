@@ -9,8 +9,9 @@ use std::process::Command;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use super::process::{skip, wait_until};
+use super::process::wait_until;
 use super::server::larderd;
+use super::tier::skip;
 use super::{Server, path_text};
 
 /// A container that cannot swap, on a host with 64 cores.

@@ -20,7 +20,7 @@ pub(crate) use authority::Authority;
 pub(crate) use client::Client;
 pub(crate) use container::Container;
 pub(crate) use etcd::Etcd;
-pub(crate) use larder_test_support::{large_pages, random, scale};
+pub(crate) use larder_test_support::{large_pages, random, scale, tier};
 pub(crate) use server::Server;
 pub(crate) use supervisor::Supervisor;
 

@@ -1,6 +1,5 @@
 //! Timeouts of tests, and memory, threads and descriptors of processes.
 
-use std::io::Write;
 use std::ops::{Deref, DerefMut};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
@@ -58,15 +57,6 @@ impl Drop for Running {
             let _status = self.child.wait();
         }
     }
-}
-
-/// Reports a skipped test on standard error. `eprintln!` would be hidden, because the test passes.
-pub(crate) fn skip(reason: &str) {
-    let thread = std::thread::current();
-    let test = thread.name().unwrap_or("a test");
-    // A single write, so that output of child processes cannot split the line that scripts/test.sh looks for.
-    let line = format!("skipped: {test}: {}\n", reason.trim());
-    let _closed = std::io::stderr().write_all(line.as_bytes());
 }
 
 /// Environment variable with the timeout of every wait, in seconds. Third-party clients use it too.

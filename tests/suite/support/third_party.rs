@@ -1,11 +1,7 @@
 //! Third-party programs: clients, memcached, etcd, Prometheus, OpenSSL.
 //!
-//! `make deps` installs them. A test lists the ones that it uses with [`needs!`], and `LARDER_TEST_TIER` decides what
-//! happens:
-//!
-//! * unset, as in `cargo test`: the test is skipped if one is missing.
-//! * `basic`, as in `make test`: the test is also skipped if it needs more than [`BASIC`].
-//! * `all`, as in `make test-all`: the test runs, and fails if one is missing.
+//! `make deps` installs them. A test lists the ones that it uses with [`needs!`], and the [`Tier`] decides whether it
+//! runs.
 
 use std::ffi::OsStr;
 use std::io::{Read, Write};
@@ -14,7 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::thread;
 
-use super::process::{TIMEOUT_VARIABLE, skip, test_timeout, test_timeout_s};
+use super::process::{TIMEOUT_VARIABLE, test_timeout, test_timeout_s};
+use super::tier::{Tier, leave_to_test_all, skip};
 
 /// What `make test` uses if the host has it.
 const BASIC: [&str; 5] = ["cc", "make", "pymemcache", "python3", "script"];
@@ -51,24 +48,17 @@ pub(crate) fn is_missing(names: &[&str]) -> bool {
         return true;
     }
     let mut names = names.iter();
-    let reason = match std::env::var("LARDER_TEST_TIER")
-        .unwrap_or_default()
-        .as_str()
-    {
-        "" => names
+    match Tier::current() {
+        Tier::Installed => names
             .find(|name| !is_installed(name))
-            .map(|name| format!("{name} not installed, run `make deps`")),
-        // scripts/test.sh looks for these words.
-        "basic" => names
+            .inspect(|name| skip(&format!("{name} not installed, run `make deps`")))
+            .is_some(),
+        Tier::Basic => names
             .find(|name| !BASIC.contains(name) || !is_installed(name))
-            .map(|name| format!("left to make test-all: {name}")),
-        "all" => None,
-        other => panic!("LARDER_TEST_TIER must be `basic` or `all`, not `{other}`"),
-    };
-    if let Some(reason) = &reason {
-        skip(reason);
+            .inspect(|name| leave_to_test_all(name))
+            .is_some(),
+        Tier::All => false,
     }
-    reason.is_some()
 }
 
 fn is_installed(name: &str) -> bool {

@@ -17,8 +17,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use rustix::process::Signal;
 
 use crate::support::cli::larder_ok;
-use crate::support::process::{skip, wait_until};
+use crate::support::process::wait_until;
 use crate::support::server::{run, use_program};
+use crate::support::tier::skip;
 use crate::support::{Client, Server, Supervisor, path_text, text_file};
 
 const ITEM_COUNT: usize = 200_000;

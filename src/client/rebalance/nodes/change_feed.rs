@@ -297,6 +297,7 @@ mod tests {
 
     #[test]
     fn changes_that_do_not_fit_in_memory_are_kept() {
+        larder_test_support::long_running!();
         let mut feed = ChangeFeed::new();
         let count = (16 << 20) / 250;
         for number in 0..count {

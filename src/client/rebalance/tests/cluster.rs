@@ -849,6 +849,7 @@ fn a_restart_of_the_new_node_before_the_list_is_published_loses_no_write() {
 
 #[test]
 fn a_key_that_a_client_deletes_is_not_restored_from_a_duplicate() {
+    larder_test_support::long_running!();
     for step_count in 0..400 {
         let mut cluster = SimulatedCluster::new(Choices::new(&[]), None, true);
         for key in 0..KEYS.len() {

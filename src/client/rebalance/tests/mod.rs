@@ -103,11 +103,13 @@ fn failing_seed(setup: Setup, first: u64, change_count: u64) -> Option<u64> {
 
 #[test]
 fn clients_lose_nothing_and_read_no_stale_values() {
+    larder_test_support::long_running!();
     simulate_rebalances(false, scaled(everyday_or(500, 2000), 50_000, 1_000_000));
 }
 
 #[test]
 fn replication_adds_no_stale_values_and_loses_no_items() {
+    larder_test_support::long_running!();
     simulate_rebalances(true, scaled(200, 1000, 10_000));
 }
 

@@ -61,6 +61,7 @@ fn overlapping_faults_expose_omitted_safeguards() {
 
 #[test]
 fn routine_operations_expose_omitted_safeguards() {
+    larder_test_support::long_running!();
     for safeguard in [
         Safeguard::RecoverFirst,
         Safeguard::NoListWaits,

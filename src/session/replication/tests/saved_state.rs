@@ -120,6 +120,7 @@ fn the_state_is_saved_in_a_full_cache() {
 
 #[test]
 fn a_large_state_takes_the_memory_of_items_that_are_not_saved() {
+    larder_test_support::long_running!();
     for full in [small_config()]
         .into_iter()
         .chain(small_configs_without_eviction())
@@ -137,6 +138,7 @@ fn a_large_state_takes_the_memory_of_items_that_are_not_saved() {
 
 #[test]
 fn an_unfinished_recovery_is_remembered_even_if_the_dirty_set_is_lost() {
+    larder_test_support::long_running!();
     let too_large = small_configs_without_eviction().map(|full| {
         let server = with_tombstones(full, 25_000);
         fill(&server);

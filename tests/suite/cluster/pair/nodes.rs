@@ -8,8 +8,9 @@ use super::application::exchange_lines;
 use super::haproxy::{Addresses, CACHE_PORT, CHECK_PORT, Haproxy, packaged_config};
 use super::network::{Host, Network};
 use crate::admin::get;
-use crate::support::process::{skip, wait_until};
+use crate::support::process::wait_until;
 use crate::support::server::{free_port, larderd};
+use crate::support::tier::skip;
 use crate::support::{Authority, Client, Server, Supervisor};
 
 /// The users of [`Pair::secure`].

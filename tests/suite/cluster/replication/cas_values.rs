@@ -38,6 +38,7 @@ fn replicating_nodes_count_from_different_cas_values() {
 
 #[test]
 fn restored_items_keep_their_cas_values_and_later_ones_are_higher() {
+    larder_test_support::long_running!();
     for persistence in ["--memory-file=FILES.memory", "--snapshot=FILES.snapshot"] {
         let mut cluster = Cluster::start(2, &[RULE, "-m8", persistence]);
         let before = next_cas(cluster.servers[0].connect());

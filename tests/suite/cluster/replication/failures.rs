@@ -13,6 +13,7 @@ use crate::support::process::wait_until;
 
 #[test]
 fn requests_that_have_waited_in_a_hanging_node_bring_no_old_values() {
+    larder_test_support::long_running!();
     let cluster = Cluster::start(2, &[RULE]);
     let keys = cluster.fill("1");
     cluster.await_current();
@@ -41,6 +42,7 @@ fn requests_that_have_waited_in_a_hanging_node_bring_no_old_values() {
 
 #[test]
 fn batches_that_outlast_the_pause_after_a_hang_bring_no_old_values() {
+    larder_test_support::long_running!();
     let cluster = Cluster::start(2, &[RULE]);
     let keys = cluster.fill("1");
     cluster.await_current();
@@ -73,6 +75,7 @@ fn batches_that_outlast_the_pause_after_a_hang_bring_no_old_values() {
 
 #[test]
 fn an_empty_host_recovers_the_items_of_the_node_that_it_replaces() {
+    larder_test_support::long_running!();
     let mut cluster = Cluster::start(3, &[RULE]);
     let sessions = Keys::sessions(0..3000);
     sessions.write(&cluster, "1");
@@ -91,6 +94,7 @@ fn an_empty_host_recovers_the_items_of_the_node_that_it_replaces() {
 
 #[test]
 fn adding_a_node_loses_no_item_and_replication_resumes() {
+    larder_test_support::long_running!();
     let mut cluster = Cluster::start(2, &["--copies=user:=pymemcache"]);
     let application = Application::new(
         HashingScheme::Pymemcache,

@@ -71,6 +71,7 @@ fn archived_count(archive: &[u8]) -> usize {
 
 #[test]
 fn leave_keeps_the_sessions_of_a_failed_node() {
+    larder_test_support::long_running!();
     let mut cluster = start_filled(3, &["-m8", "-eFILES.memory"]);
     fail(&mut cluster, 2);
     let failed = name(&cluster.servers[2]);
@@ -104,6 +105,7 @@ fn the_last_node_keeps_the_sessions_of_a_failed_one() {
 
 #[test]
 fn replace_migrates_the_sessions_of_a_failed_node() {
+    larder_test_support::long_running!();
     let mut cluster = start_filled(3, &[]);
     fail(&mut cluster, 2);
     let first = name(&cluster.servers[0]);
@@ -121,6 +123,7 @@ fn replace_migrates_the_sessions_of_a_failed_node() {
 
 #[test]
 fn join_asks_for_the_hashing_scheme_instead_of_leaving_duplicates() {
+    larder_test_support::long_running!();
     let cluster = Cluster::start(2, &[DALLI_RULE]);
     // Too few keys to show the scheme.
     dalli_keys(0, 10).write(&cluster, "1");
@@ -138,6 +141,7 @@ fn join_asks_for_the_hashing_scheme_instead_of_leaving_duplicates() {
 
 #[test]
 fn join_of_a_replacement_host_loses_no_session_and_undoes_no_logout() {
+    larder_test_support::long_running!();
     let mut cluster = start_filled(3, &[]);
     cluster.replace_host(2);
     let first = name(&cluster.servers[0]);
@@ -157,6 +161,7 @@ fn join_of_a_replacement_host_loses_no_session_and_undoes_no_logout() {
 
 #[test]
 fn join_of_a_replacement_host_with_another_address_keeps_what_clients_did_there() {
+    larder_test_support::long_running!();
     let mut cluster = start_filled(3, &[]);
     cluster.stop(2, Signal::KILL);
     let port = cluster.list.nodes()[2].port();
@@ -190,6 +195,7 @@ fn use_before_join(cluster: &Cluster) {
 
 #[test]
 fn keys_and_dump_show_each_session_once_with_and_without_a_failed_node() {
+    larder_test_support::long_running!();
     let mut cluster = start_filled(3, &[]);
     let first = name(&cluster.servers[0]);
     // On a busy machine, a node can take a peer for unreachable, and then lists its replicas.
@@ -214,6 +220,7 @@ fn keys_and_dump_show_each_session_once_with_and_without_a_failed_node() {
 
 #[test]
 fn a_load_into_one_node_brings_back_no_session_of_another() {
+    larder_test_support::long_running!();
     let cluster = start_filled(3, &[]);
     let first = name(&cluster.servers[0]);
     // The archive of a node also has other keys if it was made during a failover, or by release 0.5.0.

@@ -26,6 +26,7 @@ fn thread_names(pid: u32) -> String {
 
 #[test]
 fn a_rolling_restart_without_kept_memory_loses_no_session() {
+    larder_test_support::long_running!();
     let mut cluster = Cluster::start(3, &[RULE]);
     let sessions = Keys::sessions(0..6000);
     sessions.write(&cluster, "1");
@@ -113,6 +114,7 @@ fn nodes_that_stop_together_do_not_wait_for_each_other() {
 
 #[test]
 fn a_warm_restart_keeps_its_items_and_takes_what_has_changed_meanwhile() {
+    larder_test_support::long_running!();
     let mut cluster = Cluster::start(2, &[RULE, "-eFILES.memory"]);
     let keys = cluster.fill("1");
     cluster.await_current();

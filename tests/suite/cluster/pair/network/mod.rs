@@ -245,8 +245,8 @@ mod tests {
     use super::name_server::SLOW_REPLY_DELAY;
     use super::switch::DELAY;
     use super::{Dns, Host, Network};
-    use crate::support::process::skip;
     use crate::support::third_party::{needs, run};
+    use crate::support::tier::skip;
 
     fn enter() -> Option<Network> {
         Network::enter().inspect_err(|error| skip(error)).ok()
