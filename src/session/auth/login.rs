@@ -92,15 +92,6 @@ impl Session {
         }
     }
 
-    /// Lowers the number of requests that may be executed together, so that a first `set` is not among them.
-    #[cold]
-    pub(in crate::session) fn allowance_before_login(&self, input: &[u8], allowance: u32) -> u32 {
-        match self.auth {
-            AuthState::Open(_) => allowance.min(open_listener::count_before_set(input)),
-            _ => allowance,
-        }
-    }
-
     /// Sets the identity of a new client from its certificate or listener.
     fn identify(&mut self, ctx: &mut RequestContext<'_>) {
         let Some(users) = ctx.shared().authenticator.users() else {

@@ -4,12 +4,12 @@
 //! port would store that password as an item. A first `set` is therefore a login if its value is a user's name and
 //! password, apart from trailing whitespace. Any other is an ordinary request, and so is everything before it.
 
-use memchr::{memchr, memchr_iter};
+use memchr::memchr;
 
 use super::identity::{AuthenticatedUser, Unauthenticated};
 use super::login_reply::answer_login;
 use crate::auth::LoginResult;
-use crate::limits::{BATCH_COUNT_MAX, LOGIN_REQUEST_SIZE_MAX};
+use crate::limits::LOGIN_REQUEST_SIZE_MAX;
 use crate::protocol::ReplyFormat;
 use crate::protocol::text::login::{self, LoginLine};
 use crate::session::request_context::RequestContext;
@@ -106,17 +106,7 @@ fn spellings(sent: &[u8]) -> Vec<&[u8]> {
     spellings
 }
 
-/// A client that only reads never leaves this state, so its requests are not parsed twice.
+/// Spares a client that only reads, and therefore stays in this state, a second parse of its requests.
 pub(super) fn begins_with_read(input: &[u8]) -> bool {
     input.starts_with(b"get") || input.starts_with(b"mg ")
-}
-
-/// How many requests may be executed without passing a `set`: the reads at the front of the input, or else one.
-pub(super) fn count_before_set(input: &[u8]) -> u32 {
-    if !begins_with_read(input) {
-        return 1;
-    }
-    let line_ends = memchr_iter(b'\n', input).take(BATCH_COUNT_MAX - 1);
-    let further_reads = line_ends.take_while(|end| begins_with_read(&input[end + 1..]));
-    u32::try_from(1 + further_reads.count()).expect("a prefetch group is small")
 }

@@ -358,6 +358,7 @@ fn a_password_is_not_stored_after_other_requests_or_with_trailing_whitespace() {
         "version\r\n",
         "get a b\r\nget c\r\n",
         "add a 0 0 3\r\nget\r\n",
+        "delete a\r\nincr a 1\r\nmg a\r\n",
         &many_gets,
     ] {
         for value in ["root root", "root root\n", "root root \r\n"] {
