@@ -19,10 +19,7 @@ const SPLIT_PERCENT: u64 = 80;
 
 /// A subgroup with a smaller percentage stays in its parent, so that user IDs and the like do not get rows of their
 /// own.
-const PART_PERCENT_MIN: usize = 2;
-
-/// The most groups, at all levels together, that can reach that percentage.
-pub(crate) const LARGE_GROUP_COUNT_MAX: usize = PART_COUNT_MAX * 100 / PART_PERCENT_MIN;
+const PART_PERCENT_MIN: u64 = 2;
 
 /// The totals of the keys that have one prefix.
 pub trait GroupTotal: Clone {
@@ -47,18 +44,9 @@ pub(crate) fn prefix_sizes(key: &[u8], delimiter: u8) -> impl Iterator<Item = us
     (first..key.len()).filter(move |&at| is_end(key[at]))
 }
 
-fn is_large(group: &impl GroupTotal, total: u64) -> bool {
-    100 * group.amount() >= PART_PERCENT_MIN as u64 * total
-}
-
-/// False for a small subgroup, which [`split_groups`] ignores.
-pub(crate) fn may_get_row(
-    prefix: &[u8],
-    group: &impl GroupTotal,
-    delimiter: u8,
-    total: u64,
-) -> bool {
-    is_large(group, total) || !prefix.contains(&delimiter)
+/// Whether a group takes part in a split. Of the others, only those at the top level get a row.
+pub(crate) fn is_large(group: &impl GroupTotal, total: u64) -> bool {
+    100 * group.amount() >= PART_PERCENT_MIN * total
 }
 
 /// Splits each dominant group into its subgroups. Keys that belong to no large subgroup stay in the parent's row.
@@ -69,7 +57,7 @@ pub fn split_groups<T: GroupTotal>(groups: &mut HashMap<Box<[u8]>, T>, delimiter
         if is_large(group, total) {
             counted.insert(prefix.clone(), group.clone());
         }
-        may_get_row(prefix, group, delimiter, total)
+        is_large(group, total) || !prefix.contains(&delimiter)
     });
     for (prefix, part) in &counted {
         let Some(size) = prefix_sizes(prefix, delimiter).last() else {

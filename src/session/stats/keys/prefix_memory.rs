@@ -13,9 +13,7 @@ use crate::session::request_context::RequestContext;
 use crate::session::stats::writer::{StatValue, StatsWriter};
 use crate::session::{DatagramReply, ReplyProgress, Session, Shared};
 use crate::stats::hot_keys::{HotKey, KeyAccess};
-use crate::stats::key_prefix::{
-    GroupTotal, LARGE_GROUP_COUNT_MAX, count_prefixes, may_get_row, split_with_subtotal,
-};
+use crate::stats::key_prefix::{GroupTotal, count_prefixes, is_large, split_with_subtotal};
 use crate::store::{DumpCursor, ItemInfo, Store};
 use crate::time::Now;
 
@@ -68,7 +66,10 @@ struct Ranking {
     delimiter: u8,
     all: PrefixUse,
     unranked: hash_map::IntoIter<Box<[u8]>, PrefixUse>,
-    largest: Vec<Row>,
+    /// The few groups that a split can change.
+    large: HashMap<Box<[u8]>, PrefixUse>,
+    /// The largest of the other top-level groups.
+    small: Vec<Row>,
 }
 
 /// Which items a report has visited.
@@ -150,7 +151,9 @@ impl PrefixMemory {
     fn new(shared: &Shared) -> Self {
         Self {
             delimiter: shared.start_config.sampling().delimiter,
-            ..Self::default()
+            // Growing the table would rehash thousands of prefixes in one step.
+            found: AHashMap::with_capacity(MEMORY_PREFIX_COUNT_MAX),
+            all: PrefixUse::default(),
         }
     }
 
@@ -181,7 +184,8 @@ impl PrefixMemory {
             delimiter: self.delimiter,
             all: self.all,
             unranked: self.found.into_iter(),
-            largest: Vec::new(),
+            large: HashMap::new(),
+            small: Vec::new(),
         }
     }
 }
@@ -189,16 +193,18 @@ impl PrefixMemory {
 impl Ranking {
     /// Drops some of the prefixes that cannot appear in the report.
     fn step(&mut self) -> ReplyProgress {
-        let total = self.all.memory_bytes;
-        let some = self.unranked.by_ref().take(STEP_COUNT);
-        self.largest
-            .extend(some.filter(|(prefix, used)| may_get_row(prefix, used, self.delimiter, total)));
-        // A split can remove any large group, and smaller ones then take its row.
-        keep_largest(
-            &mut self.largest,
-            MEMORY_PREFIX_COUNT + LARGE_GROUP_COUNT_MAX,
-        );
-        ReplyProgress::more_if(self.unranked.len() > 0)
+        let some: Vec<Row> = self.unranked.by_ref().take(STEP_COUNT).collect();
+        // The report is written in a step of its own.
+        let progress = ReplyProgress::more_if(!some.is_empty());
+        for (prefix, used) in some {
+            if is_large(&used, self.all.memory_bytes) {
+                self.large.insert(prefix, used);
+            } else if !prefix.contains(&self.delimiter) {
+                self.small.push((prefix, used));
+            }
+        }
+        keep_largest(&mut self.small, MEMORY_PREFIX_COUNT);
+        progress
     }
 
     /// Writes the prefixes that use the most memory, largest first. The counts of a sample are scaled up to all items.
@@ -217,9 +223,8 @@ impl Ranking {
         };
         out.add("items", items);
         out.add("memory_bytes", scaled(self.all.memory_bytes));
-        let mut groups: HashMap<_, _> = self.largest.drain(..).collect();
-        let subtotal = split_with_subtotal(&mut groups, self.delimiter, self.all.memory_bytes);
-        let mut prefixes: Vec<_> = groups.into_iter().collect();
+        let subtotal = split_with_subtotal(&mut self.large, self.delimiter, self.all.memory_bytes);
+        let mut prefixes: Vec<_> = self.large.drain().chain(self.small.drain(..)).collect();
         keep_largest(&mut prefixes, MEMORY_PREFIX_COUNT);
         prefixes.sort_by(by_rank);
         let write_row =
