@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection, HandshakeKind, StreamOwned};
+use rustls::{ClientConfig, ClientConnection, HandshakeKind, RootCertStore, StreamOwned};
 
 use crate::admin::admin_address;
 use crate::support::cli::{larder_fails, larder_ok};
@@ -149,12 +149,15 @@ fn the_cause_of_failed_handshakes_is_reported() {
         let foreign = other_authority.path("app", ending);
         fs::copy(foreign, authority.path("foreign", ending)).unwrap();
     }
+    let trusts_nobody = ClientConfig::builder()
+        .with_root_certificates(RootCertStore::empty())
+        .with_no_client_auth();
     let words = format!("{},ssl_verify_mode=2", authority.words());
     for (client, cause) in [
         (authority.client(None), "no_certificate"),
         // The two authorities have the same name, so it is the signature that fails.
         (authority.client(Some("foreign")), "invalid_certificate"),
-        (other_authority.client(Some("app")), "distrusted_server"),
+        (Arc::new(trusts_nobody), "distrusted_server"),
     ] {
         let server = Server::start(&["-Z", "-o", &words]);
         for _ in 0..5 {
