@@ -85,6 +85,8 @@ impl OpenClient {
                     self.refused_count += 1;
                     continue;
                 }
+                // Its client does not wait, so later writes from other connections would overtake this one.
+                LoginResult::Slow(_) if self.was_anonymous && is_quiet(line) => break,
                 LoginResult::Slow(_) => 0,
                 LoginResult::Granted(_) => total,
             };
@@ -94,6 +96,13 @@ impl OpenClient {
         }
         FrontRequest::Anonymous
     }
+}
+
+/// Whether a `set` or `ms` asks for no reply. A working login never does, because a login is always answered.
+fn is_quiet(line: &[u8]) -> bool {
+    let tokens = line.split(u8::is_ascii_whitespace);
+    let mut flags = tokens.filter(|token| !token.is_empty()).skip(3);
+    flags.any(|token| matches!(token, b"noreply" | b"q"))
 }
 
 /// The passwords that a client can mean. A password may itself end in a space, and its file in a line break.

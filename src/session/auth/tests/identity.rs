@@ -1,6 +1,7 @@
 //! Tests of anonymous clients, client certificates, connection limits, and reloads of the users file.
 
 use crate::auth::CertificateSubject;
+use crate::auth::users_file::{self, Notation};
 use crate::session::Next;
 use crate::session::testing::{TestServer, packet, replies};
 
@@ -313,12 +314,12 @@ fn dangerous_and_ambiguous_users_files_are_rejected() {
         ("a:b\nuser a\n", 2, "expected +@read"),
         ("a:b\nuser a conns=5\n", 2, "expected +@read"),
     ] {
-        let (at, error) = crate::auth::users_file::parse(users.as_bytes(), [1; 32]).unwrap_err();
+        let (at, error) = users_file::parse(users.as_bytes(), [1; 32]).unwrap_err();
         assert_eq!(at, Some(line), "{users}");
         assert!(error.starts_with(reason), "{users}: {error}");
     }
     for users in ["user * +@read\n", "user a +@read\ncert a CN=a\n"] {
-        crate::auth::users_file::parse(users.as_bytes(), [1; 32]).unwrap();
+        users_file::parse(users.as_bytes(), [1; 32]).unwrap();
     }
 }
 
@@ -346,6 +347,20 @@ fn a_first_set_on_an_open_port_is_a_login_only_if_it_is_valid() {
         );
     }
     assert_eq!(status(&connect().send(&get("k"))), Some(0));
+}
+
+#[test]
+fn a_write_without_a_reply_does_not_wait_for_a_password_hash() {
+    let entry = users_file::entry("shop", b"secret", Notation::Argon2id, [3; 16]).unwrap();
+    let server = server(&format!("{entry}\nuser *@:11211 +@read +@write\n"));
+    let connect = || server.client_at(1, "127.0.0.1:11211", None);
+    // Here, a hash is computed at once. That it was not shows in a correct password that is taken for a value.
+    for head in ["set k 0 0 11 noreply", "ms k 11 q T0"] {
+        let requests = format!("delete k noreply\r\n{head}\r\nshop secret\r\nmg k\r\n");
+        assert_eq!(connect().request(&requests), "HD\r\n");
+    }
+    let requests = "delete q noreply\r\nset q 0 0 11\r\nshop secret\r\nmg q\r\n";
+    assert_eq!(connect().request(requests), "STORED\r\nEN\r\n");
 }
 
 #[test]
