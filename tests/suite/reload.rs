@@ -166,6 +166,14 @@ fn a_reload_knows_which_files_the_next_start_opens_as_root() {
             format!("admin-token-file {file}.missing\nadmin 127.0.0.1:0"),
             false,
         ),
+        (
+            format!("enable-ssl\nssl-chain-cert {file}\nssl-key {file}"),
+            true,
+        ),
+        (
+            format!("enable-ssl\nssl-chain-cert {file}.missing\nssl-key {file}"),
+            false,
+        ),
         // This file is opened after the switch of the user.
         (format!("auth-file {file}"), false),
         ("unix-socket /run/larder-test.socket".to_owned(), true),

@@ -28,14 +28,28 @@ pub(in crate::daemon) fn check_new_files(
         errors: Vec::new(),
         caveats: Vec::new(),
     };
-    let must_check = |files: &dyn Fn(&Config) -> Vec<&Path>, may_have_other_rights: bool| {
-        let may_become_readable =
-            |path: &&Path| match File::open(path).map_err(|error| error.kind()) {
-                Err(ErrorKind::PermissionDenied) => may_have_other_rights,
-                Err(ErrorKind::NotFound) => is_credential(path),
-                _ => false,
-            };
-        files(new) != files(running) && !files(new).iter().any(may_become_readable)
+    let mut missing = Vec::new();
+    let mut must_check = |files: &dyn Fn(&Config) -> Vec<&Path>, may_have_other_rights: bool| {
+        if files(new) == files(running) {
+            return false;
+        }
+        let mut can_load = true;
+        let mut not_found = Vec::new();
+        for path in files(new) {
+            match File::open(path).map_err(|error| error.kind()) {
+                Err(ErrorKind::PermissionDenied) if may_have_other_rights => can_load = false,
+                Err(ErrorKind::NotFound) if is_credential(path) => can_load = false,
+                Err(ErrorKind::NotFound) => {
+                    not_found.push(format!("{} does not exist", path.display()))
+                }
+                _ => {}
+            }
+        }
+        // Files that belong together can only be loaded together, but one of them may be missing for anybody.
+        if !can_load {
+            missing.append(&mut not_found);
+        }
+        can_load
     };
     // This process cannot tell what another user may open.
     let keeps_user = !was_root || new.user == running.user;
@@ -55,6 +69,8 @@ pub(in crate::daemon) fn check_new_files(
     if must_check(&admin_tls_files, was_root) && report.errors.is_empty() {
         report.require(ServerTls::load_for_admin(new));
     }
+    missing.dedup();
+    report.errors.append(&mut missing);
     check_new_outputs(running, new, was_root, keeps_user, &mut report);
     report.errors
 }
