@@ -174,11 +174,8 @@ pub(super) fn traffic(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
 pub(super) fn commands(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     for change in &metrics.command_changes {
         let command = match change.command.as_str() {
-            "cas" => "cas commands without an error".to_owned(),
-            name @ ("increments" | "decrements") => {
-                format!("{name} that neither failed nor created a counter")
-            }
-            name => format!("{name} without an error"),
+            "cas" => "cas commands",
+            name => name,
         };
         let verb = if change.now > change.before {
             "rose"
@@ -189,12 +186,14 @@ pub(super) fn commands(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         let now = rounded(change.now);
         let what = match change.result.as_deref() {
             Some(result) => {
-                let result = result.replace("not_stored", "were not stored");
+                let result = result.replace('_', " ");
                 format!(
-                    "among the {command}, the share that {result} {verb} from {before} % to {now} %"
+                    "the share of {command} that the server counts as {result} {verb} from {before} % to {now} %"
                 )
             }
-            None => format!("{command} {verb} from {before} to {now} per second"),
+            None => format!(
+                "the {command} that the server counts {verb} from {before} to {now} per second"
+            ),
         };
         let minute = metrics
             .general

@@ -1,7 +1,7 @@
 //! Sudden and lasting changes in how often each kind of command is sent, and in its results.
 //!
-//! The counters are exact, and are compared in steps of ten seconds over the last hour. They leave out the requests
-//! that fail with an error, and the increments and decrements that create their counter.
+//! The counters are exact, and are compared in steps of ten seconds over the last hour. They are those of `stats`,
+//! which leave out some requests, such as most that fail with an error.
 
 use super::table::{Row, stats_table};
 use crate::stats::Totals;

@@ -229,7 +229,7 @@ fn worst_prefix(metrics: &ServerMetrics, out: &Diagnoses<'_>) -> Option<(Severit
         let before = rounded(group.before?.hit_percent());
         let now = rounded(group.now.hit_percent());
         let seen = format!(
-            "the hit ratio of `{prefix}` fell from about {before} % to {now} %: {}",
+            "the hit ratio of `{prefix}` fell from a mean of about {before} % to {now} %: {}",
             cause.seen
         );
         return Some((severity, seen, cause.fix));
