@@ -151,11 +151,16 @@ fn a_crowd_that_replaces_another_at_the_limit_of_its_user_can_log_in() {
 
 #[test]
 fn reports_about_all_shards_take_several_iterations() {
-    let server = OneWorker::start(|config| config.store.memory_limit = 512 << 20);
+    // The other workers are idle, and only raise the number of shards to 128.
+    let server = OneWorker::start(|config| {
+        config.store.memory_limit = 4 << 30;
+        config.store.workers = 8;
+    });
     let mut client = server.connect();
     client.ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
     for request in ["stats items", "stats slabs", "stats waste"] {
         let iterations = server.iterations_of(|| assert!(!client.list(request).is_empty()));
-        assert!(iterations >= 3, "{request}: {iterations}");
+        // On a busy worker, the report waits for all other clients in each iteration.
+        assert!((8..32).contains(&iterations), "{request}: {iterations}");
     }
 }

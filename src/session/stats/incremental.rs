@@ -20,9 +20,30 @@ use crate::session::stats::diagnosis::health::{self, ExpirySample};
 use crate::session::stats::slabs::SlabsReport;
 use crate::session::stats::writer::StatsWriter;
 use crate::session::{DatagramReply, ReplyProgress, Session};
+use crate::store::{ClassStats, ClassStatsWalk, ItemInfo, SampleWalk, Store};
+use crate::time::Now;
 
 /// Maximum number of cluster nodes per batch.
 const NODE_COUNT_MAX: usize = 64;
+
+/// Shards that one step sums up, and batches of items that it samples. On a busy worker, each step waits for all other
+/// clients, so smaller steps would let an exporter time out.
+const SHARD_COUNT_MAX: usize = 16;
+const SAMPLE_BATCH_COUNT_MAX: usize = 8;
+
+fn sum_some_shards(ctx: &RequestContext<'_>, walk: &mut ClassStatsWalk) -> Option<Vec<ClassStats>> {
+    (0..SHARD_COUNT_MAX).find_map(|_| ctx.store().class_stats_step(walk, ctx.now()))
+}
+
+pub(super) fn sample_some_items(
+    store: &Store,
+    walk: &mut SampleWalk,
+    now: Now,
+    visit: &mut dyn FnMut(&ItemInfo<'_>),
+) -> ReplyProgress {
+    let mut batches = 0..SAMPLE_BATCH_COUNT_MAX;
+    ReplyProgress::more_if(batches.all(|_| store.sample_step(walk, now, visit).has_more()))
+}
 
 /// `stats clients` and `stats conns`.
 pub(crate) fn sockets(
@@ -66,7 +87,7 @@ pub(crate) fn cluster(session: &mut Session, ctx: &RequestContext<'_>, format: R
     });
 }
 
-/// `stats items` and `stats slabs`, one shard at a time.
+/// `stats items` and `stats slabs`, a few shards at a time.
 pub(crate) fn slabs(
     session: &mut Session,
     ctx: &RequestContext<'_>,
@@ -75,7 +96,7 @@ pub(crate) fn slabs(
 ) {
     let mut walk = ctx.store().begin_class_stats();
     start(session, format, move |ctx| {
-        let Some(stats) = ctx.store().class_stats_step(&mut walk, ctx.now()) else {
+        let Some(stats) = sum_some_shards(ctx, &mut walk) else {
             return ControlFlow::Continue(());
         };
         let report = SlabsReport::of(ctx.shared(), stats);
@@ -98,10 +119,9 @@ pub(crate) fn waste(session: &mut Session, ctx: &RequestContext<'_>, format: Rep
         let shared = ctx.shared();
         let now = ctx.now();
         if let Some(walk) = &mut sample_walk {
-            let progress = shared
-                .store
-                .sample_step(walk, now, &mut |item| sampled.add(item));
-            if !progress.has_more() {
+            let progress =
+                sample_some_items(&shared.store, walk, now, &mut |item| sampled.add(item));
+            if progress == ReplyProgress::Complete {
                 sample_walk = None;
             }
             return ControlFlow::Continue(());
@@ -110,7 +130,7 @@ pub(crate) fn waste(session: &mut Session, ctx: &RequestContext<'_>, format: Rep
             metrics = Some(health::waste_metrics(shared, &daemon));
             return ControlFlow::Continue(());
         };
-        let Some(stats) = shared.store.class_stats_step(&mut class_walk, now) else {
+        let Some(stats) = sum_some_shards(ctx, &mut class_walk) else {
             return ControlFlow::Continue(());
         };
         metrics.classes = health::classes_of(&SlabsReport::of(shared, stats), &sampled);

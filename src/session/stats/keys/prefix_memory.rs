@@ -10,6 +10,7 @@ use crate::limits::{MEMORY_PREFIX_COUNT, MEMORY_PREFIX_COUNT_MAX, PREFIX_SAMPLE_
 use crate::protocol::ReplyFormat;
 use crate::report::figures::SUBTOTAL;
 use crate::session::request_context::RequestContext;
+use crate::session::stats::incremental::sample_some_items;
 use crate::session::stats::writer::{StatValue, StatsWriter};
 use crate::session::{DatagramReply, ReplyProgress, Session, Shared};
 use crate::stats::hot_keys::{HotKey, KeyAccess};
@@ -18,7 +19,10 @@ use crate::store::{DumpCursor, ItemInfo, Store};
 use crate::time::Now;
 
 /// Number of items, or of prefixes, that a report visits before the worker yields to other clients.
-const STEP_COUNT: usize = 256;
+const STEP_COUNT: usize = 1024;
+
+/// Number of items that a scan visits while it holds the lock of a shard.
+const LOCKED_COUNT: usize = 256;
 
 /// The items of all keys with one prefix.
 #[derive(Clone, Copy, Debug, Default)]
@@ -99,7 +103,7 @@ pub(in crate::session) fn sample_in_steps(
     let draw = ctx.now().uptime_s;
     let mut walk = ctx.store().begin_sample(draw, PREFIX_SAMPLE_COUNT);
     let step = report_step(ctx, format, Coverage::Sample, move |store, now, visit| {
-        ReplyProgress::more_if(store.sample_step(&mut walk, now, visit).has_more())
+        sample_some_items(store, &mut walk, now, visit)
     });
     session.start_steps(DatagramReply::Joined, step);
 }
@@ -112,7 +116,9 @@ pub(in crate::session) fn scan(
 ) {
     let mut cursor = DumpCursor::default();
     let step = report_step(ctx, format, Coverage::All, move |store, now, visit| {
-        ReplyProgress::more_if(!store.dump(&mut cursor, u64::MAX, now, STEP_COUNT, visit))
+        let mut batches = 0..STEP_COUNT / LOCKED_COUNT;
+        let is_done = batches.any(|_| store.dump(&mut cursor, u64::MAX, now, LOCKED_COUNT, visit));
+        ReplyProgress::more_if(!is_done)
     });
     session.start_steps(DatagramReply::Refused, step);
 }

@@ -246,7 +246,8 @@ fn the_memory_of_prefixes_is_estimated_from_a_sample_of_many_items() {
     client.request(&set(PREFIX_SCAN_COUNT_MAX));
     let mut operator = server.client(2);
     let seen = report(&mut operator, "prefixes");
-    assert!(operator.turns > 100, "other clients are served in between");
+    // Other clients are served between the steps, and on a busy worker each step waits for all of them.
+    assert!((16..40).contains(&operator.turns), "{}", operator.turns);
     let of = |name: &str| -> u64 { seen[name].parse().unwrap() };
     assert!(of("sampled_items") < 10_000, "{seen:?}");
     assert_eq!(of("items"), PREFIX_SCAN_COUNT_MAX + 1);
@@ -269,7 +270,8 @@ fn the_largest_of_thousands_of_prefixes_are_ranked_in_steps() {
         assert_eq!(seen[&format!("prefix:{rank}:prefix")], expected);
     }
     assert_eq!(seen.get("prefix:101:prefix"), None);
-    assert!(operator.turns > 20, "{}", operator.turns);
+    // Three steps visit the items, three rank their prefixes, and one writes the report.
+    assert!(operator.turns >= 7, "{}", operator.turns);
 }
 
 #[test]
