@@ -12,11 +12,8 @@ use crate::session::SpareMemory;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum SocketCap {
     Settled,
-    /// Both directions have their cap, which a replication link lifts.
-    Both,
-    /// This kernel cannot lift the cap of the input, so only a client gets it. That is too late for a large first
-    /// request, some of whose packets are dropped.
-    OutputOnly,
+    /// A replication link lifts its caps, and a client gets the final cap of its input.
+    Provisional,
 }
 
 impl Connection {
@@ -29,12 +26,12 @@ impl Connection {
             return;
         }
         socket_buffers::cap_output(&self.stream, size);
-        self.socket_cap = if socket_buffers::is_input_capped(&self.stream).is_some() {
-            socket_buffers::cap_input(&self.stream, size);
-            SocketCap::Both
-        } else {
-            SocketCap::OutputOnly
-        };
+        // An older kernel cannot lift the cap of the input, so only the first command sets it. That is too late for a
+        // large first request, some of whose packets are dropped.
+        if socket_buffers::is_input_capped(&self.stream).is_some() {
+            socket_buffers::cap_unread_input(&self.stream, size);
+        }
+        self.socket_cap = SocketCap::Provisional;
     }
 
     /// Must follow every request batch.
@@ -49,10 +46,7 @@ impl Connection {
         ) {
             (CommandName::Nothing, _) => return,
             (CommandName::Replicate, _) | (_, None) => socket_buffers::lift_caps(&self.stream),
-            (_, Some(size)) if self.socket_cap == SocketCap::OutputOnly => {
-                socket_buffers::cap_input(&self.stream, size);
-            }
-            (_, Some(_)) => {}
+            (_, Some(size)) => socket_buffers::cap_input(&self.stream, size),
         }
         self.socket_cap = SocketCap::Settled;
     }

@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
+use std::time::{Duration, Instant};
 
 use socket2::SockRef;
 
@@ -163,4 +164,37 @@ fn only_clients_in_a_tight_container_get_smaller_socket_buffers() {
     assert_eq!(caps(Some(1 << 30), "get k\r\n"), [none; 2]);
     assert_eq!(caps(Some(0), "get k\r\n"), [both; 2]);
     assert_eq!(caps(Some(0), "replicate 0\r\n"), [both, none]);
+}
+
+#[test]
+fn a_receive_buffer_that_filled_before_the_accept_shrinks_only_after_the_first_command() {
+    let server = TestServer::new(Config::default());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let mut connection = accept(&server, listener.accept().unwrap().0.into());
+    if socket_buffers::is_input_capped(&connection.stream).is_none() {
+        // This kernel gets no cap before the first command.
+        return;
+    }
+    client.write_all(&vec![b'v'; 90 << 10]).unwrap();
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while connection.stream.waiting() <= 64 << 10 {
+        assert!(Instant::now() < deadline, "the input has not arrived");
+        std::thread::yield_now();
+    }
+    let buffer_size = |it: &Connection| SockRef::from(&it.stream).recv_buffer_size().unwrap();
+    let present = buffer_size(&connection);
+    let spare_memory = SpareMemory::new(&Config::default());
+    spare_memory.resize(Some(0), true);
+    connection.cap_socket(&spare_memory);
+    assert_eq!(
+        socket_buffers::is_input_capped(&connection.stream),
+        Some(true)
+    );
+    assert_eq!(buffer_size(&connection), present);
+
+    let session = &mut connection.session;
+    session.drive(&server.context(), None, b"get k\r\n", &mut Vec::new());
+    connection.settle_socket_cap(&spare_memory);
+    assert_eq!(buffer_size(&connection), 80 << 10);
 }
