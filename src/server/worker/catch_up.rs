@@ -1,11 +1,15 @@
 //! Tells replication when a worker has executed the requests that were queued while the process stalled.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use slab::Slab;
 
 use super::connection::Connection;
+
+/// A pipeline that did not fit the socket arrives in parts, and some of them happen to end between two requests. Its
+/// connection is awaited for this long after it was last in the middle of one.
+pub(super) const ARRIVAL_GAP: Duration = Duration::from_millis(20);
 
 /// The question whether the workers have caught up. Each gets a clone, and answers by dropping it, so a worker that
 /// exits has answered too.
@@ -31,8 +35,9 @@ impl CatchUp {
 /// A worker's way to the answer.
 pub(super) struct CatchingUp {
     question: CatchUp,
-    /// The connections that have had work left ever since the question. `None` until its iteration has ended.
-    behind: Option<Vec<usize>>,
+    /// The connections that have had work left ever since the question, and until when their input is awaited. `None`
+    /// until its iteration has ended.
+    behind: Option<Vec<(usize, Instant)>>,
 }
 
 impl CatchingUp {
@@ -46,14 +51,23 @@ impl CatchingUp {
     /// Must be called after each iteration. The poll reports events in their order, so with the question it has
     /// reported all input that is older.
     #[cold]
-    pub(super) fn is_done(&mut self, connections: &Slab<Connection>) -> bool {
-        let has_patience = Instant::now() < *self.question.patience_end;
-        let is_behind = |it: &Connection| {
-            it.registration.is_scheduled && (has_patience || it.inbound.has_ended())
-        };
-        let all = || connections.iter().map(|(key, _)| key).collect();
+    pub(super) fn is_done(&mut self, connections: &Slab<Connection>, now: Instant) -> bool {
+        let has_patience = now < *self.question.patience_end;
+        let all = || connections.iter().map(|(key, _)| (key, now)).collect();
         let behind = self.behind.get_or_insert_with(all);
-        behind.retain(|key| connections.get(*key).is_some_and(is_behind));
+        behind.retain_mut(|(key, awaited_until)| {
+            let Some(connection) = connections.get(*key) else {
+                return false;
+            };
+            if connection.holds_partial() || connection.session.receives_value() {
+                *awaited_until = now + ARRIVAL_GAP;
+            }
+            if connection.registration.is_scheduled {
+                has_patience || connection.inbound.has_ended()
+            } else {
+                has_patience && now < *awaited_until
+            }
+        });
         behind.is_empty()
     }
 }

@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
+use slab::Slab;
 use socket2::SockRef;
 
 use super::*;
@@ -13,6 +14,7 @@ use crate::config::Config;
 use crate::limits::SCRATCH_SIZE;
 use crate::net::socket_buffers;
 use crate::server::worker::balance::Assignment;
+use crate::server::worker::catch_up::{ARRIVAL_GAP, CatchUp, CatchingUp};
 use crate::server::worker::connection_table::{
     AcceptInfo, BoundAddress, ConnectionTable, ListenerInfo,
 };
@@ -197,4 +199,29 @@ fn a_receive_buffer_that_filled_before_the_accept_shrinks_only_after_the_first_c
     session.drive(&server.context(), None, b"get k\r\n", &mut Vec::new());
     connection.settle_socket_cap(&spare_memory);
     assert_eq!(buffer_size(&connection), 80 << 10);
+}
+
+#[test]
+fn after_a_stall_the_rest_of_a_pipeline_is_awaited_for_a_limited_time() {
+    let server = TestServer::new(Config::default());
+    let (socket, _client) = UnixStream::pair().unwrap();
+    let mut connections = Slab::new();
+    let key = connections.insert(accept(&server, socket.into()));
+    let start = Instant::now();
+    let patience_end = start + Duration::from_secs(1);
+    let ask = || CatchingUp::new(CatchUp::new(patience_end));
+    assert!(ask().is_done(&connections, start));
+
+    connections[key].inbound.keep(b"delete sessi");
+    let later = start + 10 * ARRIVAL_GAP;
+    let [mut completed, mut abandoned] = [ask(), ask()];
+    for now in [start, later] {
+        assert!(!completed.is_done(&connections, now));
+        assert!(!abandoned.is_done(&connections, now));
+    }
+    assert!(abandoned.is_done(&connections, patience_end));
+
+    connections[key].inbound.take_leftover();
+    assert!(!completed.is_done(&connections, later + ARRIVAL_GAP / 2));
+    assert!(completed.is_done(&connections, later + ARRIVAL_GAP));
 }
