@@ -236,6 +236,19 @@ fn a_process_without_the_name_recovers_at_once_after_a_clean_stop_and_late_after
 }
 
 #[test]
+fn the_replacement_of_a_crashed_node_waits_only_once_for_a_name_that_never_follows() {
+    World::each(|mut world| {
+        world.kill(0);
+        world.start(1);
+        let seconds = world.seconds_until(|world| world.rivals[1].node.is_ready());
+        assert!(
+            seconds.is_some_and(|it| (90..96).contains(&it)),
+            "{seconds:?}"
+        );
+    });
+}
+
+#[test]
 fn a_crashed_node_recovers_at_once_at_its_address_although_its_peers_cannot_connect_to_it() {
     World::each(|mut world| {
         world.rivals[0].is_firewalled = true;
@@ -306,6 +319,7 @@ fn a_replacement_refuses_clients_for_as_long_as_it_is_denied_and_then_recovers()
                 let name = &world.layout.keys[key];
                 assert!(node.engine().must_wait(name) || node.store.get(name).is_some());
             }
+            assert!(!node.is_ready() || world.values(node) == world.latest);
             assert!(world.now < 120_000);
             world.tick();
         }
