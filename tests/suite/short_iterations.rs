@@ -160,7 +160,6 @@ fn reports_about_all_shards_take_several_iterations() {
     client.ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
     for request in ["stats items", "stats slabs", "stats waste"] {
         let iterations = server.iterations_of(|| assert!(!client.list(request).is_empty()));
-        // On a busy worker, the report waits for all other clients in each iteration.
         assert!((8..32).contains(&iterations), "{request}: {iterations}");
     }
 }

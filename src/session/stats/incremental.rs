@@ -17,6 +17,7 @@ use crate::session::stats::clients::{ClientReport, SocketKind};
 use crate::session::stats::cluster::ClusterReport;
 use crate::session::stats::daemon::DaemonReport;
 use crate::session::stats::diagnosis::health::{self, ExpirySample};
+use crate::session::stats::pace::paced;
 use crate::session::stats::slabs::SlabsReport;
 use crate::session::stats::writer::StatsWriter;
 use crate::session::{DatagramReply, ReplyProgress, Session};
@@ -26,8 +27,7 @@ use crate::time::Now;
 /// Maximum number of cluster nodes per batch.
 const NODE_COUNT_MAX: usize = 64;
 
-/// Shards that one step sums up, and batches of items that it samples. On a busy worker, each step waits for all other
-/// clients, so smaller steps would let an exporter time out.
+/// Shards that one step sums up, and batches of items that it samples. Each takes a fraction of a millisecond.
 const SHARD_COUNT_MAX: usize = 16;
 const SAMPLE_BATCH_COUNT_MAX: usize = 8;
 
@@ -95,7 +95,7 @@ pub(crate) fn slabs(
     write: fn(&SlabsReport, &mut StatsWriter<'_>),
 ) {
     let mut walk = ctx.store().begin_class_stats();
-    start(session, format, move |ctx| {
+    start_report(session, format, move |ctx| {
         let Some(stats) = sum_some_shards(ctx, &mut walk) else {
             return ControlFlow::Continue(());
         };
@@ -115,7 +115,7 @@ pub(crate) fn waste(session: &mut Session, ctx: &RequestContext<'_>, format: Rep
     let mut sampled = ExpirySample::EMPTY;
     let mut metrics = None;
     let mut class_walk = ctx.store().begin_class_stats();
-    start(session, format, move |ctx| {
+    start_report(session, format, move |ctx| {
         let shared = ctx.shared();
         let now = ctx.now();
         if let Some(walk) = &mut sample_walk {
@@ -167,13 +167,29 @@ pub(crate) fn prefixes(session: &mut Session, format: ReplyFormat) {
 fn start(
     session: &mut Session,
     format: ReplyFormat,
-    mut write_batch: impl FnMut(&mut RequestContext<'_>) -> ControlFlow<()> + Send + 'static,
+    write_batch: impl FnMut(&mut RequestContext<'_>) -> ControlFlow<()> + Send + 'static,
 ) {
-    session.start_steps(DatagramReply::Joined, move |ctx| {
+    session.start_steps(DatagramReply::Joined, with_end(format, write_batch));
+}
+
+/// Like [`start`], for a report that writes only in its last step.
+fn start_report(
+    session: &mut Session,
+    format: ReplyFormat,
+    step: impl FnMut(&mut RequestContext<'_>) -> ControlFlow<()> + Send + 'static,
+) {
+    session.start_steps(DatagramReply::Joined, paced(with_end(format, step)));
+}
+
+fn with_end(
+    format: ReplyFormat,
+    mut write_batch: impl FnMut(&mut RequestContext<'_>) -> ControlFlow<()>,
+) -> impl FnMut(&mut RequestContext<'_>) -> ReplyProgress {
+    move |ctx| {
         if write_batch(ctx).is_continue() {
             return ReplyProgress::More;
         }
         format.done(ctx.out, reply::END);
         ReplyProgress::Complete
-    });
+    }
 }

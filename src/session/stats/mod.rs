@@ -10,6 +10,7 @@ pub(crate) mod diagnosis;
 pub(crate) mod flash;
 pub(super) mod incremental;
 pub(crate) mod keys;
+mod pace;
 pub(crate) mod pair;
 pub(crate) mod replication;
 pub(crate) mod report;

@@ -11,6 +11,7 @@ use crate::protocol::ReplyFormat;
 use crate::report::figures::SUBTOTAL;
 use crate::session::request_context::RequestContext;
 use crate::session::stats::incremental::sample_some_items;
+use crate::session::stats::pace::paced;
 use crate::session::stats::writer::{StatValue, StatsWriter};
 use crate::session::{DatagramReply, ReplyProgress, Session, Shared};
 use crate::stats::hot_keys::{HotKey, KeyAccess};
@@ -105,7 +106,7 @@ pub(in crate::session) fn sample_in_steps(
     let step = report_step(ctx, format, Coverage::Sample, move |store, now, visit| {
         sample_some_items(store, &mut walk, now, visit)
     });
-    session.start_steps(DatagramReply::Joined, step);
+    session.start_steps(DatagramReply::Joined, paced(step));
 }
 
 /// Computes `stats prefixes` exactly, with an incremental scan of all items that yields to other clients.
@@ -120,7 +121,7 @@ pub(in crate::session) fn scan(
         let is_done = batches.any(|_| store.dump(&mut cursor, u64::MAX, now, LOCKED_COUNT, visit));
         ReplyProgress::more_if(!is_done)
     });
-    session.start_steps(DatagramReply::Refused, step);
+    session.start_steps(DatagramReply::Refused, paced(step));
 }
 
 /// The function that takes one step of a report: first `walk` visits the items, and then their prefixes are ranked.

@@ -246,7 +246,7 @@ fn the_memory_of_prefixes_is_estimated_from_a_sample_of_many_items() {
     client.request(&set(PREFIX_SCAN_COUNT_MAX));
     let mut operator = server.client(2);
     let seen = report(&mut operator, "prefixes");
-    // Other clients are served between the steps, and on a busy worker each step waits for all of them.
+    // Other clients are served between the steps.
     assert!((16..40).contains(&operator.turns), "{}", operator.turns);
     let of = |name: &str| -> u64 { seen[name].parse().unwrap() };
     assert!(of("sampled_items") < 10_000, "{seen:?}");
