@@ -389,6 +389,17 @@ impl Users {
         })
     }
 
+    /// Like [`Self::check`], but asks for a hash only if nothing else can decide. Its time reveals whether the user
+    /// exists, so it is only for a listener that has no failed logins.
+    pub(crate) fn check_quickly(&self, name: &[u8], password: &[u8]) -> LoginResult {
+        let secret = self.find(name).map(|user| &user.secret);
+        let is_unseen = matches!(secret, Some(Secret::Hashed(_, known)) if known.get().is_none());
+        match self.check(name, password) {
+            LoginResult::Slow(_) if !is_unseen => LoginResult::Refused,
+            result => result,
+        }
+    }
+
     pub fn all_support_scram(&self) -> bool {
         self.plain_only_count == 0
     }

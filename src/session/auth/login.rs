@@ -71,7 +71,7 @@ impl Session {
         let request = match input.first() {
             Some(first) if self.is_binary(*first) => FrontRequest::Anonymous,
             Some(_) if self.is_between_requests() && !open_listener::begins_with_read(input) => {
-                client.try_login(ctx, input)
+                client.try_login(ctx, self.last_command(), input)
             }
             _ => FrontRequest::Other,
         };

@@ -3,6 +3,9 @@
 //! In the text protocol, a login is a `set`. A client that has been given its password before it has moved to another
 //! port would store that password as an item. A first `set` is therefore a login if its value is a user's name and
 //! password, apart from trailing whitespace. Any other is an ordinary request, and so is everything before it.
+//!
+//! Only a hash can tell that for a hashed password which no client has sent yet. An anonymous write would wait for it,
+//! and others could overtake it. So the hash is computed only where a client library logs in, before it uses a key.
 
 use memchr::memchr;
 
@@ -11,6 +14,7 @@ use super::login_reply::answer_login;
 use crate::auth::LoginResult;
 use crate::limits::LOGIN_REQUEST_SIZE_MAX;
 use crate::protocol::ReplyFormat;
+use crate::protocol::request::CommandName;
 use crate::protocol::text::login::{self, LoginLine};
 use crate::session::request_context::RequestContext;
 use crate::session::{SessionStep, WaitLimit};
@@ -47,7 +51,12 @@ impl OpenClient {
     }
 
     /// The input is consumed only by a login that has succeeded.
-    pub(super) fn try_login(&mut self, ctx: &mut RequestContext<'_>, input: &[u8]) -> FrontRequest {
+    pub(super) fn try_login(
+        &mut self,
+        ctx: &mut RequestContext<'_>,
+        previous: CommandName,
+        input: &[u8],
+    ) -> FrontRequest {
         let start = &input[..input.len().min(LOGIN_REQUEST_SIZE_MAX)];
         let line = memchr(b'\n', start).map_or(&[][..], |end| &input[..=end]);
         let LoginLine::Login { size, welcome } = login::line(line) else {
@@ -64,13 +73,12 @@ impl OpenClient {
         let Some(users) = ctx.shared().authenticator.users() else {
             return FrontRequest::Anonymous;
         };
-        let (name, password) = match login::pair(block) {
-            Ok((name, password)) if users.known_name(name).is_some() => (name, password),
-            _ => return FrontRequest::Anonymous,
+        let Ok((name, password)) = login::pair(block) else {
+            return FrontRequest::Anonymous;
         };
         for password in &spellings(password)[self.refused_count..] {
             let outcome = match self.login.pending.take() {
-                None => users.check(name, password),
+                None => users.check_quickly(name, password),
                 Some(pending) => match pending.job.result.get().cloned() {
                     Some(Some(success)) => LoginResult::Granted(success.identity),
                     Some(None) => LoginResult::Refused,
@@ -85,8 +93,7 @@ impl OpenClient {
                     self.refused_count += 1;
                     continue;
                 }
-                // Its client does not wait, so later writes from other connections would overtake this one.
-                LoginResult::Slow(_) if self.was_anonymous && is_quiet(line) => break,
+                LoginResult::Slow(_) if !may_precede_login(previous) => break,
                 LoginResult::Slow(_) => 0,
                 LoginResult::Granted(_) => total,
             };
@@ -98,11 +105,12 @@ impl OpenClient {
     }
 }
 
-/// Whether a `set` or `ms` asks for no reply. A working login never does, because a login is always answered.
-fn is_quiet(line: &[u8]) -> bool {
-    let tokens = line.split(u8::is_ascii_whitespace);
-    let mut flags = tokens.filter(|token| !token.is_empty()).skip(3);
-    flags.any(|token| matches!(token, b"noreply" | b"q"))
+/// A pool may check a new connection before it logs in.
+const fn may_precede_login(command: CommandName) -> bool {
+    matches!(
+        command,
+        CommandName::Nothing | CommandName::Version | CommandName::Stats
+    )
 }
 
 /// The passwords that a client can mean. A password may itself end in a space, and its file in a line break.

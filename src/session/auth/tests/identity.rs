@@ -350,17 +350,44 @@ fn a_first_set_on_an_open_port_is_a_login_only_if_it_is_valid() {
 }
 
 #[test]
-fn a_write_without_a_reply_does_not_wait_for_a_password_hash() {
+fn a_write_after_the_use_of_a_key_does_not_wait_for_a_password_hash() {
     let entry = users_file::entry("shop", b"secret", Notation::Argon2id, [3; 16]).unwrap();
-    let server = server(&format!("{entry}\nuser *@:11211 +@read +@write\n"));
-    let connect = || server.client_at(1, "127.0.0.1:11211", None);
+    let users = format!("{entry}\nuser *@:11211 +@read +@write\n");
+    let is_stored = |server: &TestServer, before: &str, head: &str| {
+        let mut client = server.client_at(1, "127.0.0.1:11211", None);
+        let requests = format!("{before}\r\n{head}\r\nshop secret\r\nmg k\r\nmd k q\r\n");
+        client.request(&requests).contains("HD\r\n")
+    };
     // Here, a hash is computed at once. That it was not shows in a correct password that is taken for a value.
-    for head in ["set k 0 0 11 noreply", "ms k 11 q T0"] {
-        let requests = format!("delete k noreply\r\n{head}\r\nshop secret\r\nmg k\r\n");
-        assert_eq!(connect().request(&requests), "HD\r\n");
+    for head in ["set k 0 0 11", "set k 0 0 11 noreply"] {
+        for check in ["version", "stats settings"] {
+            let server = server(&users);
+            assert!(is_stored(&server, "get a", head));
+            assert!(is_stored(&server, "delete a noreply", head));
+            assert!(!is_stored(&server, check, head));
+            assert!(!is_stored(&server, "get a", head));
+        }
     }
-    let requests = "delete q noreply\r\nset q 0 0 11\r\nshop secret\r\nmg q\r\n";
-    assert_eq!(connect().request(requests), "STORED\r\nEN\r\n");
+}
+
+#[test]
+fn a_value_needs_no_hash_once_the_password_of_its_first_word_is_known() {
+    let entry = users_file::entry("shop", b"secret", Notation::Argon2id, [3; 16]).unwrap();
+    let server = server(&format!(
+        "{entry}\nroot:root\nuser *@:11211 +@read +@write\n"
+    ));
+    let users = server.shared.authenticator.users().unwrap();
+    let needs_hash = |name: &str| {
+        let result = users.check_quickly(name.as_bytes(), b"opens");
+        matches!(result, crate::auth::LoginResult::Slow(_))
+    };
+    assert_eq!(
+        ["shop", "root", "nobody"].map(needs_hash),
+        [true, false, false]
+    );
+    let mut client = server.client_at(1, "127.0.0.1:11211", None);
+    client.expect_reply("set auth 0 0 11\r\nshop secret\r\n", "STORED\r\n");
+    assert!(!needs_hash("shop"));
 }
 
 #[test]
