@@ -87,7 +87,9 @@ fn describe_surge(rise: LoadSurge) -> String {
     let before = rounded(rise.before);
     let now = rounded(rise.now);
     let since = duration_words(rise.since_s);
-    format!("requests rose from {before} to {now} per second {since} ago")
+    format!(
+        "requests rose from usually at most {before} per second {since} ago, most recently to {now}"
+    )
 }
 
 /// Describes the saturation of the workers, if it is sustained.
@@ -141,7 +143,11 @@ pub(super) fn load(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let rate = metrics.events[Requests].recent as f64 / metrics.period_s.max(1) as f64;
     let traffic = match surge {
         Some(rise) => describe_surge(rise),
-        None => format!("{} requests per second", rounded(rate)),
+        None => format!(
+            "a mean of {} requests per second in the last {}",
+            rounded(rate),
+            duration_words(metrics.period_s)
+        ),
     };
     if let Some(saturation) = saturation(metrics) {
         return report_saturation(metrics, &format!("{saturation}; {traffic}"), out);

@@ -271,7 +271,7 @@ pub(super) fn top_writer(metrics: &ServerMetrics) -> Option<TopWriter> {
         if now.sets - now.misses >= WRITER_GROWTH_MIN * before.sets.max(now.misses / 2.0) {
             let [before, now] = [before.sets, now.sets].map(rounded);
             findings.push((
-                format!("its sets rose from {before} to {now} per second"),
+                format!("its sets rose from an earlier mean of {before} to {now} per second"),
                 throttle(),
             ));
         }

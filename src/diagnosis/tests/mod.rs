@@ -433,7 +433,8 @@ fn a_fall_of_the_hit_ratio_is_the_first_diagnosis() {
             ..HitRatioDrop::default()
         });
         assert_eq!(worst(&metrics, "hits"), Some(severity));
-        let expected = format!("the hit ratio fell from 99 % to {now} % 3 minutes ago");
+        let expected =
+            format!("the hit ratio fell from 99 % 3 minutes ago, most recently to {now} %");
         let found = find(&metrics, "hits").expect("a diagnosis");
         assert!(found.seen.starts_with(&expected), "{}", found.seen);
     }

@@ -21,7 +21,8 @@ fn request_and_store(client: &mut Client, keys: impl Iterator<Item = String>) {
 fn a_deploy_with_a_new_key_prefix() {
     larder_test_support::long_running!();
     let words = [
-        "the hit ratio fell from 100 % to 0 %",
+        "the hit ratio fell from 100 %",
+        "most recently to 0 %",
         "seconds ago",
         "for the prefix",
         "v2",
@@ -49,7 +50,8 @@ fn a_client_that_sends_flush_all_again_and_again() {
     let mut site = Site::start_with_good_past(&[]);
     let mut script = site.server.connect();
     let words = [
-        "the hit ratio fell from 100 % to 0 %",
+        "the hit ratio fell from 100 %",
+        "most recently to 0 %",
         "flush_all commands",
         "ago from 127.0.0.1:",
         "-F",

@@ -67,7 +67,7 @@ fn drop_of_all_keys(metrics: &ServerMetrics, fall: HitRatioDrop, out: &mut Diagn
     let before = rounded(fall.before);
     let now = rounded(fall.now);
     let since = duration_words(fall.since_s);
-    let seen = format!("the hit ratio fell from {before} % to {now} % {since} ago");
+    let seen = format!("the hit ratio fell from {before} % {since} ago, most recently to {now} %");
     if let Some(group) = absent_lookups(metrics).first() {
         let keys = keys(group);
         let rates = misses_and_stores(group);
