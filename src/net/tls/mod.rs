@@ -3,6 +3,7 @@
 //! Handshakes run in dedicated threads, see `server/accept/tls_handshake.rs`. The client side is in `net/outgoing.rs`.
 
 mod certificates;
+mod record_cursor;
 mod stream;
 
 pub use certificates::{ServerTls, TlsError};

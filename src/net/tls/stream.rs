@@ -5,6 +5,7 @@ use std::os::fd::BorrowedFd;
 
 use rustls::{HandshakeKind, ServerConnection};
 
+use super::record_cursor::RecordCursor;
 use crate::auth::CertificateSubject;
 use crate::limits::SECURED_OUTPUT_SIZE_MAX;
 use crate::net::socket::{Received, Sending, Sent, receive, send_parts};
@@ -77,6 +78,7 @@ pub(crate) struct TlsStream {
     since_s: u32,
     /// The first byte received.
     first: Option<u8>,
+    records: RecordCursor,
     /// Set when no more input can come: [`Received::End`] or [`Received::Broken`].
     ended: Option<Received>,
     pub(in crate::net) failure: Option<TlsFailure>,
@@ -89,6 +91,7 @@ impl TlsStream {
             connection,
             since_s: now_s,
             first: None,
+            records: RecordCursor::default(),
             ended: None,
             failure: None,
         }
@@ -102,6 +105,11 @@ impl TlsStream {
     /// Has unsent encrypted output.
     pub(crate) fn is_blocked(&self) -> bool {
         self.connection.wants_write()
+    }
+
+    /// Has received only part of a record, which yields no plaintext yet.
+    pub(crate) const fn is_within_record(&self) -> bool {
+        self.records.is_within_record()
     }
 
     /// False for a resumed session.
@@ -132,6 +140,7 @@ impl TlsStream {
                 return bytes_or(filled, false, Received::Nothing);
             }
             let mut pipe = Pipe::new(socket);
+            pipe.records = self.records;
             match self.connection.read_tls(&mut pipe) {
                 Ok(0) => self.ended = Some(Received::End),
                 Ok(_) => drained = pipe.short,
@@ -141,6 +150,7 @@ impl TlsStream {
                 Err(_) => self.ended = Some(Received::Broken),
             }
             self.first = self.first.or(pipe.first);
+            self.records = pipe.records;
             if self.ended.is_none() && self.decrypt(socket) == Decrypted::HandshakeCompleted {
                 return Received::Progress;
             }
@@ -284,14 +294,16 @@ struct Pipe<'a> {
     /// The last read has emptied the socket.
     short: bool,
     first: Option<u8>,
+    records: RecordCursor,
 }
 
 impl<'a> Pipe<'a> {
-    const fn new(socket: BorrowedFd<'a>) -> Self {
+    fn new(socket: BorrowedFd<'a>) -> Self {
         Self {
             socket,
             short: false,
             first: None,
+            records: RecordCursor::default(),
         }
     }
 }
@@ -300,6 +312,7 @@ impl Read for Pipe<'_> {
     fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
         let count = receive(self.socket, room)?;
         self.short = count < room.len();
+        self.records.advance(&room[..count]);
         self.first = self.first.or(room[..count].first().copied());
         Ok(count)
     }

@@ -59,7 +59,7 @@ impl CatchingUp {
             let Some(connection) = connections.get(*key) else {
                 return false;
             };
-            if connection.holds_partial() || connection.session.receives_value() {
+            if connection.is_within_request() {
                 *awaited_until = now + ARRIVAL_GAP;
             }
             if connection.registration.is_scheduled {
