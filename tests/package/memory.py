@@ -151,16 +151,9 @@ class Node:
         for client in clients:
             client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * PAGE_SIZE)
             client.ask([b"mg missing\r\n"])
-        for burst in range(8):
+        for burst in range(6):
             prepare()
             systemctl("kill", "--signal=STOP", self.unit)
-            if burst >= 6:
-                # A socket that fills before it is accepted has the kernel's larger buffer.
-                for client in clients:
-                    client.socket.close()
-                clients = [Client(self.address) for _ in range(WRITERS)]
-                for client in clients:
-                    client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * PAGE_SIZE)
             for number, client in enumerate(clients):
                 client.send(store(b"upload:%d:%d" % (burst, number), RANDOM.randbytes(PAGE_SIZE)))
             systemctl("kill", "--signal=CONT", self.unit)

@@ -46,12 +46,6 @@ impl Connection {
         ) {
             (CommandName::Nothing, _) => return,
             (CommandName::Replicate, _) | (_, None) => socket_buffers::lift_caps(&self.stream),
-            // The rest of a large first value may be on its way.
-            _ if self.info.requests.get() == 0
-                && socket_buffers::is_input_capped(&self.stream).is_some() =>
-            {
-                return;
-            }
             (_, Some(size)) => socket_buffers::cap_input(&self.stream, size),
         }
         self.socket_cap = SocketCap::Settled;

@@ -169,7 +169,7 @@ fn only_clients_in_a_tight_container_get_smaller_socket_buffers() {
 }
 
 #[test]
-fn a_receive_buffer_with_input_before_the_accept_shrinks_only_after_the_first_command() {
+fn a_receive_buffer_that_filled_before_the_accept_shrinks_only_after_the_first_command() {
     let server = TestServer::new(Config::default());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
@@ -178,9 +178,9 @@ fn a_receive_buffer_with_input_before_the_accept_shrinks_only_after_the_first_co
         // This kernel gets no cap before the first command.
         return;
     }
-    client.write_all(&[b'v'; 8 << 10]).unwrap();
+    client.write_all(&vec![b'v'; 90 << 10]).unwrap();
     let deadline = Instant::now() + Duration::from_secs(30);
-    while connection.stream.waiting() < 8 << 10 {
+    while connection.stream.waiting() <= 64 << 10 {
         assert!(Instant::now() < deadline, "the input has not arrived");
         std::thread::yield_now();
     }
@@ -195,15 +195,10 @@ fn a_receive_buffer_with_input_before_the_accept_shrinks_only_after_the_first_co
     );
     assert_eq!(buffer_size(&connection), present);
 
-    let context = server.context();
-    let rest = format!("{}\r\n", "v".repeat(100_000));
-    for (input, expected) in [("set k 0 0 100000\r\n", present), (&rest, 80 << 10)] {
-        let session = &mut connection.session;
-        let driven = session.drive(&context, None, input.as_bytes(), &mut Vec::new());
-        connection.info.requests.add(driven.served.into());
-        connection.settle_socket_cap(&spare_memory);
-        assert_eq!(buffer_size(&connection), expected);
-    }
+    let session = &mut connection.session;
+    session.drive(&server.context(), None, b"get k\r\n", &mut Vec::new());
+    connection.settle_socket_cap(&spare_memory);
+    assert_eq!(buffer_size(&connection), 80 << 10);
 }
 
 #[test]
