@@ -18,7 +18,7 @@ READERS = 200
 WRITERS = 200
 PAGE_SIZE = 200_000
 # Both shares of the queues have at least this size together.
-QUEUES_SIZE = 12 << 20
+QUEUES_SIZE = 9 << 20
 DELETES = 1_000_000
 # One in this many deleted keys has a session.
 SESSION_ONE_IN = 10
@@ -191,7 +191,7 @@ def flash():
 
 
 def queues():
-    """Paused clients fill both shares of the queues, while others read pages from flash or write them."""
+    """Paused clients fill both shares of the queues, while others read pages or write them, with and without flash."""
     key = b"k" * 200
     requests = b"get %s\r\n" % key * 100
     paused = []
@@ -212,6 +212,11 @@ def queues():
 
     with Node("127.0.0.2", "-o ext_path={state}/flash:256m") as node:
         node.read_pages(node.fill(lambda node: node.number("extstore_bytes_written") > 300 << 20), fill_queues)
+        node.write_pages(fill_queues)
+    systemctl("stop", node.unit)
+    # The budget of a flash tier is never quite used up, so this cache has less room left.
+    with Node("127.0.0.3") as node:
+        node.read_pages(node.fill(), fill_queues)
         node.write_pages(fill_queues)
 
 
