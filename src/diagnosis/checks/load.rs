@@ -87,8 +87,10 @@ fn describe_surge(rise: LoadSurge) -> String {
     let before = rounded(rise.before);
     let now = rounded(rise.now);
     let since = duration_words(rise.since_s);
+    // A surge is dated by its midpoint on a logarithmic scale, and may have begun earlier.
+    let middle = rounded((rise.before * rise.now).sqrt());
     format!(
-        "requests rose from usually at most {before} per second {since} ago, most recently to {now}"
+        "requests were usually at most {before} per second, rose above {middle} per second {since} ago, and are now {now}"
     )
 }
 

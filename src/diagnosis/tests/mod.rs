@@ -425,7 +425,7 @@ fn a_fall_of_the_hit_ratio_is_the_first_diagnosis() {
         metrics.events[GetHits].total,
         metrics.events[GetMisses].total,
     ) = (99_000_000, 1_000_000);
-    for (now, severity) in [(80.0, Note), (0.0, Critical), (50.0, Warning)] {
+    for (now, middle, severity) in [(80.0, 90, Note), (0.0, 50, Critical), (50.0, 74, Warning)] {
         metrics.trends.hit_ratio_drop = Some(HitRatioDrop {
             before: 99.0,
             now,
@@ -433,8 +433,9 @@ fn a_fall_of_the_hit_ratio_is_the_first_diagnosis() {
             ..HitRatioDrop::default()
         });
         assert_eq!(worst(&metrics, "hits"), Some(severity));
-        let expected =
-            format!("the hit ratio fell from 99 % 3 minutes ago, most recently to {now} %");
+        let expected = format!(
+            "the hit ratio was 99 %, fell below {middle} % 3 minutes ago, and is now {now} %"
+        );
         let found = find(&metrics, "hits").expect("a diagnosis");
         assert!(found.seen.starts_with(&expected), "{}", found.seen);
     }

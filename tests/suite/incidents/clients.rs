@@ -77,7 +77,7 @@ fn a_client_that_floods_the_server() {
     let mut calm: Vec<Client> = (0..CALM_CLIENTS).map(|_| site.server.connect()).collect();
     let mut flood = site.server.connect();
     let words = [
-        "requests rose from",
+        "per second, rose above",
         "seconds ago",
         "% are from 127.0.0.1:",
         "larder clients",
@@ -102,7 +102,7 @@ fn a_hot_key() {
     let mut site = Site::start_with_good_past(&[]);
     let mut clients: Vec<Client> = (0..CALM_CLIENTS).map(|_| site.server.connect()).collect();
     let words = [
-        "requests rose from",
+        "per second, rose above",
         "% are for the key",
         "page:7",
         "larder hotkeys",

@@ -21,8 +21,8 @@ fn request_and_store(client: &mut Client, keys: impl Iterator<Item = String>) {
 fn a_deploy_with_a_new_key_prefix() {
     larder_test_support::long_running!();
     let words = [
-        "the hit ratio fell from 100 %",
-        "most recently to 0 %",
+        "the hit ratio was 100 %, fell below",
+        "is now 0 %",
         "seconds ago",
         "for the prefix",
         "v2",
@@ -50,8 +50,8 @@ fn a_client_that_sends_flush_all_again_and_again() {
     let mut site = Site::start_with_good_past(&[]);
     let mut script = site.server.connect();
     let words = [
-        "the hit ratio fell from 100 %",
-        "most recently to 0 %",
+        "the hit ratio was 100 %, fell below",
+        "is now 0 %",
         "flush_all commands",
         "ago from 127.0.0.1:",
         "-F",
@@ -101,7 +101,7 @@ fn too_little_memory() {
     let mut site = Site::start_with_good_past(&["-m", "8"]);
     let mut client = site.server.connect();
     site.expect_cause(
-        &["the hit ratio fell from 100 %", "evicted", "raise -m"],
+        &["the hit ratio was 100 %, fell below", "evicted", "raise -m"],
         |site| {
             // 12 MiB.
             request_and_store(&mut client, (0..1500).map(|number| format!("new:{number}")));
@@ -117,7 +117,7 @@ fn a_crawler_that_reads_each_key_once() {
     let mut crawler = site.server.connect();
     let mut round = 0;
     let words = [
-        "the hit ratio fell from 100 %",
+        "the hit ratio was 100 %, fell below",
         "from 127.0.0.1:",
         "crawler",
     ];

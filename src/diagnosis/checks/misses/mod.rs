@@ -67,7 +67,11 @@ fn drop_of_all_keys(metrics: &ServerMetrics, fall: HitRatioDrop, out: &mut Diagn
     let before = rounded(fall.before);
     let now = rounded(fall.now);
     let since = duration_words(fall.since_s);
-    let seen = format!("the hit ratio fell from {before} % {since} ago, most recently to {now} %");
+    // A fall is dated by its midpoint, and may have begun earlier.
+    let middle = rounded(f64::midpoint(fall.before, fall.now));
+    let seen = format!(
+        "the hit ratio was {before} %, fell below {middle} % {since} ago, and is now {now} %"
+    );
     if let Some(group) = absent_lookups(metrics).first() {
         let keys = keys(group);
         let rates = misses_and_stores(group);
