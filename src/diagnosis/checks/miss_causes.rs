@@ -262,8 +262,8 @@ fn stopped_writer(group: &KeyGroup) -> Option<Explanation> {
     }
     let has_ttl = before.no_ttl_percent < 50.0;
     let state = match group.main_cause() {
-        Some(MissCause::Expired) => "have expired",
-        _ if has_ttl => "have probably expired",
+        Some(MissCause::Expired) => "miss, and many have expired",
+        _ if has_ttl => "miss, and may have expired",
         _ => "miss",
     };
     let ttl = if has_ttl {
@@ -274,8 +274,8 @@ fn stopped_writer(group: &KeyGroup) -> Option<Explanation> {
     let keys = keys(group);
     let writer = mostly_from(group.before_set_client.as_deref());
     Some(CauseKind::Invalidation.with(
-        format!("{keys} {state}, and no sampled request stores them any more; they used to be stored {ttl}{writer}"),
-        "check that whatever used to store these keys is still running, and that it refreshes them before they expire",
+        format!("{keys} {state}; no sampled request stores such keys now, but some were stored {ttl} earlier{writer}"),
+        "if the missing keys should exist, check that their writer is still running, and that it refreshes them before they expire",
     ))
 }
 
@@ -573,14 +573,17 @@ fn expiry(metrics: &ServerMetrics, group: &KeyGroup) -> Explanation {
     if now.sets > 0.0 && now.ttl_s < 0.5 && now.no_ttl_percent < 50.0 {
         let client = mostly_from(group.set_client.as_deref());
         return CauseKind::Loss.with(
-            format!("{keys} are already expired when they are stored{client}"),
+            format!("many {keys} are already expired when they are stored{client}"),
             past_expiry_fix(),
         );
     }
     if let Some(explanation) = stopped_writer(group) {
         return explanation;
     }
-    let seen = format!("{keys} have expired when they are requested{}", ttl(group));
+    let seen = format!(
+        "many {keys} have expired when they are requested{}",
+        ttl(group)
+    );
     if let Some(key) = &metrics.stampede {
         let stampede = stampede(key);
         let fix = fix!("{EXPIRY_FIX}; {}", stampede.fix);
@@ -614,7 +617,7 @@ fn deletion(group: &KeyGroup) -> Explanation {
     let rate = rounded(group.now.deletes);
     let client = mostly_from(group.delete_client.as_deref());
     CauseKind::Invalidation.with(
-        format!("{keys} are deleted before they are requested, with about {rate} deletes per second{client}"),
+        format!("many {keys} are deleted before they are requested, with about {rate} deletes per second{client}"),
         "check why clients delete these keys; `larder monitor deletions` shows them",
     )
 }

@@ -488,7 +488,7 @@ fn expired_keys_that_nobody_stores_any_more_point_to_their_writer() {
         all.prefixes[0].causes = causes;
         all.prefixes[0].before_set_client = Some("192.0.2.7".to_owned());
         let words = [
-            "probably expired",
+            "may have expired",
             "TTL of 3,600 s",
             "192.0.2.7",
             "is still running",
