@@ -18,7 +18,7 @@ READERS = 200
 WRITERS = 200
 PAGE_SIZE = 200_000
 # Both shares of the queues have at least this size together.
-QUEUES_SIZE = 9 << 20
+QUEUES_SIZE = (8 << 20) + (512 << 10)
 DELETES = 1_000_000
 # One in this many deleted keys has a session.
 SESSION_ONE_IN = 10
