@@ -164,12 +164,19 @@ fn explain_loss(
     group: &KeyGroup,
     cause: Option<MissCause>,
 ) -> Option<Explanation> {
+    // A prefix without sampled misses has the cause of the whole cache, which says nothing about its own keys.
+    let sampled = match group.main_cause() {
+        Some(_) => group,
+        None => &traffic.total,
+    };
     match cause {
         Some(MissCause::Evicted) => Some(eviction(metrics)),
         Some(MissCause::FlushAll) => Some(flush_all(metrics)),
-        Some(MissCause::FlushPrefix) => Some(flush_prefix(traffic, group)),
-        Some(MissCause::Deleted) => Some(deletion(group)),
-        Some(MissCause::Expired) => Some(expiry(metrics, group)),
+        Some(MissCause::FlushPrefix) => Some(flush_prefix(traffic, sampled)),
+        Some(MissCause::Deleted) => Some(deletion(sampled)),
+        Some(MissCause::Expired) => {
+            stopped_writer(group).or_else(|| Some(expiry(metrics, sampled)))
+        }
         Some(MissCause::NewKey | MissCause::Unwritten) => None,
         // A prefix with few keys may have none in the sample, but a flush of the whole prefix is evidence enough.
         None => {
@@ -577,9 +584,6 @@ fn expiry(metrics: &ServerMetrics, group: &KeyGroup) -> Explanation {
             past_expiry_fix(),
         );
     }
-    if let Some(explanation) = stopped_writer(group) {
-        return explanation;
-    }
     let seen = format!(
         "many {keys} have expired when they are requested{}",
         ttl(group)
@@ -599,7 +603,9 @@ fn ttl(group: &KeyGroup) -> String {
         return String::new();
     }
     let before = match group.before {
-        Some(before) if before.no_ttl_percent >= 50.0 => " instead of none".to_owned(),
+        Some(before) if before.no_ttl_percent >= 50.0 => {
+            ", whereas most earlier values had none".to_owned()
+        }
         Some(before) if before.ttl_s >= 2.0 * group.now.ttl_s => {
             ", which is shorter than before".to_owned()
         }
@@ -607,7 +613,7 @@ fn ttl(group: &KeyGroup) -> String {
     };
     let client = mostly_from(group.set_client.as_deref());
     format!(
-        "; they are stored with a mean TTL of {} s{before}{client}",
+        "; recent values were stored with a mean TTL of {} s{before}{client}",
         rounded(group.now.ttl_s)
     )
 }
@@ -617,7 +623,7 @@ fn deletion(group: &KeyGroup) -> Explanation {
     let rate = rounded(group.now.deletes);
     let client = mostly_from(group.delete_client.as_deref());
     CauseKind::Invalidation.with(
-        format!("many {keys} are deleted before they are requested, with about {rate} deletes per second{client}"),
+        format!("many {keys} are deleted before they are requested, with a recent mean of about {rate} deletes per second{client}"),
         "check why clients delete these keys; `larder monitor deletions` shows them",
     )
 }

@@ -473,6 +473,19 @@ fn evictions_are_blamed_on_disabled_page_moves_if_another_class_holds_the_memory
 }
 
 #[test]
+fn a_prefix_without_sampled_misses_is_not_given_the_cause_of_other_keys() {
+    for (cause, verb) in [
+        (MissCause::Deleted, "are deleted"),
+        (MissCause::Expired, "have expired"),
+    ] {
+        let mut metrics = server(99, 60, cause);
+        expect(&metrics, "hits", Warning, &[&format!("`shop` {verb}")]);
+        traffic(&mut metrics).prefixes[0].causes = [0; MissCause::ALL.len()];
+        expect(&metrics, "hits", Warning, &[&format!("many keys {verb}")]);
+    }
+}
+
+#[test]
 fn expired_keys_that_nobody_stores_any_more_point_to_their_writer() {
     let mut metrics = server(99, 60, MissCause::Expired);
     expect(&metrics, "hits", Warning, &["use longer TTLs"]);
