@@ -390,7 +390,7 @@ impl Users {
     }
 
     /// Like [`Self::check`], but asks for a hash only if nothing else can decide. Its time reveals whether the user
-    /// exists, so it is only for a listener that has no failed logins.
+    /// exists, so use it only on a listener that admits anonymous writers.
     pub(crate) fn check_quickly(&self, name: &[u8], password: &[u8]) -> LoginResult {
         let secret = self.find(name).map(|user| &user.secret);
         let is_unseen = matches!(secret, Some(Secret::Hashed(_, known)) if known.get().is_none());
