@@ -128,7 +128,7 @@ groups:
           rule: evictions
         annotations:
           summary: "{{ $labels.instance }} is evicting items that were used {{ $value | humanizeDuration }} ago"
-          description: "Items are evicted before clients can use them again. Raise -m, or add nodes."
+          description: "Items may be evicted before clients can use them again. Raise -m, or add nodes."
 
       - alert: LarderSlow
         expr: >-
@@ -203,7 +203,7 @@ groups:
           rule: logins
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize }} authentication failures per second"
-          description: "A client has the wrong password, or someone is guessing passwords. Correct the client's password, or block its address."
+          description: "A client may have the wrong name or password, or someone may be guessing passwords. Correct the client's password, or block its address."
 
       - alert: LarderCertificateEnds
         expr: |

@@ -284,7 +284,7 @@ pub(super) fn authentication(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         out.add(
             severity,
             format!("authentication failures: {failed}{client}"),
-            "a client has the wrong password, or someone is guessing passwords",
+            "a client may have the wrong name or password, or someone may be guessing passwords",
             "correct the client's password, or block its address",
         );
     }

@@ -251,12 +251,12 @@ pub(super) fn top_writer(metrics: &ServerMetrics) -> Option<TopWriter> {
     if 10.0 * now.gets() < now.sets {
         let fix =
             format!("if nothing needs them later, stop storing {values}, or give them a short TTL");
-        findings.push(("its values are almost never read".to_owned(), fix));
+        findings.push(("it has over ten times as many sets as gets".to_owned(), fix));
     }
     let throttle =
         || format!("throttle the client that writes {values}, or give it a server of its own");
     if group.is_new() {
-        findings.push(("it is new".to_owned(), throttle()));
+        findings.push(("it is new or was idle".to_owned(), throttle()));
     } else if let Some(before) = group.before.filter(|before| before.value_size > 0.0) {
         if now.value_size >= WRITER_GROWTH_MIN * before.value_size {
             let [before, now] =
@@ -335,18 +335,13 @@ pub(super) fn evictions(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         // The `hits` check may already have reported the same incident.
         if !out.has_warning_to(Goal::StopEvictions) {
             let meaning = "items are evicted before clients can use them again";
-            out.add(
-                Warning,
-                format!("{fall}: {}", cause.seen),
-                meaning,
-                cause.fix,
-            );
+            out.add(Warning, cause.after(&fall), meaning, cause.fix);
         }
         return;
     }
     if let Some(free) = free_flash_percent(metrics) {
         return report! { out, Note; "evicted items: {evicted}, although {free} % of the flash tier is free";
-        "writes arrive faster than values move to flash, or memory is full of keys and of values that are too small for flash";
+        "writes may arrive faster than values move to flash, or memory may be full of keys and of values that are too small for flash";
         fix!("{}; if the disk is saturated, use a faster one", more_memory(metrics)) };
     }
     let youngest_s = evicted_age_s(metrics);
@@ -359,10 +354,10 @@ pub(super) fn evictions(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     match memory_need(metrics) {
         MemoryNeed::More if is_fresh => {
             report! { out, Warning; "evicted items: {evicted}{last}";
-            "items are evicted before clients can use them again"; more_memory(metrics) }
+            "items may be evicted before clients can use them again"; more_memory(metrics) }
         }
         MemoryNeed::More => report! { out, Note; "evicted items: {evicted}{last}";
-        "more memory would raise the hit ratio"; more_memory(metrics) },
+        "more memory would probably raise the hit ratio"; more_memory(metrics) },
         MemoryNeed::Unknown => report! { out, Note; "evicted items: {evicted}{last}";
         "this is normal for a full cache, but lowers the hit ratio if the items are still needed"; "check the hit ratio again in a few minutes" },
         MemoryNeed::Enough | MemoryNeed::Less => {
@@ -374,7 +369,7 @@ pub(super) fn evictions(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     // When memory is short, items are evicted before they can be read, so unread items are not the clients' fault.
     let is_short = memory_need(metrics) == MemoryNeed::More;
     if unread >= 50 && evictions.total >= 1000 && !is_short {
-        report! { out, Note; "{unread} % of the evicted items had never been read"; "clients store many items that they never read";
+        report! { out, Note; "{unread} % of the evicted items had never been read"; "clients may store many items that they do not need";
         "if an item can be recomputed, store it only on its second miss, or give it a short TTL" }
     }
 }
@@ -518,7 +513,7 @@ pub(super) fn stores(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
             );
             if let Some(values) = permanent_values(metrics) {
                 seen += &format!(
-                    ", and most {values} are stored without a TTL, so they fill any amount of memory"
+                    ", and most {values} are stored without a TTL, so they may fill any amount of memory"
                 );
                 fix = fix!(
                     "give the {values} a TTL if they may expire; to make room now, {}",
@@ -541,7 +536,7 @@ pub(super) fn stores(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         out.add(
             if is_reported { Note } else { severity },
             format!("values that were already expired when stored or touched: {expired}{client}"),
-            "their expiry was a Unix time in the past, so no client can read them",
+            "their expiry was negative, or a Unix time in the past, so no client can read them",
             past_expiry_fix(),
         );
     }

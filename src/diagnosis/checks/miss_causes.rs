@@ -80,6 +80,20 @@ pub(super) struct Explanation {
     pub(super) kind: CauseKind,
     pub(super) seen: String,
     pub(super) fix: Fix,
+    is_found: bool,
+}
+
+impl Explanation {
+    /// Appends the explanation to a symptom. Even a measured cause is only a possibility: the keys are sampled, so it
+    /// may be that of the usual misses, while a hot key outside the sample causes the additional ones.
+    pub(super) fn after(&self, symptom: &str) -> String {
+        let lead = if self.is_found {
+            "possible cause: "
+        } else {
+            ""
+        };
+        format!("{symptom}; {lead}{}", self.seen)
+    }
 }
 
 impl CauseKind {
@@ -88,6 +102,7 @@ impl CauseKind {
             kind: self,
             seen: seen.into(),
             fix: fix.into(),
+            is_found: true,
         }
     }
 }
@@ -110,7 +125,7 @@ pub(super) fn explain(metrics: &ServerMetrics) -> Explanation {
     if are_writes_failing(metrics, group) {
         return failed_writes(group);
     }
-    let cause = group.main_cause().or_else(|| traffic.total.main_cause());
+    let cause = group.main_cause();
     let has_no_hits = metrics
         .trends
         .minute_hit_percent
@@ -124,10 +139,10 @@ pub(super) fn explain(metrics: &ServerMetrics) -> Explanation {
             startup(metrics)
         }
     };
-    explain_loss(metrics, traffic, group, cause)
+    explain_loss(metrics, traffic, group)
         .or_else(warm_up)
         .or_else(|| recent_flush(metrics))
-        .or_else(|| explain_unstored(metrics, traffic, group, cause))
+        .or_else(|| explain_unstored(metrics, traffic, group))
         .unwrap_or_else(|| infer(metrics, Some(group)))
 }
 
@@ -140,9 +155,8 @@ pub(super) fn explain_prefix(
     if are_writes_failing(metrics, group) {
         return failed_writes(group);
     }
-    let cause = group.main_cause();
-    explain_loss(metrics, traffic, group, cause)
-        .or_else(|| explain_unstored(metrics, traffic, group, cause))
+    explain_loss(metrics, traffic, group)
+        .or_else(|| explain_unstored(metrics, traffic, group))
         .unwrap_or_else(|| unexplained(group.prefix.as_deref()))
 }
 
@@ -152,7 +166,7 @@ fn failed_writes(group: &KeyGroup) -> Explanation {
     let keys = keys(group);
     let client = mostly_from(group.miss_client.as_deref());
     CauseKind::FailedWrites.with(
-        format!("{keys} miss{client}, probably because their writes are rejected"),
+        format!("{keys} miss{client}, while writes are rejected"),
         "fix the rejected writes first; the check `failures` or `stores` names the error",
     )
 }
@@ -162,21 +176,13 @@ fn explain_loss(
     metrics: &ServerMetrics,
     traffic: &TrafficMetrics,
     group: &KeyGroup,
-    cause: Option<MissCause>,
 ) -> Option<Explanation> {
-    // A prefix without sampled misses has the cause of the whole cache, which says nothing about its own keys.
-    let sampled = match group.main_cause() {
-        Some(_) => group,
-        None => &traffic.total,
-    };
-    match cause {
+    match group.main_cause() {
         Some(MissCause::Evicted) => Some(eviction(metrics)),
         Some(MissCause::FlushAll) => Some(flush_all(metrics)),
-        Some(MissCause::FlushPrefix) => Some(flush_prefix(traffic, sampled)),
-        Some(MissCause::Deleted) => Some(deletion(sampled)),
-        Some(MissCause::Expired) => {
-            stopped_writer(group).or_else(|| Some(expiry(metrics, sampled)))
-        }
+        Some(MissCause::FlushPrefix) => Some(flush_prefix(traffic, group)),
+        Some(MissCause::Deleted) => Some(deletion(group)),
+        Some(MissCause::Expired) => stopped_writer(group).or_else(|| Some(expiry(metrics, group))),
         Some(MissCause::NewKey | MissCause::Unwritten) => None,
         // A prefix with few keys may have none in the sample, but a flush of the whole prefix is evidence enough.
         None => {
@@ -193,10 +199,9 @@ fn explain_unstored(
     metrics: &ServerMetrics,
     traffic: &TrafficMetrics,
     group: &KeyGroup,
-    cause: Option<MissCause>,
 ) -> Option<Explanation> {
     // A prefix with few keys may have none in the sample of attributed misses.
-    let Some(cause) = cause else {
+    let Some(cause) = group.main_cause() else {
         return stopped_writer(group);
     };
     // Among many small prefixes, a sample or two would single out any one.
@@ -215,13 +220,14 @@ fn explain_unstored(
     if group.is_new() && additional_gets(metrics).is_none() {
         let share = rounded((100.0 * group.now.misses / traffic.total.now.misses).min(100.0));
         let prefix = group.prefix.as_deref().unwrap_or_default();
-        let seen =
-            format!("{share} % of the misses are for the prefix `{prefix}`, which is new{client}");
+        let seen = format!(
+            "{share} % of the misses are for the prefix `{prefix}`, which is new or was idle{client}"
+        );
         return Some(CauseKind::OtherKeys.with(seen, deploy_fix(metrics)));
     }
     if is_stored && cause == MissCause::NewKey {
         return Some(CauseKind::OtherKeys.with(
-            format!("most misses are for {keys} that are new to the cache{client}"),
+            format!("clients miss {keys} that are new to the cache{client}"),
             format!(
                 "check whether the keys contain a timestamp, a random part or a new version{}",
                 node_list_hint(metrics)
@@ -246,7 +252,7 @@ fn explain_unstored(
         return Some(explanation);
     }
     Some(CauseKind::AbsentKeys.with(
-        format!("most misses are for {keys} that may not exist{client}: {}", misses_and_stores(group)),
+        format!("clients miss {keys} that may not exist{client}: {}", misses_and_stores(group)),
         "if something should store these keys, check that it is running; if they do not exist, and clients may learn late that one was created, cache their absence with a short TTL",
     ))
 }
@@ -267,13 +273,11 @@ fn stopped_writer(group: &KeyGroup) -> Option<Explanation> {
     if !was_served || now.sets > 0.0 || now.misses < UNREFRESHED_MISSES_MIN {
         return None;
     }
-    let has_ttl = before.no_ttl_percent < 50.0;
     let state = match group.main_cause() {
         Some(MissCause::Expired) => "miss, and many have expired",
-        _ if has_ttl => "miss, and may have expired",
         _ => "miss",
     };
-    let ttl = if has_ttl {
+    let ttl = if before.no_ttl_percent < 50.0 {
         format!("with a mean TTL of {} s", rounded(before.ttl_s))
     } else {
         "without a TTL".to_owned()
@@ -344,8 +348,9 @@ fn infer(metrics: &ServerMetrics, group: Option<&KeyGroup>) -> Explanation {
     {
         let share = rounded(prefix.miss_percent);
         let prefix = &prefix.prefix;
-        let seen =
-            format!("{share} % of the misses are for the prefix `{prefix}`, which has no hits");
+        let seen = format!(
+            "{share} % of the misses are for the prefix `{prefix}`, which has few or no hits"
+        );
         return CauseKind::Uncertain.with(seen, deploy_fix(metrics));
     }
     if is_most(metrics.events[Evictions].recent) && memory_need(metrics) == MemoryNeed::More {
@@ -376,7 +381,10 @@ fn unexplained(prefix: Option<&str>) -> Explanation {
         None => "the misses are unexplained".to_owned(),
     };
     let fix = "check that TTLs are as long as items are needed; `larder monitor fetchers` shows the keys that miss";
-    CauseKind::Uncertain.with(seen, fix)
+    Explanation {
+        is_found: false,
+        ..CauseKind::Uncertain.with(seen, fix)
+    }
 }
 
 /// Blames a cold cache only if the hit ratio has not dropped, which shows that the cache was already warm, and if
@@ -393,7 +401,7 @@ fn startup(metrics: &ServerMetrics) -> Option<Explanation> {
     };
     is_cold.then(|| {
         CauseKind::Refill.with(
-            format!("the server started {uptime} ago, which may be the cause"),
+            format!("the server started {uptime} ago"),
             format!("{IF_REFILLED}{prevention}"),
         )
     })
@@ -490,8 +498,7 @@ fn flush_prefix(traffic: &TrafficMetrics, group: &KeyGroup) -> Explanation {
 /// A single flush needs no action as long as clients store the items again.
 fn single_flush(group: Option<&KeyGroup>, seen: &str, fix: impl Into<Fix>) -> Explanation {
     if group.is_some_and(|group| 10.0 * group.now.sets > group.now.misses) {
-        let seen =
-            format!("{seen}; clients are storing items again, so the hit ratio should recover");
+        let seen = format!("{seen}; clients are storing items again, so the hit ratio may recover");
         return CauseKind::Refill.with(seen, fix);
     }
     CauseKind::Uncertain.with(seen, fix)
@@ -646,7 +653,7 @@ fn additional_gets(metrics: &ServerMetrics) -> Option<Explanation> {
     let keys = group.map_or_else(|| "keys".to_owned(), keys);
     let memory = match memory_need(metrics) {
         MemoryNeed::More | MemoryNeed::Unknown => "",
-        MemoryNeed::Enough | MemoryNeed::Less => "; more memory would not help",
+        MemoryNeed::Enough | MemoryNeed::Less => "; more memory would probably not help",
     };
     Some(CauseKind::Uncertain.with(
         format!("gets rose from {before} to {now} per second{client}, for {keys} that are not in the cache"),
@@ -654,12 +661,13 @@ fn additional_gets(metrics: &ServerMetrics) -> Option<Explanation> {
     ))
 }
 
-/// Describes a cache stampede on `key`, and its fix.
+/// Describes a key that looks like a cache stampede. A lock looks the same, even with a single client.
 pub(super) fn stampede(key: &KeyTraffic) -> Explanation {
     let name = &key.key;
     let misses = rounded(key.rates.misses_per_s);
+    let writes = rounded(key.rates.writes_per_s);
     CauseKind::Uncertain.with(
-        format!("cache stampede on `{name}`, with {misses} misses per second: many clients miss it at once, and probably all recompute it"),
+        format!("`{name}` has about {misses} misses and {writes} writes per second, which may be a cache stampede"),
         stampede_fix(),
     )
 }

@@ -22,7 +22,7 @@ const SETTINGS: [&str; 6] = ["-m", "-c", "-I", "-t", "-R", "-b"];
 
 /// Phrases that advise more memory for items, and the phrase that advises less because the cache does not need it.
 const MORE_MEMORY: [&str; 3] = ["raise -m", "add nodes", "-o compress"];
-const LESS_MEMORY: &str = "use the memory for something else";
+const LESS_MEMORY: &str = "the memory for something else";
 
 /// A supply of random numbers. Each one is used to pick a metric's value from a list of candidates.
 struct Numbers<'n>(std::slice::Iter<'n, usize>);
@@ -176,7 +176,7 @@ proptest! {
         prop_assert!(!both, "{:#?}", diagnoses);
         // If one diagnosis says that more memory would not help, as with misses caused by a web crawler, no other may
         // advise more memory.
-        let both = finds("more memory would not help") && MORE_MEMORY.iter().any(|words| finds(words));
+        let both = finds("more memory would probably not help") && MORE_MEMORY.iter().any(|words| finds(words));
         prop_assert!(!both, "{:#?}", diagnoses);
         // A new cache must not get memory advice based on its evictions or hits.
         if metrics.general.uptime_s < 600 && metrics.events[StoreNoMemory].recent == 0 {

@@ -85,7 +85,7 @@ fn expect(metrics: &ServerMetrics, check: &str, severity: Severity, words: &[&st
 fn repeated_prefix_flushes_are_an_incident_and_a_single_one_is_not() {
     for (count, severity, words) in [
         (41, Critical, "for `shop:` is sent 60 times a minute"),
-        (1, Note, "the hit ratio should recover"),
+        (1, Note, "the hit ratio may recover"),
     ] {
         let mut metrics = server(99, 30, MissCause::FlushPrefix);
         let flushes = PrefixFlushes {
@@ -124,7 +124,7 @@ fn evictions_name_the_writer_as_soon_as_they_do_harm() {
         let words = [
             "`export`",
             "192.0.2.7",
-            "never read",
+            "ten times as many sets as gets",
             "is new",
             "no TTL",
             "stop storing",
@@ -307,7 +307,7 @@ fn lookups_of_absent_keys_are_a_note_unless_other_keys_suffer() {
 #[test]
 fn new_keys_that_are_stored_after_a_miss_are_a_note_while_the_other_keys_hit_as_before() {
     let added = || with_new_prefix(800.0);
-    let words = ["additional gets for `revoked` keys", "hits as before"];
+    let words = ["additional gets for `revoked` keys", "hit as before"];
     expect(&added(), "hits", Note, &words);
 
     let mut full = added();
@@ -479,9 +479,15 @@ fn a_prefix_without_sampled_misses_is_not_given_the_cause_of_other_keys() {
         (MissCause::Expired, "have expired"),
     ] {
         let mut metrics = server(99, 60, cause);
-        expect(&metrics, "hits", Warning, &[&format!("`shop` {verb}")]);
+        let words = format!("; possible cause: many keys with the prefix `shop` {verb}");
+        expect(&metrics, "hits", Warning, &[&words]);
         traffic(&mut metrics).prefixes[0].causes = [0; MissCause::ALL.len()];
-        expect(&metrics, "hits", Warning, &[&format!("many keys {verb}")]);
+        expect(
+            &metrics,
+            "hits",
+            Warning,
+            &["%; the misses are unexplained"],
+        );
     }
 }
 
@@ -501,7 +507,7 @@ fn expired_keys_that_nobody_stores_any_more_point_to_their_writer() {
         all.prefixes[0].causes = causes;
         all.prefixes[0].before_set_client = Some("192.0.2.7".to_owned());
         let words = [
-            "may have expired",
+            "`shop` miss;",
             "TTL of 3,600 s",
             "192.0.2.7",
             "is still running",

@@ -334,7 +334,7 @@ fn misses_have_the_cause_that_left_a_trace() {
         ..HitRatioDrop::default()
     };
     metrics.trends.hit_ratio_drop = Some(fall);
-    let expected = "98 % of the misses are for the prefix `v2`, which has no hits";
+    let expected = "98 % of the misses are for the prefix `v2`, which has few or no hits";
     expect(&metrics, expected, "a deploy");
     metrics.events[Flushes] = EventCounts {
         recent: 10,

@@ -82,7 +82,7 @@ fn many_clients_that_compute_a_popular_page_when_it_expires() {
     larder_test_support::long_running!();
     let mut site = Site::start_with_good_past(&[]);
     let mut crowd: Vec<Client> = (0..CROWD).map(|_| site.server.connect()).collect();
-    let words = ["page:front", "at once", "--grace", "--wait"];
+    let words = ["page:front", "cache stampede", "--grace", "--wait"];
     site.expect_cause(&words, |site| {
         // Each client has missed before the first one stores.
         for client in &mut crowd {

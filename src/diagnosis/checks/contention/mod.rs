@@ -71,8 +71,8 @@ fn stuck_lock(lock: &StuckLock, key: Option<&str>, out: &mut Diagnoses<'_>) {
     );
     if lock.was_released > 0 {
         report! { out, Warning;
-        "stuck lock on {key}: it has been held for at least {held} and {expiry}; {failures} add commands failed";
-        "clients used to acquire and release this lock, but now none can; its holder has probably died";
+        "possibly stuck lock on {key}: it has been held for at least {held} and {expiry}; {failures} add commands failed";
+        "clients used to acquire and release this lock, but now none can; its holder may have died";
         fix }
     } else {
         report! { out, Note;
@@ -115,7 +115,7 @@ fn stampede(stampede: Stampede, key: &str, out: &mut Diagnoses<'_>) {
     let misses = count(stampede.duplicate_misses);
     let bursts = stampede.bursts;
     report! { out, Warning;
-    "cache stampede on {key}: {misses} duplicate misses in {bursts} bursts in the last 3 minutes";
+    "possible cache stampede on {key}: {misses} duplicate misses in {bursts} bursts in the last 3 minutes";
     "until the key is stored again, every client that misses it may recompute the same value";
     stampede_fix() }
 }

@@ -42,7 +42,7 @@ pub(super) fn texts(kind: FailureKind) -> KindTexts {
         },
         FailureKind::LoginFailed => KindTexts {
             what: "authentication failures",
-            meaning: "a client has the wrong password, or someone is guessing passwords",
+            meaning: "a client may have the wrong name or password, or someone may be guessing passwords",
             fix: "correct the client's password, or block its address".into(),
         },
         FailureKind::UserConnectionLimit => KindTexts {
@@ -102,7 +102,7 @@ pub(super) fn texts(kind: FailureKind) -> KindTexts {
         FailureKind::Abandoned => KindTexts {
             what: "clients disconnected while their request was waiting",
             meaning: "the request waited for another client's value, for flash or for a resync, and the client \
-                gave up",
+                may have timed out",
             fix: fix!("raise the client's timeout, or shorten the wait ({})", Wait),
         },
         FailureKind::Datagram => KindTexts {

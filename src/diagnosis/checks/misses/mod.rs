@@ -75,7 +75,7 @@ fn drop_of_all_keys(metrics: &ServerMetrics, fall: HitRatioDrop, out: &mut Diagn
     if let Some(group) = absent_lookups(metrics).first() {
         let keys = keys(group);
         let rates = misses_and_stores(group);
-        return report! { out, Note; "{seen}: clients look up {keys} that may not exist, and the other keys hit as before; for those keys, {rates}";
+        return report! { out, Note; "{seen}; possible cause: clients look up {keys} that may not exist, while the other keys seem to hit as before; for those keys, {rates}";
         "this is normal for a denylist or a lock, where a miss is the answer";
         "if these misses reach a database, store the results, and also empty ones if clients may learn late of a new entry, which rules out denylists and locks" };
     }
@@ -88,7 +88,7 @@ fn drop_of_all_keys(metrics: &ServerMetrics, fall: HitRatioDrop, out: &mut Diagn
     // At night, fewer hits remain beside the same misses. A loss of items is an incident even then.
     let has_more_misses = misses_before.is_none_or(|before| misses > MISS_RISE_MIN * before);
     if !has_more_misses && cause.kind != CauseKind::Loss {
-        return report! { out, Fine; "{seen}, but the misses per second have not risen" };
+        return report! { out, Fine; "{seen}, but the misses per second have not risen much" };
     }
     let has_tripled = misses_before.is_some() && 100.0 - fall.now >= 3.0 * (100.0 - fall.before);
     let severity = match fall.now {
@@ -97,18 +97,13 @@ fn drop_of_all_keys(metrics: &ServerMetrics, fall: HitRatioDrop, out: &mut Diagn
         50.0.. => Warning,
         _ => Critical,
     };
-    out.add(
-        severity,
-        format!("{seen}: {}", cause.seen),
-        MEANING,
-        cause.fix,
-    );
+    out.add(severity, cause.after(&seen), MEANING, cause.fix);
 }
 
 fn report_added_traffic(seen: &str, group: &KeyGroup, out: &mut Diagnoses<'_>) {
     let keys = keys(group);
     let client = mostly_from(group.miss_client.as_deref());
-    report! { out, Note; "{seen}: additional gets for {keys} miss{client}, while the existing traffic hits as before";
+    report! { out, Note; "{seen}; possible cause: additional gets for {keys} miss{client}, while the existing traffic seems to hit as before";
     "this is normal for a new feature whose keys are not cached yet, or are meant to be absent, such as request IDs";
     "if these misses overload a database, use `larder clients` to look for a crawler, and check \
     whether the keys contain a timestamp or a random part" }
@@ -169,12 +164,7 @@ fn steady_ratio(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     } else {
         steady_severity(metrics, cause.kind, minute.unwrap_or(0.0).max(share as f64))
     };
-    out.add(
-        severity,
-        format!("{seen}: {}", cause.seen),
-        MEANING,
-        cause.fix,
-    );
+    out.add(severity, cause.after(&seen), MEANING, cause.fix);
 }
 
 /// Many applications have a low hit ratio by design, so the threshold for a warning depends on the cause.
@@ -232,11 +222,9 @@ fn worst_prefix(metrics: &ServerMetrics, out: &Diagnoses<'_>) -> Option<(Severit
         let prefix = group.prefix.as_ref()?;
         let before = rounded(group.before?.hit_percent());
         let now = rounded(group.now.hit_percent());
-        let seen = format!(
-            "the hit ratio of `{prefix}` fell from a mean of about {before} % to {now} %: {}",
-            cause.seen
-        );
-        return Some((severity, seen, cause.fix));
+        let seen =
+            format!("the hit ratio of `{prefix}` fell from a mean of about {before} % to {now} %");
+        return Some((severity, cause.after(&seen), cause.fix));
     }
     let group = top(&|group| {
         group.now.hit_percent() < USELESS_PERCENT && 2.0 * group.now.sets >= group.now.misses
@@ -249,11 +237,8 @@ fn worst_prefix(metrics: &ServerMetrics, out: &Diagnoses<'_>) -> Option<(Severit
     };
     let prefix = group.prefix.as_ref()?;
     let now = rounded(group.now.hit_percent());
-    let seen = format!(
-        "the hit ratio of `{prefix}` is about {now} %: {}",
-        cause.seen
-    );
-    Some((severity, seen, cause.fix))
+    let seen = format!("the hit ratio of `{prefix}` is about {now} %");
+    Some((severity, cause.after(&seen), cause.fix))
 }
 
 fn has_dropped(group: &KeyGroup) -> bool {
