@@ -125,7 +125,7 @@ pub(super) fn explain(metrics: &ServerMetrics) -> Explanation {
     if are_writes_failing(metrics, group) {
         return failed_writes(group);
     }
-    let cause = group.main_cause();
+    let cause = group.main_cause().or_else(|| traffic.total.main_cause());
     let has_no_hits = metrics
         .trends
         .minute_hit_percent
@@ -139,10 +139,10 @@ pub(super) fn explain(metrics: &ServerMetrics) -> Explanation {
             startup(metrics)
         }
     };
-    explain_loss(metrics, traffic, group)
+    explain_loss(metrics, traffic, group, cause)
         .or_else(warm_up)
         .or_else(|| recent_flush(metrics))
-        .or_else(|| explain_unstored(metrics, traffic, group))
+        .or_else(|| explain_unstored(metrics, traffic, group, cause))
         .unwrap_or_else(|| infer(metrics, Some(group)))
 }
 
@@ -155,9 +155,10 @@ pub(super) fn explain_prefix(
     if are_writes_failing(metrics, group) {
         return failed_writes(group);
     }
-    explain_loss(metrics, traffic, group)
-        .or_else(|| explain_unstored(metrics, traffic, group))
-        .unwrap_or_else(|| unexplained(group.prefix.as_deref()))
+    let cause = group.main_cause();
+    explain_loss(metrics, traffic, group, cause)
+        .or_else(|| explain_unstored(metrics, traffic, group, cause))
+        .unwrap_or_else(|| unexplained(None))
 }
 
 /// This comes before any other explanation: however an item has left the cache, it keeps missing if it cannot be stored
@@ -176,13 +177,21 @@ fn explain_loss(
     metrics: &ServerMetrics,
     traffic: &TrafficMetrics,
     group: &KeyGroup,
+    cause: Option<MissCause>,
 ) -> Option<Explanation> {
-    match group.main_cause() {
+    // A prefix without sampled misses has the cause of the whole cache, which says nothing about its own keys.
+    let sampled = match group.main_cause() {
+        Some(_) => group,
+        None => &traffic.total,
+    };
+    match cause {
         Some(MissCause::Evicted) => Some(eviction(metrics)),
         Some(MissCause::FlushAll) => Some(flush_all(metrics)),
-        Some(MissCause::FlushPrefix) => Some(flush_prefix(traffic, group)),
-        Some(MissCause::Deleted) => Some(deletion(group)),
-        Some(MissCause::Expired) => stopped_writer(group).or_else(|| Some(expiry(metrics, group))),
+        Some(MissCause::FlushPrefix) => Some(flush_prefix(traffic, sampled)),
+        Some(MissCause::Deleted) => Some(deletion(sampled)),
+        Some(MissCause::Expired) => {
+            stopped_writer(group).or_else(|| Some(expiry(metrics, sampled)))
+        }
         Some(MissCause::NewKey | MissCause::Unwritten) => None,
         // A prefix with few keys may have none in the sample, but a flush of the whole prefix is evidence enough.
         None => {
@@ -199,9 +208,10 @@ fn explain_unstored(
     metrics: &ServerMetrics,
     traffic: &TrafficMetrics,
     group: &KeyGroup,
+    cause: Option<MissCause>,
 ) -> Option<Explanation> {
     // A prefix with few keys may have none in the sample of attributed misses.
-    let Some(cause) = group.main_cause() else {
+    let Some(cause) = cause else {
         return stopped_writer(group);
     };
     // Among many small prefixes, a sample or two would single out any one.

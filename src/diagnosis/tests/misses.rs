@@ -182,7 +182,7 @@ fn a_drop_of_one_prefix_names_its_shorter_ttl() {
         &metrics,
         "hits",
         Warning,
-        &["of `shop` fell", "unexplained"],
+        &["of `shop` fell", "%; the misses are unexplained: check"],
     );
 }
 
@@ -482,12 +482,8 @@ fn a_prefix_without_sampled_misses_is_not_given_the_cause_of_other_keys() {
         let words = format!("; possible cause: many keys with the prefix `shop` {verb}");
         expect(&metrics, "hits", Warning, &[&words]);
         traffic(&mut metrics).prefixes[0].causes = [0; MissCause::ALL.len()];
-        expect(
-            &metrics,
-            "hits",
-            Warning,
-            &["%; the misses are unexplained"],
-        );
+        let words = format!("; possible cause: many keys {verb}");
+        expect(&metrics, "hits", Warning, &[&words]);
     }
 }
 
