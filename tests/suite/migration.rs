@@ -79,6 +79,23 @@ fn size_predicts_the_memory_for_the_items_of_a_memcached_and_leaves_them_unread(
 }
 
 #[test]
+fn size_credits_compression_only_for_large_values_that_compress() {
+    needs!("memcached");
+    let noise = SeededRandom::from_seed(1).noise(7000);
+    for (value, is_compressed) in [(noise, false), (vec![b'v'; 7000], true)] {
+        // With these classes, memcached wastes nearly half of each chunk.
+        let memcached = Server::memcached(&["-f", "2"]);
+        let mut client = memcached.connect();
+        for number in 0..200 {
+            let line = format!("set v:{number} 0 0 7000\r\n");
+            client.ask([line.as_bytes(), &value, b"\r\n"].concat(), "STORED\r\n");
+        }
+        let text = larder_ok(&memcached.address().to_string(), &["size"]);
+        assert_eq!(text.contains("CPU time"), is_compressed, "{text}");
+    }
+}
+
+#[test]
 fn the_suggested_limit_suits_the_options_and_the_evictions_of_a_memcached() {
     needs!("memcached");
     for (options, count, limit) in [

@@ -43,7 +43,8 @@ pub(super) struct Share {
     pub(super) key: Vec<u8>,
     pub(super) memcached_bytes: f64,
     pub(super) larder_bytes: f64,
-    pub(super) is_large: bool,
+    /// larder would compress the value alone, as it does with large ones.
+    pub(super) is_compressed_alone: bool,
     /// The item was gone before it could be read, so `larder_bytes` is a guess.
     pub(super) has_vanished: bool,
 }
@@ -63,6 +64,9 @@ pub(super) struct Estimate {
 enum Kept {
     /// A small value, which can be measured only once the dictionary is known.
     Value(Put, Vec<u8>),
+    /// The memory of an item whose large value compresses.
+    Compressed(u64),
+    /// The memory of any other item.
     Memory(u64),
     Vanished,
 }
@@ -196,8 +200,10 @@ impl Reader {
             } else if size <= SizeTrial::SMALL_SIZE_MAX {
                 Kept::Value(put, value)
             } else {
-                let memory = large.memory_of(&candidate.key, &put, &value);
-                Kept::Memory(memory.map_or(candidate.memory, u64::from))
+                match large.memory_of(&candidate.key, &put, &value).map(u64::from) {
+                    Some(memory) if memory < size as u64 => Kept::Compressed(memory),
+                    memory => Kept::Memory(memory.unwrap_or(candidate.memory)),
+                }
             }
         }))
     }
@@ -263,14 +269,14 @@ fn measure(
             Kept::Value(put, value) => trial
                 .memory_of(&candidate.key, put, value)
                 .map_or(candidate.memory, u64::from),
-            Kept::Memory(memory) => *memory,
+            Kept::Compressed(memory) | Kept::Memory(memory) => *memory,
             Kept::Vanished => candidate.memory,
         };
         let weight = weight(&candidate);
         Share {
             memcached_bytes: weight * candidate.memory as f64,
             larder_bytes: weight * memory as f64 * PAGE_OVERHEAD,
-            is_large: matches!(kept, Kept::Memory(_)),
+            is_compressed_alone: matches!(kept, Kept::Compressed(_)),
             has_vanished: matches!(kept, Kept::Vanished),
             key: candidate.key,
         }

@@ -181,14 +181,14 @@ fn notes(estimates: &[Estimate], shares: &[&Share], total: Memory) -> Vec<String
         shares
             .iter()
             .copied()
-            .filter(|it| it.is_large && it.memcached_bytes > 1.5 * it.larder_bytes),
+            .filter(|it| it.is_compressed_alone && it.memcached_bytes > 1.5 * it.larder_bytes),
     );
     let saved = large.memcached - large.larder;
     if saved > LARGE_SAVING_MIN * total.memcached {
         let saved = units::size(saved);
         notes.push(format!(
-            "{saved} of the saving comes from compressing values above 3 KiB, which can take more than twice \
-             memcached's CPU time for them. `compress-size-max 3k` turns that off."
+            "{saved} of the saving comes from values above 3 KiB that larder compresses. That can take more than \
+             twice memcached's CPU time for them. `compress-size-max 3k` turns it off."
         ));
     }
     notes
@@ -264,7 +264,7 @@ mod tests {
                 key: key.replace('#', &number.to_string()).into_bytes(),
                 memcached_bytes: f64::from(1 << 20),
                 larder_bytes: f64::from(1 << 20) / gain,
-                is_large,
+                is_compressed_alone: is_large,
                 has_vanished: false,
             })
         });

@@ -42,7 +42,7 @@ mod tests {
             key: key.into(),
             memcached_bytes: 100.0,
             larder_bytes,
-            is_large: false,
+            is_compressed_alone: false,
             has_vanished: larder_bytes == 0.0,
         };
         let mut shares = [
