@@ -10,6 +10,9 @@
 //! A system call costs less for a few large pieces than for many small ones. Evicting a large value also frees whole
 //! pages, which any class can use at once, without relocating anything. The small chunks keep the waste low: their size
 //! is fitted to the largest value of the slab class, at which memcached wastes least.
+//!
+//! Chunks that all slab classes share would also avoid relocation, but would need an eviction order of their own, and
+//! would leave `slabs reassign` and `stats slabs` without a meaning.
 
 use super::arena::PAGE_HEADER_SIZE;
 use crate::item::CONTINUATION_HEADER_SIZE;

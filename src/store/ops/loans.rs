@@ -6,8 +6,8 @@
 //!   lock     the loan ends, and the position moves by the number of bytes
 //! ```
 //!
-//! The arena cannot know how long a loan lasts, so lending is `unsafe`. This file is its only caller. Each loan begins
-//! and ends within one function, which shows the bytes only to a closure.
+//! Lending is `unsafe`, because the arena would otherwise have to check every access against the open loans. This file
+//! is its only caller. Each loan begins and ends within one function, which shows the bytes only to a closure.
 
 #![expect(unsafe_code, reason = "calls `lend` and `lend_mut` of the arena")]
 

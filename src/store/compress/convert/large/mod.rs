@@ -4,6 +4,9 @@
 //!   pin the value -> read and convert it in blocks -> upload the result -> swap it in, unless the key was written
 //! ```
 //!
+//! The blocks bound the work under a shard lock and the buffer of a slow client. They need no dictionary, so tenants
+//! share nothing. The cost is that such a value cannot be sent without a copy.
+//!
 //! The result is stored like any other value, in as many chunks as it needs. A pin always yields the plain bytes, so
 //! nothing outside the store knows the format. Start reading at [`Store::compress_large`].
 //!
