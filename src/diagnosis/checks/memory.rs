@@ -281,9 +281,9 @@ pub(super) fn top_writer(metrics: &ServerMetrics) -> Option<TopWriter> {
         .is_some_and(|before| before.ttl_s > 0.0 && before.no_ttl_percent < 50.0);
     if now.no_ttl_percent >= 50.0 && (had_ttl || !findings.is_empty()) {
         let finding = if had_ttl {
-            "its values no longer have a TTL"
+            "most of its values no longer have a TTL"
         } else {
-            "its values have no TTL"
+            "most of its values have no TTL"
         };
         findings.push((
             finding.to_owned(),

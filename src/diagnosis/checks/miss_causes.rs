@@ -444,7 +444,7 @@ fn flush_all(metrics: &ServerMetrics) -> Explanation {
     let client = flushes.client.as_deref().map(sender).unwrap_or_default();
     let seen = match (flushes.last_s.map(duration_words), flushes.recent) {
         (None, _) => "the cache was flushed".to_owned(),
-        (Some(last), 0 | 1) => format!("a flush_all{client} emptied the cache {last} ago"),
+        (Some(last), 0 | 1) => format!("a flush_all{client} arrived {last} ago"),
         (Some(last), count) => {
             let period = duration_words(metrics.period_s);
             format!(
@@ -613,10 +613,10 @@ fn expiry(metrics: &ServerMetrics, group: &KeyGroup) -> Explanation {
     CauseKind::Invalidation.with(seen, EXPIRY_FIX)
 }
 
-/// Describes the TTL that the keys are stored with, and whether it used to be much longer. The earlier mean is not
+/// Describes the TTL that most keys are stored with, and whether it used to be much longer. The earlier mean is not
 /// shown, because its window can include the change.
 fn ttl(group: &KeyGroup) -> String {
-    if group.now.ttl_s == 0.0 {
+    if group.now.ttl_s == 0.0 || group.now.no_ttl_percent >= 50.0 {
         return String::new();
     }
     let before = match group.before {
@@ -630,7 +630,7 @@ fn ttl(group: &KeyGroup) -> String {
     };
     let client = mostly_from(group.set_client.as_deref());
     format!(
-        "; recent values were stored with a mean TTL of {} s{before}{client}",
+        "; the recent values that expire were stored with a mean TTL of {} s{before}{client}",
         rounded(group.now.ttl_s)
     )
 }

@@ -187,6 +187,16 @@ fn a_drop_of_one_prefix_names_its_shorter_ttl() {
 }
 
 #[test]
+fn a_mean_ttl_is_given_only_if_most_values_have_one() {
+    for (no_ttl_percent, is_given) in [(10.0, true), (88.0, false)] {
+        let mut metrics = server(99, 60, MissCause::Expired);
+        traffic(&mut metrics).prefixes[0].now.no_ttl_percent = no_ttl_percent;
+        let seen = find(&metrics, "hits").unwrap().seen;
+        assert_eq!(seen.contains("mean TTL"), is_given, "{seen}");
+    }
+}
+
+#[test]
 fn a_small_drop_of_one_prefix_needs_a_shorter_ttl_as_evidence() {
     for (ttl_s, severity) in [(3600.0, Fine), (2.0, Warning)] {
         let mut metrics = server(99, 97, MissCause::Expired);
