@@ -86,8 +86,8 @@ impl Holder {
         let is_mostly_idle = host.idle >= HOARDED_MIN && host.idle > host.open / 2;
         let is_hoarding = share >= 50 && is_mostly_idle && metrics.cluster.pair.is_none();
         let trend = match (is_growing(metrics), is_hoarding) {
-            (true, true) => ", and their number keeps growing, which suggests a connection leak",
-            (true, false) => ", and the total keeps growing",
+            (true, true) => ", and the total has grown recently, which suggests a connection leak",
+            (true, false) => ", and the total has grown recently",
             (false, _) => "",
         };
         let source = if share >= 50 {

@@ -238,11 +238,11 @@ pub(super) fn top_writer(metrics: &ServerMetrics) -> Option<TopWriter> {
     let client = mostly_from(group.set_client.as_deref());
     let (mut seen, values) = match &group.prefix {
         Some(prefix) => (
-            format!("the prefix `{prefix}` writes the most, {rate} per second{client}"),
+            format!("the prefix `{prefix}` writes the most, about {rate} per second{client}"),
             format!("the `{prefix}` values"),
         ),
         None => (
-            format!("clients write {rate} per second{client}"),
+            format!("clients write about {rate} per second{client}"),
             "the values".to_owned(),
         ),
     };

@@ -231,7 +231,7 @@ fn explain_unstored(
         let share = rounded((100.0 * group.now.misses / traffic.total.now.misses).min(100.0));
         let prefix = group.prefix.as_deref().unwrap_or_default();
         let seen = format!(
-            "{share} % of the misses are for the prefix `{prefix}`, which is new or was idle{client}"
+            "about {share} % of the misses are for the prefix `{prefix}`, which is new or was idle{client}"
         );
         return Some(CauseKind::OtherKeys.with(seen, deploy_fix(metrics)));
     }
@@ -359,7 +359,7 @@ fn infer(metrics: &ServerMetrics, group: Option<&KeyGroup>) -> Explanation {
         let share = rounded(prefix.miss_percent);
         let prefix = &prefix.prefix;
         let seen = format!(
-            "{share} % of the misses are for the prefix `{prefix}`, which has few or no hits"
+            "about {share} % of the misses are for the prefix `{prefix}`, which has few or no hits"
         );
         return CauseKind::Uncertain.with(seen, deploy_fix(metrics));
     }
@@ -500,7 +500,7 @@ fn flush_prefix(traffic: &TrafficMetrics, group: &KeyGroup) -> Explanation {
     let span_s = flushes.first_s.saturating_sub(flushes.last_s).max(1);
     let rate = rounded(60.0 * (flushes.count - 1) as f64 / span_s as f64);
     CauseKind::Loss.with(
-        format!("flush_prefix{target} is sent {rate} times a minute, most recently {last} ago{client}"),
+        format!("flush_prefix{target} has been sent {rate} times a minute, most recently {last} ago{client}"),
         "if not all of these items are stale, stop the client that sends flush_prefix, or have it flush a longer prefix or delete single keys",
     )
 }
@@ -613,14 +613,14 @@ fn expiry(metrics: &ServerMetrics, group: &KeyGroup) -> Explanation {
     CauseKind::Invalidation.with(seen, EXPIRY_FIX)
 }
 
-/// Describes the TTL that most keys are stored with, and whether it used to be much longer. The earlier mean is not
+/// Describes the TTL that the keys are stored with, and whether it used to be much longer. The earlier mean is not
 /// shown, because its window can include the change.
 fn ttl(group: &KeyGroup) -> String {
-    if group.now.ttl_s == 0.0 || group.now.no_ttl_percent >= 50.0 {
+    if group.now.ttl_s == 0.0 {
         return String::new();
     }
     let before = match group.before {
-        Some(before) if before.no_ttl_percent >= 50.0 => {
+        Some(before) if before.no_ttl_percent >= 50.0 && group.now.no_ttl_percent < 50.0 => {
             ", whereas most earlier values had none".to_owned()
         }
         Some(before) if before.ttl_s >= 2.0 * group.now.ttl_s => {

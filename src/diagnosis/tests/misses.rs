@@ -84,7 +84,7 @@ fn expect(metrics: &ServerMetrics, check: &str, severity: Severity, words: &[&st
 #[test]
 fn repeated_prefix_flushes_are_an_incident_and_a_single_one_is_not() {
     for (count, severity, words) in [
-        (41, Critical, "for `shop:` is sent 60 times a minute"),
+        (41, Critical, "for `shop:` has been sent 60 times a minute"),
         (1, Note, "the hit ratio may recover"),
     ] {
         let mut metrics = server(99, 30, MissCause::FlushPrefix);
@@ -187,12 +187,18 @@ fn a_drop_of_one_prefix_names_its_shorter_ttl() {
 }
 
 #[test]
-fn a_mean_ttl_is_given_only_if_most_values_have_one() {
-    for (no_ttl_percent, is_given) in [(10.0, true), (88.0, false)] {
+fn a_ttl_is_called_new_only_if_most_values_have_one() {
+    for (no_ttl_percent, is_new) in [(10.0, true), (88.0, false)] {
         let mut metrics = server(99, 60, MissCause::Expired);
-        traffic(&mut metrics).prefixes[0].now.no_ttl_percent = no_ttl_percent;
+        let shop = &mut traffic(&mut metrics).prefixes[0];
+        shop.now.no_ttl_percent = no_ttl_percent;
+        shop.before.as_mut().unwrap().no_ttl_percent = 90.0;
         let seen = find(&metrics, "hits").unwrap().seen;
-        assert_eq!(seen.contains("mean TTL"), is_given, "{seen}");
+        assert!(
+            seen.contains("values that expire were stored with a mean TTL of 3,600 s"),
+            "{seen}"
+        );
+        assert_eq!(seen.contains("earlier values had none"), is_new, "{seen}");
     }
 }
 
