@@ -447,7 +447,7 @@ pub(super) fn size(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         fix!("lower {} if this host needs the memory for something else", Memory).with_goal(Goal::ReleaseMemory) }
     } else if need == MemoryNeed::More && twice.hit_percent >= now.hit_percent + SIZE_GAIN {
         report! { out, Note; "doubling the memory would save {saved} misses per second: the estimated hit ratio would rise from {before} to {larger} %";
-        "every miss may add load to the database behind the cache"; more_memory(metrics) }
+        "every miss may add load to the database behind the cache; the estimate is a mean of up to several hours, so it lags behind a change"; more_memory(metrics) }
     } else if matches!(need, MemoryNeed::Enough | MemoryNeed::Less) {
         out.fine("more memory would barely raise the hit ratio".to_owned());
     }
