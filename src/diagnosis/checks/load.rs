@@ -274,7 +274,7 @@ pub(super) fn shards(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let shards = metrics.larder.shards;
     if crate::diagnosis::are_shards_too_small(metrics.general.memory_limit, shards) {
         let limit = count(metrics.general.memory_limit >> 20);
-        return report! { out, Warning; "the memory limit has been lowered to {limit} MiB, which is too little for {shards} shards";
+        return report! { out, Warning; "the memory limit has been lowered to {limit} MiB, which may be too little for {shards} shards";
         "each shard keeps partly filled pages, so fewer items may fit than in a new cache of this size";
         "raise the limit again, or start larderd anew with it: `systemctl stop larderd`, delete any memory file, and start it. Only a snapshot keeps the items through that" };
     }

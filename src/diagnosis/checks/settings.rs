@@ -153,6 +153,6 @@ pub(super) fn settings(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         fix!("run `larder tune lru_crawler enable`, and remove {},no_lru_maintainer", NoCrawler) }
     }
     if settings.flush_all && settings.public_address.is_some() {
-        report! { out, Note; "any client can delete all items with flush_all"; "unless an ACL prevents it, one mistake empties the cache"; fix!("if no application relies on it, disable the command: {}", NoFlushAll) }
+        report! { out, Note; "flush_all is enabled"; "unless an ACL prevents it, any client can delete all items by mistake"; fix!("if no application relies on it, disable the command: {}", NoFlushAll) }
     }
 }
