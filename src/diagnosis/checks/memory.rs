@@ -536,7 +536,7 @@ pub(super) fn stores(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         out.add(
             if is_reported { Note } else { severity },
             format!("values that were already expired when stored or touched: {expired}{client}"),
-            "their expiry was negative, or a Unix time in the past, so no client can read them",
+            "their expiry was a Unix time in the past, so no client can read them",
             past_expiry_fix(),
         );
     }
