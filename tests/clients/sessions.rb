@@ -8,9 +8,15 @@ count, *servers = ARGV
 # The default of one second is too short for a busy host.
 cache = Dalli::Client.new(servers, socket_timeout: Integer(ENV.fetch("LARDER_TEST_TIMEOUT_S")))
 keys = Array.new(Integer(count)) { |number| "session:#{number}" }
+# Dalli gives up a key whose 20 hashes all name a dead node. With two nodes, about one pair of ports in 2,500 has one.
+read = lambda do |key|
+  cache.get(key)
+rescue Dalli::RingError
+  nil
+end
 $stdin.each_line do |line|
   command, version = line.split
   keys.each { |key| cache.set(key, version, 3600) } if command == "write"
-  found = command == "read" ? keys.map { |key| cache.get(key) } : []
+  found = command == "read" ? keys.map(&read) : []
   puts "#{found.count(nil)} #{found.compact.count { |value| value != version }}"
 end

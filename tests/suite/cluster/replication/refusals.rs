@@ -62,6 +62,7 @@ fn read_sessions(node: SocketAddr, failover: &Server) -> [(usize, Duration); 3] 
         let begun = Instant::now();
         let (misses, old) = sessions.ask("read 1");
         assert_eq!(old, 0, "{words:?}");
+        assert!(misses < SESSION_COUNT, "{words:?}: no read has worked");
         (misses, begun.elapsed())
     })
 }
