@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 
+use larder_base::limits::SLAB_CLASS_COUNT_MAX;
 use larder_base::time::Now;
 
 use super::api::{ClassStats, DumpCursor, ItemInfo, SlabCounters, StoreCounters, StoreTotals};
@@ -31,6 +32,9 @@ fn wire_power(buckets: u64) -> u32 {
         .next_power_of_two()
         .ilog2()
 }
+
+/// For each LRU queue, the longest idle time at its tail in the chunk classes of one slab class, in seconds.
+type TailAges = [u32; Queue::ALL.len()];
 
 /// [`Store::class_stats`] in progress.
 #[derive(Debug)]
@@ -308,6 +312,7 @@ impl Shard {
 
     /// Adds this shard's stats to `classes`. Compressed items contribute only their age here.
     fn add_class_stats(&self, classes: &mut [ClassStats], now: Now) {
+        let mut tail_ages = [TailAges::default(); SLAB_CLASS_COUNT_MAX];
         let chunk_classes = self.common.classes.chunk_classes();
         for (number, (chunk_class, stats)) in chunk_classes
             .ids()
@@ -315,10 +320,11 @@ impl Shard {
         {
             let class = &mut classes[usize::from(chunk_class.class)];
             let pages = self.slabs.chunk_class(number);
+            let queues = &self.queues[number];
             let chunk_size = chunk_class.chunk_size as u64;
             let page_size = self.memory.arena().page_size() as u64;
             let free_bytes = self.slabs.free_chunks(number) * chunk_size;
-            let items = u64::from(self.queues[number].total());
+            let items = u64::from(queues.total());
             let (used, free, per_page) = if chunk_class.chunked {
                 // A chain counts as the one chunk that it would be in memcached.
                 let size = self.common.classes.wire_size(chunk_class.class);
@@ -328,44 +334,48 @@ impl Shard {
                 (pages.used, self.slabs.free_chunks(number), pages.capacity)
             };
             class.chunks_per_page = class.chunks_per_page.max(per_page);
+            class.item_bytes += stats.mem_requested - items * self.common.classes.saved();
+            class.counters.add(stats);
+            // Most chunk classes are empty.
+            if pages.pages == 0 && items == 0 {
+                continue;
+            }
             class.total_chunks += used + free;
             class.used_chunks += used;
             class.free_chunks += free;
             class.memory_bytes += u64::from(pages.pages) * page_size;
             class.used_bytes += pages.used * chunk_size;
             class.free_bytes += free_bytes;
-            class.item_bytes += stats.mem_requested - items * self.common.classes.saved();
             for queue in Queue::ALL {
-                *class.number_mut(queue) += u64::from(self.queues[number].count(queue));
+                *class.number_mut(queue) += u64::from(queues.count(queue));
+                let age_s = &mut tail_ages[usize::from(chunk_class.class)][queue as usize];
+                *age_s = self.idle_s_of(queues.tail(queue), now).max(*age_s);
             }
-            class.counters.add(stats);
         }
         for (id, class) in (0..).zip(classes) {
             class.remove_hosted(
                 self.compressed_census().hosted(id),
                 self.common.classes.saved(),
             );
-            let hot_s = self.age_s(id, Queue::Hot, now);
-            let warm_s = self.age_s(id, Queue::Warm, now);
+            let hot_s = self.age_s(&tail_ages, id, Queue::Hot);
+            let warm_s = self.age_s(&tail_ages, id, Queue::Warm);
             // The oldest items are usually in COLD, but COLD is empty in a cache that is not full.
-            let oldest_s = hot_s.max(warm_s).max(self.age_s(id, Queue::Cold, now));
+            let cold_s = self.age_s(&tail_ages, id, Queue::Cold);
             class.age_hot_s = class.age_hot_s.max(hot_s);
             class.age_warm_s = class.age_warm_s.max(warm_s);
-            class.age_s = class.age_s.max(oldest_s);
+            class.age_s = class.age_s.max(hot_s).max(warm_s).max(cold_s);
         }
     }
 
-    /// The longest idle time at the tail of `queue`, across all chunk classes that hold items of this slab class.
-    fn age_s(&self, class: u8, queue: Queue, now: Now) -> u32 {
-        let has_compressed = self.compressed_census().owned(class).queued[queue as usize] > 0;
-        let hosts = (0..class)
-            .filter(|host| has_compressed && self.compressed_census().may_host(*host, class));
-        hosts
-            .chain([class])
-            .flat_map(|host| self.common.classes.chunk_classes_of(host))
-            .map(|id| self.idle_s_of(self.queues[id].tail(queue), now))
-            .max()
-            .unwrap_or(0)
+    /// The longest idle time at the tail of `queue`, across all slab classes whose chunks hold items of this one.
+    fn age_s(&self, tail_ages: &[TailAges], class: u8, queue: Queue) -> u32 {
+        let age_s = |host: u8| tail_ages[usize::from(host)][queue as usize];
+        let census = self.compressed_census();
+        if census.owned(class).queued[queue as usize] == 0 {
+            return age_s(class);
+        }
+        let hosts = (0..class).filter(|host| census.may_host(*host, class));
+        hosts.map(age_s).fold(age_s(class), u32::max)
     }
 
     /// Resets the counters. Gauges are not affected.
