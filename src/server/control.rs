@@ -185,6 +185,10 @@ impl ServerControl for Arc<RunningServer> {
         info.map_or(0, |info| info.requests.get())
     }
 
+    fn thread_cpu_us(&self) -> u64 {
+        thread_cpu_us()
+    }
+
     fn refresh_certificates(&self, now: Now) -> Result<(), String> {
         let others = self.certificates.as_deref();
         let all: Vec<&ServerTls> = self.tls.as_deref().into_iter().chain(others).collect();
