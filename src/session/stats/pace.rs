@@ -115,7 +115,7 @@ mod tests {
             for (others_us, steps) in [(2 * STEP_US, 1), (4 * STEP_US, 2), (1 << 40, 4)] {
                 let expected = 1 + (alone - 1).div_ceil(steps);
                 let [seen, _] = iterations(&mut server, report, 1, others_us);
-                assert_eq!(seen, expected, "{report} beside {others_us} µs");
+                assert_eq!(seen, expected, "{report} beside {others_us} us");
             }
         }
     }
