@@ -86,6 +86,7 @@ fn replicating_nodes_continue_with_their_items_node_list_and_dirty_set() {
     continue_from("replication-0.7.0.tar.gz", MEMORY_FILE);
     continue_from("replication-0.8.0.tar.gz", MEMORY_FILE);
     continue_from("replication-0.9.0.tar.gz", MEMORY_FILE);
+    continue_from("replication-0.10.0.tar.gz", MEMORY_FILE);
 }
 
 fn continue_from(archive: &str, persistence: Persistence) {
