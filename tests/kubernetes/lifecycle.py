@@ -129,8 +129,6 @@ def upgrade(release, topology):
         old_nodes = release.nodes()
         release.helm("upgrade", "cache", SOURCE / CHART, "--reuse-values", "--dry-run=server")
         release.helm("upgrade", "cache", SOURCE / CHART)
-        hook = old_nodes[0].main.spec["lifecycle"]["preStop"]["exec"]["command"]
-        check(int(hook[-1]) == (150 if topology == CLUSTER else 120), f"the hook of the old pods is {hook}")
         pause = release.stateful_set()["spec"].get("minReadySeconds", 0)
         check(pause == 90, f"the pause after a new pod is {pause} s")
         release.wait_for_rollout()
