@@ -23,6 +23,10 @@ pub(crate) const TRIAL_COUNT: usize = 200;
 /// Maximum number of attempts to pick a value for a training or a trial.
 const SAMPLE_STEPS_MAX: usize = 4000;
 
+/// Sampling gives up if this fraction of its attempts has found nothing, as in a store of large values. The remaining
+/// attempts would not fill a sample.
+const FRUITLESS_SHARE: usize = 8;
+
 /// A recent item is the newest one in this many index buckets, which hold about 30 items together.
 const RECENT_BUCKETS: u32 = 4;
 
@@ -108,7 +112,10 @@ impl Store {
     ) {
         let mut count = 0;
         let mut size = 0;
-        for _ in 0..limits.steps {
+        for step in 0..limits.steps {
+            if count == 0 && step > limits.steps / FRUITLESS_SHARE {
+                break;
+            }
             let hash = self.random_hash(random);
             let shard = self.slot(KeyHash(hash)).inspect();
             let found = match population {
