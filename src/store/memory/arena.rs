@@ -109,6 +109,15 @@ pub(crate) struct Arena {
     is_divided: AtomicBool,
     /// A [`PageEntry`] for each page. Kept outside the pages, which are rarely in the CPU cache.
     pages: Box<[AtomicU64]>,
+    /// For each page, its [`Neighbour`]s. A large value moves many pages, and each would otherwise touch two more.
+    neighbours: Box<[[AtomicU32; 2]]>,
+}
+
+/// The next page in the list of a chunk class.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Neighbour {
+    Older,
+    Newer,
 }
 
 /// The owner of a page and its chunk layout. They share a word, so that one load both authorizes and bounds an access.
@@ -210,6 +219,8 @@ impl Arena {
             page_mask: (1 << geometry.page_shift) - 1,
             discarded: AtomicBool::new(false),
             is_divided: AtomicBool::new(false),
+            neighbours: <[[AtomicU32; 2]]>::new_box_zeroed_with_elems(pages.len())
+                .map_err(|_| io::ErrorKind::OutOfMemory)?,
             pages,
         })
     }
@@ -321,6 +332,13 @@ impl Arena {
         for line in (first_line..address + size).step_by(64) {
             self.prefetch_address(line);
         }
+    }
+
+    /// Prefetches the headers of a page and of its first chunk.
+    #[inline]
+    pub(crate) fn prefetch_page_start(&self, page: PageId) {
+        self.prefetch_in_page(page, 0);
+        self.prefetch_in_page(page, PAGE_HEADER_SIZE);
     }
 
     /// Prefetches 64 bytes at an offset in a page.
@@ -647,6 +665,18 @@ impl ShardMemory {
             chunk_size: u32::try_from(chunk_size).expect("a chunk is smaller than a page"),
         };
         self.arena.pages[page.index()].store(entry.pack(), Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(super) fn neighbour(&self, page: PageId, side: Neighbour) -> PageId {
+        debug_assert!(self.owns(page), "page {page} is not ours");
+        PageId::new(self.arena.neighbours[page.index()][side as usize].load(Ordering::Relaxed))
+    }
+
+    #[inline]
+    pub(super) fn set_neighbour(&mut self, page: PageId, side: Neighbour, to: PageId) {
+        debug_assert!(self.owns(page), "page {page} is not ours");
+        self.arena.neighbours[page.index()][side as usize].store(to.number(), Ordering::Relaxed);
     }
 
     /// Reverses [`Self::split_page`].

@@ -1,11 +1,11 @@
 //! Slabs: pages split into chunks, and the free chunks and pages of each chunk class.
 //!
-//! A page starts with a 64-byte header. The page's chunk class is not in the header but in the arena's page table,
-//! because it is read so often:
+//! A page starts with a 64-byte header. The page's chunk class and its place in the list of that class are not in the
+//! header but in tables of the arena, which are more often in the CPU cache:
 //!
 //! ```text
 //!    0          4          8          12                16                   24
-//!    | used     | free     | fresh    | listed          | partial neighbours | page neighbours     |
+//!    | used     | free     | fresh    | listed          | partial neighbours | unused              |
 //!    32
 //!    | earliest expiry of each section |
 //! ```
@@ -19,7 +19,7 @@
 use larder_base::time::Expiry;
 use larder_base::uptime::Uptime;
 
-use super::arena::{ItemHandle, PAGE_HEADER_SIZE, ShardMemory, set_word, word};
+use super::arena::{ItemHandle, Neighbour, PAGE_HEADER_SIZE, ShardMemory, set_word, word};
 use super::ids::{ByChunkClass, ChunkClassId, PageId};
 use crate::item;
 use crate::item::ChunkKind;
@@ -30,8 +30,6 @@ pub(crate) const FRESH: usize = 8;
 const LISTED: usize = 12;
 const PARTIAL_NEXT: usize = 16;
 const PARTIAL_PREV: usize = 20;
-const PAGE_NEXT: usize = 24;
-const PAGE_PREV: usize = 28;
 const EXPIRIES: usize = 32;
 
 /// A page is divided into this many equal sections, each with a lower bound on the expiry of the items that start in
@@ -39,6 +37,7 @@ const EXPIRIES: usize = 32;
 const SECTION_COUNT: usize = (PAGE_HEADER_SIZE - EXPIRIES) / 4;
 
 const PREFETCHED_CHUNKS_MAX: usize = 8;
+const PREFETCHED_PAGES_MAX: u32 = 64;
 
 /// Value of `LISTED` while a page is being emptied.
 const CLOSED: u32 = 2;
@@ -51,7 +50,7 @@ const NO_EXPIRY: Uptime = Uptime::MAX;
 pub(crate) struct ChunkClassPages {
     chunk_size: usize,
     partial: PageId,
-    /// The newest page. The older ones are linked through their headers.
+    /// The newest page. The older ones are its neighbours.
     first: PageId,
     last: PageId,
     pub(crate) pages: u32,
@@ -245,6 +244,35 @@ impl Slabs {
         }
     }
 
+    /// Prefetches the headers of a chain of `size` bytes, whose links would be one cache miss after another. Its small
+    /// chunks usually follow its head. Its whole pages begin at `first`, and joined their class one after the other.
+    pub(crate) fn prefetch_chain(
+        &self,
+        memory: &ShardMemory,
+        head: ItemHandle,
+        first: ItemHandle,
+        size: u32,
+    ) {
+        let arena = memory.arena();
+        let mut page = arena.page_of(first);
+        arena.prefetch_in_page(page, arena.offset_of(first));
+        let neighbours = (arena.offset_of(head)..arena.page_size()).step_by(memory.at(head).len());
+        for offset in neighbours.skip(1).take(PREFETCHED_CHUNKS_MAX / 2) {
+            arena.prefetch_in_page(arena.page_of(head), offset);
+        }
+        let page_count = (size >> arena.geometry().page_shift).min(PREFETCHED_PAGES_MAX);
+        if page_count < 2 || !self.is_one_chunk(memory, page) {
+            return;
+        }
+        for _ in 1..page_count {
+            page = Self::newer_page(memory, page);
+            if page.is_none() {
+                break;
+            }
+            arena.prefetch_page_start(page);
+        }
+    }
+
     /// [`Self::prefetch_page`] for the page of the next allocation.
     pub(crate) fn prefetch_next(&self, memory: &ShardMemory, chunk_class: ChunkClassId) {
         let page = self.chunk_class(chunk_class).partial;
@@ -300,14 +328,35 @@ impl Slabs {
         self.list(memory, page);
     }
 
+    /// [`Self::add_page`] and [`Self::allocate`] in one, for a class of whole pages.
+    pub(crate) fn allocate_whole_page(
+        &mut self,
+        memory: &mut ShardMemory,
+        chunk_class: ChunkClassId,
+        page: PageId,
+    ) -> ItemHandle {
+        let list = &mut self.chunk_classes[chunk_class];
+        debug_assert!(list.has_whole_pages());
+        list.used += 1;
+        memory.split_page(page, chunk_class, list.chunk_size);
+        let header = memory.page_header_mut(page);
+        header.fill(0);
+        set_word(header, USED, 1);
+        set_word(header, FRESH, narrow(PAGE_HEADER_SIZE + list.chunk_size));
+        clear_expiries(header);
+        self.enter_page(memory, page);
+        memory.arena().handle_at(page, PAGE_HEADER_SIZE)
+    }
+
     /// Adds a page as the newest of its chunk class.
     fn enter_page(&mut self, memory: &mut ShardMemory, page: PageId) {
         let list = &mut self.chunk_classes[memory.chunk_class(page)];
-        set_link(memory, page, PAGE_NEXT, list.first);
+        memory.set_neighbour(page, Neighbour::Older, list.first);
+        memory.set_neighbour(page, Neighbour::Newer, PageId::NONE);
         if list.first.is_none() {
             list.last = page;
         } else {
-            set_link(memory, list.first, PAGE_PREV, page);
+            memory.set_neighbour(list.first, Neighbour::Newer, page);
         }
         list.first = page;
         list.pages += 1;
@@ -394,20 +443,20 @@ impl Slabs {
             self.unlist(memory, page);
         }
         let chunk_class = memory.chunk_class(page);
-        let next = link(memory, page, PAGE_NEXT);
-        let prev = link(memory, page, PAGE_PREV);
+        let next = memory.neighbour(page, Neighbour::Older);
+        let prev = memory.neighbour(page, Neighbour::Newer);
         let list = &mut self.chunk_classes[chunk_class];
         list.pages -= 1;
         list.used -= u64::from(field(memory, page, USED));
         if prev.is_none() {
             list.first = next;
         } else {
-            set_link(memory, prev, PAGE_NEXT, next);
+            memory.set_neighbour(prev, Neighbour::Older, next);
         }
         if next.is_none() {
             list.last = prev;
         } else {
-            set_link(memory, next, PAGE_PREV, prev);
+            memory.set_neighbour(next, Neighbour::Newer, prev);
         }
         // The shard may keep the page for a while. A scan or a stale handle must not take it for one of this class.
         memory.unsplit_page(page);
@@ -423,6 +472,11 @@ impl Slabs {
         set_field(memory, page, LISTED, CLOSED);
         let list = &mut self.chunk_classes[memory.chunk_class(page)];
         list.closed_free = list.capacity - field(memory, page, USED);
+    }
+
+    /// Whether the page belongs to a class of whole pages.
+    pub(crate) fn is_one_chunk(&self, memory: &ShardMemory, page: PageId) -> bool {
+        self.chunk_class(memory.chunk_class(page)).has_whole_pages()
     }
 
     pub(crate) fn is_closed(&self, memory: &ShardMemory, page: PageId) -> bool {
@@ -459,12 +513,12 @@ impl Slabs {
 
     /// The next older page of the same chunk class, or [`PageId::NONE`] at the end.
     pub(crate) fn older_page(memory: &ShardMemory, page: PageId) -> PageId {
-        link(memory, page, PAGE_NEXT)
+        memory.neighbour(page, Neighbour::Older)
     }
 
     /// The next newer page of the same chunk class, or [`PageId::NONE`] at the end.
     pub(crate) fn newer_page(memory: &ShardMemory, page: PageId) -> PageId {
-        link(memory, page, PAGE_PREV)
+        memory.neighbour(page, Neighbour::Newer)
     }
 
     /// The pages of a chunk class that have a free chunk.
