@@ -28,6 +28,7 @@ impl Session {
             let mut ctx = RequestContext::new(context, &mut message, self.fd, None);
             ctx.watched &= !MISS_LOCKS;
             let step = self.step(&mut ctx, &request[consumed..], 1, 1);
+            self.begin_pinned_reply(&mut ctx);
             if ctx.has_failed.get() {
                 self.attribute_failures(context);
             }
@@ -86,7 +87,7 @@ impl Session {
             SessionState::Command | SessionState::Keys(_) | SessionState::SkipLine => {
                 DatagramReply::Separate
             }
-            SessionState::Sending { .. } => DatagramReply::Joined,
+            SessionState::Sending(_) => DatagramReply::Joined,
             SessionState::Long(command) => command.datagram_reply(),
             SessionState::Watching => DatagramReply::Refused,
         }

@@ -7,10 +7,11 @@ use super::flash::tier::FlashContext;
 use super::prefetch::FirstRequest;
 use super::shared::{Context, Shared};
 use super::stampede::table::ClientNumber;
+use super::value::pinned_reply::PinnedReply;
 use super::write::{Origin, Writer};
 use crate::auth::{Permission, UserQuota};
 use crate::config::Config;
-use crate::limits::COPY_SIZE_MAX;
+use crate::limits::{COPY_SIZE_MAX, OUTPUT_SIZE_HIGH};
 use crate::protocol::admin::streams;
 use crate::protocol::request::CommandName;
 use crate::protocol::watch_log;
@@ -26,6 +27,10 @@ const REPLY_SIZE: u64 = 1 << 10;
 pub(super) struct RequestContext<'a> {
     pub(super) context: &'a Context<'a>,
     pub(super) out: &'a mut Vec<u8>,
+    /// The large values that belong into `out`.
+    pub(super) pinned: Option<Box<PinnedReply>>,
+    /// The size at which `out` must be sent before another request executes.
+    out_size_high: usize,
     /// File descriptor of the connection, logged as `cfd=`.
     pub(super) fd: u64,
     /// Unique connection ID, never reused. Zero for datagrams.
@@ -82,6 +87,8 @@ impl<'a> RequestContext<'a> {
             list_at: begun_at,
             context,
             out,
+            pinned: None,
+            out_size_high: OUTPUT_SIZE_HIGH,
         }
     }
 
@@ -110,6 +117,14 @@ impl<'a> RequestContext<'a> {
         self.out.len() > self.begun_at
     }
 
+    pub(super) fn is_output_full(&self) -> bool {
+        self.out.len() >= self.out_size_high
+    }
+
+    pub(super) fn mark_output_full(&mut self) {
+        self.out_size_high = 0;
+    }
+
     pub(super) fn begun_at(&self) -> usize {
         self.begun_at
     }
@@ -118,9 +133,13 @@ impl<'a> RequestContext<'a> {
         self.list_at = self.out.len();
     }
 
-    /// Removes the part of the multiget reply that has not been sent.
+    /// Removes the part of the multiget reply that is neither sent nor pinned. That ends the gathering of values.
+    #[cold]
     pub(super) fn discard_list(&mut self) {
         self.out.truncate(self.list_at);
+        if self.pinned.is_some() {
+            self.mark_output_full();
+        }
     }
 
     /// Reserves room for one reply. Returns false if the reply memory is exhausted.

@@ -229,6 +229,16 @@ pub struct Pin {
     pub(super) id: u32,
     /// Bytes not yet read through this pin.
     pub remaining: u32,
+    pub(super) allows_another: bool,
+}
+
+impl Pin {
+    /// Whether the holder may pin another value, to send both at once. That requires this value to be uncompressed, and
+    /// little of its shard to be pinned.
+    #[doc(hidden)]
+    pub const fn allows_another(&self) -> bool {
+        self.allows_another
+    }
 }
 
 /// A request to delete an item or to mark it stale.

@@ -179,6 +179,27 @@ def readers():
         node.read_pages(node.fill())
 
 
+def multigets():
+    """Slow readers ask for large values that do not compress, between smaller ones, while others replace them all."""
+    with Node("127.0.0.2") as node:
+        node.fill()
+        values = {b"chunk:%d" % number: RANDOM.randbytes(RANDOM.choice([30_000, 40_000, PAGE_SIZE])) for number in range(300)}
+        requested = {Client(node.address): RANDOM.sample(list(values), 20) for _ in range(READERS)}
+        assert node.ask(itertools.starmap(store, values.items())) == b"MN\r\n"
+        for client, keys in requested.items():
+            client.send(b"get %s\r\n" % b" ".join(keys))
+        assert node.ask(itertools.starmap(store, values.items())) == b"MN\r\n"
+        assert node.number("store_no_memory") == 0
+        hits = 0
+        for client, keys in requested.items():
+            reply = client.receive()
+            found = [key for key in keys if b"VALUE %s " % key in reply]
+            expected = b"".join(b"VALUE %s 0 %d\r\n%s\r\n" % (key, len(values[key]), values[key]) for key in found)
+            assert reply == expected + b"END\r\nMN\r\n"
+            hits += len(found)
+        assert hits > 15 * READERS, f"only {hits} values were found"
+
+
 def writers():
     with Node("127.0.0.2") as node:
         node.fill()
@@ -267,5 +288,5 @@ def lone_standby():
 if __name__ == "__main__":
     # The machine is so small that the kernel's limit for all sockets would drop packets before the unit's limit matters.
     pathlib.Path("/proc/sys/net/ipv4/tcp_mem").write_text("65536 65536 65536")
-    scenarios = (readers, writers, flash, queues, snapshot, lone_primary, lone_standby)
+    scenarios = (readers, multigets, writers, flash, queues, snapshot, lone_primary, lone_standby)
     {scenario.__name__: scenario for scenario in scenarios}[sys.argv[1]]()

@@ -192,7 +192,7 @@ impl Session {
         let is_in_command = match &self.state {
             SessionState::Command | SessionState::SkipLine => false,
             SessionState::Long(command) => command.conn_state() != ConnState::Swallow,
-            SessionState::Keys(_) | SessionState::Sending { .. } | SessionState::Watching => true,
+            SessionState::Keys(_) | SessionState::Sending(_) | SessionState::Watching => true,
         };
         if is_in_command && !is_same {
             return Err(Revoked);

@@ -255,8 +255,8 @@ impl LongCommand for PendingValue {
         ConnState::Nread
     }
 
-    fn receives_value(&self) -> bool {
-        self.remaining > 0
+    fn missing_value_size(&self) -> usize {
+        self.remaining as usize
     }
 
     fn receive_value(

@@ -17,37 +17,31 @@ impl Session {
         output: &mut Vec<u8>,
         send: impl FnOnce(&mut [IoSlice<'_>]) -> usize,
     ) {
-        let SessionState::Sending { pin, tail, .. } = &mut self.state else {
-            debug_assert!(
-                matches!(self.state, SessionState::Long(_)),
-                "no value to send"
-            );
-            if let SessionState::Long(command) = &mut self.state
-                && let Some(next) = command.send_value(output, Box::new(send))
-            {
-                self.state = next;
+        let next = match &mut self.state {
+            SessionState::Sending(reply) => reply.send(&context.shared.store, output, send),
+            SessionState::Long(command) => command.send_value(output, Box::new(send)),
+            _ => {
+                debug_assert!(false, "no value to send");
+                None
             }
-            return;
         };
-        let store = &context.shared.store;
-        store.send_pinned(pin, output, tail, send);
-        if pin.remaining > 0 {
-            return;
-        }
-        if let SessionState::Sending { pin, keys, .. } =
-            std::mem::replace(&mut self.state, SessionState::Command)
-        {
-            store.unpin(pin);
-            if let Some(keys) = keys {
-                self.state = SessionState::Keys(keys);
-            }
+        if let Some(next) = next {
+            self.state = next;
         }
     }
 
-    /// Bytes of the requested value that are not sent yet.
+    /// Bytes of the requested values that are not sent yet.
     pub(in crate::session) fn unsent_value_size(&self) -> usize {
         match &self.state {
-            SessionState::Sending { pin, .. } => pin.remaining as usize,
+            SessionState::Sending(reply) => reply.unsent_value_size(),
+            _ => 0,
+        }
+    }
+
+    /// Bytes of output that the session holds, because they follow a value that is not sent yet.
+    pub(crate) fn held_output_size(&self) -> usize {
+        match &self.state {
+            SessionState::Sending(reply) => reply.text_size(),
             _ => 0,
         }
     }
@@ -68,7 +62,15 @@ impl Session {
     /// True if more of a large value is expected. The caller should then use [`Self::receive_value`] instead of reading
     /// into its input buffer.
     pub fn receives_value(&self) -> bool {
-        matches!(&self.state, SessionState::Long(command) if command.receives_value())
+        self.missing_value_size() > 0
+    }
+
+    /// Bytes of a large value that have yet to arrive.
+    pub(crate) fn missing_value_size(&self) -> usize {
+        match &self.state {
+            SessionState::Long(command) => command.missing_value_size(),
+            _ => 0,
+        }
     }
 
     /// Calls `receive` with two buffers: the store's memory for the next part of the value, and then `scratch`.

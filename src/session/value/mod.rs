@@ -2,8 +2,12 @@
 //!
 //! * `data_block.rs`: receives or skips the data block of a storage command. Start reading here.
 //! * `large_value.rs`: moves large values directly between the socket and the store.
+//! * `pinned_reply.rs`: gathers the large values of a reply for one system call.
 //! * `out_of_sync.rs`: keeps a data block of unknown length from being executed as commands.
 
 pub(super) mod data_block;
 pub(super) mod large_value;
 pub(super) mod out_of_sync;
+pub(super) mod pinned_reply;
+#[cfg(test)]
+mod tests;

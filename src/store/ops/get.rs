@@ -151,7 +151,8 @@ impl Hit<'_> {
     pub fn pin(&self) -> Pin {
         self.pinned.set(true);
         // The pin does not exist yet: `Store::fetch` creates it afterwards.
-        self.shard.next_pin(self.value_size())
+        self.shard
+            .next_pin(self.value_size(), self.header.has(State::COMPRESSED))
     }
 
     #[inline(always)]

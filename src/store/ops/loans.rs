@@ -13,6 +13,7 @@
 
 use std::io::{IoSlice, IoSliceMut};
 
+use arrayvec::ArrayVec;
 use larder_base::time::Now;
 use larder_base::uptime::Uptime;
 
@@ -25,6 +26,17 @@ use crate::shard::Shard;
 /// Maximum chunks that one call sends or fills. This also bounds the duration of the system call.
 const PART_COUNT_MAX: usize = 64;
 
+/// The buffers of one system call: chunks, and a buffer of the caller at each end.
+type Parts<T> = ArrayVec<T, { PART_COUNT_MAX + 2 }>;
+
+/// The part of a pinned value that one system call is given.
+struct Loan<'v> {
+    pin: &'v mut Pin,
+    size: usize,
+    /// The bytes after the value.
+    tail: &'v [u8],
+}
+
 impl Store {
     /// Calls `send` with `output`, then the next parts of a pinned value, then `tail` if those parts complete the
     /// value. `send` returns how many bytes it sent. Advances the pin, and removes the sent bytes from `output`. Once
@@ -36,28 +48,53 @@ impl Store {
         tail: &[u8],
         send: impl FnOnce(&mut [IoSlice<'_>]) -> usize,
     ) {
-        let mut parts = [IoSlice::new(&[]); PART_COUNT_MAX + 2];
-        // SAFETY: `send` cannot keep the parts, and returns before the loan ends.
-        let lent = unsafe {
-            self.lock_shard_of(pin)
-                .lend_pinned(pin, &mut parts[1..=PART_COUNT_MAX])
-        };
-        let Some((count, size)) = lent else {
-            return self.send_decompressed(pin, output, tail, send);
-        };
-        parts[0] = IoSlice::new(output);
-        let is_complete = size == pin.remaining as usize;
-        if is_complete {
-            parts[1 + count] = IoSlice::new(tail);
+        self.send_all_pinned([(pin, tail)], output, send);
+    }
+
+    /// Like [`Self::send_pinned`], for a sequence of values with their tails. `send` gets as many of them as one system
+    /// call takes. A compressed value is sent alone.
+    #[doc(hidden)]
+    pub fn send_all_pinned<'v>(
+        &self,
+        values: impl IntoIterator<Item = (&'v mut Pin, &'v [u8])>,
+        output: &mut Vec<u8>,
+        send: impl FnOnce(&mut [IoSlice<'_>]) -> usize,
+    ) {
+        let mut loans = Parts::new();
+        let mut parts = Parts::new();
+        parts.push(IoSlice::new(output));
+        for (pin, tail) in values {
+            // SAFETY: `send` cannot keep the parts, which are dropped before the loans end.
+            let Some(size) = (unsafe { self.lock_shard_of(pin).lend_pinned(pin, &mut parts) })
+            else {
+                if loans.is_empty() {
+                    drop(parts);
+                    return self.send_decompressed(pin, output, tail, send);
+                }
+                break;
+            };
+            if size == pin.remaining as usize {
+                parts.push(IoSlice::new(tail));
+            }
+            loans.push(Loan { pin, size, tail });
+            if parts.len() > PART_COUNT_MAX {
+                break;
+            }
         }
-        let sent = send(&mut parts[..count + 2]);
-        let past_output = sent.checked_sub(output.len());
-        output.drain(..sent.min(output.len()));
-        if is_complete && let Some(past_value) = past_output.and_then(|it| it.checked_sub(size)) {
-            output.extend_from_slice(&tail[past_value..]);
+        let mut sent = send(&mut parts);
+        drop(parts);
+        let mut take_sent = |size: usize| {
+            let taken = sent.min(size);
+            sent -= taken;
+            taken
+        };
+        output.drain(..take_sent(output.len()));
+        for Loan { pin, size, tail } in loans.drain(..) {
+            self.lock_shard_of(pin).end_loan(pin, take_sent(size));
+            if pin.remaining == 0 {
+                output.extend_from_slice(&tail[take_sent(tail.len())..]);
+            }
         }
-        let sent_of_value = past_output.unwrap_or(0).min(size);
-        self.lock_shard_of(pin).end_loan(pin, sent_of_value);
     }
 
     /// Calls `receive` with buffers for the next bytes of an upload, followed by `scratch`. `waiting` is the number of
@@ -79,7 +116,7 @@ impl Store {
         if !self.try_grow_upload(upload, now, reserve) {
             return None;
         }
-        let mut parts = Vec::with_capacity(PART_COUNT_MAX + 1);
+        let mut parts = Parts::new();
         // SAFETY: `receive` cannot keep the parts, which are dropped before the loan ends.
         if !unsafe {
             self.lock(number, now)
@@ -102,17 +139,13 @@ impl Store {
 }
 
 impl Shard {
-    /// Fills `parts` with slices of the unsent part of a pinned value, for a vectored write outside the lock. Returns
-    /// the number of slices and their total size, or `None` if the value is compressed.
+    /// Adds slices of the unsent part of a pinned value to `parts`, for a vectored write outside the lock. Leaves room
+    /// for a tail. Returns their total size, or `None` if the value is compressed.
     ///
     /// # Safety
     ///
     /// The slices must not be used after [`Self::end_loan`], or after the store is dropped.
-    unsafe fn lend_pinned(
-        &mut self,
-        pin: &Pin,
-        parts: &mut [IoSlice<'_>],
-    ) -> Option<(usize, usize)> {
+    unsafe fn lend_pinned(&mut self, pin: &Pin, parts: &mut Parts<IoSlice<'_>>) -> Option<usize> {
         let state = &mut self.transfers.pins[pin.id as usize];
         if state.blocks.is_some() {
             return None;
@@ -121,16 +154,14 @@ impl Shard {
         state.is_lent = true;
         let mut position = state.position;
         let remaining = pin.remaining as usize;
-        let mut count = 0;
         let mut size = 0;
-        while count < parts.len() && size < remaining {
+        while parts.len() <= PART_COUNT_MAX && size < remaining {
             let (chunk, part) = self.next_part(&mut position, remaining - size);
             size += part.len();
             // SAFETY: a pinned value is not changed, moved or freed, and `is_lent` keeps the pin from being released.
-            parts[count] = IoSlice::new(unsafe { self.memory.lend(chunk, part) });
-            count += 1;
+            parts.push(IoSlice::new(unsafe { self.memory.lend(chunk, part) }));
         }
-        Some((count, size))
+        Some(size)
     }
 
     /// Advances a pin past the `sent` bytes that were sent of its lent parts.
@@ -156,7 +187,7 @@ impl Shard {
         &mut self,
         id: usize,
         waiting: usize,
-        parts: &mut Vec<IoSliceMut<'_>>,
+        parts: &mut Parts<IoSliceMut<'_>>,
     ) -> bool {
         let state = self.transfers.uploads.get_mut(id);
         if state.head.is_none() {
@@ -197,7 +228,8 @@ impl Shard {
         self.transfers.uploads.set_lent(id, false);
         let mut state = self.transfers.uploads.get(id);
         let mut left = size;
-        while left > 0 {
+        // The position is not needed after the last byte.
+        while left > 0 && size < state.missing as usize {
             if state.tail.left == 0 {
                 state.tail = self.next_tail(state.head, state.tail.last);
             }

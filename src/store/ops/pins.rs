@@ -22,6 +22,10 @@ use crate::memory::arena::ItemHandle;
 use crate::shard::Shard;
 use crate::slot::Exempt;
 
+/// Once this fraction of a shard's memory is pinned, each client pins one value at a time. Otherwise clients that do
+/// not read their multigets could leave nothing to evict.
+const PINNED_SHARE: u64 = 32;
+
 /// Position of the next byte to read in a stored value.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadPosition {
@@ -50,6 +54,7 @@ pub(super) struct PinState {
     pub(super) position: ReadPosition,
     /// Used instead of `position` if the value is compressed.
     pub(super) blocks: Option<BlockReader>,
+    stored_size: u32,
     /// A caller holds references to the value, without the lock.
     pub(super) is_lent: bool,
 }
@@ -145,30 +150,42 @@ impl Store {
 impl Shard {
     /// The pin that the next call of [`Self::pin_value`] creates.
     #[inline(always)]
-    pub(super) fn next_pin(&self, remaining: u32) -> Pin {
+    pub(super) fn next_pin(&self, remaining: u32, is_compressed: bool) -> Pin {
         Pin {
             shard: self.number,
             id: u32::try_from(self.transfers.pins.vacant_key()).unwrap_or(u32::MAX),
             remaining,
+            allows_another: !is_compressed && self.fits_pinned_share(remaining),
         }
+    }
+
+    #[inline(never)]
+    fn fits_pinned_share(&self, size: u32) -> bool {
+        self.transfers.pinned_size + u64::from(size)
+            <= self.common.memory_per_shard() / PINNED_SHARE
     }
 
     pub(crate) fn pin_at(&mut self, handle: ItemHandle) -> Pin {
         let chunk = self.memory.at(handle);
-        let pin = self.next_pin(ItemHeader::read(chunk).plain_size(chunk));
+        let header = ItemHeader::read(chunk);
+        let pin = self.next_pin(header.plain_size(chunk), header.has(State::COMPRESSED));
         self.pin_value(handle);
         pin
     }
 
     pub(super) fn pin_value(&mut self, handle: ItemHandle) {
+        self.prefetch_chain(handle);
         let header = ItemHeader::read(self.memory.at(handle));
         let blocks = header.has(State::COMPRESSED).then(|| {
             BlockReader::new(self, handle, &header).expect("small compressed values are copied")
         });
         item::set_state(self.memory.item_header_mut(handle), State::PINNED, true);
+        let stored_size = header.stored_size(self.memory.at(handle));
+        self.transfers.pinned_size += u64::from(stored_size);
         self.transfers.pins.insert(PinState {
             position: ReadPosition::at_start(handle, &header),
             blocks,
+            stored_size,
             is_lent: false,
         });
     }
@@ -247,6 +264,7 @@ impl Shard {
     pub(crate) fn unpin(&mut self, id: usize) {
         let pins = &mut self.transfers.pins;
         pins[id].assert_not_lent();
+        self.transfers.pinned_size -= u64::from(pins[id].stored_size);
         let head = pins.remove(id).head();
         if pins.iter().any(|(_, pin)| pin.head() == head) {
             return;

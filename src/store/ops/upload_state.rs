@@ -182,6 +182,8 @@ impl Uploads {
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
     pub(super) pins: Slab<PinState>,
+    /// The stored bytes of the pinned values. A value counts once for each pin.
+    pub(super) pinned_size: u64,
     pub(super) uploads: Uploads,
 }
 

@@ -32,7 +32,8 @@ impl Connection {
     /// Must follow every request batch.
     #[inline]
     pub(crate) fn count_memory(&mut self, context: &Context<'_>) {
-        let sizes = [self.inbound.memory_size(), self.outbound.memory_size()];
+        let output_size = self.outbound.memory_size() + self.session.held_output_size();
+        let sizes = [self.inbound.memory_size(), output_size];
         if sizes != [0, 0] || self.gauges.memory_size != 0 {
             let queued_size = self.inbound.queued_size() + self.outbound.queued_size();
             self.publish_memory(sizes, queued_size, context);
