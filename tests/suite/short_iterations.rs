@@ -163,3 +163,21 @@ fn reports_about_all_shards_take_several_iterations() {
         assert!((8..32).contains(&iterations), "{request}: {iterations}");
     }
 }
+
+#[test]
+fn a_pipeline_of_large_sets_is_answered_in_short_batches_while_its_last_value_is_incomplete() {
+    const COUNT: usize = 40;
+    let server = OneWorker::start(|_| ());
+    let set = format!("set k 0 0 100000\r\n{}\r\n", "v".repeat(100_000));
+    for closes in [false, true] {
+        let mut client = server.connect();
+        let iterations = server.iterations_of(|| {
+            client.send(set.repeat(COUNT) + &set[..50_000]);
+            if closes {
+                client.finish_sending();
+            }
+            client.expect("STORED\r\n".repeat(COUNT));
+        });
+        assert!(iterations >= COUNT as u64 / 3, "{iterations}");
+    }
+}

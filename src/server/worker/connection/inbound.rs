@@ -82,6 +82,11 @@ impl Inbound {
         self.short_reads > 0
     }
 
+    /// Whether all input that the session has not seen is still in the socket.
+    pub(super) const fn is_empty(&self) -> bool {
+        !self.has_leftover() && self.queue.is_empty()
+    }
+
     pub(super) fn queued_size(&self) -> usize {
         self.queue.len()
     }
@@ -172,10 +177,15 @@ impl Inbound {
         scratch: &mut [u8],
         context: &Context<'_>,
     ) -> Option<(Received, usize)> {
-        if self.has_leftover() || !session.receives_value() || !self.queue.is_empty() {
-            return None;
-        }
+        debug_assert!(self.is_empty(), "earlier input would be skipped");
         let waiting = stream.waiting();
+        // A further value is probably as large, so leave most of it in the socket, as a short read does.
+        let scratch = if session.missing_value_size() >= SHORT_READ_SAVING_MIN {
+            let size = scratch.len().min(LINE_SIZE_MAX);
+            &mut scratch[..size]
+        } else {
+            scratch
+        };
         let mut received = Received::Nothing;
         let mut receive = |parts: &mut [IoSliceMut<'_>]| {
             received = stream.receive_parts(parts);
