@@ -66,8 +66,8 @@ pub const COMPRESS_SIZE_MAX_DEFAULT: u32 = 4 << 20;
 /// High-water mark for buffered replies, in bytes. At this size, a session pauses until its output is flushed.
 pub const OUTPUT_SIZE_HIGH: usize = 64 << 10;
 
-/// High-water mark for the large values that one request batch sends or receives, in bytes. Below it, the batch takes
-/// another value, which saves a system call and a packet. Above it, the worker serves its other clients first.
+/// High-water mark for large values that are sent or received together, in bytes. Below it, one more value of any size
+/// joins them, which saves a system call and a packet. Above it, the worker serves its other clients first.
 #[doc(hidden)]
 pub const VALUE_TRANSFER_SIZE_HIGH: usize = 384 << 10;
 

@@ -27,7 +27,7 @@ const REPLY_SIZE: u64 = 1 << 10;
 pub(super) struct RequestContext<'a> {
     pub(super) context: &'a Context<'a>,
     pub(super) out: &'a mut Vec<u8>,
-    /// The large values that belong into `out`.
+    /// The large values that belong in `out`.
     pub(super) pinned: Option<Box<PinnedReply>>,
     /// The size at which `out` must be sent before another request executes.
     out_size_high: usize,
@@ -117,11 +117,12 @@ impl<'a> RequestContext<'a> {
         self.out.len() > self.begun_at
     }
 
-    pub(super) fn is_output_full(&self) -> bool {
+    pub(super) fn must_flush(&self) -> bool {
         self.out.len() >= self.out_size_high
     }
 
-    pub(super) fn mark_output_full(&mut self) {
+    /// Lets no further request execute before the output is sent. Lowering the mark spares each request a second test.
+    pub(super) fn require_flush(&mut self) {
         self.out_size_high = 0;
     }
 
@@ -138,7 +139,7 @@ impl<'a> RequestContext<'a> {
     pub(super) fn discard_list(&mut self) {
         self.out.truncate(self.list_at);
         if self.pinned.is_some() {
-            self.mark_output_full();
+            self.require_flush();
         }
     }
 

@@ -12,7 +12,8 @@
 //! A client that does not read therefore holds no more bytes than one full output. Pinned values cannot be evicted, so
 //! the store decides whether a client may have more than one, see [`Pin::allows_another`].
 //!
-//! **Invariant:** while values are gathered, only reads execute, and none of them waits or closes the connection.
+//! **Invariant:** while values are gathered, only gets execute, which may also touch their items. None of them waits or
+//! closes the connection.
 
 use std::io::IoSlice;
 
@@ -45,7 +46,7 @@ pub(in crate::session) struct PinnedReply {
 }
 
 impl RequestContext<'_> {
-    /// Adds a value and its terminator to the reply. Fills the output unless further values may be gathered.
+    /// Adds a value and its terminator to the reply. Requires a flush unless further values may be gathered.
     #[inline(never)]
     pub(in crate::session) fn write_pinned(&mut self, pin: Pin, terminator: &[u8]) {
         let may_gather = pin.allows_another() && !self.can_interrupt_reads();
@@ -56,7 +57,7 @@ impl RequestContext<'_> {
         let reply = self.pinned.get_or_insert_default();
         reply.values.push(PinnedValue { pin, at });
         if !may_gather || reply.is_full() {
-            self.mark_output_full();
+            self.require_flush();
         }
     }
 

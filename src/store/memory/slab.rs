@@ -256,12 +256,12 @@ impl Slabs {
         let arena = memory.arena();
         let mut page = arena.page_of(first);
         arena.prefetch_in_page(page, arena.offset_of(first));
-        let neighbours = (arena.offset_of(head)..arena.page_size()).step_by(memory.at(head).len());
-        for offset in neighbours.skip(1).take(PREFETCHED_CHUNKS_MAX / 2) {
+        let offsets = (arena.offset_of(head)..arena.page_size()).step_by(memory.at(head).len());
+        for offset in offsets.skip(1).take(PREFETCHED_CHUNKS_MAX / 2) {
             arena.prefetch_in_page(arena.page_of(head), offset);
         }
         let page_count = (size >> arena.geometry().page_shift).min(PREFETCHED_PAGES_MAX);
-        if page_count < 2 || !self.is_one_chunk(memory, page) {
+        if page_count < 2 || !self.is_whole_page(memory, page) {
             return;
         }
         for _ in 1..page_count {
@@ -443,20 +443,20 @@ impl Slabs {
             self.unlist(memory, page);
         }
         let chunk_class = memory.chunk_class(page);
-        let next = memory.neighbour(page, Neighbour::Older);
-        let prev = memory.neighbour(page, Neighbour::Newer);
+        let older = memory.neighbour(page, Neighbour::Older);
+        let newer = memory.neighbour(page, Neighbour::Newer);
         let list = &mut self.chunk_classes[chunk_class];
         list.pages -= 1;
         list.used -= u64::from(field(memory, page, USED));
-        if prev.is_none() {
-            list.first = next;
+        if newer.is_none() {
+            list.first = older;
         } else {
-            memory.set_neighbour(prev, Neighbour::Older, next);
+            memory.set_neighbour(newer, Neighbour::Older, older);
         }
-        if next.is_none() {
-            list.last = prev;
+        if older.is_none() {
+            list.last = newer;
         } else {
-            memory.set_neighbour(next, Neighbour::Newer, prev);
+            memory.set_neighbour(older, Neighbour::Newer, newer);
         }
         // The shard may keep the page for a while. A scan or a stale handle must not take it for one of this class.
         memory.unsplit_page(page);
@@ -475,7 +475,7 @@ impl Slabs {
     }
 
     /// Whether the page belongs to a class of whole pages.
-    pub(crate) fn is_one_chunk(&self, memory: &ShardMemory, page: PageId) -> bool {
+    pub(crate) fn is_whole_page(&self, memory: &ShardMemory, page: PageId) -> bool {
         self.chunk_class(memory.chunk_class(page)).has_whole_pages()
     }
 

@@ -73,11 +73,12 @@ impl Store {
                 }
                 break;
             };
-            if size == pin.remaining as usize {
+            let is_complete = size == pin.remaining as usize;
+            if is_complete {
                 parts.push(IoSlice::new(tail));
             }
             loans.push(Loan { pin, size, tail });
-            if parts.len() > PART_COUNT_MAX {
+            if !is_complete || parts.len() > PART_COUNT_MAX {
                 break;
             }
         }
@@ -227,9 +228,10 @@ impl Shard {
     fn upload_received(&mut self, id: usize, size: usize, now: Now) {
         self.transfers.uploads.set_lent(id, false);
         let mut state = self.transfers.uploads.get(id);
-        let mut left = size;
         // The position is not needed after the last byte.
-        while left > 0 && size < state.missing as usize {
+        let is_complete = size == state.missing as usize;
+        let mut left = if is_complete { 0 } else { size };
+        while left > 0 {
             if state.tail.left == 0 {
                 state.tail = self.next_tail(state.head, state.tail.last);
             }
