@@ -24,6 +24,12 @@
 #        kubectl exec cache-larder-0 -- larder --tls-ca /etc/larder/secrets/ca.crt \
 #            --tls-server-name cache-larder-0.cache-larder.default.svc.cluster.local \
 #            --user replication --password-file /etc/larder/secrets/replication.password doctor
+#
+# When you or cert-manager renew the certificate in the Secret, the pods load it before the old one expires. Do not mount
+# the Secret with subPath, because Kubernetes never updates such files. Other changes, such as new users or a new CA,
+# need a reload of every pod once the files have arrived there, which can take two minutes:
+#
+#        kubectl exec cache-larder-0 -- kill -HUP 1
 
 # A cluster without replication does not need this section. If the nodes require client certificates, also set certFile
 # and keyFile.

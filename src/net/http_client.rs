@@ -38,6 +38,10 @@ impl HttpClient {
         }
     }
 
+    pub(crate) const fn tls(&self) -> &OutgoingTls {
+        &self.tls
+    }
+
     /// Posts JSON. `url` is `http://HOST:PORT` or `https://HOST:PORT`, with or without the port.
     pub(crate) fn post(
         &mut self,

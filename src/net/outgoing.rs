@@ -10,6 +10,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{CertificateError, ClientConfig, ClientConnection, Stream};
 
 use super::lookup::resolve;
+use super::x509::{Certificate, Validity};
 use crate::net::trusted_certificates::{Certificates, client_config, explain};
 
 /// See [`tls_config`].
@@ -111,6 +112,12 @@ pub(crate) fn tls_config(
     };
     client_config(authorities, own.map(read).transpose()?, Arc::default())
         .map_err(|error| format!("it does not match the certificate: {error}"))
+}
+
+/// The validity of the client certificate, if there is one.
+pub(crate) fn own_validity(tls: &OutgoingTls) -> Option<Validity> {
+    let own = tls.client_auth_cert_resolver.resolve(&[], &[])?;
+    Certificate::parse(own.cert.first()?).ok()?.validity().ok()
 }
 
 /// Whether the error means that the server has closed the connection. A server checks the client certificate after the

@@ -77,6 +77,11 @@ impl RunningServer {
         self.is_handing_over.swap(false, Ordering::Relaxed)
     }
 
+    /// The TLS configurations of the cache listeners and the admin listener, which are refreshed together.
+    pub(super) fn listener_tls(&self) -> Vec<Arc<ServerTls>> {
+        self.tls.iter().chain(&self.certificates).cloned().collect()
+    }
+
     /// The mailbox of a worker, or of its TLS handshake thread.
     fn mailbox(&self, worker: usize, thread: ThreadKind) -> &Mailbox {
         match thread {
@@ -190,8 +195,7 @@ impl ServerControl for Arc<RunningServer> {
     }
 
     fn refresh_certificates(&self, now: Now) -> Result<(), String> {
-        let others = self.certificates.as_deref();
-        let all: Vec<&ServerTls> = self.tls.as_deref().into_iter().chain(others).collect();
+        let all = self.listener_tls();
         if all.is_empty() {
             return Err("TLS is not enabled".to_owned());
         }

@@ -27,7 +27,7 @@ use super::worker::connection_table::BoundAddress;
 use super::worker::mailbox::Inbox;
 use super::worker::thread_context::ThreadContext;
 use super::worker::udp::UdpServer;
-use super::{ACCEPTOR, Server};
+use super::{ACCEPTOR, Server, certificate_renewal};
 use crate::cluster::replication::PairRole;
 use crate::start_error::StartError;
 
@@ -167,6 +167,7 @@ impl StartingServer {
             let thread = spawn("larder-logins".to_owned(), serve)?;
             server.helpers.push(thread);
         }
+        certificate_renewal::start(&shared, &control, self.stopped.clone())?;
         server.storage.start(&shared, &self.stopped)?;
         let acceptor = Acceptor::new(
             self.acceptor_inbox,

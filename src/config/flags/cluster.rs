@@ -67,7 +67,7 @@ pub(super) const ROWS: &[Setting] = &[
     Setting {
         name: "cluster-etcd-cert",
         help: "PEM file with the client certificate for etcd. Required if etcd runs with --client-cert-auth. Read \
-               again on SIGHUP.",
+               again on SIGHUP, and automatically before it expires, like --ssl-chain-cert.",
         ..text!("FILE", cluster.etcd.credentials.cert_file)
     },
     Setting {
@@ -219,7 +219,8 @@ pub(super) const ROWS: &[Setting] = &[
     },
     Setting {
         name: "replication-cert",
-        help: "PEM file with the client certificate for replication, if peers require one.",
+        help: "PEM file with the client certificate for replication, if peers require one. Read again for \
+               every new connection.",
         reload: true,
         ..text!("FILE", cluster.copies_credentials.cert_file)
     },

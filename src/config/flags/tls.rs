@@ -18,7 +18,9 @@ pub(super) const ROWS: &[Setting] = &[
         name: "ssl-chain-cert",
         extended: Some("ssl_chain_cert"),
         help: "PEM file with the server certificate, followed by the intermediate certificates. SIGHUP and the \
-               command `refresh_certs` read the file again, without affecting open connections.",
+               command `refresh_certs` read the file again, without affecting open connections. A renewed \
+               certificate is also loaded automatically in the last tenth of the old one's lifetime, but at most 30 \
+               days before it expires.",
         stat: stat_or("ssl_chain_cert", "NULL"),
         ..text!("FILE", tls.chain_cert)
     },

@@ -11,20 +11,31 @@ use crate::stats::recent::RecentCounter::{
 
 const DAY_S: u64 = 86_400;
 
+impl CertificateValidity {
+    fn lifetime_s(&self) -> u64 {
+        self.starts
+            .map_or(u64::MAX, |starts| self.ends.abs_diff(starts))
+    }
+
+    /// How long before the expiry the warning begins.
+    ///
+    /// A short-lived certificate is renewed automatically, and always expires soon. It is overdue only near the end of
+    /// its lifetime, because some issuers wait for nine tenths of it.
+    pub(crate) fn warning_s(&self) -> u64 {
+        (30 * DAY_S).min(self.lifetime_s() / 10)
+    }
+}
+
 fn expiry(certificate: &CertificateValidity, now_unix_s: i64, out: &mut Diagnoses<'_>) {
     let meaning = "clients reject an expired certificate";
-    let fix = "replace the certificate file, then send SIGHUP with `systemctl reload larderd`";
+    let fix = "replace the certificate file, then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container";
     let left_s = certificate.ends.abs_diff(now_unix_s);
     let left = duration_words(left_s);
     if certificate.ends <= now_unix_s {
         return report! { out, Critical; "the TLS certificate expired {left} ago"; meaning; fix };
     }
-    // A short-lived certificate is renewed automatically, and always expires soon. It is overdue only near the end of
-    // its lifetime, because some issuers wait for nine tenths of it.
-    let lifetime_s = certificate
-        .starts
-        .map_or(u64::MAX, |starts| certificate.ends.abs_diff(starts));
-    let warning_s = (30 * DAY_S).min(lifetime_s / 10);
+    let lifetime_s = certificate.lifetime_s();
+    let warning_s = certificate.warning_s();
     let critical_s = (7 * DAY_S).min(lifetime_s / 20);
     let mut seen = format!("the TLS certificate expires in {left}");
     if warning_s < 30 * DAY_S {
@@ -46,7 +57,7 @@ pub(super) fn certificate(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     if metrics.events[TlsRefreshFailures].is_unresolved(metrics.general.tls_refreshed_s) {
         let failures = metrics.events[TlsRefreshFailures].describe(metrics.period_s);
         report! { out, Warning; "failed reloads of the TLS certificate: {failures}"; "the previous certificate is still in use";
-        "correct the file that `journalctl -t larderd` names, then `systemctl reload larderd`" }
+        "correct the file that the log names, then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container" }
     }
 }
 

@@ -27,7 +27,7 @@ pub(super) fn reload(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         let parts = setup.failed_reload_parts.replace(',', ", ");
         report! { out, Warning; "the last reload failed for: {parts}";
         "the previous credentials or settings still apply, and the next start may fail";
-        "correct the error that `journalctl -t larderd -p err` shows, then `systemctl reload larderd`" }
+        "correct the error in the log (`journalctl -t larderd -p err`), then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container" }
     }
     let setup = metrics.larder.setup.as_ref();
     let Some(pending) = setup.and_then(|setup| setup.pending_settings.as_deref()) else {

@@ -105,6 +105,26 @@ struct Material {
     validity: Validity,
 }
 
+/// Certificates that have been read, but are not in use yet.
+pub(crate) struct PendingRefresh<'a> {
+    all: &'a [Arc<ServerTls>],
+    loaded: Vec<Material>,
+}
+
+impl PendingRefresh<'_> {
+    pub(crate) fn validity(&self) -> Validity {
+        // All listeners use the same certificate file.
+        self.loaded[0].validity
+    }
+
+    pub(crate) fn apply(self, now_s: u32) {
+        for (one, material) in self.all.iter().zip(self.loaded) {
+            one.material.store(Arc::new(material));
+            one.refreshed_s.store(now_s, Ordering::Relaxed);
+        }
+    }
+}
+
 impl ServerTls {
     /// Reads certificate and key. `None` if TLS is off.
     pub(crate) fn load(config: &Config, now_s: u32) -> Result<Option<Self>, TlsError> {
@@ -134,7 +154,7 @@ impl ServerTls {
     /// Reads certificate and key for listeners with these client certificate modes.
     pub(crate) fn of(settings: TlsConfig, wanted: &[u8], now_s: u32) -> Result<Self, TlsError> {
         let modes = wanted.iter().copied().map(distinct_mode).collect();
-        let material = Material::load(&settings, &modes)?;
+        let material = log_warnings(|warnings| Material::load(&settings, &modes, warnings))?;
         Ok(Self {
             settings,
             modes,
@@ -145,15 +165,10 @@ impl ServerTls {
     }
 
     /// Reloads the files of all these configurations. If any of them fails, all keep their old certificates.
-    pub(crate) fn refresh(all: &[&Self], now_s: u32) -> Result<(), TlsError> {
-        let load = |one: &&Self| Material::load(&one.settings, &one.modes);
-        let loaded: Result<Vec<Material>, TlsError> = all.iter().map(load).collect();
-        match loaded {
-            Ok(loaded) => {
-                for (one, material) in all.iter().zip(loaded) {
-                    one.material.store(Arc::new(material));
-                    one.refreshed_s.store(now_s, Ordering::Relaxed);
-                }
+    pub(crate) fn refresh(all: &[Arc<Self>], now_s: u32) -> Result<(), TlsError> {
+        match log_warnings(|warnings| Self::prepare_refresh(all, warnings)) {
+            Ok(refresh) => {
+                refresh.apply(now_s);
                 log::info!("certificates refreshed");
                 Ok(())
             }
@@ -165,6 +180,16 @@ impl ServerTls {
                 Err(error)
             }
         }
+    }
+
+    /// Reads the files of one or more configurations, without changing, counting or logging anything.
+    pub(crate) fn prepare_refresh<'a>(
+        all: &'a [Arc<Self>],
+        warnings: &mut Vec<String>,
+    ) -> Result<PendingRefresh<'a>, TlsError> {
+        let load = |one: &Arc<Self>| Material::load(&one.settings, &one.modes, warnings);
+        let loaded = all.iter().map(load).collect::<Result<_, _>>()?;
+        Ok(PendingRefresh { all, loaded })
     }
 
     /// Starts TLS on a new connection of a listener with this client certificate mode.
@@ -197,17 +222,21 @@ fn distinct_mode(mode: u8) -> u8 {
 }
 
 impl Material {
-    fn load(settings: &TlsConfig, modes: &BTreeSet<u8>) -> Result<Self, TlsError> {
+    fn load(
+        settings: &TlsConfig,
+        modes: &BTreeSet<u8>,
+        warnings: &mut Vec<String>,
+    ) -> Result<Self, TlsError> {
         let missing = || TlsError("TLS needs -o ssl_chain_cert".to_owned());
         let chain_path = settings.chain_cert.as_ref().ok_or_else(missing)?;
-        let chain = certificates(chain_path, "-o ssl_chain_cert")?;
+        let chain = certificates(chain_path, "-o ssl_chain_cert", warnings)?;
         let key_path = settings.key.as_ref().unwrap_or(chain_path);
-        let key = private_key(key_path, settings.key.is_none())?;
+        let key = private_key(key_path, settings.key.is_none(), warnings)?;
         let authorities = match &settings.ca_cert {
             None => None,
-            Some(path) => Some(authorities(path)?),
+            Some(path) => Some(authorities(path, warnings)?),
         };
-        let provider = Arc::new(provider(settings)?);
+        let provider = Arc::new(provider(settings, warnings)?);
         let files = || {
             let chain = chain_path.display();
             let key = key_path.display();
@@ -224,10 +253,23 @@ impl Material {
         }
         let now_unix_s = i64::try_from(UnixTime::now().as_secs()).unwrap_or(i64::MAX);
         if validity.not_after_unix_s < now_unix_s {
-            log::warn!("the certificate has expired  file={}", chain_path.display());
+            warnings.push(format!(
+                "the certificate has expired  file={}",
+                chain_path.display()
+            ));
         }
         Ok(Self { configs, validity })
     }
+}
+
+/// Logs the warnings of `load` even if it fails, because they may explain the error.
+fn log_warnings<T>(load: impl FnOnce(&mut Vec<String>) -> T) -> T {
+    let mut warnings = Vec::new();
+    let result = load(&mut warnings);
+    for warning in warnings {
+        log::warn!("{warning}");
+    }
+    result
 }
 
 fn fail(what: &str, cause: impl fmt::Display) -> TlsError {
@@ -244,7 +286,11 @@ fn read(path: &Path, option: &str) -> Result<Zeroizing<Vec<u8>>, TlsError> {
     })
 }
 
-fn certificates(path: &Path, option: &str) -> Result<Certificates, TlsError> {
+fn certificates(
+    path: &Path,
+    option: &str,
+    warnings: &mut Vec<String>,
+) -> Result<Certificates, TlsError> {
     let what = || format!("{option}={}", path.display());
     let bytes = read(path, option)?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
@@ -255,12 +301,19 @@ fn certificates(path: &Path, option: &str) -> Result<Certificates, TlsError> {
         return Err(fail(&what(), cause));
     }
     if let Some(cause) = skipped {
-        log::warn!("{}: some certificates are ignored: {cause}", what());
+        warnings.push(format!(
+            "{}: some certificates are ignored: {cause}",
+            what()
+        ));
     }
     Ok(all)
 }
 
-fn private_key(path: &Path, implied: bool) -> Result<PrivateKeyDer<'static>, TlsError> {
+fn private_key(
+    path: &Path,
+    implied: bool,
+    warnings: &mut Vec<String>,
+) -> Result<PrivateKeyDer<'static>, TlsError> {
     let bytes = read(path, "-o ssl_key")?;
     let key = PrivateKeyDer::from_pem_slice(&bytes).map_err(|error| {
         // This matches both `BEGIN ENCRYPTED PRIVATE KEY` and `Proc-Type: 4,ENCRYPTED`.
@@ -283,17 +336,17 @@ fn private_key(path: &Path, implied: bool) -> Result<PrivateKeyDer<'static>, Tls
     let key = PrivateKeyDer::try_from(key.secret_der().to_vec()).unwrap_or(key);
     if atomic_file::is_world_readable(path) {
         let path = path.display();
-        log::warn!(
+        warnings.push(format!(
             "all users of this host can read the private key (-o ssl_key), run chmod o=  file={path}"
-        );
+        ));
     }
     Ok(key)
 }
 
 type Authorities = (Arc<RootCertStore>, Certificates);
 
-fn authorities(path: &Path) -> Result<Authorities, TlsError> {
-    let certificates = certificates(path, "-o ssl_ca_cert")?;
+fn authorities(path: &Path, warnings: &mut Vec<String>) -> Result<Authorities, TlsError> {
+    let certificates = certificates(path, "-o ssl_ca_cert", warnings)?;
     let mut roots = RootCertStore::empty();
     for certificate in &certificates {
         roots
@@ -304,10 +357,10 @@ fn authorities(path: &Path) -> Result<Authorities, TlsError> {
 }
 
 /// The algorithms of `ring`, with the cipher suites that the settings allow.
-fn provider(settings: &TlsConfig) -> Result<CryptoProvider, TlsError> {
+fn provider(settings: &TlsConfig, warnings: &mut Vec<String>) -> Result<CryptoProvider, TlsError> {
     let mut provider = rustls::crypto::ring::default_provider();
     if let Some(list) = &settings.ciphers {
-        let chosen = suites(list)?;
+        let chosen = suites(list, warnings)?;
         provider.cipher_suites.retain(|suite| {
             let name = suite.suite();
             let name = name.as_str().unwrap_or_default();
@@ -318,7 +371,7 @@ fn provider(settings: &TlsConfig) -> Result<CryptoProvider, TlsError> {
 }
 
 /// Converts an OpenSSL cipher list to the standard names of the suites.
-fn suites(list: &str) -> Result<Vec<&'static str>, TlsError> {
+fn suites(list: &str, warnings: &mut Vec<String>) -> Result<Vec<&'static str>, TlsError> {
     let option = format!("-o ssl_ciphers={list}");
     let mut chosen = Vec::new();
     let mut removed = Vec::new();
@@ -346,10 +399,10 @@ fn suites(list: &str) -> Result<Vec<&'static str>, TlsError> {
         )));
     }
     if !unknown.is_empty() {
-        log::warn!(
+        warnings.push(format!(
             "{option}: ignored unsupported names: {}",
             unknown.join(", ")
-        );
+        ));
     }
     Ok(chosen)
 }
@@ -471,7 +524,7 @@ mod tests {
             ("ECDHE-RSA-AES128-GCM-SHA256", "R1"),
             ("RSA+AES:SHA256:MEDIUM", ""),
         ] {
-            let found = suites(list).unwrap_or_default();
+            let found = suites(list, &mut Vec::new()).unwrap_or_default();
             let mut found: Vec<String> = found.into_iter().map(short).collect();
             found.sort();
             found.dedup();

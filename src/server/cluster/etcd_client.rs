@@ -19,6 +19,7 @@ use crate::config::cluster::EtcdConfig;
 use crate::net::http_client::HttpClient;
 use crate::net::outgoing;
 use crate::server::auth::credentials::CredentialFiles;
+use crate::server::certificate_renewal::CertificateRenewal;
 use crate::start_error::StartError;
 
 /// Timeout for one request to one member.
@@ -92,6 +93,7 @@ pub(super) struct EtcdValue {
 
 pub(super) struct EtcdClient {
     http: HttpClient,
+    certificate_renewal: CertificateRenewal,
     config: EtcdConfig,
     /// The member that answered last.
     current: usize,
@@ -104,8 +106,11 @@ pub(super) struct EtcdClient {
 impl EtcdClient {
     /// Reads the credential files. The connection is opened by the first request.
     pub(super) fn new(config: &EtcdConfig) -> Result<Self, StartError> {
+        let files = &config.credentials;
+        let paths = [&files.cert_file, &files.key_file, &files.ca_file];
         let client = Self {
             http: http_client(config)?,
+            certificate_renewal: CertificateRenewal::new("cluster-etcd-cert", paths),
             config: config.clone(),
             current: 0,
             token: None,
@@ -122,6 +127,23 @@ impl EtcdClient {
         match http_client(&self.config) {
             Ok(http) => self.http = http,
             Err(error) => log::error!("cluster: keeping the old certificates for etcd: {error}"),
+        }
+    }
+
+    fn renew_certificate(&mut self) {
+        let Some(current) = outgoing::own_validity(self.http.tls()) else {
+            return;
+        };
+        let files = credentials(&self.config);
+        let load = || {
+            files.tls().map(|tls| {
+                let validity = outgoing::own_validity(&tls).unwrap_or(current);
+                (tls, validity)
+            })
+        };
+        if let Some(tls) = self.certificate_renewal.poll(current, load) {
+            files.check_modes("etcd");
+            self.http = HttpClient::new(tls, ETCD_REQUEST_TIMEOUT, ANSWER_SIZE_MAX);
         }
     }
 
@@ -191,6 +213,7 @@ impl EtcdClient {
     /// An error reply does not end the search, because that member may be partitioned from the majority. The first
     /// member is retried at the end, in case it failed only because the auth token had expired.
     fn request(&mut self, path: &str, body: &Value) -> Result<Value, EtcdError> {
+        self.renew_certificate();
         let first = self.current;
         let mut errors = Vec::new();
         for _ in 0..=self.config.urls.len() {

@@ -183,7 +183,7 @@ pub(super) fn explain(cause: FailureCause) -> (&'static str, Fix) {
         ),
         FailureCause::UnknownIssuer => (
             "in most cases, the certificate of a client is not from a CA in `ssl-ca-cert`",
-            "issue such a client a certificate from your CA, or add its CA to that file and `systemctl reload larderd`".into(),
+            "issue such a client a certificate from your CA, or add its CA to that file and send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container".into(),
         ),
         FailureCause::InvalidCertificate => (
             "in most cases, the server has refused the certificate of a client",
