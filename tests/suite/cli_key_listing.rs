@@ -106,8 +106,11 @@ fn breaking_link(server: SocketAddr) -> (String, Receiver<TcpStream>) {
             let sender = sender.clone();
             thread::spawn(move || {
                 let mut lines = BufReader::new(&link).lines().map_while(Result::ok);
-                let is_listing = lines
-                    .any(|line| line.starts_with("key=") || write!(&client, "{line}\r\n").is_err());
+                let is_listing = lines.any(|line| {
+                    line.starts_with("key=")
+                        || line.starts_with("ITEM ")
+                        || write!(&client, "{line}\r\n").is_err()
+                });
                 if is_listing {
                     let _ended = sender.send(link);
                 }
@@ -127,12 +130,55 @@ fn memcached_keeps_serving_if_the_link_of_size_breaks_and_the_operator_tries_aga
     read(&server, 0..ITEM_COUNT);
 
     let address = server.address().to_string();
-    let mut again = Command::new(LARDER);
-    again.args(["--timeout", "1", "-s", &address, "size"]);
-    let again = again.output().expect("the client");
+    let version = server.connect().command("version");
+    let numbers = version
+        .split([' ', '.'])
+        .filter_map(|it| it.parse::<u32>().ok());
+    if numbers.lt([1, 6, 26]) {
+        // The stalled run does not occupy the crawler.
+        larder_ok(&address, &["size"]);
+    } else {
+        expect_busy(&address, "size");
+    }
     read(&server, 0..1);
+}
+
+fn expect_busy(address: &str, name: &str) {
+    let mut again = Command::new(LARDER);
+    again.args(["--timeout", "1", "-s", address, name]);
+    let again = again.output().expect("the client");
     let error = String::from_utf8_lossy(&again.stderr);
     assert!(error.contains("busy listing its keys"), "{error}");
+}
+
+/// A server that answers a request with the lines that `reply` returns and `END`, or else with `ERROR`. Every key has a
+/// value of one byte.
+fn replying_server(reply: impl Fn(&str) -> Option<String> + Send + 'static) -> String {
+    let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a listener");
+    let address = listener.local_addr().expect("an address").to_string();
+    thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            for line in BufReader::new(&stream).lines().map_while(Result::ok) {
+                let reply = match reply(&line) {
+                    Some(lines) => lines + "END\r\n",
+                    None if line.ends_with(" v") => "VA 1\r\nv\r\n".to_owned(),
+                    None => "ERROR\r\n".to_owned(),
+                };
+                let _gone = (&stream).write_all(reply.as_bytes());
+            }
+        }
+    });
+    address
+}
+
+#[test]
+fn no_listing_is_requested_while_another_one_is_stalled() {
+    let address = replying_server(|request| match request {
+        "stats" => Some("STAT lru_crawler_running 1\r\n".to_owned()),
+        "stats conns" => Some("STAT 9:state conn_watch\r\n".to_owned()),
+        _ => None,
+    });
+    expect_busy(&address, "keys");
 }
 
 /// A memcached of this version that counts `stored` items of 100 bytes, and lists `listed` of them, as slowly as a
@@ -149,10 +195,7 @@ fn mock_memcached(version: &'static str, stored: usize, listed: usize) -> (Strin
             let requests = BufReader::new(stream.try_clone().expect("a socket"));
             for line in requests.lines().map_while(Result::ok) {
                 let reply = if line == "stats" {
-                    let bytes = 100 * stored;
-                    format!(
-                        "STAT version {version}\r\nSTAT curr_items {stored}\r\nSTAT bytes {bytes}\r\nEND"
-                    )
+                    format!("STAT version {version}\r\nSTAT curr_items {stored}\r\nEND")
                 } else if line.starts_with("lru_crawler metadump") {
                     let _ended = sender.send((0..listed).all(|number| {
                         if number % listed.div_ceil(1000) == 0 {
@@ -161,10 +204,6 @@ fn mock_memcached(version: &'static str, stored: usize, listed: usize) -> (Strin
                         stream.write_all(item.as_bytes()).is_ok()
                     }));
                     "END".to_owned()
-                } else if line == "stats slabs" {
-                    "END".to_owned()
-                } else if line.starts_with("mg a ") {
-                    "VA 1\r\nv".to_owned()
                 } else {
                     "ERROR".to_owned()
                 };
@@ -178,7 +217,7 @@ fn mock_memcached(version: &'static str, stored: usize, listed: usize) -> (Strin
 #[test]
 fn a_memcached_that_is_too_old_for_a_command_is_refused_with_the_reason() {
     for (version, command, reason) in [
-        ("1.5.3", "size", "older than 1.5.4"),
+        ("1.5.3", "keys", "older than 1.5.4"),
         ("1.5.22", "dump", "needs the meta commands"),
     ] {
         let (address, _) = mock_memcached(version, 1000, 1000);
@@ -240,12 +279,64 @@ fn no_further_server_is_listed_once_the_limit_is_reached() {
 }
 
 #[test]
+fn size_uses_the_crawler_only_where_a_listing_is_safe_to_abandon() {
+    let cachedump = ("stats cachedump 1 0", "ITEM a [1 b; 0 s]\r\n");
+    let hash_walk = ("lru_crawler metadump hash", "key=a exp=-1 cls=1 size=61\n");
+    for (version, (allowed, listing)) in [
+        ("1.6.18", cachedump),
+        ("1.6.25", cachedump),
+        ("unknown", cachedump),
+        ("1.6.26", hash_walk),
+    ] {
+        let address = replying_server(move |request| match request {
+            "stats" => Some(format!("STAT version {version}\r\n")),
+            "stats slabs" => Some(String::new()),
+            "stats items" => Some("STAT items:1:number 1\r\n".to_owned()),
+            _ => (request == allowed).then(|| listing.to_owned()),
+        });
+        assert_eq!(
+            larder_json(&address, &["size"])["sampled_items"],
+            1,
+            "{version}"
+        );
+    }
+}
+
+#[test]
 fn size_is_less_certain_if_an_old_memcached_lists_only_a_part_of_its_items() {
-    larder_test_support::long_running!();
-    for (stored, is_less_certain) in [(500, false), (1000, true)] {
-        let (address, _ended) = mock_memcached("1.6.18", stored, 500);
-        let notes = larder_json(&address, &["size"])["notes"].to_string();
-        assert_eq!(notes.contains("less certain"), is_less_certain, "{notes}");
+    let live = "ITEM a:1 [1 b; 0 s]\r\nITEM a:2 [1 b; 1001 s]\r\n".repeat(50);
+    let expired = "ITEM b:1 [1 b; 1000 s]\r\n".repeat(100);
+    let line_breaks = "ITEM c\r\nEND\r\n [1 b; 0 s]\r\n";
+    for (listing, stored, counted, is_less_certain) in [
+        (live.clone(), 100, 100, false),
+        (live.clone(), 200, 200, true),
+        (format!("{expired}{live}"), 200, 100, false),
+        (format!("{line_breaks}{live}"), 101, 101, false),
+        (expired, 300, 200, true),
+        // No item is cold.
+        (String::new(), 100, 100, true),
+    ] {
+        let address = replying_server(move |request| match request {
+            "stats" => Some(format!(
+                "STAT version 1.6.18\r\nSTAT time 1000\r\nSTAT uptime 60\r\nSTAT limit_maxbytes {}\r\n",
+                64 << 20
+            )),
+            "stats slabs" => Some("STAT 1:chunks_per_page 10922\r\n".to_owned()),
+            "stats items" => Some(format!("STAT items:1:number {stored}\r\n")),
+            "stats cachedump 1 0" => Some(listing.clone()),
+            _ => None,
+        });
+        let estimate = larder_json(&address, &["size"]);
+        let notes = estimate["notes"].to_string();
+        assert_eq!(
+            notes.contains("less certain"),
+            is_less_certain,
+            "{estimate}"
+        );
+        let limit = if is_less_certain { 64 } else { 16 };
+        assert_eq!(estimate["memory_limit_mib"], limit, "{estimate}");
+        // Each item has a chunk of 96 bytes, and 8 in the hash table.
+        assert_eq!(estimate["memcached_bytes"], counted * 104, "{estimate}");
     }
 }
 

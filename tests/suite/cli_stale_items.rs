@@ -38,7 +38,8 @@ fn expect_untouched(server: &Server) {
 fn size_and_dump_leave_the_tokens_to_the_application() {
     needs!("memcached");
     for name in ["size", "dump"] {
-        let server = Server::memcached(&[]);
+        // All items are cold at once, so `stats cachedump` lists them.
+        let server = Server::memcached(&["-o", "no_lru_maintainer"]);
         fill(&server);
         larder_ok(&server.address().to_string(), &[name]);
         expect_untouched(&server);

@@ -41,6 +41,17 @@ fn fill(server: &Server, count: u64) {
     client.ask("mn\r\n", "MN\r\n");
 }
 
+/// Waits until new items have reached the COLD queues, because `stats cachedump` lists no others.
+fn await_cold(memcached: &Server) {
+    let mut client = memcached.connect();
+    for class in 1..64 {
+        let name = format!("items:{class}:number_hot");
+        assert!(wait_until(|| client
+            .find_stat("stats items", &name)
+            .is_none_or(|count| count == "0")));
+    }
+}
+
 #[test]
 fn size_predicts_the_memory_for_the_items_of_a_memcached_and_leaves_them_unread() {
     needs!("memcached");
@@ -48,6 +59,7 @@ fn size_predicts_the_memory_for_the_items_of_a_memcached_and_leaves_them_unread(
     let address = memcached.address().to_string();
     assert!(larder_ok(&address, &["size"]).contains("no items"));
     fill(&memcached, 1000);
+    await_cold(&memcached);
     let estimate = larder_json(&address, &["size"]);
     let gain = |prefix: &str| {
         let mut rows = estimate["prefixes"].as_array().expect("a list").iter();
@@ -70,6 +82,7 @@ fn size_predicts_the_memory_for_the_items_of_a_memcached_and_leaves_them_unread(
     assert!(listing.contains("\"fetched\":false") && !listing.contains("\"fetched\":true"));
 
     let unlisted = Server::memcached(&["-X"]);
+    fill(&unlisted, 1);
     larder_fails(
         &unlisted.address().to_string(),
         &["size"],
@@ -90,6 +103,7 @@ fn size_credits_compression_only_for_large_values_that_compress() {
             let line = format!("set v:{number} 0 0 7000\r\n");
             client.ask([line.as_bytes(), &value, b"\r\n"].concat(), "STORED\r\n");
         }
+        await_cold(&memcached);
         let text = larder_ok(&memcached.address().to_string(), &["size"]);
         assert_eq!(text.contains("CPU time"), is_compressed, "{text}");
     }
@@ -104,6 +118,7 @@ fn the_suggested_limit_suits_the_options_and_the_evictions_of_a_memcached() {
     ] {
         let memcached = Server::memcached(&options);
         fill(&memcached, count);
+        await_cold(&memcached);
         let estimate = larder_json(&memcached.address().to_string(), &["size"]);
         assert_eq!(estimate["memory_limit_mib"], limit, "{estimate}");
     }
@@ -128,6 +143,7 @@ fn size_neither_counts_nor_reads_the_values_on_flash() {
     };
     client.ask_all((0..200).map(set));
     client.await_stat("extstore_objects_used", |count| count == 200);
+    await_cold(&memcached);
     let estimate = larder_json(&memcached.address().to_string(), &["size"]);
     assert!(
         estimate["memcached_bytes"].as_u64() < Some(100_000),
@@ -155,6 +171,7 @@ fn size_estimates_the_other_servers_beside_one_without_the_text_protocol() {
     needs!("memcached");
     let [binary, usual] = ["binary", "auto"].map(|it| Server::memcached(&["-B", it]));
     usual.connect().ask("set a:1 0 0 1\r\nx\r\n", "STORED\r\n");
+    await_cold(&usual);
     let servers = format!("{},{}", binary.address(), usual.address());
     assert_eq!(larder_json(&servers, &["size"])["listed_items"], 1);
 }

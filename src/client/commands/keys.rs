@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use clap::Args;
 use serde_json::{Value, json};
 
-use crate::client::connection::key_listing::{Coverage, KeyListing};
+use crate::client::connection::key_listing::KeyListing;
 use crate::client::connection::passive_read::PassiveRead;
 use crate::client::connection::reply_error;
 use crate::client::connection::server_clock::unix_now;
@@ -50,7 +50,7 @@ pub(crate) fn keys(context: &CliContext, options: &KeysArgs) -> ClientResult<()>
     }
     for node in context.nodes()? {
         let mut output = KeyOutput::for_server(context, &node)?;
-        let mut listing = KeyListing::begin(context, &node, Coverage::Complete)?;
+        let mut listing = KeyListing::begin(context, &node)?;
         let mut out = String::new();
         while left > 0
             && let Some(item) = listing.next()?

@@ -37,9 +37,10 @@ use backup::{dump, load, snapshot};
 use inspect::{clients, diagnosis, info, latency, monitor, size, stats, top};
 
 /// Help for the commands that need a complete listing.
-const OLD_LISTING: &str = "\
-memcached before 1.6.19 stops serving if the network fails or the command is suspended while it lists the keys, so run \
-the command on that server's host.";
+const STALLED_LISTING: &str = "\
+Do not suspend the command while it lists the keys of a memcached, which would then evict items that are in use. A \
+network failure has the same effect. Before 1.6.19, memcached stops serving in both cases, so run the command on that \
+server's host.";
 
 /// Help for the commands that read items as an observer.
 const STALE_ITEMS: &str = "\
@@ -255,7 +256,7 @@ Keys that are not text, or contain spaces or control characters, are printed as 
 accepts this form. --json prints one object per line.
 
 The keys of a memcached are first collected in a temporary file, because a slow reader would harm that server. \
-{OLD_LISTING}
+{STALLED_LISTING}
 
 Examples:
   larder keys --prefix user:
@@ -279,10 +280,15 @@ larderd estimates the hit ratios from the requests that it has served recently, 
 --cluster, the results are combined.
 
 Against memcached, the command estimates what its items would take in larderd. With --json, memory_limit_mib is a \
-limit that holds them, or today's if the server evicts or has extstore. The command lists \
+limit that holds them, and at least today's if the server evicts or has extstore, or if the estimate is less \
+certain. The command lists \
 keys for up to 15 seconds, and then reads up to 10,000 values within 30 seconds, at most 2,000 or 20 MB in a second. \
 That changes no value, no TTL and, from memcached 1.6, not the order of eviction. No value is shown or saved, \
 and none is read from flash.
+
+Before memcached 1.6.26, the command lists only the newest cold items of each slab class, with `stats cachedump`, and \
+says if that makes the estimate less certain. From 1.6.26, it lists a random sample. Do not suspend that listing, \
+because memcached would then evict items that are in use.
 
 {STALE_ITEMS}
 
@@ -314,7 +320,7 @@ FILE to compress its items again.
 If some of several servers fail, they are reported and the items of the others are saved. The exit code is then \
 nonzero, and --keep deletes nothing.
 
-{OLD_LISTING}
+{STALLED_LISTING}
 
 {STALE_ITEMS}
 

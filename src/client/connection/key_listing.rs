@@ -3,11 +3,12 @@
 //! memcached has two listings. The walk of its LRU queues (`all`) skips items that are read meanwhile, so only the walk
 //! of its hash table (`hash`) is complete. larderd treats both alike.
 //!
-//! **A listing must be read promptly, or dropped.** During the hash walk, memcached cannot grow its hash table. Its
+//! **A listing must be read promptly, or dropped.** During the hash walk, memcached cannot grow its hash table. While
+//! either walk waits for its reader, the LRU maintainer soon blocks too, so items that are in use get evicted. The
 //! version decides what else can go wrong:
 //!
 //! * Before 1.6.19, the hash walk holds an item lock while it waits for its reader, which soon stops all workers. A
-//!   sample therefore uses the LRU walk there, and a complete listing of a remote server causes a warning.
+//!   listing of a remote server therefore causes a warning.
 //! * From 1.6.19 to 1.6.43, the LRU walk overruns its buffer if the reader stalls, so it is never used there.
 //! * Before 1.6.26, closing a listing just before its end can crash the server, so a dropped listing is read to its end
 //!   if that is near. Before 1.6.19, that gets little time, because a slow link makes the server wait.
@@ -28,7 +29,7 @@ use crate::report::figures::Report;
 const LISTING_SINCE: ServerVersion = ServerVersion(1, 5, 4);
 const HASH_WALK_SINCE: ServerVersion = ServerVersion(1, 6, 9);
 const UNLOCKED_HASH_WALK_SINCE: ServerVersion = ServerVersion(1, 6, 19);
-const SAFE_CLOSE_SINCE: ServerVersion = ServerVersion(1, 6, 26);
+pub(crate) const SAFE_CLOSE_SINCE: ServerVersion = ServerVersion(1, 6, 26);
 
 /// A listing with fewer items left is near its end. The server is ahead of the reader by what the socket buffers hold.
 const NEAR_END_COUNT: u64 = 100_000;
@@ -44,19 +45,11 @@ const LOCKED_DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
 /// Delay between retries while the server is busy with another crawl, or is growing its hash table.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// How much of the cache the caller needs.
-#[derive(Clone, Copy, Eq, PartialEq)]
-pub(crate) enum Coverage {
-    Complete,
-    Sample,
-}
-
 /// A running listing. It is read one item at a time, so memory does not grow with the cache.
 pub(crate) struct KeyListing {
     connection: ClientConnection,
     /// The first line of the listing, until it is taken.
     first: Option<Vec<u8>>,
-    is_in_hash_order: bool,
     /// The number of unread items, according to `curr_items`.
     left_count: u64,
     drain_timeout: Duration,
@@ -65,11 +58,7 @@ pub(crate) struct KeyListing {
 }
 
 impl KeyListing {
-    pub(crate) fn begin(
-        context: &CliContext,
-        server: &Address,
-        coverage: Coverage,
-    ) -> ClientResult<Self> {
+    pub(crate) fn begin(context: &CliContext, server: &Address) -> ClientResult<Self> {
         let mut connection = context.connect_to(server)?;
         let until = Instant::now() + context.access.timeout;
         let stats = connection.stats_if_any(&[])?;
@@ -78,10 +67,7 @@ impl KeyListing {
         if is_before(LISTING_SINCE) {
             return Err(unlistable("its version is older than 1.5.4"));
         }
-        let mut is_in_hash_order = !is_before(match coverage {
-            Coverage::Complete => HASH_WALK_SINCE,
-            Coverage::Sample => UNLOCKED_HASH_WALK_SINCE,
-        });
+        let mut is_in_hash_order = !is_before(HASH_WALK_SINCE);
         if is_in_hash_order
             && is_before(UNLOCKED_HASH_WALK_SINCE)
             && is_remote(connection.local_address(), connection.peer_address())
@@ -99,7 +85,7 @@ impl KeyListing {
             is_in_hash_order = false;
             line = request(&mut connection, "all", until)?;
         }
-        if !is_in_hash_order && coverage == Coverage::Complete {
+        if !is_in_hash_order {
             context.warn(&format!(
                 "{server} cannot list all keys, which needs memcached 1.6.9 or newer: items that clients are using may \
                  be missing"
@@ -109,7 +95,6 @@ impl KeyListing {
             Ok(Self {
                 connection,
                 first: Some(line),
-                is_in_hash_order,
                 left_count: stats.number("curr_items"),
                 is_safe_to_close: !is_before(SAFE_CLOSE_SINCE),
                 drain_timeout: if is_before(UNLOCKED_HASH_WALK_SINCE) {
@@ -123,12 +108,6 @@ impl KeyListing {
         } else {
             Err(reply_error(&line))
         }
-    }
-
-    /// Whether any beginning of the listing is a random sample. Otherwise the queues of all slab classes take turns,
-    /// each beginning with its oldest item.
-    pub(crate) const fn is_in_hash_order(&self) -> bool {
-        self.is_in_hash_order
     }
 
     /// The next item; `None` at the end.

@@ -9,7 +9,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use super::nodes::node_lists;
 use super::record::{RebalanceRecord, RebalanceStage};
-use crate::client::connection::key_listing::{Coverage, KeyListing};
+use crate::client::connection::key_listing::KeyListing;
 use crate::client::{CliContext, ClientError, ClientResult};
 use crate::cluster::Node;
 use crate::cluster::own_keys::is_own_key;
@@ -50,7 +50,7 @@ fn sample(
     for (index, node) in old.iter().enumerate() {
         let address = node_lists::address(node);
         context.progress.show(format!("{address}: listing keys"));
-        let mut listing = match KeyListing::begin(context, &address, Coverage::Complete) {
+        let mut listing = match KeyListing::begin(context, &address) {
             Err(ClientError::Connect { .. }) => {
                 sample.add_down_node(index);
                 continue;

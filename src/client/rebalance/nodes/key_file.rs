@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use rustix::fs::{Access, access};
 
-use crate::client::connection::key_listing::{Coverage, KeyListing};
+use crate::client::connection::key_listing::KeyListing;
 use crate::client::{Address, CliContext, ClientError, ClientResult};
 use crate::protocol::client::archive::ListedItem;
 
@@ -37,7 +37,7 @@ impl KeyFile {
         server: &Address,
         is_wanted: impl Fn(&[u8]) -> bool,
     ) -> ClientResult<Self> {
-        let mut listing = KeyListing::begin(context, server, Coverage::Complete)?;
+        let mut listing = KeyListing::begin(context, server)?;
         let mut wanted = create()?;
         while let Some(item) = listing.next()? {
             if is_wanted(&item.key) {

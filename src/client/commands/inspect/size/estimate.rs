@@ -3,13 +3,12 @@
 //! **The server may be in production.** Only a bounded part of its listing is read, without pauses. Values are then
 //! read one at a time, at a limited rate, and without counting as a use. They stay in this process's memory.
 
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::listing::{ServerStats, list};
-use super::sample::{Candidate, weight};
+use super::sample::Candidate;
 use super::vanished::estimate_vanished;
 use crate::client::connection::passive_read::PassiveRead;
 use crate::client::connection::reply_error;
@@ -37,6 +36,9 @@ const HEADER_SIZES: RangeInclusive<u64> = 32..=80;
 /// What larderd needs beyond the chunks of its items: for pages that are partly filled, and the ends of full ones.
 const PAGE_OVERHEAD: f64 = 1.04;
 
+/// The error that an estimate may have without a note.
+const ERROR_MAX: f64 = 0.1;
+
 /// The items that one sampled item stands for.
 #[derive(Clone, Debug)]
 pub(super) struct Share {
@@ -52,11 +54,13 @@ pub(super) struct Share {
 #[derive(Debug, Default)]
 pub(super) struct Estimate {
     pub(super) shares: Vec<Share>,
+    /// The memory of the items that no share stands for. They count without a gain.
+    pub(super) unsampled_bytes: f64,
     pub(super) listed_count: usize,
     pub(super) has_flash: bool,
-    /// The lowest `-m` that suits the server's options and its evictions, in bytes.
+    /// The lowest `-m` that suits the server's options, its evictions and the estimate's certainty, in bytes.
     pub(super) limit_min: u64,
-    /// Only a part of the items was listed, and not in random order.
+    /// The items that had no chance to be listed could change the result by more than `ERROR_MAX`.
     pub(super) is_biased: bool,
 }
 
@@ -83,7 +87,6 @@ pub(super) fn estimate(
         general: connection.stats(&[])?,
         settings: connection.stats_if_any(&[b"settings"])?,
         slabs: connection.stats(&[b"slabs"])?,
-        items: connection.stats_if_any(&[b"items"])?,
     };
     // The server's idle timeout could close it during the listing.
     drop(connection);
@@ -122,7 +125,7 @@ pub(super) fn estimate(
         ));
     }
 
-    let mut shares = measure(sample, threshold, &listed.class_weights)?;
+    let mut shares = measure(sample, threshold)?;
     estimate_vanished(&mut shares);
     // This also accounts for the items that were not listed.
     let scale = listed.memory / shares.iter().map(|it| it.memcached_bytes).sum::<f64>();
@@ -130,21 +133,25 @@ pub(super) fn estimate(
         share.memcached_bytes *= scale;
         share.larder_bytes *= scale;
     }
+    // A hidden item may need anything from almost nothing to all of its present memory.
+    let larder_bytes: f64 = shares.iter().map(|it| it.larder_bytes).sum();
+    let is_biased = listed.hidden_memory > ERROR_MAX * larder_bytes;
     Ok(Estimate {
         shares,
+        unsampled_bytes: listed.unsampled_memory,
         listed_count: listed.count,
         has_flash: stats.general.number("extstore_objects_used") > 0,
-        limit_min: limit_min(&stats),
-        is_biased: listed.is_biased,
+        limit_min: limit_min(&stats, is_biased),
+        is_biased,
     })
 }
 
-fn limit_min(stats: &ServerStats) -> u64 {
+fn limit_min(stats: &ServerStats, is_biased: bool) -> u64 {
     // A server that is short of memory holds fewer items than its clients want.
     let is_short = ["evictions", "store_no_memory"]
         .iter()
         .any(|name| stats.general.number(name) > 0);
-    let today = if is_short || stats.has_flash() {
+    let today = if is_short || is_biased || stats.has_flash() {
         stats.general.number("limit_maxbytes")
     } else {
         0
@@ -165,8 +172,9 @@ struct Reader {
 impl Reader {
     fn new(mut connection: ClientConnection, stats: &ServerStats) -> ClientResult<Self> {
         let begun = Instant::now();
-        let version = stats.general.get("version").and_then(ServerVersion::parse);
-        let lacks_meta = version.is_some_and(|version| version < ServerVersion::META);
+        let lacks_meta = stats
+            .version()
+            .is_some_and(|version| version < ServerVersion::META);
         let passive = if lacks_meta {
             PassiveRead::default()
         } else {
@@ -240,20 +248,13 @@ impl Reader {
     }
 }
 
-fn measure(
-    sample: Vec<(Candidate, Kept)>,
-    threshold: u64,
-    class_weights: &BTreeMap<u64, f64>,
-) -> ClientResult<Vec<Share>> {
-    let weight = |candidate: &Candidate| {
-        weight(candidate.memory, threshold) * class_weights.get(&candidate.class).unwrap_or(&1.0)
-    };
+fn measure(sample: Vec<(Candidate, Kept)>, threshold: u64) -> ClientResult<Vec<Share>> {
     // The daemon trains on a uniform sample, so the preference for large items must be undone.
     let mut total = 0.0;
     let mut small = Vec::new();
     for (candidate, kept) in &sample {
         if let Kept::Value(_, value) = kept {
-            total += weight(candidate);
+            total += candidate.weight(threshold);
             small.push((total, &value[..]));
         }
     }
@@ -272,7 +273,7 @@ fn measure(
             Kept::Compressed(memory) | Kept::Memory(memory) => *memory,
             Kept::Vanished => candidate.memory,
         };
-        let weight = weight(&candidate);
+        let weight = candidate.weight(threshold);
         Share {
             memcached_bytes: weight * candidate.memory as f64,
             larder_bytes: weight * memory as f64 * PAGE_OVERHEAD,

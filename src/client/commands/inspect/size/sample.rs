@@ -9,7 +9,7 @@ use std::collections::BinaryHeap;
 
 use crate::util::random::Random;
 
-/// Reading the key is the only way to learn its value, so the sample has just the key, the sizes and the class.
+/// Reading the key is the only way to learn its value, so the sample has just the key and the sizes.
 #[derive(Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct Candidate {
     pub(super) priority: u64,
@@ -18,7 +18,15 @@ pub(super) struct Candidate {
     pub(super) size: Option<u64>,
     /// What the item takes in memcached, in bytes.
     pub(super) memory: u64,
-    pub(super) class: u64,
+    /// `memory` plus that of the unlisted items that this one stands for.
+    weighted_memory: u64,
+}
+
+impl Candidate {
+    /// The number of items that this one stands for. `threshold` is the highest priority that was left out.
+    pub(super) fn weight(&self, threshold: u64) -> f64 {
+        threshold.max(self.weighted_memory) as f64 / self.memory as f64
+    }
 }
 
 pub(super) struct Sampler {
@@ -39,9 +47,15 @@ impl Sampler {
         }
     }
 
-    pub(super) fn offer(&mut self, key: Vec<u8>, size: Option<u64>, memory: u64, class: u64) {
+    pub(super) fn offer(
+        &mut self,
+        key: Vec<u8>,
+        size: Option<u64>,
+        memory: u64,
+        weighted_memory: u64,
+    ) {
         const STEPS: u64 = 1 << 24;
-        let priority = memory.saturating_mul(STEPS) / (1 + self.random.below(STEPS));
+        let priority = weighted_memory.saturating_mul(STEPS) / (1 + self.random.below(STEPS));
         if priority <= self.threshold {
             return;
         }
@@ -50,7 +64,7 @@ impl Sampler {
             key,
             size,
             memory,
-            class,
+            weighted_memory,
         }));
         if self.kept.len() > self.count_max
             && let Some(Reverse(lowest)) = self.kept.pop()
@@ -66,11 +80,6 @@ impl Sampler {
     }
 }
 
-/// The number of listed items that a sampled one stands for. `threshold` is the highest priority that was left out.
-pub(super) fn weight(memory: u64, threshold: u64) -> f64 {
-    (threshold as f64 / memory as f64).max(1.0)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -80,7 +89,7 @@ mod tests {
         let mut sampler = Sampler::new(4000, 1);
         for number in 0..200_000 {
             let memory = if number < 2000 { 9900 } else { 100 };
-            sampler.offer(Vec::new(), Some(memory), memory, 1);
+            sampler.offer(Vec::new(), Some(memory), memory, memory);
         }
         let (sample, beyond) = sampler.finish();
         for (part, threshold) in [
@@ -88,8 +97,8 @@ mod tests {
             (&sample[..1000], sample[1000].priority),
         ] {
             for memory in [100, 9900] {
-                let count = part.iter().filter(|it| it.memory == memory).count();
-                let total = count as f64 * weight(memory, threshold) * memory as f64;
+                let items = part.iter().filter(|it| it.memory == memory);
+                let total = items.map(|it| it.weight(threshold)).sum::<f64>() * memory as f64;
                 assert!(
                     (total / 19_800_000.0 - 1.0).abs() < 0.1,
                     "{memory}: {total}"
@@ -102,7 +111,7 @@ mod tests {
     fn a_short_listing_is_kept_whole() {
         let mut sampler = Sampler::new(3, 1);
         for memory in [100, 200, 300] {
-            sampler.offer(Vec::new(), Some(memory), memory, 1);
+            sampler.offer(Vec::new(), Some(memory), memory, memory);
         }
         let (sample, threshold) = sampler.finish();
         assert_eq!((sample.len(), threshold), (3, 0));

@@ -57,6 +57,13 @@ impl Memory {
         })
     }
 
+    const fn without_gain(bytes: f64) -> Self {
+        Self {
+            memcached: bytes,
+            larder: bytes,
+        }
+    }
+
     fn plus(self, other: Self) -> Self {
         Self {
             memcached: self.memcached + other.memcached,
@@ -152,6 +159,7 @@ fn notes(estimates: &[Estimate], shares: &[&Share], total: Memory) -> Vec<String
     let mut notes = Vec::new();
     let vanished = Memory::of(shares.iter().copied().filter(|it| it.has_vanished));
     let have_many_vanished = vanished.memcached > VANISHED_SHARE_MIN * total.memcached;
+    let is_biased = estimates.iter().any(|it| it.is_biased);
     let has_flash = estimates.iter().any(|it| it.has_flash);
     let measured_count = shares.iter().filter(|it| !it.has_vanished).count();
     if measured_count < SAMPLE_COUNT_MIN {
@@ -159,13 +167,17 @@ fn notes(estimates: &[Estimate], shares: &[&Share], total: Memory) -> Vec<String
         notes.push(format!(
             "The sample has only {count}, which is too few for a reliable estimate."
         ));
-    } else if total.gain() < GAIN_MIN && !have_many_vanished && !has_flash {
+    } else if total.gain() < GAIN_MIN && !have_many_vanished && !has_flash && !is_biased {
         notes.push(
             "There is little memory to gain, because these values do not compress.".to_owned(),
         );
     }
-    if estimates.iter().any(|it| it.is_biased) {
-        notes.push("The estimate is less certain, because memcached counts more items than it has listed. Before 1.6.19, it lists the oldest first and skips those in use. Over a slow link, fewer are listed, so run the command on its host.".to_owned());
+    if is_biased {
+        notes.push(
+            "The estimate is less certain, because many items were not listed. memcached before 1.6.26 can safely list \
+             only the newest cold items of each slab class, which may not be typical. Do not lower `-m` on this basis."
+                .to_owned(),
+        );
     }
     if have_many_vanished {
         let size = units::size(vanished.memcached);
@@ -196,10 +208,11 @@ fn notes(estimates: &[Estimate], shares: &[&Share], total: Memory) -> Vec<String
 
 pub(super) fn summarize(estimates: &[Estimate]) -> CommandOutput {
     let shares: Vec<&Share> = estimates.iter().flat_map(|it| &it.shares).collect();
-    let total = Memory::of(shares.iter().copied());
+    let mut rest = Memory::without_gain(estimates.iter().map(|it| it.unsampled_bytes).sum());
+    let total = Memory::of(shares.iter().copied()).plus(rest);
+    let has_items = total.memcached > 0.0;
     let measured_count = shares.iter().filter(|it| !it.has_vanished).count();
     let mut rows = Vec::new();
-    let mut rest = Memory::default();
     for (prefix, memory) in by_prefix(&shares, total.memcached, 1) {
         let is_large = memory.memcached >= ROW_SHARE_MIN * total.memcached;
         if is_large && rows.len() < ROW_COUNT_MAX {
@@ -208,7 +221,10 @@ pub(super) fn summarize(estimates: &[Estimate]) -> CommandOutput {
             rest = rest.plus(memory);
         }
     }
-    let limit = |it: &Estimate| whole(Memory::of(&it.shares).larder * HEADROOM).max(it.limit_min);
+    let limit = |it: &Estimate| {
+        let needed = Memory::of(&it.shares).larder + it.unsampled_bytes;
+        whole(needed * HEADROOM).max(it.limit_min)
+    };
     let limit_mib = estimates
         .iter()
         .map(|it| limit(it).div_ceil(1 << 20))
@@ -221,11 +237,11 @@ pub(super) fn summarize(estimates: &[Estimate]) -> CommandOutput {
         "sampled_items": measured_count,
         "memcached_bytes": whole(total.memcached),
         "larder_bytes": whole(total.larder),
-        "memory_limit_mib": (!shares.is_empty()).then_some(limit_mib),
+        "memory_limit_mib": has_items.then_some(limit_mib),
         "prefixes": rows.iter().map(row_json).collect::<Vec<_>>(),
         "notes": notes,
     });
-    if shares.is_empty() {
+    if !has_items {
         return (
             "memcached has no items to estimate from.\n".to_owned(),
             json,
