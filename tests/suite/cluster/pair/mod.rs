@@ -3,6 +3,7 @@
 //! `nodes.rs` runs the daemons, `haproxy.rs` runs HAProxy, and `network` gives each daemon a host of its own.
 //! `application.rs` is the client of these tests. Those with web frameworks are in `guides/pair.rs`.
 
+mod abandoned_write;
 mod application;
 mod dev;
 mod failover;
