@@ -181,7 +181,7 @@ pub(crate) const WORKERS: List = List {
         "worker" "Worker" "worker number";
         "busy_percent_10s" "CPU" "share of one core over the last 10 seconds";
         "busy_percent_1m" "CPU 1 min" "share of one core over the last minute";
-        "requests_per_s_10s" "Requests/s" "over the last 10 seconds";
+        "requests_per_s_10s" "Requests/s" "over the last 10 seconds; a multiget counts as one";
         "curr_connections" "Connections" "currently open connections";
         "bytes_read" "Received" "bytes received since startup";
         "bytes_written" "Sent" "bytes sent since startup";
@@ -249,7 +249,7 @@ pub(crate) const SIZES: List = List {
         let sampled = match report.number("sampled_one_in") {
             0 => String::new(),
             one_in => format!(
-                "Estimated from recent requests, sampling one key in {}. Unreliable while the cache warms up.",
+                "Estimated from recent requests, sampling one key in {}. Unreliable in the first hours after a start or `larder load`.",
                 count(one_in)
             ),
         };
@@ -257,7 +257,8 @@ pub(crate) const SIZES: List = List {
         let times = format!("{}.{} times as many", percent / 100, percent / 10 % 10);
         let compressed = match (report.word("compresses") == "yes", percent) {
             (_, 0) => String::new(),
-            (_, ..110) => "Compression would fit no more of these items.".to_owned(),
+            (true, ..110) => "Further compression would fit no more of these items.".to_owned(),
+            (false, ..110) => "Compression would fit no more of these items.".to_owned(),
             (true, _) => format!(
                 "Compression can fit {times} of these items as now, once less than a quarter of the memory is free."
             ),

@@ -177,7 +177,7 @@ def the_chart_has_latency_and_events(browser):
         page.open(OPEN)
         is_live(page)
         titles = page.eval(texts("#charts h2"))
-        assert titles == ["Requests", "Hit ratio", "Latency (p99)", "Errors"], titles
+        assert titles == ["Operations", "Hit ratio", "Latency (p99)", "Errors"], titles
         assert page.eval(texts("#hits-plot .value")) == ["0 %", "50 %", "100 %"]
         page.await_true("[...document.querySelectorAll('.plot')].every(plot => plot.querySelector('.time'))")
 

@@ -19,7 +19,7 @@
 
   // Charts by tile: title, number format, step of its prefixes, and the lines with their series or a function.
   const CHARTS = {
-    requests: ['Requests', perSecond, 1000, { gets: 'gets', sets: 'sets', others: 'others' }],
+    requests: ['Operations', perSecond, 1000, { gets: 'gets', sets: 'sets', others: 'others' }],
     hits: ['Hit ratio', percent, 1000, { 'of gets': (at) => (at('gets') > 0 ? 100 * at('hits') / at('gets') : null) }],
     latency: ['Latency (p99)', duration, 1000, { get: 'get_p99_us', set: 'set_p99_us' }],
     errors: ['Errors', perSecond, 1000, { failed: 'errors', refused: 'refused' }],

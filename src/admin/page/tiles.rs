@@ -83,7 +83,8 @@ fn signals(history: &History, minute: &[&Point]) -> [Reading; 4] {
     [
         Reading {
             tile: Tile::Requests,
-            label: "Requests",
+            // Each key of a multiget counts, unlike in the requests of workers and clients.
+            label: "Operations",
             value: per_s(history.last().map_or(0.0, requests)),
             caption: format!("get {}, set {}", rate(Gets), rate(Sets)),
             trend: requests,
