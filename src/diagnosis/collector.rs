@@ -104,6 +104,7 @@ impl Collector {
                 slow_log: SlowLogMetrics::of(&registry.slow().newest(), now.unix_s),
             }),
             trends: Trends::find(history, now.unix_s),
+            touch_hits: self.command_mix.recent_touch_hits(now.uptime_s),
             command_changes: self.command_mix.changes(now.uptime_s),
             startup: self.startup.report,
             reply_growth,

@@ -84,7 +84,7 @@ pub struct Sampler {
     /// The two halves of the address of the client that is being served, or zero.
     client: [Counter; 2],
     /// The uptime and the client of the latest value that had already expired when it was stored.
-    pub(crate) expired_store: Mutex<Option<(u32, IpAddr)>>,
+    pub(crate) expired_store: Mutex<Option<(u32, Option<IpAddr>)>>,
 }
 
 #[derive(Debug)]
@@ -223,7 +223,7 @@ impl Sampler {
 
     pub(crate) fn note_expired_store(&self, now_s: u32) {
         if let Some(mut latest) = self.expired_store.try_lock() {
-            *latest = self.client().map(|client| (now_s, client));
+            *latest = Some((now_s, self.client()));
         }
     }
 

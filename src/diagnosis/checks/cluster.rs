@@ -96,6 +96,12 @@ fn report_unreachable_nodes(cluster: &ClusterMetrics, out: &mut Diagnoses<'_>) {
     format!("check the node's host and network, and start larderd there; if the node is gone for good, {removal}") }
 }
 
+/// Whether clients may be asking this node for the keys of another one. The nodes of a pair have the same keys.
+pub(super) fn has_unreachable_shard(cluster: &ClusterMetrics) -> bool {
+    let mut unreachable = in_state(cluster, NodeHealth::Unreachable);
+    cluster.pair.is_none() && (unreachable.next().is_some() || !cluster.silent.is_empty())
+}
+
 fn in_state(cluster: &ClusterMetrics, state: NodeHealth) -> impl Iterator<Item = &NodeMetrics> {
     let nodes = cluster.nodes.iter();
     nodes.filter(move |node| node.state == Some(state))

@@ -114,8 +114,9 @@ pub(super) fn memory_for_working_set(metrics: &ServerMetrics) -> Fix {
     match enough.min_by_key(|size| size.percent) {
         Some(size) => {
             let needed = rounded(size.memory as f64 / f64::from(1 << 20));
+            let hits = rounded(size.hit_percent);
             fix!(
-                "{}; the working set needs an estimated {needed} MiB or more",
+                "{}; an estimated {needed} MiB would raise the hit ratio to {hits} %",
                 more
             )
         }
@@ -530,12 +531,18 @@ pub(super) fn stores(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         fix!("raise {}, or have clients compress or split large values", ItemSize) }
     }
     if let Some((severity, expired)) = events(metrics, &metrics.events[StoreExpired], Warning) {
+        let seen = format!("values that were already expired when stored or touched: {expired}");
+        if metrics.events[StoreExpired].recent > 0 && metrics.has_expired_stores == Some(false) {
+            return report! { out, Note; "{seen}; none was stored that way recently";
+            "a touch with a time in the past removes its item, which is how MediaWiki releases a lock";
+            fix!("if the items should have been kept, {}", past_expiry_fix()) };
+        }
         // The `hits` check may already have warned about the same writes, and it names their prefix.
         let is_reported = out.has_warning_to(Goal::CorrectExpiry);
         let client = latest_sender(&metrics.events[StoreExpired]);
         out.add(
             if is_reported { Note } else { severity },
-            format!("values that were already expired when stored or touched: {expired}{client}"),
+            format!("{seen}{client}"),
             "their expiry was a Unix time in the past, so no client can read them",
             past_expiry_fix(),
         );

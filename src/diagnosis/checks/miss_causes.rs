@@ -3,6 +3,7 @@
 //! larderd measures why a sample of the missing keys left the store. Without that measurement, as with memcached or
 //! with very few keys, the cause is inferred from counters and timing.
 
+use super::cluster::has_unreachable_shard;
 use super::conflicts::ACL_FIX;
 use super::memory::{
     MemoryNeed, SETTLED_AFTER_S, limit_before_lowering_mib, memory_for_working_set, memory_need,
@@ -48,6 +49,8 @@ const WRITE_FAILURES: [FailureKind; 6] = [
 /// A cache does not warm up if its misses are for keys that do not exist, as with a static table.
 pub(super) const IF_REFILLED: &str =
     "if clients store the keys that miss, wait for the hit ratio to rise";
+
+pub(super) const FAILOVER_FIX: &str = "repair the unreachable node first, because clients that fail over ask this node for its keys; the check `cluster` names it";
 
 const EXPIRY_FIX: &str = "use longer TTLs, unless clients rely on this expiry, for example to end sessions or to see fresh data";
 
@@ -665,9 +668,16 @@ fn additional_gets(metrics: &ServerMetrics) -> Option<Explanation> {
         MemoryNeed::More | MemoryNeed::Unknown => "",
         MemoryNeed::Enough | MemoryNeed::Less => "; more memory would probably not help",
     };
+    let fix = if has_unreachable_shard(&metrics.cluster) {
+        FAILOVER_FIX.to_owned()
+    } else {
+        format!(
+            "use `larder clients` to look for a crawler or script that reads each key once{memory}"
+        )
+    };
     Some(CauseKind::Uncertain.with(
         format!("gets rose from {before} to {now} per second{client}, for {keys} that are not in the cache"),
-        format!("use `larder clients` to look for a crawler or script that reads each key once{memory}"),
+        fix,
     ))
 }
 

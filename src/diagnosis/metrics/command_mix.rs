@@ -5,6 +5,7 @@
 
 use super::table::{Row, stats_table};
 use crate::stats::Totals;
+use crate::stats::recent::PERIOD_S;
 use crate::stats::window::Window;
 
 const STEP_S: u32 = 10;
@@ -74,6 +75,15 @@ impl CommandMix {
             // `stats reset` loses the commands of one second.
             *sum += count.saturating_sub(*last) as f32;
         }
+    }
+
+    /// The touches that have found their item in the last five minutes.
+    #[expect(clippy::cast_possible_truncation, reason = "a sum of counts")]
+    pub(crate) fn recent_touch_hits(&self, now_s: u32) -> u64 {
+        let steps = self.steps.recent(now_s);
+        let recent = steps.filter(|(start_s, _)| now_s.saturating_sub(*start_s) <= PERIOD_S);
+        let hits = recent.map(|(_, [_, _, _, [touches, missed, _], ..])| touches - missed);
+        hits.sum::<f32>() as u64
     }
 
     pub(crate) fn changes(&self, now_s: u32) -> Vec<CommandChange> {

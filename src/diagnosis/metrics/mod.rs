@@ -57,6 +57,7 @@ stats_table! {
         connections_max: u64 = "max_connections",
         listen_disabled_num: u64,
         memory_limit: u64 = "limit_maxbytes",
+        touch_hits: u64,
         evicted_unfetched: u64,
         slabs_moved: u64,
         flash_pages_free: u64 = "extstore_pages_free",
@@ -92,6 +93,9 @@ pub(crate) struct ServerMetrics {
     /// The seconds that the recent counts and `get_p99_us` cover. For memcached, that is one second.
     pub(crate) period_s: u64,
     pub(crate) events: Events,
+    pub(crate) recent_touch_hits: u64,
+    /// Whether any of the recent `store_expired` come from stores, and not from touches.
+    pub(crate) has_expired_stores: Option<bool>,
     pub(crate) get_p99_us: Option<u64>,
     pub(crate) trends: Trends,
     pub(crate) command_changes: Vec<CommandChange>,
@@ -142,6 +146,8 @@ impl ServerMetrics {
             larder,
             period_s: recent.period_s,
             events: recent.events.with_totals(&totals),
+            recent_touch_hits: recent.touch_hits,
+            has_expired_stores: recent.has_expired_stores,
             get_p99_us: recent.get_p99_us,
             trends: recent.trends,
             command_changes: recent.command_changes,

@@ -25,6 +25,10 @@ stats_table! {
         period_s: u64,
         /// Counters of `stats` over that period.
         events: Events = "",
+        /// Includes the hits of `gat`.
+        touch_hits: u64,
+        /// Whether a value was stored with an expiry in the past. `store_expired` also counts such touches.
+        has_expired_stores: Option<bool>,
         /// Absent if there were too few gets.
         get_p99_us: Option<u64>,
         pressure: Option<PressureMetrics> = "",

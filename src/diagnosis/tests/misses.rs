@@ -426,7 +426,11 @@ fn an_outgrown_cache_is_told_how_much_memory_it_needs() {
         &metrics,
         "hits",
         Warning,
-        &["working set may not fit", "raise -m", "128 MiB"],
+        &[
+            "working set may not fit",
+            "raise -m",
+            "128 MiB would raise the hit ratio to",
+        ],
     );
 }
 
@@ -629,4 +633,32 @@ fn grace_is_advised_only_for_a_stampede_and_with_its_condition() {
         Warning,
         &["--grace", "without sessions, locks"],
     );
+}
+
+#[test]
+fn additional_gets_are_not_blamed_on_a_crawler_while_a_node_is_unreachable() {
+    let mut metrics = with_new_prefix(800.0);
+    let all = traffic(&mut metrics);
+    all.prefixes.truncate(1);
+    all.prefixes[0].now = all.total.now;
+    metrics.cluster.silent = vec!["192.0.2.2:11211".to_owned()];
+    for (evictions, severity) in [(0, Note), (5000, Warning)] {
+        metrics.events[Evictions] = recent(evictions);
+        expect(&metrics, "hits", severity, &["unreachable node"]);
+        let text = format!("{:?}", find(&metrics, "hits"));
+        assert!(!text.contains("crawler") && !text.contains("new feature"));
+    }
+}
+
+#[test]
+fn a_few_missing_gets_beside_many_touches_are_a_note_unless_items_are_lost() {
+    for (cause, touch_hits, severity) in [
+        (MissCause::NewKey, 300_000, Warning),
+        (MissCause::NewKey, 3_000_000, Note),
+        (MissCause::Evicted, 3_000_000, Warning),
+    ] {
+        let mut metrics = server(0, 0, cause);
+        metrics.recent_touch_hits = touch_hits;
+        expect(&metrics, "hits", severity, &[]);
+    }
 }

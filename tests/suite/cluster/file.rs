@@ -252,3 +252,23 @@ fn invalid_cluster_settings_are_reported() {
         assert_eq!(checked.code, ended.code, "{flags:?}: {}", checked.stderr);
     }
 }
+
+#[test]
+fn a_refused_list_is_reported_until_it_is_corrected() {
+    larder_test_support::long_running!();
+    let others = [(); 2].map(|()| Server::start(&[]));
+    let [first, second] = others.each_ref().map(node);
+    let mut cluster = FileCluster::start(&format!("version 1\n{first}\n"));
+    let is_reported = |cluster: &FileCluster| {
+        [&["doctor", "--json"], &["cluster", "nodes"]].map(|command| {
+            let output = larder(&name(cluster.server()), command, b"");
+            String::from_utf8_lossy(&output.stdout).contains("not above")
+        })
+    };
+    cluster.write(&format!("version 1\n{second}\n"));
+    assert!(wait_until(|| is_reported(&cluster) == [true; 2]));
+    cluster.restart();
+    assert!(wait_until(|| is_reported(&cluster) == [true; 2]));
+    cluster.write(&format!("version 2\n{second}\n"));
+    assert!(wait_until(|| is_reported(&cluster) == [false; 2]));
+}

@@ -70,3 +70,22 @@ fn a_slow_clock_is_named_with_its_host_and_an_existence_check_is_healthy() {
         site.pass_ten_seconds();
     });
 }
+
+#[test]
+fn a_lock_that_is_released_by_a_touch_is_healthy() {
+    let mut site = Site::start(&[]);
+    let past = site.client.stat("time") - 60;
+    // A store that lies outside of doctor's window must not make the touches suspect.
+    site.client.ask(
+        format!("set token 0 {past} 1\r\nx\r\nget token\r\n"),
+        "STORED\r\nEND\r\n",
+    );
+    for _ in 0..40 {
+        site.client.ask(
+            format!("add lock 0 10 1\r\nx\r\ntouch lock {past}\r\n"),
+            "STORED\r\nTOUCHED\r\n",
+        );
+        site.pass_ten_seconds();
+    }
+    site.expect_verdict("FINE");
+}

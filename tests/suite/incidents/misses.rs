@@ -173,3 +173,19 @@ fn evictions_that_lower_the_hit_ratio_by_a_few_points() {
         site.request_pages("page");
     });
 }
+
+#[test]
+fn sessions_that_are_read_with_gat_outweigh_a_probe_that_misses() {
+    let mut site = Site::start(&[]);
+    for _ in 0..70 {
+        site.store_pages();
+        site.client
+            .list(&format!("gat 1800{}", " page:1".repeat(600)));
+        site.client.list(&format!("get{}", " probe".repeat(40)));
+        site.pass_ten_seconds();
+    }
+    site.expect_verdict("FINE");
+    let output = site.doctor(&["--json"]);
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(text.contains("hits of `gat` and `touch`"), "{text}");
+}

@@ -4,8 +4,9 @@
 mod added;
 
 use self::added::{absent_lookups, added_traffic, has_only_gained_misses, includes};
+use super::cluster::has_unreachable_shard;
 use super::miss_causes::{
-    CauseKind, explain, explain_prefix, misses_and_stores, mostly_from, stampede,
+    CauseKind, FAILOVER_FIX, explain, explain_prefix, misses_and_stores, mostly_from, stampede,
 };
 use super::percent;
 use crate::diagnosis::CheckName;
@@ -31,6 +32,9 @@ const MISS_RISE_MIN: f64 = 1.25;
 
 /// Below this hit ratio in percent, storing items is almost useless, whatever the application intends.
 const USELESS_PERCENT: f64 = 15.0;
+
+/// With this many touch hits per get, the gets say little about the cache, because `gat` counts as a touch.
+const TOUCHES_PER_GET_MIN: u64 = 10;
 
 /// A prefix is judged on its own if it has this share of the gets, this many sampled gets, and this many misses per
 /// second.
@@ -80,7 +84,7 @@ fn drop_of_all_keys(metrics: &ServerMetrics, fall: HitRatioDrop, out: &mut Diagn
         "if these misses reach a database, store the results, and also empty ones if clients may learn late of a new entry, which rules out denylists and locks" };
     }
     if let Some(group) = added_traffic(metrics).first() {
-        return report_added_traffic(&seen, group, out);
+        return report_added_traffic(metrics, &seen, group, out);
     }
     let cause = explain(metrics);
     let misses = fall.gets * (1.0 - fall.now / 100.0);
@@ -100,10 +104,21 @@ fn drop_of_all_keys(metrics: &ServerMetrics, fall: HitRatioDrop, out: &mut Diagn
     out.add(severity, cause.after(&seen), MEANING, cause.fix);
 }
 
-fn report_added_traffic(seen: &str, group: &KeyGroup, out: &mut Diagnoses<'_>) {
+fn report_added_traffic(
+    metrics: &ServerMetrics,
+    seen: &str,
+    group: &KeyGroup,
+    out: &mut Diagnoses<'_>,
+) {
     let keys = keys(group);
     let client = mostly_from(group.miss_client.as_deref());
-    report! { out, Note; "{seen}; possible cause: additional gets for {keys} miss{client}, while the existing traffic seems to hit as before";
+    let seen = format!(
+        "{seen}; possible cause: additional gets for {keys} miss{client}, while the existing traffic seems to hit as before"
+    );
+    if has_unreachable_shard(&metrics.cluster) {
+        return out.add(Note, seen, MEANING, FAILOVER_FIX);
+    }
+    report! { out, Note; "{seen}";
     "this is normal for a new feature whose keys are not cached yet, or are meant to be absent, such as request IDs";
     "if these misses overload a database, use `larder clients` to look for a crawler, and check \
     whether the keys contain a timestamp or a random part" }
@@ -133,6 +148,12 @@ fn steady_ratio(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         return;
     }
     let share = percent(hits, gets);
+    let touch_hits = if has_recent {
+        metrics.recent_touch_hits
+    } else {
+        metrics.general.touch_hits
+    };
+    let is_mostly_touched = touch_hits / gets >= TOUCHES_PER_GET_MIN;
     let gets = count(gets);
     // There are too few recent gets to judge the hit ratio. Fall back to the totals since startup only if the server
     // cannot report recent counts.
@@ -159,6 +180,12 @@ fn steady_ratio(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         return report! { out, Fine; "{seen}, and has recovered to {minute} % in the last minute" };
     }
     let cause = explain(metrics);
+    let is_harmful = matches!(cause.kind, CauseKind::Loss | CauseKind::FailedWrites);
+    if is_mostly_touched && !is_harmful {
+        let touch_hits = count(touch_hits);
+        let seen = format!("{seen}, not counting {touch_hits} hits of `gat` and `touch`");
+        return out.add(Note, cause.after(&seen), MEANING, cause.fix);
+    }
     let severity = if is_consequence(metrics, cause.kind, out) {
         Note
     } else {

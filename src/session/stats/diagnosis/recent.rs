@@ -1,5 +1,7 @@
 //! Answers `stats recent`, `stats traffic` and `stats failures`. Their fields are declared in `src/diagnosis/metrics`.
 
+use std::net::IpAddr;
+
 use crate::auth::Permission;
 use crate::config::Config;
 use crate::diagnosis::metrics::failures::FailureMetrics;
@@ -69,6 +71,8 @@ pub(crate) fn recent(shared: &Shared, now: Now) -> RecentStats {
         .recent(&shared.registry, &shared.history.lock(), now);
     let counts = shared.current_counts(now);
     let report = counts.report();
+    let has_expired_stores = latest_expired_store(shared)
+        .is_some_and(|(stored_s, _)| now.uptime_s.saturating_sub(stored_s) <= report.period_s);
     RecentStats {
         period_s: report.period_s.into(),
         events: Events(RecentCounter::ALL.map(|counter| EventCounts {
@@ -76,10 +80,19 @@ pub(crate) fn recent(shared: &Shared, now: Now) -> RecentStats {
             last_s: report.last_s[counter as usize].map(u64::from),
             ..client_of(counter, shared, &counts)
         })),
+        has_expired_stores: Some(has_expired_stores),
         get_p99_us: report.get_p99_ns.map(|ns| ns.div_ceil(1000)),
         flushes: shared.prefix_flushes.lock().total(now.uptime_s),
         ..collected
     }
+}
+
+/// The uptime and the client of the latest store, as opposed to a touch, with an expiry in the past.
+fn latest_expired_store(shared: &Shared) -> Option<(u32, Option<IpAddr>)> {
+    let workers = shared.registry.workers().iter();
+    workers
+        .filter_map(|it| *it.sampler.expired_store.lock())
+        .max()
 }
 
 /// The fields that name the client behind a counter.
@@ -96,11 +109,7 @@ fn client_of(counter: RecentCounter, shared: &Shared, counts: &RecentCounts) -> 
             Some(shared.authenticator.failed_logins.last()).filter(|client| !client.is_empty())
         }
         RecentCounter::StoreExpired => {
-            let workers = shared.registry.workers().iter();
-            let latest = workers
-                .filter_map(|it| *it.sampler.expired_store.lock())
-                .max();
-            latest.map(|(_, client)| client.to_string())
+            latest_expired_store(shared).and_then(|(_, client)| Some(client?.to_string()))
         }
         RecentCounter::Requests if load.busiest_requests > 0 => {
             event.client_percent =
