@@ -348,8 +348,8 @@ impl Users {
         can_have_user && self.certificate(subject).is_none()
     }
 
-    /// The pattern of a line that lets anonymous clients write every key, such as `*@:11211`.
-    pub(crate) fn open_listener(&self) -> Option<&str> {
+    /// The most recently used line that lets anonymous clients write every key, such as `user *@:11211 +@all`.
+    pub(crate) fn open_listener(&self) -> Option<&Identity> {
         self.passwordless.open_listener()
     }
 

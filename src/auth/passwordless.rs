@@ -6,6 +6,7 @@
 //! If no `cert` line matches, or the user has reached its `conns=` limit, the client is treated as unauthenticated. A
 //! client can switch to another user with SASL at any time.
 
+use std::cmp::Reverse;
 use std::net::SocketAddr;
 
 use super::{CertificateSubject, Identity};
@@ -145,11 +146,11 @@ impl PasswordlessUsers {
         (!best.permissions().is_none()).then_some(best)
     }
 
-    pub(super) fn open_listener(&self) -> Option<&str> {
-        let mut identities = self.anonymous.iter().map(|(_, identity)| identity);
+    pub(super) fn open_listener(&self) -> Option<&Identity> {
+        let identities = self.anonymous.iter().map(|(_, identity)| identity);
         identities
-            .find(|it| it.permissions().may_write_every_key())
-            .map(Identity::name)
+            .filter(|it| it.permissions().may_write_every_key())
+            .min_by_key(|it| Reverse(it.rights().last_anonymous_client_s()))
     }
 
     pub(super) fn identities(&self) -> impl Iterator<Item = &Identity> {

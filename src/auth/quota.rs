@@ -66,6 +66,20 @@ impl UserQuota {
     pub fn connections(&self) -> u32 {
         self.usage.connections.load(Ordering::Relaxed)
     }
+
+    /// Records that a new client has used this `user *` line instead of logging in.
+    pub(crate) fn note_anonymous_client(&self, now_s: u32) {
+        let at_s = now_s.saturating_add(1);
+        self.usage.anonymous_client_s.store(at_s, Ordering::Relaxed);
+    }
+
+    /// The uptime in seconds at the last call of [`Self::note_anonymous_client`].
+    pub(crate) fn last_anonymous_client_s(&self) -> Option<u32> {
+        self.usage
+            .anonymous_client_s
+            .load(Ordering::Relaxed)
+            .checked_sub(1)
+    }
 }
 
 #[derive(Debug)]
@@ -83,6 +97,8 @@ struct Usage {
     connections: AtomicU32,
     /// Second of uptime in the upper 32 bits, requests in that second in the lower.
     requests: AtomicU64,
+    /// One more than the uptime in seconds at which an anonymous client last connected, or zero.
+    anonymous_client_s: AtomicU32,
 }
 
 impl Usage {

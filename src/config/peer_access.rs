@@ -21,8 +21,6 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
 
     let credentials = &config.cluster.copies_credentials;
     let has_certificate = credentials.cert_file.is_some();
-    // The users file can map a certificate to a user, but only a listener that asks for certificates ever sees one.
-    let may_authenticate_by_certificate = has_certificate && strongest >= Some(verify::REQUEST);
     let warnings = [
         (
             weakest.is_some() && credentials.ca_file.is_none(),
@@ -39,7 +37,7 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
         (
             config.users_file().is_some()
                 && credentials.user.is_none()
-                && !may_authenticate_by_certificate,
+                && !may_authenticate_by_certificate(config, &listeners),
             "it requires authentication; set --replication-user NAME and --replication-password-file FILE",
         ),
     ];
@@ -49,6 +47,30 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
             format!("{option}: cannot replicate to a peer with this node's settings: {cause}")
         })
         .collect()
+}
+
+impl Config {
+    /// The `ADDRESS:PORT` of each listener on which peers may have to log in with the password of `--replication-user`.
+    pub(crate) fn peer_login_listeners(&self) -> Vec<String> {
+        let listeners = peer_listeners(self);
+        if self.cluster.copies_credentials.user.is_none()
+            || may_authenticate_by_certificate(self, &listeners)
+        {
+            return Vec::new();
+        }
+        listeners
+            .iter()
+            .map(|listen| unresolved_address(listen).to_string())
+            .collect()
+    }
+}
+
+/// The users file can map a certificate to a user, but only a listener that asks for certificates ever sees one.
+fn may_authenticate_by_certificate(config: &Config, listeners: &[Listen]) -> bool {
+    config.cluster.copies_credentials.cert_file.is_some()
+        && listeners
+            .iter()
+            .any(|listen| config.tls_of(listen) >= Some(verify::REQUEST))
 }
 
 /// Returns the listeners that peers may connect to: those on the advertised port, and among them the ones that other

@@ -17,7 +17,7 @@ use crate::config::flags;
 use crate::config::parse::{self, StartAction};
 use crate::config::value::show_bytes;
 use crate::server::{check_cluster_files, check_replication_credentials, fit_connection_limit};
-use crate::session::Shared;
+use crate::session::{Authenticator, Shared};
 
 /// A part of a reload has failed, and the reason has been logged.
 #[derive(Debug)]
@@ -54,6 +54,9 @@ impl Reload {
             ("settings", self.reload_settings()),
             ("cluster", self.check_cluster()),
         ];
+        if let Some(warning) = Authenticator::replication_warning(&self.config) {
+            log::warn!("{warning}");
+        }
         let failed = parts.iter().filter(|(_, result)| result.is_err());
         let failed: Vec<&str> = failed.map(|(name, _)| *name).collect();
         let pending: Vec<&str> = changes(&self.initial, &self.config)

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::acl::reload;
 use crate::support::packet::Packet;
-use crate::support::process::{is_root, test_timeout, test_timeout_s};
+use crate::support::process::{is_root, test_timeout, test_timeout_s, wait_until};
 use crate::support::third_party::{Library, Tunnel, needs};
 use crate::support::{Authority, Client, Server, path_text, server, text_file};
 
@@ -475,4 +475,43 @@ fn unreadable_secrets_stop_the_start() {
         assert!(ended.code.is_some_and(|code| code != 0), "{flags:?}");
         assert!(ended.stderr.contains(file), "{flags:?}: {}", ended.stderr);
     }
+}
+
+#[test]
+fn an_anonymous_client_counts_only_for_the_line_that_admitted_it() {
+    let [closed, open] = [(); 2].map(|()| server::free_port());
+    let rest = "foo:bar\nuser *@unix +@all\n";
+    let users = text_file(&format!("{rest}user *@:{open} +@all\n"));
+    let listen = format!("-l127.0.0.1:{closed},127.0.0.1:{open}");
+    let server = Server::start_bare(&[&listen, "-Y", path_text(users.path())]);
+    let mut operator = Client::tcp((Ipv4Addr::LOCALHOST, closed).into());
+    operator.ask("set _ 0 0 7\r\nfoo bar\r\n", "STORED\r\n");
+    let mut stat = |name| operator.find_stat("stats larder", name);
+    Client::tcp((Ipv4Addr::LOCALHOST, open).into()).ask("mn\r\n", "MN\r\n");
+    assert_eq!(stat("open_listener"), Some(format!("*@:{open}")));
+    assert!(stat("open_listener_idle_s").is_some());
+
+    std::fs::write(users.path(), rest).expect("a file");
+    server.signal(rustix::process::Signal::HUP);
+    assert!(wait_until(
+        || stat("open_listener").as_deref() == Some("*@unix")
+    ));
+    assert_eq!(stat("open_listener_idle_s"), None);
+}
+
+#[test]
+fn a_listener_is_unused_until_a_client_sends_something() {
+    let [new, old] = [(); 2].map(|()| server::free_port());
+    let _server = Server::start_bare(&[&format!("-l127.0.0.1:{new},127.0.0.1:{old}")]);
+    let mut operator = Client::tcp((Ipv4Addr::LOCALHOST, new).into());
+    let mut used_count = || {
+        let lines = operator.list("stats conns");
+        lines.iter().filter(|it| it.contains(":unused_s ")).count()
+    };
+    let mut monitor = Client::tcp((Ipv4Addr::LOCALHOST, old).into());
+    monitor.finish_sending();
+    monitor.expect_close();
+    assert_eq!(used_count(), 1);
+    Client::tcp((Ipv4Addr::LOCALHOST, old).into()).ask("mn\r\n", "MN\r\n");
+    assert_eq!(used_count(), 2);
 }

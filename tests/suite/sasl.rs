@@ -330,3 +330,33 @@ fn users_are_reloaded_while_sasl_clients_log_in() {
         server.log()
     );
 }
+
+#[test]
+fn a_login_on_an_open_port_does_not_count_as_an_anonymous_client() {
+    for has_text_login in [true, false] {
+        let port = server::free_port();
+        let users = text_file(&format!("foo:bar\nuser *@:{port} +@read +@write\n"));
+        let users = path_text(users.path());
+        let listen = format!("-l127.0.0.1:{port}");
+        let server = if has_text_login {
+            Server::start_bare(&[&listen, "-S", "-Y", users])
+        } else {
+            Server::start_bare_with(&[&listen, "-S"], &[("MEMCACHED_SASL_PWDB", users)])
+        };
+        let mut client = Client::tcp(server.address());
+        assert_eq!(ask(&mut client, &Packet::new(LIST, "")).0, 0);
+        assert_eq!(plain(&mut client, "foo", "bar"), 0);
+        let mut was_used = || {
+            client.send(Packet::new(STAT, "larder").bytes(7));
+            let names = std::iter::from_fn(|| Reply::take(&mut client)).map(|reply| reply.key);
+            let names = names.take_while(|name| !name.is_empty());
+            names.filter(|name| name == b"open_listener_idle_s").count() == 1
+        };
+        assert!(!was_used());
+
+        let mut anonymous = Client::tcp(server.address());
+        assert_eq!(ask(&mut anonymous, &Packet::new(LIST, "")).0, 0);
+        assert!(is_served(&mut anonymous));
+        assert!(was_used());
+    }
+}

@@ -27,6 +27,7 @@ use crate::config::{Config, flags};
 use crate::net::fd_store::Endpoint;
 use crate::net::tls::ServerTls;
 use crate::server::{self, Server};
+use crate::session::Authenticator;
 use paths::DaemonUser;
 use report::CheckReport;
 
@@ -45,6 +46,9 @@ pub(super) fn run(
         check_pair(config, &mut report);
     }
     report.require(Server::check(config));
+    if let Some(warning) = Authenticator::replication_warning(config) {
+        report.caveat("--replication-user", warning);
+    }
     report.require(admin::check(config));
     report.require(ServerTls::load_for_admin(config));
     if config.drop_privileges {

@@ -147,7 +147,8 @@ impl fmt::Display for PeerError {
                 "authentication failure; check `replication-user` and the password in `replication-password-file`"
             }
             Self::PermissionDenied => {
-                "permission denied; `replication-user` needs `+@all` without a key prefix in the peer's users file"
+                "permission denied; `replication-user` needs `+@all` without a key prefix in the peer's users file, \
+                 and so does a `user *` line for this port, which applies instead of the password"
             }
             Self::InvalidReply => "its reply is invalid",
         })

@@ -72,7 +72,7 @@ pub(crate) struct ListenerInfo {
     /// Client certificate mode (`config::tls::verify`). `None` without TLS.
     pub(crate) tls: Option<u8>,
     name: Arc<str>,
-    /// One more than the uptime in seconds at which a client last connected or sent input, or zero.
+    /// One more than the uptime in seconds at which a client last sent input, or zero. A port monitor sends none.
     used_s: AtomicU32,
 }
 
@@ -448,7 +448,6 @@ impl ConnectionTable {
         accepted: AcceptInfo,
     ) -> Arc<ConnectionInfo> {
         let id = self.count.fetch_add(1, Ordering::Relaxed) + 1;
-        accepted.listener.note_use(accepted.now_s);
         if id.is_multiple_of(HOST_SAMPLE_INTERVAL) {
             self.sample_host(accepted.peer.map(|(ip, _)| ip));
         }

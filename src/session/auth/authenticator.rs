@@ -74,6 +74,13 @@ fn load(
     })
 }
 
+const fn users_format(config: &Config) -> UsersFormat {
+    match config.auth_file {
+        Some(_) => UsersFormat::AuthFile,
+        None => UsersFormat::SaslPwdb,
+    }
+}
+
 /// The known users, and the protocols over which they can authenticate.
 #[derive(Default)]
 pub struct Authenticator {
@@ -85,17 +92,12 @@ pub struct Authenticator {
     pub(crate) sasl: bool,
     /// Version of the loaded users file. Each reload increments it.
     generation: AtomicU32,
-    /// One more than the uptime in seconds at which a client last connected that may write every key anonymously.
-    open_client_s: AtomicU32,
     pub failed_logins: FailedLoginLog,
 }
 
 impl Authenticator {
     pub fn open(config: &Config) -> Result<Self, FileError> {
-        let format = match config.auth_file {
-            Some(_) => UsersFormat::AuthFile,
-            None => UsersFormat::SaslPwdb,
-        };
+        let format = users_format(config);
         Ok(Self {
             database: config
                 .users_file()
@@ -104,8 +106,31 @@ impl Authenticator {
             text: config.auth_file.is_some(),
             sasl: config.sasl,
             generation: AtomicU32::new(0),
-            open_client_s: AtomicU32::new(0),
             failed_logins: FailedLoginLog::default(),
+        })
+    }
+
+    /// Returns a warning if a `user *` line in the users file of `config` stops replication by password. A node logs
+    /// in only where its peer demands it, because the peer could otherwise store the password as an item.
+    pub(crate) fn replication_warning(config: &Config) -> Option<String> {
+        let option = config.cluster.replication_option()?;
+        let listeners = config.peer_login_listeners();
+        let first = listeners.first()?;
+        // Nobody logs in with this table, so its key is no secret. The caller reports a file that cannot be loaded.
+        let loaded = users_file::load(config.users_file()?, users_format(config), [0; 32], None);
+        let users = loaded.ok()?.users;
+        let restricting = |listener: &str| {
+            users
+                .guest(listener)
+                .filter(|it| !it.permissions().is_all())
+        };
+        let pattern = restricting(first)?.name();
+        listeners.iter().all(|it| restricting(it).is_some()).then(|| {
+            format!(
+                "{option}: cannot replicate to a peer with this node's settings: the line `user {pattern}` admits nodes \
+                 without their password, and denies replication; remove the line, move it to another port, or grant \
+                 `+@all` on this port until all clients have passwords"
+            )
         })
     }
 
@@ -116,17 +141,6 @@ impl Authenticator {
     /// Returns the version of the loaded users file. Each reload increments it.
     pub(crate) fn generation(&self) -> u32 {
         self.generation.load(Ordering::Acquire)
-    }
-
-    pub(super) fn note_open_client(&self, now_s: u32) {
-        self.open_client_s
-            .store(now_s.saturating_add(1), Ordering::Relaxed);
-    }
-
-    /// Seconds since [`Self::note_open_client`], if that has been called.
-    pub(crate) fn open_idle_s(&self, now_s: u32) -> Option<u32> {
-        let at_s = self.open_client_s.load(Ordering::Relaxed).checked_sub(1)?;
-        Some(now_s.saturating_sub(at_s))
     }
 
     pub(crate) fn has_sasl(&self) -> bool {

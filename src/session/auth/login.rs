@@ -69,7 +69,14 @@ impl Session {
     ) -> Option<SessionStep> {
         let authenticator = &ctx.shared().authenticator;
         let request = match input.first() {
-            Some(first) if self.is_binary(*first) => FrontRequest::Anonymous,
+            Some(first) if self.is_binary(*first) => {
+                if authenticator.sasl && sasl::may_begin_login(input) {
+                    self.auth = AuthState::Open(client);
+                    return None;
+                }
+                FrontRequest::Anonymous
+            }
+            Some(_) if !authenticator.text => FrontRequest::Anonymous,
             Some(_) if self.is_between_requests() && !open_listener::begins_with_read(input) => {
                 client.try_login(ctx, self.last_command(), input)
             }
@@ -78,7 +85,8 @@ impl Session {
         if !client.was_anonymous && !input.is_empty() && !matches!(request, FrontRequest::Login(_))
         {
             client.was_anonymous = true;
-            authenticator.note_open_client(ctx.now().uptime_s);
+            let quota = client.user.identity.rights();
+            quota.note_anonymous_client(ctx.now().uptime_s);
         }
         let identity = client.login.identity.take();
         self.auth = match request {
@@ -109,7 +117,7 @@ impl Session {
             ctx.counters().limited_connections.add(1);
         }
         match self.credentials.log_in(&users) {
-            Some(user) if user.would_store_login() && ctx.shared().authenticator.text => {
+            Some(user) if user.would_store_login() => {
                 ctx.set_rights(user.rights());
                 self.auth = AuthState::Open(OpenClient::new(user));
                 self.count_user_change();
@@ -147,11 +155,6 @@ impl Session {
     }
 
     fn set_user(&mut self, ctx: &mut RequestContext<'_>, user: Box<AuthenticatedUser>) {
-        if user.would_store_login() {
-            ctx.shared()
-                .authenticator
-                .note_open_client(ctx.now().uptime_s);
-        }
         ctx.set_rights(user.rights());
         self.auth = AuthState::Authenticated(Some(user));
         self.count_user_change();

@@ -34,7 +34,7 @@ pub(crate) struct OpenClient {
 pub(super) enum FrontRequest {
     /// No `set`, or not known yet.
     Other,
-    /// An ordinary `set`, or a request of the binary protocol. No later request is a login.
+    /// An ordinary `set`, or a binary request that is no part of a SASL login. No later `set` is a login.
     Anonymous,
     /// A `set` that is a login, or that may turn out to be one.
     Login(SessionStep),

@@ -46,6 +46,18 @@ fn nonce() -> Option<String> {
     Some(Base64::encode_string(&bytes))
 }
 
+/// Whether the first packet is one with which a client may begin to log in, or is still too short to tell.
+pub(super) fn may_begin_login(input: &[u8]) -> bool {
+    match binary::decode(input) {
+        Ok(Some(header)) => matches!(
+            header.opcode.map(binary::Opcode::verb),
+            Some(BinaryVerb::Version | BinaryVerb::SaslList | BinaryVerb::SaslAuth)
+        ),
+        Ok(None) => true,
+        Err(_) => false,
+    }
+}
+
 /// Answers a packet from an unauthenticated client.
 pub(crate) fn packet(
     ctx: &mut RequestContext<'_>,

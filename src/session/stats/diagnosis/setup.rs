@@ -36,13 +36,13 @@ pub(crate) fn setup(shared: &Shared, config: &Config) -> SetupStats {
     let udp = sockets.max_by_key(|listen| network.scope_of(&listen.host));
     let replaced_limit = *shared.runtime_config.replaced_memory_limit.lock();
     let pending = shared.runtime_config.pending_settings.lock();
+    let open_listener = users.and_then(Users::open_listener);
     SetupStats {
         pending_settings: (!pending.is_empty()).then(|| list(&pending)),
-        open_listener: users.and_then(Users::open_listener).map(str::to_owned),
-        open_listener_idle_s: shared
-            .authenticator
-            .open_idle_s(shared.clock.now().uptime_s)
-            .map(u64::from),
+        open_listener: open_listener.map(|line| line.name().to_owned()),
+        open_listener_idle_s: open_listener
+            .and_then(|line| line.rights().last_anonymous_client_s())
+            .map(|at_s| shared.clock.now().uptime_s.saturating_sub(at_s).into()),
         silenced_checks: list(&checks),
         setting_conflicts: list(&conflicts),
         failed_reload_parts: list(&shared.runtime_config.failed_reload_parts.lock()),

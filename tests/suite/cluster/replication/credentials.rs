@@ -1,10 +1,10 @@
-//! Changing the credentials for replication with a reload.
+//! Changing the credentials for replication with a reload, and `user *` lines that keep them from being used.
 
 use rustix::process::Signal;
 
 use crate::cluster::pair::{Pair, Role};
 use crate::support::process::wait_until;
-use crate::support::{Client, Server};
+use crate::support::{Client, Server, path_text, server, text_file};
 
 #[track_caller]
 fn reload_until_logged(server: &Server, text: &str) {
@@ -66,4 +66,54 @@ fn a_reload_moves_the_link_to_a_new_user_once_the_peer_accepts_it() {
         !logs.contains("needs a restart") && !logs.contains("s3cret"),
         "{logs}"
     );
+}
+
+#[test]
+fn an_anonymous_line_that_stops_replication_is_named_and_no_password_is_stored() {
+    let users = text_file("node:s3cret\n");
+    let password = text_file("s3cret\n");
+    let flags = [
+        "--replication-user=node",
+        "--replication-password-file",
+        path_text(password.path()),
+        "-Y",
+        path_text(users.path()),
+    ];
+    let write = |line: &str| {
+        std::fs::write(users.path(), format!("node:s3cret\n{line}\n")).expect("a file")
+    };
+    let [port, peer_port] = [(); 2].map(|()| server::free_port());
+    let pair = format!("--pair=127.0.0.1:{port},127.0.0.1:{peer_port}");
+    let listen = format!("-l127.0.0.1:{port}");
+    let primary_flags = [&flags[..], &[&pair, &listen]].concat();
+    for (line, stops) in [
+        ("user * +@read ~public:*".to_owned(), true),
+        (format!("user *@:{port} +@read +@write"), true),
+        (format!("user *@127.0.0.1:{port} +@all ~a:*"), true),
+        (format!("user *@:{port} +@all"), false),
+        (format!("user * +@read\nuser *@:{port} -@all"), false),
+        (format!("user *@:{peer_port} +@read +@write"), false),
+    ] {
+        write(&line);
+        let check = server::run(&[&primary_flags[..], &["--check-config"]].concat(), &[]);
+        assert_eq!(check.code, Some(0), "{}", check.stderr);
+        assert_eq!(check.stderr.contains("the line `user *"), stops, "{line}");
+        assert_eq!(check.stdout.contains("--replication-user"), stops, "{line}");
+    }
+
+    // The last line stays in the file. Without `--pair`, the peer serves clients at once.
+    let peer = Server::start_bare(&[
+        &format!("-l127.0.0.1:{peer_port}"),
+        "-Y",
+        path_text(users.path()),
+    ]);
+    let primary = Server::start_bare(&primary_flags);
+    assert!(
+        wait_until(|| primary.log().contains("a `user *` line for this port")),
+        "{}",
+        primary.log()
+    );
+    assert_eq!(Client::tcp(peer.address()).stat("total_items"), 0);
+    write("user * +@read");
+    reload_until_logged(&primary, "the line `user *` admits nodes");
 }
