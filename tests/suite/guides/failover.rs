@@ -111,9 +111,10 @@ fn php_server() -> String {
 
 /// Adds TLS and users to the nodes, and these settings to the application.
 fn secure(site: &Site, client_settings: &[CodeBlock]) {
-    let mut blocks = section(TUTORIAL, "1. Issue the certificates");
+    let mut blocks = section(TUTORIAL, "Create the users");
     for heading in [
-        "2. Create the users",
+        "1. Issue the certificates",
+        "2. Map the certificate to its user",
         "3. Configure larderd",
         REPLICATION_STEP,
     ] {
@@ -231,7 +232,7 @@ fn django_fails_over_with_tls_and_authentication() {
         command(&check, "export LARDER_USER").lines().next(),
     ];
     let variables = variables.map(|line| line.expect("a line")).join("\n");
-    let variables = variables.replace("cache-1.example:11212", "10.0.0.1:11211");
+    let variables = variables.replace("cache-1.example:$PORT", "10.0.0.1:11211");
     let nodes = site.run(&format!("{variables}\nlarder cluster nodes"));
     assert!(nodes.contains("current"), "{nodes}");
 }

@@ -3,6 +3,8 @@
 //! The pages show what root types on a host with the Debian package. Here, a temporary directory stands in for
 //! `/etc/larder`, shell functions for systemd and the account `larder`, and loopback for the server's address.
 
+mod live_cache;
+
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
@@ -20,7 +22,10 @@ use crate::support::third_party::{Tunnel, needs, python, root, run};
 
 pub(super) const TUTORIAL: &str = "docs/tls-and-authentication.md";
 pub(super) const REPLICATION_STEP: &str = "4. Add credentials for replication";
-const LIVE_CACHE_STEPS: [&str; 2] = ["5. Keep the old port open", "9. Close the old port"];
+const USERS_STEP: &str = "Create the users";
+const FIRST_TLS_STEP: &str = "1. Issue the certificates";
+const SAME_PORT_STEPS: [&str; 1] = ["The same port"];
+const SECOND_PORT_STEPS: [&str; 2] = ["A second port", "Close the old port"];
 const FIRST_ROTATION_STEP: &str = "Renew a certificate";
 pub(super) const CLIENTS: &str = "docs/clients.md";
 
@@ -28,7 +33,6 @@ pub(super) const CLIENTS: &str = "docs/clients.md";
 /// operator. `larder` may fail, since the pages show its errors; the test compares them.
 const HARNESS: &str = r#"
 set -e
-reloads=0
 systemctl() {
   case "$*" in
   'restart larderd')
@@ -36,11 +40,10 @@ systemctl() {
       kill "$(cat /etc/larder/larderd.pid)"
       while [ -e /etc/larder/larderd.pid ]; do sleep 0.02; done
     fi
-    reloads=0
     larderd --config /etc/larder/larderd.conf $ACCOUNT --admin 127.0.0.1:0 \
       -d -P /etc/larder/larderd.pid > /etc/larder/log 2>&1 ;;
   'reload larderd')
-    reloads=$((reloads + 1))
+    reloads=$(($(grep -c 'settings reloaded' /etc/larder/log || true) + 1))
     kill -HUP "$(cat /etc/larder/larderd.pid)"
     until [ "$(grep -c 'settings reloaded' /etc/larder/log)" -ge $reloads ]; do sleep 0.02; done ;;
   *) return 1 ;;
@@ -50,26 +53,32 @@ runuser() { [ "$1 $2 $3" = '-u larder --' ] && shift 3 && "$@"; }
 chown() { [ "$1" = root:larder ] && shift && ls "$@" > /dev/null; }
 larder() {
   export LARDER_PASSWORD
-  command larder --tls-server-name cache-1.example "$@" 2>&1 || true
+  command larder ${LARDER_TLS_CA:+--tls-server-name cache-1.example} "$@" 2>&1 || true
 }
 "#;
 
 /// A host on which the commands of the pages run.
 struct Host {
     directory: tempfile::TempDir,
+    /// 0 for the first node, and 1 for the second.
+    index: u8,
     port: u16,
-    /// The same as `port`, unless the steps for a live cache are followed.
+    /// Stands in for port 11212.
     tls_port: u16,
 }
 
 impl Host {
     /// A host with the configuration file of the package.
     fn new() -> Self {
-        let port = free_port();
+        Self::node(0, free_port(), free_port())
+    }
+
+    fn node(index: u8, port: u16, tls_port: u16) -> Self {
         let host = Self {
             directory: tempfile::tempdir().expect("a directory"),
+            index,
             port,
-            tls_port: port,
+            tls_port,
         };
         let packaged = root().join("packaging/larderd.conf.example");
         let packaged = std::fs::read_to_string(packaged).expect("the packaged configuration");
@@ -78,10 +87,16 @@ impl Host {
         host
     }
 
+    fn address(&self) -> SocketAddr {
+        SocketAddr::from(([127, 0, 0, 2 + self.index], self.port))
+    }
+
     /// Replaces the address, port and directory of the manual with those of this test.
     fn localize(&self, text: &str) -> String {
-        text.replace("cache-1.example:1121", "10.0.0.1:1121")
-            .replace("10.0.0.1", "127.0.0.2")
+        text.replace("cache-1.example:", "10.0.0.1:")
+            .replace("10.0.0.1", &self.address().ip().to_string())
+            .replace("10.0.0.2", "127.0.0.3")
+            .replace("127.0.0.1:1121", &format!("127.0.{}.1:1121", self.index))
             .replace("11211", &self.port.to_string())
             .replace("11212", &self.tls_port.to_string())
             .replace("/etc/larder", path_text(self.directory.path()))
@@ -138,13 +153,23 @@ impl Drop for Host {
     }
 }
 
-/// The blocks that set up a server, without the step for replication. `failover.rs` runs that one.
-fn single_server_steps() -> Vec<CodeBlock> {
-    let blocks = code_blocks(TUTORIAL).into_iter();
-    blocks
+/// The blocks that create the users and add TLS, without the steps of the port that was not chosen.
+fn tls_steps(other_port: &[&str]) -> Vec<CodeBlock> {
+    let steps = code_blocks(TUTORIAL)
+        .into_iter()
+        .skip_while(|block| block.section != FIRST_TLS_STEP)
         .take_while(|block| block.section != FIRST_ROTATION_STEP)
-        .filter(|block| block.section != REPLICATION_STEP)
+        .filter(|block| !other_port.contains(&block.section.as_str()));
+    section(TUTORIAL, USERS_STEP)
+        .into_iter()
+        .chain(steps)
         .collect()
+}
+
+fn single_server_steps(other_port: &[&str]) -> Vec<CodeBlock> {
+    let mut blocks = tls_steps(other_port);
+    blocks.retain(|block| block.section != REPLICATION_STEP);
+    blocks
 }
 
 fn shell_block(text: &str) -> CodeBlock {
@@ -160,10 +185,10 @@ fn shell_block(text: &str) -> CodeBlock {
 #[test]
 fn the_guides_to_tls_and_credential_rotation_work() {
     needs!("openssl");
-    let mut blocks = single_server_steps();
+    let mut blocks = single_server_steps(&SAME_PORT_STEPS);
     let closing = blocks
         .iter()
-        .position(|block| block.section == LIVE_CACHE_STEPS[1]);
+        .position(|block| block.section == SECOND_PORT_STEPS[1]);
     let anonymous = "(unset LARDER_USER LARDER_PASSWORD_FILE LARDER_TLS_CA; command larder -s 127.0.0.1:11211 get greeting)";
     blocks.insert(closing.expect("the last step"), shell_block(anonymous));
     blocks.push(shell_block(
@@ -186,8 +211,7 @@ fn the_guides_to_tls_and_credential_rotation_work() {
         openssl s_client -quiet -verify_return_error -CAfile ca.pem -connect 127.0.0.1:11212"#,
     ));
 
-    let mut host = Host::new();
-    host.tls_port = free_port();
+    let host = Host::new();
     let outputs = host.follow(&blocks);
     let output_of = |words: &str| {
         let index = blocks.iter().position(|block| block.text.contains(words));
@@ -235,13 +259,7 @@ fn the_client_settings_for_tls_and_authentication_work() {
         "SASL modules"
     );
     let host = Host::new();
-    let mut blocks = single_server_steps();
-    blocks.retain(|block| !LIVE_CACHE_STEPS.contains(&block.section.as_str()));
-    blocks.insert(
-        1,
-        shell_block("echo 'listen 10.0.0.1,127.0.0.1' >> /etc/larder/larderd.conf"),
-    );
-    host.follow(&blocks);
+    host.follow(&single_server_steps(&SECOND_PORT_STEPS));
     let assert_prints_hello = |command: &mut Command, program: &str| {
         let (code, output) = run(command, &host.localize(program));
         assert_eq!((code, output.trim_end()), (Some(0), "hello"), "{program}");
