@@ -75,6 +75,33 @@ fn a_client_that_sends_requests_but_reads_no_large_value_exceeds_its_time() {
     connection.session.close(&server.context());
 }
 
+#[test]
+fn the_idle_timeout_begins_when_a_long_reply_has_been_sent() {
+    const IDLE_S: u32 = 5;
+    let server = TestServer::new(Config::default());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let mut connection = accept(&server, listener.accept().unwrap().0.into());
+    let timeout_after = |connection: &Connection, seconds| {
+        server.advance(seconds);
+        connection.timeout(server.context().now.uptime_s, IDLE_S)
+    };
+    // Between two steps of a listing, and after the next one.
+    connection.resume();
+    assert_eq!(timeout_after(&connection, IDLE_S + 1), None);
+    connection.begin_work(server.context().now.uptime_s);
+    assert_eq!(timeout_after(&connection, IDLE_S), None);
+
+    // The client takes its time with the last step.
+    while connection.send(&[0; SCRATCH_SIZE], &server.context()) == Sent::All {}
+    assert_eq!(timeout_after(&connection, IDLE_S + 1), None);
+    while connection.flush(&server.context()) == Sent::Part {
+        assert!(client.read(&mut [0; SCRATCH_SIZE]).unwrap() > 0);
+    }
+    assert_eq!(timeout_after(&connection, IDLE_S), None);
+    assert_eq!(timeout_after(&connection, 1), Some(TimeoutKind::Input));
+}
+
 /// Sends 64 KiB, and lets the connection queue them if that is its next step. Returns that step.
 fn send_more(server: &TestServer, connection: &mut Connection, client: &mut UnixStream) -> Step {
     client.write_all(&vec![b'k'; SCRATCH_SIZE]).unwrap();
