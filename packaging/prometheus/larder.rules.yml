@@ -216,7 +216,7 @@ groups:
           rule: certificate
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanize }} days"
-          description: "Clients reject an expired certificate. Replace the certificate file, then send SIGHUP with `systemctl reload larderd`."
+          description: "Clients reject an expired certificate. Replace the certificate file, then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container."
 
       - alert: LarderCertificateEnds
         expr: |
@@ -229,7 +229,7 @@ groups:
           rule: certificate
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanize }} days"
-          description: "Clients reject an expired certificate. Replace the certificate file, then send SIGHUP with `systemctl reload larderd`."
+          description: "Clients reject an expired certificate. Replace the certificate file, then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container."
 
       - alert: LarderCertificateNotTaken
         expr: increase(larder_tls_refresh_failures_total[1h]) > 0
@@ -238,7 +238,7 @@ groups:
           rule: certificate
         annotations:
           summary: "{{ $labels.instance }} cannot read its new certificate"
-          description: "The previous certificate is still in use. Correct the file that `journalctl -t larderd` names, then `systemctl reload larderd`."
+          description: "The previous certificate is still in use. Correct the file that the log names, then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container."
 
       - alert: LarderReloadFailed
         expr: larder_reload_failed > 0
@@ -248,7 +248,7 @@ groups:
           rule: reload
         annotations:
           summary: "The last reload of {{ $labels.instance }} failed"
-          description: "The previous credentials or settings still apply, and the next start may fail. Correct the error that `journalctl -t larderd -p err` shows, then `systemctl reload larderd`."
+          description: "The previous credentials or settings still apply, and the next start may fail. Correct the error in the log (`journalctl -t larderd -p err`), then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container."
 
       - alert: LarderSnapshotFails
         expr: increase(larder_snapshot_failures_total[1h]) > 0

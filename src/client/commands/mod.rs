@@ -418,7 +418,7 @@ Examples:
 The command takes a second to measure request rates. With memcached, it shows `stats conns` and cannot close \
 connections.
 
-If larderd has several listeners, a second table shows when any client last connected to each or sent a request. In \
+If larderd has several listeners, a second table shows when any client last sent data to each. In \
 `larder stats conns`, that is unused_s.
 
 Examples:
