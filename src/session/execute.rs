@@ -576,6 +576,9 @@ fn arithmetic(
     let counters = ctx.counters();
     match (&result, how.decrement) {
         (Ok(counted), _) if counted.created => {
+            if counted.expiry == Expiry::PAST_DATE {
+                counters.sampler.note_expired_store(now.uptime_s);
+            }
             let put = Put {
                 mode: PutMode::Add,
                 expiry: counted.expiry,

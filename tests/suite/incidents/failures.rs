@@ -89,3 +89,13 @@ fn a_lock_that_is_released_by_a_touch_is_healthy() {
     }
     site.expect_verdict("FINE");
 }
+
+#[test]
+fn counters_that_are_created_with_a_ttl_above_30_days_are_a_warning() {
+    let mut site = Site::start(&[]);
+    site.expect_cause(&["already expired", "from 127.0.0.1"], |site| {
+        site.client
+            .ask("ma quota N5184000\r\n".repeat(50), "HD\r\n".repeat(50));
+        site.pass_ten_seconds();
+    });
+}
