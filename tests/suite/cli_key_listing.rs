@@ -305,7 +305,8 @@ fn size_uses_the_crawler_only_where_a_listing_is_safe_to_abandon() {
 #[test]
 fn size_is_less_certain_if_an_old_memcached_lists_only_a_part_of_its_items() {
     let live = "ITEM a:1 [1 b; 0 s]\r\nITEM a:2 [1 b; 1001 s]\r\n".repeat(50);
-    let expired = "ITEM b:1 [1 b; 1000 s]\r\n".repeat(100);
+    // The second item was touched with a date before the server's startup.
+    let expired = "ITEM b:1 [1 b; 1000 s]\r\nITEM b:2 [1 b; 881 s]\r\n".repeat(50);
     let line_breaks = "ITEM c\r\nEND\r\n [1 b; 0 s]\r\n";
     for (listing, stored, counted, is_less_certain) in [
         (live.clone(), 100, 100, false),

@@ -5,7 +5,6 @@
 //! These stand for the whole class.
 
 use std::cmp::Reverse;
-use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use super::listing::{ChunkLayout, Listed, ServerStats};
@@ -36,6 +35,14 @@ struct DumpedItem {
     expires: u64,
 }
 
+impl DumpedItem {
+    /// An item without a TTL is listed with 0. Early versions list the origin of their clock instead, which is the Unix
+    /// time of `startup` or a minute before it.
+    fn is_permanent(&self, startup: u64) -> bool {
+        [0, startup, startup.saturating_sub(60)].contains(&self.expires)
+    }
+}
+
 pub(super) fn list(
     context: &CliContext,
     server: &Address,
@@ -45,14 +52,15 @@ pub(super) fn list(
 ) -> ClientResult<()> {
     let mut connection = context.connect_to(server)?;
     let classes = classes(&connection.stats(&[b"items"])?, stats);
-    let expired = expired_times(&stats.general);
+    let now = stats.general.number("time");
+    let startup = now.saturating_sub(stats.general.number("uptime"));
     let until = Instant::now() + timeout;
     for class in classes {
         let mut items = dump(&mut connection, class.id, until)?;
         let hidden_count = class.count.saturating_sub(items.len() as u64);
         let hidden_memory = hidden_count.saturating_mul(class.item_memory);
         listed.hidden_memory += hidden_memory as f64;
-        items.retain(|item| !expired.contains(&item.expires));
+        items.retain(|item| item.expires > now || item.is_permanent(startup));
         if items.is_empty() {
             listed.unsampled_memory += hidden_memory as f64;
             continue;
@@ -93,13 +101,6 @@ fn classes(items: &Report, stats: &ServerStats) -> Vec<StoredClass> {
     let mut classes: Vec<_> = rows.iter().filter_map(|row| class(row.id)).collect();
     classes.sort_by_key(|it| Reverse(it.count.saturating_mul(it.item_memory)));
     classes
-}
-
-/// An item without a TTL is listed with 0, or by early versions with the time of the server's startup.
-fn expired_times(general: &Report) -> RangeInclusive<u64> {
-    let now = general.number("time");
-    now.saturating_sub(general.number("uptime"))
-        .saturating_add(1)..=now
 }
 
 /// Stops reading at the deadline, and sends no request after it.

@@ -248,6 +248,13 @@ pub(super) fn summarize(estimates: &[Estimate]) -> CommandOutput {
         );
     }
     let [before, after] = [total.memcached, total.larder].map(units::size);
+    if shares.is_empty() {
+        let text = format!(
+            "These items take {before} in memcached, but none could be sampled, so there is no estimate. memcached \
+             before 1.6.26 can safely list only its cold items.\n"
+        );
+        return (wrap(&text, std::io::stdout()), json);
+    }
     let head = format!(
         "These items take {before} in memcached, and would take about {after} in larder.\n"
     );
@@ -313,6 +320,18 @@ mod tests {
             "{text}"
         );
         assert_eq!(json["memory_limit_mib"], 374);
+    }
+
+    #[test]
+    fn no_gain_is_stated_without_a_sample() {
+        let (text, _) = summarize(&[Estimate {
+            unsampled_bytes: 1e6,
+            ..Estimate::default()
+        }]);
+        assert!(
+            text.contains("sampled") && !text.contains("larder"),
+            "{text}"
+        );
     }
 
     #[test]
