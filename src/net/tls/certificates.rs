@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, Der, PrivateKeyDer, TrustAnchor, UnixTime};
 use rustls::server::{NoServerSessionStorage, ServerSessionMemoryCache, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -294,7 +294,10 @@ fn certificates(
     let what = || format!("{option}={}", path.display());
     let bytes = read(path, option)?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-    let all = all.map_err(|error| fail(&what(), error))?;
+    let all = all.map_err(|error| match error {
+        pem::Error::MissingSectionEnd { .. } => fail(&what(), "the file is incomplete"),
+        _ => fail(&what(), error),
+    })?;
     let skipped = explain_skipped(&bytes);
     if all.is_empty() {
         let cause = skipped.unwrap_or("the file has no certificate in PEM format");
