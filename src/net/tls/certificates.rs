@@ -272,6 +272,16 @@ fn log_warnings<T>(load: impl FnOnce(&mut Vec<String>) -> T) -> T {
     result
 }
 
+fn fail_pem(what: &str, error: &pem::Error) -> TlsError {
+    match error {
+        // The library prints these as lists of bytes.
+        pem::Error::MissingSectionEnd { .. } | pem::Error::IllegalSectionStart { .. } => {
+            fail(what, "the file is incomplete or damaged")
+        }
+        _ => fail(what, error),
+    }
+}
+
 fn fail(what: &str, cause: impl fmt::Display) -> TlsError {
     TlsError(format!("{what}: {cause}"))
 }
@@ -294,10 +304,7 @@ fn certificates(
     let what = || format!("{option}={}", path.display());
     let bytes = read(path, option)?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-    let all = all.map_err(|error| match error {
-        pem::Error::MissingSectionEnd { .. } => fail(&what(), "the file is incomplete"),
-        _ => fail(&what(), error),
-    })?;
+    let all = all.map_err(|error| fail_pem(&what(), &error))?;
     let skipped = explain_skipped(&bytes);
     if all.is_empty() {
         let cause = skipped.unwrap_or("the file has no certificate in PEM format");
@@ -332,7 +339,7 @@ fn private_key(
                  -o ssl_key=FILE"
             ))
         } else {
-            fail(&format!("-o ssl_key={}", path.display()), error)
+            fail_pem(&format!("-o ssl_key={}", path.display()), &error)
         }
     })?;
     // Detect the key format from the contents, because the PEM label may be wrong and OpenSSL tolerates that.
