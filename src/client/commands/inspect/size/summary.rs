@@ -248,10 +248,14 @@ pub(super) fn summarize(estimates: &[Estimate]) -> CommandOutput {
         );
     }
     let [before, after] = [total.memcached, total.larder].map(units::size);
-    if shares.is_empty() {
+    if measured_count == 0 {
+        let cause = if estimates.iter().any(|it| it.is_biased) {
+            "memcached before 1.6.26 can safely list only its cold items."
+        } else {
+            "They expired or changed before they could be read."
+        };
         let text = format!(
-            "These items take {before} in memcached, but none could be sampled, so there is no estimate. memcached \
-             before 1.6.26 can safely list only its cold items.\n"
+            "These items take {before} in memcached, but none could be sampled, so there is no estimate. {cause}\n"
         );
         return (wrap(&text, std::io::stdout()), json);
     }
