@@ -64,7 +64,7 @@ pub(super) fn access(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         };
         report! { out, severity; "the line `user {pattern}` lets clients write every key without a password; {last}";
         "this is meant for the time in which applications get their credentials";
-        "`larder` itself counts as one without `--binary`; once no such client connects, and `larder clients` lists none, remove that line from the users file, and `systemctl reload larderd`; before you close the listener too, see in `larder clients` when anybody last used it" }
+        "`larder` itself counts as one, unless it has `--binary` and the server has `enable-sasl`; once no such client connects, and `larder --binary clients` lists none, remove that line from the users file, and `systemctl reload larderd`; before you close the listener too, see in `larder clients` when anybody last used it" }
         if !settings.login {
             return;
         }
