@@ -296,21 +296,9 @@ fn is_chance_match(word: &str, candidate: &str) -> bool {
     candidate.eq_ignore_ascii_case("pair") && !candidate.chars().all(|letter| word.contains(letter))
 }
 
-/// Levenshtein distance.
+/// Levenshtein distance in bytes, like the length that [`closest`] compares it with.
 fn distance(from: &str, to: &str) -> usize {
-    let from = from.as_bytes();
-    let to = to.as_bytes();
-    let mut row: Vec<usize> = (0..=to.len()).collect();
-    for (i, a) in from.iter().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, b) in to.iter().enumerate() {
-            let replace = diagonal + usize::from(a != b);
-            diagonal = row[j + 1];
-            row[j + 1] = replace.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[to.len()]
+    strsim::generic_levenshtein(&Vec::from(from), &Vec::from(to))
 }
 
 #[cfg(test)]

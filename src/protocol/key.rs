@@ -1,5 +1,7 @@
 //! Keys: size limits, base64 and URI encoding.
 
+use base64ct::{Base64, Encoding};
+
 use crate::limits::KEY_SIZE_MAX;
 
 /// Size of the longest base64 key after decoding.
@@ -73,17 +75,9 @@ impl DecodedKey {
 }
 
 pub fn push_base64(out: &mut Vec<u8>, key: &[u8]) {
-    for triple in key.chunks(3) {
-        let byte = |at: usize| u32::from(triple.get(at).copied().unwrap_or(0));
-        let word = byte(0) << 16 | byte(1) << 8 | byte(2);
-        for at in 0..4 {
-            out.push(if at > triple.len() {
-                b'='
-            } else {
-                ALPHABET[(word >> (18 - 6 * at) & 63) as usize]
-            });
-        }
-    }
+    let start = out.len();
+    out.resize(start + Base64::encoded_len(key), 0);
+    Base64::encode(key, &mut out[start..]).expect("the output has the encoded length");
 }
 
 /// Percent-encodes all bytes except letters, digits and `-._~`, for log lines and dumps. Keys stored by binary clients
