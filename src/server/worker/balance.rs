@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use super::Worker;
+use super::census::Condition;
 use super::mailbox::{Mailbox, ThreadExited, WorkerMessage};
 
 /// Connections per second above which a worker keeps those that it accepts. Handing over this many takes about 0.1 % of
@@ -113,7 +114,7 @@ impl Worker {
         let workers = &self.thread.server.workers;
         // Each worker enforces an equal share of `read_buf_mem_limit`, which assumes an equal share of connections.
         let may_be_uneven = workers.len() > 1 && self.partial_max == 0;
-        let has_room = self.provisional < PROVISIONAL_COUNT_MAX;
+        let has_room = self.census.count(Condition::Provisional) < PROVISIONAL_COUNT_MAX;
         if may_be_uneven && has_room && self.accept_rate.is_high() {
             Assignment::provisional(self.thread.index)
         } else {
@@ -124,7 +125,7 @@ impl Worker {
     /// Gives a connection its final worker, if its assignment is provisional and it is long-lived or busy.
     #[inline(never)]
     pub(super) fn rebalance(&mut self, key: usize) {
-        let connection = &self.connections[key];
+        let connection = &mut self.connections[key];
         let info = &connection.info;
         let age_s = self.now.uptime_s.saturating_sub(info.accepted.now_s);
         let is_due =
@@ -140,11 +141,11 @@ impl Worker {
         };
         let worker = add_to_least_loaded(&server.workers, self.thread.index);
         info.accepted.assignment.finalize(worker);
-        self.provisional -= 1;
+        self.census.update(connection);
         if worker == self.thread.index {
             return;
         }
-        if let Err(reason) = self.inbox.disown(info) {
+        if let Err(reason) = self.inbox.disown(&connection.info) {
             return self.close(key, reason);
         }
         let connection = Box::new(self.remove_connection(key));

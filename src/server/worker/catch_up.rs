@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use slab::Slab;
 
-use super::connection::Connection;
+use super::connection::{Connection, Scheduling};
 
 /// A pipeline that did not fit the socket arrives in parts, and some of them happen to end between two requests. Its
 /// connection is awaited for this long after it was last in the middle of one.
@@ -32,7 +32,8 @@ impl CatchUp {
     }
 }
 
-/// A worker's way to the answer.
+/// Tracks the connections of one worker that may still have requests from before a [`CatchUp`]. The worker drops it
+/// once there are none, which answers the question.
 pub(super) struct CatchingUp {
     question: CatchUp,
     /// The connections that have had work left ever since the question, and until when their input is awaited. `None`
@@ -48,8 +49,8 @@ impl CatchingUp {
         }
     }
 
-    /// Must be called after each iteration. The poll reports events in their order, so with the question it has
-    /// reported all input that is older.
+    /// Stops tracking the connections that have caught up, and returns true if none is left. Must be called after each
+    /// iteration. The poll reports events in order, so when it delivers the question, it has reported all older input.
     #[cold]
     pub(super) fn is_done(&mut self, connections: &Slab<Connection>, now: Instant) -> bool {
         let has_patience = now < *self.question.patience_end;
@@ -62,10 +63,11 @@ impl CatchingUp {
             if connection.is_within_request() {
                 *awaited_until = now + ARRIVAL_GAP;
             }
-            if connection.registration.is_scheduled {
-                has_patience || connection.inbound.has_ended()
-            } else {
-                has_patience && now < *awaited_until
+            match connection.registration.scheduling {
+                Scheduling::Asleep => has_patience && now < *awaited_until,
+                Scheduling::Scheduled | Scheduling::Closing => {
+                    has_patience || connection.inbound.has_ended()
+                }
             }
         });
         behind.is_empty()

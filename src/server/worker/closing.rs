@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use super::Worker;
-use super::connection::Connection;
+use super::connection::{Connection, Scheduling};
 use crate::session::CloseReason;
 use crate::stats::failures::FailureKind;
 
@@ -51,15 +51,14 @@ impl Worker {
         self.closing.ended_count += 1;
         // A connection with a request in progress may hold memory that others are waiting for.
         let may_wait = connection.is_idle()
-            && !connection.registration.is_scheduled
+            && connection.registration.scheduling == Scheduling::Asleep
             && !connection.info.accepted.above_limit;
         if !may_wait || self.closing.ended_count <= self.closing.allowance() {
             return self.close(key, reason);
         }
         let connection = &mut self.connections[key];
         connection.session.release_user_slot();
-        connection.registration.is_scheduled = true;
-        connection.registration.is_closing = true;
+        connection.registration.scheduling = Scheduling::Closing;
         self.closing.deferred.push_back((key, reason));
         self.thread.server.connection_limit.begin_deferred_close();
     }
@@ -91,7 +90,7 @@ impl Worker {
         if reason == CloseReason::Error && self.is_stuck_without_room(key) {
             self.report_long_pipeline(key);
         }
-        let was_deferred = self.connections[key].registration.is_closing;
+        let was_deferred = self.connections[key].registration.scheduling == Scheduling::Closing;
         let mut connection = self.remove_connection(key);
         let context = self.thread.context(self.now);
         // The pause after a failed authentication is also a wait, but no request is left unanswered.
