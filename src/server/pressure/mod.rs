@@ -232,7 +232,7 @@ impl<'a> PressureSampler<'a> {
         }
         let table = &self.server.connection_table;
         let mut connection_counts = ConnectionCounts::default();
-        table.for_each_client(|client| {
+        table.for_each_client(|client, _| {
             // A connection above the limit has been refused, and takes no place from other clients.
             if client.accepted.above_limit {
                 return;

@@ -476,15 +476,18 @@ impl ConnectionTable {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// Visits all clients, locking the table for a few rows at a time.
-    pub(crate) fn for_each_client(&self, mut visit: impl FnMut(&ConnectionInfo)) {
+    /// Visits all clients with their users, locking the table for a few rows at a time.
+    pub(crate) fn for_each_client(
+        &self,
+        mut visit: impl FnMut(Arc<ConnectionInfo>, Option<Arc<str>>),
+    ) {
         let mut next = Some(CURSOR_START);
         while let Some(after) = next {
             let (some, following) = self.clone_rows(after, SEARCHED_PER_LOCK);
             next = following;
-            for (info, _) in some {
+            for (info, user) in some {
                 if info.kind == SocketKind::Client {
-                    visit(&info);
+                    visit(info, user);
                 }
             }
         }
@@ -566,27 +569,19 @@ impl ConnectionTable {
         let mut chosen = Chosen::default();
         // Key: rank, then client id.
         let mut first: BTreeMap<(u64, u64), SocketAndUser> = BTreeMap::new();
-        let mut next = Some(CURSOR_START);
-        while let Some(after) = next {
-            let (some, following) = self.clone_rows(after, SEARCHED_PER_LOCK);
-            next = following;
-            for (info, user) in some {
-                if info.kind != SocketKind::Client {
-                    continue;
-                }
-                chosen.connected += 1;
-                let rank = match choice {
-                    Choice::After(id) if info.id <= id => continue,
-                    Choice::After(_) => info.id,
-                    Choice::Busiest => u64::MAX - info.requests.get(),
-                };
-                chosen.matching += 1;
-                first.insert((rank, info.id), (info, user));
-                if first.len() > count {
-                    first.pop_last();
-                }
+        self.for_each_client(|info, user| {
+            chosen.connected += 1;
+            let rank = match choice {
+                Choice::After(id) if info.id <= id => return,
+                Choice::After(_) => info.id,
+                Choice::Busiest => u64::MAX - info.requests.get(),
+            };
+            chosen.matching += 1;
+            first.insert((rank, info.id), (info, user));
+            if first.len() > count {
+                first.pop_last();
             }
-        }
+        });
         let reports = first.into_values();
         let reports = reports.map(|(info, user)| info.report(now_s, current, user));
         chosen.clients = reports.collect();
@@ -600,26 +595,18 @@ impl ConnectionTable {
         // Requests and connections by host, and the busiest connection.
         let mut hosts: HashMap<Option<IpAddr>, (u64, u64)> = HashMap::new();
         let mut busiest = (0, None);
-        let mut next = Some(CURSOR_START);
-        while let Some(after) = next {
-            let (some, following) = self.clone_rows(after, SEARCHED_PER_LOCK);
-            next = following;
-            for (info, _) in some {
-                if info.kind != SocketKind::Client {
-                    continue;
-                }
-                let requests = info.requests.get();
-                let gained = requests - info.measured_requests.get();
-                info.measured_requests.set(requests);
-                load.requests += gained;
-                let peer = info.accepted.peer.map(|(ip, _)| ip);
-                let host = hosts.entry(peer).or_default();
-                *host = (host.0 + gained, host.1 + 1);
-                if gained > busiest.0 {
-                    busiest = (gained, Some(info));
-                }
+        self.for_each_client(|info, _| {
+            let requests = info.requests.get();
+            let gained = requests - info.measured_requests.get();
+            info.measured_requests.set(requests);
+            load.requests += gained;
+            let peer = info.accepted.peer.map(|(ip, _)| ip);
+            let host = hosts.entry(peer).or_default();
+            *host = (host.0 + gained, host.1 + 1);
+            if gained > busiest.0 {
+                busiest = (gained, Some(info));
             }
-        }
+        });
         let name = |host: &Option<IpAddr>| host.map_or("unix".to_owned(), |ip| ip.to_string());
         if let Some((host, (_, connections))) = hosts.iter().max_by_key(|(_, sums)| sums.1) {
             (load.most_connected, load.most_connections) = (name(host), *connections);
