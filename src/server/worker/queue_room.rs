@@ -49,8 +49,8 @@ impl Worker {
     #[cold]
     pub(super) fn report_long_pipeline(&mut self, key: usize) {
         let warning = format!(
-            "lost a client that sent a batch without reading replies: it exceeded {} MiB, or other batches had \
-             filled the queues; send smaller batches, or leave a container more memory beyond -m",
+            "lost a client that sent a pipeline without reading replies: it exceeded {} MiB, or other pipelines had \
+             filled the queues; send smaller pipelines, or leave a container more memory beyond -m",
             self.thread
                 .shared
                 .spare_memory
