@@ -5,15 +5,13 @@
 //!             (figures.rs)  (lists.rs)          -> src/admin/page/html.rs        a section of the admin page
 //! ```
 //!
-//! `units.rs` formats sizes and durations, and `generated_docs.rs` generates the field tables in
+//! `units.rs` formats sizes and durations, and `src/session/stats/generated_docs.rs` generates the field tables in
 //! `docs/reference/statistics.md`. Start reading at `List`.
 //!
 //! To add a column, report its value in `src/session/stats`, and add a line to the list. The unit is derived from the
 //! field's name.
 
 pub mod figures;
-#[cfg(test)]
-pub(crate) mod generated_docs;
 pub(crate) mod lists;
 pub(crate) mod units;
 

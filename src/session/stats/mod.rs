@@ -8,6 +8,8 @@ pub(crate) mod cluster;
 pub(crate) mod daemon;
 pub(crate) mod diagnosis;
 pub(crate) mod flash;
+#[cfg(test)]
+pub(crate) mod generated_docs;
 pub(super) mod incremental;
 pub(crate) mod keys;
 mod pace;

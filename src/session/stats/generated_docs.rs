@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::fs;
 
-use super::{List, lists};
+use super::daemon::DaemonReport;
 use crate::config::Config;
-use crate::session::stats::daemon::DaemonReport;
+use crate::report::{List, lists};
 use crate::session::testing::TestServer;
 
 /// The `stats` groups that contain a list, each with the list and the prefix of its lines.
