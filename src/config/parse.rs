@@ -152,7 +152,7 @@ pub fn parse(
     all_errors([
         file.map_or(Ok(()), |path| loaded.file(Path::new(path))),
         loaded.environment(environment),
-        loaded.matches(&matches, &SettingSource::CommandLine),
+        loaded.apply_matches(&matches, &SettingSource::CommandLine),
     ])?;
     all_errors([
         loaded.retired_variables(environment),
@@ -368,7 +368,11 @@ impl LoadedConfig {
     }
 
     /// Applies the options that clap found, in the order of the command line.
-    fn matches(&mut self, matches: &ArgMatches, source: &SettingSource) -> Result<(), ConfigError> {
+    fn apply_matches(
+        &mut self,
+        matches: &ArgMatches,
+        source: &SettingSource,
+    ) -> Result<(), ConfigError> {
         let mut found: Vec<(usize, Option<SettingRow<'_>>, String)> = Vec::new();
         for row in flags::all().enumerate() {
             if !matches!(row.1.kind, SettingKind::Environment(_)) {
@@ -702,11 +706,11 @@ impl LoadedConfig {
             && matches!(self.sources[index], SettingSource::File { .. })
         {
             let before = self.config.verbosity;
-            self.matches(&matches, source)?;
+            self.apply_matches(&matches, source)?;
             self.config.verbosity = self.config.verbosity.saturating_add(before);
             return Ok(());
         }
-        self.matches(&matches, source)
+        self.apply_matches(&matches, source)
     }
 
     fn finish(&mut self, replaces_memcached: bool) -> Result<(), ConfigError> {

@@ -366,14 +366,14 @@ fn start(
     {
         sd_notify.fdstore_add(MEMORY_NAME, file.as_fd());
     }
-    for StoredSocket { name, socket } in fd_store.fresh() {
+    for StoredSocket { name, socket } in fd_store.take_fresh() {
         sd_notify.fdstore_add(&name, socket.as_fd());
     }
     let server = starting.server();
     let admin = admin.map(|admin| {
         let sources = (0..flags::all().count()).map(|index| loaded.source(index).to_string());
         let mut watchdog = server.watchdog();
-        let ask = move |now| watchdog.stuck_threads(Duration::from_secs(THREAD_STUCK_AFTER_S), now);
+        let ask = move |now| watchdog.ping_threads(Duration::from_secs(THREAD_STUCK_AFTER_S), now);
         let shared = Arc::clone(&server.shared);
         admin.start(shared, sources.collect(), Box::new(ask))
     });

@@ -155,9 +155,9 @@ impl SdNotify {
     pub(super) fn watch(&self, watchdog: &mut Watchdog, period: Duration, stop: &Receiver<()>) {
         let mut was_healthy = true;
         let pause = period / CHECKS_PER_PERIOD;
-        watchdog.stuck_threads(pause, Instant::now());
+        watchdog.ping_threads(pause, Instant::now());
         while stop.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
-            let stuck = watchdog.stuck_threads(pause, Instant::now()).join(",");
+            let stuck = watchdog.ping_threads(pause, Instant::now()).join(",");
             if stuck.is_empty() {
                 if !was_healthy {
                     log::warn!("all threads respond again");

@@ -131,8 +131,13 @@ impl FdStore {
     }
 
     /// Takes the sockets that are to be stored.
-    pub fn fresh(&mut self) -> Vec<StoredSocket> {
+    pub(crate) fn take_fresh(&mut self) -> Vec<StoredSocket> {
         std::mem::take(&mut self.fresh)
+    }
+
+    /// Takes the sockets that are to be stored. This is the released name of `take_fresh`.
+    pub fn fresh(&mut self) -> Vec<StoredSocket> {
+        self.take_fresh()
     }
 }
 
@@ -193,7 +198,7 @@ mod tests {
     use super::*;
 
     fn restart(fd_store: &mut FdStore) -> FdStore {
-        FdStore::new(fd_store.fresh(), true)
+        FdStore::new(fd_store.take_fresh(), true)
     }
 
     fn tcp() -> (Socket, Endpoint) {
@@ -226,7 +231,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("socket");
         fd_store.unix(&path, 0o700, 1).unwrap();
-        for StoredSocket { name, .. } in fd_store.fresh() {
+        for StoredSocket { name, .. } in fd_store.take_fresh() {
             assert!(is_stored_listener(&name) && name.len() < 255, "{name}");
             assert!(name.is_ascii() && !name.contains(':'), "{name}");
         }
@@ -295,7 +300,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("socket");
         drop(fd_store.unix(&path, 0o700, 1).unwrap());
-        assert!(fd_store.fresh().is_empty());
+        assert!(fd_store.take_fresh().is_empty());
         assert!(!path.exists());
     }
 }

@@ -142,7 +142,7 @@ impl<R: Read> Input<'_, R> {
         Ok(size)
     }
 
-    fn must_read_more(&mut self) -> io::Result<()> {
+    fn read_more_or_fail(&mut self) -> io::Result<()> {
         let closed = || io::Error::new(ErrorKind::UnexpectedEof, "the connection was closed");
         match self.read_more()? {
             0 => Err(closed()),
@@ -157,7 +157,7 @@ impl<R: Read> Input<'_, R> {
             let mut head = httparse::Response::new(&mut headers);
             let parsed = head.parse(&self.bytes).map_err(|_| malformed())?;
             let httparse::Status::Complete(size) = parsed else {
-                self.must_read_more()?;
+                self.read_more_or_fail()?;
                 continue;
             };
             let status = head.code.unwrap_or_default();
@@ -189,7 +189,7 @@ impl<R: Read> Input<'_, R> {
 
     fn take(&mut self, size: usize) -> io::Result<Vec<u8>> {
         while self.bytes.len() < size {
-            self.must_read_more()?;
+            self.read_more_or_fail()?;
         }
         let rest = self.bytes.split_off(size);
         Ok(std::mem::replace(&mut self.bytes, rest))
@@ -200,7 +200,7 @@ impl<R: Read> Input<'_, R> {
         loop {
             let size = httparse::parse_chunk_size(&self.bytes).map_err(|_| malformed())?;
             let httparse::Status::Complete((begin, size)) = size else {
-                self.must_read_more()?;
+                self.read_more_or_fail()?;
                 continue;
             };
             self.bytes.drain(..begin);

@@ -58,7 +58,7 @@ impl Watchdog {
 
     /// Returns the names of the threads that have not responded for `timeout`; the first call returns none. Every
     /// thread that has responded is woken again, so call this at most a few times a second.
-    pub fn stuck_threads(&mut self, timeout: Duration, now: Instant) -> Vec<String> {
+    pub(crate) fn ping_threads(&mut self, timeout: Duration, now: Instant) -> Vec<String> {
         let mut stuck = Vec::new();
         for thread in &mut self.threads {
             // Read the counter before waking the thread, so that any later increment counts as its response.
@@ -76,6 +76,11 @@ impl Watchdog {
             }
         }
         stuck
+    }
+
+    /// Wakes the threads, and returns those that are stuck. This is the released name of `ping_threads`.
+    pub fn stuck_threads(&mut self, timeout: Duration, now: Instant) -> Vec<String> {
+        self.ping_threads(timeout, now)
     }
 }
 
@@ -96,7 +101,7 @@ mod tests {
         ]);
         let begin = Instant::now();
         let mut stuck =
-            |s| watchdog.stuck_threads(Duration::from_secs(5), begin + Duration::from_secs(s));
+            |s| watchdog.ping_threads(Duration::from_secs(5), begin + Duration::from_secs(s));
         assert_eq!(stuck(0), [""; 0], "no thread was woken before");
         assert_eq!(stuck(4), [""; 0]);
         assert_eq!(stuck(5), ["worker", "maintenance"]);
@@ -116,7 +121,7 @@ mod tests {
         let (mailbox, mut inbox) = Mailbox::new("worker".to_owned()).unwrap();
         let mut watchdog = Watchdog::new([("worker".to_owned(), Watched::Mailbox(mailbox))]);
         assert_eq!(
-            watchdog.stuck_threads(Duration::ZERO, Instant::now()),
+            watchdog.ping_threads(Duration::ZERO, Instant::now()),
             [""; 0]
         );
         let mut events = mio::Events::with_capacity(1);

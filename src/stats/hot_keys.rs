@@ -136,7 +136,7 @@ impl Set {
     }
 
     /// The slot of this name. A new name replaces the one with the smallest count.
-    fn slot_for(&mut self, print: u32, name: &[u8]) -> usize {
+    fn claim_slot(&mut self, print: u32, name: &[u8]) -> usize {
         if let Some(way) = self.find(print, name) {
             return way;
         }
@@ -189,7 +189,7 @@ impl Sketch {
         self.seen += 1;
         let (set, print) = self.position(hash);
         let set = &mut self.sets[set];
-        let way = set.slot_for(print, name);
+        let way = set.claim_slot(print, name);
         set.counts[way] = set.counts[way].saturating_add(1);
         let slot = &mut set.slots[way];
         let count = &mut slot.samples[access as usize];

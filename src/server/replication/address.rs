@@ -53,7 +53,7 @@ impl PeerAddresses {
     }
 
     /// Returns the addresses for a new connection. Waits for a lookup only if the name has never been resolved.
-    pub(super) fn get(&mut self) -> io::Result<&[SocketAddr]> {
+    pub(super) fn resolve(&mut self) -> io::Result<&[SocketAddr]> {
         self.refresh(LOOKUP_INTERVAL);
         match &self.known {
             Ok(addresses) => Ok(addresses),
@@ -62,7 +62,7 @@ impl PeerAddresses {
     }
 
     /// Whether the name no longer resolves to this address. Starts another lookup if one is due.
-    pub(super) fn has_moved_from(&mut self, address: SocketAddr) -> bool {
+    pub(super) fn poll_moved_from(&mut self, address: SocketAddr) -> bool {
         self.refresh(CONNECTED_LOOKUP_INTERVAL);
         self.known
             .as_ref()
@@ -70,8 +70,8 @@ impl PeerAddresses {
     }
 
     /// Whether the name has just resolved to this address. One that is merely the last known may have been reused.
-    pub(super) fn confirms(&mut self, address: SocketAddr) -> bool {
-        self.get().is_ok_and(|known| known.contains(&address))
+    pub(super) fn resolve_and_confirm(&mut self, address: SocketAddr) -> bool {
+        self.resolve().is_ok_and(|known| known.contains(&address))
             && self
                 .confirmed_at
                 .is_some_and(|time| time.elapsed() < CONFIRMATION_TIME)

@@ -192,7 +192,8 @@ impl LinkSender {
             PeerProtocol::None => Ok(Reply::NoSuchRule),
         };
         // This reply makes the engine drop replicas, so it must come from the peer.
-        if matches!(reply, Ok(Reply::NoSuchRule)) && !self.addresses.confirms(connection.address()?)
+        if matches!(reply, Ok(Reply::NoSuchRule))
+            && !self.addresses.resolve_and_confirm(connection.address()?)
         {
             reply = Err(PeerError::Stranger);
         }
@@ -210,15 +211,15 @@ impl LinkSender {
         request: &Request,
     ) -> Option<PeerConnection> {
         let found = self.scout.take_connection();
-        if !self.addresses.has_moved_from(current.address().ok()?) {
+        if !self.addresses.poll_moved_from(current.address().ok()?) {
             return Some(current);
         }
         if found.is_some() || !is_working {
             return found;
         }
         if self.scout.is_due() {
-            let credentials = self.current_credentials();
-            let addresses = self.addresses.get().unwrap_or_default().to_vec();
+            let credentials = self.reload_credentials();
+            let addresses = self.addresses.resolve().unwrap_or_default().to_vec();
             let peer = self.link.peer.clone();
             self.scout
                 .start(peer, addresses, credentials, request.to_handshake());
@@ -270,15 +271,15 @@ impl LinkSender {
         }
     }
 
-    fn current_credentials(&self) -> ReplicationCredentials {
+    fn reload_credentials(&self) -> ReplicationCredentials {
         let mut credentials = self.credentials.lock();
         credentials.reload(&self.settings);
         credentials.clone()
     }
 
     fn connect(&mut self) -> Result<PeerConnection, PeerError> {
-        let credentials = self.current_credentials();
-        let addresses = self.addresses.get().map_err(PeerError::Io)?;
+        let credentials = self.reload_credentials();
+        let addresses = self.addresses.resolve().map_err(PeerError::Io)?;
         PeerConnection::open(&self.link.peer, addresses, &credentials)
     }
 }

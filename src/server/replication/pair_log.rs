@@ -64,12 +64,12 @@ impl PairLog {
             }
         }
         let replica_count = shared.store.replica_stats().count;
-        for (level, message) in self.messages(&status, replica_count, now) {
+        for (level, message) in self.observe(&status, replica_count, now) {
             log::log!(level, "pair: {message}");
         }
     }
 
-    fn messages(
+    fn observe(
         &mut self,
         status: &PairStatus,
         replica_count: u64,
@@ -242,7 +242,7 @@ mod tests {
 
     /// The messages of a node with seven replicas, one per line.
     fn logged(log: &mut PairLog, status: &PairStatus, now_s: u64) -> String {
-        let messages = log.messages(status, 7, Duration::from_secs(now_s));
+        let messages = log.observe(status, 7, Duration::from_secs(now_s));
         messages.into_iter().map(|(_, text)| text + "\n").collect()
     }
 

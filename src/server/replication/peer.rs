@@ -108,19 +108,19 @@ impl PeerConnection {
 
     /// Sends each command without a data block, which is safe with any server.
     fn probe(&mut self) -> Result<PeerProtocol, PeerError> {
-        if self.knows_command(
+        if self.probe_command(
             replication::replicate_request,
             replication::replicate_reply_size,
         )? {
             Ok(PeerProtocol::Current)
-        } else if self.knows_command(replication::request, replication::reply_size)? {
+        } else if self.probe_command(replication::request, replication::reply_size)? {
             Ok(PeerProtocol::Old)
         } else {
             Ok(PeerProtocol::None)
         }
     }
 
-    fn knows_command(
+    fn probe_command(
         &mut self,
         encode: fn(&mut Vec<u8>, &[u8]),
         reply_size: fn(&[u8]) -> Option<usize>,
