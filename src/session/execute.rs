@@ -78,7 +78,7 @@ pub(super) fn execute(
     if request.base64 {
         return execute_base64(ctx, request, key, input);
     }
-    if let Err(denied) = ctx.permits_key(&request.operation, key.bytes, RateLimit::Charge) {
+    if let Err(denied) = ctx.authorize_key(&request.operation, key.bytes, RateLimit::Charge) {
         ctx.fail_key(request, denied.line(), denied.status());
         return None;
     }
@@ -515,7 +515,7 @@ fn delete(
     key: &HashedKey<'_>,
     how: &Delete,
 ) -> DeleteStatus {
-    if ctx.counters().sampler.is_due() {
+    if ctx.counters().sampler.count_request() {
         sample(ctx, key.bytes, KeyAccess::Delete);
     }
     if ctx.watched & DETAIL != 0 {
@@ -553,7 +553,7 @@ fn arithmetic(
     how: &Arithmetic,
 ) {
     let now = ctx.now();
-    if ctx.counters().sampler.is_due() {
+    if ctx.counters().sampler.count_request() {
         sample(ctx, key.bytes, KeyAccess::Write);
     }
     // `ma` with the `T` flag may have to report the TTL from before the update. The store does not return that TTL, so
@@ -668,7 +668,7 @@ pub(super) fn finish_put(
 #[inline(always)]
 pub(super) fn count_put(ctx: &RequestContext<'_>, key: &[u8], put: &Put, stored: &PutReply) {
     let counters = ctx.counters();
-    if counters.sampler.is_due() {
+    if counters.sampler.count_request() {
         sample_store(ctx, key, put, stored);
     }
     if stored.status == PutStatus::Stored

@@ -1,13 +1,14 @@
 //! Test harness: a server without process, sockets or real time. Tests call its sessions directly.
 
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use tempfile::NamedTempFile;
 
 use super::auth::identity::{AuthMethod, AuthState, AuthenticatedUser};
-use super::prefetch::FirstRequest;
-use super::{Context, Dialect, Next, Peer, Session, Shared, WaitLimit};
+use super::test_driver::Driver;
+use super::{Context, Dialect, Peer, Shared};
 use crate::auth::{CertificateSubject, FileError};
 use crate::config::Config;
 use crate::protocol::binary::HEADER_SIZE;
@@ -85,10 +86,7 @@ impl TestServer {
         };
         TestClient {
             server: self,
-            session: Session::new(&peer),
-            pending: Vec::new(),
-            last: None,
-            turns: 0,
+            driver: Driver::new(&peer),
             id,
         }
     }
@@ -117,96 +115,40 @@ impl TestServer {
     }
 }
 
-/// A session and its input buffer.
+/// A [`Driver`] that knows its server.
 pub(crate) struct TestClient<'s> {
     server: &'s TestServer,
-    pub(super) session: Session,
-    /// Input that the session has not consumed.
-    pending: Vec<u8>,
-    pub(super) last: Option<Next>,
-    /// Calls of [`Session::drive`].
-    pub(super) turns: usize,
+    driver: Driver,
     id: u64,
+}
+
+impl Deref for TestClient<'_> {
+    type Target = Driver;
+
+    fn deref(&self) -> &Driver {
+        &self.driver
+    }
+}
+
+impl DerefMut for TestClient<'_> {
+    fn deref_mut(&mut self) -> &mut Driver {
+        &mut self.driver
+    }
 }
 
 impl TestClient<'_> {
     /// Sends bytes and returns the reply, driving the session as a worker would.
     pub(crate) fn send(&mut self, bytes: &[u8]) -> Vec<u8> {
-        self.pending.extend_from_slice(bytes);
         let mut reply = Vec::new();
-        loop {
-            if self.is_closed() {
-                return reply;
-            }
-            if !self.receive_value()
-                && let Some(Next::Read { at_least }) = self.last
-                && self.pending.len() < at_least
-            {
-                return reply;
-            }
-            let context = self.server.context();
-            // A worker prefetches when several clients are ready. It must not change the reply.
-            let mut first = self.session.prefetch(&context, &self.pending);
-            if let Some(request) = &mut first {
-                request.prefetch_item(&context);
-            }
-            let mut next = self.drive(first.as_ref(), &mut reply);
-            self.turns += 1;
-            if let Next::Wait(WaitLimit { reads: false, .. }) = next {
-                // Test servers compute password hashes synchronously. A session that still waits after this is waiting
-                // for time to pass.
-                next = self.drive(None, &mut reply);
-            }
-            if let Next::Wait(_) = next {
-                return reply;
-            }
-            if next == Next::Watch {
-                let shared = &self.server.shared;
-                let hub = &shared.hub;
-                hub.pump(&shared.store, &shared.clock, &shared.start_config);
-                hub.take(self.id, &mut reply);
-                return reply;
-            }
+        self.driver
+            .receive(&self.server.context(), bytes, &mut reply);
+        if self.is_watching() {
+            let shared = &self.server.shared;
+            let hub = &shared.hub;
+            hub.pump(&shared.store, &shared.clock, &shared.start_config);
+            hub.take(self.id, &mut reply);
         }
-    }
-
-    /// Moves input to the store if the session expects more of a large value.
-    fn receive_value(&mut self) -> bool {
-        if self.pending.is_empty() || !self.session.receives_value() {
-            return false;
-        }
-        let mut scratch = [0; 64];
-        let mut received = 0;
-        let context = self.server.context();
-        let in_scratch =
-            self.session
-                .receive_value(&context, self.pending.len(), &mut scratch, &mut |parts| {
-                    for part in parts {
-                        let rest = &self.pending[received..];
-                        let size = part.len().min(rest.len());
-                        part[..size].copy_from_slice(&rest[..size]);
-                        received += size;
-                    }
-                    received
-                });
-        self.pending.drain(..received - in_scratch.unwrap_or(0));
-        in_scratch.is_some()
-    }
-
-    fn drive(&mut self, first: Option<&FirstRequest>, reply: &mut Vec<u8>) -> Next {
-        let context = self.server.context();
-        let mut output = Vec::new();
-        let driven = self
-            .session
-            .drive(&context, first, &self.pending, &mut output);
-        if driven.next == Next::SendValue {
-            self.session.copy_value(&context, &mut output);
-        }
-        context.counters.requests.add(driven.served.into());
-        reply.append(&mut output);
-        self.pending.drain(..driven.consumed);
-        self.last = Some(driven.next);
-        driven.next
+        reply
     }
 
     /// [`Self::send`] for requests with a text reply.
@@ -233,15 +175,11 @@ impl TestClient<'_> {
         });
         messages
     }
-
-    pub(super) fn is_closed(&self) -> bool {
-        matches!(self.last, Some(Next::Close | Next::Abort))
-    }
 }
 
 impl Drop for TestClient<'_> {
     fn drop(&mut self) {
-        self.session.close(&self.server.context());
+        self.driver.session.close(&self.server.context());
     }
 }
 

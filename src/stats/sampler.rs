@@ -129,8 +129,13 @@ impl Sampler {
 
     /// Counts a request, and returns true if it is to be sampled. Only the owning thread may call this.
     #[inline]
-    pub fn is_due(&self) -> bool {
+    pub(crate) fn count_request(&self) -> bool {
         self.count_down() && self.resume()
+    }
+
+    /// Counts a request, and returns true if it is to be sampled. This is the released name of `count_request`.
+    pub fn is_due(&self) -> bool {
+        self.count_request()
     }
 
     /// Counts a request, and returns true if the countdown stops at it. The caller must then call [`Self::resume`].
@@ -376,7 +381,7 @@ mod tests {
         for _ in 0..10_000 {
             let is_stop = subdivided.count_down();
             let is_due = is_stop && subdivided.resume();
-            assert_eq!(is_due, plain.is_due());
+            assert_eq!(is_due, plain.count_request());
             if is_stop {
                 stops += 1;
                 subdivided.subdivide_gap();
@@ -399,7 +404,7 @@ mod tests {
             let mut count = 0_u64;
             let requests = 2000 * u64::from(one_in);
             for request in 0..requests {
-                if sampler.is_due() {
+                if sampler.count_request() {
                     gaps.insert(request - last);
                     last = request;
                     count += 1;
@@ -414,7 +419,7 @@ mod tests {
     #[test]
     fn without_sampling_nothing_is_ever_due() {
         let sampler = sampler(0);
-        assert!((0..100_000).all(|_| !sampler.is_due()));
+        assert!((0..100_000).all(|_| !sampler.count_request()));
     }
 
     #[test]

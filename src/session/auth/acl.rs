@@ -1,6 +1,6 @@
 //! Access control: defines the permission that each request needs, and enforces it.
 //!
-//! Requests of all protocols are checked by [`RequestContext::permits`] before they run, with their keys in decoded
+//! Requests of all protocols are checked by [`RequestContext::authorize`] before they run, with their keys in decoded
 //! form. The `match` expressions below are exhaustive, so a new command does not compile until it has been assigned a
 //! permission. For unrestricted clients the check costs one comparison.
 //!
@@ -140,7 +140,7 @@ pub(crate) fn command_rule(command: &OtherCommand<'_>) -> AccessRule {
             FLUSH,
             ProtocolError::FlushNotAllowed,
         ),
-        // `permits_command` checks that the user may write all keys with this prefix.
+        // `authorize_command` checks that the user may write all keys with this prefix.
         OtherCommand::Flush {
             prefix: Some(_), ..
         } => AccessRule::unless_off(
@@ -255,7 +255,11 @@ pub(crate) enum RateLimit {
 
 impl RequestContext<'_> {
     /// Checks the permission of the user for `key`, which is in decoded form.
-    pub(crate) fn permits(&self, need: Permission, key: Option<&[u8]>) -> Result<(), AccessDenied> {
+    pub(crate) fn authorize(
+        &self,
+        need: Permission,
+        key: Option<&[u8]>,
+    ) -> Result<(), AccessDenied> {
         let Some(rights) = &self.rights else {
             return Ok(());
         };
@@ -289,7 +293,7 @@ impl RequestContext<'_> {
 
     /// Checks a single-key request against the ACL and the rate limit.
     #[inline]
-    pub(crate) fn permits_key(
+    pub(crate) fn authorize_key(
         &self,
         operation: &Operation,
         key: &[u8],
@@ -310,7 +314,7 @@ impl RequestContext<'_> {
         rate_limit: RateLimit,
     ) -> Result<(), AccessDenied> {
         let need = key_permission(operation);
-        self.permits(need, Some(key))?;
+        self.authorize(need, Some(key))?;
         match rate_limit {
             RateLimit::Charge => self.charge_rate_limit(need),
             RateLimit::Later => Ok(()),
@@ -319,7 +323,7 @@ impl RequestContext<'_> {
 
     /// Checks a command other than a single-key request. `received` is the number of bytes of its data block that have
     /// arrived.
-    pub(crate) fn permits_command(
+    pub(crate) fn authorize_command(
         &self,
         request: &OtherRequest<'_>,
         received: usize,
@@ -335,7 +339,7 @@ impl RequestContext<'_> {
         }
         if let OtherCommand::Keys(list) = &request.command {
             // One denied key rejects the whole command. Each key counts toward the rate limit when it is answered.
-            return Tokens::new(list.keys).try_for_each(|key| self.permits(need, Some(key)));
+            return Tokens::new(list.keys).try_for_each(|key| self.authorize(need, Some(key)));
         }
         let is_limited = |rights: &UserQuota| !rights.permissions().prefixes().is_empty();
         let (need, prefix) = match request.command {
@@ -348,7 +352,7 @@ impl RequestContext<'_> {
             OtherCommand::Flush { prefix, .. } => (need, prefix),
             _ => (need, None),
         };
-        self.permits(need, prefix)?;
+        self.authorize(need, prefix)?;
         if is_block_buffered(request.block_size(), received) {
             // Do not count the request toward the rate limit yet. It is checked again when its value has arrived.
             return Ok(());

@@ -19,7 +19,7 @@ use crate::session::conn_state::ConnState;
 use crate::session::failures::classify;
 use crate::session::request_context::RequestContext;
 use crate::session::shared::Context;
-use crate::session::{Next, Session, SessionState, SessionStep, WaitLimit};
+use crate::session::{Dialect, Next, Session, SessionState, SessionStep, WaitLimit};
 use crate::stats::failures::{FailureCause, FailureKind};
 
 /// A reload of the users file has taken away access that a connection was using.
@@ -69,7 +69,7 @@ impl Session {
     ) -> Option<SessionStep> {
         let authenticator = &ctx.shared().authenticator;
         let request = match input.first() {
-            Some(first) if self.is_binary(*first) => {
+            Some(first) if self.detect_protocol(*first) == Dialect::Binary => {
                 if authenticator.sasl && sasl::may_begin_login(input) {
                     self.auth = AuthState::Open(client);
                     return None;
@@ -230,7 +230,7 @@ impl Session {
             return SessionStep::go(usize::try_from(size).unwrap_or(0));
         }
         let authenticator = &ctx.shared().authenticator;
-        let binary = self.is_binary(*first);
+        let binary = self.detect_protocol(*first) == Dialect::Binary;
         match authenticator.users() {
             Some(users) if binary && authenticator.sasl => sasl::packet(ctx, client, &users, input),
             Some(users) if !binary && authenticator.text && *first != MAGIC_REQUEST => {

@@ -8,7 +8,7 @@ use crate::protocol::ReplyFormat;
 use crate::protocol::admin::{self, DumpedItem};
 use crate::protocol::text::reply;
 use crate::session::request_context::RequestContext;
-use crate::session::{DatagramReply, ReplyProgress, Session, Shared};
+use crate::session::{DatagramReply, Progress, Session, Shared};
 use crate::store::{ClassWalk, DumpCursor, ItemInfo, ItemStamp, SizeWalk};
 use crate::time::Now;
 
@@ -24,18 +24,18 @@ const CACHEDUMP_SIZE_MAX: usize = 2 << 20;
 /// Starts a listing. Each call of `advance` works for some tens of microseconds.
 fn start(
     session: &mut Session,
-    mut advance: impl FnMut(&mut RequestContext<'_>) -> ReplyProgress + Send + 'static,
+    mut advance: impl FnMut(&mut RequestContext<'_>) -> Progress + Send + 'static,
 ) {
     session.start_steps(DatagramReply::Refused, move |ctx| {
         for _ in 0..ROUND_COUNT_MAX {
             if ctx.out.len() >= LISTING_SIZE_HIGH {
                 break;
             }
-            if advance(ctx) == ReplyProgress::Complete {
-                return ReplyProgress::Complete;
+            if advance(ctx) == Progress::Done {
+                return Progress::Done;
             }
         }
-        ReplyProgress::More
+        Progress::More
     });
 }
 
@@ -59,14 +59,14 @@ pub(crate) fn all(session: &mut Session, classes: u64, as_commands: bool) {
         let store = &shared.store;
         let is_done = store.dump_stamped(&mut cursor, classes, now, ITEM_COUNT_MAX, &mut visit);
         if !is_done {
-            return ReplyProgress::More;
+            return Progress::More;
         }
         ctx.write(if as_commands {
             admin::MGDUMP_END
         } else {
             reply::END
         });
-        ReplyProgress::Complete
+        Progress::Done
     });
 }
 
@@ -100,10 +100,10 @@ pub(crate) fn class(session: &mut Session, class: u8, limit: u32) {
         };
         let is_done = shared.store.walk_class_stamped(&mut walk, now, &mut visit);
         if !is_done && count_left > 0 {
-            return ReplyProgress::More;
+            return Progress::More;
         }
         ctx.write(reply::END);
-        ReplyProgress::Complete
+        Progress::Done
     });
 }
 
@@ -114,18 +114,18 @@ pub(crate) fn sizes(session: &mut Session, format: ReplyFormat) {
     start(session, move |ctx| {
         if !is_counted {
             is_counted = ctx.store().count_sizes(&mut walk, ctx.now());
-            return ReplyProgress::More;
+            return Progress::More;
         }
         while ctx.out.len() < LISTING_SIZE_HIGH {
             let Some((size, count)) = walk.pop() else {
                 format.done(ctx.out, reply::END);
-                return ReplyProgress::Complete;
+                return Progress::Done;
             };
             let mut name = itoa::Buffer::new();
             let mut value = itoa::Buffer::new();
             format.stat(ctx.out, name.format(size), value.format(count).as_bytes());
         }
-        ReplyProgress::More
+        Progress::More
     });
 }
 

@@ -174,7 +174,7 @@ fn permit(
         _ => {}
     }
     let received = input.len() - request.head_size;
-    ctx.permits_command(request, received).map_err(|denied| {
+    ctx.authorize_command(request, received).map_err(|denied| {
         let status = denied.command_status(&request.command);
         let error = match request.format {
             ReplyFormat::Text if request.quiet => None,

@@ -3,7 +3,7 @@
 use crate::cluster::replication::{PromoteError, ScanStep};
 use crate::protocol::ProtocolError;
 use crate::session::request_context::RequestContext;
-use crate::session::{DatagramReply, ReplyProgress, Session};
+use crate::session::{DatagramReply, Progress, Session};
 
 impl Session {
     /// Scans the items in steps, between which the worker serves other clients. If the connection closes first, the
@@ -21,12 +21,12 @@ impl Session {
         ctx.log_command("promote");
         self.start_steps(DatagramReply::Refused, move |ctx| {
             if ctx.shared().promote_step(&mut promotion) == ScanStep::More {
-                return ReplyProgress::More;
+                return Progress::More;
             }
             let count = promotion.count();
             log::info!("pair: replicas promoted  items={count}");
             ctx.write(format!("OK {count}\r\n").as_bytes());
-            ReplyProgress::Complete
+            Progress::Done
         });
     }
 }

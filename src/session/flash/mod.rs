@@ -137,8 +137,8 @@ impl<'a> RequestContext<'a> {
         let mut awaits_memory = None;
         for (index, query) in queries.iter().enumerate() {
             let is_ready = match query {
-                Some(query) => self.is_value_ready(query, index == 0, &mut begun),
-                None => !*awaits_memory.get_or_insert_with(|| self.awaits_memory()),
+                Some(query) => self.poll_value(query, index == 0, &mut begun),
+                None => !*awaits_memory.get_or_insert_with(|| self.await_memory()),
             };
             if !is_ready {
                 ready = ready.min(index);
@@ -194,7 +194,7 @@ impl<'a> RequestContext<'a> {
     }
 
     /// True if the next set must wait for memory. In that case the client is registered for a wake-up.
-    fn awaits_memory(&self) -> bool {
+    fn await_memory(&self) -> bool {
         let tier = self.flash.as_ref().map(|flash| flash.tier);
         let waits = tier.filter(|tier| tier.pages.must_wait_for_memory(self.now()));
         if let Some(tier) = waits {
@@ -205,7 +205,7 @@ impl<'a> RequestContext<'a> {
 
     /// True if the request can be answered: its value is in memory, or the read from flash has finished or timed out.
     /// Any new read that needs an I/O thread is added to `begun`.
-    fn is_value_ready(
+    fn poll_value(
         &mut self,
         query: &FlashQuery<'_>,
         is_first: bool,

@@ -11,9 +11,7 @@ use crate::protocol::tokens::CRLF;
 use crate::session::conn_state::ConnState;
 use crate::session::request_context::RequestContext;
 use crate::session::value::data_block::is_block_buffered;
-use crate::session::{
-    DatagramReply, LongCommand, ReplyProgress, Session, SessionState, SessionStep,
-};
+use crate::session::{DatagramReply, LongCommand, Progress, Session, SessionState, SessionStep};
 use crate::store::RoomStep;
 
 /// Maximum number of large messages that can be received concurrently.
@@ -158,10 +156,10 @@ fn encode(reply: &Reply) -> Vec<u8> {
     postcard::to_allocvec(reply).expect("all lengths are known")
 }
 
-fn make_room_for_fills(ctx: &mut RequestContext<'_>) -> ReplyProgress {
+fn make_room_for_fills(ctx: &mut RequestContext<'_>) -> Progress {
     let step = |it: &super::NodeReplication| ctx.store().make_room(&it.fills, ctx.now());
     match ctx.shared().replication().map(step) {
-        Some(RoomStep::More) => ReplyProgress::More,
-        Some(RoomStep::Done) | None => ReplyProgress::Complete,
+        Some(RoomStep::More) => Progress::More,
+        Some(RoomStep::Done) | None => Progress::Done,
     }
 }

@@ -4,7 +4,6 @@
 //! Each list has a cursor. Sockets that open or close during the listing may be missing; all others are listed exactly
 //! once.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use crate::limits::ITEM_SAMPLE_COUNT;
@@ -20,7 +19,7 @@ use crate::session::stats::diagnosis::health::{self, ExpirySample};
 use crate::session::stats::pace::paced;
 use crate::session::stats::slabs::SlabsReport;
 use crate::session::stats::writer::StatsWriter;
-use crate::session::{DatagramReply, ReplyProgress, Session};
+use crate::session::{DatagramReply, Progress, Session};
 use crate::store::{ClassStats, ClassStatsWalk, ItemInfo, SampleWalk, Store};
 use crate::time::Now;
 
@@ -40,9 +39,9 @@ pub(super) fn sample_some_items(
     walk: &mut SampleWalk,
     now: Now,
     visit: &mut dyn FnMut(&ItemInfo<'_>),
-) -> ReplyProgress {
+) -> Progress {
     let mut batches = 0..SAMPLE_BATCH_COUNT_MAX;
-    ReplyProgress::more_if(batches.all(|_| store.sample_step(walk, now, visit).has_more()))
+    Progress::more_if(batches.all(|_| store.sample_step(walk, now, visit).has_more()))
 }
 
 /// `stats clients` and `stats conns`.
@@ -58,10 +57,10 @@ pub(crate) fn sockets(
         let listed = sockets.iter().filter(|socket| is_listed(socket.kind));
         format.fields(ctx.out, |out| listed.for_each(|socket| write(socket, out)));
         let Some(next) = next else {
-            return ControlFlow::Break(());
+            return Progress::Done;
         };
         after = next;
-        ControlFlow::Continue(())
+        Progress::More
     });
 }
 
@@ -79,11 +78,7 @@ pub(crate) fn cluster(session: &mut Session, ctx: &RequestContext<'_>, format: R
             part.nodes.iter().for_each(|node| node.write(out));
         });
         shown = end;
-        if end < view.nodes().len() {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break(())
-        }
+        Progress::more_if(end < view.nodes().len())
     });
 }
 
@@ -97,11 +92,11 @@ pub(crate) fn slabs(
     let mut walk = ctx.store().begin_class_stats();
     start_report(session, format, move |ctx| {
         let Some(stats) = sum_some_shards(ctx, &mut walk) else {
-            return ControlFlow::Continue(());
+            return Progress::More;
         };
         let report = SlabsReport::of(ctx.shared(), stats);
         format.fields(ctx.out, |out| write(&report, out));
-        ControlFlow::Break(())
+        Progress::Done
     });
 }
 
@@ -121,21 +116,21 @@ pub(crate) fn waste(session: &mut Session, ctx: &RequestContext<'_>, format: Rep
         if let Some(walk) = &mut sample_walk {
             let progress =
                 sample_some_items(&shared.store, walk, now, &mut |item| sampled.add(item));
-            if progress == ReplyProgress::Complete {
+            if progress == Progress::Done {
                 sample_walk = None;
             }
-            return ControlFlow::Continue(());
+            return Progress::More;
         }
         let Some(metrics) = &mut metrics else {
             metrics = Some(health::waste_metrics(shared, &daemon));
-            return ControlFlow::Continue(());
+            return Progress::More;
         };
         let Some(stats) = sum_some_shards(ctx, &mut class_walk) else {
-            return ControlFlow::Continue(());
+            return Progress::More;
         };
         metrics.classes = health::classes_of(&SlabsReport::of(shared, stats), &sampled);
         format.fields(ctx.out, |out| health::waste(&daemon, metrics, out));
-        ControlFlow::Break(())
+        Progress::Done
     });
 }
 
@@ -156,18 +151,18 @@ pub(crate) fn prefixes(session: &mut Session, format: ReplyFormat) {
             }
         }
         let Some(next) = next else {
-            return ControlFlow::Break(());
+            return Progress::Done;
         };
         last = next;
-        ControlFlow::Continue(())
+        Progress::More
     });
 }
 
-/// Starts streaming a list. `write_batch` is called repeatedly, and breaks once it has written the last batch.
+/// Starts streaming a list. `write_batch` is called repeatedly, until it has written the last batch.
 fn start(
     session: &mut Session,
     format: ReplyFormat,
-    write_batch: impl FnMut(&mut RequestContext<'_>) -> ControlFlow<()> + Send + 'static,
+    write_batch: impl FnMut(&mut RequestContext<'_>) -> Progress + Send + 'static,
 ) {
     session.start_steps(DatagramReply::Joined, with_end(format, write_batch));
 }
@@ -176,20 +171,20 @@ fn start(
 fn start_report(
     session: &mut Session,
     format: ReplyFormat,
-    step: impl FnMut(&mut RequestContext<'_>) -> ControlFlow<()> + Send + 'static,
+    step: impl FnMut(&mut RequestContext<'_>) -> Progress + Send + 'static,
 ) {
     session.start_steps(DatagramReply::Joined, paced(with_end(format, step)));
 }
 
 fn with_end(
     format: ReplyFormat,
-    mut write_batch: impl FnMut(&mut RequestContext<'_>) -> ControlFlow<()>,
-) -> impl FnMut(&mut RequestContext<'_>) -> ReplyProgress {
+    mut write_batch: impl FnMut(&mut RequestContext<'_>) -> Progress,
+) -> impl FnMut(&mut RequestContext<'_>) -> Progress {
     move |ctx| {
-        if write_batch(ctx).is_continue() {
-            return ReplyProgress::More;
+        if write_batch(ctx).has_more() {
+            return Progress::More;
         }
         format.done(ctx.out, reply::END);
-        ReplyProgress::Complete
+        Progress::Done
     }
 }

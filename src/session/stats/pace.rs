@@ -6,7 +6,7 @@
 
 use std::cell::Cell;
 
-use crate::session::ReplyProgress;
+use crate::session::Progress;
 use crate::session::request_context::RequestContext;
 
 /// Bounds the work of a report that has also waited for its own client, or has moved to another worker.
@@ -20,8 +20,8 @@ thread_local! {
 
 /// Wraps the step of a report that writes nothing until it is complete.
 pub(super) fn paced(
-    mut step: impl FnMut(&mut RequestContext<'_>) -> ReplyProgress,
-) -> impl FnMut(&mut RequestContext<'_>) -> ReplyProgress {
+    mut step: impl FnMut(&mut RequestContext<'_>) -> Progress,
+) -> impl FnMut(&mut RequestContext<'_>) -> Progress {
     let mut has_waited = false;
     move |ctx| {
         let server = &ctx.shared().server;
@@ -36,7 +36,7 @@ pub(super) fn paced(
         loop {
             let progress = step(ctx);
             PAUSED_US.set(server.thread_cpu_us());
-            if progress == ReplyProgress::Complete || PAUSED_US.get() >= until_us {
+            if progress == Progress::Done || PAUSED_US.get() >= until_us {
                 return progress;
             }
         }

@@ -92,7 +92,7 @@ impl Session {
         } else {
             RateLimit::Charge
         };
-        if let Err(denied) = ctx.permits_key(&request.operation, key.bytes, rate_limit) {
+        if let Err(denied) = ctx.authorize_key(&request.operation, key.bytes, rate_limit) {
             let refusal = request.refusal(denied.line(), denied.status());
             let kind = classify::of_error(denied.line());
             return self.refuse(ctx, &refusal, kind, Some(key.bytes));
@@ -184,8 +184,8 @@ impl PendingHead {
         if self.binary { b"" } else { CRLF }
     }
 
-    /// True if the request appends or prepends to a value that must first be read from flash.
-    fn awaits_flash(&self, ctx: &mut RequestContext<'_>) -> bool {
+    /// Starts to read the value that an append or prepend needs from flash. Returns true if the request must wait.
+    fn await_flash(&self, ctx: &mut RequestContext<'_>) -> bool {
         ctx.flash.is_some()
             && self.with_request(ctx, |ctx, request, key, put| {
                 let query = FlashQuery::of(request, key.hash);
@@ -228,7 +228,7 @@ impl LongCommand for PendingValue {
             return SessionStep::read(received, at_least);
         }
         let is_terminated = rest.starts_with(block_end);
-        if is_terminated && self.head.awaits_flash(ctx) {
+        if is_terminated && self.head.await_flash(ctx) {
             session.state = SessionState::Long(self);
             return SessionStep::wait(received, WaitLimit::a_second(ctx.now()));
         }

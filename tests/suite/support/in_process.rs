@@ -3,14 +3,20 @@
 //! Input arrives in pieces that the test chooses. As in the server, a session is driven only when it has
 //! the number of bytes that it asked for.
 
+#[path = "../../../src/session/test_driver.rs"]
+mod test_driver;
+
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
 use larder::config::Config;
 use larder::config::parse::{StartAction, parse};
-use larder::session::{CloseReason, Context, Dialect, Next, Peer, Session, Shared};
+use larder::session::{
+    CloseReason, Context, Dialect, FirstRequest, Next, Peer, Session, Shared, WaitLimit,
+};
 
 use super::transcript::Wire;
+use test_driver::Driver;
 
 /// Splits the bytes of a block.
 #[derive(Clone, Copy, Debug)]
@@ -30,15 +36,9 @@ pub(crate) struct InProcess {
 }
 
 struct Conversation {
-    session: Session,
+    driver: Driver,
     peer: Peer,
-    /// Received, not consumed.
-    input: Vec<u8>,
-    /// The session is driven when `input` has this many bytes.
-    wanted: usize,
     output: Vec<u8>,
-    watches: bool,
-    closed: bool,
 }
 
 /// The settings of these options. It takes longer than a short conversation.
@@ -102,7 +102,7 @@ impl InProcess {
         } = &self.shared;
         hub.pump(store, clock, start_config);
         for conversation in self.conversations.values_mut() {
-            if conversation.watches {
+            if conversation.driver.is_watching() {
                 self.shared
                     .hub
                     .take(conversation.peer.fd, &mut conversation.output);
@@ -120,51 +120,24 @@ impl InProcess {
 impl Conversation {
     fn new(peer: Peer) -> Self {
         Self {
-            session: Session::new(&peer),
+            driver: Driver::new(&peer),
             peer,
-            input: Vec::new(),
-            wanted: 1,
             output: Vec::new(),
-            watches: false,
-            closed: false,
         }
     }
 
     fn receive(&mut self, context: &Context<'_>, bytes: &[u8]) {
-        self.input.extend_from_slice(bytes);
-        while !self.closed && self.input.len() >= self.wanted {
-            // As in the server, output is flushed before the session continues.
-            let mut output = Vec::new();
-            let driven = self.session.drive(context, None, &self.input, &mut output);
-            if driven.next == Next::SendValue {
-                self.session.copy_value(context, &mut output);
-            }
-            self.output.append(&mut output);
-            let idle = driven.consumed == 0;
-            self.input.drain(..driven.consumed);
-            match driven.next {
-                Next::Read { at_least } => {
-                    let is_waiting = at_least > self.input.len() || !idle;
-                    assert!(is_waiting, "the session asks for bytes that it already has");
-                    self.wanted = at_least.max(1);
-                }
-                Next::Flush | Next::SendValue | Next::Yield => self.wanted = 0,
-                // A transcript moves the clock before it sends more.
-                Next::Wait(_) => self.wanted = 1,
-                Next::Watch => {
-                    self.watches = true;
-                    self.wanted = usize::MAX;
-                }
-                Next::Close | Next::Abort => {
-                    self.closed = true;
-                    self.session.close(context);
-                    let reason = match driven.next {
-                        Next::Abort => CloseReason::Error,
-                        _ => CloseReason::Normal,
-                    };
-                    context.log_closed(&self.peer, reason);
-                }
-            }
+        if self.driver.is_closed() {
+            return;
+        }
+        self.driver.receive(context, bytes, &mut self.output);
+        if self.driver.is_closed() {
+            self.driver.session.close(context);
+            let reason = match self.driver.last {
+                Some(Next::Close) => CloseReason::Normal,
+                _ => CloseReason::Error,
+            };
+            context.log_closed(&self.peer, reason);
         }
     }
 }
@@ -207,7 +180,7 @@ impl Wire for InProcess {
 
     fn closed(&mut self, connection: char) -> bool {
         let conversation = self.conversations.get(&connection);
-        conversation.is_some_and(|it| it.closed && it.output.is_empty())
+        conversation.is_some_and(|it| it.driver.is_closed() && it.output.is_empty())
     }
 
     fn advance(&mut self, seconds: i64) -> bool {
@@ -228,8 +201,8 @@ impl Drop for InProcess {
             connection: 0,
         };
         for conversation in self.conversations.values_mut() {
-            if !conversation.closed {
-                conversation.session.close(&context);
+            if !conversation.driver.is_closed() {
+                conversation.driver.session.close(&context);
             }
         }
     }

@@ -16,7 +16,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::files::FoundRecord;
-use super::writer::{Compaction, FlashWriter, Progress};
+use super::writer::{Compaction, FlashWriter};
+use crate::session::Progress;
 use crate::session::flash::tier::FlashCounters;
 use crate::store::flash::{FlashBucket, FlashPageState, FlashPlace};
 use crate::time::Now;
@@ -147,7 +148,7 @@ impl FlashWriter {
                 return None;
             }
             let (oldest, _) = source.oldest?;
-            if self.drop_page(oldest) == Progress::Idle {
+            if self.drop_page(oldest) == Progress::Done {
                 return None;
             }
             return match self.is_usable(oldest) {
@@ -174,8 +175,8 @@ impl FlashWriter {
 
     /// Frees a page with its live values, unless the disk could not store others in their place.
     fn drop_page(&mut self, page: usize) -> Progress {
-        if !self.can_overwrite(page) {
-            return Progress::Idle;
+        if !self.probe_overwrite(page) {
+            return Progress::Done;
         }
         self.free(page);
         Progress::More
@@ -198,7 +199,7 @@ impl FlashWriter {
     pub(super) fn maintain_pages(&mut self, now: Now) -> Progress {
         self.free_empty_pages();
         if self.is_paused() {
-            return Progress::Idle;
+            return Progress::Done;
         }
         if self.compaction.is_some() {
             return self.compact(now);
@@ -214,7 +215,7 @@ impl FlashWriter {
         }
         let buckets = self.buckets();
         let oldest = buckets[page_source(&buckets, bucket) as usize].oldest;
-        oldest.map_or(Progress::Idle, |(page, _)| self.drop_page(page))
+        oldest.map_or(Progress::Done, |(page, _)| self.drop_page(page))
     }
 
     /// Starts a compaction if few flash pages are free. If there is no free page for the relocated values and
@@ -237,7 +238,7 @@ impl FlashWriter {
             // Compaction writes the values that it relocates to this bucket. The bucket has no free page, so those
             // values would be lost.
             if drop_oldest == DropOldest::No {
-                return Progress::Idle;
+                return Progress::Done;
             }
             if let Some((oldest, _)) = state.oldest {
                 return self.drop_page(oldest);
@@ -300,12 +301,12 @@ impl FlashWriter {
                 {
                     return self.drop_page(oldest);
                 }
-                return Progress::Idle;
+                return Progress::Done;
             }
             self.begin_compaction(begun);
             return Progress::More;
         }
-        Progress::Idle
+        Progress::Done
     }
 
     /// Whether values of this total size can move back into memory without causing evictions.
@@ -331,7 +332,7 @@ impl FlashWriter {
     /// the last value. A write error abandons the compaction.
     fn compact(&mut self, now: Now) -> Progress {
         let Some(mut running) = self.compaction else {
-            return Progress::Idle;
+            return Progress::Done;
         };
         let page = running.page;
         let unread = running.offset..self.fills[page].written;
@@ -356,7 +357,7 @@ impl FlashWriter {
             if self.rescue(&record, &mut running, now).is_err() {
                 // Abandon the compaction. The remaining values stay in their page.
                 self.compaction = None;
-                return Progress::Idle;
+                return Progress::Done;
             }
         }
         self.compaction = Some(running);

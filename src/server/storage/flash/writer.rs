@@ -17,8 +17,8 @@ use crossbeam_channel::{Receiver, select};
 use super::super::store_lease::StoreLease;
 use super::files::{FlashFiles, PageFill};
 use crate::limits::{COPY_SIZE_MAX, FLASH_WINDOW_SIZE};
-use crate::session::Shared;
 use crate::session::flash::tier::{FlashCounters, FlashTier};
+use crate::session::{Progress, Shared};
 use crate::store::Pin;
 use crate::store::flash::{FlashBucket, FlashPlace, PickRule, PickedItem};
 use crate::time::{Expiry, Now};
@@ -43,15 +43,6 @@ const FULL_PAUSE: Duration = Duration::from_secs(60);
 pub(super) struct OpenPage {
     pub(super) page: usize,
     pub(super) offset: u64,
-}
-
-/// Whether a background task should run again without a pause.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Progress {
-    /// The task had nothing to do, or could not proceed.
-    Idle,
-    /// The task has done some work, and there may be more.
-    More,
 }
 
 /// The progress of the two tasks of [`FlashWriter::step`].
@@ -225,7 +216,7 @@ impl FlashWriter {
         // evictions.
         let is_urgent = writing == Progress::More && self.files.pages.is_short();
         let reclaiming = if is_urgent {
-            Progress::Idle
+            Progress::Done
         } else {
             self.maintain_pages(now)
         };
@@ -257,7 +248,7 @@ impl FlashWriter {
     fn write_cold(&mut self, now: Now) -> Progress {
         self.overdue = None;
         if self.is_paused() {
-            return Progress::Idle;
+            return Progress::Done;
         }
         let tuning = *self.tier.tuning.lock();
         let rule = PickRule {
@@ -288,7 +279,7 @@ impl FlashWriter {
         if has_moved || self.shared.store.evict_from_flash(now) {
             Progress::More
         } else {
-            Progress::Idle
+            Progress::Done
         }
     }
 
@@ -415,7 +406,7 @@ impl FlashWriter {
     }
 
     /// Whether a page with live values could be reused. On a full disk, this rewrites its first records to find out.
-    pub(super) fn can_overwrite(&mut self, page: usize) -> bool {
+    pub(super) fn probe_overwrite(&mut self, page: usize) -> bool {
         if self.full_at[self.files.file_of(page)].is_none() {
             return true;
         }

@@ -15,7 +15,7 @@ use crate::limits::{BIG_KEY_COUNT, ITEM_SAMPLE_COUNT};
 use crate::protocol::ReplyFormat;
 use crate::session::request_context::RequestContext;
 use crate::session::stats::writer::{StatValue, StatsWriter, add_fields, yes_no};
-use crate::session::{DatagramReply, ReplyProgress, Session, Shared};
+use crate::session::{DatagramReply, Progress, Session, Shared};
 use crate::stats::hot_keys::{HotKey, KeyAccess};
 use crate::stats::sampler::{ByBand, HotKeyReport, TtlBucket};
 use crate::store::Largest;
@@ -116,10 +116,10 @@ pub(in crate::session) fn search(
         let store = ctx.store();
         let now = ctx.now();
         let Some(finished) = search.take_if(|search| store.search(search, now)) else {
-            return ReplyProgress::More;
+            return Progress::More;
         };
         let found = store.end_search(finished, now);
         format.list(ctx.out, |out| big_keys(&found, now, out));
-        ReplyProgress::Complete
+        Progress::Done
     });
 }

@@ -13,7 +13,7 @@ use crate::session::request_context::RequestContext;
 use crate::session::stats::incremental::sample_some_items;
 use crate::session::stats::pace::paced;
 use crate::session::stats::writer::{StatValue, StatsWriter};
-use crate::session::{DatagramReply, ReplyProgress, Session, Shared};
+use crate::session::{DatagramReply, Progress, Session, Shared};
 use crate::stats::hot_keys::{HotKey, KeyAccess};
 use crate::stats::key_prefix::{GroupTotal, count_prefixes, is_large, split_with_subtotal};
 use crate::store::{DumpCursor, ItemInfo, Store};
@@ -92,7 +92,7 @@ pub(crate) fn sample(shared: &Shared, now: Now, out: &mut StatsWriter<'_>) {
         memory.add(item, now);
     });
     let mut ranking = memory.into_ranking();
-    while ranking.step() == ReplyProgress::More {}
+    while ranking.step() == Progress::More {}
     ranking.write(shared, now, Coverage::Sample, out);
 }
 
@@ -119,7 +119,7 @@ pub(in crate::session) fn scan(
     let step = report_step(ctx, format, Coverage::All, move |store, now, visit| {
         let mut batches = 0..STEP_COUNT / LOCKED_COUNT;
         let is_done = batches.any(|_| store.dump(&mut cursor, u64::MAX, now, LOCKED_COUNT, visit));
-        ReplyProgress::more_if(!is_done)
+        Progress::more_if(!is_done)
     });
     session.start_steps(DatagramReply::Refused, paced(step));
 }
@@ -130,9 +130,9 @@ fn report_step<W>(
     format: ReplyFormat,
     coverage: Coverage,
     mut walk: W,
-) -> impl FnMut(&mut RequestContext<'_>) -> ReplyProgress + use<W>
+) -> impl FnMut(&mut RequestContext<'_>) -> Progress + use<W>
 where
-    W: FnMut(&Store, Now, &mut dyn FnMut(&ItemInfo<'_>)) -> ReplyProgress,
+    W: FnMut(&Store, Now, &mut dyn FnMut(&ItemInfo<'_>)) -> Progress,
 {
     let mut memory = PrefixMemory::new(ctx.shared());
     let mut ranking = None;
@@ -141,16 +141,16 @@ where
         let now = ctx.now();
         let Some(ranking) = &mut ranking else {
             let progress = walk(&shared.store, now, &mut |item| memory.add(item, now));
-            if progress == ReplyProgress::Complete {
+            if progress == Progress::Done {
                 ranking = Some(std::mem::take(&mut memory).into_ranking());
             }
-            return ReplyProgress::More;
+            return Progress::More;
         };
-        if ranking.step() == ReplyProgress::More {
-            return ReplyProgress::More;
+        if ranking.step() == Progress::More {
+            return Progress::More;
         }
         format.list(ctx.out, |out| ranking.write(shared, now, coverage, out));
-        ReplyProgress::Complete
+        Progress::Done
     }
 }
 
@@ -199,10 +199,10 @@ impl PrefixMemory {
 
 impl Ranking {
     /// Drops some of the prefixes that cannot appear in the report.
-    fn step(&mut self) -> ReplyProgress {
+    fn step(&mut self) -> Progress {
         let some: Vec<Row> = self.unranked.by_ref().take(STEP_COUNT).collect();
         // The report is written in a step of its own.
-        let progress = ReplyProgress::more_if(!some.is_empty());
+        let progress = Progress::more_if(!some.is_empty());
         for (prefix, used) in some {
             if is_large(&used, self.all.memory_bytes) {
                 self.large.insert(prefix, used);
