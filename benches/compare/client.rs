@@ -1,13 +1,12 @@
 //! A blocking client for workloads that the load generator cannot express. It sends a batch of requests, then reads
 //! and verifies all replies.
 
-use std::io::{self, Read, Write};
-use std::net::TcpStream;
-use std::time::Duration;
+use std::io::{self, Write};
 
-use larder::protocol::client::{ClientDialect, ClientReply};
+use larder::protocol::client::ClientReply;
 
 use crate::dataset::Items;
+use crate::load::connection::Connection;
 use crate::load::server::Server;
 
 /// Keys per batch.
@@ -16,42 +15,29 @@ pub(crate) const BATCH_COUNT: usize = 250;
 /// Keys per get command.
 const MULTIGET_COUNT: usize = 50;
 
-const READ_SIZE: usize = 256 << 10;
-
-/// Generous, because a server may run under valgrind.
-const TIMEOUT: Duration = Duration::from_secs(60);
-
 pub(crate) struct Client {
-    stream: TcpStream,
+    connection: Connection,
     /// memcached refuses a few sets while it moves a page. larderd must store everything.
     may_refuse: bool,
-    output: Vec<u8>,
-    /// Storage commands in `output`.
+    /// Storage commands whose replies have not been read.
     queued: usize,
-    input: Vec<u8>,
     key: Vec<u8>,
 }
 
 impl Client {
     pub(crate) fn connect(server: &Server) -> io::Result<Self> {
-        let stream = TcpStream::connect(server.address)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        stream.set_write_timeout(Some(TIMEOUT))?;
         Ok(Self {
-            stream,
+            connection: Connection::open(server)?,
             may_refuse: server.compressed_items().is_err(),
-            output: Vec::new(),
             queued: 0,
-            input: Vec::new(),
             key: Vec::new(),
         })
     }
 
     /// Sends a command whose reply must be `OK` or `DELETED`.
     pub(crate) fn command(&mut self, line: &str) -> io::Result<()> {
-        write!(self.output, "{line}\r\n")?;
-        self.exchange(1, |reply| match reply {
+        write!(self.connection.output, "{line}\r\n")?;
+        self.connection.exchange(1, |reply| match reply {
             ClientReply::Stored | ClientReply::Other(b"OK" | b"DELETED") => Ok(true),
             other => Err(unexpected(&other)),
         })
@@ -65,16 +51,16 @@ impl Client {
         number: u64,
         value: &[u8],
     ) -> io::Result<()> {
-        write!(self.output, "{verb} ")?;
-        items.write_key(number, &mut self.output);
+        write!(self.connection.output, "{verb} ")?;
+        items.write_key(number, &mut self.connection.output);
         write!(
-            self.output,
+            self.connection.output,
             " 0 {} {}\r\n",
             items.ttl_s(number),
             value.len()
         )?;
-        self.output.extend_from_slice(value);
-        self.output.extend_from_slice(b"\r\n");
+        self.connection.output.extend_from_slice(value);
+        self.connection.output.extend_from_slice(b"\r\n");
         self.queued += 1;
         Ok(())
     }
@@ -85,7 +71,7 @@ impl Client {
         let may_refuse = self.may_refuse;
         let mut not_stored = Vec::new();
         let mut position = 0;
-        self.exchange(count, |reply| {
+        self.connection.exchange(count, |reply| {
             match reply {
                 ClientReply::Stored => {}
                 ClientReply::Other(b"NOT_STORED") => not_stored.push(position),
@@ -134,20 +120,18 @@ impl Client {
     /// Queues multigets for [`Self::receive_values`].
     pub(crate) fn queue_get(&mut self, items: &impl Items, numbers: &[u64]) {
         for multiget in numbers.chunks(MULTIGET_COUNT) {
-            self.output.extend_from_slice(b"get");
+            self.connection.output.extend_from_slice(b"get");
             for &number in multiget {
-                self.output.push(b' ');
-                items.write_key(number, &mut self.output);
+                self.connection.output.push(b' ');
+                items.write_key(number, &mut self.connection.output);
             }
-            self.output.extend_from_slice(b"\r\n");
+            self.connection.output.extend_from_slice(b"\r\n");
         }
     }
 
     /// Sends what is queued, without waiting for the replies.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
-        self.stream.write_all(&self.output)?;
-        self.output.clear();
-        Ok(())
+        self.connection.flush()
     }
 
     /// Verifies the replies to the queued multigets, and returns the items that were missing.
@@ -162,7 +146,7 @@ impl Client {
         let mut unanswered = multigets.next().unwrap_or_default().iter();
         let mut expected_key = std::mem::take(&mut self.key);
         let mut missed = Vec::new();
-        self.exchange(count, |reply| match reply {
+        self.connection.exchange(count, |reply| match reply {
             ClientReply::Value { key, value } => {
                 for &number in unanswered.by_ref() {
                     expected_key.clear();
@@ -186,35 +170,6 @@ impl Client {
         })?;
         self.key = expected_key;
         Ok(missed)
-    }
-
-    /// Sends the output, and passes replies to `completes` until it has returned true `count` times.
-    fn exchange(
-        &mut self,
-        count: usize,
-        mut completes: impl FnMut(ClientReply<'_>) -> io::Result<bool>,
-    ) -> io::Result<()> {
-        self.flush()?;
-        let mut left = count;
-        let mut unparsed = 0..0;
-        while left > 0 {
-            let parsed = ClientDialect::Text.answer(&self.input[unparsed.clone()]);
-            if let Some((reply, size)) = parsed.map_err(|_| io::Error::other("malformed reply"))? {
-                unparsed.start += size;
-                left -= usize::from(completes(reply)?);
-                continue;
-            }
-            let kept = unparsed.len();
-            self.input.copy_within(unparsed, 0);
-            if self.input.len() < kept + READ_SIZE {
-                self.input.resize(kept + READ_SIZE, 0);
-            }
-            match self.stream.read(&mut self.input[kept..])? {
-                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                size => unparsed = 0..kept + size,
-            }
-        }
-        Ok(())
     }
 }
 

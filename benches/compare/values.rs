@@ -8,7 +8,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 
-use larder::client::loadgen::keys::{KeySizes, Popularity};
+use larder::client::loadgen::keys::KeySizes;
 use larder::client::loadgen::{self, Arrivals, Limit, LoadOutcome, LoadSpec, Wait};
 use larder::process_facts::resident_size;
 
@@ -24,24 +24,18 @@ const FILL_SETS_MAX: u64 = 200_000;
 /// Bytes of an item in addition to its value, about.
 const ITEM_SIZE: u64 = 80;
 
+/// Requests for keys that all servers have. `full_cache/` has the workloads that evict.
 #[derive(Clone, Copy)]
 enum Row {
-    /// Sets of keys that are never read: the worst case, since each value is compressed in vain.
-    NewKeys,
-    /// A set after each miss, of four times as many keys as memcached holds.
-    CacheAside,
-    /// Keys that all servers have.
     Get,
     Multiget,
     Set,
 }
 
-const ROWS: [(Row, &str); 5] = [
-    (Row::NewKeys, "set of new keys"),
+const ROWS: [(Row, &str); 3] = [
     (Row::Get, "get"),
     (Row::Multiget, "multiget of 50"),
     (Row::Set, "set"),
-    (Row::CacheAside, "get by Zipf 0.9, with a set after a miss"),
 ];
 
 const TABLE_HEAD: &str = "\
@@ -117,54 +111,30 @@ impl FullServer {
         run(&fill).map(drop)
     }
 
-    fn store_new_keys(&mut self, count: u64) -> io::Result<LoadOutcome> {
-        self.next_key += count;
-        run(&LoadSpec {
-            set_share: 1.0,
-            limit: Limit::Fill(self.next_key - count..self.next_key),
-            ..self.load.clone()
-        })
-    }
-
     fn items_per_byte(&self) -> io::Result<f64> {
         Ok(self.server.stat("curr_items")? as f64 / resident_size(self.server.pid())? as f64)
     }
 
-    /// Brings the server into the state of a row.
-    fn prepare(&mut self, row: Row) -> io::Result<()> {
-        match row {
-            Row::NewKeys => {}
-            // They are cold, and compressed, when they are read.
-            Row::Get | Row::Multiget | Row::Set => {
-                self.fill(self.capacity)?;
-                loadgen::fill(&self.load, 0..self.capacity / 4).map_err(io::Error::other)?;
-                self.fill(self.capacity / 3)?;
-            }
-            Row::CacheAside => drop(self.measure(row, 20 * self.capacity)?),
-        }
-        Ok(())
+    /// Stores the keys of a row, so that they are cold, and compressed, when they are read.
+    fn prepare(&mut self) -> io::Result<()> {
+        self.fill(self.capacity)?;
+        loadgen::fill(&self.load, 0..self.capacity / 4).map_err(io::Error::other)?;
+        self.fill(self.capacity / 3)
     }
 
-    fn measure(&mut self, row: Row, count: u64) -> io::Result<LoadOutcome> {
+    fn measure(&self, row: Row, count: u64) -> io::Result<LoadOutcome> {
         let mut load = LoadSpec {
             limit: Limit::Requests(count),
             ..self.load.clone()
         };
         load.keys.count = self.capacity / 4;
         match row {
-            Row::NewKeys => return self.store_new_keys(count),
             Row::Get => {}
             Row::Multiget => {
                 (load.multiget, load.depth) = (50, 1);
                 load.limit = Limit::Requests(count / 25);
             }
             Row::Set => load.set_share = 1.0,
-            Row::CacheAside => {
-                // Other requests each time.
-                self.load.keys.seed += 1;
-                (load.popularity, load.cache_aside) = (Popularity::Zipf(0.9), true);
-                load.keys.count = 4 * self.capacity;
-            }
         }
         run(&load)
     }
@@ -236,7 +206,7 @@ fn compare_row(options: &Options, row: Row, servers: &mut [FullServer; 3]) -> io
     let count = (options.seconds * 500_000.0) as u64;
     let (mut times, mut hits) = ([const { Vec::new() }; 3], [f64::NAN; 3]);
     for server in &mut *servers {
-        server.prepare(row)?;
+        server.prepare()?;
     }
     for pair in 0..options.pairs {
         for turn in 0..3 {
@@ -251,13 +221,8 @@ fn compare_row(options: &Options, row: Row, servers: &mut [FullServer; 3]) -> io
             if number > 0 && outcome.counts.errors > 0 {
                 return Err(io::Error::other("larderd has refused a request"));
             }
-            // The set after a miss is a part of the get.
             let counts = outcome.counts;
-            let requests = if counts.gets > 0 {
-                counts.gets
-            } else {
-                counts.sets
-            };
+            let requests = counts.gets + counts.sets;
             times[number].push(time.as_secs_f64() * 1e6 / requests as f64);
             hits[number] = outcome.hit_share() * 100.0;
         }

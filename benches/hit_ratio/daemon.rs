@@ -1,13 +1,13 @@
 //! A server as the cache under test.
 
-use std::io::{self, Read, Write};
-use std::net::TcpStream;
+use std::io::{self, Write};
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
 use larder::protocol::client::{ClientDialect, ClientReply};
 
+use crate::load_tools::connection::Connection;
 use crate::load_tools::server::{Server, UNCOMPRESSED};
 use crate::mix_client::MixCache;
 use crate::replay::{Cache, Item};
@@ -24,11 +24,9 @@ const STEP_PAUSE: Duration = Duration::from_millis(3);
 /// A server under test. Unless it runs in real time, its clock is stopped, and moved by `debugtime`.
 pub(crate) struct Daemon {
     server: Server,
-    stream: TcpStream,
+    connection: Connection,
     /// Command that moves the clock by one second. `None` if the server runs in real time.
     second: Option<&'static [u8]>,
-    out: Vec<u8>,
-    bytes: Vec<u8>,
 }
 
 impl Daemon {
@@ -60,14 +58,10 @@ impl Daemon {
     }
 
     fn connect(server: Server) -> io::Result<Self> {
-        let stream = TcpStream::connect(server.address)?;
-        stream.set_nodelay(true)?;
         Ok(Self {
+            connection: Connection::open(&server)?,
             server,
-            stream,
             second: None,
-            out: Vec::new(),
-            bytes: Vec::new(),
         })
     }
 
@@ -79,9 +73,9 @@ impl Daemon {
         self.server.stat(name)
     }
 
-    /// Sends the sets in `out`, and checks their replies.
+    /// Sends the queued sets, and checks their replies.
     fn send_sets(&mut self, count: usize) -> io::Result<()> {
-        self.exchange(count, |answer| match answer {
+        self.connection.exchange(count, |answer| match answer {
             ClientReply::Stored => Ok(true),
             // memcached may find no free chunk in a class. The next get is a miss.
             ClientReply::Other(line) if line.starts_with(b"SERVER_ERROR") => Ok(true),
@@ -128,9 +122,9 @@ impl Daemon {
 
     /// Sends a command and returns true if the reply is `OK`.
     fn command(&mut self, command: &[u8]) -> io::Result<bool> {
-        self.out.extend_from_slice(command);
+        self.connection.output.extend_from_slice(command);
         let mut is_ok = false;
-        self.exchange(1, |answer| {
+        self.connection.exchange(1, |answer| {
             is_ok = match answer {
                 ClientReply::Stored => true,
                 ClientReply::Other(line) => line == b"OK",
@@ -140,36 +134,6 @@ impl Daemon {
         })?;
         Ok(is_ok)
     }
-
-    /// Sends `out` and passes replies to `see` until it has returned true `count` times.
-    fn exchange(
-        &mut self,
-        count: usize,
-        mut see: impl FnMut(ClientReply<'_>) -> io::Result<bool>,
-    ) -> io::Result<()> {
-        self.stream.write_all(&self.out)?;
-        self.out.clear();
-        let (mut left, mut at, mut end) = (count, 0, 0);
-        while left > 0 {
-            let answer = ClientDialect::Text.answer(&self.bytes[at..end]);
-            let malformed = |_| io::Error::other("not a reply");
-            if let Some((answer, size)) = answer.map_err(malformed)? {
-                at += size;
-                left -= usize::from(see(answer)?);
-                continue;
-            }
-            self.bytes.copy_within(at..end, 0);
-            (at, end) = (0, end - at);
-            if self.bytes.len() < end + (64 << 10) {
-                self.bytes.resize(end + (256 << 10), 0);
-            }
-            match self.stream.read(&mut self.bytes[end..])? {
-                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                size => end += size,
-            }
-        }
-        Ok(())
-    }
 }
 
 impl Cache for Daemon {
@@ -178,33 +142,34 @@ impl Cache for Daemon {
         for item in items {
             key.clear();
             item.write_key(&mut key);
-            ClientDialect::Text.get(&mut self.out, &key);
+            ClientDialect::Text.get(&mut self.connection.output, &key);
         }
         let mut requested = items.iter();
         let mut is_found = false;
         let mut expected = Vec::new();
-        self.exchange(items.len(), |answer| match answer {
-            ClientReply::Value { key, value } => {
-                let Some(item) = requested.as_slice().first() else {
-                    return Err(io::Error::other("a value that was not requested"));
-                };
-                expected.clear();
-                item.write_key(&mut expected);
-                item.write_value(&mut expected);
-                is_found = expected.strip_prefix(key) == Some(value);
-                match is_found {
-                    true => Ok(false),
-                    false => Err(io::Error::other("a wrong key or value")),
+        self.connection
+            .exchange(items.len(), |answer| match answer {
+                ClientReply::Value { key, value } => {
+                    let Some(item) = requested.as_slice().first() else {
+                        return Err(io::Error::other("a value that was not requested"));
+                    };
+                    expected.clear();
+                    item.write_key(&mut expected);
+                    item.write_value(&mut expected);
+                    is_found = expected.strip_prefix(key) == Some(value);
+                    match is_found {
+                        true => Ok(false),
+                        false => Err(io::Error::other("a wrong key or value")),
+                    }
                 }
-            }
-            ClientReply::End => {
-                let item = requested.next().copied();
-                missed.extend(item.filter(|_| !is_found));
-                is_found = false;
-                Ok(true)
-            }
-            _ => Err(io::Error::other("a get was refused")),
-        })
+                ClientReply::End => {
+                    let item = requested.next().copied();
+                    missed.extend(item.filter(|_| !is_found));
+                    is_found = false;
+                    Ok(true)
+                }
+                _ => Err(io::Error::other("a get was refused")),
+            })
     }
 
     fn set(&mut self, items: &[Item]) -> io::Result<()> {
@@ -212,9 +177,14 @@ impl Cache for Daemon {
         for item in items {
             key.clear();
             item.write_key(&mut key);
-            ClientDialect::Text.set_begin(&mut self.out, &key, item.ttl_s, item.value_size);
-            item.write_value(&mut self.out);
-            ClientDialect::Text.set_end(&mut self.out);
+            ClientDialect::Text.set_begin(
+                &mut self.connection.output,
+                &key,
+                item.ttl_s,
+                item.value_size,
+            );
+            item.write_value(&mut self.connection.output);
+            ClientDialect::Text.set_end(&mut self.connection.output);
         }
         self.send_sets(items.len())
     }
@@ -245,10 +215,10 @@ impl MixCache for Daemon {
     fn probe(&mut self, keys: Vec<String>) -> io::Result<Vec<bool>> {
         let count = keys.len();
         for key in keys {
-            write!(self.out, "mg {key}\r\n")?;
+            write!(self.connection.output, "mg {key}\r\n")?;
         }
         let mut hits = Vec::with_capacity(count);
-        self.exchange(count, |answer| {
+        self.connection.exchange(count, |answer| {
             match answer {
                 // `HD`, as after a meta set.
                 ClientReply::Stored => hits.push(true),
@@ -263,9 +233,14 @@ impl MixCache for Daemon {
     fn store_all(&mut self, items: Vec<(String, &[u8])>, ttl_s: u32) -> io::Result<()> {
         let count = items.len();
         for (key, value) in items {
-            ClientDialect::Text.set_begin(&mut self.out, key.as_bytes(), ttl_s, value.len());
-            self.out.extend_from_slice(value);
-            ClientDialect::Text.set_end(&mut self.out);
+            ClientDialect::Text.set_begin(
+                &mut self.connection.output,
+                key.as_bytes(),
+                ttl_s,
+                value.len(),
+            );
+            self.connection.output.extend_from_slice(value);
+            ClientDialect::Text.set_end(&mut self.connection.output);
         }
         self.send_sets(count)
     }

@@ -1,6 +1,7 @@
 //! Shared parts of server benchmarks: start of servers, CPU affinity, description of the machine.
 //! The load generator is `larder::client::loadgen`.
 
+pub(crate) mod connection;
 pub(crate) mod cores;
 pub(crate) mod floor;
 pub(crate) mod machine;

@@ -3,7 +3,7 @@
 //! Both servers get the same requests, in turns of a few milliseconds. They share one core with the client, and do not
 //! preempt it, so a worker finds requests on many connections in each poll, as it does under load.
 
-mod workloads;
+pub(crate) mod workloads;
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -11,6 +11,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use larder::client::loadgen::random::{Random, Zipf};
+use larder::process_facts::resident_size;
 
 use crate::client::Client;
 use crate::dataset::Items;
@@ -44,13 +45,22 @@ pub(crate) fn compare(options: &Options, cores: &[usize]) -> io::Result<()> {
          Speed, one at a time |\n|---|---|---|---|---|---|---|",
         options.values_memory_mib
     )?;
-    set_scheduling("--batch")?;
-    cores::with(&cores[cores.len() - 1..], || {
+    on_shared_core(cores, || {
         selected
             .iter()
             .try_for_each(|it| writeln!(out, "{}", row(options, it)?))
-    })?;
-    set_scheduling("--other")
+    })
+}
+
+/// Runs `work`, and the servers that it starts, on one core and without preemption.
+pub(crate) fn on_shared_core<T>(
+    cores: &[usize],
+    work: impl FnOnce() -> io::Result<T>,
+) -> io::Result<T> {
+    set_scheduling("--batch")?;
+    let result = cores::with(&cores[cores.len() - 1..], work);
+    set_scheduling("--other")?;
+    result
 }
 
 /// Sets the scheduling policy of this process, which the servers inherit.
@@ -73,28 +83,11 @@ fn row(options: &Options, workload: &Workload) -> io::Result<String> {
     } else {
         options.values_memory_mib * workload.memory_factor
     };
-    let scaled = |count: u64| count * memory_mib / 64;
-    let mut run = Run {
-        workload,
-        items: workload.items()?,
-        caches: [
-            Cache::start(&options.peer, memory_mib + PEER_EXTRA_MIB)?,
-            Cache::start(&options.larderd, memory_mib)?,
-        ],
-        popularity: workload
-            .zipf_exponent
-            .map(|exponent| Zipf::new(scaled(workload.key_count), exponent)),
-        random: Random::new(1),
-        operations: 0,
-    };
-    run.round(scaled(workload.warm_up_operations), workload.batch_size)?;
-    let mut rounds = |count, batch_size| -> io::Result<Vec<[Outcome; 2]>> {
-        (0..options.pairs)
-            .map(|_| run.round(count, batch_size))
-            .collect()
-    };
-    let batches = rounds(workload.operations_per_s, workload.batch_size)?;
-    let single = rounds(workload.operations_per_s.min(15_000), 1)?;
+    let mut run = Run::start(options, workload, memory_mib)?;
+    let batches = run.rounds_in_batches(options.pairs)?;
+    let single = (0..options.pairs)
+        .map(|_| run.round(workload.operations_per_s.min(15_000), 1))
+        .collect::<io::Result<Vec<_>>>()?;
     if run.caches[1].server.stat("evictions")? == 0 {
         return Err(io::Error::other(format!(
             "{}: the cache did not fill up",
@@ -137,13 +130,16 @@ struct Batch {
 }
 
 /// One server's result in one round.
-struct Outcome {
+#[derive(Clone, Copy)]
+pub(crate) struct Outcome {
     /// Not a number if there were no lookups.
-    hit_percent: f64,
-    cpu_us: f64,
+    pub(crate) hit_percent: f64,
+    pub(crate) cpu_us: f64,
+    pub(crate) items: f64,
+    pub(crate) resident_mib: f64,
 }
 
-struct Run<'w> {
+pub(crate) struct Run<'w> {
     workload: &'w Workload,
     items: MixedItems,
     /// memcached and larderd.
@@ -153,7 +149,38 @@ struct Run<'w> {
     operations: u64,
 }
 
-impl Run<'_> {
+impl<'w> Run<'w> {
+    /// Starts both servers, and warms them up.
+    pub(crate) fn start(
+        options: &Options,
+        workload: &'w Workload,
+        memory_mib: u64,
+    ) -> io::Result<Self> {
+        let scaled = |count: u64| count * memory_mib / 64;
+        let mut run = Self {
+            workload,
+            items: workload.items()?,
+            caches: [
+                Cache::start(&options.peer, memory_mib + PEER_EXTRA_MIB)?,
+                Cache::start(&options.larderd, memory_mib)?,
+            ],
+            popularity: workload
+                .zipf_exponent
+                .map(|exponent| Zipf::new(scaled(workload.key_count), exponent)),
+            random: Random::new(1),
+            operations: 0,
+        };
+        run.round(scaled(workload.warm_up_operations), workload.batch_size)?;
+        Ok(run)
+    }
+
+    /// Runs `count` rounds of about a second each.
+    pub(crate) fn rounds_in_batches(&mut self, count: usize) -> io::Result<Vec<[Outcome; 2]>> {
+        (0..count)
+            .map(|_| self.round(self.workload.operations_per_s, self.workload.batch_size))
+            .collect()
+    }
+
     /// Sends at least `count` operations to both servers.
     fn round(&mut self, count: u64, batch_size: usize) -> io::Result<[Outcome; 2]> {
         let began = Instant::now();
@@ -256,6 +283,8 @@ impl Cache {
         let outcome = Outcome {
             hit_percent: 100.0 * self.hits as f64 / self.lookups as f64,
             cpu_us: cpu.saturating_sub(self.cpu_before).as_secs_f64() * 1e6 / operations as f64,
+            items: self.server.stat("curr_items")? as f64,
+            resident_mib: resident_size(self.server.pid())? as f64 / f64::from(1 << 20),
         };
         self.lookups = 0;
         self.hits = 0;

@@ -35,8 +35,8 @@ const SMALL_NOISE: &[Kind] = &[Noise(20, 1020)];
 const NOISE_SIZE: usize = 8 << 20;
 
 /// An operation is a write, or a lookup together with the set that follows a miss. Counts are for 64 MiB.
-pub(super) struct Workload {
-    pub(super) name: &'static str,
+pub(crate) struct Workload {
+    pub(crate) name: &'static str,
     /// Groups of values, each with its relative share of the keys.
     kinds: &'static [(&'static [Kind], usize)],
     /// Multiplies the memory, so that large values do not replace the whole cache within a second.
@@ -63,6 +63,24 @@ const INCOMPRESSIBLE: Workload = Workload {
     batch_size: 16,
     warm_up_operations: 900_000,
     operations_per_s: 100_000,
+};
+
+pub(crate) const SOME_LARGE: Workload = Workload {
+    name: "5% large values, compressible",
+    kinds: &[(SMALL, 19), (LARGE, 1)],
+    warm_up_operations: 1_200_000,
+    operations_per_s: 50_000,
+    ..INCOMPRESSIBLE
+};
+
+pub(crate) const ONLY_LARGE: Workload = Workload {
+    name: "only large values, compressible",
+    kinds: &[(LARGE, 1)],
+    key_count: 25_000,
+    batch_size: 4,
+    warm_up_operations: 60_000,
+    operations_per_s: 5000,
+    ..INCOMPRESSIBLE
 };
 
 const CHUNKS: Workload = Workload {
@@ -94,22 +112,8 @@ pub(super) const WORKLOADS: &[Workload] = &[
         warm_up_operations: 1_800_000,
         ..INCOMPRESSIBLE
     },
-    Workload {
-        name: "5% large values, compressible",
-        kinds: &[(SMALL, 19), (LARGE, 1)],
-        warm_up_operations: 1_200_000,
-        operations_per_s: 50_000,
-        ..INCOMPRESSIBLE
-    },
-    Workload {
-        name: "only large values, compressible",
-        kinds: &[(LARGE, 1)],
-        key_count: 25_000,
-        batch_size: 4,
-        warm_up_operations: 60_000,
-        operations_per_s: 5000,
-        ..INCOMPRESSIBLE
-    },
+    SOME_LARGE,
+    ONLY_LARGE,
     Workload {
         name: "70% writes, TTLs of 2 to 30 s",
         kinds: &[
@@ -173,6 +177,14 @@ pub(super) struct MixedItems {
 }
 
 impl Workload {
+    pub(crate) const fn with_traffic(self, key_count: u64, operations_per_s: u64) -> Self {
+        Self {
+            key_count,
+            operations_per_s,
+            ..self
+        }
+    }
+
     pub(super) fn items(&self) -> io::Result<MixedItems> {
         let mut groups = Vec::new();
         for (kinds, share) in self.kinds {
