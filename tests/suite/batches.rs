@@ -454,7 +454,10 @@ fn a_batch_beyond_the_bound_is_explained_whichever_side_gives_up() {
     assert!(server.log().contains("exceeded 8 MiB"), "{}", server.log());
     let doctor = larder(&server.address().to_string(), &["doctor"], b"");
     let text = String::from_utf8_lossy(&doctor.stdout);
-    assert!(text.contains("batches too large to queue"), "{text}");
+    assert!(
+        text.contains("pipelines or multigets too long to queue"),
+        "{text}"
+    );
 
     // The memory is free again.
     let replies = exchange(

@@ -18,9 +18,8 @@ pub(super) const MEMORY: &[Setting] = &[
         help: "Memory limit for items and index, in megabytes or with a unit (512m, 1.5g). Connection \
                buffers are not included. If the limit does not fit into a container or systemd unit that cannot swap, \
                larderd lowers it with a warning. \
-               A reload can raise the limit to below 4 GiB, or to below four times the limit at startup if that is \
-               more. A server that started with 4 GiB to less than 8 GiB must remain below 16 GiB, one with less than \
-               16 GiB below 32 GiB, and so on. A larger increase needs a restart.",
+               A reload can normally double the limit that the server started with, or raise it to just below 4 GiB. \
+               If an increase needs a restart, the reload fails and logs the highest possible limit.",
         reload: true,
         stat: stat_raw!("maxbytes", store.memory_limit),
         ..field! { "MEGABYTES", store.memory_limit,
@@ -140,9 +139,9 @@ pub(super) const MEMORY: &[Setting] = &[
         help: "Enable warm restart by keeping the items and the listening sockets across `systemctl restart`. systemd \
                holds them in its file descriptor store, so the unit needs FileDescriptorStoreMax=. The packaged units \
                have it. After a crash or an incompatible change of settings, the cache starts empty. \
-               Changes to -f, -n, -C and the slab sizes are incompatible, as is -I below 512k. So is raising -m to 16 \
-               GiB if the cache last started empty with less than 8 GiB, to 32 GiB if it started with less than 16 \
-               GiB, and so on. The same applies to -e. The kept memory uses huge pages only if \
+               Changes to -f, -n, -C and the slab sizes are incompatible, as is -I below 512k. Raising -m is \
+               compatible if the new limit is below 16 GiB, or at most twice the limit with which the cache last \
+               started empty or from a snapshot. The same applies to -e. The kept memory uses huge pages only if \
                /sys/kernel/mm/transparent_hugepage/shmem_enabled allows them.",
         ..switch!(keep_memory)
     },

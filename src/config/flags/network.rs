@@ -143,7 +143,8 @@ pub(super) const ROWS: &[Setting] = &[
         name: "read-buf-mem-limit",
         extended: Some("read_buf_mem_limit"),
         help: "Memory limit for the incomplete requests of all connections. The same limit applies to their unsent \
-            replies, and to the queues of large batches, of which one batch may take half. 0 removes the limit.",
+            replies, and to their queued pipelines and multigets. One pipeline or multiget may take half of the \
+            limit. 0 removes the limit.",
         stat: stat_raw!("read_buf_mem_limit", read_buf_mem_limit),
         ..field! { "MEGABYTES", read_buf_mem_limit,
             |text| value::bytes_in(text, 1 << 20, 0..=u64::MAX, "megabytes, such as 16, 16m or 1g")?,

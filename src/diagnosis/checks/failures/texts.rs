@@ -123,9 +123,9 @@ pub(super) fn texts(kind: FailureKind) -> KindTexts {
                 pipelines".into(),
         },
         FailureKind::BatchTooLarge => KindTexts {
-            what: "batches too large to queue",
+            what: "pipelines or multigets too long to queue",
             meaning: "the client sent requests without reading replies until the queues had no room for more, and one \
-                side timed out; a batch may take 256 MiB, in a container a quarter of what the cache leaves free, and \
+                side timed out; a pipeline may take 256 MiB, in a container a quarter of the spare memory, and \
                 at most half of read_buf_mem_limit",
             fix: "have the client send smaller multigets and pipelines, check for paused clients with `larder clients`, \
                 or give a container up to 1 GiB more memory than its cache needs".into(),
