@@ -70,7 +70,7 @@ require_rust() {
 # Leaves an existing toolchain alone, and installs nothing on other distributions than Debian.
 install_rust() {
     need cc gcc libc6-dev
-    rustup_programs=${CARGO_HOME:-$HOME/.cargo}/bin
+    rustup_programs=${CARGO_HOME:-${HOME:-}/.cargo}/bin
     if has "${cargo%% *}" || has rustc; then
         require_rust
     elif [ -x "$rustup_programs/cargo" ]; then

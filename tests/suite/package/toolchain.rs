@@ -6,7 +6,7 @@ use std::process::Command;
 
 use crate::support::third_party::{in_path, needs, root, run};
 
-/// Runs `make rust` as an ordinary user who has these programs, each of which only prints a line.
+/// Runs `make rust` without `HOME`, as an ordinary user who has these programs, each of which only prints a line.
 fn make_rust(distribution: &str, programs: &[(&str, &str)]) -> (Option<i32>, String) {
     let host = tempfile::tempdir().expect("a directory");
     for name in ["sed", "sort"] {
@@ -23,7 +23,7 @@ fn make_rust(distribution: &str, programs: &[(&str, &str)]) -> (Option<i32>, Str
     let mut command = Command::new(in_path("make"));
     command.args(["rust", &format!("DISTRIBUTION={distribution}")]);
     command.current_dir(root()).env_clear();
-    command.env("PATH", host.path()).env("HOME", host.path());
+    command.env("PATH", host.path());
     run(&mut command, "")
 }
 
