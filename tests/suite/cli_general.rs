@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::cli::{LARDER, command, larder, larder_fails, larder_json, larder_ok};
 use crate::support::process::{Running, wait_until};
-use crate::support::server::free_port;
+use crate::support::server::{free_port, remove_test_variables};
 use crate::support::third_party::needs;
 use crate::support::{Client, Server, path_text, text_file};
 
@@ -454,7 +454,10 @@ fn the_nodes_of_cluster_dev_replicate() {
     for (words, stop) in [([rule, "--"], Signal::TERM), (["--", rule], Signal::USR1)] {
         let directory = tempfile::tempdir().expect("a directory");
         let port = free_port();
+        let log = tempfile::NamedTempFile::new().expect("a file");
+        let errors = || std::fs::read_to_string(log.path()).expect("text");
         let mut command = command();
+        remove_test_variables(&mut command);
         command
             .args([
                 "cluster",
@@ -469,16 +472,18 @@ fn the_nodes_of_cluster_dev_replicate() {
             .args(words)
             .args(["-m", "8", "-t", "1"])
             .env("TMPDIR", directory.path())
-            .stdout(Stdio::piped());
+            .stdout(Stdio::piped())
+            .stderr(log.reopen().expect("a file"));
         let mut child = Running::start_parent(&mut command);
         let mut lines = std::io::BufReader::new(child.stdout.take().expect("a pipe")).lines();
-        let nodes = [(); 2].map(|()| lines.next().expect("a node").expect("a line"));
+        let mut next_line = || lines.next().unwrap_or_else(|| panic!("{}", errors()));
+        let nodes = [(); 2].map(|()| next_line().expect("a line"));
         let owner = ["cluster", "owner", "s:1", "--client", "gomemcache"];
         let primary = usize::from(larder_ok(&nodes[0], &owner).contains("127.0.0.2"));
         larder_ok(&nodes[primary], &["set", "s:1", "cart"]);
         let replica = &nodes[1 - primary];
         let has_item = || larder_json(replica, &["stats"])["curr_items"] == 1;
-        assert!(wait_until(has_item), "{words:?}");
+        assert!(wait_until(has_item), "{words:?}: {}", errors());
         assert_eq!(larder_ok(replica, &["get", "s:1"]).trim_end(), "cart");
 
         child.signal(stop);

@@ -289,7 +289,7 @@ esac
     command.args(["--reuid=65534", "--regid=65534", "--groups=4321"]);
     let port = server::free_port();
     command.args([&path("larderd"), "--admin", "0.0.0.0:0"]);
-    command.args(["-p", &port.to_string()]);
+    command.args(["-p", &port.to_string(), "-c", "100"]);
     server::remove_test_variables(&mut command);
     command.env("LARDER_ADMIN_TOKEN_FILE", path("token"));
     let daemon = Running::start(&mut command);
@@ -856,7 +856,7 @@ fn the_image_names_the_process_memcached_unless_the_command_is_larderd() {
         (&["larderd"], "larderd\n"),
     ] {
         let port = server::free_port();
-        let flags = format!("-u root -l 127.0.0.1 -p {port} -t 1");
+        let flags = format!("-u root -l 127.0.0.1 -p {port} -t 1 -c 100");
         let mut command = Command::new(packaging().join("docker/docker-entrypoint.sh"));
         server::remove_test_variables(&mut command);
         command.args(arguments).env("PATH", &path);

@@ -13,7 +13,7 @@ use crate::support::third_party::{in_path, needs};
 fn cluster_dev_shows_a_failover_and_a_failback() {
     needs!("haproxy");
     let directory = tempfile::tempdir().expect("a directory");
-    let log = tempfile::NamedTempFile::new().expect("a file");
+    let [log, errors] = [(); 2].map(|()| tempfile::NamedTempFile::new().expect("a file"));
     let port = free_port();
     let mut command = command();
     remove_test_variables(&mut command);
@@ -25,9 +25,11 @@ fn cluster_dev_shows_a_failover_and_a_failback() {
         .arg(in_path("haproxy"))
         .args(["--", "-m", "8", "-t", "1"])
         .env("TMPDIR", directory.path())
-        .stdout(log.reopen().expect("a file"));
+        .stdout(log.reopen().expect("a file"))
+        .stderr(errors.reopen().expect("a file"));
     let mut child = Running::start_parent(&mut command);
     let output = || std::fs::read_to_string(log.path()).expect("text");
+    let all_output = || output() + &std::fs::read_to_string(errors.path()).expect("text");
     // A busy machine can cause further switches, so only the latest one counts.
     let await_switch = |wanted: &str| {
         let is_latest = || {
@@ -35,9 +37,13 @@ fn cluster_dev_shows_a_failover_and_a_failback() {
             let latest = output.lines().rfind(|line| line.starts_with("Fail"));
             latest.is_some_and(|line| line.starts_with(wanted))
         };
-        assert!(wait_until(is_latest), "{}", output());
+        assert!(wait_until(is_latest), "{}", all_output());
     };
-    assert!(wait_until(|| output().contains("Ctrl-C")), "{}", output());
+    assert!(
+        wait_until(|| output().contains("Ctrl-C")),
+        "{}",
+        all_output()
+    );
     let usage = output();
     let address = usage.lines().next().expect("the address");
     assert_eq!(address, format!("127.0.0.1:{port}"));
