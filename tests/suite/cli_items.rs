@@ -3,6 +3,7 @@
 use crate::support::Server;
 use crate::support::cli::{command, larder, larder_fails, larder_json, larder_ok, shell_command};
 use crate::support::third_party::needs;
+use crate::support::tier::skip;
 
 /// larderd and memcached.
 fn servers(flags: &[&str]) -> Vec<Server> {
@@ -345,7 +346,7 @@ fn monitor_does_not_watch_what_can_end_an_old_memcached() {
     needs!("memcached");
     let server = Server::memcached(&[]);
     if server.version() >= (1, 6, 46) {
-        return;
+        return skip("this test needs a memcached before 1.6.46");
     }
     let address = server.address().to_string();
     let output = larder(&address, &["monitor", "--duration", "0.1"], b"");

@@ -8,6 +8,7 @@ use rustix::process::Signal;
 use crate::flash::faults::start_traced;
 use crate::support::server::{larderd, remove_test_variables};
 use crate::support::third_party::{needs, run};
+use crate::support::tier::skip;
 use crate::support::{Server, path_text};
 
 /// Options of strace: each thread gets an error for these of its new threads: `3`, or `3+` for all from the third on.
@@ -36,8 +37,7 @@ fn items_return_without_threads_that_restore_them() {
         let flags = [&flags[..], &["-v", "-t", "1", "-m", "128"]].concat();
         store(&flags);
         if refused == "1" && available_parallelism().is_ok_and(|cores| cores.get() == 1) {
-            // No thread is needed.
-            return;
+            return skip("with one core, a warm restart starts no thread");
         }
         let Some(server) = start_traced(&refuse(refused), &flags) else {
             return;

@@ -39,6 +39,7 @@ mod tls;
 mod value;
 
 use crate::support::scale::{chosen_seed, everyday_or, scaled};
+use crate::support::tier::skip;
 use std::time::{Duration, Instant};
 
 use cold::Profile;
@@ -229,7 +230,7 @@ fn random_traffic_gets_correct_replies() {
     let time = Duration::from_secs(scaled(everyday_or(3, 20), 120, 3600));
     let settings = selected(|setting| !setting.is_cold());
     if settings.is_empty() {
-        return;
+        return skip("LARDER_CASE selects a setting of another test");
     }
     let shares: u32 = settings.iter().map(|setting| setting.share).sum();
     let begin = Instant::now();
