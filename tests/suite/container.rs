@@ -6,12 +6,12 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use crate::package::manifests;
-use crate::support::process::wait_until;
+use crate::support::process::{descriptor_limit, wait_until};
 use crate::support::server::{larderd, remove_test_variables};
 use crate::support::third_party::needs;
 use crate::support::tier::skip;
 use crate::support::values::incompressible;
-use crate::support::{Container, NO_EVICTION, Server, path_text};
+use crate::support::{Client, Container, NO_EVICTION, Server, path_text};
 
 const LOWERED: &str = "lowering the memory limit";
 
@@ -190,6 +190,9 @@ fn a_cache_without_eviction_gives_up_no_items_for_headroom() {
 
 #[test]
 fn many_allowed_connections_cause_a_warning_but_no_lower_limit() {
+    if descriptor_limit() < 17_000 {
+        return skip("this process may not open 17000 descriptors");
+    }
     let Some(container) = Container::with_mib(128) else {
         return;
     };
@@ -344,5 +347,40 @@ fn the_containers_of_the_chart_hold_the_budget() {
                 "{value}: {output:?}"
             );
         }
+    }
+}
+
+/// Unix sockets buffer little, so most of each pipeline is in the daemon's queues.
+#[test]
+fn a_pipeline_within_the_smallest_share_never_waits_and_a_larger_one_completes_later() {
+    let Some(container) = Container::with_mib(128) else {
+        return;
+    };
+    let key = "k".repeat(240);
+    let value = "v".repeat(300);
+    let get = format!("get {key}\r\n");
+    let hit = format!("VALUE {key} 0 300\r\n{value}\r\nEND\r\n");
+    let requests = |size: usize| get.repeat(size / get.len());
+    let replies = |size: usize| hit.repeat(size / get.len());
+    let with_flash = ["-o", "ext_page_size=2,ext_path=FOLDER/flash:32m"];
+    for (flash, share) in [(&[][..], 512 << 10), (&with_flash, 1 << 20)] {
+        let server = container.start_bare(&[&["-m128", "-t2", "-sFOLDER/socket"], flash].concat());
+        let [mut largest, mut other] = [(); 2].map(|()| Client::unix(&server.socket()));
+        other.ask(format!("set {key} 0 0 300\r\n{value}\r\n"), "STORED\r\n");
+        // A pipeline takes up to twice the size of its requests.
+        largest.send(requests(4 << 20));
+        other.ask(requests(share / 2), replies(share / 2));
+
+        let mut witness = Client::unix(&server.socket());
+        let before = witness.stat("read_buf_bytes");
+        std::thread::scope(|scope| {
+            let sender = scope.spawn(|| other.send(requests(3 << 20)));
+            witness.await_stat("read_buf_bytes", |size| {
+                size >= before + share as u64 * 3 / 4
+            });
+            assert!(!sender.is_finished(), "{flash:?}");
+            largest.expect(replies(4 << 20));
+        });
+        other.expect(replies(3 << 20));
     }
 }
