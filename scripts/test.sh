@@ -12,12 +12,14 @@ tier=$1
 shift
 cargo=${CARGO:-cargo}
 left=target/tests-left.txt
-# Most tests wait for servers, not for the processor.
-export RUST_TEST_THREADS="${RUST_TEST_THREADS:-$(($(nproc) * 5 / 2))}"
 export LARDER_TEST_TIER=all
 # The end-to-end tests share one process, and together need more than the usual soft limit of 1,024 open files.
 # shellcheck disable=SC3045 # dash, bash and BusyBox have these options.
-ulimit -Sn "$(ulimit -Hn)"
+files=$(ulimit -Hn) && ulimit -Sn "$files"
+# Most tests wait for servers, not for the processor. On many cores, a low limit of open files is reached first.
+threads=$(($(nproc) * 5 / 2))
+threads_max=$((files / 256 + 1))
+export RUST_TEST_THREADS="${RUST_TEST_THREADS:-$((threads < threads_max ? threads : threads_max))}"
 
 case $tier in
     basic)

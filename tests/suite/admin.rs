@@ -214,7 +214,7 @@ fn load(client: &mut Client) {
 
 #[test]
 fn all_metrics_of_memcached_exporter_are_served_with_their_types() {
-    let (server, address) = start(&["-o", "temporary_ttl=90"]);
+    let (server, address) = start(&["-c500", "-o", "temporary_ttl=90"]);
     let mut client = server.connect();
     load(&mut client);
     let scrape = scrape(address);
@@ -275,7 +275,7 @@ fn all_metrics_of_memcached_exporter_are_served_with_their_types() {
         ("memcached_version{version=\"1.6.46\"}", 1),
         ("memcached_current_items", 2),
         ("memcached_current_connections", 1),
-        ("memcached_max_connections", 1024),
+        ("memcached_max_connections", 500),
         ("memcached_limit_bytes", 64 << 20),
         ("memcached_slab_current_items{slab=\"1\"}", 2),
         ("memcached_slab_temporary_items{slab=\"1\"}", 1),
@@ -459,7 +459,8 @@ fn the_api_agrees_with_stats() {
     };
     let pair = |value: &str, source: &str| (value.to_owned(), source.to_owned());
     assert_eq!(setting("idle-timeout"), pair("1000", "command line"));
-    assert_eq!(setting("conn-limit"), pair("1024", "default"));
+    let conn_limit = client.stat("max_connections").to_string();
+    assert_eq!(setting("conn-limit"), pair(&conn_limit, "default"));
     // Programs read the source that is set. The page describes the default in words.
     assert_eq!(setting("cluster-source"), pair("", "default"));
     assert_eq!(setting("cluster-dns-server"), pair("", "default"));

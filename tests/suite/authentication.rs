@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use crate::acl::reload;
 use crate::support::packet::Packet;
-use crate::support::process::{is_root, test_timeout, test_timeout_s, wait_until};
+use crate::support::process::{
+    is_root, reserve_descriptors, test_timeout, test_timeout_s, wait_until,
+};
 use crate::support::third_party::{Library, Tunnel, needs};
 use crate::support::{Authority, Client, Server, path_text, server, text_file};
 
@@ -194,6 +196,9 @@ fn admin(mut client: Client) -> Client {
 #[test]
 fn many_wrong_passwords_do_not_delay_a_login() {
     const COUNT: u64 = 200;
+    let Some(_descriptors) = reserve_descriptors(COUNT) else {
+        return;
+    };
     let users = text_file(HASHED_USERS);
     let server = Server::start(&["-Y", path_text(users.path())]);
     let mut admin = admin(server.connect());

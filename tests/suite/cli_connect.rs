@@ -464,5 +464,6 @@ fn a_refused_connection_names_the_servers_of_this_host() {
     let expected = format!("larderd at {}", server.address());
     let nowhere = format!("127.0.0.1:{}", free_port());
     larder_fails(&nowhere, &["doctor"], 3, &expected);
-    larder_fails("nowhere.invalid", &["doctor"], 3, "--server");
+    // The label is too long for DNS, so no name server is asked.
+    larder_fails(&"x".repeat(64), &["doctor"], 3, "--server");
 }

@@ -8,7 +8,7 @@ use crate::acl::log_in;
 use crate::admin::{admin_address, json, request};
 use crate::support::packet::Packet;
 use crate::support::packet::opcode::NOOP;
-use crate::support::process::wait_until;
+use crate::support::process::{reserve_descriptors, wait_until};
 use crate::support::server::free_port;
 use crate::support::{Authority, Client, Server, path_text, text_file};
 
@@ -204,6 +204,9 @@ fn client_kill_closes_clients_that_are_reading_or_uploading() {
 #[test]
 fn listing_1000_clients_does_not_block_others() {
     const COUNT: usize = 1000;
+    let Some(_descriptors) = reserve_descriptors(COUNT as u64) else {
+        return;
+    };
     let server = Server::start(&["-t", "1", "-c", "2000"]);
     let idle: Vec<Client> = (0..COUNT).map(|_| server.connect()).collect();
     let mut admin = server.connect();

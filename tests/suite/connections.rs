@@ -90,8 +90,15 @@ impl Ipv4Network {
         Some(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
+    /// A command that runs a program in this network.
+    pub(crate) fn command(&self, program: &std::path::Path) -> Command {
+        let mut command = Command::new("ip");
+        command.args(["netns", "exec", &self.0]).arg(program);
+        command
+    }
+
     pub(crate) fn start(&self, flags: &[&str]) -> Server {
-        Server::start_inside(&self.0, flags)
+        Server::start_through(self.command(&larderd()), flags, &[])
     }
 }
 

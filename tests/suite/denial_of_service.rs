@@ -8,7 +8,9 @@ use std::path::Path;
 use rustix::process::Signal;
 
 use crate::support::packet::{Packet, Reply, header};
-use crate::support::process::{resident_size, settled_size, test_timeout, wait_until};
+use crate::support::process::{
+    reserve_descriptors, resident_growth, settled_size, test_timeout, wait_until,
+};
 use crate::support::values::incompressible;
 use crate::support::{Client, NO_EVICTION, Server, path_text, text_file};
 
@@ -48,7 +50,7 @@ impl AttackTarget {
             .connect()
             .ask("get sentinel\r\n", "VALUE sentinel 0 1\r\ns\r\nEND\r\n");
         assert_eq!(self.witness.stat("curr_items"), items + 1);
-        let growth = resident_size(self.server.pid()).saturating_sub(self.size);
+        let growth = resident_growth(self.server.pid(), self.size);
         assert!(growth <= growth_max, "grew by {growth} bytes");
     }
 }
@@ -78,7 +80,7 @@ fn pending_replies_are_complete_while_their_key_changes() {
             .witness
             .ask(format!("set k 0 0 {SIZE}\r\n{text}\r\n"), "STORED\r\n");
     }
-    let growth = resident_size(target.server.pid()).saturating_sub(target.size);
+    let growth = resident_growth(target.server.pid(), target.size);
     assert!(growth < 16 * MIB, "grew by {growth} bytes");
     // Each reply is one complete value, old or new.
     let mut seen = [0; 3];
@@ -139,6 +141,9 @@ fn binary_clients_get_an_error_when_memory_is_full() {
 
 #[test]
 fn unfinished_uploads_use_little_memory() {
+    let Some(_descriptors) = reserve_descriptors(300) else {
+        return;
+    };
     let mut target = AttackTarget::start(&["-m", "64"]);
     let mut clients = Vec::new();
     for number in 0..300 {
@@ -155,7 +160,7 @@ fn unfinished_uploads_use_little_memory() {
         .witness
         .await_stat("curr_connections", |now| now > 300);
     target.witness.sync();
-    let growth = resident_size(target.server.pid()).saturating_sub(target.size);
+    let growth = resident_growth(target.server.pid(), target.size);
     // 300 MB were announced; an upload starts with about one page.
     assert!(growth < 40 * MIB, "grew by {growth} bytes");
     drop(clients);
@@ -208,7 +213,7 @@ fn unauthenticated_clients_that_never_read_are_closed() {
     let mut client = server.connect();
     client.ask("set _ _ _ 7\r\nfoo bar\r\n", "STORED\r\n");
     assert_eq!(client.stat("curr_items"), 0);
-    let growth = resident_size(server.pid()).saturating_sub(size);
+    let growth = resident_growth(server.pid(), size);
     assert!(growth < 8 * MIB, "grew by {growth} bytes");
 }
 

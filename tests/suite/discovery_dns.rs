@@ -574,7 +574,7 @@ fn a_forming_cluster_refuses_only_the_writes_that_it_would_lose() {
         let own: Vec<&str> = own.split(' ').collect();
         let flags = volume.flags(&dns.address.to_string(), &own);
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-        let _server = Server::start_bare(&flags);
+        let _server = Server::start_unready(&flags);
         let mut client = Client::tcp((ip, port).into());
         let mut refused = 0;
         for number in 0..200 {
@@ -745,7 +745,7 @@ fn an_unreachable_replication_peer_is_looked_up_before_the_interval_ends() {
     ];
     let address = dns.address.to_string();
     let flags = volume.flags(&address, &own);
-    let server = Server::start_bare(&flags.iter().map(String::as_str).collect::<Vec<_>>());
+    let server = Server::start_unready(&flags.iter().map(String::as_str).collect::<Vec<_>>());
     let mut client = Client::tcp((ip, port).into());
     let mut await_address = |ip: Ipv4Addr| {
         let is_listed = wait_until(|| listed(&mut client).0.contains(&format!("|{ip}|")));
@@ -842,7 +842,7 @@ fn a_replicating_node_serves_no_client_before_it_has_its_list() {
     let ip = fresh_address();
     let listen = format!("-l{ip}:11311");
     let more = ["--copies=s:=dalli", &listen];
-    let server = Server::start_bare(&flags(SERVICE, &address, &more));
+    let server = Server::start_unready(&flags(SERVICE, &address, &more));
     let mut client = Client::tcp((ip, 11311).into());
     client.send("stats cluster\r\n");
     let is_waiting = || server.log().contains("waiting for the node list");

@@ -401,8 +401,15 @@ fn socket_activation_works_with_stored_items() {
 
 #[test]
 fn without_a_service_manager_the_options_log_a_warning() {
-    // Not FOLDER/socket: `Server::start` waits for the port file.
-    let server = Server::start(&["--keep-memory", "--keep-listeners", "-s", "FOLDER/unix"]);
+    // Waiting for readiness takes a service manager. With FOLDER/socket, the start would not wait for the port file.
+    let server = Server::start_unready(&[
+        "-l127.0.0.1",
+        "-p-1",
+        "--keep-memory",
+        "--keep-listeners",
+        "-s",
+        "FOLDER/unix",
+    ]);
     server.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
     for option in ["--keep-memory: ", "--keep-listeners: "] {
         let warning = format!("{option}no effect without systemd");

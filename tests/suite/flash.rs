@@ -11,9 +11,10 @@ use rustix::process::Signal;
 
 use crate::acl::log_in;
 use crate::admin;
-use crate::support::process::{resident_size, wait_until};
+use crate::support::process::{descriptor_limit, resident_growth, resident_size, wait_until};
 use crate::support::scale::everyday_or;
 use crate::support::server::run;
+use crate::support::tier::skip;
 use crate::support::{Client, NO_EVICTION, Server, path_text, text_file};
 
 /// All values of 512 bytes and more go to flash when they are idle for a second.
@@ -126,7 +127,7 @@ fn more_values_than_are_read_at_once_are_all_found() {
         })
         .collect();
     client.await_stat("get_hits", |count| count >= hits + 400);
-    let growth = resident_size(server.pid()).saturating_sub(size) >> 20;
+    let growth = resident_growth(server.pid(), size) >> 20;
     assert!(growth < 256 + 100, "grew by {growth} MiB");
     drop(clients);
 }
@@ -630,8 +631,6 @@ fn listings_and_watchers_show_values_on_flash() {
 #[test]
 fn a_file_serves_one_process() {
     let server = Server::start(&["-o", FLAGS]);
-    // The port is open before the file is locked.
-    server.connect().sync();
     let flags = FLAGS.replace("FOLDER", server.folder().to_str().expect("text"));
     let second = run(&["-u", "root", "-p", "-1", "-o", &flags], &[]);
     assert_eq!(second.code, Some(1), "{}", second.stderr);
@@ -644,6 +643,9 @@ fn a_file_serves_one_process() {
 
 #[test]
 fn the_options_of_the_loki_chart_start_larderd() {
+    if descriptor_limit() < 8192 {
+        return skip("this process may not open 8192 descriptors");
+    }
     let server = Server::start(&[
         "-m",
         "1024",

@@ -7,7 +7,7 @@ use std::thread;
 use crate::admin::{get, json, scrape, start, table};
 use crate::support::Client;
 use crate::support::cli::{larder_json, larder_ok};
-use crate::support::process::settled_size;
+use crate::support::process::{huge_page_allowance, settled_size};
 use crate::support::random::SeededRandom;
 use crate::support::server::Server;
 
@@ -182,7 +182,8 @@ fn hot_key_tracking_uses_bounded_memory() {
     let before = ask(0..20_000);
     let after = ask(20_000..120_000);
     // The keys have 24 MB.
-    assert!(after < before + (2 << 20), "{before} {after}");
+    let growth_max = (2 << 20) + huge_page_allowance();
+    assert!(after < before + growth_max, "{before} {after}");
 }
 
 #[test]

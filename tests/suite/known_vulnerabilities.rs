@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::support::client::show;
 use crate::support::packet::{Packet, header, opcode};
-use crate::support::process::{resident_size, settled_size, test_timeout, wait_until};
+use crate::support::process::{resident_growth, settled_size, test_timeout, wait_until};
 use crate::support::random::SeededRandom;
 use crate::support::{Client, Server};
 
@@ -338,7 +338,7 @@ fn a_get_with_70000_copies_of_one_key_returns_all_values() {
     let values = answer.split(|&byte| byte == b'V').count() - 1;
     assert_eq!(values, COUNT);
     client.sync();
-    let growth = resident_size(server.pid()).saturating_sub(before);
+    let growth = resident_growth(server.pid(), before);
     assert!(growth < 8 << 20, "grew by {growth} bytes");
 }
 
@@ -357,7 +357,7 @@ fn an_endless_get_line_uses_no_memory() {
         }
         witness.sync();
     }
-    let growth = resident_size(server.pid()).saturating_sub(before);
+    let growth = resident_growth(server.pid(), before);
     assert!(growth < 4 << 20, "grew by {growth} bytes");
 }
 
@@ -382,7 +382,7 @@ fn rejected_values_leave_no_item_and_no_memory() {
         }
     }
     assert_eq!(client.stat("curr_items"), 1);
-    let growth = resident_size(server.pid()).saturating_sub(before);
+    let growth = resident_growth(server.pid(), before);
     assert!(growth < 2 << 20, "grew by {growth} bytes");
 }
 

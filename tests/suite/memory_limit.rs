@@ -12,7 +12,8 @@ use socket2::{Domain, SockAddr, Socket, Type};
 
 use crate::support::large_pages::run_with_large_pages;
 use crate::support::process::{
-    anonymous_size, committed_size, descriptor_limit, resident_size, settled_size, wait_until,
+    anonymous_size, committed_size, huge_page_allowance, reserve_descriptors, resident_growth,
+    settled_size, wait_until,
 };
 use crate::support::random::SeededRandom;
 use crate::support::scale::{everyday_or, scaled};
@@ -26,7 +27,7 @@ const IDLE_CONNECTION_SIZE_MAX: u64 = 512;
 /// Maximum anonymous memory of a full server: `-m`, 5 % and 3 MiB. It leaves out the code, which is large in a debug
 /// build.
 fn bound(limit_mib: u64) -> u64 {
-    (limit_mib << 20) / 100 * 105 + (3 << 20)
+    (limit_mib << 20) / 100 * 105 + (3 << 20) + huge_page_allowance()
 }
 
 /// MiB written in the churn test.
@@ -175,7 +176,6 @@ fn huge_pages_are_used_only_where_they_are_small_beside_the_limit() {
     }
     for (limit_mib, expected) in [("8", " nh"), ("16384", " hg")] {
         let server = Server::start(&["-m", limit_mib]);
-        server.connect().sync();
         let maps = fs::read_to_string(format!("/proc/{}/smaps", server.pid())).expect("a process");
         let values = |name| maps.lines().filter_map(move |line| line.strip_prefix(name));
         let size = |text: &str| text.trim_end_matches("kB").trim().parse::<u64>().ok();
@@ -281,10 +281,9 @@ fn a_touch_that_lacks_memory_after_a_change_to_noeviction_is_an_error() {
 fn an_idle_connection_uses_at_most_512_bytes() {
     larder_test_support::long_running!();
     const COUNT: u64 = 10_000;
-    if descriptor_limit() < COUNT + 500 {
-        skip(&format!("this process may not open {COUNT} descriptors"));
+    let Some(_descriptors) = reserve_descriptors(COUNT) else {
         return;
-    }
+    };
     let server = Server::start(&["-c", "11000"]);
     let mut witness = server.connect();
     let mut clients = Vec::new();
@@ -302,7 +301,7 @@ fn an_idle_connection_uses_at_most_512_bytes() {
     };
     // The first clients also make each worker allocate the buffers and tables that all its connections share.
     let first_count = COUNT / 10;
-    let before = size_with(first_count);
+    let before = size_with(first_count) + huge_page_allowance();
     let each = size_with(COUNT).saturating_sub(before) / (COUNT - first_count);
     println!("{each} bytes each");
     assert!(each < IDLE_CONNECTION_SIZE_MAX, "{each} bytes each");
@@ -312,10 +311,9 @@ fn an_idle_connection_uses_at_most_512_bytes() {
 fn clients_that_never_read_values_use_bounded_memory() {
     larder_test_support::long_running!();
     const COUNT: u64 = 1000;
-    if descriptor_limit() < COUNT + 500 {
-        skip(&format!("this process may not open {COUNT} descriptors"));
+    let Some(_descriptors) = reserve_descriptors(COUNT) else {
         return;
-    }
+    };
     let server = Server::start(&["-c", "2000"]);
     let mut witness = server.connect();
     let value = "v".repeat(1_000_000);
@@ -333,7 +331,7 @@ fn clients_that_never_read_values_use_bounded_memory() {
     for _ in 0..10 {
         witness.ask("get big\r\n", &answer);
     }
-    let growth = resident_size(server.pid()).saturating_sub(before);
+    let growth = resident_growth(server.pid(), before);
     let each = (OUTPUT_SIZE_HIGH + COPY_SIZE_MAX) as u64;
     println!("{} bytes each", growth / COUNT);
     assert!(growth < COUNT * each, "{growth} bytes");
@@ -347,6 +345,9 @@ fn clients_that_never_read_values_use_bounded_memory() {
 fn clients_that_never_read_listings_use_bounded_memory() {
     larder_test_support::long_running!();
     const ITEM_COUNT: usize = 8_000;
+    let Some(_descriptors) = reserve_descriptors(400) else {
+        return;
+    };
     let server = Server::start(&["-o", "track_sizes"]);
     let mut witness = server.connect();
     witness.ask("stats detail on\r\n", "OK\r\n");
@@ -391,7 +392,7 @@ fn clients_that_never_read_listings_use_bounded_memory() {
         // Other clients can read the whole listing in the meantime.
         let lines = witness.list(request.trim_end());
         assert!(lines.len() > 4000, "{request}: {} lines", lines.len());
-        let growth = resident_size(server.pid()).saturating_sub(before);
+        let growth = resident_growth(server.pid(), before);
         let each = (OUTPUT_SIZE_HIGH + COPY_SIZE_MAX) as u64;
         let count = stalled.len() as u64;
         println!("{} bytes each after {request}", growth / count);

@@ -49,7 +49,6 @@ fn an_address_can_be_named_several_times() {
 #[test]
 fn sigusr1_stops_gracefully() {
     let mut server = Server::start(&[]);
-    server.connect().sync();
     server.signal(Signal::USR1);
     assert_eq!(server.await_exit().code(), Some(0), "{}", server.log());
 }

@@ -254,9 +254,7 @@ impl Source {
             self.server.await_exit();
         }
         let snapshot = self.server.folder().join("snapshot");
-        let server = Server::start(&[flags, &["-v", "--snapshot", path_text(&snapshot)]].concat());
-        server.connect().sync();
-        server
+        Server::start(&[flags, &["-v", "--snapshot", path_text(&snapshot)]].concat())
     }
 }
 

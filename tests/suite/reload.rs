@@ -221,8 +221,6 @@ fn credentials_are_reloaded_despite_a_mistake_in_the_settings() {
     ];
     let authority = Authority::new();
     let (server, _) = Server::start_with_tls_port(&authority, &flags);
-    // The daemon reports its port before it reads the users file.
-    log_in(&mut server.connect(), "old", "secret");
     fs::write(config.path(), "-m many\n").expect("a file");
     fs::write(users.path(), "new:secret\n").expect("a file");
     assert!(reload(&server).is_err_and(|reason| reason.contains("-m")));

@@ -5,7 +5,7 @@ mod sysconfig;
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -23,8 +23,13 @@ fn renamed(folder: &tempfile::TempDir) -> PathBuf {
 }
 
 /// The TCP and UDP sockets in a network, and the mode of the Unix socket.
-fn listeners(network: &Ipv4Network, flags: &[&str]) -> (BTreeSet<String>, Option<u32>) {
-    let server = network.start(flags);
+fn listeners(
+    network: &Ipv4Network,
+    program: &Path,
+    flags: &[&str],
+) -> (BTreeSet<String>, Option<u32>) {
+    // memcached does not report readiness.
+    let server = Server::start_unready_through(network.command(program), flags, &[]);
     let socket = server.socket();
     if socket.exists() {
         // Serves, so all other sockets are open.
@@ -70,11 +75,8 @@ fn under_the_name_of_memcached_each_pair_of_options_opens_the_same_listeners() {
     for (at, one) in options.iter().enumerate() {
         for other in &options[at..] {
             let flags = [one.as_slice(), other].concat();
-            use_program(Some(oracle()));
-            let wanted = listeners(&network, &flags);
-            use_program(Some(program.clone()));
-            assert_eq!(listeners(&network, &flags), wanted, "{flags:?}");
-            use_program(None);
+            let wanted = listeners(&network, &oracle(), &flags);
+            assert_eq!(listeners(&network, &program, &flags), wanted, "{flags:?}");
         }
     }
 }

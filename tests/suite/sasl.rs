@@ -9,7 +9,7 @@ use rustix::process::Signal;
 
 use crate::support::packet::opcode::{AUTH, GET, LIST, STAT, STEP};
 use crate::support::packet::{Packet, Reply, header};
-use crate::support::process::{Running, is_root, resident_size, settled_size, wait_until};
+use crate::support::process::{Running, is_root, resident_growth, settled_size, wait_until};
 use crate::support::third_party::{self, in_path, needs};
 use crate::support::{Client, Server, path_text, server, text_file};
 
@@ -284,8 +284,8 @@ fn unauthenticated_clients_use_no_memory() {
     assert_eq!(plain(&mut client, "foo", "bar"), 0);
     assert_eq!(ask(&mut client, &Packet::new(STAT, "reset")).0, 0);
     assert!(is_served(&mut client));
-    let after = resident_size(server.pid());
-    assert!(after < before + (4 << 20), "{before} to {after}");
+    let growth = resident_growth(server.pid(), before);
+    assert!(growth < 4 << 20, "grew by {growth} bytes");
 }
 
 #[test]

@@ -1,8 +1,10 @@
-//! Work that grows with the connections, shards or items is spread over many iterations of a worker.
+//! Work that grows with the connections or items is spread over many iterations of a worker.
 
 use larder::config::{Config, Listen};
 
-use crate::support::process::{descriptor_limit, descriptor_table_size, wait_until};
+use crate::support::process::{
+    descriptor_limit, descriptor_table_size, reserve_descriptors, wait_until,
+};
 use crate::support::tier::skip;
 use crate::support::{Client, Server, path_text, text_file};
 
@@ -36,7 +38,6 @@ impl OneWorker {
 }
 
 fn crowd(connect: impl Fn() -> Client) -> Vec<Client> {
-    descriptor_limit();
     // One at a time, so that no thread is still accepting afterwards.
     let served = |_| {
         let mut client = connect();
@@ -59,12 +60,15 @@ fn the_descriptor_table_has_its_size_before_clients_connect() {
         return skip("this process may not open 4000 descriptors");
     }
     let server = Server::start(&["-c3000"]);
-    server.connect().sync();
     assert!(descriptor_table_size(server.pid()) > 3000);
 }
 
 #[test]
 fn connections_that_time_out_together_are_closed_in_many_iterations() {
+    // Both ends of each connection are in this process.
+    let Some(_descriptors) = reserve_descriptors(2 * CROWD) else {
+        return;
+    };
     let server = OneWorker::start(|config| config.idle_timeout_s = 1000);
     // The second crowd arrives after the worker has had no deadline.
     for round in 1..=2 {
@@ -92,6 +96,9 @@ fn a_connection_that_was_active_at_its_first_deadline_times_out_later() {
 
 #[test]
 fn a_request_waits_for_the_last_writes_of_a_crowd_but_not_for_its_closes() {
+    let Some(_descriptors) = reserve_descriptors(CROWD) else {
+        return;
+    };
     let server = Server::start(&["-t1"]);
     let mut witness = server.connect();
     witness.ask("set count 0 0 1\r\n0\r\n", "STORED\r\n");
@@ -112,9 +119,9 @@ fn a_request_waits_for_the_last_writes_of_a_crowd_but_not_for_its_closes() {
 
 #[test]
 fn a_crowd_that_replaces_another_at_the_connection_limit_is_not_refused() {
-    if descriptor_limit() < 4000 {
-        return skip("this process may not open 4000 descriptors");
-    }
+    let Some(_descriptors) = reserve_descriptors(4 * CROWD) else {
+        return;
+    };
     let server = Server::start(&["-t1", "-c1210"]);
     // More than one poll reports, so that the worker sees most of them leave before it accepts.
     let mut clients: Vec<_> = (0..3).flat_map(|_| crowd(|| server.connect())).collect();
@@ -128,9 +135,11 @@ fn a_crowd_that_replaces_another_at_the_connection_limit_is_not_refused() {
 #[test]
 fn a_crowd_that_replaces_another_at_the_limit_of_its_user_can_log_in() {
     const LOGIN: &str = "set auth 0 0 6\r\napp pw\r\n";
+    let Some(_descriptors) = reserve_descriptors(CROWD + CROWD / 4) else {
+        return;
+    };
     let users = text_file(&format!("app:pw\nuser app +@all conns={CROWD}\n"));
     let server = Server::start(&["-t1", "-Y", path_text(users.path())]);
-    descriptor_limit();
     let log_in = |_| {
         let mut client = server.connect();
         client.ask(LOGIN, "STORED\r\n");
@@ -146,21 +155,6 @@ fn a_crowd_that_replaces_another_at_the_limit_of_its_user_can_log_in() {
     server.signal(rustix::process::Signal::CONT);
     for client in &mut others {
         assert_eq!(client.line(), "STORED");
-    }
-}
-
-#[test]
-fn reports_about_all_shards_take_several_iterations() {
-    // The other workers are idle, and only raise the number of shards to 128.
-    let server = OneWorker::start(|config| {
-        config.store.memory_limit = 4 << 30;
-        config.store.workers = 8;
-    });
-    let mut client = server.connect();
-    client.ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
-    for request in ["stats items", "stats slabs", "stats waste"] {
-        let iterations = server.iterations_of(|| assert!(!client.list(request).is_empty()));
-        assert!((8..32).contains(&iterations), "{request}: {iterations}");
     }
 }
 

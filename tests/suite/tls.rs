@@ -19,7 +19,9 @@ use rustls::{ClientConfig, ClientConnection, HandshakeKind, RootCertStore, Strea
 
 use crate::admin::admin_address;
 use crate::support::cli::{larder_fails, larder_ok};
-use crate::support::process::{resident_size, settled_size, test_timeout, wait_until};
+use crate::support::process::{
+    reserve_descriptors, resident_growth, settled_size, test_timeout, wait_until,
+};
 use crate::support::server::{Server, free_port, run};
 use crate::support::third_party::{Tunnel, in_path, needs};
 use crate::support::{Authority, Client, path_text};
@@ -537,6 +539,9 @@ fn unsupported_and_encrypted_keys_are_explained() {
 
 #[test]
 fn stalled_handshakes_do_not_delay_others_or_leak_memory() {
+    let Some(_descriptors) = reserve_descriptors(300) else {
+        return;
+    };
     let authority = Authority::new();
     let server = Server::start(&["-t", "1", "-Z", "-o", &authority.words()]);
     let size = settled_size(server.pid());
@@ -556,7 +561,7 @@ fn stalled_handshakes_do_not_delay_others_or_leak_memory() {
     assert!(wait_until(|| {
         stat(&mut stream, "", "curr_connections").as_deref() == Some("301")
     }));
-    let growth = resident_size(server.pid()).saturating_sub(size);
+    let growth = resident_growth(server.pid(), size);
     assert!(growth < 300 * (32 << 10), "grew by {growth} bytes");
     drop(slow);
     assert!(wait_until(|| {

@@ -168,7 +168,7 @@ fn expect_renewed_client_certificate(option: &str, flags: impl FnOnce(SocketAddr
     }
     let mut flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     flags.extend(["-l127.0.0.1", "-U0"]);
-    let server = Server::start_bare(&flags);
+    let server = Server::start_unready(&flags);
     let is_current = || received() == Some(on_disk(&authority, "node"));
     assert!(wait_until(is_current), "{}", server.log());
     authority.sign("node");

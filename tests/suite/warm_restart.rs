@@ -208,8 +208,6 @@ fn a_start_that_fails_keeps_the_items_for_the_next() {
 fn a_locked_or_foreign_memory_file_stops_the_start() {
     let setup = Setup::new();
     let server = setup.start(&[]);
-    // The port is open before the file is locked.
-    server.connect().sync();
     let flags = ["-p", "0", "-l", "127.0.0.1", "-u", "root", &setup.flag];
     let second = run(&flags, &[]);
     assert_eq!(second.code, Some(1), "{}", second.stderr);
@@ -475,16 +473,17 @@ fn released_memory_is_freed_in_the_file() {
     let server = setup.start(&["-m", "64"]);
     let mut client = server.connect();
     let value = incompressible(100_000);
-    for number in 0..500 {
+    // Docker gives /dev/shm only 64 MiB, which all tests share.
+    for number in 0..200 {
         client.ask(
             format!("set k{number} 0 0 100000\r\n{value}\r\n"),
             "STORED\r\n",
         );
     }
-    assert!(allocated_size(&setup.file) > 40 << 20);
+    assert!(allocated_size(&setup.file) > 18 << 20);
     client.ask("cache_memlimit 8\r\n", "OK\r\n");
     assert!(
-        wait_until(|| allocated_size(&setup.file) < 16 << 20),
+        wait_until(|| allocated_size(&setup.file) < 12 << 20),
         "{}",
         allocated_size(&setup.file)
     );

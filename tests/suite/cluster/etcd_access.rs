@@ -81,7 +81,7 @@ impl GuardedEtcd {
         let mut flags: Vec<&str> = flags.iter().map(String::as_str).collect();
         flags.extend(["-U0", "-v", "--cluster-etcd-interval=100"]);
         flags.extend(more.iter().map(String::as_str));
-        Server::start_bare(&flags)
+        Server::start_unready(&flags)
     }
 }
 

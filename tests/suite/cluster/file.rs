@@ -41,7 +41,7 @@ impl FileCluster {
         let file = format!("--cluster-file={}", self.file().display());
         let state = self.folder.path().join("state");
         let state = format!("--cluster-state={}", state.display());
-        self.server = Some(start_server(&[&file, &state, "-v"]));
+        self.server = Some(Server::start(&[&file, &state, "-v"]));
     }
 
     fn server(&self) -> &Server {
@@ -64,13 +64,6 @@ impl FileCluster {
         let is_logged = wait_until(|| self.server().log().contains(words));
         assert!(is_logged, "{words}: {}", self.server().log());
     }
-}
-
-/// Waits until the server has read its file. It would refuse to start if it found the file empty during a rewrite.
-fn start_server(flags: &[&str]) -> Server {
-    let server = Server::start(flags);
-    server.connect().sync();
-    server
 }
 
 fn read_list(server: &Server) -> (u32, String) {
@@ -141,7 +134,7 @@ fn a_changed_file_is_served_and_an_invalid_one_is_ignored() {
 fn servers_agree_on_the_version_of_a_file_that_changes_twice_in_a_second() {
     let first = FileCluster::start("a|10.0.0.1|11211\n");
     let file = format!("--cluster-file={}", first.file().display());
-    let second = start_server(&[&file]);
+    let second = Server::start(&[&file]);
     // Early in a second, so that both changes are in the same one.
     let early = || {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);

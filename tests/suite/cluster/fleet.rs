@@ -119,7 +119,7 @@ impl Fleet {
         all.extend(flags.iter().map(ToString::to_string));
         let all: Vec<&str> = all.iter().map(String::as_str).collect();
         let daemon = Daemon {
-            server: Server::start_bare(&all),
+            server: Server::start_unready(&all),
             watched: Arc::new(AtomicBool::new(true)),
         };
         let (address, history) = (host.address(), Arc::clone(&self.history));

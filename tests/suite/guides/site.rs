@@ -175,7 +175,7 @@ impl Site {
         std::fs::write(&file, config).expect("a file");
         let port = format!("-p{}", self.cache_port);
         let config = format!("--config={}", file.display());
-        Server::start_bare(&[&config, &port, "-t1", "-v", "--admin=127.0.0.1:0"])
+        Server::start_unready(&[&config, &port, "-t1", "-v", "--admin=127.0.0.1:0"])
     }
 
     pub(super) fn stop_node(&mut self, index: usize, signal: Signal) {

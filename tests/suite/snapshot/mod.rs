@@ -42,11 +42,8 @@ impl Setup {
         [&["-v", "-A", "--snapshot", file], flags].concat()
     }
 
-    /// Starts a server and waits until the snapshot was read.
     fn start(&self, flags: &[&str]) -> Server {
-        let server = Server::start(&self.flags(flags));
-        server.connect().sync();
-        server
+        Server::start(&self.flags(flags))
     }
 
     /// Names of all files in the folder.
@@ -491,7 +488,6 @@ fn a_slow_disk_at_the_stop_brings_no_old_values_back() {
     let Some(server) = start_with_fault(&new, fault, &setup.flags(&[])) else {
         return;
     };
-    server.connect().sync();
     server.signal(Signal::USR2);
     // All is written, but not synced.
     let is_written = || std::fs::metadata(&new).is_ok_and(|file| file.len() > 0);

@@ -162,7 +162,6 @@ fn without_hard_links_a_snapshot_is_promised_only_once_it_is_renamed() {
     let Some(server) = start_traced("-e inject=linkat:error=EPERM", &flags) else {
         return;
     };
-    server.connect().sync();
     assert!(!server.log().contains(PROMISE), "{}", server.log());
     assert_eq!(setup.names(), ["snapshot"]);
     write_snapshot(&server);

@@ -33,7 +33,7 @@ const RECORDINGS: [(&str, Persistence); 9] = [
 ];
 
 fn start(directory: &Path, (name, ip): Node, (option, extension): Persistence) -> Server {
-    Server::start_bare(&[
+    Server::start_unready(&[
         "-v",
         "-m4",
         "-t1",

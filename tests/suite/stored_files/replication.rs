@@ -35,7 +35,7 @@ pub(super) const MEMORY_FILE: Persistence = ("--memory-file", "memory");
 
 fn start(directory: &Path, (name, ip): (&str, &str), (option, extension): Persistence) -> Server {
     let files = format!("{}/{name}", path_text(directory));
-    Server::start_bare(&[
+    Server::start_unready(&[
         "-v",
         "-m4",
         "-t1",

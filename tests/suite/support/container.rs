@@ -75,12 +75,10 @@ impl Container {
 
     #[track_caller]
     pub(crate) fn start(&self, flags: &[&str]) -> Server {
-        let server = Server::start_after(&self.script(), flags);
-        server.connect().sync();
-        server
+        Server::start_after(&self.script(), flags)
     }
 
-    /// [`Self::start`] without `-l` and `-p`. The container must stay until the server has answered.
+    /// [`Self::start`] without `-l` and `-p`.
     #[track_caller]
     pub(crate) fn start_bare(&self, flags: &[&str]) -> Server {
         let mut command = self.command();

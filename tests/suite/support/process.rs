@@ -2,9 +2,13 @@
 
 use std::ops::{Deref, DerefMut};
 use std::process::{Child, Command};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use larder_base::util::host_memory::huge_page_size;
 use rustix::process::{Pid, Signal, kill_process};
+
+use super::tier::skip;
 
 /// A process that ends with its test, also if the test fails.
 pub(crate) struct Running {
@@ -107,6 +111,22 @@ pub(crate) fn resident_size(pid: u32) -> u64 {
     field_kib(pid, "VmRSS:") * 1024
 }
 
+/// What a bound on memory must allow on a host that uses huge pages unasked: one more byte of heap or stack can take a
+/// whole one.
+pub(crate) fn huge_page_allowance() -> u64 {
+    let mode = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
+    if mode.is_ok_and(|mode| mode.contains("[always]")) {
+        huge_page_size()
+    } else {
+        0
+    }
+}
+
+/// By how much [`resident_size`] exceeds an earlier one and the [`huge_page_allowance`].
+pub(crate) fn resident_growth(pid: u32, before: u64) -> u64 {
+    resident_size(pid).saturating_sub(before + huge_page_allowance())
+}
+
 /// Resident memory of a process once it is stable, in bytes. A server allocates in the background after its
 /// start.
 pub(crate) fn settled_size(pid: u32) -> u64 {
@@ -150,6 +170,19 @@ pub(crate) fn descriptor_limit() -> u64 {
         limit = getrlimit(Resource::Nofile);
     }
     limit.current.unwrap_or(u64::MAX)
+}
+
+/// Makes the tests that hold hundreds of descriptors take turns, because they share the limit of one process. Returns
+/// `None`, and reports the test as skipped, if the limit is too low even so.
+pub(crate) fn reserve_descriptors(count: u64) -> Option<MutexGuard<'static, ()>> {
+    const FOR_OTHER_TESTS: u64 = 500;
+    static RESERVATION: Mutex<()> = Mutex::new(());
+    let needed = count + FOR_OTHER_TESTS;
+    if descriptor_limit() < needed {
+        skip(&format!("this process may not open {needed} descriptors"));
+        return None;
+    }
+    Some(RESERVATION.lock().unwrap_or_else(PoisonError::into_inner))
 }
 
 /// As root, memcached and larderd need `-u`.

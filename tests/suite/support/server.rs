@@ -1,5 +1,8 @@
 //! Starts larderd or memcached for one test, and stops it at the end.
 //!
+//! A start returns when larderd has reported readiness as it does to systemd, so the wait changes no counter. A test
+//! opts out with [`Server::start_unready`], or by passing its own `NOTIFY_SOCKET`.
+//!
 //! `LARDER_DAEMON=FILE` selects another larderd than the one of this build, `LARDER_ORACLE=FILE` another memcached
 //! than the one in `PATH`.
 
@@ -19,25 +22,35 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::process::{Running, is_root, test_timeout, wait_until};
 use super::supervisor::send_files;
 use super::third_party::in_path;
-use super::{Authority, Client};
+use super::{Authority, Client, Supervisor};
+
+/// What the start of a server waits for.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Until {
+    /// The listeners are bound. The daemon may not have read its files yet.
+    Listening,
+    Ready,
+}
 
 pub(crate) struct Server {
     child: Running,
     folder: tempfile::TempDir,
     port: u16,
+    /// Outlives the daemon, which would log a warning for each notification that nobody receives.
+    supervisor: Option<Supervisor>,
 }
 
 impl Server {
     /// Starts larderd on a free port of 127.0.0.1 with additional flags.
     #[track_caller]
     pub(crate) fn start(flags: &[&str]) -> Self {
-        Self::launch(&larderd(), flags, &[], true)
+        Self::launch(flags, &[], true)
     }
 
     /// [`Self::start`] with environment variables.
     #[track_caller]
     pub(crate) fn start_with(flags: &[&str], environment: &[(&str, &str)]) -> Self {
-        Self::launch(&larderd(), flags, environment, true)
+        Self::launch(flags, environment, true)
     }
 
     /// [`Self::start`] with a second port that requires TLS. Returns its address too.
@@ -52,13 +65,13 @@ impl Server {
     /// [`Self::start`] without `-l` and `-p`. `FOLDER` in the flags is replaced by the folder of this server.
     #[track_caller]
     pub(crate) fn start_bare(flags: &[&str]) -> Self {
-        Self::launch(&larderd(), flags, &[], false)
+        Self::launch(flags, &[], false)
     }
 
     /// [`Self::start_bare`] with environment variables.
     #[track_caller]
     pub(crate) fn start_bare_with(flags: &[&str], environment: &[(&str, &str)]) -> Self {
-        Self::launch(&larderd(), flags, environment, false)
+        Self::launch(flags, environment, false)
     }
 
     /// [`Self::start_bare`] in a network namespace. Needs root.
@@ -76,7 +89,35 @@ impl Server {
         flags: &[&str],
         environment: &[(&str, &str)],
     ) -> Self {
-        Self::spawn(prepare(command), flags, environment, false)
+        Self::spawn(prepare(command), flags, environment, false, Until::Ready)
+    }
+
+    /// [`Self::start_bare`] for a node that may wait for its peers or its node list. Returns when its port is open.
+    #[track_caller]
+    pub(crate) fn start_unready(flags: &[&str]) -> Self {
+        Self::start_unready_with(flags, &[])
+    }
+
+    /// [`Self::start_unready`] with environment variables.
+    #[track_caller]
+    pub(crate) fn start_unready_with(flags: &[&str], environment: &[(&str, &str)]) -> Self {
+        Self::start_unready_through(Command::new(larderd()), flags, environment)
+    }
+
+    /// [`Self::start_unready_with`] with a command that ends by executing the server.
+    #[track_caller]
+    pub(crate) fn start_unready_through(
+        command: Command,
+        flags: &[&str],
+        environment: &[(&str, &str)],
+    ) -> Self {
+        Self::spawn(
+            prepare(command),
+            flags,
+            environment,
+            false,
+            Until::Listening,
+        )
     }
 
     /// [`Self::start_bare_with`] with inherited files and sockets, as from systemd.
@@ -88,8 +129,10 @@ impl Server {
     ) -> Self {
         // Python receives the descriptors, moves them to 3 and up, and executes larderd. So larderd
         // inherits only these.
-        const SCRIPT: &str = "import fcntl, os, socket, sys
-received = socket.recv_fds(socket.socket(fileno=0), 1, 250, socket.MSG_CMSG_CLOEXEC)[1]
+        const SCRIPT: &str = "import array, fcntl, os, socket, sys
+# socket.recv_fds would need Python 3.9.
+messages = socket.socket(socket.AF_UNIX, fileno=0).recvmsg(1, socket.CMSG_SPACE(250 * 4), socket.MSG_CMSG_CLOEXEC)[1]
+received = array.array('i', b''.join(data for _, _, data in messages))
 # To high numbers first, because the targets may be in use.
 files = [fcntl.fcntl(file, fcntl.F_DUPFD_CLOEXEC, 300) for file in received]
 for place, file in enumerate(files, 3):
@@ -104,7 +147,7 @@ os.execv(sys.argv[1], sys.argv[1:])
         let (ours, theirs) = UnixStream::pair().expect("a pair of sockets");
         send_files(&ours, &files).expect("files to be sent");
         command.stdin(OwnedFd::from(theirs));
-        Self::spawn(command, flags, environment, false)
+        Self::spawn(command, flags, environment, false, Until::Ready)
     }
 
     /// [`Self::start`] after a shell script, such as `ulimit -n 100`.
@@ -113,18 +156,24 @@ os.execv(sys.argv[1], sys.argv[1:])
         let script = format!("{script}; exec \"$@\"");
         let mut command = Command::new("/bin/sh");
         command.args(["-c", &script, "sh"]).arg(larderd());
-        Self::spawn(prepare(command), flags, &[], true)
+        Self::spawn(prepare(command), flags, &[], true, Until::Ready)
     }
 
-    /// [`Self::start`] for memcached.
+    /// [`Self::start`] for memcached, which does not report readiness.
     #[track_caller]
     pub(crate) fn memcached(flags: &[&str]) -> Self {
-        Self::launch(&oracle(), flags, &[], true)
+        Self::spawn(command(&oracle()), flags, &[], true, Until::Listening)
     }
 
     #[track_caller]
-    fn launch(program: &Path, flags: &[&str], environment: &[(&str, &str)], on_tcp: bool) -> Self {
-        Self::spawn(command(program), flags, environment, on_tcp)
+    fn launch(flags: &[&str], environment: &[(&str, &str)], on_tcp: bool) -> Self {
+        Self::spawn(
+            command(&larderd()),
+            flags,
+            environment,
+            on_tcp,
+            Until::Ready,
+        )
     }
 
     #[track_caller]
@@ -133,10 +182,16 @@ os.execv(sys.argv[1], sys.argv[1:])
         flags: &[&str],
         environment: &[(&str, &str)],
         on_tcp: bool,
+        until: Until,
     ) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let report = folder.path().join("ports");
         command.envs(environment.iter().copied());
+        let is_supervised = environment.iter().any(|(name, _)| *name == "NOTIFY_SOCKET");
+        let supervisor = (until == Until::Ready && !is_supervised).then(Supervisor::new);
+        if let Some(supervisor) = &supervisor {
+            command.env("NOTIFY_SOCKET", supervisor.address());
+        }
         // Files with relative names are in the folder, too.
         command.current_dir(folder.path());
         command.env("MEMCACHED_PORT_FILENAME", &report);
@@ -151,14 +206,16 @@ os.execv(sys.argv[1], sys.argv[1:])
             child,
             folder,
             port: 0,
+            supervisor,
         };
-        let ready = wait_until(|| {
-            server.port = first_port(&report).unwrap_or(0);
+        let has_started = wait_until(|| {
+            let is_ready = server.supervisor.as_ref().map(Supervisor::take_readiness);
             // The file may exist before it has the ports.
-            let unix = !on_tcp && server.socket().exists();
-            server.port != 0 || unix || server.exited().is_some()
+            server.port = first_port(&report).unwrap_or(0);
+            let is_listening = server.port != 0 || (!on_tcp && server.socket().exists());
+            is_ready.unwrap_or(is_listening) || server.exited().is_some()
         });
-        let running = ready && server.exited().is_none();
+        let running = has_started && server.exited().is_none();
         assert!(running, "{command:?}: {}", server.log());
         server
     }

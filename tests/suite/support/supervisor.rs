@@ -1,8 +1,10 @@
 //! A service manager with a file descriptor store, as systemd has for units with FileDescriptorStoreMax=.
 
+use std::fs::{Permissions, set_permissions};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -26,14 +28,19 @@ const END: &str = "END";
 pub(crate) struct Supervisor {
     folder: tempfile::TempDir,
     stored: FdStore,
-    notifications: Receiver<String>,
+    notifications: Mutex<Receiver<String>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Supervisor {
     pub(crate) fn new() -> Self {
         let folder = tempfile::tempdir().expect("a folder");
-        let socket = UnixDatagram::bind(folder.path().join("notify")).expect("a socket");
+        let address = folder.path().join("notify");
+        let socket = UnixDatagram::bind(&address).expect("a socket");
+        // A daemon still sends notifications after it has switched its user.
+        for (path, mode) in [(folder.path(), 0o755), (&*address, 0o666)] {
+            set_permissions(path, Permissions::from_mode(mode)).expect("permissions");
+        }
         let stored = FdStore::default();
         let (sender, notifications) = channel();
         let thread = {
@@ -43,7 +50,7 @@ impl Supervisor {
         Self {
             folder,
             stored,
-            notifications,
+            notifications: Mutex::new(notifications),
             thread: Some(thread),
         }
     }
@@ -87,8 +94,15 @@ impl Supervisor {
     /// The next notification.
     #[track_caller]
     pub(crate) fn notification(&self) -> String {
-        let notifications = self.notifications.recv_timeout(test_timeout());
-        notifications.expect("a notification")
+        let notifications = self.notifications.lock().expect("a lock");
+        let next = notifications.recv_timeout(test_timeout());
+        next.expect("a notification")
+    }
+
+    /// Discards the notifications so far, up to one that reports readiness. Returns whether there was one.
+    pub(super) fn take_readiness(&self) -> bool {
+        let notifications = self.notifications.lock().expect("a lock");
+        notifications.try_iter().any(|it| it.starts_with("READY=1"))
     }
 
     /// Names of the stored descriptors, oldest first.

@@ -23,7 +23,7 @@ const OLD_HAPROXY_CONFIG: &str = include_str!("haproxy-0.6.0.cfg");
 fn start(directory: &Path, ports: [u16; 2], index: usize, program: Option<PathBuf>) -> Server {
     let port = ports[index];
     use_program(program);
-    let server = Server::start_bare(&[
+    let server = Server::start_unready(&[
         "-v",
         &format!("-l127.0.0.1:{port}"),
         &format!("--pair=127.0.0.1:{},127.0.0.1:{}", ports[0], ports[1]),

@@ -76,7 +76,7 @@ impl<'a> Cluster<'a> {
         let mut flags: Vec<&str> = flags.iter().map(String::as_str).collect();
         flags.extend(["-v", "--copies=session:=gomemcache"]);
         use_program(program);
-        self.servers[index] = Some(Server::start_bare(&flags));
+        self.servers[index] = Some(Server::start_unready(&flags));
         use_program(None);
     }
 

@@ -34,7 +34,7 @@ fn a_write_that_django_has_abandoned_does_not_undo_a_logout() {
         let listen = format!("-l{}", host.address());
         let file = format!("--cluster-file={}", list.path().display());
         let flags = [&listen, "-p11211", &file, "--copies=:1:session=pymemcache"];
-        Server::start_through(network.command(host, larderd()), &flags, &[])
+        Server::start_unready_through(network.command(host, larderd()), &flags, &[])
     });
     // These connections are local to the nodes' hosts, so they lose no packets.
     let mut clients = HOSTS.map(|host| {

@@ -273,9 +273,9 @@ impl Pair {
         match &self.network {
             Some(network) => {
                 let command = network.command(self.host(role), larderd());
-                Server::start_through(command, flags, environment)
+                Server::start_unready_through(command, flags, environment)
             }
-            None => Server::start_bare_with(flags, environment),
+            None => Server::start_unready_with(flags, environment),
         }
     }
 

@@ -45,7 +45,7 @@ fn a_node_finds_its_role_by_its_port_although_its_peer_does_not_resolve() {
     // The label is too long for DNS, so no name server is asked.
     let peer = "x".repeat(64);
     let port = free_port();
-    let server = Server::start_bare(&[
+    let server = Server::start_unready(&[
         &format!("--pair={peer},localhost"),
         &format!("-p{port}"),
         "-v",
@@ -87,7 +87,8 @@ fn check_config_warns_about_a_missing_health_check() {
 
 #[test]
 fn nodes_that_start_a_moment_apart_warn_only_about_their_different_sizes() {
-    let mut pair = Pair::prepare(&[]);
+    // The default would cause a warning on a host that allows only 1,024 open files.
+    let mut pair = Pair::prepare(&["-c100"]);
     pair.start_node(Role::Primary, &["-m32"]);
     pair.await_stat(Role::Primary, "pair_state", "apart");
     pair.start_node(Role::Standby, &["-m16"]);

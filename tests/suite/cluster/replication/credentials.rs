@@ -107,7 +107,7 @@ fn an_anonymous_line_that_stops_replication_is_named_and_no_password_is_stored()
         "-Y",
         path_text(users.path()),
     ]);
-    let primary = Server::start_bare(&primary_flags);
+    let primary = Server::start_unready(&primary_flags);
     assert!(
         wait_until(|| primary.log().contains("a `user *` line for this port")),
         "{}",

@@ -63,7 +63,7 @@ impl NamedPair {
             ("LD_PRELOAD", path_text(&library)),
             ("TEST_RESOLVER", path_text(&answer)),
         ];
-        Server::start_bare_with(&flags, &environment)
+        Server::start_unready_with(&flags, &environment)
     }
 
     pub(super) fn start_primary(&self) -> Server {

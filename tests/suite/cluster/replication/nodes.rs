@@ -114,7 +114,7 @@ impl Cluster {
         let flags: Vec<_> = flags.iter().map(String::as_str).collect();
         let environment = self.environment.iter();
         let environment: Vec<_> = environment.map(|(name, value)| (*name, &**value)).collect();
-        Server::start_bare_with(&flags, &environment)
+        Server::start_unready_with(&flags, &environment)
     }
 
     #[track_caller]

@@ -168,7 +168,7 @@ fn join_of_a_replacement_host_with_another_address_keeps_what_clients_did_there(
     let ip = crate::cluster::fresh_address();
     let entry = format!("127.0.0.1|{ip}|{port}");
     // The test's client connects to 127.0.0.1, where the old port must stay closed.
-    cluster.servers[2] = Server::start_bare(&[
+    cluster.servers[2] = Server::start_unready(&[
         &format!("-l127.0.0.1:{},{ip}:{port}", free_port()),
         &format!("--advertise={entry}"),
         "--cluster-state=FOLDER/state",

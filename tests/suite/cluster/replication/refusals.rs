@@ -127,7 +127,7 @@ fn a_node_that_may_not_serve_is_no_worse_for_clients_than_a_stopped_one() {
     needs!("PHP client");
     let directory = tempfile::tempdir().expect("a directory");
     let port = free_port();
-    let waiting = Server::start_bare(&[
+    let waiting = Server::start_unready(&[
         &format!("--pair=127.0.0.1:{},127.0.0.1:{port}", free_port()),
         &format!(
             "--snapshot={}",
