@@ -274,7 +274,14 @@ fn running_server(names: &mut Names) {
 fn pair_member(names: &mut Names) {
     let port = free_port().to_string();
     let pair = format!("--pair=127.0.0.1:{port},127.0.0.1:{}", free_port());
-    let server = Server::start(&["-v", "-p", &port, &pair, "--admin=127.0.0.1:0"]);
+    let server = Server::start_unready(&[
+        "-v",
+        "-l127.0.0.1",
+        "-p",
+        &port,
+        &pair,
+        "--admin=127.0.0.1:0",
+    ]);
     server.connect().ask("get k\r\n", "END\r\n");
     let mut all = Names::default();
     let has_request = wait_until(|| {
