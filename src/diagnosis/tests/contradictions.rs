@@ -1,5 +1,6 @@
-//! Property test: whatever the metrics are, no two diagnoses give opposite advice.
+//! Property test: whatever the metrics are, no two diagnoses give opposite advice on memory.
 
+use larder_test_support::random::SeededRandom;
 use proptest::prelude::*;
 
 use crate::diagnosis::metrics::hot_keys::PrefixTraffic;
@@ -17,12 +18,15 @@ use crate::stats::recent::RecentCounter::{
 /// How many random numbers [`metrics`] consumes.
 const NUMBER_COUNT: usize = 120;
 
-/// Settings that advice can raise or lower.
-const SETTINGS: [&str; 6] = ["-m", "-c", "-I", "-t", "-R", "-b"];
+const RAISE_LIMIT: &str = "raise -m";
+const LOWER_LIMIT: &str = "lower -m";
 
-/// Phrases that advise more memory for items, and the phrase that advises less because the cache does not need it.
-const MORE_MEMORY: [&str; 3] = ["raise -m", "add nodes", "-o compress"];
+/// Phrases that advise more memory for items.
+const MORE_MEMORY: [&str; 3] = [RAISE_LIMIT, "add nodes", "-o compress"];
+
+/// Phrases that say that the cache needs less memory, or no more.
 const LESS_MEMORY: &str = "the memory for something else";
+const ENOUGH_MEMORY: &str = "more memory would probably not help";
 
 /// A supply of random numbers. Each one is used to pick a metric's value from a list of candidates.
 struct Numbers<'n>(std::slice::Iter<'n, usize>);
@@ -128,7 +132,30 @@ fn metrics(numbers: &[usize]) -> ServerMetrics {
         it.classes = vec![class];
         it.sizing.sizes = if has_sizes { sizes.into() } else { Vec::new() };
         it.process = Some(process);
+        if numbers.one_of(&[0, 1]) == 1 {
+            remove_incidents(it);
+        }
     })
+}
+
+/// Random metrics nearly always show an incident, which suppresses the advice to use less memory.
+fn remove_incidents(metrics: &mut ServerMetrics) {
+    for counter in [
+        ConnectionsOpened,
+        ConnectionsRefused,
+        FlashWriteErrors,
+        Flushes,
+        LoginsFailed,
+        SnapshotFailures,
+        StoreNoMemory,
+        StoreTooLarge,
+    ] {
+        metrics.events[counter] = EventCounts::default();
+    }
+    metrics.general.connections = 1;
+    metrics.get_p99_us = None;
+    metrics.stampede = None;
+    metrics.process = None;
 }
 
 /// Builds the metrics about clients, keys and background work.
@@ -158,6 +185,20 @@ fn load_metrics(numbers: &mut Numbers<'_>) -> ServerMetrics {
     })
 }
 
+/// The property below would always hold for a phrase that is reworded, or that the metrics never lead to.
+#[test]
+fn the_random_metrics_lead_to_every_phrase() {
+    let mut random = SeededRandom::from_seed(1);
+    for phrase in [MORE_MEMORY, [LOWER_LIMIT, LESS_MEMORY, ENOUGH_MEMORY]].concat() {
+        let is_advised = (0..5000).any(|_| {
+            let numbers = [(); NUMBER_COUNT].map(|()| random.below(1000));
+            let diagnoses = examine(&metrics(&numbers));
+            diagnoses.iter().any(|it| it.fix.text.contains(phrase))
+        });
+        assert!(is_advised, "{phrase}");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(5000))]
 
@@ -168,19 +209,16 @@ proptest! {
         let metrics = metrics(&numbers);
         let diagnoses = examine(&metrics);
         let finds = |words: &str| diagnoses.iter().any(|diagnosis| diagnosis.fix.text.contains(words));
-        for setting in SETTINGS {
-            let both = finds(&format!("raise {setting}")) && finds(&format!("lower {setting}"));
-            prop_assert!(!both, "{}: {:#?}", setting, diagnoses);
-        }
+        prop_assert!(!(finds(RAISE_LIMIT) && finds(LOWER_LIMIT)), "{:#?}", diagnoses);
         let both = finds(LESS_MEMORY) && MORE_MEMORY.iter().any(|words| finds(words));
         prop_assert!(!both, "{:#?}", diagnoses);
         // If one diagnosis says that more memory would not help, as with misses caused by a web crawler, no other may
         // advise more memory.
-        let both = finds("more memory would probably not help") && MORE_MEMORY.iter().any(|words| finds(words));
+        let both = finds(ENOUGH_MEMORY) && MORE_MEMORY.iter().any(|words| finds(words));
         prop_assert!(!both, "{:#?}", diagnoses);
         // A new cache must not get memory advice based on its evictions or hits.
         if metrics.general.uptime_s < 600 && metrics.events[StoreNoMemory].recent == 0 {
-            prop_assert!(!finds("raise -m") && !finds(LESS_MEMORY), "{:#?}", diagnoses);
+            prop_assert!(!finds(RAISE_LIMIT) && !finds(LESS_MEMORY), "{:#?}", diagnoses);
         }
     }
 }
