@@ -75,8 +75,7 @@ impl AdminState {
     pub(super) fn phase(&self) -> Phase {
         let phase = *self.phase.lock();
         let replication = self.shared.replication();
-        let now = self.shared.clock.uptime();
-        let is_syncing = replication.is_some_and(|replication| !replication.engine.is_ready(now));
+        let is_syncing = replication.is_some_and(|replication| !replication.engine.is_ready());
         match phase {
             Phase::Ready if is_syncing => Phase::Loading,
             _ => phase,

@@ -1,7 +1,8 @@
 //! The safeguards of the protocol, and which of them a node applies.
 //!
 //! A sharded cluster and a pair share one engine. [`Policy`] holds the differences between their rules, so that no
-//! rule has to ask for the mode. `routing.rs` has the only other difference, which is how keys map to links.
+//! rule of the exchange has to ask for the mode. The other differences are how keys map to links, in `routing.rs`, and
+//! when a node serves, in `readiness/`.
 
 use super::pair::PairRole;
 use super::{Mode, Settings};
@@ -24,6 +25,14 @@ impl Policy {
             },
             #[cfg(any(test, feature = "testing"))]
             omitted: settings.limits.omitted,
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) const fn of_role(role: Option<PairRole>) -> Self {
+        Self {
+            role,
+            omitted: None,
         }
     }
 
@@ -56,6 +65,11 @@ impl Policy {
             | S::PairInfersConflicts => self.role == Some(PairRole::Standby),
             _ => true,
         }
+    }
+
+    /// `None` in a sharded cluster.
+    pub(super) const fn pair_role(self) -> Option<PairRole> {
+        self.role
     }
 
     /// Whether all keys belong to the same link.

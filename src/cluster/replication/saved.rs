@@ -327,7 +327,9 @@ impl<C: Clone + Default + Eq> Replication<C> {
         }) || promoted.is_some();
         SavedMember {
             sessions: primary.sessions(),
-            was_alone: has_all_items && self.has_synced() && primary.contact != Contact::Connected,
+            was_alone: has_all_items
+                && self.has_finished_startup()
+                && primary.contact != Contact::Connected,
             promoted,
         }
     }

@@ -426,10 +426,7 @@ impl SimulatedCluster {
             !is_replicated(key)
         });
         self.lost = Some(dead);
-        while !self
-            .replication(dead)
-            .is_some_and(|it| it.is_ready(self.now))
-        {
+        while !self.replication(dead).is_some_and(|it| it.is_ready()) {
             if self.now > until {
                 return Err(format!("node {dead} does not get its items"));
             }

@@ -160,6 +160,19 @@ impl PairStatus {
     }
 }
 
+/// What the load balancers and this node's previous process say about the peer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct PeerReports {
+    /// See [`Reports::is_up`].
+    pub(super) is_up: bool,
+    /// See [`Reports::is_down`].
+    pub(super) is_down: bool,
+    /// See [`Reports::is_missing`].
+    pub(super) is_missing: bool,
+    /// See [`PairState::was_alone`].
+    pub(super) was_left_behind: bool,
+}
+
 /// What the requests of the peer have shown.
 #[derive(Clone, Copy, Debug)]
 struct PeerContact {
@@ -182,8 +195,6 @@ pub(super) struct PairState {
     pub(super) was_alone: AtomicBool,
     /// This node is a standby that lacks items. Health checks read this without a lock.
     lacks_copy: AtomicBool,
-    /// The primary is waiting for the changes of a failover. Health checks read this without a lock.
-    pub(super) is_failing_back: AtomicBool,
 }
 
 impl PairState {
@@ -195,7 +206,6 @@ impl PairState {
             peer: Mutex::default(),
             reports: Mutex::default(),
             was_alone: AtomicBool::new(was_alone),
-            is_failing_back: AtomicBool::new(false),
         }
     }
 
@@ -242,13 +252,15 @@ impl PairState {
         self.reports.lock().is_up(now)
     }
 
-    /// Whether a primary that has not reached its standby since `began` may serve without it. `is_running` says that
-    /// the standby itself has shown that it is.
-    pub(super) fn may_serve_alone(&self, is_running: bool, began: Duration, now: Duration) -> bool {
+    /// This node has been listening for reports since `began`.
+    pub(super) fn peer_reports(&self, began: Duration, now: Duration) -> PeerReports {
         let reports = self.reports.lock();
-        self.was_alone.load(Ordering::Relaxed)
-            || reports.is_down(now)
-            || !is_running && reports.is_missing(began, now)
+        PeerReports {
+            is_up: reports.is_up(now),
+            is_down: reports.is_down(now),
+            is_missing: reports.is_missing(began, now),
+            was_left_behind: self.was_alone.load(Ordering::Relaxed),
+        }
     }
 
     /// The last contact, unless it is older than `age_max`.

@@ -79,7 +79,7 @@ impl SimulatedNode {
     }
 
     pub(super) fn is_ready(&self) -> bool {
-        self.is_running() && self.has_list && self.engine().is_ready(self.store.now())
+        self.is_running() && self.has_list && self.engine().is_ready()
     }
 
     pub(super) fn start(&mut self, origin: Origin, index: usize, layout: &Layout, limits: Limits) {

@@ -460,3 +460,56 @@ fn a_late_reply_does_not_fence_a_process_that_has_started_over() {
         .take_reply(&link, &request, reply, &node.store);
     assert!(world.serves_all(0));
 }
+
+/// Adds what the other histories lack: rebalances, other lists, firewalls, persistence and contradictory reports.
+#[test]
+fn both_implementations_of_readiness_agree_in_arbitrary_histories() {
+    for seed in seeds(40) {
+        let dice = &mut Dice::new(seed);
+        let mut world = any_world(dice);
+        for _ in 0..24 {
+            let number = dice.below(2);
+            let rival = &mut world.rivals[number];
+            match dice.below(14) {
+                0 => world.kill(number),
+                1..=3 => {
+                    world.start(number);
+                    let engine = world.rivals[number].node.engine.as_mut().unwrap();
+                    engine.limits.reboot_wait =
+                        dice.chance(60).then_some(super::super::PEER_WAIT_MAX);
+                }
+                4 | 5 => rival.is_cut_off ^= true,
+                6 => rival.is_firewalled ^= true,
+                7 | 8 => world.named = number,
+                9 => rival.node.store.is_rebalancing.set(dice.chance(60)),
+                10 => world.peers[0]
+                    .node
+                    .store
+                    .is_rebalancing
+                    .set(dice.chance(40)),
+                11 => {
+                    rival.node.other_list = dice
+                        .chance(60)
+                        .then(|| world.layout.nodes[..dice.below(3)].to_vec())
+                }
+                _ if rival.node.is_up() => {
+                    let report = super::super::Report {
+                        is_primary_up: dice.chance(50),
+                        is_standby_up: dice.chance(50),
+                    };
+                    rival
+                        .node
+                        .engine()
+                        .take_report(report, rival.node.store.now());
+                    rival.node.engine().set_behind(dice.chance(20));
+                }
+                _ => {}
+            }
+            world.run(if dice.chance(8) {
+                dice.pick(&[12_000, 35_000, 65_000, 125_000])
+            } else {
+                dice.pick(&[0, 50, 300, 1200, 4000])
+            });
+        }
+    }
+}

@@ -1,29 +1,10 @@
-//! When a node may serve a key, count as ready, take its peers' changes after a stall, and stop.
-//!
-//! During a recovery, requests for the keys being recovered wait up to 30 seconds. All other keys are served
-//! immediately. After 30 seconds, keys that have not arrived are misses. A waiting request also delays the later
-//! requests on its connection. UDP requests for the affected keys are dropped.
-//!
-//! On the primary of a pair, requests wait until the node is ready, however long that takes. A load balancer sends it
-//! clients only by mistake then, as after a quick restart, and soon moves them to the standby, which has their items.
-//!
-//! Requests wait only while their items are on the way. A node that may not serve, and is receiving nothing, has a
-//! [`Refusal`]. It then looks dead to clients, because that is the only failure that all of their libraries recognize.
-//!
-//! A `delete` runs at once, unless such a primary is out of contact, or an earlier request on its connection is
-//! blocked. If the client then disconnects, all its queued requests are discarded, and the key is not deleted.
-//!
-//! A node that has stalled still has old client requests in its sockets. If it applied its peer's newer values first,
-//! those requests would overwrite them unnoticed. After a stall or a connection failure, the node therefore waits 100
-//! ms before it accepts changes from its peers. After a stall, that time runs only while its workers have caught up
-//! with their sockets. A slow reply from a peer does not trigger this pause, so a slow link keeps making progress.
+//! The previous implementation of readiness. The simulation checks at every tick that the two agree.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use larder_base::util::named_enum::named_enum;
 use parking_lot::Mutex;
 
 use super::Replication;
@@ -33,18 +14,13 @@ use super::policy::{Policy, Safeguard};
 use super::routing::{LinkId, Role, Routing};
 use super::topology::{Links, Peering, Topology};
 
-/// The longest time for which requests wait for the recovery of their keys.
-pub const HOLD_MAX: Duration = Duration::from_secs(30);
+use super::{HOLD_MAX, PEER_WAIT_MAX, PeerWait, Refusal};
 
 /// The longest time for which a rebalance keeps a new node from being ready.
 const REBALANCE_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// The longest time for which a standby holds requests for a primary that answers its requests, but sends none.
 const MUTE_HOLD_MAX: Duration = Duration::from_secs(10);
-
-/// The longest time for which a starting node waits for a peer that is running, but does not replicate with it. It
-/// outlasts the caching of DNS, which can keep the peer from finding this node.
-pub const PEER_WAIT_MAX: Duration = Duration::from_secs(90);
 
 /// A link that carries no batch for this long is stuck, even if its handshakes succeed. It exceeds any batch's timeout.
 const BATCH_GAP_MAX: Duration = Duration::from_secs(40);
@@ -71,26 +47,6 @@ struct Settling {
     is_behind: bool,
 }
 
-/// How long a starting node has been waiting for a peer that it cannot replicate with.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum PeerWait {
-    Begun,
-    /// The node may wait indefinitely, as a primary whose standby is serving does. Whoever has started it should not.
-    Overdue,
-}
-
-named_enum! {
-    /// Why a node resets the connections of its clients.
-    pub enum Refusal {
-        /// Another process has taken this node's place.
-        Fenced = "fenced",
-        /// A standby with persistence has started before its primary, which may yet return with its items.
-        AwaitsPrimary = "awaits-primary",
-        /// A peer withholds this node's items, because the name does not lead it to this process.
-        Denied = "denied",
-    }
-}
-
 /// What workers need to know about the links, without a lock. Each vector has an element for each peering.
 #[derive(Debug)]
 struct Gates {
@@ -111,7 +67,7 @@ pub(super) struct Readiness {
     is_denied: AtomicBool,
     /// The node has been ready while it had peers. It then stays ready.
     has_synced: AtomicBool,
-    is_stopping: AtomicBool,
+    is_failing_back: AtomicBool,
     settling: Mutex<Settling>,
 }
 
@@ -124,7 +80,7 @@ impl Readiness {
             is_awaiting_reboot: AtomicBool::new(false),
             is_denied: AtomicBool::new(false),
             has_synced: AtomicBool::new(false),
-            is_stopping: AtomicBool::new(false),
+            is_failing_back: AtomicBool::new(false),
             settling: Mutex::new(Settling {
                 ticked_at: now,
                 resumed_at: now,
@@ -163,7 +119,7 @@ impl Readiness {
 
 impl<C: Clone + Default + Eq> Replication<C> {
     pub(super) fn tick(&self, now: Duration) {
-        let mut settling = self.readiness.settling.lock();
+        let mut settling = self.previous.settling.lock();
         let interval = now.saturating_sub(std::mem::replace(&mut settling.ticked_at, now));
         settling.left = if interval > self.limits.stall {
             if settling.left.is_zero() {
@@ -181,21 +137,21 @@ impl<C: Clone + Default + Eq> Replication<C> {
 
     /// Keeps the pause after a stall from running out, for as long as a worker may have old requests left.
     #[doc(hidden)]
-    pub fn set_behind(&self, is_behind: bool) {
-        self.readiness.settling.lock().is_behind = is_behind;
+    pub fn old_set_behind(&self, is_behind: bool) {
+        self.previous.settling.lock().is_behind = is_behind;
     }
 
     /// Whether this process has just stalled. How long its peers take to answer does not matter, so a slow link still
     /// makes progress.
     #[doc(hidden)]
-    pub fn is_settling(&self, now: Duration) -> bool {
-        let settling = self.readiness.settling.lock();
+    pub fn old_is_settling(&self, now: Duration) -> bool {
+        let settling = self.previous.settling.lock();
         let is_stalled = now > settling.ticked_at + self.limits.stall;
         (is_stalled || !settling.left.is_zero()) && self.policy.has(Safeguard::Settling)
     }
 
     pub(super) fn update_gates(&self, topology: &Topology<C>, now: Duration) {
-        let readiness = &self.readiness;
+        let readiness = &self.previous;
         let gates = readiness.gates.load();
         let (Some(links), Some(gates)) = (&topology.links, &*gates) else {
             return;
@@ -231,17 +187,18 @@ impl<C: Clone + Default + Eq> Replication<C> {
             is_holding |= gates.holds_requests[number].fetch_and(holds, Ordering::SeqCst) && holds;
         }
         // Every request reads this flag, so it is written only when it changes.
-        if !is_holding && self.is_holding_requests() {
+        if !is_holding && self.old_is_holding_requests() {
             readiness.is_holding_requests.store(false, Ordering::SeqCst);
         }
-        if let Some(pair) = &self.pair {
+        if self.pair.is_some() {
             let is_far_behind = {
                 let settling = readiness.settling.lock();
                 settling.is_behind && now >= settling.resumed_at + BEHIND_MAX
             };
             let is_failing_back = self.policy.has(Safeguard::PairFailback)
                 && (is_far_behind || links.peerings[0].primary.lock().is_failing_back());
-            pair.is_failing_back
+            readiness
+                .is_failing_back
                 .store(is_failing_back, Ordering::Relaxed);
         }
     }
@@ -268,7 +225,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
             return false;
         };
         if !self.policy.has(Safeguard::PairHolds)
-            || !self.readiness.is_holding_requests.load(Ordering::SeqCst)
+            || !self.previous.is_holding_requests.load(Ordering::SeqCst)
         {
             return false;
         }
@@ -281,38 +238,38 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// Why this node may not serve any request of a client. Takes no lock.
-    pub fn refusal(&self) -> Option<Refusal> {
+    pub fn old_refusal(&self) -> Option<Refusal> {
         let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
         if self.fence.is_up() {
             Some(Refusal::Fenced)
-        } else if is_set(&self.readiness.is_denied) {
+        } else if is_set(&self.previous.is_denied) {
             Some(Refusal::Denied)
         } else {
-            is_set(&self.readiness.is_awaiting_reboot).then_some(Refusal::AwaitsPrimary)
+            is_set(&self.previous.is_awaiting_reboot).then_some(Refusal::AwaitsPrimary)
         }
     }
 
     /// Whether [`Self::must_wait`] is true for any key.
-    pub fn is_holding_requests(&self) -> bool {
-        self.readiness.is_holding_requests.load(Ordering::SeqCst) || self.refusal().is_some()
+    pub fn old_is_holding_requests(&self) -> bool {
+        self.previous.is_holding_requests.load(Ordering::SeqCst) || self.old_refusal().is_some()
     }
 
     /// Whether deletes must wait like other requests. A primary that cannot reach its standby would acknowledge them,
     /// while clients go on reading the item there.
-    pub fn is_holding_deletes(&self) -> bool {
-        self.readiness.is_holding_deletes.load(Ordering::Relaxed)
+    pub fn old_is_holding_deletes(&self) -> bool {
+        self.previous.is_holding_deletes.load(Ordering::Relaxed)
     }
 
     /// Whether the current value of a key may still be on its way from the replica node, or the node refuses all
     /// requests. Takes no lock.
-    pub fn must_wait(&self, key: &[u8]) -> bool {
-        if self.refusal().is_some() {
+    pub fn old_must_wait(&self, key: &[u8]) -> bool {
+        if self.old_refusal().is_some() {
             return true;
         }
-        if !self.is_holding_requests() || !self.covers(key) {
+        if !self.old_is_holding_requests() || !self.covers(key) {
             return false;
         }
-        let Some(gates) = &*self.readiness.gates.load() else {
+        let Some(gates) = &*self.previous.gates.load() else {
             return true;
         };
         gates.routing.link_of(key).is_some_and(|link| {
@@ -323,8 +280,8 @@ impl<C: Clone + Default + Eq> Replication<C> {
 
     /// Whether listings show the replica of this key, because no primary would list the original. Takes no lock, so it
     /// may be called under a lock of the store.
-    pub fn is_listed(&self, key: &[u8]) -> bool {
-        let Some(gates) = &*self.readiness.gates.load() else {
+    pub fn old_is_listed(&self, key: &[u8]) -> bool {
+        let Some(gates) = &*self.previous.gates.load() else {
             return true;
         };
         gates.routing.link_of(key).is_none_or(|link| {
@@ -334,23 +291,22 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// Whether the node may take clients.
-    pub fn is_ready(&self, now: Duration) -> bool {
-        self.has_started(now) && self.refusal().is_none()
+    pub fn old_is_ready(&self, now: Duration) -> bool {
+        self.old_has_started(now) && self.old_refusal().is_none()
     }
 
     /// Whether the node has its own items and the replicas of all reachable peers, so that another node may stop.
-    pub fn has_started(&self, now: Duration) -> bool {
+    pub fn old_has_started(&self, now: Duration) -> bool {
         let has_synced = self.has_synced() || self.is_ready_in(&self.topology.read(), now);
         has_synced && !self.is_failing_back()
     }
 
     fn is_failing_back(&self) -> bool {
-        let pair = self.pair.as_ref();
-        pair.is_some_and(|pair| pair.is_failing_back.load(Ordering::Relaxed))
+        self.previous.is_failing_back.load(Ordering::Relaxed)
     }
 
     fn is_ready_in(&self, topology: &Topology<C>, now: Duration) -> bool {
-        if self.readiness.has_synced.load(Ordering::Relaxed) {
+        if self.previous.has_synced.load(Ordering::Relaxed) {
             return true;
         }
         if let Some(pause) = topology.pause {
@@ -361,7 +317,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         };
         let is_ready =
             (0..links.peerings.len()).all(|number| self.is_peering_ready(links, number, now));
-        self.readiness
+        self.previous
             .has_synced
             .fetch_or(is_ready, Ordering::Relaxed);
         is_ready
@@ -412,7 +368,10 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let pair = self.pair.as_ref();
         if let Some(pair) = pair.filter(|_| self.policy.has(Safeguard::PairAwaitsStandby)) {
             // Waiting costs nothing while the standby is serving, whereas a ready primary takes its clients away.
-            return pair.may_serve_alone(is_running && has_patience, began, now);
+            let reports = pair.peer_reports(began, now);
+            return reports.was_left_behind
+                || reports.is_down
+                || !(is_running && has_patience) && reports.is_missing;
         }
         // Settings are changed one node at a time, so a peer with others is no reason to wait.
         if contact == Contact::OtherSettings || !self.policy.has(Safeguard::AwaitsPeers) {
@@ -423,7 +382,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// Returns `None` unless a starting node is waiting for a peer that it cannot replicate with.
-    pub fn peer_wait(&self, now: Duration) -> Option<PeerWait> {
+    pub fn old_peer_wait(&self, now: Duration) -> Option<PeerWait> {
         let topology = self.topology.read();
         let links = topology.links.as_ref()?;
         let is_awaited = |number: usize| {
@@ -451,98 +410,14 @@ impl<C: Clone + Default + Eq> Replication<C> {
 
     /// Whether the node has been ready.
     pub(super) fn has_synced(&self) -> bool {
-        self.readiness.has_synced.load(Ordering::Relaxed)
+        self.previous.has_synced.load(Ordering::Relaxed)
     }
 
     /// Whether peers may assume that clients reach this node, and flush it themselves.
-    pub(super) fn is_serving(&self) -> bool {
-        self.readiness.has_synced.load(Ordering::Relaxed)
+    pub(super) fn old_is_serving(&self) -> bool {
+        self.previous.has_synced.load(Ordering::Relaxed)
             && !self.is_failing_back()
             && !self.is_stopping()
-    }
-
-    pub(super) fn is_stopping(&self) -> bool {
-        self.readiness.is_stopping.load(Ordering::Relaxed)
-    }
-
-    pub fn begin_shutdown(&self) {
-        self.readiness.is_stopping.store(true, Ordering::Relaxed);
-        let topology = self.topology.read();
-        for peering in topology.links.iter().flat_map(|links| &links.peerings) {
-            peering.primary.lock().begin_shutdown();
-            peering.replica.lock().outbox.begin_shutdown();
-        }
-    }
-
-    /// Whether the reachable peers have everything that this node had at [`Self::begin_shutdown`].
-    pub fn may_stop(&self, now: Duration) -> bool {
-        let waits_for_resyncs = self.policy.has(Safeguard::ReadyAndStop);
-        let has_clients = self
-            .pair
-            .as_ref()
-            .is_some_and(|pair| pair.awaits_load_balancer(now));
-        if has_clients && self.policy.has(Safeguard::PairLingers) {
-            return false;
-        }
-        self.all_peerings(|number, peering| {
-            let link = |role| LinkId {
-                peering: number,
-                role,
-            };
-            let primary = peering.primary.lock();
-            // This peer takes nothing from this process.
-            if primary.is_denied() {
-                return true;
-            }
-            if waits_for_resyncs && !primary.has_checked_contact() {
-                return false;
-            }
-            // The primary of a pair reconnects on its own schedule, and only its requests fetch the standby's changes.
-            if self.policy.has(Safeguard::PairReconnects)
-                && primary.has_reconnected_within(self.limits.silence, now)
-            {
-                return false;
-            }
-            let is_answering = primary.contact == Contact::Connected;
-            let is_primary_done = if waits_for_resyncs {
-                primary.may_stop(&self.stripes, link(Role::Primary))
-            } else {
-                self.stripes.key_count(link(Role::Primary)) == 0
-            };
-            drop(primary);
-            let replica = peering.replica.lock();
-            let is_asking = replica.was_heard_within(self.limits.silence, now);
-            let is_replica_done = replica.may_stop(&self.stripes, link(Role::Replica));
-            (is_primary_done || !is_answering) && (is_replica_done || !is_asking)
-        })
-    }
-
-    /// Whether the reachable peers have all changes of the keys whose primary is this node, or all those of a standby.
-    pub fn is_delivered(&self) -> bool {
-        self.all_peerings(|number, peering| {
-            let link = |role| LinkId {
-                peering: number,
-                role,
-            };
-            let primary = peering.primary.lock();
-            if primary.contact != Contact::Connected {
-                return true;
-            }
-            if !self.policy.has(Safeguard::PairDelivers) {
-                return primary.outbox.is_empty(&self.stripes, link(Role::Primary));
-            }
-            drop(primary);
-            let replica = peering.replica.lock();
-            replica.outbox.is_empty(&self.stripes, link(Role::Replica))
-        })
-    }
-
-    /// Whether a condition holds for all peerings that are running.
-    fn all_peerings(&self, test: impl Fn(usize, &Peering<C>) -> bool) -> bool {
-        let topology = self.topology.read();
-        let links = topology.links.iter().filter(|_| topology.pause.is_none());
-        let mut peerings = links.flat_map(|links| links.peerings.iter().enumerate());
-        self.fence.is_up() || peerings.all(|(number, peering)| test(number, peering))
     }
 }
 
@@ -559,4 +434,33 @@ fn is_mute<C: Clone + Default + Eq>(
     now: Duration,
 ) -> bool {
     now >= began + time && !replica.was_heard_within(time, now)
+}
+
+impl<C: Clone + Default + Eq> Replication<C> {
+    pub(super) fn assert_agreement(&self, keys: &[Vec<u8>], now: Duration) {
+        if matches!(
+            self.limits.omitted,
+            Some(Safeguard::PairHolds | Safeguard::PairAwaitsStandby)
+        ) {
+            return;
+        }
+        assert_eq!(self.refusal(), self.old_refusal());
+        assert_eq!(self.is_holding_requests(), self.old_is_holding_requests());
+        if self.is_holding_requests() && self.refusal().is_none() {
+            assert_eq!(self.is_holding_deletes(), self.old_is_holding_deletes());
+        }
+        assert_eq!(self.is_ready(), self.old_is_ready(now));
+        assert_eq!(self.has_started(), self.old_has_started(now));
+        // An engine without rules stands for a daemon without replication, and has nobody to tell these.
+        if self.rules.count() > 0 {
+            assert_eq!(self.has_finished_startup(), self.has_synced());
+            assert_eq!(self.is_serving(), self.old_is_serving());
+        }
+        assert_eq!(self.peer_wait(now), self.old_peer_wait(now));
+        assert_eq!(self.is_settling(now), self.old_is_settling(now));
+        for key in keys {
+            assert_eq!(self.must_wait(key), self.old_must_wait(key));
+            assert_eq!(self.is_listed(key), self.old_is_listed(key));
+        }
+    }
 }
