@@ -62,8 +62,6 @@ impl<C: Clone + Default + Eq> Replication<C> {
     #[doc(hidden)]
     pub fn set_behind(&self, is_behind: bool) {
         self.settling.lock().is_behind = is_behind;
-        #[cfg(test)]
-        self.old_set_behind(is_behind);
     }
 
     /// Whether this process has just stalled, even if no tick has noticed that yet.

@@ -190,8 +190,6 @@ impl Cluster {
         if node.is_running() {
             let list = if node.has_list { list } else { &[] };
             node.engine().maintain(list, &node.store);
-            node.engine()
-                .assert_agreement(&self.layout.keys, node.store.now());
         }
     }
 

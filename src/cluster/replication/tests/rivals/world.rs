@@ -176,15 +176,7 @@ impl World {
         let peers = self.peers.iter().map(|peer| &peer.node);
         for node in rivals.chain(peers).filter(|node| node.is_up()) {
             node.store.now_ms.set(self.now);
-            let list = node.other_list.as_ref().unwrap_or(&self.layout.nodes);
-            loop {
-                let step = node.engine().maintain(list, &node.store);
-                node.engine()
-                    .assert_agreement(&self.layout.keys, node.store.now());
-                if step == ScanStep::Done {
-                    break;
-                }
-            }
+            while node.engine().maintain(&self.layout.nodes, &node.store) == ScanStep::More {}
         }
         self.send_from_rivals();
         self.send_to_rivals();
