@@ -96,7 +96,7 @@ impl ShardSlot {
     #[inline(always)]
     pub(super) fn lock(&self, now: Now) -> MutexGuard<'_, Shard> {
         let mut shard = self.lock_and_mark();
-        if shard.is_flush_due(now) {
+        if shard.flushes.is_due(now) {
             shard.flush_all();
         }
         shard
@@ -155,7 +155,7 @@ impl ShardSlot {
         let shard = self.lock_to_continue(now);
         self.marks.fetch_and(!job.mark(), Ordering::Relaxed);
         // Every job returns for a delayed flush, so that it is applied even if some of the jobs are disabled.
-        let due = shard.scheduled_flush().unwrap_or(Uptime::MAX);
+        let due = shard.flushes.scheduled_at().unwrap_or(Uptime::MAX);
         self.due_s[job as usize].store(due.seconds(), Ordering::Relaxed);
         shard
     }
@@ -164,7 +164,7 @@ impl ShardSlot {
     /// stays.
     pub(super) fn lock_to_continue(&self, now: Now) -> MutexGuard<'_, Shard> {
         let mut shard = self.visit();
-        if shard.is_flush_due(now) {
+        if shard.flushes.is_due(now) {
             shard.flush_all();
             self.mark_all();
         }

@@ -9,7 +9,7 @@ use larder_base::limits::SLAB_CLASS_COUNT_MAX;
 use larder_base::time::Now;
 
 use super::api::{ClassStats, DumpCursor, ItemInfo, SlabCounters, StoreCounters, StoreTotals};
-use super::compress::census::CompressedSums;
+use super::compress::census::{CompressedCensus, CompressedSums};
 use super::item::{ItemHeader, Queue};
 use super::memory::arena::ItemHandle;
 use super::progress::Progress;
@@ -118,7 +118,7 @@ impl Store {
         for slot in &self.slots {
             let shard = slot.inspect_with_sums();
             shard.add_totals(&mut totals);
-            totals.free_pages += shard.held_page_count() as u64;
+            totals.free_pages += shard.mover.held_page_count() as u64;
             buckets += u64::from(shard.index.buckets());
         }
         let pool = self.common.pool.state();
@@ -193,7 +193,7 @@ impl Store {
             }
             shard.add_class_stats(&mut walk.stats, now);
             for (id, sums) in (0..).zip(&mut walk.compressed) {
-                sums.merge(shard.compressed_census().owned(id));
+                sums.merge(shard.compression.census().owned(id));
             }
             walk.next_shard += 1;
             return None;
@@ -231,7 +231,7 @@ impl Shard {
     ) -> Option<usize> {
         let class = (1..=self.common.classes.max()).find(|class| classes == 1 << class)?;
         let candidates = (1..=class)
-            .filter(|host| *host == class || self.compressed_census().may_host(*host, class))
+            .filter(|host| *host == class || self.compression.census().may_host(*host, class))
             .flat_map(|host| self.common.classes.chunk_classes_of(host))
             .map(|id| &self.queues[id]);
         let count: usize = candidates
@@ -281,8 +281,8 @@ impl Shard {
             let in_chunks: u64 = chunk_classes
                 .map(|id| u64::from(self.queues[id].total()))
                 .sum();
-            in_chunks > self.compressed_census().hosted(class).items()
-                || self.compressed_census().owned(class).items() > 0
+            in_chunks > self.compression.census().hosted(class).items()
+                || self.compression.census().owned(class).items() > 0
         })
     }
 
@@ -294,16 +294,16 @@ impl Shard {
     }
 
     fn item_count(&self) -> u64 {
-        let (flushed_items, _) = self.unfreed_flushed_items();
+        let (flushed_items, _) = self.flushes.unfreed_items();
         self.index.len() as u64 - flushed_items
     }
 
     fn add_totals(&self, totals: &mut StoreTotals) {
-        let (_, flushed_bytes) = self.unfreed_flushed_items();
+        let (_, flushed_bytes) = self.flushes.unfreed_items();
         totals.curr_items += self.item_count();
         totals.general.add(&self.totals);
-        totals.compressed_items += self.compressed_item_count();
-        totals.compression_saves += self.compression_saved_bytes();
+        totals.compressed_items += self.compression.item_count();
+        totals.compression_saves += self.compression.saved_bytes();
         totals.index_bytes +=
             u64::from(self.index.pages()) * self.memory.arena().page_size() as u64;
         totals.counters.add(&self.counter_sums);
@@ -354,34 +354,24 @@ impl Shard {
         }
         for (id, class) in (0..).zip(classes) {
             class.remove_hosted(
-                self.compressed_census().hosted(id),
+                self.compression.census().hosted(id),
                 self.common.classes.saved(),
             );
-            let hot_s = self.age_s(&tail_ages, id, Queue::Hot);
-            let warm_s = self.age_s(&tail_ages, id, Queue::Warm);
+            let census = self.compression.census();
+            let hot_s = queue_age_s(census, &tail_ages, id, Queue::Hot);
+            let warm_s = queue_age_s(census, &tail_ages, id, Queue::Warm);
             // The oldest items are usually in COLD, but COLD is empty in a cache that is not full.
-            let cold_s = self.age_s(&tail_ages, id, Queue::Cold);
+            let cold_s = queue_age_s(census, &tail_ages, id, Queue::Cold);
             class.age_hot_s = class.age_hot_s.max(hot_s);
             class.age_warm_s = class.age_warm_s.max(warm_s);
             class.age_s = class.age_s.max(hot_s).max(warm_s).max(cold_s);
         }
     }
 
-    /// The longest idle time at the tail of `queue`, across all slab classes whose chunks hold items of this one.
-    fn age_s(&self, tail_ages: &[TailAges], class: u8, queue: Queue) -> u32 {
-        let age_s = |host: u8| tail_ages[usize::from(host)][queue as usize];
-        let census = self.compressed_census();
-        if census.owned(class).queued[queue as usize] == 0 {
-            return age_s(class);
-        }
-        let hosts = (0..class).filter(|host| census.may_host(*host, class));
-        hosts.map(age_s).fold(age_s(class), u32::max)
-    }
-
     /// Resets the counters. Gauges are not affected.
     pub(super) fn reset_stats(&mut self) {
         self.totals = StoreCounters::default();
-        self.reset_replica_stats();
+        self.replicas.reset_stats();
         for stats in self.stats.iter_mut() {
             *stats = SlabCounters {
                 mem_requested: stats.mem_requested,
@@ -389,4 +379,14 @@ impl Shard {
             };
         }
     }
+}
+
+/// The longest idle time at the tail of `queue`, across all slab classes whose chunks hold items of this one.
+fn queue_age_s(census: &CompressedCensus, tail_ages: &[TailAges], class: u8, queue: Queue) -> u32 {
+    let age_s = |host: u8| tail_ages[usize::from(host)][queue as usize];
+    if census.owned(class).queued[queue as usize] == 0 {
+        return age_s(class);
+    }
+    let hosts = (0..class).filter(|host| census.may_host(*host, class));
+    hosts.map(age_s).fold(age_s(class), u32::max)
 }

@@ -361,7 +361,7 @@ impl Shard {
     /// Runs one step of emptying a page and returning it to the pool. Unlike [`Self::spare_page`], this takes a page
     /// from any chunk class whose free chunks add up to a whole page.
     fn release_spare_page(&mut self, now: Now) -> EvacuationStep {
-        let has_begun = self.is_evacuating()
+        let has_begun = self.mover.is_evacuating()
             || self.chunk_class_ids().any(|chunk_class| {
                 let capacity = self.slabs.chunk_class(chunk_class).capacity;
                 self.slabs.free_chunks(chunk_class) >= u64::from(capacity)

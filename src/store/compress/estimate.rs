@@ -51,7 +51,7 @@ impl Store {
     /// Estimates how many items would fit into the same memory with compression, as a percentage of the current count.
     /// Returns `None` if some values are already compressed, or if there are too few for an estimate.
     pub fn compression_gain(&self) -> Option<u64> {
-        let is_compressed = |slot: &ShardSlot| slot.inspect().compressed_item_count() > 0;
+        let is_compressed = |slot: &ShardSlot| slot.inspect().compression.item_count() > 0;
         let gain = self.gain_at_last_training()?;
         (!self.slots.iter().any(is_compressed)).then_some(gain)
     }

@@ -31,7 +31,6 @@ use crate::item::compressed::{PREFIX_SIZE, number_of, size_of};
 use crate::memory::classes::Classes;
 use crate::memory::ids::ChunkClassId;
 use crate::shard::LinkChange;
-use crate::shard::Shard;
 
 /// Value sizes that are compressed with a dictionary. Smaller values shrink too little.
 pub(crate) const SIZES: RangeInclusive<usize> = 48..=COMPRESSED_VALUE_SIZE_MAX;
@@ -176,6 +175,14 @@ impl Dictionaries {
         for slot in &mut self.slots {
             slot.take_if(|slot| slot.items == 0 && !slot.is_active);
         }
+    }
+
+    pub(super) fn install(&mut self, dictionary: &Arc<NumberedDictionary>, is_active: bool) {
+        self.slots[dictionary.number] = Some(DictionarySlot {
+            dictionary: Arc::clone(dictionary),
+            items: 0,
+            is_active,
+        });
     }
 }
 
@@ -378,29 +385,27 @@ impl ShardCompression {
             reads: CompressedReads::default(),
         }
     }
-}
 
-impl Shard {
     /// Must be called once a second while the shard is in use.
-    pub(crate) fn age_compression_state(&mut self) {
-        self.compression.dictionaries.free_unused();
-        self.compression.reads.end_period();
+    pub(crate) fn begin_second(&mut self) {
+        self.dictionaries.free_unused();
+        self.reads.end_period();
     }
 
     pub(crate) fn dictionaries(&self) -> &Dictionaries {
-        &self.compression.dictionaries
+        &self.dictionaries
     }
 
-    pub(crate) fn compressed_item_count(&self) -> u64 {
-        self.compression.dictionaries.items() + self.compression.large_items
+    pub(crate) fn item_count(&self) -> u64 {
+        self.dictionaries.items() + self.large_items
     }
 
-    pub(crate) fn compression_saved_bytes(&self) -> u64 {
-        self.compression.dictionaries.saves + self.compression.large_saves
+    pub(crate) fn saved_bytes(&self) -> u64 {
+        self.dictionaries.saves + self.large_saves
     }
 
     /// The counts of compressed items per slab class.
-    pub(crate) fn compressed_census(&self) -> &CompressedCensus {
-        &self.compression.census
+    pub(crate) fn census(&self) -> &CompressedCensus {
+        &self.census
     }
 }

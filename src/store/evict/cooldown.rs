@@ -46,7 +46,7 @@ impl Cooldowns {
 impl Shard {
     /// Whether a class has more free chunks than its fluctuations explain, for example because items have expired.
     pub(super) fn has_ample_spare(&self) -> bool {
-        self.mover.spare_chunk_class.is_some_and(|spare| {
+        self.mover.spare_chunk_class().is_some_and(|spare| {
             self.slabs.free_chunks(spare)
                 >= AMPLE_PAGES * u64::from(self.slabs.chunk_class(spare).capacity)
         })

@@ -48,7 +48,7 @@ impl Shard {
         self.interfere(now);
         if self.index.wants_page() {
             let Some(page) = self.index_page(now) else {
-                return Err(if self.is_evacuating() {
+                return Err(if self.mover.is_evacuating() {
                     AllocError::PagePending
                 } else {
                     AllocError::OutOfMemory
@@ -70,7 +70,7 @@ impl Shard {
         if !self.evicts() {
             return None;
         }
-        if !self.is_evacuating() {
+        if !self.mover.is_evacuating() {
             let purpose = EvacuationPurpose::request(self.evictable(None, now));
             self.try_evacuate_stalest(None, purpose, now);
         }

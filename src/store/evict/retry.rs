@@ -48,7 +48,7 @@ impl Store {
         let mut may_drop_uploads = is_request;
         for attempt in 0..may_evict.attempts_max() {
             let mut shard = self.lock(number, now);
-            if is_request && shard.wants_rebalancing() {
+            if is_request && shard.eviction.wants_rebalancing() {
                 self.rebalance(number, shard, now);
                 shard = self.lock(number, now);
             }

@@ -175,7 +175,7 @@ impl Store {
         }
         for slot in &self.slots {
             let mut shard = slot.lock(now);
-            if shard.scheduled_flush().is_some() {
+            if shard.flushes.scheduled_at().is_some() {
                 shard.flush_all();
             }
         }
@@ -229,7 +229,7 @@ impl Shard {
         let bytes = self.stats.iter().map(|stats| stats.mem_requested).sum();
         let items = self.index.len() as u64;
         self.flushes.flush_all(self.sequence, items, bytes);
-        self.count_replicas_as_flushed();
+        self.replicas.count_all_as_flushed();
         self.restart_expiry_scan();
         self.record_sampled_flush();
     }
@@ -245,7 +245,7 @@ impl Shard {
     /// Whether the item has been flushed and is only waiting to be freed.
     #[inline]
     pub(super) fn is_flushed(&self, chunk: &[u8]) -> bool {
-        self.may_have_flushed_items() && self.is_older_than_flush(chunk)
+        self.flushes.may_have_flushed_items() && self.is_older_than_flush(chunk)
     }
 
     #[cold]
@@ -265,13 +265,14 @@ impl Shard {
     /// Whether the item was invalidated by a full flush, as opposed to a prefix flush.
     #[inline]
     pub(super) fn is_flushed_by_flush_all(&self, header: &ItemHeader) -> bool {
-        self.may_have_flushed_items() && self.flushes.covers_all(self.sequence_of(header.sequence))
+        self.flushes.may_have_flushed_items()
+            && self.flushes.covers_all(self.sequence_of(header.sequence))
     }
 
     /// Whether any prefix was flushed after this item was stored.
     #[inline]
     pub(super) fn precedes_prefix_flush(&self, header: &ItemHeader) -> bool {
-        self.may_have_flushed_items()
+        self.flushes.may_have_flushed_items()
             && self
                 .flushes
                 .may_cover_prefix(self.sequence_of(header.sequence))
@@ -279,7 +280,7 @@ impl Shard {
 
     /// Runs one step of the expiry scan if items of a full flush remain. The work is done once none are left.
     pub(super) fn free_flushed_step(&mut self, now: Now) -> Progress {
-        let has_more = |shard: &Self| shard.unfreed_flushed_items().0 > 0;
+        let has_more = |shard: &Self| shard.flushes.unfreed_items().0 > 0;
         if has_more(self) {
             self.scan_for_expired(now);
         }

@@ -5,7 +5,6 @@ use larder_base::time::Now;
 use larder_base::uptime::Uptime;
 
 use super::prefixes::PrefixView;
-use crate::shard::Shard;
 
 /// Minimum interval between two scans of all items that prefix flushes cause, in seconds. The limit is needed because
 /// an application may flush prefixes constantly.
@@ -88,83 +87,80 @@ impl FlushState {
     pub(super) fn expedite_prefix_expiry_scan(&mut self) {
         self.prefixes_due_at = Uptime::MIN;
     }
-}
 
-impl Shard {
     /// Restores the state from a memory file. The caller then adds the flushed items with [`Self::count_flushed_item`].
-    pub(crate) fn restore_flushes(&mut self, all: u64, due_at: Uptime) {
-        self.flushes.flushed.all = all;
-        self.flushes.is_pending = all != 0;
-        self.flushes.due_at = due_at;
+    pub(crate) fn restore(&mut self, all: u64, due_at: Uptime) {
+        self.flushed.all = all;
+        self.is_pending = all != 0;
+        self.due_at = due_at;
     }
 
     /// Write sequence number up to which all items are flushed.
     pub(crate) fn flushed_sequence(&self) -> u64 {
-        self.flushes.flushed.all
+        self.flushed.all
     }
 
     /// The time of a delayed flush, if one is scheduled.
-    pub(crate) fn scheduled_flush(&self) -> Option<Uptime> {
-        (self.flushes.due_at != Uptime::MIN).then_some(self.flushes.due_at)
+    pub(crate) fn scheduled_at(&self) -> Option<Uptime> {
+        (self.due_at != Uptime::MIN).then_some(self.due_at)
     }
 
     /// Number and size of the items that a full flush has invalidated but not yet freed.
-    pub(crate) fn unfreed_flushed_items(&self) -> (u64, u64) {
-        (self.flushes.items, self.flushes.bytes)
+    pub(crate) fn unfreed_items(&self) -> (u64, u64) {
+        (self.items, self.bytes)
     }
 
     /// Whether no flushed items remain and no delayed flush is scheduled.
     #[inline(always)]
-    pub(crate) fn is_free_of_flushes(&self) -> bool {
-        self.flushes.due_at == Uptime::MIN && !self.flushes.is_pending
+    pub(crate) fn is_idle(&self) -> bool {
+        self.due_at == Uptime::MIN && !self.is_pending
     }
 
     #[inline(always)]
     pub(crate) fn may_have_flushed_items(&self) -> bool {
-        self.flushes.is_pending
+        self.is_pending
     }
 
     #[inline(always)]
-    pub(crate) fn is_flush_due(&self, now: Now) -> bool {
-        self.flushes.due_at != Uptime::MIN && self.flushes.due_at <= now.uptime()
+    pub(crate) fn is_due(&self, now: Now) -> bool {
+        self.due_at != Uptime::MIN && self.due_at <= now.uptime()
     }
 
     /// Counts an item that a full flush has invalidated but not yet freed.
     pub(crate) fn count_flushed_item(&mut self, size: u64) {
-        self.flushes.items += 1;
-        self.flushes.bytes += size;
+        self.items += 1;
+        self.bytes += size;
     }
 
     /// Records that an item invalidated by a full flush was freed.
-    pub(crate) fn count_freed_flushed_item(&mut self, size: u64) {
-        self.flushes.items -= 1;
-        self.flushes.bytes -= size;
+    pub(crate) fn count_freed_item(&mut self, size: u64) {
+        self.items -= 1;
+        self.bytes -= size;
     }
 
     /// Called when the background expiry scan starts a pass. Decides whether the pass must visit all items in order to
     /// free flushed ones.
-    pub(crate) fn begin_flush_pass(&mut self, now: Now) {
-        let is_prefix_due = now.uptime() >= self.flushes.prefixes_due_at;
-        self.flushes.ends_flushes =
-            self.flushes.is_pending && (self.flushes.items > 0 || is_prefix_due);
-        self.flushes.flushed_at_start = self.flushes.flushed;
+    pub(crate) fn begin_pass(&mut self, now: Now) {
+        let is_prefix_due = now.uptime() >= self.prefixes_due_at;
+        self.ends_flushes = self.is_pending && (self.items > 0 || is_prefix_due);
+        self.flushed_at_start = self.flushed;
     }
 
     /// Whether the current pass of the expiry scan visits all items.
-    pub(crate) fn is_in_flush_pass(&self) -> bool {
-        self.flushes.ends_flushes
+    pub(crate) fn is_in_full_pass(&self) -> bool {
+        self.ends_flushes
     }
 
     /// Called when the background expiry scan finishes a pass. If the pass visited all items, everything that was
     /// flushed before it started has been freed.
-    pub(crate) fn end_flush_pass(&mut self, now: Now) {
-        if !self.flushes.ends_flushes {
+    pub(crate) fn end_pass(&mut self, now: Now) {
+        if !self.ends_flushes {
             return;
         }
-        if self.flushes.prefixes_scanned != self.flushes.flushed_at_start.prefixes {
-            self.flushes.prefixes_scanned = self.flushes.flushed_at_start.prefixes;
-            self.flushes.prefixes_due_at = now.uptime().plus_s(PREFIX_SCAN_INTERVAL_S);
+        if self.prefixes_scanned != self.flushed_at_start.prefixes {
+            self.prefixes_scanned = self.flushed_at_start.prefixes;
+            self.prefixes_due_at = now.uptime().plus_s(PREFIX_SCAN_INTERVAL_S);
         }
-        self.flushes.is_pending = self.flushes.flushed != self.flushes.flushed_at_start;
+        self.is_pending = self.flushed != self.flushed_at_start;
     }
 }

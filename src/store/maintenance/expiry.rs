@@ -80,14 +80,14 @@ impl Shard {
         scan.is_in_pass
             || scan.forced.is_some()
             || self.slabs.shard_expiry() <= now.uptime()
-            || self.may_have_flushed_items()
+            || self.flushes.may_have_flushed_items()
             || scan.flash_drops != self.flash_drops() && self.common.pool.is_nearly_full()
     }
 
     /// When [`Self::needs_expiry_scan`] may become true although no request has changed the shard.
     pub(super) fn next_expiry_scan(&self, now: Now) -> Uptime {
         // The flash tier drops its pages without telling the shards.
-        if self.may_have_flushed_items() || self.common.flash.get().is_some() {
+        if self.flushes.may_have_flushed_items() || self.common.flash.get().is_some() {
             return now.uptime().plus_s(1);
         }
         self.slabs.shard_expiry()
@@ -99,7 +99,7 @@ impl Shard {
         if !self.expiry_scan.is_in_pass {
             self.expiry_scan.is_in_pass = true;
             self.slabs.reset_shard_expiry();
-            self.begin_flush_pass(now);
+            self.flushes.begin_pass(now);
             // When a flash page is dropped, the items whose values it held still occupy memory. Search for these items
             // only if memory is nearly full. Until then, each is freed when a client requests it.
             if self.common.pool.is_nearly_full() {
@@ -181,7 +181,7 @@ impl Shard {
         self.expiry_scan.forced = None;
         self.restart_expiry_scan();
         self.expiry_scan.flash_drops = self.expiry_scan.flash_drops_at_start;
-        self.end_flush_pass(now);
+        self.flushes.end_pass(now);
     }
 
     /// Collects the expired items of the current page. Stops early if the work budget of the step is used up.
@@ -191,7 +191,7 @@ impl Shard {
         let class = self.common.classes.chunk_classes()[scan.chunk_class].class;
         let visits_all = scan.forced.unwrap_or(0) & (1 << class) != 0
             || scan.flash_drops != scan.flash_drops_at_start
-            || self.is_in_flush_pass();
+            || self.flushes.is_in_full_pass();
         step.work += PAGE_WORK;
         let sections = Slabs::earliest_expiries(&self.memory, page)
             .into_iter()
@@ -234,7 +234,7 @@ impl Shard {
         self.counters_of(handle, &header).crawler_items_checked += 1;
         self.expiry_scan.forced_checked += 1;
         let chunk = self.memory.at(handle);
-        let expiry = self.expiry_with_grace(&header, chunk);
+        let expiry = self.grace.extended_expiry(&header, chunk);
         if self.is_dead(&header, chunk, now) || self.is_lost(handle, &header) {
             step.work += FREE_WORK + header.stored_size(chunk) as usize / FREE_SIZE;
             step.dead.push(handle);
@@ -278,7 +278,7 @@ impl Shard {
                     while let Some(handle) = chunks.next(&self.memory) {
                         let expiry = item::linked_item(&self.memory, handle).and_then(|header| {
                             Uptime::of_expiry(
-                                self.expiry_with_grace(&header, self.memory.at(handle)),
+                                self.grace.extended_expiry(&header, self.memory.at(handle)),
                             )
                         });
                         assert!(

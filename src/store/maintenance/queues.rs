@@ -99,16 +99,16 @@ impl ShardSlot {
         let has_changed = self.is_marked(Job::Queues);
         let mut shard = self.lock_for(Job::Queues, now);
         let mut step = JuggleStep::NothingToDo;
-        if shard.is_evacuating() || shard.has_held_page() {
+        if shard.mover.is_evacuating() || shard.mover.has_held_page() {
             step = shard.tidy(now).into();
         }
-        if shard.has_popular_compressed_items() {
+        if shard.compression.has_popular_items() {
             if let Some(key) = shard.decompress_popular_items(now) {
                 drop(shard);
                 store.decompress_large(&store.key(&key), now);
                 shard = self.lock_to_continue(now);
             }
-            step = step.max(Progress::more_if(shard.has_popular_compressed_items()).into());
+            step = step.max(Progress::more_if(shard.compression.has_popular_items()).into());
         }
         if shard.shrink_index().has_more() {
             step = JuggleStep::More;

@@ -17,7 +17,7 @@ impl Store {
         let number = self.shard_number(key.hash);
         self.with_memory(number, MayEvict::AnyItem, now, |shard, _| {
             let status = shard.delete(key, delete, now)?;
-            if matches!(status, DeleteStatus::Deleted { .. }) && shard.is_sampled(key.hash) {
+            if matches!(status, DeleteStatus::Deleted { .. }) && shard.sampling.includes(key.hash) {
                 shard.record_sampled_access(key, AccessKind::Delete, now);
             }
             Ok(status)

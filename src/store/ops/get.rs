@@ -286,7 +286,7 @@ impl Store {
         if is_pinned {
             shard.pin_value(handle);
         }
-        if shard.is_sampled(key.hash) {
+        if shard.sampling.includes(key.hash) {
             shard.record_prefetched_read(key);
         }
         Some(result)
@@ -371,7 +371,7 @@ impl Shard {
     /// Whether the item was flushed, or has expired and is not in its grace period.
     #[inline]
     pub(crate) fn is_dead(&self, header: &ItemHeader, chunk: &[u8], now: Now) -> bool {
-        self.expiry_with_grace(header, chunk).is_past(now) || self.is_flushed(chunk)
+        self.grace.extended_expiry(header, chunk).is_past(now) || self.is_flushed(chunk)
     }
 
     /// The expiry of an item. Reads the chunk only if the item has an expiry.
@@ -472,7 +472,7 @@ impl Shard {
             reader.read_all(self, out);
         } else {
             let value = header.inline_value(self.memory.at(handle));
-            self.dictionaries().decompress(value, out);
+            self.compression.dictionaries().decompress(value, out);
         }
     }
 
@@ -480,7 +480,7 @@ impl Shard {
     #[inline(always)]
     fn settled_hit(&self, key: &HashedKey<'_>, now: Now) -> Option<Hit<'_>> {
         let handle = self.index.at(key.seen_at);
-        if handle.is_none() || !self.is_free_of_flushes() {
+        if handle.is_none() || !self.flushes.is_idle() {
             return None;
         }
         if !self.has_plain_hits && self.hit_needs_bookkeeping(key.bytes, handle, now) {
@@ -521,7 +521,7 @@ impl Shard {
             self.pin_value(handle);
         }
         let is_access = !fetch.no_bump || fetch.flash_value != FlashValue::Unneeded;
-        if self.is_sampled(key.hash) && is_access {
+        if self.sampling.includes(key.hash) && is_access {
             let kind = match fetch.touch {
                 None => AccessKind::Read,
                 Some(_) => AccessKind::Touch,

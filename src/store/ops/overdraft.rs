@@ -28,9 +28,9 @@ impl Store {
         let number = self.shard_number(key.hash);
         // A put may need two pages, and so two attempts: one for its chunk, and one for the index.
         let stored = self.with_memory(number, MayEvict::AnyItem, now, |shard, _| {
-            if !shard.has_held_page() {
+            if !shard.mover.has_held_page() {
                 let page = self.common.pool.take_above_limit(&mut shard.memory);
-                shard.hold_page(page.ok_or(AllocError::OutOfMemory)?);
+                shard.mover.hold_page(page.ok_or(AllocError::OutOfMemory)?);
             }
             shard.put(key, put, value, now)
         });

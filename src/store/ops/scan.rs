@@ -202,7 +202,7 @@ impl Store {
         for slot in &self.slots {
             let shard = slot.inspect();
             for (class, host) in (0..).zip(&mut hosts) {
-                *host |= shard.compressed_census().hosts(class);
+                *host |= shard.compression.census().hosts(class);
             }
         }
         hosts

@@ -14,7 +14,6 @@
 //! because a failed set deletes the key's value, and only a request's own write path can report that.
 
 use larder_base::time::Now;
-use larder_base::uptime::Uptime;
 
 use super::put::{AppendedPart, PutDecision};
 use super::upload_state::{UploadState, UploadTarget};
@@ -118,8 +117,8 @@ impl Store {
         let number = upload.shard as usize;
         let id = upload.id as usize;
         let mut shard = self.lock(number, now);
-        let is_held = shard.try_hold_upload(id);
-        let is_sampled = is_held && shard.is_sampled(upload.hash);
+        let is_held = shard.transfers.try_hold_upload(id);
+        let is_sampled = is_held && shard.sampling.includes(upload.hash);
         let sampled_key = is_sampled.then(|| shard.upload_key(id));
         drop(shard);
         let stored = match is_held {
@@ -159,7 +158,7 @@ impl Store {
     #[cfg(any(test, fuzzing))]
     pub(crate) fn has_dropped(&self, upload: &Upload) -> bool {
         let shard = self.slots[upload.shard as usize].lock_without_flush(Exempt::Test);
-        shard.upload_head(upload.id as usize).is_none()
+        shard.transfers.upload_head(upload.id as usize).is_none()
     }
 }
 
@@ -219,18 +218,6 @@ impl Shard {
         }))
     }
 
-    pub(crate) fn upload_head(&self, id: usize) -> ItemHandle {
-        self.transfers.uploads.get(id).head
-    }
-
-    /// Protects an upload from being dropped as idle while the store is working on it. Returns false if it has already
-    /// been dropped.
-    pub(crate) fn try_hold_upload(&mut self, id: usize) -> bool {
-        let state = self.transfers.uploads.get_mut(id);
-        state.progress_at = Uptime::MAX;
-        !state.head.is_none()
-    }
-
     /// Charges the next `size` bytes of an upload to the upload budget. Returns false if they exceed it.
     fn try_charge_upload(&mut self, id: usize, size: usize) -> bool {
         let state = self.transfers.uploads.get(id);
@@ -266,7 +253,7 @@ impl Shard {
     }
 
     pub(crate) fn upload_key(&self, id: usize) -> Vec<u8> {
-        let chunk = self.memory.at(self.upload_head(id));
+        let chunk = self.memory.at(self.transfers.upload_head(id));
         ItemHeader::read(chunk).key(chunk).to_vec()
     }
 
@@ -274,7 +261,7 @@ impl Shard {
         if let Some(target) = self.transfers.uploads.dropped_target(id) {
             return target.clone();
         }
-        let chunk = self.memory.at(self.upload_head(id));
+        let chunk = self.memory.at(self.transfers.upload_head(id));
         let header = ItemHeader::read(chunk);
         UploadTarget {
             key: header.key(chunk).into(),

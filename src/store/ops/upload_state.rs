@@ -11,7 +11,6 @@ use slab::Slab;
 use super::pins::PinState;
 use crate::api::{KeyHash, Put};
 use crate::memory::arena::ItemHandle;
-use crate::shard::Shard;
 
 /// A large value that is still being received. Its key is stored in the partly written item, `head`.
 #[derive(Clone, Copy, Debug)]
@@ -187,16 +186,28 @@ pub(crate) struct Transfers {
     pub(super) uploads: Uploads,
 }
 
-impl Shard {
+impl Transfers {
     /// The number of values that are being sent. A value counts once for each recipient.
     pub(crate) fn pin_count(&self) -> usize {
-        self.transfers.pins.len()
+        self.pins.len()
     }
 
     /// The first chunk of each value that is being sent or received.
-    pub(crate) fn transferred_heads(&self) -> impl Iterator<Item = ItemHandle> {
-        let sent = self.transfers.pins.iter().map(|(_, pin)| pin.head());
-        let uploaded = self.transfers.uploads.iter().map(|(_, upload)| upload.head);
+    pub(crate) fn heads(&self) -> impl Iterator<Item = ItemHandle> {
+        let sent = self.pins.iter().map(|(_, pin)| pin.head());
+        let uploaded = self.uploads.iter().map(|(_, upload)| upload.head);
         sent.chain(uploaded)
+    }
+
+    pub(crate) fn upload_head(&self, id: usize) -> ItemHandle {
+        self.uploads.get(id).head
+    }
+
+    /// Protects an upload from being dropped as idle while the store is working on it. Returns false if it has already
+    /// been dropped.
+    pub(crate) fn try_hold_upload(&mut self, id: usize) -> bool {
+        let state = self.uploads.get_mut(id);
+        state.progress_at = Uptime::MAX;
+        !state.head.is_none()
     }
 }

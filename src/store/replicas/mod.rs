@@ -70,6 +70,38 @@ pub(super) struct ReplicaCounts {
     evicted: u64,
 }
 
+impl ReplicaCounts {
+    pub(crate) fn count_all_as_flushed(&mut self) {
+        self.flushed = self.linked;
+    }
+
+    pub(crate) fn reset_stats(&mut self) {
+        self.evicted = 0;
+    }
+
+    /// Counts an item that has been added to the index, if it is a replica.
+    #[inline(always)]
+    pub(crate) fn count_linked(&mut self, header: &ItemHeader) {
+        self.linked += u64::from(header.is_replica());
+    }
+
+    /// Counts an item that has been removed or overwritten, if it was a replica.
+    #[inline(always)]
+    pub(crate) fn count_unlinked(&mut self, header: &ItemHeader) {
+        self.linked -= u64::from(header.is_replica());
+    }
+
+    /// Must be called in addition to [`Self::count_unlinked`] for an item that a full flush had invalidated.
+    pub(crate) fn count_freed_flushed(&mut self, header: &ItemHeader) {
+        self.flushed -= u64::from(header.is_replica());
+    }
+
+    #[inline]
+    pub(crate) fn count_evicted(&mut self, header: &ItemHeader) {
+        self.evicted += u64::from(header.is_replica());
+    }
+}
+
 impl Store {
     /// Returns a position in the order of writes: items stored before this call have a serial up to the result, and
     /// items stored after it have a higher one. The position stays valid across a warm restart. Locks every shard.
@@ -166,36 +198,6 @@ impl Store {
 }
 
 impl Shard {
-    pub(crate) fn count_replicas_as_flushed(&mut self) {
-        self.replicas.flushed = self.replicas.linked;
-    }
-
-    pub(crate) fn reset_replica_stats(&mut self) {
-        self.replicas.evicted = 0;
-    }
-
-    /// Counts an item that has been added to the index, if it is a replica.
-    #[inline(always)]
-    pub(crate) fn count_linked_replica(&mut self, header: &ItemHeader) {
-        self.replicas.linked += u64::from(header.is_replica());
-    }
-
-    /// Counts an item that has been removed or overwritten, if it was a replica.
-    #[inline(always)]
-    pub(crate) fn count_unlinked_replica(&mut self, header: &ItemHeader) {
-        self.replicas.linked -= u64::from(header.is_replica());
-    }
-
-    /// Must be called in addition to [`Self::count_unlinked_replica`] for an item that a full flush had invalidated.
-    pub(crate) fn count_freed_flushed_replica(&mut self, header: &ItemHeader) {
-        self.replicas.flushed -= u64::from(header.is_replica());
-    }
-
-    #[inline]
-    pub(crate) fn count_evicted_replica(&mut self, header: &ItemHeader) {
-        self.replicas.evicted += u64::from(header.is_replica());
-    }
-
     #[cfg(any(test, fuzzing))]
     pub(crate) fn check_replica_counts(&self, linked: u64, flushed: u64) {
         assert_eq!(

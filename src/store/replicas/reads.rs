@@ -108,6 +108,13 @@ impl ReadTracker {
         // The write sequence number shifts the intervals, so that not all items are due in the same second.
         now.uptime_s.wrapping_add(header.sequence) % interval_s
     }
+
+    /// Updates the eviction age of a chunk class, which has just evicted an item with this idle time.
+    #[inline]
+    pub(crate) fn record_eviction_age(&mut self, chunk_class: ChunkClassId, idle_s: u32, now: Now) {
+        self.evicted_up_to[chunk_class] = accessed_at(idle_s, now);
+        self.shard_evicted_up_to = accessed_at(idle_s, now);
+    }
 }
 
 fn accessed_at(idle_s: u32, now: Now) -> Uptime {
@@ -234,15 +241,6 @@ impl Shard {
             self.common.reporting_shards.insert(self.number);
         }
         true
-    }
-
-    /// Updates the eviction age of a chunk class, which has just evicted an item with this idle time.
-    #[inline]
-    pub(crate) fn record_eviction_age(&mut self, chunk_class: ChunkClassId, idle_s: u32, now: Now) {
-        if let Some(tracker) = &mut self.reads {
-            tracker.evicted_up_to[chunk_class] = accessed_at(idle_s, now);
-            tracker.shard_evicted_up_to = accessed_at(idle_s, now);
-        }
     }
 
     fn refresh(&mut self, handle: ItemHandle, header: &ItemHeader, now: Now) {

@@ -20,7 +20,7 @@
 pub(super) mod nested_lru;
 pub(super) mod simulation;
 
-use larder_base::time::{Expiry, Now};
+use larder_base::time::Now;
 
 use super::Store;
 use super::api::{HashedKey, KeyHash, Miss, PutReply, PutStatus};
@@ -96,13 +96,8 @@ impl Shard {
             self.slabs.chunk_class(chunk_class).used * size as u64
         });
         chunks.sum::<u64>()
-            + self.compression_saved_bytes()
+            + self.compression.saved_bytes()
             + self.index.len() as u64 * u64::from(INDEX_SIZE)
-    }
-
-    #[inline(always)]
-    pub(super) fn is_sampled(&self, hash: KeyHash) -> bool {
-        self.sampling.includes(hash)
     }
 
     /// Records an access to a sampled key. Call it after the operation.
@@ -115,7 +110,7 @@ impl Shard {
     ) {
         if kind == AccessKind::Delete {
             self.record_departure(key.hash, MissCause::Deleted);
-            return self.record_access_without_item(key.hash, kind);
+            return self.sampling.record_without_item(key.hash, kind);
         }
         match self.find_live(key, now) {
             Ok(found) => return self.record_item_access(key.hash, found.handle, kind),
@@ -126,7 +121,7 @@ impl Shard {
         if kind != AccessKind::Store {
             self.record_miss(key, now);
         }
-        self.record_access_without_item(key.hash, kind);
+        self.sampling.record_without_item(key.hash, kind);
     }
 
     /// Records a read of the item that a prefetch has already located.
@@ -137,15 +132,6 @@ impl Shard {
             let handle = self.index.at(key.seen_at);
             self.record_item_access(key.hash, handle, AccessKind::Read);
         }
-    }
-
-    fn record_access_without_item(&mut self, hash: KeyHash, kind: AccessKind) {
-        self.sampling.record(SampledAccess {
-            hash,
-            size: 0,
-            expiry: Expiry::NEVER,
-            kind,
-        });
     }
 
     fn record_item_access(&mut self, hash: KeyHash, handle: ItemHandle, kind: AccessKind) {
@@ -165,7 +151,7 @@ impl Shard {
 
     #[inline]
     pub(super) fn record_sampled_store(&mut self, key: &HashedKey<'_>, reply: &PutReply, now: Now) {
-        if self.is_sampled(key.hash) && reply.status == PutStatus::Stored {
+        if self.sampling.includes(key.hash) && reply.status == PutStatus::Stored {
             self.record_sampled_access(key, AccessKind::Store, now);
         }
     }
@@ -174,15 +160,17 @@ impl Shard {
     /// hashes, so it cannot apply prefix flushes itself.
     #[inline]
     pub(super) fn record_flushed_item(&mut self, hash: u64, header: &ItemHeader) {
-        if self.precedes_prefix_flush(header) && self.is_sampled(KeyHash(hash)) {
-            self.record_access_without_item(KeyHash(hash), AccessKind::Delete);
+        if self.precedes_prefix_flush(header) && self.sampling.includes(KeyHash(hash)) {
+            self.sampling
+                .record_without_item(KeyHash(hash), AccessKind::Delete);
         }
     }
 
     /// Records a full flush. Only the first shard does so, because the simulation is shared.
     pub(super) fn record_sampled_flush(&mut self) {
         if self.number == 0 {
-            self.record_access_without_item(KeyHash(0), AccessKind::FlushAll);
+            self.sampling
+                .record_without_item(KeyHash(0), AccessKind::FlushAll);
         }
     }
 }

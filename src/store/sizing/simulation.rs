@@ -53,7 +53,7 @@ impl AccessSample {
     }
 
     #[inline(always)]
-    pub(super) fn includes(&self, hash: KeyHash) -> bool {
+    pub(crate) fn includes(&self, hash: KeyHash) -> bool {
         hash.0 & self.mask == 0
     }
 
@@ -79,6 +79,15 @@ impl AccessSample {
 
     pub(super) fn is_half_full(&self) -> bool {
         self.accesses.len() * 2 > self.accesses.capacity()
+    }
+
+    pub(super) fn record_without_item(&mut self, hash: KeyHash, kind: AccessKind) {
+        self.record(SampledAccess {
+            hash,
+            size: 0,
+            expiry: Expiry::NEVER,
+            kind,
+        });
     }
 }
 

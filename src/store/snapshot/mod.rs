@@ -281,8 +281,8 @@ impl Store {
         for slot in &self.slots {
             let shard = slot.lock(now);
             end.sequence = end.sequence.max(shard.sequence);
-            end.flushed.push(shard.flushed_sequence());
-            if let Some(due_at) = shard.scheduled_flush() {
+            end.flushed.push(shard.flushes.flushed_sequence());
+            if let Some(due_at) = shard.flushes.scheduled_at() {
                 let at = now.unix_of(due_at.seconds());
                 end.flush_at_unix_s = u64::try_from(at).unwrap_or(0);
             }
@@ -380,7 +380,7 @@ impl Shard {
         #[expect(clippy::cast_possible_truncation, reason = "the low half is wanted")]
         let low = sequence as u32;
         // A write sequence number up to the last full flush would make the item look flushed.
-        self.sequence_of(low) == sequence && sequence > self.flushed_sequence()
+        self.sequence_of(low) == sequence && sequence > self.flushes.flushed_sequence()
     }
 
     /// Restores the state of an item that was just stored from a snapshot: write sequence number if possible, time of

@@ -44,6 +44,57 @@ pub(crate) struct ShardGrace {
     computed: Vec<(u32, ComputingClients)>,
 }
 
+impl ShardGrace {
+    /// Whether a rule gives this key a grace period.
+    #[inline(always)]
+    pub(crate) fn covers(&self, key: &[u8]) -> bool {
+        self.config
+            .as_ref()
+            .is_some_and(|config| config.periods.find(key).is_some())
+    }
+
+    /// Sets the grace rules. Items whose grace period becomes shorter are freed when the expiry scan next visits their
+    /// page, or when they are requested.
+    fn set_config(&mut self, grace: &Arc<GraceConfig>) {
+        self.config = (!grace.periods.rules().is_empty()).then(|| Arc::clone(grace));
+    }
+
+    /// The time at which an item can be freed: its expiry plus its grace period.
+    ///
+    /// Two kinds of item get no grace period. One had already expired when it was stored, as with a negative expiry,
+    /// which is a way for a client to delete it. The other is an empty placeholder created by `mg` with `N`, which has
+    /// no stale value to serve.
+    #[inline(always)]
+    pub(crate) fn extended_expiry(&self, header: &ItemHeader, chunk: &[u8]) -> Expiry {
+        let expiry = header.expiry(chunk);
+        if self.config.is_none() || expiry <= Expiry::PAST_DATE {
+            return expiry;
+        }
+        Expiry::at(expiry.uptime_s().saturating_add(self.grace_s_of(chunk)))
+    }
+
+    #[inline(never)]
+    fn grace_s_of(&self, chunk: &[u8]) -> u32 {
+        let header = ItemHeader::read(chunk);
+        let is_placeholder = header.has(State::TOKEN_SENT)
+            && !header.has(State::STALE)
+            && header.stored_size(chunk) == 0;
+        match &self.config {
+            Some(grace) if !is_placeholder => grace.grace_s(header.key(chunk)),
+            _ => 0,
+        }
+    }
+
+    /// Whether `client` is one of the clients chosen to recompute this item, or can still become one. A chosen client
+    /// must keep getting misses: applications often check the cache again after taking a lock, and would skip the
+    /// recomputation on a hit.
+    fn try_join_recomputing(&mut self, sequence: u32, client: u64) -> bool {
+        let mut computed = self.computed.iter_mut();
+        let found = computed.find(|(other, _)| *other == sequence);
+        found.is_some_and(|(_, clients)| clients.admit(client))
+    }
+}
+
 impl Store {
     pub fn set_grace(&self, grace: &GraceConfig) {
         let has_rules = !grace.periods.rules().is_empty();
@@ -52,7 +103,8 @@ impl Store {
         let grace = Arc::new(grace.clone());
         for slot in &self.slots {
             slot.lock_without_flush(Exempt::Bookkeeping)
-                .set_grace(&grace);
+                .grace
+                .set_config(&grace);
         }
     }
 
@@ -67,47 +119,6 @@ impl Store {
 }
 
 impl Shard {
-    /// Whether a rule gives this key a grace period.
-    #[inline(always)]
-    pub(crate) fn has_grace_period(&self, key: &[u8]) -> bool {
-        self.grace
-            .config
-            .as_ref()
-            .is_some_and(|config| config.periods.find(key).is_some())
-    }
-
-    /// Sets the grace rules. Items whose grace period becomes shorter are freed when the expiry scan next visits their
-    /// page, or when they are requested.
-    fn set_grace(&mut self, grace: &Arc<GraceConfig>) {
-        self.grace.config = (!grace.periods.rules().is_empty()).then(|| Arc::clone(grace));
-    }
-
-    /// The time at which an item can be freed: its expiry plus its grace period.
-    ///
-    /// Two kinds of item get no grace period. One had already expired when it was stored, as with a negative expiry,
-    /// which is a way for a client to delete it. The other is an empty placeholder created by `mg` with `N`, which has
-    /// no stale value to serve.
-    #[inline(always)]
-    pub(crate) fn expiry_with_grace(&self, header: &ItemHeader, chunk: &[u8]) -> Expiry {
-        let expiry = header.expiry(chunk);
-        if self.grace.config.is_none() || expiry <= Expiry::PAST_DATE {
-            return expiry;
-        }
-        Expiry::at(expiry.uptime_s().saturating_add(self.grace_s_of(chunk)))
-    }
-
-    #[inline(never)]
-    fn grace_s_of(&self, chunk: &[u8]) -> u32 {
-        let header = ItemHeader::read(chunk);
-        let is_placeholder = header.has(State::TOKEN_SENT)
-            && !header.has(State::STALE)
-            && header.stored_size(chunk) == 0;
-        match &self.grace.config {
-            Some(grace) if !is_placeholder => grace.grace_s(header.key(chunk)),
-            _ => 0,
-        }
-    }
-
     pub(crate) fn free_unless_in_grace(&mut self, hash: u64, found: FoundItem, now: Now) {
         let chunk = self.memory.at(found.handle);
         if self.is_dead(&found.header, chunk, now) {
@@ -144,15 +155,6 @@ impl Shard {
         }
     }
 
-    /// Whether `client` is one of the clients chosen to recompute this item, or can still become one. A chosen client
-    /// must keep getting misses: applications often check the cache again after taking a lock, and would skip the
-    /// recomputation on a hit.
-    fn try_join_recomputing(&mut self, sequence: u32, client: u64) -> bool {
-        let mut computed = self.grace.computed.iter_mut();
-        let found = computed.find(|(other, _)| *other == sequence);
-        found.is_some_and(|(_, clients)| clients.admit(client))
-    }
-
     /// Fetches an item in its grace period: chooses the clients that recompute it, and gives the others the stale
     /// value. The expiry is not changed, and the fetch does not count as an access.
     #[cold]
@@ -169,7 +171,10 @@ impl Shard {
         let won = match role {
             GraceRole::None | GraceRole::Reader => false,
             GraceRole::Getter => {
-                !is_computed || self.try_join_recomputing(header.sequence, fetch.client)
+                !is_computed
+                    || self
+                        .grace
+                        .try_join_recomputing(header.sequence, fetch.client)
             }
             GraceRole::Recacher => !is_computed,
         };
@@ -186,7 +191,8 @@ impl Shard {
                 self.grace
                     .computed
                     .insert(0, (header.sequence, ComputingClients::default()));
-                self.try_join_recomputing(header.sequence, fetch.client);
+                self.grace
+                    .try_join_recomputing(header.sequence, fetch.client);
             }
         }
         if won && role == GraceRole::Getter {

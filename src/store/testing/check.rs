@@ -55,7 +55,7 @@ impl Shard {
                         compressed += 1;
                         saved += u64::from(header.plain_size(chunk) - header.stored_size(chunk));
                         let entry = self.census_entry(handle);
-                        assert!(self.compressed_census().may_host(entry.host, entry.class));
+                        assert!(self.compression.census().may_host(entry.host, entry.class));
                         census.add(&entry);
                     }
                     self.check_continuations(handle);
@@ -71,13 +71,16 @@ impl Shard {
             assert_eq!(self.stats[chunk_class].mem_requested, requested);
         }
         assert_eq!(queued.len(), self.index.len());
-        assert_eq!(self.unfreed_flushed_items(), flushed);
-        assert_eq!(self.compressed_item_count(), compressed);
-        assert_eq!(self.compression_saved_bytes(), saved);
+        assert_eq!(self.flushes.unfreed_items(), flushed);
+        assert_eq!(self.compression.item_count(), compressed);
+        assert_eq!(self.compression.saved_bytes(), saved);
         self.check_replica_counts(replicas, flushed_replicas);
         for class in 0..=self.common.classes.max() {
-            assert_eq!(self.compressed_census().owned(class), census.owned(class));
-            assert_eq!(self.compressed_census().hosted(class), census.hosted(class));
+            assert_eq!(self.compression.census().owned(class), census.owned(class));
+            assert_eq!(
+                self.compression.census().hosted(class),
+                census.hosted(class)
+            );
         }
         self.check_pages();
     }

@@ -111,7 +111,7 @@ impl Shard {
     /// Returns whether the item was compressed.
     fn compress_now(&mut self, found: &FoundItem, key: &[u8], now: Now) -> bool {
         let value = found.header.inline_value(self.memory.at(found.handle));
-        let Some(dictionary) = self.dictionaries().get(0) else {
+        let Some(dictionary) = self.compression.dictionaries().get(0) else {
             return false;
         };
         if !found.header.is_replaceable() || !SIZES.contains(&value.len()) {

@@ -302,8 +302,8 @@ impl Shard {
         self.abort_transfers();
         let mut saved = SavedShard {
             sequence: self.sequence,
-            flushed: self.flushed_sequence(),
-            flush_at_s: self.scheduled_flush().map_or(0, Uptime::seconds),
+            flushed: self.flushes.flushed_sequence(),
+            flush_at_s: self.flushes.scheduled_at().map_or(0, Uptime::seconds),
             buckets: self.index.buckets(),
             ..SavedShard::default()
         };
@@ -354,7 +354,8 @@ impl Shard {
         }
         self.sequence = saved.sequence;
         self.restored_sequence = saved.sequence;
-        self.restore_flushes(saved.flushed, Uptime::at(saved.flush_at_s));
+        self.flushes
+            .restore(saved.flushed, Uptime::at(saved.flush_at_s));
         let mut linked = self.queues.with_each(0_u64);
         let mut continuations = 0_u64;
         // Adopt all pages first, because the chunks of a large value may be in any of them.
@@ -430,10 +431,10 @@ impl Shard {
             let size = self.logical_size(&header, chunk);
             self.stats[page.chunk_class].mem_requested += size;
             if self.is_flushed_by_flush_all(&header) {
-                self.count_flushed_item(size);
+                self.flushes.count_flushed_item(size);
             }
             if header.has(State::ON_FLASH) {
-                self.record_restored_stub();
+                self.flash.record_restored_stub();
             }
             self.enter(hash, handle)?;
         }

@@ -178,7 +178,7 @@ impl Shard {
                 visited += 1;
                 let chunk = self.memory.at(handle);
                 let header = ItemHeader::read(chunk);
-                if header.is(Flag::ACTIVE) || self.skips_compression(&header) {
+                if header.is(Flag::ACTIVE) || self.compression.is_skipped(&header) {
                     continue;
                 }
                 let size = header.stored_size(chunk);

@@ -10,6 +10,7 @@
 use ahash::RandomState;
 use larder_base::time::Now;
 
+use crate::compress::state::ShardCompression;
 use crate::item::{ItemHeader, State};
 use crate::memory::arena::ItemHandle;
 use crate::memory::ids::ChunkClassId;
@@ -88,10 +89,6 @@ impl Shard {
         self.compression.reads.count(handle, size, chunk_class);
     }
 
-    pub(crate) fn has_popular_compressed_items(&self) -> bool {
-        !self.compression.reads.popular.is_empty()
-    }
-
     /// Decompresses some of the items that have become popular. Stops at a large one and returns its key, because the
     /// caller must decompress that without the lock.
     #[must_use]
@@ -116,5 +113,11 @@ impl Shard {
             }
         }
         None
+    }
+}
+
+impl ShardCompression {
+    pub(crate) fn has_popular_items(&self) -> bool {
+        !self.reads.popular.is_empty()
     }
 }

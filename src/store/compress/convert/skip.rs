@@ -7,6 +7,7 @@
 //! The item header has no spare bit. The marks are therefore bits in a small table that is indexed by the item's
 //! write sequence number. A mark may be overwritten by a later one, after which its item is compressed like any other.
 
+use crate::compress::state::ShardCompression;
 use crate::item::ItemHeader;
 use crate::shard::Shard;
 
@@ -65,15 +66,17 @@ fn bit_of(sequence: u32) -> u32 {
 }
 
 impl Shard {
-    #[inline]
-    pub(super) fn skips_compression(&self, header: &ItemHeader) -> bool {
-        self.compression.skip_marks.contains(header.sequence)
-    }
-
     pub(super) fn skip_compression_of(&mut self, sequence: u32) {
         let shard_memory = self.common.memory_per_shard();
         let marks = &mut self.compression.skip_marks;
         marks.insert(sequence, shard_memory);
+    }
+}
+
+impl ShardCompression {
+    #[inline]
+    pub(super) fn is_skipped(&self, header: &ItemHeader) -> bool {
+        self.skip_marks.contains(header.sequence)
     }
 }
 

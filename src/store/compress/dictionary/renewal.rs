@@ -206,11 +206,11 @@ impl Store {
     /// Drops the current dictionary and any training in progress if there has been a `flush_all`.
     pub(super) fn reset_dictionary_after_flush(&self, renewal: &mut Renewal, now: Now) {
         let first = &self.slots[0];
-        let is_flush_due = first.inspect().is_flush_due(now);
+        let is_flush_due = first.inspect().flushes.is_due(now);
         let flushes = if is_flush_due {
-            first.lock(now).flushed_sequence()
+            first.lock(now).flushes.flushed_sequence()
         } else {
-            first.inspect().flushed_sequence()
+            first.inspect().flushes.flushed_sequence()
         };
         if flushes != renewal.flushes {
             *renewal = Renewal {

@@ -143,7 +143,7 @@ impl Store {
         let shard = self.slot(KeyHash(hash)).inspect();
         let found = shard.find(key, hash)?;
         let chunk = shard.memory.at(found.handle);
-        if shard.is_flush_due(now) || shard.is_dead(&found.header, chunk, now) {
+        if shard.flushes.is_due(now) || shard.is_dead(&found.header, chunk, now) {
             return None;
         }
         shard.sampled_value(found.handle, &found.header)
@@ -202,7 +202,7 @@ impl Shard {
         mut visit: impl FnMut(ItemHandle, ItemHeader, usize),
     ) {
         // Sampling locks a shard without applying a due flush, so the flushed items would still look live.
-        if self.is_flush_due(now) {
+        if self.flushes.is_due(now) {
             return;
         }
         for offset in 0..u64::from(bucket_count) {

@@ -8,7 +8,7 @@ use larder_base::time::Now;
 use crate::Store;
 use crate::compress::codec::lz4::Dictionary;
 use crate::compress::state::{
-    ActiveDictionaries, DICTIONARY_COUNT, DictionarySlot, NumberedDictionary, SavedDictionary,
+    ActiveDictionaries, DICTIONARY_COUNT, NumberedDictionary, SavedDictionary,
 };
 use crate::index::scan::ScanCursor;
 use crate::item::ItemHeader;
@@ -38,7 +38,7 @@ impl Store {
     pub(super) fn activate(&self, dictionary: &Arc<NumberedDictionary>) {
         for slot in &self.slots {
             let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
-            shard.install_dictionary(dictionary, true);
+            shard.compression.dictionaries.install(dictionary, true);
         }
         let mut active = self.compression.active().0.clone();
         active.push(Arc::clone(dictionary));
@@ -168,7 +168,9 @@ impl Store {
             let dictionary = Arc::new(NumberedDictionary { number, dictionary });
             for slot in &self.slots {
                 slot.lock_without_flush(Exempt::Restore)
-                    .install_dictionary(&dictionary, false);
+                    .compression
+                    .dictionaries
+                    .install(&dictionary, false);
             }
             true
         })
@@ -187,14 +189,6 @@ impl Store {
 }
 
 impl Shard {
-    fn install_dictionary(&mut self, dictionary: &Arc<NumberedDictionary>, is_active: bool) {
-        self.compression.dictionaries.slots[dictionary.number] = Some(DictionarySlot {
-            dictionary: Arc::clone(dictionary),
-            items: 0,
-            is_active,
-        });
-    }
-
     /// Decompresses the items of one index bucket that use dictionary `number`.
     fn decompress_items(&mut self, number: usize, cursor: &mut ScanCursor, now: Now) -> Progress {
         let mut keys = Vec::new();

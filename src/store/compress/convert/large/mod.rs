@@ -177,7 +177,7 @@ impl Shard {
             ..Put::SET
         };
         let id = self.begin_upload(source.key, &put, size, now)?;
-        Ok(self.try_hold_upload(id).then_some(id))
+        Ok(self.transfers.try_hold_upload(id).then_some(id))
     }
 
     /// Links a complete upload in place of its source, at the head of the same queue.
@@ -193,7 +193,7 @@ impl Shard {
         };
         // A touch changes the expiry and the cas without being a write.
         let spec = old.header.spec(self.memory.at(old.handle));
-        let chunk = self.memory.at_mut(self.upload_head(upload));
+        let chunk = self.memory.at_mut(self.transfers.upload_head(upload));
         let header = ItemHeader::read(chunk);
         if !header.has_room_for(&spec) {
             return false;

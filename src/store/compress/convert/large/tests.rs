@@ -211,7 +211,7 @@ fn a_request_during_a_conversion_has_the_same_effect_as_without_it() {
 
             store.check();
             assert!(state(&store) == state(&undisturbed));
-            assert_eq!(store.slots[0].inspect().transferred_heads().count(), 0);
+            assert_eq!(store.slots[0].inspect().transfers.heads().count(), 0);
         }
     }
 }
