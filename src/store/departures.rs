@@ -8,7 +8,7 @@ use larder_base::time::Now;
 
 use super::Store;
 use super::api::{HashedKey, KeyHash};
-use super::shard::{FoundItem, Shard};
+use super::shard::{FoundItem, Items, Shard};
 use super::slot::Exempt;
 use crate::miss_cause::MissCause;
 
@@ -85,7 +85,7 @@ impl Shard {
     pub(super) fn record_invalid_item(&mut self, hash: KeyHash, found: &FoundItem) {
         let cause = if self.is_flushed_by_flush_all(&found.header) {
             MissCause::FlushAll
-        } else if self.is_flushed(self.memory.at(found.handle)) {
+        } else if self.is_flushed(self.items.memory.at(found.handle)) {
             MissCause::FlushPrefix
         } else {
             MissCause::Expired
@@ -106,14 +106,10 @@ impl Shard {
             entry.cause = MissCause::Unwritten;
         }
         let cause = entry.cause;
-        if self.departures.misses.len() < self.share_of(MISS_COUNT_MAX) {
+        if self.departures.misses.len() < self.items.departures_share(MISS_COUNT_MAX) {
             let key = key.bytes.into();
             self.departures.misses.push(AttributedMiss { key, cause });
         }
-    }
-
-    fn share_of(&self, count: usize) -> usize {
-        (count / usize::from(self.common.shard_count)).max(SHARD_COUNT_MIN)
     }
 
     /// Returns the entry of a key, and creates it if the table has none.
@@ -122,7 +118,7 @@ impl Shard {
         reason = "parts of the hash are wanted"
     )]
     fn departure(&mut self, hash: KeyHash) -> &mut Departure {
-        let count = self.share_of(ENTRY_COUNT);
+        let count = self.items.departures_share(ENTRY_COUNT);
         let entries = &mut self.departures.entries;
         entries.resize(count, Departure::new(0, MissCause::NewKey));
         // The sampled keys of a shard have many hash bits in common, so the hash is mixed again.
@@ -133,6 +129,12 @@ impl Shard {
             *entry = Departure::new(tag, MissCause::NewKey);
         }
         entry
+    }
+}
+
+impl Items {
+    fn departures_share(&self, count: usize) -> usize {
+        (count / usize::from(self.common.shard_count)).max(SHARD_COUNT_MIN)
     }
 }
 

@@ -2,15 +2,16 @@
 //!
 //! The store uses no sockets, threads or clock: callers pass the time as `now`. The keyspace is split into shards by
 //! key hash. A `Store` method locks a shard and calls into `Shard`, whose code is single-threaded. Start reading at
-//! `Store` in this file, then `shard.rs` and `ops/get.rs`.
+//! `Store` in this file, then `shard/mod.rs` and `ops/get.rs`.
 //!
 //! ```text
 //!   Store         hashes a key to a shard and locks it       this file, slot.rs
-//!    Shard        one partition of the keyspace              shard.rs
-//!     Index       tags and handles in 64-byte lines          index/mod.rs
-//!     Queues      the LRU queues: HOT, WARM, COLD, TEMP      policy/queues.rs
-//!     Slabs       pages split into chunks                    memory/slab.rs, memory/classes.rs
-//!     item        layout of an item in a chunk               item/mod.rs
+//!    Shard        one partition of the keyspace              shard/mod.rs
+//!     Items       its items, without the features' state     shard/items.rs
+//!      Index      tags and handles in 64-byte lines          index/mod.rs
+//!      Queues     the LRU queues: HOT, WARM, COLD, TEMP      policy/queues.rs
+//!      Slabs      pages split into chunks                    memory/slab.rs, memory/classes.rs
+//!      item       layout of an item in a chunk               item/mod.rs
 //!   Pool          pages that belong to no shard              memory/page_pool.rs
 //!   Arena         the memory mapping                         memory/arena.rs
 //!   FlashPages    page table of the flash tier               flash/mod.rs
@@ -18,7 +19,7 @@
 //!
 //! The store has three layers, which `tests/tidy.rs` checks. At the bottom, `item/`, `memory/` and `index/` own the
 //! bytes. Above them, `policy/` orders the items. Neither layer knows `Shard`. At the top, each concept has a directory
-//! that combines them, and adds its own methods to `Store` and `Shard`:
+//! that combines them, and adds its own methods to `Store`, `Shard` and `Items`:
 //!
 //! * `ops/`: get, put, delete, append, transfers of large values, and scans.
 //! * `evict/`: finds memory in a full store, by evicting items and moving pages.
@@ -358,7 +359,10 @@ impl Store {
 
     /// The highest write sequence number of any shard.
     fn newest_sequence(&self) -> u64 {
-        let sequences = self.slots.iter().map(|slot| slot.inspect().sequence);
+        let sequences = self
+            .slots
+            .iter()
+            .map(|slot| slot.inspect().items.sequence());
         sequences.max().unwrap_or(0)
     }
 

@@ -332,8 +332,8 @@ impl Shard {
     /// Collects the items of a bucket that may shrink. Returns the cost to charge to the budget, in bytes.
     fn visit_bucket(&self, cursor: &mut ScanCursor, visit: &mut Visit, now: Now) -> u64 {
         let mut work = VISIT_SIZE;
-        self.scan_bucket(cursor, |handle| {
-            let chunk = self.memory.at(handle);
+        self.items.scan_bucket(cursor, |handle| {
+            let chunk = self.items.memory.at(handle);
             let header = ItemHeader::read(chunk);
             let size = header.plain_size(chunk);
             let is_skipped = visit.active_items == ActiveItems::Skip && header.is(Flag::ACTIVE)
@@ -362,16 +362,16 @@ impl Shard {
     /// from any chunk class whose free chunks add up to a whole page.
     fn release_spare_page(&mut self, now: Now) -> EvacuationStep {
         let has_begun = self.mover.is_evacuating()
-            || self.chunk_class_ids().any(|chunk_class| {
-                let capacity = self.slabs.chunk_class(chunk_class).capacity;
-                self.slabs.free_chunks(chunk_class) >= u64::from(capacity)
+            || self.items.chunk_class_ids().any(|chunk_class| {
+                let capacity = self.items.slabs.chunk_class(chunk_class).capacity;
+                self.items.slabs.free_chunks(chunk_class) >= u64::from(capacity)
                     && self.try_evacuate_emptiest(chunk_class, PageTarget::Pool)
             });
         if !has_begun {
             return EvacuationStep::Idle;
         }
         let step = self.evacuation_step(now);
-        self.give_emptied(step)
+        self.items.give_emptied(step)
     }
 }
 

@@ -109,6 +109,7 @@ fn the_working_set_of_a_running_server_stays_plain() {
         }
         let found = store.slots[0]
             .lock_without_flush(Exempt::Test)
+            .items
             .find(b"hot", store.hash(b"hot").0)
             .unwrap();
         assert_eq!(
@@ -155,6 +156,7 @@ fn an_item_that_changes_during_a_step_keeps_its_new_value() {
         set(&store, &key(number), &record(0, 0), NOW);
         let shard = store.lock(0, NOW);
         let found = shard
+            .items
             .find(&key(number), store.hash(&key(number)).0)
             .unwrap();
         shard.copy_item(found.handle, &found.header)

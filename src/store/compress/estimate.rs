@@ -30,12 +30,14 @@ struct LargeSample {
 
 impl LargeSample {
     fn add(&mut self, shard: &Shard, handle: ItemHandle, header: &ItemHeader) {
-        let size = header.stored_size(shard.memory.at(handle)) as usize;
+        let size = header.stored_size(shard.items.memory.at(handle)) as usize;
         self.total_size += size;
         if self.blocks_size < LARGE_TRIAL_SIZE {
             let mut block = Vec::new();
             let mut position = ReadPosition::at_start(handle, header);
-            shard.read_stored(&mut position, size.min(BLOCK_SIZE), &mut block);
+            shard
+                .items
+                .read_stored(&mut position, size.min(BLOCK_SIZE), &mut block);
             self.blocks_size += block.len();
             self.blocks.push(block);
         }
@@ -92,11 +94,11 @@ impl Store {
             let Some((handle, header)) = shard.random_item(hash, now, |_| true) else {
                 continue;
             };
-            size += shard.memory_size(handle, &header) as usize;
+            size += shard.items.memory_size(handle, &header) as usize;
             if header.has(State::COMPRESSED) {
                 continue;
             }
-            if is_eligible(&header, shard.memory.at(handle), size_max) {
+            if is_eligible(&header, shard.items.memory.at(handle), size_max) {
                 large.add(&shard, handle, &header);
             } else if let Some(dictionary) = dictionary
                 && let Some(value) = shard.sampled_value(handle, &header)

@@ -259,14 +259,15 @@ fn a_page_can_get_another_use_between_two_steps() {
     set(&store, b"key", &[b'v'; 100], later(1));
     {
         let shard = store.slots[0].inspect();
-        let item = shard.find(b"key", key.hash.0).unwrap().handle;
-        let chunk_class = Slabs::chunk_class_of(&shard.memory, item);
+        let item = shard.items.find(b"key", key.hash.0).unwrap().handle;
+        let chunk_class = Slabs::chunk_class_of(&shard.items.memory, item);
         let chunk_size = store.common.classes.chunk_class(chunk_class).chunk_size;
-        let arena = shard.memory.arena();
+        let arena = shard.items.memory.arena();
         // A batch may have collected the following chunk, which now holds bytes of a flushed value.
         let next = arena.handle_at(arena.page_of(item), arena.offset_of(item) + chunk_size);
         assert!(
-            shard.is_linked_item(item, chunk_class) && !shard.is_linked_item(next, chunk_class)
+            shard.items.is_linked_item(item, chunk_class)
+                && !shard.items.is_linked_item(next, chunk_class)
         );
     }
     store.force_compress_step(later(1));
@@ -313,7 +314,7 @@ fn a_value_that_becomes_popular_is_stored_uncompressed() {
     let is_compressed = |number: usize| {
         let key = number.to_le_bytes();
         let shard = store.slots[0].inspect();
-        let found = shard.find(&key, store.common.hash(&key));
+        let found = shard.items.find(&key, store.common.hash(&key));
         found.unwrap().header.has(State::COMPRESSED)
     };
     fill(0..9000, NOW);
@@ -340,6 +341,7 @@ fn a_value_that_becomes_popular_is_stored_uncompressed() {
         let hash = store.common.hash(&unbumped_key);
         store.slots[0]
             .inspect()
+            .items
             .find(&unbumped_key, hash)
             .unwrap()
             .handle
@@ -364,7 +366,7 @@ fn a_value_that_becomes_popular_is_stored_uncompressed() {
         // Whatever moves the item to COLD, it is not compressed again.
         let key = popular.to_le_bytes();
         let mut shard = store.lock(0, now);
-        let found = shard.find(&key, store.common.hash(&key)).unwrap();
+        let found = shard.items.find(&key, store.common.hash(&key)).unwrap();
         shard.move_to_queue(found.handle, Queue::Cold);
     }
     while store.force_compress_step(later(130)).has_more() {}

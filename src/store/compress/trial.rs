@@ -49,8 +49,8 @@ impl SizeTrial {
         store.compress_and_put(&key, put, value, Some(Effort::Fast), NOW, |_, _| ());
         store.compress_large(&key, NOW);
         let shard = store.slot(key.hash).lock(NOW);
-        let found = shard.find(key.bytes, key.hash.0)?;
-        let size = shard.memory_size(found.handle, &found.header);
+        let found = shard.items.find(key.bytes, key.hash.0)?;
+        let size = shard.items.memory_size(found.handle, &found.header);
         drop(shard);
         store.delete(&key, &Delete::default(), NOW);
         Some(size + INDEX_ENTRY_SIZE)

@@ -47,8 +47,8 @@ impl Shard {
     /// Whether a class has more free chunks than its fluctuations explain, for example because items have expired.
     pub(super) fn has_ample_spare(&self) -> bool {
         self.mover.spare_chunk_class().is_some_and(|spare| {
-            self.slabs.free_chunks(spare)
-                >= AMPLE_PAGES * u64::from(self.slabs.chunk_class(spare).capacity)
+            self.items.slabs.free_chunks(spare)
+                >= AMPLE_PAGES * u64::from(self.items.slabs.chunk_class(spare).capacity)
         })
     }
 
@@ -56,10 +56,10 @@ impl Shard {
     /// shard are full, and not to a flash tier, which keeps pages free so that nothing is evicted.
     pub(super) fn is_cooling_down(&self, chunk_class: ChunkClassId) -> bool {
         self.eviction.cooldowns.0[chunk_class] > 0
-            && self.common.pool.is_short()
+            && self.items.common.pool.is_short()
             && self.eviction.missing_pages == 0
             && self.evicts()
             && self.balance.is_automatic()
-            && self.common.flash.get().is_none()
+            && self.items.common.flash.get().is_none()
     }
 }

@@ -6,7 +6,7 @@ use super::page_mover::{EvacuationPurpose, EvacuationStep};
 use crate::memory::arena::ItemHandle;
 use crate::memory::ids::PageId;
 use crate::progress::Progress;
-use crate::shard::{AllocError, Shard};
+use crate::shard::{AllocError, Items, Shard};
 
 impl Shard {
     /// Adds an item to the index, and grows the index if necessary.
@@ -16,28 +16,33 @@ impl Shard {
         handle: ItemHandle,
         now: Now,
     ) -> Result<(), AllocError> {
-        if !self.index.insert(hash, handle) {
+        if !self.items.index.insert(hash, handle) {
             self.reserve_index(now)?;
-            if !self.index.insert(hash, handle) {
+            if !self.items.index.insert(hash, handle) {
                 return Err(AllocError::OutOfMemory);
             }
         }
         // Two splits per insertion keep up with any rate of growth, and bound the work.
         for _ in 0..2 {
-            if !self.index.wants_split() {
+            if !self.items.index.wants_split() {
                 break;
             }
-            if self.index.split_needs_page() {
+            if self.items.index.split_needs_page() {
                 let Some(page) = self.index_page(now) else {
                     break;
                 };
-                let page =
-                    self.index
-                        .prefer_suspended_page(&self.common.pool, &mut self.memory, page);
-                self.index.add_bucket_page(&mut self.memory, page);
+                let page = self.items.index.prefer_suspended_page(
+                    &self.items.common.pool,
+                    &mut self.items.memory,
+                    page,
+                );
+                self.items
+                    .index
+                    .add_bucket_page(&mut self.items.memory, page);
             }
-            self.index
-                .split(|handle| self.common.hash_at(&self.memory, handle));
+            self.items
+                .index
+                .split(|handle| self.items.common.hash_at(&self.items.memory, handle));
         }
         Ok(())
     }
@@ -46,7 +51,7 @@ impl Shard {
     pub(crate) fn reserve_index(&mut self, now: Now) -> Result<(), AllocError> {
         #[cfg(any(test, fuzzing))]
         self.interfere(now);
-        if self.index.wants_page() {
+        if self.items.index.wants_page() {
             let Some(page) = self.index_page(now) else {
                 return Err(if self.mover.is_evacuating() {
                     AllocError::PagePending
@@ -54,10 +59,14 @@ impl Shard {
                     AllocError::OutOfMemory
                 });
             };
-            let page = self
+            let page = self.items.index.prefer_suspended_page(
+                &self.items.common.pool,
+                &mut self.items.memory,
+                page,
+            );
+            self.items
                 .index
-                .prefer_suspended_page(&self.common.pool, &mut self.memory, page);
-            self.index.add_overflow_page(&mut self.memory, page);
+                .add_overflow_page(&mut self.items.memory, page);
         }
         Ok(())
     }
@@ -79,7 +88,9 @@ impl Shard {
             EvacuationStep::Unfinished | EvacuationStep::Moved | EvacuationStep::Idle => None,
         }
     }
+}
 
+impl Items {
     pub(crate) fn shrink_index(&mut self) -> Progress {
         let hash_of = |memory: &_, handle| self.common.hash_at(memory, handle);
         self.index

@@ -227,8 +227,8 @@ impl Shard {
     #[inline(never)]
     pub(super) fn flush_all(&mut self) {
         let bytes = self.stats.iter().map(|stats| stats.mem_requested).sum();
-        let items = self.index.len() as u64;
-        self.flushes.flush_all(self.sequence, items, bytes);
+        let items = self.items.index.len() as u64;
+        self.flushes.flush_all(self.items.sequence(), items, bytes);
         self.replicas.count_all_as_flushed();
         self.restart_expiry_scan();
         self.record_sampled_flush();
@@ -238,7 +238,7 @@ impl Shard {
     /// prefixes. Items stored later get higher numbers.
     fn flush_prefixes(&mut self, table: &PrefixTable, sequence: u64) {
         self.flushes.prefix_view.follow(table);
-        self.sequence = self.sequence.max(sequence);
+        self.items.advance_sequence_to(sequence);
         self.flushes.flush_prefixes(sequence);
     }
 
@@ -253,20 +253,22 @@ impl Shard {
     fn is_older_than_flush(&self, chunk: &[u8]) -> bool {
         // Read the header again instead of taking it as an argument, so that the hot caller can keep it in registers.
         let header = ItemHeader::read(chunk);
-        let sequence = self.sequence_of(header.sequence);
+        let sequence = self.items.sequence_of(header.sequence);
         self.flushes.covers_all(sequence)
             || self.flushes.may_cover_prefix(sequence)
                 && self
                     .flushes
                     .prefix_view
-                    .has_flushed(header.key(chunk), self.stamp_of(&header))
+                    .has_flushed(header.key(chunk), self.items.stamp_of(&header))
     }
 
     /// Whether the item was invalidated by a full flush, as opposed to a prefix flush.
     #[inline]
     pub(super) fn is_flushed_by_flush_all(&self, header: &ItemHeader) -> bool {
         self.flushes.may_have_flushed_items()
-            && self.flushes.covers_all(self.sequence_of(header.sequence))
+            && self
+                .flushes
+                .covers_all(self.items.sequence_of(header.sequence))
     }
 
     /// Whether any prefix was flushed after this item was stored.
@@ -275,7 +277,7 @@ impl Shard {
         self.flushes.may_have_flushed_items()
             && self
                 .flushes
-                .may_cover_prefix(self.sequence_of(header.sequence))
+                .may_cover_prefix(self.items.sequence_of(header.sequence))
     }
 
     /// Runs one step of the expiry scan if items of a full flush remain. The work is done once none are left.

@@ -10,7 +10,7 @@ use crate::memory::arena::ItemHandle;
 use crate::memory::ids::ChunkClassId;
 use crate::policy::EVICTION_ORDER;
 use crate::progress::Progress;
-use crate::shard::Shard;
+use crate::shard::{Items, Shard};
 use crate::slot::{Job, ShardSlot};
 
 /// Steps that find work, per maintenance call. Each step takes a shard lock once.
@@ -110,7 +110,7 @@ impl ShardSlot {
             }
             step = step.max(Progress::more_if(shard.compression.has_popular_items()).into());
         }
-        if shard.shrink_index().has_more() {
+        if shard.items.shrink_index().has_more() {
             step = JuggleStep::More;
         }
         step = step.max(shard.juggle(now));
@@ -124,7 +124,7 @@ impl ShardSlot {
             (shard.queue_balancing.rest_s * 2).clamp(1, REST_MAX_S)
         };
         shard.queue_balancing.rest_s = rest_s;
-        if shard.index.len() > 0 {
+        if shard.items.index.len() > 0 {
             self.revisit_by(Job::Queues, now.uptime().plus_s(rest_s));
         }
         step
@@ -139,11 +139,11 @@ impl Shard {
         }
         self.totals.maintainer_juggles += 1;
         if self.queue_balancing.remaining == 0 {
-            self.queue_balancing.remaining = self.queues.len();
+            self.queue_balancing.remaining = self.items.queues.len();
         }
         // A round that an earlier step began has not seen the changes since then, so it counts as work. That makes the
         // caller come back for a complete one.
-        let mut step = if self.queue_balancing.remaining == self.queues.len() {
+        let mut step = if self.queue_balancing.remaining == self.items.queues.len() {
             JuggleStep::NothingToDo
         } else {
             JuggleStep::Finished
@@ -152,10 +152,13 @@ impl Shard {
         // Resume where the last step stopped, so that no chunk class is starved.
         while self.queue_balancing.remaining > 0 {
             let chunk_class = self.queue_balancing.next;
-            if self.queues[chunk_class].total() > 0 {
-                let following = &self.queues[self.queues.next_wrapping(chunk_class)];
+            if self.items.queues[chunk_class].total() > 0 {
+                let following = &self.items.queues[self.items.queues.next_wrapping(chunk_class)];
                 for queue in EVICTION_ORDER {
-                    self.memory.arena().prefetch_key(following.tail(queue));
+                    self.items
+                        .memory
+                        .arena()
+                        .prefetch_key(following.tail(queue));
                 }
                 let mut moves = self.balance_queues(chunk_class, budget, now);
                 moves += self.expire_temp(chunk_class, budget - moves, now);
@@ -168,14 +171,14 @@ impl Shard {
                     if self.queue_balancing.class_steps == CLASS_STEPS_MAX {
                         // A new round begins with the next class, and ends with this one.
                         self.queue_balancing.class_steps = 0;
-                        self.queue_balancing.next = self.queues.next_wrapping(chunk_class);
+                        self.queue_balancing.next = self.items.queues.next_wrapping(chunk_class);
                         self.queue_balancing.remaining = 0;
                     }
                     return JuggleStep::More;
                 }
             }
             self.queue_balancing.class_steps = 0;
-            self.queue_balancing.next = self.queues.next_wrapping(chunk_class);
+            self.queue_balancing.next = self.items.queues.next_wrapping(chunk_class);
             self.queue_balancing.remaining -= 1;
         }
         step
@@ -184,11 +187,11 @@ impl Shard {
     fn expire_temp(&mut self, chunk_class: ChunkClassId, budget: usize, now: Now) -> usize {
         let mut freed = 0;
         while freed < budget {
-            let tail = self.queues[chunk_class].tail(Queue::Temp);
+            let tail = self.items.queues[chunk_class].tail(Queue::Temp);
             if tail.is_none() {
                 break;
             }
-            let chunk = self.memory.at(tail);
+            let chunk = self.items.memory.at(tail);
             let header = ItemHeader::read(chunk);
             if !self.is_dead(&header, chunk, now) {
                 break;
@@ -198,7 +201,9 @@ impl Shard {
         }
         freed
     }
+}
 
+impl Items {
     /// Seconds since the last access of an item. Zero for `ItemHandle::NONE`, the tail of an empty queue.
     pub(crate) fn idle_s_of(&self, handle: ItemHandle, now: Now) -> u32 {
         if handle.is_none() {

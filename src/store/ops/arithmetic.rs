@@ -8,7 +8,7 @@ use crate::evict::retry::MayEvict;
 use crate::item;
 use crate::item::{Flag, ItemHeader, State};
 use crate::memory::arena::ItemHandle;
-use crate::shard::{AllocError, FoundItem, Shard};
+use crate::shard::{AllocError, FoundItem, Items, Shard};
 use crate::{Store, value_size};
 
 /// Digits of the largest 64-bit number.
@@ -43,10 +43,10 @@ impl Shard {
             let mut digits = itoa::Buffer::new();
             let text = digits.format(initial).as_bytes();
             let handle = self.create(key, expiry, request.assign_cas, text, now)?;
-            return Ok(Ok(self.counted(handle, initial, true)));
+            return Ok(Ok(self.items.arithmetic_reply(handle, initial, true)));
         };
-        let chunk = self.memory.at(old.handle);
-        let cas = self.cas_of(&old.header, chunk);
+        let chunk = self.items.memory.at(old.handle);
+        let cas = self.items.cas_of(&old.header, chunk);
         let compare = request.compare.filter(|wanted| *wanted != 0);
         if compare.is_some_and(|wanted| wanted != cas) {
             return Ok(Err(ArithmeticError::Exists));
@@ -65,12 +65,12 @@ impl Shard {
             number.wrapping_add(request.delta)
         };
         let handle = self.write_number(key, request, &old, value, now)?;
-        Ok(Ok(self.counted(handle, value, false)))
+        Ok(Ok(self.items.arithmetic_reply(handle, value, false)))
     }
 
     /// The value of an item as a number. As in memcached, a very large value is not one, whatever pads it.
     fn number_in(&self, item: &FoundItem) -> Option<u64> {
-        let chunk = self.memory.at(item.handle);
+        let chunk = self.items.memory.at(item.handle);
         if item.header.is_plain() {
             parse_number(item.header.inline_value(chunk))
         } else if item.header.plain_size(chunk) as usize <= COPY_SIZE_MAX {
@@ -94,47 +94,50 @@ impl Shard {
     ) -> Result<ItemHandle, AllocError> {
         let mut digits = itoa::Buffer::new();
         let text = digits.format(value).as_bytes();
-        let mut spec = old.header.spec(self.memory.at(old.handle));
+        let mut spec = old.header.spec(self.items.memory.at(old.handle));
         spec.assigned_cas = request.assign_cas.filter(|cas| *cas != 0);
         if let Some(expiry) = request.touch {
             spec.set_expiry(expiry);
         }
-        let size = old.header.plain_size(self.memory.at(old.handle)) as usize;
+        let size = old.header.plain_size(self.items.memory.at(old.handle)) as usize;
         let fits = text.len() <= size;
         let handle = if fits && old.header.is_replaceable() && old.header.has_room_for(&spec) {
             self.restamp(old.handle);
-            let chunk = self.memory.at_mut(old.handle);
+            let chunk = self.items.memory.at_mut(old.handle);
             old.header.set_fields(chunk, &spec);
             let at = old.header.value_at();
             chunk[at..at + text.len()].copy_from_slice(text);
             chunk[at + text.len()..at + size].fill(b' ');
-            self.slabs
-                .record_expiry(&mut self.memory, old.handle, spec.expiry);
+            self.items
+                .slabs
+                .record_expiry(&mut self.items.memory, old.handle, spec.expiry);
             self.requeue(old.handle, now);
             old.handle
         } else {
             let mut padded = text.to_vec();
             padded.resize(text.len().max(size), b' ');
             spec.value_size = value_size(&padded);
-            let handle = match self.common.classes.chunk_class_for(&spec) {
+            let handle = match self.items.common.classes.chunk_class_for(&spec) {
                 Some(chunk_class) if self.fits_in_place(old, &spec, chunk_class, now) => {
                     self.overwrite(old, &spec, chunk_class, key.bytes, &padded, now);
                     old.handle
                 }
                 _ => self.store_over(&spec, key.bytes, key.hash.0, &padded, now)?,
             };
-            let header = self.memory.item_header_mut(handle);
+            let header = self.items.memory.item_header_mut(handle);
             item::set_flag(header, Flag::FETCHED, old.header.is(Flag::FETCHED));
             if fits {
                 item::copy_client_state(header, &old.header);
             }
             handle
         };
-        self.promote(handle, now);
+        self.items.promote(handle, now);
         Ok(handle)
     }
+}
 
-    fn counted(&self, handle: ItemHandle, value: u64, created: bool) -> Counted {
+impl Items {
+    fn arithmetic_reply(&self, handle: ItemHandle, value: u64, created: bool) -> Counted {
         let chunk = self.memory.at(handle);
         let header = ItemHeader::read(chunk);
         let size = self.logical_size(&header, chunk);

@@ -26,13 +26,16 @@ impl Store {
         let Some(found) = shard.peek_live(key, now) else {
             return false;
         };
-        if cas.is_some_and(|cas| cas != shard.cas_of(&found.header, shard.memory.at(found.handle)))
-        {
+        if cas.is_some_and(|cas| {
+            cas != shard
+                .items
+                .cas_of(&found.header, shard.items.memory.at(found.handle))
+        }) {
             return false;
         }
         if !found.header.is(Flag::FETCHED) {
             item::set_idle(
-                shard.memory.item_header_mut(found.handle),
+                shard.items.memory.item_header_mut(found.handle),
                 idle_s,
                 now.uptime(),
             );

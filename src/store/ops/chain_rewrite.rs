@@ -22,19 +22,24 @@ impl Shard {
         if self.evicts() {
             return None;
         }
-        let old = self.find(key.bytes, key.hash.0)?;
+        let old = self.items.find(key.bytes, key.hash.0)?;
         let head = old.handle;
-        let head_size = self.common.classes.chunk_class(chunk_class).chunk_size;
+        let head_size = self
+            .items
+            .common
+            .classes
+            .chunk_class(chunk_class)
+            .chunk_size;
         let next = |chunk: &ItemHandle| {
-            Some(self.next_continuation(head, *chunk)).filter(|next| !next.is_none())
+            Some(self.items.next_continuation(head, *chunk)).filter(|next| !next.is_none())
         };
         let continuations = std::iter::successors(next(&head), next);
         let room = head_size
             + continuations
-                .map(|chunk| self.room_of(chunk))
+                .map(|chunk| self.items.room_of(chunk))
                 .sum::<usize>();
         let has_room = !old.header.has(State::PINNED)
-            && Slabs::chunk_class_of(&self.memory, head) == chunk_class
+            && Slabs::chunk_class_of(&self.items.memory, head) == chunk_class
             && spec.physical_size() > head_size
             && spec.prefix_size(true) + spec.value_size as usize <= room;
         has_room.then_some(head)
@@ -50,17 +55,17 @@ impl Shard {
         value: &[u8],
         now: Now,
     ) -> ItemHandle {
-        let first = self.next_continuation(head, head);
+        let first = self.items.next_continuation(head, head);
         self.detach(head);
-        let chunk_class = Slabs::chunk_class_of(&self.memory, head);
-        let mut tail = self.write_head(head, chunk_class, spec, key, now);
-        let chunk = self.memory.at_mut(head);
+        let chunk_class = Slabs::chunk_class_of(&self.items.memory, head);
+        let mut tail = self.items.write_head(head, chunk_class, spec, key, now);
+        let chunk = self.items.memory.at_mut(head);
         ItemHeader::read(chunk).set_first_continuation(chunk, first);
         let (_, filled) = self.fill(head, &mut tail, value, value.len(), now);
         filled.expect("the chain has room for the value");
         // The value exceeds the head, so its last chunk is a continuation.
-        let unused = self.next_continuation(head, tail.last);
-        item::set_continuation_next(self.memory.at_mut(tail.last), ItemHandle::NONE);
+        let unused = self.items.next_continuation(head, tail.last);
+        item::set_continuation_next(self.items.memory.at_mut(tail.last), ItemHandle::NONE);
         self.free_continuations(unused);
         self.link(head, now);
         head

@@ -15,7 +15,7 @@ use crate::item;
 use crate::item::{Flag, ItemHeader, Queue, State};
 use crate::memory::arena::ItemHandle;
 use crate::policy::OnHit;
-use crate::shard::{AllocError, FoundItem, Shard};
+use crate::shard::{AllocError, FoundItem, Items, Shard};
 use crate::sizing::simulation::AccessKind;
 use crate::slot::Exempt;
 
@@ -60,7 +60,7 @@ pub struct Hit<'s> {
 impl<'s> Hit<'s> {
     #[inline(always)]
     fn new(shard: &'s Shard, handle: ItemHandle, now: Now) -> Self {
-        let chunk = shard.memory.at(handle);
+        let chunk = shard.items.memory.at(handle);
         Self::read(shard, handle, chunk, ItemHeader::read(chunk), now)
     }
 
@@ -168,7 +168,7 @@ impl Hit<'_> {
     #[inline(always)]
     pub fn cas(&self) -> u64 {
         let header = self.header;
-        self.shard.cas_of(&header, self.chunk)
+        self.shard.items.cas_of(&header, self.chunk)
     }
 
     /// The cas before any touch by this fetch.
@@ -242,12 +242,12 @@ impl Hit<'_> {
     pub fn class(&self) -> u8 {
         let key_size = self.header.key_size();
         let flags = self.client_flags();
-        let classes = &self.shard.common.classes;
+        let classes = &self.shard.items.common.classes;
         classes.class_of_item(key_size, self.value_size(), flags)
     }
 
     pub fn size(&self) -> u32 {
-        let size = self.shard.logical_size(&self.header, self.chunk);
+        let size = self.shard.items.logical_size(&self.header, self.chunk);
         u32::try_from(size).unwrap_or(u32::MAX)
     }
 }
@@ -281,7 +281,7 @@ impl Store {
         let handle = hit.handle;
         let is_pinned = hit.pinned.get();
         if !hit.header.is_accessed_at(now.uptime()) {
-            item::set_access(shard.memory.item_header_mut(handle), now.uptime());
+            item::set_access(shard.items.memory.item_header_mut(handle), now.uptime());
         }
         if is_pinned {
             shard.pin_value(handle);
@@ -363,7 +363,7 @@ impl Store {
     ) -> R {
         let mut shard = self.slot(key.hash).lock(now);
         let found = shard.find_live(key, now).ok();
-        visit(found.map(|found| shard.info(found.handle, now)))
+        visit(found.map(|found| shard.items.info(found.handle, now)))
     }
 }
 
@@ -374,67 +374,17 @@ impl Shard {
         self.grace.extended_expiry(header, chunk).is_past(now) || self.is_flushed(chunk)
     }
 
-    /// The expiry of an item. Reads the chunk only if the item has an expiry.
-    #[inline(always)]
-    pub(crate) fn expiry_at(&self, handle: ItemHandle, header: &ItemHeader) -> Expiry {
-        if header.has_expiry() {
-            header.expiry(self.memory.at(handle))
-        } else {
-            Expiry::NEVER
-        }
-    }
-
-    /// Finds an item, which may have expired.
-    #[inline(always)]
-    pub(crate) fn find(&self, key: &[u8], hash: u64) -> Option<FoundItem> {
-        let memory = &self.memory;
-        let mut found = None;
-        let (slot, handle) = self.index.find(hash, |handle| {
-            // Prefetch the value while the key is compared.
-            memory.arena().prefetch(handle);
-            let chunk = memory.at(handle);
-            let header = ItemHeader::read(chunk);
-            found = Some(header);
-            header.key_size() == key.len() && header.key(chunk) == key
-        })?;
-        // The search stopped at the matching item, so `found` holds that item's header.
-        let header = found?;
-        Some(FoundItem {
-            slot,
-            handle,
-            header,
-        })
-    }
-
-    /// Like [`Self::find`], but first tries the slot that a prefetch saw.
-    #[inline(always)]
-    fn find_key(&self, key: &HashedKey<'_>) -> Option<FoundItem> {
-        let handle = self.index.at(key.seen_at);
-        if !handle.is_none() {
-            let chunk = self.memory.at(handle);
-            let header = ItemHeader::read(chunk);
-            if header.key_size() == key.bytes.len() && header.key(chunk) == key.bytes {
-                return Some(FoundItem {
-                    slot: key.seen_at,
-                    handle,
-                    header,
-                });
-            }
-        }
-        self.find(key.bytes, key.hash.0)
-    }
-
     /// Finds a live item. A flushed or expired item is freed, unless it is in its grace period. The result may be an
-    /// item whose flash page has been dropped, so that its value is lost: see [`Self::is_lost`].
+    /// item whose flash page has been dropped, so that its value is lost: see [`Items::is_lost`].
     #[inline(always)]
     fn find_live_or_lost(&mut self, key: &HashedKey<'_>, now: Now) -> Result<FoundItem, Miss> {
-        let Some(found) = self.find_key(key) else {
+        let Some(found) = self.items.find_key(key) else {
             return Err(Miss::Absent);
         };
-        let expiry = self.expiry_at(found.handle, &found.header);
+        let expiry = self.items.expiry_at(found.handle, &found.header);
         let miss = if expiry.is_past(now) {
             Miss::Expired
-        } else if self.is_flushed(self.memory.at(found.handle)) {
+        } else if self.is_flushed(self.items.memory.at(found.handle)) {
             Miss::Flushed
         } else {
             return Ok(found);
@@ -449,7 +399,7 @@ impl Shard {
     pub(crate) fn find_live(&mut self, key: &HashedKey<'_>, now: Now) -> Result<FoundItem, Miss> {
         let found = self.find_live_or_lost(key, now)?;
         let header = found.header;
-        if header.has(State::ON_FLASH) && self.is_lost(found.handle, &header) {
+        if header.has(State::ON_FLASH) && self.items.is_lost(found.handle, &header) {
             self.remove_lost(key.hash.0, found);
             return Err(Miss::Absent);
         }
@@ -460,18 +410,18 @@ impl Shard {
     /// and can keep it in registers.
     #[inline(never)]
     pub(crate) fn read_at(&self, handle: ItemHandle, out: &mut Vec<u8>) {
-        self.read_value(handle, &ItemHeader::read(self.memory.at(handle)), out);
+        self.read_value(handle, &ItemHeader::read(self.items.memory.at(handle)), out);
     }
 
     /// Appends the value to `out`, decompressing it if necessary. For an item on flash, appends its flash location
     /// instead.
     pub(crate) fn read_value(&self, handle: ItemHandle, header: &ItemHeader, out: &mut Vec<u8>) {
         if !header.has(State::COMPRESSED) {
-            self.read_all_stored(handle, out);
+            self.items.read_all_stored(handle, out);
         } else if let Some(reader) = BlockReader::new(self, handle, header) {
             reader.read_all(self, out);
         } else {
-            let value = header.inline_value(self.memory.at(handle));
+            let value = header.inline_value(self.items.memory.at(handle));
             self.compression.dictionaries().decompress(value, out);
         }
     }
@@ -479,14 +429,14 @@ impl Shard {
     /// See [`Store::read`].
     #[inline(always)]
     fn settled_hit(&self, key: &HashedKey<'_>, now: Now) -> Option<Hit<'_>> {
-        let handle = self.index.at(key.seen_at);
+        let handle = self.items.index.at(key.seen_at);
         if handle.is_none() || !self.flushes.is_idle() {
             return None;
         }
         if !self.has_plain_hits && self.hit_needs_bookkeeping(key.bytes, handle, now) {
             return None;
         }
-        let chunk = self.memory.at(handle);
+        let chunk = self.items.memory.at(handle);
         let header = ItemHeader::read(chunk);
         let is_it = header.is_settled()
             && header.key_size() == key.bytes.len()
@@ -544,7 +494,7 @@ impl Shard {
         match self.find_live_or_lost(key, now) {
             Ok(found) => {
                 if found.header.has(State::ON_FLASH)
-                    && self.is_flash_miss(found.handle, fetch.flash_value)
+                    && self.items.is_flash_miss(found.handle, fetch.flash_value)
                 {
                     return Ok(Fetched::Miss(Miss::Absent));
                 }
@@ -556,7 +506,7 @@ impl Shard {
                     && let Some(found) = self.find_in_grace(key.bytes, hash)
                 {
                     if found.header.has(State::ON_FLASH)
-                        && self.is_flash_miss(found.handle, fetch.flash_value)
+                        && self.items.is_flash_miss(found.handle, fetch.flash_value)
                     {
                         return Ok(Fetched::Miss(Miss::Absent));
                     }
@@ -567,18 +517,6 @@ impl Shard {
                     _ => Ok(Fetched::Miss(miss)),
                 }
             }
-        }
-    }
-
-    /// Whether an item on flash must be treated as a miss. A caller that needs the value must already have read it from
-    /// its current flash location. For a caller that needs no value, the item is a miss only if the value is lost.
-    #[cold]
-    fn is_flash_miss(&self, handle: ItemHandle, read: FlashValue) -> bool {
-        let header = ItemHeader::read(self.memory.at(handle));
-        match read {
-            FlashValue::NotRead => true,
-            FlashValue::Read(place) => place != self.flash_place_at(handle, &header).number(),
-            FlashValue::Unneeded => self.is_lost(handle, &header),
         }
     }
 
@@ -598,20 +536,24 @@ impl Shard {
         let mut won = false;
         if fetch.recache && !before.has(State::TOKEN_SENT) {
             let short = fetch.recache_below_s.is_some_and(|below_s| {
-                let expiry = self.expiry_at(handle, &before);
+                let expiry = self.items.expiry_at(handle, &before);
                 expiry.ttl_s(now).is_some_and(|ttl_s| ttl_s < below_s)
             });
             won = short || before.has(State::STALE);
         }
         if let Some(expiry) = fetch.touch {
-            let cas = self.cas_of(&before, self.memory.at(handle));
-            fields_before = Some((self.expiry_at(handle, &before), cas));
+            let cas = self.items.cas_of(&before, self.items.memory.at(handle));
+            fields_before = Some((self.items.expiry_at(handle, &before), cas));
             handle = self.touch(handle, hash, expiry, fetch.assign_cas, now)?;
         }
         // Record that the recache token was sent only after everything that can fail, because a failed fetch is
         // retried.
         if won {
-            item::set_state(self.memory.item_header_mut(handle), State::TOKEN_SENT, true);
+            item::set_state(
+                self.items.memory.item_header_mut(handle),
+                State::TOKEN_SENT,
+                true,
+            );
         }
         let is_recorded = before.has_both_hit_flags() && before.is_accessed_at(now.uptime());
         if !fetch.no_bump && !is_recorded {
@@ -636,7 +578,7 @@ impl Shard {
 
     /// Records a hit as the policy demands: see [`OnHit`].
     pub(crate) fn bump(&mut self, handle: ItemHandle, header: &ItemHeader, now: Now) {
-        let chunk = self.memory.item_header_mut(handle);
+        let chunk = self.items.memory.item_header_mut(handle);
         if self.policy.on_hit() == OnHit::Mark {
             let flag = if header.is(Flag::FETCHED) {
                 Flag::ACTIVE
@@ -651,7 +593,7 @@ impl Shard {
         if header.idle_s(now.uptime()) > 0 {
             item::set_access(chunk, now.uptime());
             // A touch may have rewritten the item since `header` was read.
-            let header = ItemHeader::read(self.memory.at(handle));
+            let header = ItemHeader::read(self.items.memory.at(handle));
             self.change_queue(handle, header.queue());
             self.counters_of(handle, &header).moves_within_lru += 1;
         }
@@ -666,7 +608,7 @@ impl Shard {
         expiry: Expiry,
     ) -> Result<Fetched<'_>, AllocError> {
         let handle = self.create(key, expiry, fetch.assign_cas, &[], now)?;
-        let chunk = self.memory.at_mut(handle);
+        let chunk = self.items.memory.at_mut(handle);
         item::set_state(chunk, State::TOKEN_SENT, true);
         // The item is created by a fetch, which counts as its first hit unless the client asked for no LRU bump.
         item::set_flag(chunk, Flag::FETCHED, !fetch.no_bump);
@@ -676,6 +618,70 @@ impl Shard {
             won: true,
             ..Hit::new(self, handle, now)
         }))
+    }
+}
+
+impl Items {
+    /// The expiry of an item. Reads the chunk only if the item has an expiry.
+    #[inline(always)]
+    pub(crate) fn expiry_at(&self, handle: ItemHandle, header: &ItemHeader) -> Expiry {
+        if header.has_expiry() {
+            header.expiry(self.memory.at(handle))
+        } else {
+            Expiry::NEVER
+        }
+    }
+
+    /// Finds an item, which may have expired.
+    #[inline(always)]
+    pub(crate) fn find(&self, key: &[u8], hash: u64) -> Option<FoundItem> {
+        let memory = &self.memory;
+        let mut found = None;
+        let (slot, handle) = self.index.find(hash, |handle| {
+            // Prefetch the value while the key is compared.
+            memory.arena().prefetch(handle);
+            let chunk = memory.at(handle);
+            let header = ItemHeader::read(chunk);
+            found = Some(header);
+            header.key_size() == key.len() && header.key(chunk) == key
+        })?;
+        // The search stopped at the matching item, so `found` holds that item's header.
+        let header = found?;
+        Some(FoundItem {
+            slot,
+            handle,
+            header,
+        })
+    }
+
+    /// Like [`Self::find`], but first tries the slot that a prefetch saw.
+    #[inline(always)]
+    fn find_key(&self, key: &HashedKey<'_>) -> Option<FoundItem> {
+        let handle = self.index.at(key.seen_at);
+        if !handle.is_none() {
+            let chunk = self.memory.at(handle);
+            let header = ItemHeader::read(chunk);
+            if header.key_size() == key.bytes.len() && header.key(chunk) == key.bytes {
+                return Some(FoundItem {
+                    slot: key.seen_at,
+                    handle,
+                    header,
+                });
+            }
+        }
+        self.find(key.bytes, key.hash.0)
+    }
+
+    /// Whether an item on flash must be treated as a miss. A caller that needs the value must already have read it from
+    /// its current flash location. For a caller that needs no value, the item is a miss only if the value is lost.
+    #[cold]
+    fn is_flash_miss(&self, handle: ItemHandle, read: FlashValue) -> bool {
+        let header = ItemHeader::read(self.memory.at(handle));
+        match read {
+            FlashValue::NotRead => true,
+            FlashValue::Read(place) => place != self.flash_place_at(handle, &header).number(),
+            FlashValue::Unneeded => self.is_lost(handle, &header),
+        }
     }
 
     pub(crate) fn info(&self, handle: ItemHandle, now: Now) -> ItemInfo<'_> {

@@ -157,10 +157,10 @@ impl Shard {
         let remaining = pin.remaining as usize;
         let mut size = 0;
         while parts.len() <= PART_COUNT_MAX && size < remaining {
-            let (chunk, part) = self.next_part(&mut position, remaining - size);
+            let (chunk, part) = self.items.next_part(&mut position, remaining - size);
             size += part.len();
             // SAFETY: a pinned value is not changed, moved or freed, and `is_lent` keeps the pin from being released.
-            parts.push(IoSlice::new(unsafe { self.memory.lend(chunk, part) }));
+            parts.push(IoSlice::new(unsafe { self.items.memory.lend(chunk, part) }));
         }
         Some(size)
     }
@@ -171,7 +171,7 @@ impl Shard {
         let mut position = self.transfers.pins[pin.id as usize].position;
         // The position is not needed after the last byte.
         if pin.remaining > 0 {
-            self.skip_stored(&mut position, sent);
+            self.items.skip_stored(&mut position, sent);
         }
         let state = &mut self.transfers.pins[pin.id as usize];
         state.position = position;
@@ -199,14 +199,14 @@ impl Shard {
         let mut tail = state.tail;
         let mut left = state.missing as usize;
         let mut expected = state.expected(waiting);
-        let mut next = self.next_continuation(state.head, tail.last);
+        let mut next = self.items.next_continuation(state.head, tail.last);
         for _ in 0..PART_COUNT_MAX {
             let size = tail.left.min(left);
             let part = tail.offset..tail.offset + size;
             // SAFETY: a lent upload cannot be used or dropped. Its item is in no index or queue, and scans of pages
             // reach items through `linked_item`, which reads only chunk headers until it knows the kind.
             parts.push(IoSliceMut::new(unsafe {
-                self.memory.lend_mut(tail.last, part)
+                self.items.memory.lend_mut(tail.last, part)
             }));
             left -= size;
             expected = expected.saturating_sub(size);
@@ -216,9 +216,9 @@ impl Shard {
             tail = PutTail {
                 last: next,
                 offset: CONTINUATION_HEADER_SIZE,
-                left: self.room_of(next),
+                left: self.items.room_of(next),
             };
-            next = item::continuation_next(self.memory.chunk_header(next));
+            next = item::continuation_next(self.items.memory.chunk_header(next));
         }
         self.transfers.uploads.set_lent(id, true);
         true
@@ -233,7 +233,7 @@ impl Shard {
         let mut left = if is_complete { 0 } else { size };
         while left > 0 {
             if state.tail.left == 0 {
-                state.tail = self.next_tail(state.head, state.tail.last);
+                state.tail = self.items.next_tail(state.head, state.tail.last);
             }
             let taken = state.tail.left.min(left);
             state.tail.offset += taken;

@@ -19,7 +19,7 @@ use crate::compress::codec::blocks::CopiedBlock;
 use crate::compress::convert::large::read::BlockReader;
 use crate::item::{self, CONTINUATION_HEADER_SIZE, ChunkKind, ItemHeader, State};
 use crate::memory::arena::ItemHandle;
-use crate::shard::Shard;
+use crate::shard::{Items, Shard};
 use crate::slot::Exempt;
 
 /// Once this fraction of a shard's memory is pinned, each client pins one value at a time. Otherwise clients that do
@@ -152,7 +152,7 @@ impl Shard {
     #[inline(always)]
     pub(super) fn next_pin(&self, remaining: u32, is_compressed: bool) -> Pin {
         Pin {
-            shard: self.number,
+            shard: self.items.shard_number(),
             id: u32::try_from(self.transfers.pins.vacant_key()).unwrap_or(u32::MAX),
             remaining,
             allows_another: !is_compressed && self.fits_pinned_share(remaining),
@@ -162,11 +162,11 @@ impl Shard {
     #[inline(never)]
     fn fits_pinned_share(&self, size: u32) -> bool {
         self.transfers.pinned_size + u64::from(size)
-            <= self.common.memory_per_shard() / PINNED_SHARE
+            <= self.items.common.memory_per_shard() / PINNED_SHARE
     }
 
     pub(crate) fn pin_at(&mut self, handle: ItemHandle) -> Pin {
-        let chunk = self.memory.at(handle);
+        let chunk = self.items.memory.at(handle);
         let header = ItemHeader::read(chunk);
         let pin = self.next_pin(header.plain_size(chunk), header.has(State::COMPRESSED));
         self.pin_value(handle);
@@ -174,13 +174,17 @@ impl Shard {
     }
 
     pub(super) fn pin_value(&mut self, handle: ItemHandle) {
-        self.prefetch_chain(handle);
-        let header = ItemHeader::read(self.memory.at(handle));
+        self.items.prefetch_chain(handle);
+        let header = ItemHeader::read(self.items.memory.at(handle));
         let blocks = header.has(State::COMPRESSED).then(|| {
             BlockReader::new(self, handle, &header).expect("small compressed values are copied")
         });
-        item::set_state(self.memory.item_header_mut(handle), State::PINNED, true);
-        let stored_size = header.stored_size(self.memory.at(handle));
+        item::set_state(
+            self.items.memory.item_header_mut(handle),
+            State::PINNED,
+            true,
+        );
+        let stored_size = header.stored_size(self.items.memory.at(handle));
         self.transfers.pinned_size += u64::from(stored_size);
         self.transfers.pins.insert(PinState {
             position: ReadPosition::at_start(handle, &header),
@@ -199,13 +203,43 @@ impl Shard {
             pin.remaining = reader.remaining();
         } else {
             let size = pin.remaining.min(u32::try_from(max).unwrap_or(u32::MAX));
-            self.read_stored(&mut state.position, size as usize, out);
+            self.items
+                .read_stored(&mut state.position, size as usize, out);
             pin.remaining -= size;
         }
         self.transfers.pins[pin.id as usize] = state;
         block
     }
 
+    /// Releases a pin. If it was the item's last pin and the item has been replaced or deleted, frees the item.
+    pub(crate) fn unpin(&mut self, id: usize) {
+        let pins = &mut self.transfers.pins;
+        pins[id].assert_not_lent();
+        self.transfers.pinned_size -= u64::from(pins[id].stored_size);
+        let head = pins.remove(id).head();
+        if pins.iter().any(|(_, pin)| pin.head() == head) {
+            return;
+        }
+        if item::kind_of(self.items.memory.at(head)) == ChunkKind::Detached {
+            self.free_chunks(head);
+        } else {
+            item::set_state(
+                self.items.memory.item_header_mut(head),
+                State::PINNED,
+                false,
+            );
+        }
+    }
+
+    pub(super) fn unpin_all(&mut self) {
+        let pins: Vec<usize> = self.transfers.pins.iter().map(|(id, _)| id).collect();
+        for id in pins {
+            self.unpin(id);
+        }
+    }
+}
+
+impl Items {
     /// Appends the next `size` bytes of a value to `out`, as they are stored. The value must not change between calls.
     pub(crate) fn read_stored(&self, position: &mut ReadPosition, size: usize, out: &mut Vec<u8>) {
         out.reserve(size);
@@ -257,29 +291,6 @@ impl Shard {
             ItemHeader::read(chunk).first_continuation(chunk)
         } else {
             item::continuation_next(self.memory.chunk_header(chunk))
-        }
-    }
-
-    /// Releases a pin. If it was the item's last pin and the item has been replaced or deleted, frees the item.
-    pub(crate) fn unpin(&mut self, id: usize) {
-        let pins = &mut self.transfers.pins;
-        pins[id].assert_not_lent();
-        self.transfers.pinned_size -= u64::from(pins[id].stored_size);
-        let head = pins.remove(id).head();
-        if pins.iter().any(|(_, pin)| pin.head() == head) {
-            return;
-        }
-        if item::kind_of(self.memory.at(head)) == ChunkKind::Detached {
-            self.free_chunks(head);
-        } else {
-            item::set_state(self.memory.item_header_mut(head), State::PINNED, false);
-        }
-    }
-
-    pub(super) fn unpin_all(&mut self) {
-        let pins: Vec<usize> = self.transfers.pins.iter().map(|(id, _)| id).collect();
-        for id in pins {
-            self.unpin(id);
         }
     }
 }

@@ -40,21 +40,25 @@ impl Shard {
         form: ValueForm,
         now: Now,
     ) -> Result<Rewritten, AllocError> {
-        let chunk = self.memory.at(old);
+        let chunk = self.items.memory.at(old);
         let mut spec = ItemHeader::read(chunk).spec(chunk);
         spec.value_size = crate::value_size(value);
         spec.with_expiry = spec.expiry != Expiry::NEVER || !self.evicts();
-        if form == ValueForm::Compressed && !self.common.classes.stays_in_one_chunk(&spec) {
+        if form == ValueForm::Compressed && !self.items.common.classes.stays_in_one_chunk(&spec) {
             return Err(AllocError::TooLarge);
         }
         if let ValueForm::OnFlash(_) = form
-            && let Some(chunk_class) = self.common.classes.chunk_class_for(&spec)
+            && let Some(chunk_class) = self.items.common.classes.chunk_class_for(&spec)
         {
-            self.reserve_chunk(chunk_class, Slabs::chunk_class_of(&self.memory, old), now)?;
+            self.reserve_chunk(
+                chunk_class,
+                Slabs::chunk_class_of(&self.items.memory, old),
+                now,
+            )?;
         }
         let handle = self.build(&spec, key, value, now)?;
         // The shard has been locked throughout, so an item with this key is the same one, wherever it is now.
-        let Some(current) = self.find(key, hash) else {
+        let Some(current) = self.items.find(key, hash) else {
             self.free_chunks(handle);
             return Ok(Rewritten::Evicted);
         };
@@ -70,7 +74,7 @@ impl Shard {
         form: ValueForm,
         now: Now,
     ) {
-        let chunk = self.memory.item_header_mut(handle);
+        let chunk = self.items.memory.item_header_mut(handle);
         item::copy_state(chunk, &current.header);
         item::set_state(
             chunk,
@@ -94,8 +98,9 @@ impl Shard {
         form: ValueForm,
         now: Now,
     ) -> Result<Rewritten, AllocError> {
-        let queue = ItemHeader::read(self.memory.at(old)).queue();
-        let rewritten = self.replace_value(old, key, self.common.hash(key), value, form, now)?;
+        let queue = ItemHeader::read(self.items.memory.at(old)).queue();
+        let rewritten =
+            self.replace_value(old, key, self.items.common.hash(key), value, form, now)?;
         if let Rewritten::Moved(handle) = rewritten {
             self.change_queue(handle, queue);
         }

@@ -266,20 +266,20 @@ impl Store {
             };
             // The saved page may have been reassigned since the last step. In that case, restart at the first page of
             // the chunk class.
-            if walk.page.is_none() || !shard.owns(walk.page, chunk_class) {
-                walk.page = shard.slabs.newest_page(chunk_class);
+            if walk.page.is_none() || !shard.items.is_page_of(walk.page, chunk_class) {
+                walk.page = shard.items.slabs.newest_page(chunk_class);
                 walk.chunk = 0;
             }
             if walk.page.is_none() {
                 walk.chunk_classes_done += 1;
                 continue;
             }
-            let mut chunks = shard.slabs.chunks_of(&shard.memory, walk.page);
+            let mut chunks = shard.items.slabs.chunks_of(&shard.items.memory, walk.page);
             chunks.skip(walk.chunk);
             while looked < budget {
                 looked += 1;
-                let Some(handle) = chunks.next(&shard.memory) else {
-                    walk.page = Slabs::older_page(&shard.memory, walk.page);
+                let Some(handle) = chunks.next(&shard.items.memory) else {
+                    walk.page = Slabs::older_page(&shard.items.memory, walk.page);
                     walk.chunk = 0;
                     if walk.page.is_none() {
                         walk.chunk_classes_done += 1;
@@ -288,7 +288,7 @@ impl Store {
                 };
                 walk.chunk += 1;
                 if shard.is_live(handle, now) {
-                    visit(&shard.info(handle, now));
+                    visit(&shard.items.info(handle, now));
                 }
             }
         }
@@ -388,11 +388,11 @@ impl Store {
 
 impl Shard {
     fn is_live(&self, handle: ItemHandle, now: Now) -> bool {
-        let Some(header) = item::linked_item(&self.memory, handle) else {
+        let Some(header) = item::linked_item(&self.items.memory, handle) else {
             return false;
         };
-        let chunk = self.memory.at(handle);
-        !self.is_dead(&header, chunk, now) && !self.is_lost(handle, &header)
+        let chunk = self.items.memory.at(handle);
+        !self.is_dead(&header, chunk, now) && !self.items.is_lost(handle, &header)
     }
 }
 

@@ -6,7 +6,7 @@ use crate::item;
 use crate::item::{Flag, ItemHeader, ItemSpec, State};
 use crate::memory::arena::ItemHandle;
 use crate::memory::slab::Slabs;
-use crate::shard::{AllocError, Shard};
+use crate::shard::{AllocError, Items, Shard};
 
 impl Shard {
     /// Gives an item a new expiry, and a new cas if `assign_cas` is set. Returns the item's handle, which may have
@@ -20,7 +20,7 @@ impl Shard {
         assign_cas: Option<u64>,
         now: Now,
     ) -> Result<ItemHandle, AllocError> {
-        let chunk = self.memory.at(handle);
+        let chunk = self.items.memory.at(handle);
         let mut spec = ItemHeader::read(chunk).spec(chunk);
         spec.set_expiry(expiry);
         spec.assigned_cas = assign_cas.filter(|cas| *cas != 0).or(spec.assigned_cas);
@@ -36,15 +36,16 @@ impl Shard {
         spec: &ItemSpec,
         now: Now,
     ) -> Result<ItemHandle, AllocError> {
-        let header = ItemHeader::read(self.memory.at(handle));
+        let header = ItemHeader::read(self.items.memory.at(handle));
         let handle = if header.has_room_for(spec) {
-            header.set_fields(self.memory.start_mut(handle, header.key_at()), spec);
+            header.set_fields(self.items.memory.start_mut(handle, header.key_at()), spec);
             handle
         } else {
             self.rewrite(handle, hash, spec, now)?
         };
-        self.slabs
-            .record_expiry(&mut self.memory, handle, spec.expiry);
+        self.items
+            .slabs
+            .record_expiry(&mut self.items.memory, handle, spec.expiry);
         self.requeue(handle, now);
         Ok(handle)
     }
@@ -58,14 +59,19 @@ impl Shard {
         spec: &ItemSpec,
         now: Now,
     ) -> Result<ItemHandle, AllocError> {
-        let chunk = self.memory.at(handle);
+        let chunk = self.items.memory.at(handle);
         let header = ItemHeader::read(chunk);
         let key = header.key(chunk).to_vec();
         let value = header.inline_value(chunk).to_vec();
-        let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
-        let chunk_size = self.common.classes.chunk_class(chunk_class).chunk_size;
+        let chunk_class = Slabs::chunk_class_of(&self.items.memory, handle);
+        let chunk_size = self
+            .items
+            .common
+            .classes
+            .chunk_class(chunk_class)
+            .chunk_size;
         if spec.physical_size() <= chunk_size && !header.has(State::PINNED) {
-            let chunk = self.memory.at_mut(handle);
+            let chunk = self.items.memory.at_mut(handle);
             spec.write_over(chunk, &key, header.queue(), now.uptime(), header.sequence);
             let at = spec.prefix_size(false);
             chunk[at..at + value.len()].copy_from_slice(&value);
@@ -74,12 +80,14 @@ impl Shard {
         }
         // With the added fields, the item may no longer fit in a single chunk.
         let to = self.build(spec, &key, &value, now)?;
-        item::copy_state(self.memory.at_mut(to), &header);
+        item::copy_state(self.items.memory.at_mut(to), &header);
         self.link_over(to, &key, hash, now)?;
         self.totals.total_items -= 1;
         Ok(to)
     }
+}
 
+impl Items {
     /// Records an access other than a fetch, so that the item is promoted instead of evicted when it reaches the LRU
     /// tail.
     pub(crate) fn promote(&mut self, handle: ItemHandle, now: Now) {

@@ -206,8 +206,10 @@ impl Shard {
     ) -> Result<usize, AllocError> {
         let spec = self.put_spec(key, put, size);
         let (head, tail) = self.build_head(&spec, key.bytes, now)?;
-        let chunk_class = Slabs::chunk_class_of(&self.memory, head);
-        self.slabs.prefetch_next(&self.memory, chunk_class);
+        let chunk_class = Slabs::chunk_class_of(&self.items.memory, head);
+        self.items
+            .slabs
+            .prefetch_next(&self.items.memory, chunk_class);
         Ok(self.transfers.uploads.add(UploadState {
             head,
             progress_at: now.uptime(),
@@ -221,14 +223,18 @@ impl Shard {
     /// Charges the next `size` bytes of an upload to the upload budget. Returns false if they exceed it.
     fn try_charge_upload(&mut self, id: usize, size: usize) -> bool {
         let state = self.transfers.uploads.get(id);
-        let chunk = self.memory.at(state.head);
+        let chunk = self.items.memory.at(state.head);
         let received = ItemHeader::read(chunk).stored_size(chunk) - state.missing;
         let size = received.saturating_add(u32::try_from(size).unwrap_or(u32::MAX));
-        let limit = self.common.upload_size_max();
-        let allowance = self.common.memory_per_shard() / ALLOWANCE_SHARE;
-        self.transfers
-            .uploads
-            .try_reserve(id, size, &self.common.upload_budget, limit, allowance)
+        let limit = self.items.common.upload_size_max();
+        let allowance = self.items.common.memory_per_shard() / ALLOWANCE_SHARE;
+        self.transfers.uploads.try_reserve(
+            id,
+            size,
+            &self.items.common.upload_budget,
+            limit,
+            allowance,
+        )
     }
 
     /// Drops idle uploads. Returns false if there are none.
@@ -245,7 +251,7 @@ impl Shard {
             .collect();
         for id in &paused {
             let target = self.upload_target(*id);
-            let budget = &self.common.upload_budget;
+            let budget = &self.items.common.upload_budget;
             let head = self.transfers.uploads.take_item(*id, target, budget);
             self.free_chunks(head);
         }
@@ -253,7 +259,7 @@ impl Shard {
     }
 
     pub(crate) fn upload_key(&self, id: usize) -> Vec<u8> {
-        let chunk = self.memory.at(self.transfers.upload_head(id));
+        let chunk = self.items.memory.at(self.transfers.upload_head(id));
         ItemHeader::read(chunk).key(chunk).to_vec()
     }
 
@@ -261,7 +267,7 @@ impl Shard {
         if let Some(target) = self.transfers.uploads.dropped_target(id) {
             return target.clone();
         }
-        let chunk = self.memory.at(self.transfers.upload_head(id));
+        let chunk = self.items.memory.at(self.transfers.upload_head(id));
         let header = ItemHeader::read(chunk);
         UploadTarget {
             key: header.key(chunk).into(),
@@ -316,27 +322,27 @@ impl Shard {
         }
         let mut last = state.tail.last;
         let mut ready = state.tail.left;
-        let item_count = self.index.len();
+        let item_count = self.items.index.len();
         for _ in 1..part_count {
-            if ready >= expected || item_count - self.index.len() >= RESERVE_EVICTIONS_MAX {
+            if ready >= expected || item_count - self.items.index.len() >= RESERVE_EVICTIONS_MAX {
                 break;
             }
-            if self.next_continuation(state.head, last).is_none() {
+            if self.items.next_continuation(state.head, last).is_none() {
                 let missing = state.missing as usize - ready;
                 match self.extend(state.head, last, expected - ready, missing, now) {
                     Err(AllocError::PagePending) if ready >= RESERVED_SIZE_MIN => break,
                     result => result?,
                 }
             }
-            last = self.next_continuation(state.head, last);
-            ready += self.room_of(last);
+            last = self.items.next_continuation(state.head, last);
+            ready += self.items.room_of(last);
         }
         Ok(())
     }
 
     /// Ends an upload and returns its detached item, or `NONE` if it was dropped.
     pub(crate) fn take_upload(&mut self, id: usize) -> ItemHandle {
-        let budget = &self.common.upload_budget;
+        let budget = &self.items.common.upload_budget;
         self.transfers.uploads.remove(id, budget).head
     }
 
@@ -376,18 +382,18 @@ impl Shard {
             state.missing, 0,
             "an upload is finished when all of it is there"
         );
-        let chunk = self.memory.at(state.head);
+        let chunk = self.items.memory.at(state.head);
         let header = ItemHeader::read(chunk);
         let bytes = header.key(chunk).to_vec();
         let key = &HashedKey::new(&bytes, state.hash);
         let value_size = header.stored_size(chunk);
         let put = state.put;
-        let size = self.logical_size(&header, chunk);
-        let class = self.common.classes.class_of(size);
+        let size = self.items.logical_size(&header, chunk);
+        let class = self.items.common.classes.class_of(size);
         #[cfg(any(test, fuzzing))]
         self.set_interference_target(key.bytes);
         let old = self.find_for_put(key, &put, now);
-        match self.check_condition(&put, old) {
+        match self.items.check_condition(&put, old) {
             PutDecision::Refuse(status) => {
                 self.abort_upload(id);
                 Ok(PutReply::rejected(status, value_size, class))
@@ -400,16 +406,16 @@ impl Shard {
             PutDecision::Store { stale } => {
                 let mut spec = self.put_spec(key, &put, value_size);
                 if stale && let Some(old) = old {
-                    spec.set_expiry(self.expiry_at(old.handle, &old.header));
+                    spec.set_expiry(self.items.expiry_at(old.handle, &old.header));
                 }
-                if old.is_none() && !self.index.has_room_in_bucket(key.hash.0) {
+                if old.is_none() && !self.items.index.has_room_in_bucket(key.hash.0) {
                     // Free memory for the index while the request can still be retried.
                     self.reserve_index(now)?;
                 }
                 // Take a new write sequence number, so that the item is newer than everything that was stored during
                 // the upload.
-                let sequence = self.next_sequence();
-                let chunk = self.memory.at_mut(state.head);
+                let sequence = self.items.next_sequence();
+                let chunk = self.items.memory.at_mut(state.head);
                 header.set_fields(chunk, &spec);
                 item::set_sequence(chunk, sequence);
                 item::set_access(chunk, now.uptime());
@@ -420,7 +426,7 @@ impl Shard {
                 }
                 self.take_upload(id);
                 match self.link_over(state.head, key.bytes, key.hash.0, now) {
-                    Ok(()) => Ok(self.stored(state.head, class)),
+                    Ok(()) => Ok(self.items.stored_reply(state.head, class)),
                     Err(_) => {
                         let put = Put {
                             drop_on_failure: true,

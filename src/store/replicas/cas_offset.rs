@@ -25,8 +25,9 @@ impl Store {
         };
         for slot in &self.slots {
             let mut shard = slot.lock_without_flush(Exempt::Restore);
-            shard.sequence += skip;
-            shard.restored_sequence = shard.sequence;
+            let sequence = shard.items.sequence() + skip;
+            shard.items.advance_sequence_to(sequence);
+            shard.restored_sequence = shard.items.sequence();
         }
     }
 }

@@ -81,19 +81,19 @@ impl Shard {
         let mut bucket_count = 0;
         let mut progress = Progress::More;
         while progress.has_more() && bucket_count + handles.len() < STEP_COUNT {
-            progress = self.scan_bucket(cursor, |handle| {
-                self.memory.arena().prefetch_key(handle);
+            progress = self.items.scan_bucket(cursor, |handle| {
+                self.items.memory.arena().prefetch_key(handle);
                 handles.push(handle);
             });
             bucket_count += 1;
         }
         let mut stamps = Vec::with_capacity(handles.len());
         for handle in handles {
-            let chunk = self.memory.at(handle);
+            let chunk = self.items.memory.at(handle);
             let header = ItemHeader::read(chunk);
             if self.is_served(handle, &header, now) {
                 keys.push(header.key(chunk));
-                stamps.push(self.stamp_of(&header));
+                stamps.push(self.items.stamp_of(&header));
             }
         }
         stamps

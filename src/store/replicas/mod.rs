@@ -33,7 +33,7 @@ use super::item::{self, ItemHeader};
 use super::memory::arena::ItemHandle;
 use super::memory::ids::PageId;
 use super::memory::slab::Slabs;
-use super::shard::{FoundItem, Shard};
+use super::shard::{FoundItem, Items, Shard};
 use super::slot::Exempt;
 
 /// When an item was written, and by whom.
@@ -110,7 +110,7 @@ impl Store {
         let serial = self.newest_sequence();
         for slot in &self.slots {
             let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
-            shard.sequence = shard.sequence.max(serial);
+            shard.items.advance_sequence_to(serial);
         }
         serial
     }
@@ -121,8 +121,8 @@ impl Store {
     pub fn stamp(&self, key: &HashedKey<'_>, now: Now) -> Option<(ItemStamp, Option<u32>)> {
         let shard = self.slot(key.hash).lock(now);
         let found = shard.peek_live(key, now)?;
-        let expiry = shard.expiry_at(found.handle, &found.header);
-        Some((shard.stamp_of(&found.header), expiry.ttl_s(now)))
+        let expiry = shard.items.expiry_at(found.handle, &found.header);
+        Some((shard.items.stamp_of(&found.header), expiry.ttl_s(now)))
     }
 
     /// Like [`Self::put`], but the item is a replica from the moment that it is visible.
@@ -166,7 +166,7 @@ impl Store {
             return false;
         };
         shard.clear_mark(found.handle);
-        if shard.is_flushed(shard.memory.at(found.handle)) {
+        if shard.is_flushed(shard.items.memory.at(found.handle)) {
             shard.restamp(found.handle);
         }
         true
@@ -207,24 +207,16 @@ impl Shard {
         );
     }
 
-    #[inline]
-    pub(super) fn stamp_of(&self, header: &ItemHeader) -> ItemStamp {
-        ItemStamp {
-            serial: self.sequence_of(header.sequence),
-            is_replica: header.is_replica(),
-        }
-    }
-
     /// Records that a client has changed a linked item in place: gives it a new write sequence number, and clears its
     /// mark.
     pub(super) fn restamp(&mut self, handle: ItemHandle) {
         self.clear_mark(handle);
-        let sequence = self.next_sequence();
-        item::set_sequence(self.memory.item_header_mut(handle), sequence);
+        let sequence = self.items.next_sequence();
+        item::set_sequence(self.items.memory.item_header_mut(handle), sequence);
     }
 
     fn clear_mark(&mut self, handle: ItemHandle) {
-        let chunk = self.memory.item_header_mut(handle);
+        let chunk = self.items.memory.item_header_mut(handle);
         self.replicas.linked -= u64::from(ItemHeader::read(chunk).is_replica());
         item::set_replica(chunk, false);
     }
@@ -234,43 +226,43 @@ impl Shard {
         // The header of a replica with an empty key would look like a free chunk. No protocol allows such a key.
         if reply.status == PutStatus::Stored
             && !key.bytes.is_empty()
-            && let Some(found) = self.find(key.bytes, key.hash.0)
+            && let Some(found) = self.items.find(key.bytes, key.hash.0)
         {
-            item::set_replica(self.memory.item_header_mut(found.handle), true);
+            item::set_replica(self.items.memory.item_header_mut(found.handle), true);
             self.replicas.linked += 1;
         }
     }
 
     /// Like [`Self::find_live`], but frees nothing and changes no counter.
     pub(super) fn peek_live(&self, key: &HashedKey<'_>, now: Now) -> Option<FoundItem> {
-        let found = self.find(key.bytes, key.hash.0)?;
+        let found = self.items.find(key.bytes, key.hash.0)?;
         self.is_served(found.handle, &found.header, now)
             .then_some(found)
     }
 
     /// Whether a linked item is live. Unlike for [`Self::is_dead`], an item in its grace period is not.
     fn is_served(&self, handle: ItemHandle, header: &ItemHeader, now: Now) -> bool {
-        let chunk = self.memory.at(handle);
+        let chunk = self.items.memory.at(handle);
         !header.expiry(chunk).is_past(now)
             && !self.is_flushed(chunk)
-            && !self.is_lost(handle, header)
+            && !self.items.is_lost(handle, header)
     }
 
     /// Frees all replicas, before the memory file is saved.
     pub(super) fn free_replicas(&mut self) {
-        for chunk_class in self.chunk_class_ids() {
+        for chunk_class in self.items.chunk_class_ids() {
             // The pages are listed first, because freeing a large value can release any of them.
             let mut pages = Vec::new();
-            let mut page = self.slabs.oldest_page(chunk_class);
+            let mut page = self.items.slabs.oldest_page(chunk_class);
             while !page.is_none() {
                 pages.push(page);
-                page = Slabs::newer_page(&self.memory, page);
+                page = Slabs::newer_page(&self.items.memory, page);
             }
             for page in pages {
                 if self.replicas.linked == 0 {
                     return;
                 }
-                if self.owns(page, chunk_class) {
+                if self.items.is_page_of(page, chunk_class) {
                     self.free_replicas_in(page);
                 }
             }
@@ -279,18 +271,31 @@ impl Shard {
 
     fn free_replicas_in(&mut self, page: PageId) {
         let mut replicas = Vec::new();
-        for handle in self.used_chunks(page) {
-            if item::linked_item(&self.memory, handle).is_some_and(|header| header.is_replica()) {
-                let hash = self.hash_at(handle);
-                self.index.prefetch_line(hash);
+        for handle in self.items.used_chunks(page) {
+            if item::linked_item(&self.items.memory, handle)
+                .is_some_and(|header| header.is_replica())
+            {
+                let hash = self.items.hash_at(handle);
+                self.items.index.prefetch_line(hash);
                 replicas.push((hash, handle));
             }
         }
         for (hash, handle) in replicas {
-            let slot = self.slot_of(hash, handle);
-            self.index
+            let slot = self.items.slot_of(hash, handle);
+            self.items
+                .index
                 .remove(hash, slot.expect("a linked item is in the index"));
             self.unlink(handle);
+        }
+    }
+}
+
+impl Items {
+    #[inline]
+    pub(super) fn stamp_of(&self, header: &ItemHeader) -> ItemStamp {
+        ItemStamp {
+            serial: self.sequence_of(header.sequence),
+            is_replica: header.is_replica(),
         }
     }
 }

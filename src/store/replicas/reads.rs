@@ -197,7 +197,7 @@ impl Shard {
     #[cold]
     #[inline(never)]
     fn is_report_due_at(&self, handle: ItemHandle, now: Now) -> bool {
-        self.is_report_due(handle, &ItemHeader::read(self.memory.at(handle)), now)
+        self.is_report_due(handle, &ItemHeader::read(self.items.memory.at(handle)), now)
     }
 
     /// `before` is the item's header before the hit.
@@ -205,10 +205,10 @@ impl Shard {
         let Some(tracker) = &self.reads else {
             return false;
         };
-        let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
+        let chunk_class = Slabs::chunk_class_of(&self.items.memory, handle);
         let is_due = !before.is(Flag::FETCHED)
             || before.idle_s(now.uptime()) > tracker.elapsed_s(chunk_class, before, now);
-        let chunk = self.memory.at(handle);
+        let chunk = self.items.memory.at(handle);
         is_due && tracker.tracks(ItemHeader::read(chunk).key(chunk))
     }
 
@@ -220,11 +220,11 @@ impl Shard {
         }
         // Date the hit to the end of the previous interval, so that the next hit is due as well.
         if let Some(tracker) = &self.reads {
-            let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
+            let chunk_class = Slabs::chunk_class_of(&self.items.memory, handle);
             let elapsed_s = tracker.elapsed_s(chunk_class, &before, now);
             let idle_s = before.idle_s(now.uptime()).min(elapsed_s + 1);
             item::set_access(
-                self.memory.item_header_mut(handle),
+                self.items.memory.item_header_mut(handle),
                 accessed_at(idle_s, now),
             );
         }
@@ -235,10 +235,13 @@ impl Shard {
         let Some(tracker) = self.reads.as_mut().filter(|tracker| tracker.has_room()) else {
             return false;
         };
-        let chunk = self.memory.at(handle);
+        let chunk = self.items.memory.at(handle);
         tracker.keys.push(ItemHeader::read(chunk).key(chunk));
         if tracker.keys.len() == 1 {
-            self.common.reporting_shards.insert(self.number);
+            self.items
+                .common
+                .reporting_shards
+                .insert(self.items.shard_number());
         }
         true
     }
@@ -247,7 +250,11 @@ impl Shard {
         self.bump(handle, header, now);
         if self.policy.on_hit() == OnHit::Mark {
             // One refresh may stand for many hits, so it has the effect of a second hit.
-            item::set_flag(self.memory.item_header_mut(handle), Flag::ACTIVE, true);
+            item::set_flag(
+                self.items.memory.item_header_mut(handle),
+                Flag::ACTIVE,
+                true,
+            );
         }
     }
 }

@@ -144,7 +144,11 @@ fn the_mark_is_independent_of_chunks_above_32_kib() {
     set(&store, b"own", &large, NOW);
     set_replica(&store, b"replica", &large, NOW);
     for (key, is_replica) in [(&b"own"[..], false), (b"replica", true)] {
-        let found = store.lock(0, NOW).find(key, store.hash(key).0).unwrap();
+        let found = store
+            .lock(0, NOW)
+            .items
+            .find(key, store.hash(key).0)
+            .unwrap();
         assert!(found.header.inline_size() >= 1 << 15);
         assert_eq!(found.header.is_replica(), is_replica);
         assert!(value(&store, key, NOW).unwrap() == large);

@@ -91,13 +91,18 @@ impl Shard {
     /// Total size of all items as the simulation counts it. That is the uncompressed size, because the simulation does
     /// not see background compression.
     fn used_size(&self) -> u64 {
-        let chunks = self.chunk_class_ids().map(|chunk_class| {
-            let size = self.common.classes.chunk_class(chunk_class).chunk_size;
-            self.slabs.chunk_class(chunk_class).used * size as u64
+        let chunks = self.items.chunk_class_ids().map(|chunk_class| {
+            let size = self
+                .items
+                .common
+                .classes
+                .chunk_class(chunk_class)
+                .chunk_size;
+            self.items.slabs.chunk_class(chunk_class).used * size as u64
         });
         chunks.sum::<u64>()
             + self.compression.saved_bytes()
-            + self.index.len() as u64 * u64::from(INDEX_SIZE)
+            + self.items.index.len() as u64 * u64::from(INDEX_SIZE)
     }
 
     /// Records an access to a sampled key. Call it after the operation.
@@ -129,19 +134,20 @@ impl Shard {
     #[inline(never)]
     pub(super) fn record_prefetched_read(&mut self, key: &HashedKey<'_>) {
         if self.sampling.has_room() {
-            let handle = self.index.at(key.seen_at);
+            let handle = self.items.index.at(key.seen_at);
             self.record_item_access(key.hash, handle, AccessKind::Read);
         }
     }
 
     fn record_item_access(&mut self, hash: KeyHash, handle: ItemHandle, kind: AccessKind) {
-        let chunk = self.memory.at(handle);
+        let chunk = self.items.memory.at(handle);
         let header = ItemHeader::read(chunk);
         let expiry = header.expiry(chunk);
         let saved = header.plain_size(chunk) - header.stored_size(chunk);
         self.sampling.record(SampledAccess {
             hash,
             size: self
+                .items
                 .memory_size(handle, &header)
                 .saturating_add(saved + INDEX_SIZE),
             expiry,
@@ -168,7 +174,7 @@ impl Shard {
 
     /// Records a full flush. Only the first shard does so, because the simulation is shared.
     pub(super) fn record_sampled_flush(&mut self) {
-        if self.number == 0 {
+        if self.items.shard_number() == 0 {
             self.sampling
                 .record_without_item(KeyHash(0), AccessKind::FlushAll);
         }

@@ -49,7 +49,7 @@ use super::index::scan::ScanCursor;
 use super::item::{self, Flag, ItemHeader, Queue, State};
 use super::memory::arena::ItemHandle;
 use super::progress::Progress;
-use super::shard::Shard;
+use super::shard::{Items, Shard};
 use compression::{Contents, SEGMENT_HEADER_SIZE};
 use format::{BLOCK_SIZE, BLOCK_SIZE_MAX, Blocks, HEAD_SIZE_MAX, RecordKind};
 
@@ -280,7 +280,7 @@ impl Store {
         };
         for slot in &self.slots {
             let shard = slot.lock(now);
-            end.sequence = end.sequence.max(shard.sequence);
+            end.sequence = end.sequence.max(shard.items.sequence());
             end.flushed.push(shard.flushes.flushed_sequence());
             if let Some(due_at) = shard.flushes.scheduled_at() {
                 let at = now.unix_of(due_at.seconds());
@@ -313,14 +313,16 @@ impl Shard {
         gathered: &mut Gathered,
     ) -> Progress {
         let mut handles = std::mem::take(&mut gathered.handles);
-        let progress = self.scan_bucket(cursor, |handle| handles.push(handle));
+        let progress = self
+            .items
+            .scan_bucket(cursor, |handle| handles.push(handle));
         for handle in handles.drain(..) {
-            let chunk = self.memory.at(handle);
+            let chunk = self.items.memory.at(handle);
             let header = ItemHeader::read(chunk);
             if header.is_replica() || self.is_dead(&header, chunk, now) {
                 continue;
             }
-            let mut head = self.head_of(&header, chunk, now);
+            let mut head = self.items.snapshot_header(&header, chunk, now);
             let elapsed_s = now.uptime().since_s(gathered.began_at);
             head.idle_s = head.idle_s.saturating_sub(elapsed_s);
             // A value that needs a dictionary cannot be pinned, and a large one must not be decompressed here.
@@ -350,37 +352,12 @@ impl Shard {
         progress
     }
 
-    fn head_of(&self, header: &ItemHeader, chunk: &[u8], now: Now) -> SnapshotHeader {
-        let mut flags = ItemFlags::of_queue(header.queue() as u8);
-        flags.add(ItemFlags::BINARY_KEY, header.has(State::BINARY_KEY));
-        flags.add(ItemFlags::STALE, header.has(State::STALE));
-        flags.add(ItemFlags::TOKEN_SENT, header.has(State::TOKEN_SENT));
-        flags.add(ItemFlags::FETCHED, header.is(Flag::FETCHED));
-        flags.add(ItemFlags::ACTIVE, header.is(Flag::ACTIVE));
-        flags.add(ItemFlags::ON_FLASH, header.has(State::ON_FLASH));
-        let expiry_unix_s = match Uptime::of_expiry(header.expiry(chunk)) {
-            None => 0,
-            // The conversion fails only for a time before 1970, and no live item expires that early.
-            Some(at) => u64::try_from(now.unix_of(at.seconds())).unwrap_or(1),
-        };
-        SnapshotHeader {
-            flags,
-            key_size: u8::try_from(header.key_size()).expect("the key size is an 8-bit field"),
-            value_size: header.plain_size(chunk),
-            client_flags: header.client_flags(chunk),
-            expiry_unix_s,
-            idle_s: header.idle_s(now.uptime()),
-            sequence: self.sequence_of(header.sequence),
-            assigned_cas: header.assigned_cas(chunk).unwrap_or(0),
-        }
-    }
-
     /// Whether a restored item can keep this write sequence number from the snapshot.
     fn can_restore_sequence(&self, sequence: u64) -> bool {
         #[expect(clippy::cast_possible_truncation, reason = "the low half is wanted")]
         let low = sequence as u32;
         // A write sequence number up to the last full flush would make the item look flushed.
-        self.sequence_of(low) == sequence && sequence > self.flushes.flushed_sequence()
+        self.items.sequence_of(low) == sequence && sequence > self.flushes.flushed_sequence()
     }
 
     /// Restores the state of an item that was just stored from a snapshot: write sequence number if possible, time of
@@ -392,7 +369,7 @@ impl Shard {
         idle_s: u32,
         started_at: Uptime,
     ) {
-        let Some(found) = self.find(key.bytes, key.hash.0) else {
+        let Some(found) = self.items.find(key.bytes, key.hash.0) else {
             // The item has been evicted since it was stored.
             return;
         };
@@ -401,7 +378,7 @@ impl Shard {
         #[expect(clippy::cast_possible_truncation, reason = "the low half is wanted")]
         let low = head.sequence as u32;
         let has_sequence = self.can_restore_sequence(head.sequence);
-        let chunk = self.memory.item_header_mut(handle);
+        let chunk = self.items.memory.item_header_mut(handle);
         if has_sequence {
             item::set_sequence(chunk, low);
         }
@@ -426,8 +403,35 @@ impl Shard {
         let Some(&wanted @ (Queue::Warm | Queue::Cold)) = Queue::ALL.get(usize::from(queue)) else {
             return;
         };
-        if ItemHeader::read(self.memory.at(handle)).queue() == Queue::Hot {
+        if ItemHeader::read(self.items.memory.at(handle)).queue() == Queue::Hot {
             self.change_queue(handle, wanted);
+        }
+    }
+}
+
+impl Items {
+    fn snapshot_header(&self, header: &ItemHeader, chunk: &[u8], now: Now) -> SnapshotHeader {
+        let mut flags = ItemFlags::of_queue(header.queue() as u8);
+        flags.add(ItemFlags::BINARY_KEY, header.has(State::BINARY_KEY));
+        flags.add(ItemFlags::STALE, header.has(State::STALE));
+        flags.add(ItemFlags::TOKEN_SENT, header.has(State::TOKEN_SENT));
+        flags.add(ItemFlags::FETCHED, header.is(Flag::FETCHED));
+        flags.add(ItemFlags::ACTIVE, header.is(Flag::ACTIVE));
+        flags.add(ItemFlags::ON_FLASH, header.has(State::ON_FLASH));
+        let expiry_unix_s = match Uptime::of_expiry(header.expiry(chunk)) {
+            None => 0,
+            // The conversion fails only for a time before 1970, and no live item expires that early.
+            Some(at) => u64::try_from(now.unix_of(at.seconds())).unwrap_or(1),
+        };
+        SnapshotHeader {
+            flags,
+            key_size: u8::try_from(header.key_size()).expect("the key size is an 8-bit field"),
+            value_size: header.plain_size(chunk),
+            client_flags: header.client_flags(chunk),
+            expiry_unix_s,
+            idle_s: header.idle_s(now.uptime()),
+            sequence: self.sequence_of(header.sequence),
+            assigned_cas: header.assigned_cas(chunk).unwrap_or(0),
         }
     }
 }

@@ -114,16 +114,16 @@ impl Overflow {
         let mut free = 0;
         for slot in &store.slots {
             let shard = slot.lock_without_flush(Exempt::Restore);
-            for chunk_class in shard.chunk_class_ids() {
+            for chunk_class in shard.items.chunk_class_ids() {
                 let chunk_size = store.common.classes.chunk_class(chunk_class).chunk_size as u64;
-                used += shard.slabs.chunk_class(chunk_class).used * chunk_size;
-                free += shard.slabs.free_chunks(chunk_class) * chunk_size;
+                used += shard.items.slabs.chunk_class(chunk_class).used * chunk_size;
+                free += shard.items.slabs.free_chunks(chunk_class) * chunk_size;
             }
             let mut cursor = ScanCursor::default();
             for _ in 0..SAMPLED_BUCKETS.div_ceil(store.slots.len()) {
-                let progress = shard.scan_bucket(&mut cursor, |handle| {
-                    let header = ItemHeader::read(shard.memory.at(handle));
-                    let size = u64::from(shard.memory_size(handle, &header));
+                let progress = shard.items.scan_bucket(&mut cursor, |handle| {
+                    let header = ItemHeader::read(shard.items.memory.at(handle));
+                    let size = u64::from(shard.items.memory_size(handle, &header));
                     sample.push((shard.recency_at(handle, self.started_at), size));
                 });
                 if progress.is_done() {
@@ -164,13 +164,13 @@ impl Overflow {
 
 impl Shard {
     fn recency_at(&self, handle: ItemHandle, started_at: Uptime) -> Recency {
-        let chunk = self.memory.at(handle);
+        let chunk = self.items.memory.at(handle);
         let header = ItemHeader::read(chunk);
         Recency {
             is_protected: self.policy.keeps_permanent_items()
                 && header.expiry(chunk) == Expiry::NEVER,
             used_s: u32::MAX - header.idle_s(started_at.plus_s(HORIZON_S)),
-            sequence: self.sequence_of(header.sequence),
+            sequence: self.items.sequence_of(header.sequence),
         }
     }
 
@@ -196,17 +196,17 @@ impl Shard {
         now: Now,
     ) -> u64 {
         let mut handles = Vec::new();
-        self.scan_bucket(cursor, |handle| {
+        self.items.scan_bucket(cursor, |handle| {
             if self.recency_at(handle, started_at) < cutoff {
                 handles.push(handle);
             }
         });
         let mut deleted = 0;
         for handle in handles {
-            let chunk = self.memory.at(handle);
+            let chunk = self.items.memory.at(handle);
             let header = ItemHeader::read(chunk);
             deleted += u64::from(!self.is_dead(&header, chunk, now));
-            if let Some((hash, found)) = self.find_at(handle, header) {
+            if let Some((hash, found)) = self.items.find_at(handle, header) {
                 self.remove(hash, found);
             }
         }

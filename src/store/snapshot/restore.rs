@@ -433,7 +433,7 @@ impl Store {
         let sequence = shift.end.sequence.saturating_add(since);
         for slot in &self.slots {
             let mut shard = slot.lock_without_flush(Exempt::Restore);
-            shard.sequence = shard.sequence.max(sequence);
+            shard.items.advance_sequence_to(sequence);
         }
     }
 
@@ -441,7 +441,7 @@ impl Store {
     pub fn end_restore_of(&self, shift: &TimeShift, now: Now) {
         for slot in &self.slots {
             let mut shard = slot.lock(now);
-            shard.restored_sequence = shard.sequence;
+            shard.restored_sequence = shard.items.sequence();
         }
         let at_s = shift.end.flush_at_unix_s;
         if at_s != 0 {
@@ -465,18 +465,19 @@ impl Store {
 impl Shard {
     fn expire_earlier(&mut self, cursor: &mut ScanCursor, by_s: u32, now: Now) {
         let mut handles = Vec::new();
-        self.scan_bucket(cursor, |handle| handles.push(handle));
+        self.items
+            .scan_bucket(cursor, |handle| handles.push(handle));
         for handle in handles {
-            let chunk = self.memory.at(handle);
+            let chunk = self.items.memory.at(handle);
             let header = ItemHeader::read(chunk);
             let expiry_s = header.expiry(chunk).uptime_s();
             if expiry_s <= FIRST_UPTIME_S
-                || self.sequence_of(header.sequence) > self.restored_sequence
+                || self.items.sequence_of(header.sequence) > self.restored_sequence
             {
                 continue;
             }
             let expiry = Expiry::at(expiry_s.saturating_sub(by_s).max(FIRST_UPTIME_S));
-            let hash = self.common.hash(header.key(chunk));
+            let hash = self.items.common.hash(header.key(chunk));
             // Cannot fail: the item already has an expiry field, so no memory is needed.
             let _ = self.touch(handle, hash, expiry, None, now);
         }

@@ -120,7 +120,7 @@ impl Store {
 
 impl Shard {
     pub(crate) fn free_unless_in_grace(&mut self, hash: u64, found: FoundItem, now: Now) {
-        let chunk = self.memory.at(found.handle);
+        let chunk = self.items.memory.at(found.handle);
         if self.is_dead(&found.header, chunk, now) {
             self.free_expired(hash, found);
         }
@@ -132,7 +132,7 @@ impl Shard {
         self.grace
             .config
             .as_ref()
-            .and_then(|_| self.find(key, hash))
+            .and_then(|_| self.items.find(key, hash))
     }
 
     /// Finds the item that a put is checked against. A cas may also replace an item in its grace period. Otherwise a
@@ -178,7 +178,7 @@ impl Shard {
             }
             GraceRole::Recacher => !is_computed,
         };
-        let chunk = self.memory.item_header_mut(handle);
+        let chunk = self.items.memory.item_header_mut(handle);
         item::set_state(chunk, State::STALE, true);
         if won && !is_computed {
             item::set_state(chunk, State::TOKEN_SENT, true);

@@ -82,13 +82,15 @@ impl Shard {
             return;
         };
         hostile.allocations += 1;
-        let draw = self.common.hash(&hostile.allocations.to_le_bytes()) % 8;
-        if let Some(found) = self.find(&hostile.key, self.common.hash(&hostile.key))
-            && item::kind_of(self.memory.at(found.handle)) == ChunkKind::Linked
+        let draw = self.items.common.hash(&hostile.allocations.to_le_bytes()) % 8;
+        if let Some(found) = self
+            .items
+            .find(&hostile.key, self.items.common.hash(&hostile.key))
+            && item::kind_of(self.items.memory.at(found.handle)) == ChunkKind::Linked
             && !found.header.has(State::PINNED)
-            && !self.is_dead(&found.header, self.memory.at(found.handle), now)
+            && !self.is_dead(&found.header, self.items.memory.at(found.handle), now)
         {
-            let chunk_class = Slabs::chunk_class_of(&self.memory, found.handle);
+            let chunk_class = Slabs::chunk_class_of(&self.items.memory, found.handle);
             let counts = &mut hostile.interferences;
             match draw {
                 0..3 => {
@@ -110,7 +112,9 @@ impl Shard {
 
     /// Returns whether the item was compressed.
     fn compress_now(&mut self, found: &FoundItem, key: &[u8], now: Now) -> bool {
-        let value = found.header.inline_value(self.memory.at(found.handle));
+        let value = found
+            .header
+            .inline_value(self.items.memory.at(found.handle));
         let Some(dictionary) = self.compression.dictionaries().get(0) else {
             return false;
         };
@@ -133,10 +137,13 @@ impl Shard {
     }
 
     fn poison_if_free(&mut self, handle: ItemHandle, chunk_class: ChunkClassId) {
-        if self.slabs.is_chunk(&self.memory, handle, chunk_class)
-            && item::kind_of(self.memory.chunk_header(handle)) == ChunkKind::Free
+        if self
+            .items
+            .slabs
+            .is_chunk(&self.items.memory, handle, chunk_class)
+            && item::kind_of(self.items.memory.chunk_header(handle)) == ChunkKind::Free
         {
-            self.memory.at_mut(handle)[FREE_LINK_SIZE..].fill(0xa5);
+            self.items.memory.at_mut(handle)[FREE_LINK_SIZE..].fill(0xa5);
         }
     }
 }

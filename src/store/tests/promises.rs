@@ -375,7 +375,7 @@ impl Cache {
     fn compressed(&self, items: Items) -> usize {
         let is_compressed = |key: &[u8; 8]| {
             let hash = self.store.hash(key);
-            let found = self.store.slot(hash).inspect().find(key, hash.0);
+            let found = self.store.slot(hash).inspect().items.find(key, hash.0);
             found.is_some_and(|found| found.header.has(State::COMPRESSED))
         };
         items.map(key).filter(is_compressed).count()

@@ -42,7 +42,7 @@ use super::memory::geometry::Geometry;
 use super::memory::ids::{ChunkClassId, PageId};
 use super::memory::slab;
 use super::memory::slab::Slabs;
-use super::shard::LinkChange;
+use super::shard::{Items, LinkChange};
 use super::shard::{Shard, hash_of};
 use super::slot::Exempt;
 use super::{Build, Store, StoreConfig, StoreMemory};
@@ -301,25 +301,25 @@ impl Shard {
     pub(super) fn save(&mut self) -> SavedShard {
         self.abort_transfers();
         let mut saved = SavedShard {
-            sequence: self.sequence,
+            sequence: self.items.sequence(),
             flushed: self.flushes.flushed_sequence(),
             flush_at_s: self.flushes.scheduled_at().map_or(0, Uptime::seconds),
-            buckets: self.index.buckets(),
+            buckets: self.items.index.buckets(),
             ..SavedShard::default()
         };
-        for chunk_class in self.chunk_class_ids() {
-            let mut page = self.slabs.oldest_page(chunk_class);
+        for chunk_class in self.items.chunk_class_ids() {
+            let mut page = self.items.slabs.oldest_page(chunk_class);
             while !page.is_none() {
-                let checksum = self.checksum(page);
+                let checksum = self.items.page_checksum(page);
                 saved.pages.push(SavedPage {
                     page,
                     chunk_class,
                     checksum,
                 });
-                page = Slabs::newer_page(&self.memory, page);
+                page = Slabs::newer_page(&self.items.memory, page);
             }
             for queue in Queue::ALL {
-                let queues = &self.queues[chunk_class];
+                let queues = &self.items.queues[chunk_class];
                 if queues.count(queue) != 0 {
                     saved.queues.push(SavedQueue {
                         chunk_class,
@@ -343,32 +343,43 @@ impl Shard {
         fresh_at: usize,
     ) -> Result<(), Corruption> {
         // Adopting a page twice would hand out chunks that are in use.
-        assert_eq!(self.data_pages(), 0, "only an empty shard can be restored");
-        let common = std::sync::Arc::clone(&self.common);
+        assert_eq!(
+            self.items.data_pages(),
+            0,
+            "only an empty shard can be restored"
+        );
+        let common = std::sync::Arc::clone(&self.items.common);
         let take = |memory: &mut _| common.pool.take(memory);
         if !self
+            .items
             .index
-            .try_grow_empty(&mut self.memory, saved.buckets, take)
+            .try_grow_empty(&mut self.items.memory, saved.buckets, take)
         {
             return Err(Corruption::NoMemory);
         }
-        self.sequence = saved.sequence;
+        self.items.advance_sequence_to(saved.sequence);
         self.restored_sequence = saved.sequence;
         self.flushes
             .restore(saved.flushed, Uptime::at(saved.flush_at_s));
-        let mut linked = self.queues.with_each(0_u64);
+        let mut linked = self.items.queues.with_each(0_u64);
         let mut continuations = 0_u64;
         // Adopt all pages first, because the chunks of a large value may be in any of them.
         for page in &saved.pages {
             if !linked.has(page.chunk_class) {
                 return Err(Corruption::Description);
             }
-            if self.checksum(page.page) != page.checksum {
+            if self.items.page_checksum(page.page) != page.checksum {
                 return Err(Corruption::Page);
             }
             let counts = self
+                .items
                 .slabs
-                .adopt_page(&mut self.memory, page.chunk_class, page.page, fresh_at)
+                .adopt_page(
+                    &mut self.items.memory,
+                    page.chunk_class,
+                    page.page,
+                    fresh_at,
+                )
                 .ok_or(Corruption::Item)?;
             linked[page.chunk_class] += u64::from(counts.linked);
             continuations += u64::from(counts.continuations);
@@ -385,7 +396,7 @@ impl Shard {
                 return Err(Corruption::Description);
             }
             let linked = &mut linked[queue.chunk_class];
-            self.restore_queue(queue)?;
+            self.items.restore_queue(queue)?;
             *linked = linked
                 .checked_sub(u64::from(queue.count))
                 .ok_or(Corruption::Chain)?;
@@ -394,41 +405,41 @@ impl Shard {
         if linked.iter().any(|left| *left != 0) {
             return Err(Corruption::Chain);
         }
-        self.totals.total_items = self.index.len() as u64;
+        self.totals.total_items = self.items.index.len() as u64;
         Ok(())
-    }
-
-    fn checksum(&self, page: PageId) -> u32 {
-        crc32fast::hash(self.memory.page(page))
     }
 
     /// Validates the items of a page and adds them to the index. Returns the total number of continuation chunks that
     /// belong to these items.
     fn restore_page(&mut self, page: &SavedPage, shards: usize) -> Result<u64, Corruption> {
         let mut continuations = 0;
-        let mut chunks = self.slabs.chunks_of(&self.memory, page.page);
-        while let Some(handle) = chunks.next(&self.memory) {
-            let chunk = self.memory.at(handle);
+        let mut chunks = self.items.slabs.chunks_of(&self.items.memory, page.page);
+        while let Some(handle) = chunks.next(&self.items.memory) {
+            let chunk = self.items.memory.at(handle);
             if item::kind_of(chunk) != ChunkKind::Linked {
                 continue;
             }
             let header = ItemHeader::read(chunk);
-            continuations += self.validate_item(handle, &header, page.chunk_class)?;
-            let chunk = self.memory.at(handle);
-            let hash = self.common.hash(header.key(chunk));
-            if super::shard_of(hash, shards) != self.number as usize {
+            continuations += self
+                .items
+                .validate_item(handle, &header, page.chunk_class)?;
+            let chunk = self.items.memory.at(handle);
+            let hash = self.items.common.hash(header.key(chunk));
+            if super::shard_of(hash, shards) != self.items.shard_number() as usize {
                 return Err(Corruption::Item);
             }
             let expiry = header.expiry(chunk);
-            self.slabs.record_expiry(&mut self.memory, handle, expiry);
+            self.items
+                .slabs
+                .record_expiry(&mut self.items.memory, handle, expiry);
             if header.has(State::COMPRESSED) {
                 if !self.can_decompress(handle, &header) {
                     return Err(Corruption::Item);
                 }
                 self.count_compressed(handle, LinkChange::Linked);
             }
-            let chunk = self.memory.at(handle);
-            let size = self.logical_size(&header, chunk);
+            let chunk = self.items.memory.at(handle);
+            let size = self.items.logical_size(&header, chunk);
             self.stats[page.chunk_class].mem_requested += size;
             if self.is_flushed_by_flush_all(&header) {
                 self.flushes.count_flushed_item(size);
@@ -436,13 +447,19 @@ impl Shard {
             if header.has(State::ON_FLASH) {
                 self.flash.record_restored_stub();
             }
-            self.enter(hash, handle)?;
+            self.items.index_restored_item(hash, handle)?;
         }
         Ok(continuations)
     }
+}
+
+impl Items {
+    fn page_checksum(&self, page: PageId) -> u32 {
+        crc32fast::hash(self.memory.page(page))
+    }
 
     /// Adds an item to the index. If the index needs more memory, takes a free page and never evicts.
-    fn enter(&mut self, hash: u64, handle: ItemHandle) -> Result<(), Corruption> {
+    fn index_restored_item(&mut self, hash: u64, handle: ItemHandle) -> Result<(), Corruption> {
         if !self.index.insert(hash, handle) {
             let page = self.common.pool.take(&mut self.memory);
             let page = page.ok_or(Corruption::NoMemory)?;

@@ -27,7 +27,7 @@ use crate::maintenance::share::ShardShare;
 use crate::memory::arena::ItemHandle;
 use crate::memory::ids::ChunkClassId;
 use crate::progress::Progress;
-use crate::shard::Shard;
+use crate::shard::{Items, Shard};
 use crate::slot::{Job, ShardSlot};
 
 /// Maximum number of items compressed in one batch, with the shard unlocked. Each takes some tens of microseconds.
@@ -154,7 +154,7 @@ impl Shard {
         let size_max = state.size_max();
         let mut batch = Batch::default();
         let mut visited = 0;
-        let classes = &self.common.classes;
+        let classes = &self.items.common.classes;
         let has_dictionary = state.current.load().is_some();
         let first = if has_dictionary {
             ChunkClassId::FIRST
@@ -162,10 +162,10 @@ impl Shard {
             let smallest_large = classes.class_of(*SIZES.end() as u64);
             classes.chunk_classes_of(smallest_large).start
         };
-        for _ in self.chunk_class_ids().filter(|id| *id >= first) {
+        for _ in self.items.chunk_class_ids().filter(|id| *id >= first) {
             let chunk_class = self.compression.next_cold_class.max(first);
-            self.compression.next_cold_class = self.queues.next_wrapping(chunk_class);
-            if self.slabs.chunk_class(chunk_class).used == 0 {
+            self.compression.next_cold_class = self.items.queues.next_wrapping(chunk_class);
+            if self.items.slabs.chunk_class(chunk_class).used == 0 {
                 continue;
             }
             loop {
@@ -176,7 +176,7 @@ impl Shard {
                     break;
                 };
                 visited += 1;
-                let chunk = self.memory.at(handle);
+                let chunk = self.items.memory.at(handle);
                 let header = ItemHeader::read(chunk);
                 if header.is(Flag::ACTIVE) || self.compression.is_skipped(&header) {
                     continue;
@@ -205,12 +205,14 @@ impl Shard {
     /// The next item of a chunk class that has become cold.
     fn visit_next_cold(&mut self, chunk_class: ChunkClassId) -> Option<ItemHandle> {
         let cold_queues = self.policy.cold_queues();
-        let queues = &mut self.queues[chunk_class];
+        let queues = &mut self.items.queues[chunk_class];
         cold_queues
             .iter()
-            .find_map(|queue| queues.visit_next(&self.memory, *queue))
+            .find_map(|queue| queues.visit_next(&self.items.memory, *queue))
     }
+}
 
+impl Items {
     /// Whether `handle` is an item of this chunk class. Accepts a stale handle whose chunk or page has been reused.
     pub(crate) fn is_linked_item(&self, handle: ItemHandle, chunk_class: ChunkClassId) -> bool {
         !handle.is_none()

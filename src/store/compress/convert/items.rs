@@ -10,7 +10,7 @@ use crate::memory::arena::ItemHandle;
 use crate::memory::ids::ChunkClassId;
 use crate::memory::slab::Slabs;
 use crate::ops::rewrite::Rewritten;
-use crate::shard::{LinkChange, Shard};
+use crate::shard::{Items, LinkChange, Shard};
 use crate::value_size;
 
 impl Shard {
@@ -27,7 +27,7 @@ impl Shard {
             value_size: value_size(compressed.bytes),
             ..*spec
         };
-        let classes = &self.common.classes;
+        let classes = &self.items.common.classes;
         let before = classes.chunk_class(chunk_class);
         let is_smaller =
             |id| before.chunked || classes.chunk_class(id).chunk_size < before.chunk_size;
@@ -39,13 +39,13 @@ impl Shard {
     /// Updates the counters when a compressed item is linked or unlinked.
     #[inline(never)]
     pub(crate) fn count_compressed(&mut self, handle: ItemHandle, change: LinkChange) {
-        let entry = self.census_entry(handle);
+        let entry = self.items.census_entry(handle);
         if change == LinkChange::Linked {
             self.compression.census.add(&entry);
         } else {
             self.compression.census.remove(&entry);
         }
-        let chunk = self.memory.at(handle);
+        let chunk = self.items.memory.at(handle);
         let header = ItemHeader::read(chunk);
         let compression = &mut self.compression;
         let Some(layout) = header.block_layout(chunk) else {
@@ -63,6 +63,46 @@ impl Shard {
         }
     }
 
+    /// Updates the counters when a compressed item is about to move to the queue `to`.
+    #[inline(never)]
+    pub(crate) fn count_compressed_move(&mut self, handle: ItemHandle, to: Queue) {
+        let entry = self.items.census_entry(handle);
+        self.compression.census.change_queue(&entry, to);
+    }
+
+    /// Stores a small compressed value uncompressed, if there is memory for it.
+    pub(crate) fn decompress_item(&mut self, key: &[u8], now: Now) {
+        let hash = self.items.common.hash(key);
+        // The item may have been evicted to make room for one that was decompressed before it.
+        let Some(old) = self.items.find(key, hash) else {
+            return;
+        };
+        if self.is_dead(&old.header, self.items.memory.at(old.handle), now) {
+            return self.free_expired(hash, old);
+        }
+        let mut value = Vec::new();
+        self.read_value(old.handle, &old.header, &mut value);
+        match self.change_form(old.handle, key, &value, ValueForm::Plain, now) {
+            Ok(Rewritten::Moved(_) | Rewritten::Evicted) => {}
+            // The item stays compressed, and keeps its dictionary in use. A later attempt may find memory.
+            Err(_) => {}
+        }
+    }
+
+    /// Whether a restored compressed item has a valid prefix, and any dictionary that it needs is installed.
+    pub(crate) fn can_decompress(&self, handle: ItemHandle, header: &ItemHeader) -> bool {
+        let chunk = self.items.memory.at(handle);
+        if let Some(layout) = header.block_layout(chunk) {
+            return layout.is_valid(header.stored_size(chunk));
+        }
+        let compressed = header.inline_value(chunk);
+        compressed.len() > PREFIX_SIZE
+            && size_of(compressed) as usize > compressed.len()
+            && self.compression.dictionaries.slots[number_of(compressed)].is_some()
+    }
+}
+
+impl Items {
     /// Describes a compressed item for the per-class stats of compression.
     #[inline(always)]
     pub(crate) fn census_entry(&self, handle: ItemHandle) -> CensusEntry {
@@ -78,43 +118,5 @@ impl Shard {
             logical_size,
             chunk_bytes: self.memory_size(handle, &header).into(),
         }
-    }
-
-    /// Updates the counters when a compressed item is about to move to the queue `to`.
-    #[inline(never)]
-    pub(crate) fn count_compressed_move(&mut self, handle: ItemHandle, to: Queue) {
-        let entry = self.census_entry(handle);
-        self.compression.census.change_queue(&entry, to);
-    }
-
-    /// Stores a small compressed value uncompressed, if there is memory for it.
-    pub(crate) fn decompress_item(&mut self, key: &[u8], now: Now) {
-        let hash = self.common.hash(key);
-        // The item may have been evicted to make room for one that was decompressed before it.
-        let Some(old) = self.find(key, hash) else {
-            return;
-        };
-        if self.is_dead(&old.header, self.memory.at(old.handle), now) {
-            return self.free_expired(hash, old);
-        }
-        let mut value = Vec::new();
-        self.read_value(old.handle, &old.header, &mut value);
-        match self.change_form(old.handle, key, &value, ValueForm::Plain, now) {
-            Ok(Rewritten::Moved(_) | Rewritten::Evicted) => {}
-            // The item stays compressed, and keeps its dictionary in use. A later attempt may find memory.
-            Err(_) => {}
-        }
-    }
-
-    /// Whether a restored compressed item has a valid prefix, and any dictionary that it needs is installed.
-    pub(crate) fn can_decompress(&self, handle: ItemHandle, header: &ItemHeader) -> bool {
-        let chunk = self.memory.at(handle);
-        if let Some(layout) = header.block_layout(chunk) {
-            return layout.is_valid(header.stored_size(chunk));
-        }
-        let compressed = header.inline_value(chunk);
-        compressed.len() > PREFIX_SIZE
-            && size_of(compressed) as usize > compressed.len()
-            && self.compression.dictionaries.slots[number_of(compressed)].is_some()
     }
 }

@@ -83,9 +83,9 @@ impl Shard {
     /// Counts a client's read of a compressed value.
     #[inline(never)]
     pub(crate) fn count_compressed_read(&mut self, handle: ItemHandle) {
-        let chunk = self.memory.at(handle);
+        let chunk = self.items.memory.at(handle);
         let size = ItemHeader::read(chunk).plain_size(chunk);
-        let chunk_class = || Slabs::chunk_class_of(&self.memory, handle);
+        let chunk_class = || Slabs::chunk_class_of(&self.items.memory, handle);
         self.compression.reads.count(handle, size, chunk_class);
     }
 
@@ -97,10 +97,10 @@ impl Shard {
             let Some((handle, chunk_class)) = self.compression.reads.popular.pop() else {
                 break;
             };
-            if !self.is_linked_item(handle, chunk_class) {
+            if !self.items.is_linked_item(handle, chunk_class) {
                 continue;
             }
-            let chunk = self.memory.at(handle);
+            let chunk = self.items.memory.at(handle);
             let header = ItemHeader::read(chunk);
             if header.has(State::COMPRESSED) {
                 let key = header.key(chunk).to_vec();

@@ -19,9 +19,9 @@ pub(super) struct SourceItem<'k> {
 impl Shard {
     /// Finds a live item whose value is in memory.
     pub(super) fn find_convertible(&self, key: &HashedKey<'_>, now: Now) -> Option<FoundItem> {
-        self.find(key.bytes, key.hash.0).filter(|found| {
+        self.items.find(key.bytes, key.hash.0).filter(|found| {
             !found.header.has(State::ON_FLASH)
-                && !self.is_dead(&found.header, self.memory.at(found.handle), now)
+                && !self.is_dead(&found.header, self.items.memory.at(found.handle), now)
         })
     }
 

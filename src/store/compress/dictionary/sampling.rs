@@ -125,7 +125,7 @@ impl Store {
             if let Some((handle, header)) = found
                 && let Some(value) = shard.sampled_value(handle, &header)
             {
-                let key = header.key(shard.memory.at(handle)).into();
+                let key = header.key(shard.items.memory.at(handle)).into();
                 drop(shard);
                 count += 1;
                 size += value.len();
@@ -141,8 +141,8 @@ impl Store {
     pub(super) fn sample_again(&self, key: &[u8], now: Now) -> Option<Vec<u8>> {
         let hash = self.common.hash(key);
         let shard = self.slot(KeyHash(hash)).inspect();
-        let found = shard.find(key, hash)?;
-        let chunk = shard.memory.at(found.handle);
+        let found = shard.items.find(key, hash)?;
+        let chunk = shard.items.memory.at(found.handle);
         if shard.flushes.is_due(now) || shard.is_dead(&found.header, chunk, now) {
             return None;
         }
@@ -181,7 +181,7 @@ impl Shard {
 
     /// Picks the newest item of a few random index buckets, among those whose size is eligible for compression.
     fn recent_item(&self, hash: u64, now: Now) -> Option<(ItemHandle, ItemHeader)> {
-        let sequence = |header: &ItemHeader| self.sequence_of(header.sequence);
+        let sequence = |header: &ItemHeader| self.items.sequence_of(header.sequence);
         let mut newest = None;
         self.for_each_live_item(hash, RECENT_BUCKETS, now, |handle, header, size| {
             let is_newer = newest.is_none_or(|(_, other)| sequence(&header) > sequence(&other));
@@ -207,10 +207,11 @@ impl Shard {
         }
         for offset in 0..u64::from(bucket_count) {
             // Use the low bits, because the high ones selected the shard.
-            let bucket = ((hash & u64::from(u32::MAX)) + offset) % u64::from(self.index.buckets());
+            let bucket =
+                ((hash & u64::from(u32::MAX)) + offset) % u64::from(self.items.index.buckets());
             let bucket = u32::try_from(bucket).expect("a remainder of a division by a u32");
-            self.index.for_each_in_bucket(bucket, |handle| {
-                let chunk = self.memory.at(handle);
+            self.items.index.for_each_in_bucket(bucket, |handle| {
+                let chunk = self.items.memory.at(handle);
                 let header = ItemHeader::read(chunk);
                 if !self.is_dead(&header, chunk, now) {
                     visit(handle, header, header.plain_size(chunk) as usize);
@@ -221,7 +222,7 @@ impl Shard {
 
     /// The uncompressed value of an item, if it is in memory and its size is eligible for compression.
     pub(crate) fn sampled_value(&self, handle: ItemHandle, header: &ItemHeader) -> Option<Vec<u8>> {
-        let size = header.plain_size(self.memory.at(handle)) as usize;
+        let size = header.plain_size(self.items.memory.at(handle)) as usize;
         if header.has(State::ON_FLASH) || !SIZES.contains(&size) {
             return None;
         }

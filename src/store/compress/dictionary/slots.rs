@@ -54,7 +54,7 @@ impl Store {
             let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
             // Restart background compression, because items that did not shrink with the old dictionary may shrink with
             // the new one.
-            for queues in shard.queues.iter_mut() {
+            for queues in shard.items.queues.iter_mut() {
                 queues.forget_visits();
             }
         }
@@ -192,8 +192,8 @@ impl Shard {
     /// Decompresses the items of one index bucket that use dictionary `number`.
     fn decompress_items(&mut self, number: usize, cursor: &mut ScanCursor, now: Now) -> Progress {
         let mut keys = Vec::new();
-        let progress = self.scan_bucket(cursor, |handle| {
-            let chunk = self.memory.at(handle);
+        let progress = self.items.scan_bucket(cursor, |handle| {
+            let chunk = self.items.memory.at(handle);
             let header = ItemHeader::read(chunk);
             if header.dictionary_number(chunk) == Some(number) {
                 keys.push(header.key(chunk).to_vec());

@@ -21,9 +21,9 @@ impl BlockReader {
     /// Returns `None` unless the item has a large compressed value.
     #[inline]
     pub(crate) fn new(shard: &Shard, handle: ItemHandle, header: &ItemHeader) -> Option<Self> {
-        let layout = header.block_layout(shard.memory.at(handle))?;
+        let layout = header.block_layout(shard.items.memory.at(handle))?;
         let mut position = ReadPosition::at_start(handle, header);
-        shard.skip_stored(&mut position, LAYOUT_SIZE);
+        shard.items.skip_stored(&mut position, LAYOUT_SIZE);
         Some(Self {
             layout,
             position,
@@ -47,17 +47,23 @@ impl BlockReader {
         match self.layout.segment_at(start) {
             Segment::Plain { end } => {
                 self.offset += max.min(end - start);
-                shard.read_stored(&mut self.position, self.offset - start, out);
+                shard
+                    .items
+                    .read_stored(&mut self.position, self.offset - start, out);
                 None
             }
             Segment::Block(block) => {
                 self.offset += max.min(block.end - start);
                 let mut position = self.position;
                 let mut bytes = Vec::new();
-                shard.read_stored(&mut position, BLOCK_HEADER_SIZE, &mut bytes);
+                shard
+                    .items
+                    .read_stored(&mut position, BLOCK_HEADER_SIZE, &mut bytes);
                 let size = u16::from_le_bytes([bytes[0], bytes[1]]);
                 bytes.clear();
-                shard.read_stored(&mut position, size.into(), &mut bytes);
+                shard
+                    .items
+                    .read_stored(&mut position, size.into(), &mut bytes);
                 if self.offset == block.end {
                     self.position = position;
                 }

@@ -1,9 +1,18 @@
 //! Shard: a partition of the keyspace with its own index, pages and queues.
 //!
-//! All of this code runs under the shard lock. This file defines the struct and the helpers that all features share,
-//! such as linking and freeing items. The features add their own `impl Shard` blocks. The state of a feature is opaque
-//! outside its directory: its fields and methods are private there, and other code calls the feature's methods of
-//! `Shard`.
+//! All of this code runs under the shard lock. A shard consists of [`Items`] and the state of each feature, and a
+//! method belongs to the smallest part that has everything it needs:
+//!
+//! * A method that uses only one feature's state belongs to that state, such as [`FlushState`] or [`PageMover`]. The
+//!   fields are private to the feature's directory, and other code calls the methods.
+//! * A method that uses only the memory, index, slabs and queues belongs to [`Items`], which cannot call into eviction.
+//! * A method that combines several parts belongs to [`Shard`]. This includes allocation, which may evict or move any
+//!   item.
+//!
+//! This file has the methods of `Shard` that all features share, such as linking and freeing items. A feature adds its
+//! own `impl Shard` and `impl Items` blocks in its directory.
+
+mod items;
 
 use std::hash::{BuildHasher, Hash, Hasher};
 use std::sync::atomic::AtomicBool;
@@ -23,24 +32,24 @@ use super::evict::page_mover::PageMover;
 use super::flash::{FlashPages, ShardFlash};
 use super::flush::prefixes::PrefixFlushes;
 use super::flush::state::FlushState;
-use super::index::scan::ScanCursor;
-use super::index::{Index, Slot};
+use super::index::Slot;
 use super::item::{self, Flag, ItemHeader, Queue, State};
 use super::maintenance::expiry::ExpiryScan;
 use super::maintenance::queues::QueueBalancing;
 use super::memory::arena::{ItemHandle, ShardMemory};
 use super::memory::classes::Classes;
-use super::memory::ids::{ByChunkClass, ChunkClassId, ChunkClassIds, PageId};
+use super::memory::ids::{ByChunkClass, PageId};
 use super::memory::page_pool::{PageBatch, Pool};
 use super::memory::slab::Slabs;
 use super::ops::upload_state::{Transfers, UploadBudget};
-use super::policy::queues::{EntryQueue, Queues};
+use super::policy::queues::EntryQueue;
 use super::policy::{OnHit, Policy};
-use super::progress::Progress;
 use super::replicas::ReplicaCounts;
 use super::replicas::reads::{ReadTracker, ReportingShards};
 use super::sizing::simulation::AccessSample;
 use super::stampede::grace::ShardGrace;
+
+pub(super) use items::Items;
 
 #[derive(Debug)]
 pub(super) struct Common {
@@ -97,18 +106,10 @@ pub(super) fn hash_of(state: &RandomState, key: &[u8]) -> u64 {
 
 #[derive(Debug)]
 pub(super) struct Shard {
-    pub(super) number: u32,
-    pub(super) common: Arc<Common>,
-    pub(super) memory: ShardMemory,
-    pub(super) index: Index,
-    pub(super) slabs: Slabs,
-    pub(super) queues: ByChunkClass<Queues>,
+    pub(super) items: Items,
     pub(super) stats: ByChunkClass<SlabCounters>,
     pub(super) totals: StoreCounters,
-    /// The shard's write counter. Each write increments it, and stores the result in the item as its write sequence
-    /// number.
-    pub(super) sequence: u64,
-    /// The value of `sequence` after items were restored at startup.
+    /// The value of [`Items::sequence`] after items were restored at startup.
     pub(super) restored_sequence: u64,
 
     // Settings, and what follows from them.
@@ -198,31 +199,18 @@ impl Shard {
     pub(super) fn new(
         number: u32,
         common: &Arc<Common>,
-        mut memory: ShardMemory,
+        memory: ShardMemory,
         settings: &StoreSettings,
     ) -> Option<Self> {
         let StoreSettings { lru, balance, .. } = *settings;
-        let page = common.pool.take(&mut memory)?;
-        let index = Index::new(&mut memory, page)?;
+        let items = Items::new(number, common, memory)?;
         let chunk_classes = common.classes.chunk_classes();
-        let page_size = memory.arena().page_size();
         let policy = Policy::new(&lru);
         Some(Self {
-            number,
-            slabs: Slabs::new(
-                chunk_classes
-                    .iter()
-                    .map(|chunk_class| chunk_class.chunk_size),
-                page_size,
-            ),
-            queues: chunk_classes.with_each(Queues::EMPTY),
+            items,
             stats: chunk_classes.with_each(SlabCounters::default()),
             counter_sums: SlabCounters::default(),
             totals: StoreCounters::default(),
-            common: Arc::clone(common),
-            memory,
-            index,
-            sequence: 0,
             restored_sequence: 0,
             flushes: FlushState::default(),
             lru,
@@ -249,10 +237,6 @@ impl Shard {
         })
     }
 
-    pub(super) fn chunk_class_ids(&self) -> ChunkClassIds {
-        self.queues.ids()
-    }
-
     pub(super) fn set_lru(&mut self, settings: &StoreSettings) {
         let lru = settings.lru;
         self.lru = lru;
@@ -267,33 +251,6 @@ impl Shard {
         self.has_plain_hits = self.policy.on_hit() == OnHit::Mark && !self.tracks_reads();
     }
 
-    /// Reconstructs the 64-bit write sequence number of an item from its low half.
-    #[inline]
-    pub(super) fn sequence_of(&self, low: u32) -> u64 {
-        let sequence = self.sequence & !u64::from(u32::MAX) | u64::from(low);
-        if sequence > self.sequence {
-            sequence.wrapping_sub(1 << 32)
-        } else {
-            sequence
-        }
-    }
-
-    #[expect(clippy::cast_possible_truncation, reason = "the low half is wanted")]
-    pub(super) fn next_sequence(&mut self) -> u32 {
-        self.sequence += 1;
-        self.sequence as u32
-    }
-
-    #[inline(always)]
-    pub(super) fn cas_of(&self, header: &ItemHeader, chunk: &[u8]) -> u64 {
-        if !self.common.classes.has_cas() {
-            return 0;
-        }
-        header
-            .assigned_cas(chunk)
-            .unwrap_or_else(|| self.sequence_of(header.sequence))
-    }
-
     /// Frees an expired or flushed item and counts it.
     pub(super) fn free_expired(&mut self, hash: u64, found: FoundItem) {
         self.record_flushed_item(hash, &found.header);
@@ -302,8 +259,8 @@ impl Shard {
         }
         // `store_expired` counts items that had already expired when they were stored. They are counted here, when they
         // are freed, so that a set needs no extra check. libmemcached adds an empty one to test whether a key exists.
-        if self.expiry_at(found.handle, &found.header) == Expiry::PAST_DATE {
-            let value_size = found.header.value_size(self.memory.at(found.handle));
+        if self.items.expiry_at(found.handle, &found.header) == Expiry::PAST_DATE {
+            let value_size = found.header.value_size(self.items.memory.at(found.handle));
             self.totals.store_expired += u64::from(value_size > 0);
         }
         let stats = self.counters_of(found.handle, &found.header);
@@ -316,93 +273,15 @@ impl Shard {
 
     /// Removes an item from index and queue, and frees it.
     pub(super) fn remove(&mut self, hash: u64, found: FoundItem) {
-        self.index.remove(hash, found.slot);
+        self.items.index.remove(hash, found.slot);
         self.unlink(found.handle);
-    }
-
-    /// Finds the index slot of an item by its handle.
-    pub(super) fn slot_of(&self, hash: u64, handle: ItemHandle) -> Option<Slot> {
-        self.index
-            .find(hash, |candidate| candidate == handle)
-            .map(|(slot, _)| slot)
-    }
-
-    /// Finds a linked item in the index. Returns it with the hash of its key.
-    #[inline(always)]
-    pub(super) fn find_at(
-        &self,
-        handle: ItemHandle,
-        header: ItemHeader,
-    ) -> Option<(u64, FoundItem)> {
-        let hash = self.hash_at(handle);
-        let slot = self.slot_of(hash, handle)?;
-        Some((
-            hash,
-            FoundItem {
-                slot,
-                handle,
-                header,
-            },
-        ))
-    }
-
-    pub(super) fn hash_at(&self, handle: ItemHandle) -> u64 {
-        self.common.hash_at(&self.memory, handle)
-    }
-
-    /// Prefetches what refers to an item that is about to be moved or freed: its neighbours and its index line.
-    #[inline]
-    pub(super) fn prefetch_references(&self, handle: ItemHandle, header: &ItemHeader) {
-        self.memory.arena().prefetch_links(header.next);
-        self.memory.arena().prefetch_links(header.prev);
-        self.index.prefetch_line(self.hash_at(handle));
-    }
-
-    /// Visits the items of the next bucket of a scan that is in this shard. See [`Index::scan`].
-    pub(super) fn scan_bucket(
-        &self,
-        cursor: &mut ScanCursor,
-        visit: impl FnMut(ItemHandle),
-    ) -> Progress {
-        self.index
-            .scan(cursor, |handle| self.hash_at(handle), visit)
-    }
-
-    #[inline(always)]
-    pub(super) fn logical_size(&self, header: &ItemHeader, chunk: &[u8]) -> u64 {
-        item::logical_size(
-            header.key_size(),
-            header.plain_size(chunk),
-            header.client_flags(chunk),
-            self.common.classes.has_cas(),
-        )
-    }
-
-    /// Total size of an item's chunks, in bytes.
-    #[inline]
-    pub(super) fn memory_size(&self, handle: ItemHandle, header: &ItemHeader) -> u32 {
-        let classes = &self.common.classes;
-        let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
-        let mut size = classes.chunk_class(chunk_class).chunk_size;
-        if header.is_chunked() {
-            let rest = header.stored_size(self.memory.at(handle)) as usize - header.inline_size();
-            size += classes.continuations_size(chunk_class, rest);
-        }
-        u32::try_from(size).unwrap_or(u32::MAX)
-    }
-
-    /// Bytes of value that a continuation chunk can hold.
-    #[inline]
-    pub(super) fn room_of(&self, continuation: ItemHandle) -> usize {
-        let chunk_class = Slabs::chunk_class_of(&self.memory, continuation);
-        self.common.classes.continuation_room(chunk_class)
     }
 
     /// Removes an item from its queue and frees its chunks. It must already be out of the index. An item that is being
     /// sent is only detached, and is freed when it is unpinned.
     pub(super) fn unlink(&mut self, handle: ItemHandle) {
         if self.detach(handle).has(State::PINNED) {
-            item::set_detached(self.memory.item_header_mut(handle));
+            item::set_detached(self.items.memory.item_header_mut(handle));
         } else {
             self.free_chunks(handle);
         }
@@ -411,12 +290,13 @@ impl Shard {
     /// Removes an item from its queue and from the statistics. Returns the header that it had.
     #[inline(always)]
     pub(super) fn detach(&mut self, handle: ItemHandle) -> ItemHeader {
-        let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
-        let chunk = self.memory.at(handle);
+        let chunk_class = Slabs::chunk_class_of(&self.items.memory, handle);
+        let chunk = self.items.memory.at(handle);
         let header = ItemHeader::read(chunk);
-        let size = self.logical_size(&header, chunk);
+        let size = self.items.logical_size(&header, chunk);
         if header.has(State::ON_FLASH) {
-            self.count_on_flash(handle, &header, LinkChange::Unlinked);
+            self.items
+                .count_on_flash(handle, &header, LinkChange::Unlinked);
         }
         if header.has(State::COMPRESSED) {
             self.count_compressed(handle, LinkChange::Unlinked);
@@ -427,32 +307,20 @@ impl Shard {
             self.flushes.count_freed_item(size);
             self.replicas.count_freed_flushed(&header);
         }
-        self.queues[chunk_class].unlink(&mut self.memory, handle);
+        self.items.queues[chunk_class].unlink(&mut self.items.memory, handle);
         header
     }
 
     /// Frees a detached item with all of its chunks. This is not done incrementally, because a chunk takes only about
     /// 50 ns and half-freed values are a source of bugs in page moves.
     pub(super) fn free_chunks(&mut self, head: ItemHandle) {
-        let chunk = self.memory.at(head);
+        let chunk = self.items.memory.at(head);
         let continuations = ItemHeader::read(chunk).first_continuation(chunk);
         if !continuations.is_none() {
-            self.prefetch_chain(head);
+            self.items.prefetch_chain(head);
         }
         self.free_chunk(head);
         self.free_continuations(continuations);
-    }
-
-    /// Prepares a walk through the continuation chunks of an item.
-    #[inline(never)]
-    pub(super) fn prefetch_chain(&self, head: ItemHandle) {
-        let chunk = self.memory.at(head);
-        let header = ItemHeader::read(chunk);
-        let first = header.first_continuation(chunk);
-        if !first.is_none() {
-            self.slabs
-                .prefetch_chain(&self.memory, head, first, header.stored_size(chunk));
-        }
     }
 
     pub(super) fn free_continuations(&mut self, first: ItemHandle) {
@@ -460,17 +328,19 @@ impl Shard {
         let mut last_page = PageId::NONE;
         let mut emptied = PageBatch::new();
         while !continuation.is_none() {
-            let page = self.memory.arena().page_of(continuation);
+            let page = self.items.memory.arena().page_of(continuation);
             if page != last_page {
-                let chunk_class = Slabs::chunk_class_of(&self.memory, continuation);
-                self.slabs.prefetch_page(&self.memory, page, chunk_class);
+                let chunk_class = Slabs::chunk_class_of(&self.items.memory, continuation);
+                self.items
+                    .slabs
+                    .prefetch_page(&self.items.memory, page, chunk_class);
                 last_page = page;
             }
-            let next = item::continuation_next(self.memory.chunk_header(continuation));
-            if self.slabs.is_whole_page(&self.memory, page)
-                && !self.slabs.is_closed(&self.memory, page)
+            let next = item::continuation_next(self.items.memory.chunk_header(continuation));
+            if self.items.slabs.is_whole_page(&self.items.memory, page)
+                && !self.items.slabs.is_closed(&self.items.memory, page)
             {
-                self.slabs.remove_page(&mut self.memory, page);
+                self.items.slabs.remove_page(&mut self.items.memory, page);
                 emptied.push(page);
             } else {
                 emptied.extend(self.free_chunk_and_detach_page(continuation));
@@ -493,22 +363,17 @@ impl Shard {
     /// caller must release it.
     #[inline(always)]
     fn free_chunk_and_detach_page(&mut self, handle: ItemHandle) -> Option<PageId> {
-        let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
-        let empty = self.slabs.free(&mut self.memory, handle);
-        if !self.has_spare(chunk_class) {
+        let chunk_class = Slabs::chunk_class_of(&self.items.memory, handle);
+        let empty = self.items.slabs.free(&mut self.items.memory, handle);
+        if !self.items.has_spare_page(chunk_class) {
             return None;
         }
-        if !self.slabs.chunk_class(chunk_class).has_whole_pages() {
+        if !self.items.slabs.chunk_class(chunk_class).has_whole_pages() {
             self.mover.record_spare_page(chunk_class);
         }
-        let page = empty.filter(|page| !self.slabs.is_closed(&self.memory, *page))?;
-        self.slabs.remove_page(&mut self.memory, page);
+        let page = empty.filter(|page| !self.items.slabs.is_closed(&self.items.memory, *page))?;
+        self.items.slabs.remove_page(&mut self.items.memory, page);
         Some(page)
-    }
-
-    /// Whether the chunk class has enough free chunks to give up a page.
-    pub(super) fn has_spare(&self, chunk_class: ChunkClassId) -> bool {
-        self.slabs.free_chunks(chunk_class) >= self.slabs.chunk_class(chunk_class).spare_from.into()
     }
 
     pub(super) fn evicts(&self) -> bool {
@@ -525,7 +390,7 @@ impl Shard {
 
     #[cold]
     fn requeue_by_expiry(&mut self, handle: ItemHandle, now: Now) {
-        let chunk = self.memory.at(handle);
+        let chunk = self.items.memory.at(handle);
         let header = ItemHeader::read(chunk);
         let queue = self.entry_queue.of(header.expiry(chunk), now.uptime());
         if queue != header.queue() {
@@ -536,12 +401,12 @@ impl Shard {
     /// Moves a linked item to the head of a queue, which may be its current one.
     #[inline(always)]
     pub(super) fn change_queue(&mut self, handle: ItemHandle, to: Queue) {
-        if ItemHeader::read(self.memory.at(handle)).has(State::COMPRESSED) {
+        if ItemHeader::read(self.items.memory.at(handle)).has(State::COMPRESSED) {
             self.count_compressed_move(handle, to);
         }
-        let queues = &mut self.queues[Slabs::chunk_class_of(&self.memory, handle)];
-        queues.unlink(&mut self.memory, handle);
-        queues.push(&mut self.memory, to, handle);
+        let queues = &mut self.items.queues[Slabs::chunk_class_of(&self.items.memory, handle)];
+        queues.unlink(&mut self.items.memory, handle);
+        queues.push(&mut self.items.memory, to, handle);
     }
 
     /// The counters to update for this item: those of the slab class in which clients see it. For a compressed item,
@@ -553,34 +418,39 @@ impl Shard {
         header: &ItemHeader,
     ) -> &mut SlabCounters {
         let chunk_class = if header.has(State::COMPRESSED) {
-            let size = self.logical_size(header, self.memory.at(handle));
-            let class = self.common.classes.class_of(size);
-            self.common.classes.chunk_classes_of(class).start
+            let size = self
+                .items
+                .logical_size(header, self.items.memory.at(handle));
+            let class = self.items.common.classes.class_of(size);
+            self.items.common.classes.chunk_classes_of(class).start
         } else {
-            Slabs::chunk_class_of(&self.memory, handle)
+            Slabs::chunk_class_of(&self.items.memory, handle)
         };
         &mut self.stats[chunk_class]
     }
 
     /// Links a detached item, which is in the index, into its queue.
     pub(super) fn link(&mut self, handle: ItemHandle, now: Now) {
-        let chunk_class = Slabs::chunk_class_of(&self.memory, handle);
-        let chunk = self.memory.at(handle);
+        let chunk_class = Slabs::chunk_class_of(&self.items.memory, handle);
+        let chunk = self.items.memory.at(handle);
         let header = ItemHeader::read(chunk);
         let expiry = header.expiry(chunk);
-        let size = self.logical_size(&header, chunk);
+        let size = self.items.logical_size(&header, chunk);
         if header.has(State::ON_FLASH) {
-            self.count_on_flash(handle, &header, LinkChange::Linked);
+            self.items
+                .count_on_flash(handle, &header, LinkChange::Linked);
         }
         let queue = self.entry_queue.of(expiry, now.uptime());
-        item::set_linked(self.memory.item_header_mut(handle));
+        item::set_linked(self.items.memory.item_header_mut(handle));
         self.replicas.count_linked(&header);
-        self.queues[chunk_class].push(&mut self.memory, queue, handle);
+        self.items.queues[chunk_class].push(&mut self.items.memory, queue, handle);
         if header.has(State::COMPRESSED) {
             self.count_compressed(handle, LinkChange::Linked);
         }
         self.stats[chunk_class].mem_requested += size;
         self.totals.total_items += 1;
-        self.slabs.record_expiry(&mut self.memory, handle, expiry);
+        self.items
+            .slabs
+            .record_expiry(&mut self.items.memory, handle, expiry);
     }
 }
