@@ -76,7 +76,7 @@ impl Shard {
     /// Records why a sampled key has left the store.
     #[cold]
     pub(super) fn record_departure(&mut self, hash: KeyHash, cause: MissCause) {
-        let entry = self.departure(hash);
+        let entry = self.claim_departure(hash);
         *entry = Departure::new(entry.tag, cause);
     }
 
@@ -96,7 +96,7 @@ impl Shard {
     /// Records a miss of a sampled key. A key counts at most once a second, so that the result does not depend on
     /// whether a hot key happens to be in the sample.
     pub(super) fn record_miss(&mut self, key: &HashedKey<'_>, now: Now) {
-        let entry = self.departure(key.hash);
+        let entry = self.claim_departure(key.hash);
         if std::mem::replace(&mut entry.last_miss_s, now.uptime_s) == now.uptime_s {
             return;
         }
@@ -117,7 +117,7 @@ impl Shard {
         clippy::cast_possible_truncation,
         reason = "parts of the hash are wanted"
     )]
-    fn departure(&mut self, hash: KeyHash) -> &mut Departure {
+    fn claim_departure(&mut self, hash: KeyHash) -> &mut Departure {
         let count = self.items.departures_share(ENTRY_COUNT);
         let entries = &mut self.departures.entries;
         entries.resize(count, Departure::new(0, MissCause::NewKey));

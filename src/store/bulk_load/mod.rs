@@ -358,8 +358,8 @@ impl Shard {
         work
     }
 
-    /// Runs one step of emptying a page and returning it to the pool. Unlike [`Self::spare_page`], this takes a page
-    /// from any chunk class whose free chunks add up to a whole page.
+    /// Runs one step of emptying a page and returning it to the pool. Unlike [`Self::release_surplus_step`], this takes
+    /// a page from any chunk class whose free chunks add up to a whole page.
     fn release_spare_page(&mut self, now: Now) -> EvacuationStep {
         let has_begun = self.mover.is_evacuating()
             || self.items.chunk_class_ids().any(|chunk_class| {

@@ -202,15 +202,15 @@ thread_local! {
 }
 
 impl Compressor {
-    fn failures_of(&mut self, value: &[u8], client_flags: u32) -> &mut u8 {
+    fn failures_mut(&mut self, value: &[u8], client_flags: u32) -> &mut u8 {
         let kind = client_flags.wrapping_mul(31) ^ u32::from(value[0]) ^ u32::from(value[1]) << 3;
         self.failures.resize(256, 0);
         &mut self.failures[usize::from(kind.to_le_bytes()[0])]
     }
 
-    /// Whether a value is not worth an attempt, because similar ones did not shrink. If so, it counts as a failure.
-    pub(super) fn skips(&mut self, value: &[u8], client_flags: u32) -> bool {
-        let failures = self.failures_of(value, client_flags);
+    /// Skips a value if similar ones did not shrink, and counts it as another failure. Returns whether it was skipped.
+    pub(super) fn try_skip(&mut self, value: &[u8], client_flags: u32) -> bool {
+        let failures = self.failures_mut(value, client_flags);
         let is_skipped = *failures >= FAILURES_MAX && !failures.is_multiple_of(FAILURES_MAX);
         if is_skipped {
             *failures = failures.checked_add(1).unwrap_or(FAILURES_MAX);
@@ -227,7 +227,7 @@ impl Compressor {
         dictionary: &'v Arc<NumberedDictionary>,
         effort: Effort,
     ) -> Option<Compressed<'v>> {
-        if self.skips(value, client_flags) {
+        if self.try_skip(value, client_flags) {
             return None;
         }
         self.compressed.clear();
@@ -237,7 +237,7 @@ impl Compressor {
         let is_smaller = dictionary
             .dictionary
             .compress(value, effort, limit, &mut self.compressed);
-        let failures = self.failures_of(value, client_flags);
+        let failures = self.failures_mut(value, client_flags);
         *failures = match is_smaller {
             true => 0,
             false => failures.checked_add(1).unwrap_or(FAILURES_MAX),

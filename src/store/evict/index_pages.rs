@@ -28,7 +28,7 @@ impl Shard {
                 break;
             }
             if self.items.index.split_needs_page() {
-                let Some(page) = self.index_page(now) else {
+                let Some(page) = self.take_index_page(now) else {
                     break;
                 };
                 let page = self.items.index.prefer_suspended_page(
@@ -52,7 +52,7 @@ impl Shard {
         #[cfg(any(test, fuzzing))]
         self.interfere(now);
         if self.items.index.wants_page() {
-            let Some(page) = self.index_page(now) else {
+            let Some(page) = self.take_index_page(now) else {
                 return Err(if self.mover.is_evacuating() {
                     AllocError::PagePending
                 } else {
@@ -72,8 +72,8 @@ impl Shard {
     }
 
     /// Gets a page for the index from the pool, or by emptying a page of items. Returns `None` if no page is free yet.
-    fn index_page(&mut self, now: Now) -> Option<PageId> {
-        if let Some(page) = self.ready_page() {
+    fn take_index_page(&mut self, now: Now) -> Option<PageId> {
+        if let Some(page) = self.take_ready_page() {
             return Some(page);
         }
         if !self.evicts() {

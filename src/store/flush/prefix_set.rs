@@ -143,7 +143,7 @@ impl Clone for PrefixSet {
 impl PrefixSet {
     pub(crate) fn add(&mut self, prefix: &[u8], sequence: u64) {
         self.newest = self.newest.max(sequence);
-        let table = self.table_with_room();
+        let table = self.grow_if_full();
         let entry = table.entry(prefix);
         if entry.prefix.get().is_some() {
             // The list in a snapshot can contain a prefix twice, in either order.
@@ -155,7 +155,7 @@ impl PrefixSet {
     }
 
     /// Returns the table, after replacing it with a larger one if it has no room for another prefix.
-    fn table_with_room(&mut self) -> &Table {
+    fn grow_if_full(&mut self) -> &Table {
         let table = &mut self.reader.table;
         let full = table.take_if(|table| 2 * self.count >= table.entries.len());
         table.get_or_insert_with(|| {

@@ -144,7 +144,7 @@ impl Shard {
                 .scanned_page()
                 .map(|page| Slabs::older_page(&self.items.memory, page));
             let header = ItemHeader::read(self.items.memory.at(handle));
-            self.counters_of(handle, &header).crawler_reclaimed += 1;
+            self.counters_mut(handle, &header).crawler_reclaimed += 1;
             self.expiry_scan.forced_reclaimed += 1;
             self.free_expired_at(handle, header);
             if let Some(older) = older
@@ -235,7 +235,7 @@ impl Shard {
         let Some(header) = item::linked_item(&self.items.memory, handle) else {
             return;
         };
-        self.counters_of(handle, &header).crawler_items_checked += 1;
+        self.counters_mut(handle, &header).crawler_items_checked += 1;
         self.expiry_scan.forced_checked += 1;
         let chunk = self.items.memory.at(handle);
         let expiry = self.grace.extended_expiry(&header, chunk);

@@ -36,7 +36,7 @@ impl Shard {
         request: &Arithmetic,
         now: Now,
     ) -> Result<Result<Counted, ArithmeticError>, AllocError> {
-        let Ok(old) = self.find_live(key, now) else {
+        let Ok(old) = self.find_or_reclaim(key, now) else {
             let Some((expiry, initial)) = request.vivify else {
                 return Ok(Err(ArithmeticError::NotFound));
             };

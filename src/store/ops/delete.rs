@@ -34,7 +34,7 @@ impl Shard {
         now: Now,
     ) -> Result<DeleteStatus, AllocError> {
         let hash = key.hash.0;
-        let Ok(old) = self.find_live(key, now) else {
+        let Ok(old) = self.find_or_reclaim(key, now) else {
             if let Some(old) = self.find_in_grace(key.bytes, hash) {
                 self.remove(hash, old);
             }

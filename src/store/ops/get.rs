@@ -351,7 +351,8 @@ impl Store {
     /// Whether the key has no value to serve, not even a stale one in its grace period.
     pub fn is_missing(&self, key: &HashedKey<'_>, now: Now) -> bool {
         let mut shard = self.slot(key.hash).lock(now);
-        shard.find_live(key, now).is_err() && shard.find_in_grace(key.bytes, key.hash.0).is_none()
+        shard.find_or_reclaim(key, now).is_err()
+            && shard.find_in_grace(key.bytes, key.hash.0).is_none()
     }
 
     /// Like [`Self::fetch`], but does not count as an access.
@@ -362,7 +363,7 @@ impl Store {
         visit: impl FnOnce(Option<ItemInfo<'_>>) -> R,
     ) -> R {
         let mut shard = self.slot(key.hash).lock(now);
-        let found = shard.find_live(key, now).ok();
+        let found = shard.find_or_reclaim(key, now).ok();
         visit(found.map(|found| shard.items.info(found.handle, now)))
     }
 }
@@ -377,7 +378,7 @@ impl Shard {
     /// Finds a live item. A flushed or expired item is freed, unless it is in its grace period. The result may be an
     /// item whose flash page has been dropped, so that its value is lost: see [`Items::is_lost`].
     #[inline(always)]
-    fn find_live_or_lost(&mut self, key: &HashedKey<'_>, now: Now) -> Result<FoundItem, Miss> {
+    fn find_or_expire(&mut self, key: &HashedKey<'_>, now: Now) -> Result<FoundItem, Miss> {
         let Some(found) = self.items.find_key(key) else {
             return Err(Miss::Absent);
         };
@@ -393,11 +394,15 @@ impl Shard {
         Err(miss)
     }
 
-    /// Like [`Self::find_live_or_lost`], but also frees the item if its value was on a flash page that has been
+    /// Like [`Self::find_or_expire`], but also frees the item if its value was on a flash page that has been
     /// dropped.
     #[inline(always)]
-    pub(crate) fn find_live(&mut self, key: &HashedKey<'_>, now: Now) -> Result<FoundItem, Miss> {
-        let found = self.find_live_or_lost(key, now)?;
+    pub(crate) fn find_or_reclaim(
+        &mut self,
+        key: &HashedKey<'_>,
+        now: Now,
+    ) -> Result<FoundItem, Miss> {
+        let found = self.find_or_expire(key, now)?;
         let header = found.header;
         if header.has(State::ON_FLASH) && self.items.is_lost(found.handle, &header) {
             self.remove_lost(key.hash.0, found);
@@ -491,7 +496,7 @@ impl Shard {
         may_create: bool,
     ) -> Result<Fetched<'_>, AllocError> {
         let hash = key.hash.0;
-        match self.find_live_or_lost(key, now) {
+        match self.find_or_expire(key, now) {
             Ok(found) => {
                 if found.header.has(State::ON_FLASH)
                     && self.items.is_flash_miss(found.handle, fetch.flash_value)
@@ -595,7 +600,7 @@ impl Shard {
             // A touch may have rewritten the item since `header` was read.
             let header = ItemHeader::read(self.items.memory.at(handle));
             self.change_queue(handle, header.queue());
-            self.counters_of(handle, &header).moves_within_lru += 1;
+            self.counters_mut(handle, &header).moves_within_lru += 1;
         }
     }
 

@@ -43,7 +43,7 @@ impl Store {
             item::logical_size(key.bytes.len(), size, put.client_flags, classes.has_cas());
         let refuse = |status| {
             self.lock(number, now)
-                .put_failed(key, put, size, status)
+                .fail_put(key, put, size, status)
                 .status
         };
         if logical > u64::from(classes.item_size_max()) {
@@ -373,7 +373,7 @@ impl Shard {
         let state = self.transfers.uploads.get(id);
         let target = self.upload_target(id);
         let key = HashedKey::new(&target.key, state.hash);
-        self.put_failed(&key, &state.put, target.value_size, PutStatus::NoMemory);
+        self.fail_put(&key, &state.put, target.value_size, PutStatus::NoMemory);
     }
 
     pub(crate) fn finish_upload(&mut self, id: usize, now: Now) -> Result<PutReply, AllocError> {
@@ -432,7 +432,7 @@ impl Shard {
                             drop_on_failure: true,
                             ..put
                         };
-                        Ok(self.put_failed(key, &put, value_size, PutStatus::NoMemory))
+                        Ok(self.fail_put(key, &put, value_size, PutStatus::NoMemory))
                     }
                 }
             }

@@ -19,7 +19,7 @@ impl Rules for Flat {
         }
     }
 
-    fn next_victim(items: &mut impl ClassItems) -> Option<Victim> {
+    fn pick_victim(items: &mut impl ClassItems) -> Option<Victim> {
         tail::search_all(items, &EVICTION_ORDER, Self::ON_HIT)
     }
 }

@@ -46,7 +46,7 @@ impl Ghosts {
     }
 
     /// Removes the key. Returns false if it was not in the queue.
-    pub(crate) fn recall(&mut self, hash: u64) -> bool {
+    pub(crate) fn try_remove(&mut self, hash: u64) -> bool {
         let Some((line, tag)) = self.line_and_tag(hash) else {
             return false;
         };
@@ -67,7 +67,7 @@ mod tests {
     fn nothing_is_remembered_before_resize() {
         let mut ghosts = Ghosts::default();
         ghosts.remember(1);
-        assert!(!ghosts.recall(1));
+        assert!(!ghosts.try_remove(1));
     }
 
     #[test]
@@ -78,12 +78,14 @@ mod tests {
             ghosts.remember(hash(number));
         }
         let recalled = |ghosts: &mut Ghosts, range: std::ops::Range<u64>| {
-            range.filter(|number| ghosts.recall(hash(*number))).count()
+            range
+                .filter(|number| ghosts.try_remove(hash(*number)))
+                .count()
         };
         assert!(recalled(&mut ghosts, 9800..10_001) > 195);
         assert!(recalled(&mut ghosts, 9800..10_001) < 5, "not twice");
         assert!(recalled(&mut ghosts, 1..5000) < 50);
         ghosts.resize(0);
-        assert!(!ghosts.recall(hash(9700)));
+        assert!(!ghosts.try_remove(hash(9700)));
     }
 }

@@ -100,7 +100,7 @@ trait Rules {
     /// The first of these queues that has old items at its tail stands for the age of the class.
     const AGE_QUEUES: [Queue; 3] = EVICTION_ORDER;
 
-    /// A queue of items that have proved more useful than all others. [`Self::next_victim`] leaves it alone, so that
+    /// A queue of items that have proved more useful than all others. [`Self::pick_victim`] leaves it alone, so that
     /// the class can look for a page elsewhere first.
     const PROVEN_QUEUE: Option<Queue> = None;
 
@@ -109,7 +109,7 @@ trait Rules {
 
     fn entry_queue(config: &LruConfig) -> EntryQueue;
 
-    fn next_victim(items: &mut impl ClassItems) -> Option<Victim>;
+    fn pick_victim(items: &mut impl ClassItems) -> Option<Victim>;
 
     /// Moves up to `budget` items between the queues in the background, and returns their number.
     fn balance(_items: &mut impl ClassItems, _budget: usize) -> usize {
@@ -189,11 +189,11 @@ impl Policy {
     }
 
     #[inline]
-    pub(super) fn next_victim(self, items: &mut impl ClassItems) -> Option<Victim> {
-        ask!(self, next_victim(items))
+    pub(super) fn pick_victim(self, items: &mut impl ClassItems) -> Option<Victim> {
+        ask!(self, pick_victim(items))
     }
 
-    pub(super) fn next_proven_victim(self, items: &mut impl ClassItems) -> Option<Victim> {
+    pub(super) fn pick_proven_victim(self, items: &mut impl ClassItems) -> Option<Victim> {
         tail::search(items, self.proven_queue()?, self.on_hit())
     }
 

@@ -22,7 +22,7 @@ impl Rules for S3Fifo {
         Segmented::entry_queue(config)
     }
 
-    fn next_victim(items: &mut impl ClassItems) -> Option<Victim> {
+    fn pick_victim(items: &mut impl ClassItems) -> Option<Victim> {
         for _ in 0..4 * TAIL_ITEMS_MAX {
             let queue = next_queue(items);
             let oldest = items.queues().tail(queue);

@@ -33,7 +33,7 @@ impl Rules for Segmented {
         }
     }
 
-    fn next_victim(items: &mut impl ClassItems) -> Option<Victim> {
+    fn pick_victim(items: &mut impl ClassItems) -> Option<Victim> {
         tail::search_all(items, &[Queue::Cold, Queue::Hot], Self::ON_HIT)
     }
 

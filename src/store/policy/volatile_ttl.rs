@@ -25,7 +25,7 @@ impl Rules for VolatileTtl {
         }
     }
 
-    fn next_victim(items: &mut impl ClassItems) -> Option<Victim> {
+    fn pick_victim(items: &mut impl ClassItems) -> Option<Victim> {
         // TEMP and HOT still hold items shortly after a change of the policy.
         [Queue::Cold, Queue::Temp, Queue::Hot]
             .into_iter()

@@ -233,7 +233,7 @@ impl Shard {
         }
     }
 
-    /// Like [`Self::find_live`], but frees nothing and changes no counter.
+    /// Like [`Self::find_or_reclaim`], but frees nothing and changes no counter.
     pub(super) fn peek_live(&self, key: &HashedKey<'_>, now: Now) -> Option<FoundItem> {
         let found = self.items.find(key.bytes, key.hash.0)?;
         self.is_served(found.handle, &found.header, now)

@@ -263,7 +263,7 @@ impl Shard {
             let value_size = found.header.value_size(self.items.memory.at(found.handle));
             self.totals.store_expired += u64::from(value_size > 0);
         }
-        let stats = self.counters_of(found.handle, &found.header);
+        let stats = self.counters_mut(found.handle, &found.header);
         stats.reclaimed += 1;
         if !found.header.is(Flag::FETCHED) {
             stats.expired_unfetched += 1;
@@ -412,7 +412,7 @@ impl Shard {
     /// The counters to update for this item: those of the slab class in which clients see it. For a compressed item,
     /// that class can be larger than the class of its chunk.
     #[inline(always)]
-    pub(super) fn counters_of(
+    pub(super) fn counters_mut(
         &mut self,
         handle: ItemHandle,
         header: &ItemHeader,

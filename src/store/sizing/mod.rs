@@ -117,7 +117,7 @@ impl Shard {
             self.record_departure(key.hash, MissCause::Deleted);
             return self.sampling.record_without_item(key.hash, kind);
         }
-        match self.find_live(key, now) {
+        match self.find_or_reclaim(key, now) {
             Ok(found) => return self.record_item_access(key.hash, found.handle, kind),
             // An item in its grace period has expired, but is not freed yet.
             Err(Miss::Expired) => self.record_departure(key.hash, MissCause::Expired),

@@ -103,7 +103,7 @@ pub(super) struct Gathered {
     /// Uptime at the start of the snapshot. All idle times are measured at that moment, so that they are comparable.
     began_at: Uptime,
     /// Scratch buffer for the item handles of one index bucket, reused to avoid allocations.
-    pub(super) handles: Vec<ItemHandle>,
+    handles: Vec<ItemHandle>,
 }
 
 /// An unfinished snapshot. End it with [`Store::end_snapshot`] or [`Store::abandon_snapshot`]: it

@@ -86,6 +86,11 @@ impl TimeShift {
         at_s != 0 && self.uptime_of(at_s) <= now.uptime_s.into()
     }
 
+    /// The write sequence number up to which a shard was flushed. `None` if the snapshot has no such shard.
+    fn flushed_sequence(&self, shard: u32) -> Option<u64> {
+        self.end.flushed.get(shard as usize).copied()
+    }
+
     /// Converts an item's expiry time to uptime. Returns `None` if the item has expired and its grace period is over.
     fn expiry(&self, head: &SnapshotHeader, grace_s: u32, now: Now) -> Option<Expiry> {
         if head.expiry_unix_s == 0 {
@@ -251,10 +256,11 @@ impl<'s> Restorer<'s> {
             let (head, key, rest) = SnapshotHeader::read(input)?;
             let (value, rest) = rest.split_at_checked(head.value_size as usize)?;
             input = rest;
-            let Some((key, put)) = self.put(&head, key, shard, now)? else {
+            let flushed = self.shift.flushed_sequence(shard)?;
+            let Some((key, put)) = self.count_and_prepare(&head, key, flushed, now) else {
                 continue;
             };
-            if head.flags.has(ItemFlags::ON_FLASH) && !self.is_on_flash(value)? {
+            if head.flags.has(ItemFlags::ON_FLASH) && !self.admit_stub(&parse_flash_place(value)?) {
                 continue;
             }
             if !self.admit(&head, &key, now) {
@@ -264,7 +270,7 @@ impl<'s> Restorer<'s> {
                 true => self.store.put_compressed(&key, &put, value, now),
                 false => self.store.put(&key, &put, value, now),
             };
-            self.stored(stored.status, &head, &key, now);
+            self.finish_item(stored.status, &head, &key, now);
         }
         Some(())
     }
@@ -297,17 +303,16 @@ impl<'s> Restorer<'s> {
         self.cutoff = overflow.cutoff();
     }
 
-    /// Builds the request that stores an item. Returns `Some(None)` if the item has expired or was flushed, and `None`
-    /// if the shard number is invalid.
-    fn put<'k>(
+    /// Counts an item as read, and builds the request that stores it. If the item has expired or was flushed, counts it
+    /// as dead and returns `None`.
+    fn count_and_prepare<'k>(
         &mut self,
         head: &SnapshotHeader,
         key: &'k [u8],
-        shard: u32,
+        flushed: u64,
         now: Now,
-    ) -> Option<Option<(HashedKey<'k>, Put)>> {
+    ) -> Option<(HashedKey<'k>, Put)> {
         self.recent.read += 1;
-        let flushed = *self.shift.end.flushed.get(shard as usize)?;
         let is_flushed = flushed != 0 && head.sequence <= flushed
             || self.shift.flushed_prefixes.has_flushed(key, head.sequence);
         let grace_s = self.grace.grace_s(key);
@@ -315,7 +320,7 @@ impl<'s> Restorer<'s> {
             Some(expiry) if !is_flushed => expiry,
             _ => {
                 self.restored.dead += 1;
-                return Some(None);
+                return None;
             }
         };
         let put = Put {
@@ -329,29 +334,32 @@ impl<'s> Restorer<'s> {
             binary: head.flags.has(ItemFlags::BINARY_KEY),
             ..self.store.key(key)
         };
-        Some(Some((key, put)))
+        Some((key, put))
     }
 
-    /// Whether the value that an item refers to is still on flash; if not, counts the item as lost or dead. Returns
-    /// `None` if `value` is not a valid flash location.
-    fn is_on_flash(&mut self, value: &[u8]) -> Option<bool> {
-        let is_stub = value.len() == FlashPlace::SIZE as usize;
-        let place = is_stub.then(|| FlashPlace::read(value))?;
+    /// Admits a flash stub if its value is still on flash. Otherwise counts the item as lost or dead.
+    fn admit_stub(&mut self, place: &FlashPlace) -> bool {
         let Some(pages) = self.flash else {
             self.restored.lost += 1;
-            return Some(false);
+            return false;
         };
-        let is_current = pages.is_current(&place);
+        let is_current = pages.is_current(place);
         if !is_current {
             // The flash page that held the value has been dropped or reused.
             self.restored.dead += 1;
         }
-        Some(is_current)
+        is_current
     }
 
-    fn stored(&mut self, status: PutStatus, head: &SnapshotHeader, key: &HashedKey<'_>, now: Now) {
+    fn finish_item(
+        &mut self,
+        status: PutStatus,
+        head: &SnapshotHeader,
+        key: &HashedKey<'_>,
+        now: Now,
+    ) {
         if status != PutStatus::Stored {
-            return self.refused(status);
+            return self.count_refused(status);
         }
         self.restored.items += 1;
         if self.shared.load.is_compressing() {
@@ -365,7 +373,7 @@ impl<'s> Restorer<'s> {
         shard.settle(head, key, self.shift.idle_s(head), self.shift.started_at);
     }
 
-    fn refused(&mut self, status: PutStatus) {
+    fn count_refused(&mut self, status: PutStatus) {
         self.restored.refused += 1;
         self.recent.refused += u64::from(status == PutStatus::NoMemory);
     }
@@ -382,12 +390,13 @@ impl<'s> Restorer<'s> {
             left: head.value_size as usize,
             upload: None,
         };
-        if let Some((key, put)) = self.put(&head, key, shard, now)?
+        let flushed = self.shift.flushed_sequence(shard)?;
+        if let Some((key, put)) = self.count_and_prepare(&head, key, flushed, now)
             && self.admit(&head, &key, now)
         {
             match self.store.begin_upload(&key, &put, head.value_size, now) {
                 Ok(upload) => large.upload = Some(upload),
-                Err(status) => self.refused(status),
+                Err(status) => self.count_refused(status),
             }
         }
         self.large = Some(large);
@@ -404,17 +413,22 @@ impl<'s> Restorer<'s> {
         let over = left.is_none() || filled.is_err();
         if let Some(upload) = large.upload.take_if(|_| over) {
             self.store.abort_upload(upload);
-            self.refused(filled.err().unwrap_or(PutStatus::TooLarge));
+            self.count_refused(filled.err().unwrap_or(PutStatus::TooLarge));
         }
         large.left = left?;
         if large.left > 0 {
             self.large = Some(large);
         } else if let Some(upload) = large.upload {
             let status = self.store.finish_upload(upload, now).status;
-            self.stored(status, &large.head, &self.store.key(&large.key), now);
+            self.finish_item(status, &large.head, &self.store.key(&large.key), now);
         }
         Some(())
     }
+}
+
+/// Reads the value of a flash stub. `None` if it has the wrong size.
+fn parse_flash_place(value: &[u8]) -> Option<FlashPlace> {
+    (value.len() == FlashPlace::SIZE as usize).then(|| FlashPlace::read(value))
 }
 
 impl Store {

@@ -126,8 +126,8 @@ impl Shard {
         }
     }
 
-    /// Finds an item in its grace period. Must be called after [`Self::find_live`] has missed, which frees an expired
-    /// item unless it is in its grace period.
+    /// Finds an item in its grace period. Must be called after [`Self::find_or_reclaim`] has missed, which frees an
+    /// expired item unless it is in its grace period.
     pub(crate) fn find_in_grace(&self, key: &[u8], hash: u64) -> Option<FoundItem> {
         self.grace
             .config
@@ -144,7 +144,7 @@ impl Shard {
         put: &Put,
         now: Now,
     ) -> Option<FoundItem> {
-        match self.find_live(key, now) {
+        match self.find_or_reclaim(key, now) {
             Ok(found) => Some(found),
             Err(Miss::Expired)
                 if put.compare.is_some() && matches!(put.mode, PutMode::Set | PutMode::Replace) =>

@@ -184,7 +184,7 @@ impl Shard {
                 let size = header.stored_size(chunk);
                 if is_eligible(&header, chunk, size_max) {
                     let kind = ValueKind::of(&header, chunk);
-                    if compressor.large_backoff.admits(kind) {
+                    if compressor.large_backoff.admit(kind) {
                         batch.large.push((header.key(chunk).to_vec(), kind));
                         batch.large_size += header.plain_size(chunk);
                     }
@@ -193,7 +193,7 @@ impl Shard {
                     && !header.has(State::COMPRESSED)
                     && SIZES.contains(&(size as usize))
                     && size <= size_max
-                    && !compressor.skips(header.inline_value(chunk), header.client_flags(chunk))
+                    && !compressor.try_skip(header.inline_value(chunk), header.client_flags(chunk))
                 {
                     batch.small.push(self.copy_item(handle, &header));
                 }

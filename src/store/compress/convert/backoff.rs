@@ -41,7 +41,7 @@ pub(crate) struct Backoff([Streak; 1 << KIND_BITS]);
 
 impl Backoff {
     /// Counts a value, and returns whether to try it.
-    pub(crate) fn admits(&mut self, kind: ValueKind) -> bool {
+    pub(crate) fn admit(&mut self, kind: ValueKind) -> bool {
         let streak = &mut self.0[kind.0];
         streak.length = streak.length.saturating_add(1);
         let is_admitted = streak.to_skip == 0;
@@ -68,7 +68,7 @@ mod tests {
         let kind = ValueKind(3);
         let mut attempts = 0;
         for number in 0..count {
-            if backoff.admits(kind) {
+            if backoff.admit(kind) {
                 attempts += 1;
                 match shrinks(number) {
                     true => backoff.record_success(kind),
@@ -84,7 +84,7 @@ mod tests {
         let mut backoff = Backoff::default();
         assert_eq!(attempts(&mut backoff, 1000, |at| at % 10 == 0), 1000);
         assert!(attempts(&mut backoff, 100_000, |_| false) < 250);
-        assert!(backoff.admits(ValueKind(4)));
+        assert!(backoff.admit(ValueKind(4)));
         assert!(attempts(&mut backoff, 5000, |_| true) >= 5000 - SKIPPED_MAX);
     }
 }
