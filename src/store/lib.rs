@@ -120,6 +120,8 @@ pub use ops::get::{Fetched, Hit};
 pub use ops::scan::SampleWalk;
 pub use ops::scan::{BigKeyScan, ClassWalk, LargeItem, Largest, SizeWalk};
 #[doc(hidden)]
+pub use progress::Progress;
+#[doc(hidden)]
 pub use replicas::{Compress, ItemStamp, ReplicaStats};
 pub use sizing::simulation::{SizeEstimate, SizingReport};
 pub use stampede::computing_clients::ComputingClients;

@@ -13,7 +13,7 @@ pub enum Progress {
 }
 
 impl Progress {
-    pub(super) const fn more_if(has_more: bool) -> Self {
+    pub const fn more_if(has_more: bool) -> Self {
         if has_more { Self::More } else { Self::Done }
     }
 

@@ -341,7 +341,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
             SaveKind::Periodic => SavedChanges::default(),
         };
         let mut prior = topology.prior.clone();
-        prior.has_rebalanced |= topology.links.is_none() && self.notices_rebalance(items);
+        prior.has_rebalanced |= topology.links.is_none() && self.latch_rebalance(items);
         if let Some(links) = &topology.links {
             // The node may return with another list.
             prior.is_complete = links.is_complete();

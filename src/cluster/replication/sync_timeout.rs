@@ -24,7 +24,7 @@ impl SyncTimeout {
     }
 
     /// `waited` is the time since the wait began, and `progress` the current value of the counter.
-    pub fn has_expired(&mut self, waited: Duration, progress: u64) -> bool {
+    pub fn poll_expired(&mut self, waited: Duration, progress: u64) -> bool {
         if self
             .progress
             .replace(progress)
@@ -44,7 +44,7 @@ mod tests {
     fn progress_extends_it_up_to_a_limit() {
         let expiry_s = |stalls_at_s: u64| {
             let mut timeout = SyncTimeout::new(Duration::from_secs(60));
-            (1..).find(|&now| timeout.has_expired(Duration::from_secs(now), now.min(stalls_at_s)))
+            (1..).find(|&now| timeout.poll_expired(Duration::from_secs(now), now.min(stalls_at_s)))
         };
         assert_eq!([0, 200, u64::MAX].map(expiry_s), [60, 260, 600].map(Some));
     }

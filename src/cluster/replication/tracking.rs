@@ -87,20 +87,20 @@ impl<C: Clone + Default + Eq> Replication<C> {
         // A rebalance deletes items on nodes that are not their primary, which must never reach the primary.
         let Some(routing) = &stripe.routing else {
             if intent == Change::Deleted {
-                self.notices_rebalance(items);
+                self.latch_rebalance(items);
             }
             let is_tracked = self.policy.has(Safeguard::TrackWithoutList);
             return is_tracked.then_some((&mut stripe.unrouted, None));
         };
         let link = routing.link_of(key)?;
-        if link.role == Role::Replica && (stripe.is_paused || self.notices_rebalance(items)) {
+        if link.role == Role::Replica && (stripe.is_paused || self.latch_rebalance(items)) {
             return None;
         }
         Some((stripe.set_for_change(link), Some(link.role)))
     }
 
     /// Whether a rebalance is running, or has run since maintenance last looked.
-    pub(super) fn notices_rebalance(&self, items: &dyn Items<Cursor = C>) -> bool {
+    pub(super) fn latch_rebalance(&self, items: &dyn Items<Cursor = C>) -> bool {
         if self.policy.has(Safeguard::Pause) && items.is_rebalancing() {
             self.saw_rebalance.store(true, Ordering::SeqCst);
         }

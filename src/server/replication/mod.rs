@@ -122,7 +122,7 @@ impl ReplicationThreads {
         let may_stop = || engine.may_stop(self.shared.clock.uptime());
         let mut timeout = SyncTimeout::new(HANDOVER_TIMEOUT);
         let may_continue =
-            || !timeout.has_expired(begun.elapsed(), engine.sync_progress()) && may_continue();
+            || !timeout.poll_expired(begun.elapsed(), engine.sync_progress()) && may_continue();
         if wait_until(&may_stop, may_continue).is_break() {
             let seconds = begun.elapsed().as_secs_f64();
             log::warn!("replication: stopping before all peers are in sync  seconds={seconds:.1}");

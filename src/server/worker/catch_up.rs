@@ -52,7 +52,7 @@ impl CatchingUp {
     /// Stops tracking the connections that have caught up, and returns true if none is left. Must be called after each
     /// iteration. The poll reports events in order, so when it delivers the question, it has reported all older input.
     #[cold]
-    pub(super) fn is_done(&mut self, connections: &Slab<Connection>, now: Instant) -> bool {
+    pub(super) fn poll_done(&mut self, connections: &Slab<Connection>, now: Instant) -> bool {
         let has_patience = now < *self.question.patience_end;
         let all = || connections.iter().map(|(key, _)| (key, now)).collect();
         let behind = self.behind.get_or_insert_with(all);

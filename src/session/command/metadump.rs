@@ -8,8 +8,8 @@ use crate::protocol::ReplyFormat;
 use crate::protocol::admin::{self, DumpedItem};
 use crate::protocol::text::reply;
 use crate::session::request_context::RequestContext;
-use crate::session::{DatagramReply, Progress, Session, Shared};
-use crate::store::{ClassWalk, DumpCursor, ItemInfo, ItemStamp, SizeWalk};
+use crate::session::{DatagramReply, Session, Shared};
+use crate::store::{ClassWalk, DumpCursor, ItemInfo, ItemStamp, Progress, SizeWalk};
 use crate::time::Now;
 
 /// Maximum number of items listed, or buckets scanned, per lock acquisition.

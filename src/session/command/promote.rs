@@ -3,7 +3,8 @@
 use crate::cluster::replication::{PromoteError, ScanStep};
 use crate::protocol::ProtocolError;
 use crate::session::request_context::RequestContext;
-use crate::session::{DatagramReply, Progress, Session};
+use crate::session::{DatagramReply, Session};
+use crate::store::Progress;
 
 impl Session {
     /// Scans the items in steps, between which the worker serves other clients. If the connection closes first, the

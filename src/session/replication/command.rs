@@ -11,8 +11,8 @@ use crate::protocol::tokens::CRLF;
 use crate::session::conn_state::ConnState;
 use crate::session::request_context::RequestContext;
 use crate::session::value::data_block::is_block_buffered;
-use crate::session::{DatagramReply, LongCommand, Progress, Session, SessionState, SessionStep};
-use crate::store::RoomStep;
+use crate::session::{DatagramReply, LongCommand, Session, SessionState, SessionStep};
+use crate::store::{Progress, RoomStep};
 
 /// Maximum number of large messages that can be received concurrently.
 pub(crate) const UPLOAD_COUNT_MAX: usize = 128;

@@ -19,8 +19,8 @@ use crate::session::stats::diagnosis::health::{self, ExpirySample};
 use crate::session::stats::pace::paced;
 use crate::session::stats::slabs::SlabsReport;
 use crate::session::stats::writer::StatsWriter;
-use crate::session::{DatagramReply, Progress, Session};
-use crate::store::{ClassStats, ClassStatsWalk, ItemInfo, SampleWalk, Store};
+use crate::session::{DatagramReply, Session};
+use crate::store::{ClassStats, ClassStatsWalk, ItemInfo, Progress, SampleWalk, Store};
 use crate::time::Now;
 
 /// Maximum number of cluster nodes per batch.

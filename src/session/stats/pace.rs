@@ -6,8 +6,8 @@
 
 use std::cell::Cell;
 
-use crate::session::Progress;
 use crate::session::request_context::RequestContext;
+use crate::store::Progress;
 
 /// Bounds the work of a report that has also waited for its own client, or has moved to another worker.
 const SHARE_MAX_US: u64 = 5000;

@@ -82,7 +82,7 @@ pub(in crate::client::rebalance) fn wait_until_settled(
         }
         match worst {
             None => return Ok(()),
-            Some((_, node)) if !timeout.has_expired(begun.elapsed(), progress) => {
+            Some((_, node)) if !timeout.poll_expired(begun.elapsed(), progress) => {
                 context
                     .progress
                     .show(format!("{node}: waiting for replication"));
@@ -114,7 +114,7 @@ pub(crate) fn wait_for_recovery(context: &CliContext, server: &Address) {
     {
         let is_filling =
             |peer: &ReportRow<'_>| peer.get("copies") == Some(CopyState::Filling.name());
-        if timeout.has_expired(begun.elapsed(), received_count(&report))
+        if timeout.poll_expired(begun.elapsed(), received_count(&report))
             || !report.rows("node").iter().any(is_filling)
         {
             return context.warn(&format!(

@@ -323,7 +323,7 @@ impl<P: Default> Link<P> {
         if position != self.position {
             return;
         }
-        let is_settling = self.is_settling(items.now());
+        let is_settling = self.update_settling(items.now());
         match reply {
             CopyReply::Batch(batch) if !is_settling => {
                 self.position.answered = position.number;
@@ -348,7 +348,7 @@ impl<P: Default> Link<P> {
         is_shared: impl Fn(&[u8]) -> bool,
         items: &dyn NodeItems<P>,
     ) -> CopyReply {
-        if self.is_settling(items.now()) {
+        if self.update_settling(items.now()) {
             return CopyReply::Settling;
         }
         let (own, other) = (self.position, request.position);
@@ -391,7 +391,7 @@ impl<P: Default> Link<P> {
     /// Records the arrival of a message, and returns true if it must be ignored because contact was only just restored.
     /// Client requests that queued up during a stall may still be waiting to run. If the peer's newer values were
     /// applied first, those requests would overwrite them, and no conflict would be detected.
-    fn is_settling(&mut self, now: Duration) -> bool {
+    fn update_settling(&mut self, now: Duration) -> bool {
         let pause = self
             .heard
             .replace(now)

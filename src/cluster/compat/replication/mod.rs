@@ -270,7 +270,7 @@ impl<P: Default> Copies<P> {
 
     /// Whether the links may be used. A rebalance stops them immediately, because the deletions that it performs on
     /// replicas must not be replicated to the primaries.
-    fn is_running(&self, sharing: &Sharing<P>, items: &dyn NodeItems<P>) -> bool {
+    fn update_running(&self, sharing: &Sharing<P>, items: &dyn NodeItems<P>) -> bool {
         if is_node_changing(items) && self.limits.has(CopySafeguard::Pause) {
             self.saw_node_change.store(true, Ordering::SeqCst);
         }
@@ -293,7 +293,7 @@ impl<P: Default> Copies<P> {
             return change().0;
         };
         let is_running = sharing.phase == SharingPhase::Running
-            && (owner == own || self.is_running(&sharing, items));
+            && (owner == own || self.update_running(&sharing, items));
         if !is_running {
             return change().0;
         }
@@ -367,7 +367,7 @@ impl<P: Default> Copies<P> {
         let sharing = self.sharing.read();
         let other = sharing
             .find(node)
-            .filter(|_| self.is_running(&sharing, items))?;
+            .filter(|_| self.update_running(&sharing, items))?;
         let verdict = self.evidence[rule].lock().verdict();
         Some(
             sharing.pairs[rule][other]
@@ -387,7 +387,8 @@ impl<P: Default> Copies<P> {
     ) -> bool {
         let sharing = self.sharing.read();
         let found = sharing.find_link(|pair| pair.owned.lock().id == request.link);
-        let Some((rule, own, other)) = found.filter(|_| self.is_running(&sharing, items)) else {
+        let Some((rule, own, other)) = found.filter(|_| self.update_running(&sharing, items))
+        else {
             return false;
         };
         let pair = &sharing.pairs[rule][other];
@@ -430,7 +431,7 @@ impl<P: Default> Copies<P> {
     /// Answers the request of another node.
     pub fn answer(&self, request: CopyRequest, items: &dyn NodeItems<P>) -> CopyReply {
         let sharing = self.sharing.read();
-        if !self.is_running(&sharing, items) {
+        if !self.update_running(&sharing, items) {
             return CopyReply::Paused;
         }
         let Some((rule, own, other)) =
@@ -471,7 +472,7 @@ impl<P: Default> Copies<P> {
             self.sharing.write().nodes = nodes.to_vec();
         }
         let (now, sharing) = (items.now(), self.sharing.read());
-        self.is_running(&sharing, items);
+        self.update_running(&sharing, items);
         let is_changing = self.saw_node_change.load(Ordering::SeqCst);
         let has_more = self.walk(&sharing, items);
         let phase = match sharing.phase {

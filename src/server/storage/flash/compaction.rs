@@ -17,8 +17,8 @@ use std::sync::atomic::Ordering;
 
 use super::files::FoundRecord;
 use super::writer::{Compaction, FlashWriter};
-use crate::session::Progress;
 use crate::session::flash::tier::FlashCounters;
+use crate::store::Progress;
 use crate::store::flash::{FlashBucket, FlashPageState, FlashPlace};
 use crate::time::Now;
 

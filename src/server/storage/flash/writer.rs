@@ -17,10 +17,10 @@ use crossbeam_channel::{Receiver, select};
 use super::super::store_lease::StoreLease;
 use super::files::{FlashFiles, PageFill};
 use crate::limits::{COPY_SIZE_MAX, FLASH_WINDOW_SIZE};
+use crate::session::Shared;
 use crate::session::flash::tier::{FlashCounters, FlashTier};
-use crate::session::{Progress, Shared};
-use crate::store::Pin;
 use crate::store::flash::{FlashBucket, FlashPlace, PickRule, PickedItem};
+use crate::store::{Pin, Progress};
 use crate::time::{Expiry, Now};
 
 /// Initial sleep when there is no cold value to write. It doubles up to `ext_max_sleep`.

@@ -55,7 +55,7 @@ fn blocked(server: &TestServer) -> (Connection, UnixStream) {
         .drive(&context, None, b"get big\r\n", &mut output);
     assert_eq!(driven.next, Next::SendValue);
     assert_eq!(connection.send_value(&mut output, &context), Sent::Part);
-    connection.registration.wants_writable = true;
+    connection.registration.was_blocked = true;
     (connection, client)
 }
 
@@ -237,18 +237,18 @@ fn after_a_stall_the_rest_of_a_pipeline_is_awaited_for_a_limited_time() {
     let start = Instant::now();
     let patience_end = start + Duration::from_secs(1);
     let ask = || CatchingUp::new(CatchUp::new(patience_end));
-    assert!(ask().is_done(&connections, start));
+    assert!(ask().poll_done(&connections, start));
 
     connections[key].inbound.keep(b"delete sessi");
     let later = start + 10 * ARRIVAL_GAP;
     let [mut completed, mut abandoned] = [ask(), ask()];
     for now in [start, later] {
-        assert!(!completed.is_done(&connections, now));
-        assert!(!abandoned.is_done(&connections, now));
+        assert!(!completed.poll_done(&connections, now));
+        assert!(!abandoned.poll_done(&connections, now));
     }
-    assert!(abandoned.is_done(&connections, patience_end));
+    assert!(abandoned.poll_done(&connections, patience_end));
 
     connections[key].inbound.take_leftover();
-    assert!(!completed.is_done(&connections, later + ARRIVAL_GAP / 2));
-    assert!(completed.is_done(&connections, later + ARRIVAL_GAP));
+    assert!(!completed.poll_done(&connections, later + ARRIVAL_GAP / 2));
+    assert!(completed.poll_done(&connections, later + ARRIVAL_GAP));
 }

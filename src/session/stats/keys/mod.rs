@@ -15,10 +15,10 @@ use crate::limits::{BIG_KEY_COUNT, ITEM_SAMPLE_COUNT};
 use crate::protocol::ReplyFormat;
 use crate::session::request_context::RequestContext;
 use crate::session::stats::writer::{StatValue, StatsWriter, add_fields, yes_no};
-use crate::session::{DatagramReply, Progress, Session, Shared};
+use crate::session::{DatagramReply, Session, Shared};
 use crate::stats::hot_keys::{HotKey, KeyAccess};
 use crate::stats::sampler::{ByBand, HotKeyReport, TtlBucket};
-use crate::store::Largest;
+use crate::store::{Largest, Progress};
 use crate::time::Now;
 
 /// `stats hotkeys`.

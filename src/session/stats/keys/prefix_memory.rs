@@ -13,10 +13,10 @@ use crate::session::request_context::RequestContext;
 use crate::session::stats::incremental::sample_some_items;
 use crate::session::stats::pace::paced;
 use crate::session::stats::writer::{StatValue, StatsWriter};
-use crate::session::{DatagramReply, Progress, Session, Shared};
+use crate::session::{DatagramReply, Session, Shared};
 use crate::stats::hot_keys::{HotKey, KeyAccess};
 use crate::stats::key_prefix::{GroupTotal, count_prefixes, is_large, split_with_subtotal};
-use crate::store::{DumpCursor, ItemInfo, Store};
+use crate::store::{DumpCursor, ItemInfo, Progress, Store};
 use crate::time::Now;
 
 /// Number of items, or of prefixes, that a report visits before the worker yields to other clients.
