@@ -39,9 +39,9 @@ pub(crate) fn compare(options: &Options, cores: &[usize]) -> io::Result<()> {
     writeln!(
         out,
         "\nFull caches with `-m {}` (four times that for chunks and thumbnails) and one worker. \
-         CPU time is per operation in batches, and speed is memcached's \
+         CPU time is per operation in pipelines, and speed is memcached's \
          CPU time divided by larderd's:\n\n\
-         | Workload | Hits, memcached | Hits, larderd | CPU time, memcached | CPU time, larderd | Speed in batches | \
+         | Workload | Hits, memcached | Hits, larderd | CPU time, memcached | CPU time, larderd | Speed in pipelines | \
          Speed, one at a time |\n|---|---|---|---|---|---|---|",
         options.values_memory_mib
     )?;
