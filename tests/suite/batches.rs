@@ -12,7 +12,7 @@ use socket2::{Domain, SockRef, Socket, Type};
 
 use crate::support::cli::larder;
 use crate::support::packet::{Packet, opcode as op};
-use crate::support::process::{resident_size, test_timeout, wait_until};
+use crate::support::process::{resident_growth, resident_size, test_timeout, wait_until};
 use crate::support::third_party::{in_path, needs, python, root, run};
 use crate::support::{Authority, Client, Container, Server};
 
@@ -430,7 +430,7 @@ fn a_batch_beyond_the_bound_is_explained_whichever_side_gives_up() {
             let writer = scope.spawn(|| while (&stream).write_all(keys.as_bytes()).is_ok() {});
             let _closer = Closer(&stream);
             witness.await_stat("read_buf_bytes", |size| size >= buffers_before + (8 << 20));
-            let growth = resident_size(server.pid()).saturating_sub(resident_before);
+            let growth = resident_growth(server.pid(), resident_before);
             assert!(growth < 12 << 20, "{growth} bytes");
             let mut seconds = 0;
             assert!(wait_until(|| {

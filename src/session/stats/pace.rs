@@ -121,6 +121,20 @@ mod tests {
     }
 
     #[test]
+    fn reports_about_all_shards_take_several_iterations() {
+        // These settings give 128 shards.
+        let mut config = Config::default();
+        config.store.memory_limit = 4 << 30;
+        config.store.workers = 8;
+        let mut server = TestServer::new(config);
+        server.client(1).send(b"set k 0 0 1\r\nv\r\n");
+        for report in ["items", "slabs", "waste"] {
+            let [count, _] = iterations(&mut server, report, 1, 0);
+            assert!((8..32).contains(&count), "{report}: {count}");
+        }
+    }
+
+    #[test]
     fn reports_earn_no_time_from_each_other() {
         let mut server = server();
         let alone = iterations(&mut server, "prefixes", 1, 0);

@@ -185,8 +185,7 @@ fn only_clients_in_a_tight_container_get_smaller_socket_buffers() {
     };
     let on_host = caps(None, "get k\r\n");
     if on_host[0].is_none() {
-        // This kernel cannot tell.
-        return;
+        return larder_test_support::tier::skip("this test needs Linux 5.14");
     }
     let (none, both) = (Some((false, 0)), Some((true, 16 << 10)));
     assert_eq!(on_host, [none; 2]);
@@ -202,8 +201,7 @@ fn a_receive_buffer_that_filled_before_the_accept_shrinks_only_after_the_first_c
     let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let mut connection = accept(&server, listener.accept().unwrap().0.into());
     if socket_buffers::is_input_capped(&connection.stream).is_none() {
-        // This kernel gets no cap before the first command.
-        return;
+        return larder_test_support::tier::skip("this test needs Linux 5.14");
     }
     client.write_all(&vec![b'v'; 90 << 10]).unwrap();
     let deadline = Instant::now() + Duration::from_secs(30);
