@@ -435,12 +435,7 @@ fn answer(
         match driven.next {
             Next::Flush | Next::Yield => {}
             Next::Read { .. } => break,
-            Next::SendValue
-            | Next::Wait(_)
-            | Next::Watch
-            | Next::Close
-            | Next::Abort
-            | Next::Refuse => {
+            Next::SendValue | Next::Wait(_) | Next::Watch | Next::Close | Next::Abort => {
                 panic!("the session ended: {:?}", driven.next)
             }
         }

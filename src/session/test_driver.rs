@@ -25,7 +25,7 @@ impl Driver {
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        matches!(self.last, Some(Next::Close | Next::Abort | Next::Refuse))
+        matches!(self.last, Some(Next::Close | Next::Abort))
     }
 
     pub(super) fn is_watching(&self) -> bool {
