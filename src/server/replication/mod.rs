@@ -108,7 +108,7 @@ impl ReplicationThreads {
         let engine = &self.replication().engine;
         let is_done = || {
             let now = self.shared.clock.uptime();
-            engine.has_started()
+            engine.is_ready_unless_refusing()
                 || patience == Patience::Limited && engine.peer_wait(now) == Some(PeerWait::Overdue)
         };
         wait_until(&is_done, may_continue)

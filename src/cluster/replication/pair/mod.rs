@@ -170,7 +170,7 @@ pub(super) struct PeerReports {
     /// See [`Reports::is_missing`].
     pub(super) is_missing: bool,
     /// See [`PairState::was_alone`].
-    pub(super) was_left_behind: bool,
+    pub(super) was_serving_alone: bool,
 }
 
 /// What the requests of the peer have shown.
@@ -259,7 +259,7 @@ impl PairState {
             is_up: reports.is_up(now),
             is_down: reports.is_down(now),
             is_missing: reports.is_missing(began, now),
-            was_left_behind: self.was_alone.load(Ordering::Relaxed),
+            was_serving_alone: self.was_alone.load(Ordering::Relaxed),
         }
     }
 

@@ -42,7 +42,7 @@ pub(super) fn decide(
 fn still_held(held: &Held, peers: &[PeerView], now: Duration) -> Held {
     let is_awaited = |&peering: &usize| {
         let peer = &peers[peering];
-        held.includes(peering) && !peer.has_items && peer.may_deliver_in_time(now)
+        held.includes(peering) && !peer.has_own_items && peer.may_deliver_in_time(now)
     };
     let peerings: Vec<usize> = (0..peers.len()).filter(is_awaited).collect();
     if peerings.is_empty() {

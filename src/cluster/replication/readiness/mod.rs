@@ -7,19 +7,24 @@
 //! | State | Roles | Requests | Ready | Next state |
 //! |---|---|---|---|---|
 //! | `Recovering` | all | wait if their key is held | no | `Serving` once no peer delays the startup |
-//! | | | | | `Denied` if a peer replicates with another process under this name |
-//! | | cluster | | | `Provisional` without peers, or after 60 s of a rebalance |
+//! | | | | | `Denied` once a peer has preferred another process under this name for 2 s |
+//! | | cluster | | | `Provisional` after 60 s of a rebalance, or with neither peers nor a rebalance |
 //! | | primary | | | `AwaitingStandby` if the contact is lost |
 //! | | standby | | | `AwaitingPrimary` if it has persistence, and no items are coming |
-//! | `Denied` | all | refused | no | as from `Recovering`, once the denial ends |
-//! | `Provisional` | cluster | run | yes | `Recovering` once it has peers, and no rebalance is running |
+//! | `Denied` | all | refused | no | `Recovering` once the denial ends |
+//! | `Provisional` | cluster | run | yes | `Recovering` if a rebalance begins, or it has peers and none is running |
 //! | `AwaitingStandby` | primary | wait, even deletes | no | `Recovering` once the standby answers |
-//! | | | | | `Serving` if the standby is down, missing or known to be behind |
+//! | | | | | `Serving` if the standby has been reported down for 2 s, or unseen for 40 s |
+//! | | | | | `Serving` if the previous process was already serving without the standby |
 //! | `FailingBack` | primary | run | no | `Serving` once the changes of the failover have been applied |
 //! | `AwaitingPrimary` | standby | refused | no | `Recovering` or `LateSync` if items come in the first 30 s |
-//! | | | | | `Serving` once it has all items, or after 90 s (120 s if they are arriving) |
-//! | `LateSync` | standby | wait | yes | `Serving` once it has all items, or else `AwaitingPrimary` |
+//! | | | | | `Serving` once it has a complete copy, or after 90 s (120 s if the primary is back) |
+//! | `LateSync` | standby | wait | yes | `Serving` once it has a complete copy |
+//! | | | | | `AwaitingPrimary` if the items stop coming, or the 30 s are over |
 //! | `Serving` | all | run | yes | on a primary, `FailingBack` after a failover or a long stall |
+//!
+//! One tick takes all transitions whose conditions hold, so a node can skip a state. The *startup* is finished once no
+//! peer delays it: see [`PeerView::delays_startup`], and [`primary::awaits_standby`] for a primary.
 //!
 //! A primary begins in `AwaitingStandby`, and any other node in `Recovering` with all keys held. A node returns there
 //! if it gets new links before its startup is over, and when it is fenced. The fence is no state of this table, because
@@ -27,8 +32,8 @@
 //!
 //! **Requests wait** only while their items are on the way, and for at most [`HOLD_MAX`], except on a primary. Keys
 //! that have not arrived by then are misses. A waiting request also delays the later requests on its connection, and
-//! one that came over UDP is dropped. A `delete` runs at once, unless an earlier request on its connection is waiting.
-//! If the client then disconnects, all its queued requests are discarded, and the key is not deleted.
+//! one that came over UDP is dropped. A `delete` runs at once, except in `AwaitingStandby` and behind a waiting request
+//! of its connection. If the client then disconnects, its queued requests are discarded, and the key is not deleted.
 //!
 //! **Requests are refused** on a node that may not serve, and is receiving nothing. It then looks dead to clients,
 //! because that is the only failure that all of their libraries recognize.
@@ -116,6 +121,11 @@ impl Readiness {
         Self(ArcSwap::from_pointee(Decision::initial(policy)))
     }
 
+    /// Holds all requests again, as at startup.
+    pub(super) fn reset(&self, policy: Policy) {
+        self.publish(Decision::initial(policy));
+    }
+
     /// Publishes a decision, unless nothing has changed.
     fn publish(&self, next: Decision) {
         let last = self.last();
@@ -133,7 +143,7 @@ impl Readiness {
 }
 
 impl<C: Clone + Default + Eq> Replication<C> {
-    /// Must be called at each tick, and after a change of the topology, before its lock is released.
+    /// Must be called at each tick, and after a change of the links, before the topology is unlocked.
     pub(super) fn update_readiness(&self, topology: &Topology<C>, now: Duration) {
         self.readiness.publish(self.decide(topology, now));
     }
@@ -233,12 +243,12 @@ impl<C: Clone + Default + Eq> Replication<C> {
     /// Whether the node may take clients.
     pub fn is_ready(&self) -> bool {
         let service = &self.readiness.last().service;
-        service.has_started() && service.refusal().is_none() && !self.fence.is_up()
+        service.is_ready_unless_refusing() && service.refusal().is_none() && !self.fence.is_up()
     }
 
     /// Whether the node has its own items and the replicas of all reachable peers, so that another node may stop.
-    pub fn has_started(&self) -> bool {
-        self.readiness.last().service.has_started()
+    pub fn is_ready_unless_refusing(&self) -> bool {
+        self.readiness.last().service.is_ready_unless_refusing()
     }
 
     /// See [`Service::has_finished_startup`].
@@ -260,7 +270,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let topology = self.topology.read();
         let links = topology.running_links()?;
         let delays_startup = match self.policy.pair_role() {
-            Some(PairRole::Primary) => primary::delays_startup,
+            Some(PairRole::Primary) => primary::awaits_standby,
             Some(PairRole::Standby) | None => PeerView::delays_startup,
         };
         let is_awaited =

@@ -24,7 +24,7 @@ pub(super) struct PeerView {
     /// What this node's own requests have shown.
     pub(super) contact: Contact,
     /// This node has recovered its own items from the peer, or has no keys of its own.
-    pub(super) has_items: bool,
+    pub(super) has_own_items: bool,
     /// This node has the replicas of all of the peer's items, or the peer has no keys of its own.
     pub(super) has_replicas: bool,
     /// This node has also caught up with the peer's changes since then, or has restored a promoted copy.
@@ -73,7 +73,7 @@ impl PeerView {
 
         let primary = ends.primary.lock();
         let contact = primary.contact;
-        let has_items = primary.has_failed_back || !has_keys(Role::Primary);
+        let has_own_items = primary.has_failed_back || !has_keys(Role::Primary);
         let is_failing_back = primary.is_failing_back();
         let is_denying = primary.is_denied();
         let denied_at = primary.denied_at;
@@ -86,7 +86,7 @@ impl PeerView {
         Self {
             linked_at: links.began,
             contact,
-            has_items,
+            has_own_items,
             has_replicas: replica.is_full || !has_keys(Role::Replica),
             has_complete_copy: replica.has_complete_copy(),
             is_failing_back,
@@ -105,12 +105,12 @@ impl PeerView {
         let has_replicas = self.has_replicas || !policy.has(Safeguard::ReadyAndStop);
         let is_over = match self.contact {
             Contact::Unknown => false,
-            _ if self.has_items && has_replicas => true,
+            _ if self.has_own_items && has_replicas => true,
             // A process that is ready before its first batch would lose the place that it has just been given.
             Contact::Connected if self.is_denying || self.has_just_denied => false,
             // The time of a past denial counts, because the peer has then been waiting for the same name.
             Contact::Connected => {
-                self.has_items && self.is_mute(self.linked_at, PEER_WAIT_MAX, now)
+                self.has_own_items && self.is_mute(self.linked_at, PEER_WAIT_MAX, now)
             }
             Contact::Rebalancing => now >= self.linked_at + REBALANCE_WAIT_MAX,
             Contact::OtherSettings | Contact::Unreachable => return InitialSync::Impossible,

@@ -19,7 +19,7 @@ pub(super) fn decide(
     policy: Policy,
     now: Duration,
 ) -> Service {
-    if !previous.has_finished_startup() && delays_startup(standby, policy, now) {
+    if !previous.has_finished_startup() && awaits_standby(standby, policy, now) {
         match standby.contact {
             Contact::Connected if standby.is_denying => Service::Denied(Held::AllKeys),
             Contact::Connected => Service::Recovering(Held::AllKeys),
@@ -34,7 +34,7 @@ pub(super) fn decide(
 
 /// Whether a starting primary must still wait for its standby. Waiting costs nothing while the standby is serving,
 /// whereas a ready primary takes its clients away.
-pub(super) fn delays_startup(standby: &PeerView, policy: Policy, now: Duration) -> bool {
+pub(super) fn awaits_standby(standby: &PeerView, policy: Policy, now: Duration) -> bool {
     match standby.initial_sync(policy, now) {
         InitialSync::Pending => true,
         InitialSync::Over => false,
@@ -47,5 +47,5 @@ pub(super) fn delays_startup(standby: &PeerView, policy: Policy, now: Duration) 
 fn may_serve_alone(standby: &PeerView, now: Duration) -> bool {
     let reports = standby.reports;
     let may_yet_connect = standby.is_running && now < standby.linked_at + PEER_WAIT_MAX;
-    reports.was_left_behind || reports.is_down || (reports.is_missing && !may_yet_connect)
+    reports.was_serving_alone || reports.is_down || (reports.is_missing && !may_yet_connect)
 }

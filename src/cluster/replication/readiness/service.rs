@@ -86,8 +86,7 @@ impl Service {
         }
     }
 
-    /// Whether the node is ready, apart from a refusal.
-    pub(super) const fn has_started(&self) -> bool {
+    pub(super) const fn is_ready_unless_refusing(&self) -> bool {
         match self {
             Self::Provisional => true,
             Self::FailingBack => false,

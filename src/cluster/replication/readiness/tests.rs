@@ -14,7 +14,7 @@ fn peer(contact: Contact) -> PeerView {
     PeerView {
         linked_at: Duration::ZERO,
         contact,
-        has_items: false,
+        has_own_items: false,
         has_replicas: false,
         has_complete_copy: false,
         is_failing_back: false,
@@ -111,7 +111,7 @@ fn a_standby_with_persistence_refuses_clients_unless_the_items_are_about_to_arri
         let now = Duration::from_secs(now_s);
         let is_asking = contact == Contact::Connected;
         let primary = PeerView {
-            has_items: true,
+            has_own_items: true,
             is_asking,
             heard_at: is_asking.then_some(now),
             ..peer(contact)
