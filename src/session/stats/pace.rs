@@ -51,7 +51,7 @@ mod tests {
 
     use crate::config::Config;
     use crate::session::testing::TestServer;
-    use crate::session::{Next, ServerControl, ServerStats};
+    use crate::session::{Next, ServerControl, ServerStats, Shared};
 
     const STEP_US: u64 = super::SHARE_MAX_US / 4;
 
@@ -122,11 +122,12 @@ mod tests {
 
     #[test]
     fn reports_about_all_shards_take_several_iterations() {
-        // These settings give 128 shards.
         let mut config = Config::default();
         config.store.memory_limit = 4 << 30;
         config.store.workers = 8;
-        let mut server = TestServer::new(config);
+        let mut server = TestServer::new(Config::default());
+        server.shared = Shared::in_process(config).unwrap();
+        assert_eq!(server.shared.store.shard_count(), 128);
         server.client(1).send(b"set k 0 0 1\r\nv\r\n");
         for report in ["items", "slabs", "waste"] {
             let [count, _] = iterations(&mut server, report, 1, 0);
