@@ -807,7 +807,15 @@ fn concurrent_threads_read_complete_values_of_the_right_key() {
             .map(|seed| {
                 scope.spawn({
                     let store = &store;
-                    move || disturb(store, seed, everyday_or(8000, 30_000))
+                    move || {
+                        // How many pages move in a round depends on the scheduler.
+                        for round in 0..20 {
+                            disturb(store, seed + 4 * round, everyday_or(8000, 30_000));
+                            if store.totals().general.slabs_moved > 100 {
+                                break;
+                            }
+                        }
+                    }
                 })
             })
             .collect();
