@@ -24,12 +24,7 @@ impl Shard {
         }
         let old = self.items.find(key.bytes, key.hash.0)?;
         let head = old.handle;
-        let head_size = self
-            .items
-            .common
-            .classes
-            .chunk_class(chunk_class)
-            .chunk_size;
+        let head_size = self.items.chunk_size(chunk_class);
         let next = |chunk: &ItemHandle| {
             Some(self.items.next_continuation(head, *chunk)).filter(|next| !next.is_none())
         };

@@ -64,12 +64,7 @@ impl Shard {
         let key = header.key(chunk).to_vec();
         let value = header.inline_value(chunk).to_vec();
         let chunk_class = Slabs::chunk_class_of(&self.items.memory, handle);
-        let chunk_size = self
-            .items
-            .common
-            .classes
-            .chunk_class(chunk_class)
-            .chunk_size;
+        let chunk_size = self.items.chunk_size(chunk_class);
         if spec.physical_size() <= chunk_size && !header.has(State::PINNED) {
             let chunk = self.items.memory.at_mut(handle);
             spec.write_over(chunk, &key, header.queue(), now.uptime(), header.sequence);

@@ -59,6 +59,11 @@ impl Items {
         self.queues.ids()
     }
 
+    #[inline(always)]
+    pub(crate) fn chunk_size(&self, chunk_class: ChunkClassId) -> usize {
+        self.common.classes.chunk_class(chunk_class).chunk_size
+    }
+
     /// The shard's write counter. Each write increments it, and stores the result in the item as its write sequence
     /// number.
     #[inline(always)]

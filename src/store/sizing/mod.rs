@@ -92,12 +92,7 @@ impl Shard {
     /// not see background compression.
     fn used_size(&self) -> u64 {
         let chunks = self.items.chunk_class_ids().map(|chunk_class| {
-            let size = self
-                .items
-                .common
-                .classes
-                .chunk_class(chunk_class)
-                .chunk_size;
+            let size = self.items.chunk_size(chunk_class);
             self.items.slabs.chunk_class(chunk_class).used * size as u64
         });
         chunks.sum::<u64>()
