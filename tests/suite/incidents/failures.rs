@@ -99,3 +99,13 @@ fn counters_that_are_created_with_a_ttl_above_30_days_are_a_warning() {
         site.pass_ten_seconds();
     });
 }
+
+#[test]
+fn items_that_an_append_creates_with_a_ttl_above_30_days_are_a_warning() {
+    let mut site = Site::start(&[]);
+    site.expect_cause(&["already expired", "from 127.0.0.1"], |site| {
+        let request = "ms list 1 MA N5184000\r\nx\r\n";
+        site.client.ask(request.repeat(50), "HD\r\n".repeat(50));
+        site.pass_ten_seconds();
+    });
+}
