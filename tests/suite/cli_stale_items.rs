@@ -42,6 +42,7 @@ fn size_and_dump_leave_the_tokens_to_the_application() {
         let server = Server::memcached(&["-o", "no_lru_maintainer"]);
         fill(&server);
         larder_ok(&server.address().to_string(), &[name]);
+        assert!(server.connect().stat("get_hits") > 0, "{name} read nothing");
         expect_untouched(&server);
     }
 }

@@ -23,7 +23,7 @@ pub(super) const PART_COUNT_MAX: usize = 4;
 const ROW_SHARE_MIN: f64 = 0.01;
 
 /// The items that could not be read are mentioned from this share of the memory.
-const VANISHED_SHARE_MIN: f64 = 0.05;
+const UNREAD_SHARE_MIN: f64 = 0.05;
 
 /// The widths of a prefix and of the longest bar, with which the table fits into 80 columns.
 const PREFIX_WIDTH: usize = 28;
@@ -158,7 +158,7 @@ fn table(rows: &[(&[u8], Memory)], rest: Memory) -> String {
 fn notes(estimates: &[Estimate], shares: &[&Share], total: Memory) -> Vec<String> {
     let mut notes = Vec::new();
     let vanished = Memory::of(shares.iter().copied().filter(|it| it.has_vanished));
-    let have_many_vanished = vanished.memcached > VANISHED_SHARE_MIN * total.memcached;
+    let have_many_vanished = vanished.memcached > UNREAD_SHARE_MIN * total.memcached;
     let is_biased = estimates.iter().any(|it| it.is_biased);
     let has_flash = estimates.iter().any(|it| it.has_flash);
     let measured_count = shares.iter().filter(|it| !it.has_vanished).count();
@@ -178,6 +178,13 @@ fn notes(estimates: &[Estimate], shares: &[&Share], total: Memory) -> Vec<String
              only the newest cold items of each slab class, which may not be typical. Do not lower `-m` on this basis."
                 .to_owned(),
         );
+    }
+    let unsampled: f64 = estimates.iter().map(|it| it.unsampled_bytes).sum();
+    if unsampled > UNREAD_SHARE_MIN * total.memcached {
+        let size = units::size(unsampled);
+        notes.push(format!(
+            "Items of {size} could not be sampled. They count without a gain, so the real gain may be higher."
+        ));
     }
     if have_many_vanished {
         let size = units::size(vanished.memcached);
@@ -328,14 +335,31 @@ mod tests {
 
     #[test]
     fn no_gain_is_stated_without_a_sample() {
-        let (text, _) = summarize(&[Estimate {
+        let unlisted = Estimate {
             unsampled_bytes: 1e6,
+            is_biased: true,
             ..Estimate::default()
+        };
+        let mut flushed = estimate(&[("a:#", 500, 1.0, false)]);
+        for share in &mut flushed.shares {
+            share.has_vanished = true;
+        }
+        for (estimate, cause) in [(unlisted, "1.6.26"), (flushed, "expired")] {
+            let (text, _) = summarize(&[estimate]);
+            assert!(
+                text.contains("sampled") && text.contains(cause) && !text.contains("larder"),
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_assumed_gain_is_not_presented_as_measured() {
+        let (text, _) = summarize(&[Estimate {
+            unsampled_bytes: f64::from(900 << 20),
+            ..estimate(&[("a:#", 100, 4.0, false)])
         }]);
-        assert!(
-            text.contains("sampled") && !text.contains("larder"),
-            "{text}"
-        );
+        assert!(text.contains("900 MiB could not be sampled"), "{text}");
     }
 
     #[test]
