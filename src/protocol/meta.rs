@@ -179,10 +179,15 @@ impl Options {
 
     #[inline(always)]
     fn put(&self, mode: PutMode) -> Put {
+        // An append ignores `T`, so the log and the counters must see the expiry of `N`.
+        let (expiry, vivify) = match self.vivify {
+            Some(expiry) if mode.appends() => (expiry, Some(expiry)),
+            _ => (self.expiry.unwrap_or(Expiry::NEVER), None),
+        };
         Put {
             mode,
             client_flags: self.client_flags.unwrap_or(0),
-            expiry: self.expiry.unwrap_or(Expiry::NEVER),
+            expiry,
             // `add` stores only if there is no item, so there is no CAS value to compare.
             compare: if mode == PutMode::Add {
                 None
@@ -191,7 +196,7 @@ impl Options {
             },
             assign_cas: self.assign_cas,
             invalidate: self.has(b'I'),
-            vivify: if mode.appends() { self.vivify } else { None },
+            vivify,
             drop_on_failure: true,
         }
     }

@@ -671,7 +671,10 @@ pub(super) fn count_put(ctx: &RequestContext<'_>, key: &[u8], put: &Put, stored:
     if counters.sampler.count_request() {
         sample_store(ctx, key, put, stored);
     }
-    if stored.status == PutStatus::Stored && put.compare.is_none() && !has_past_date(put) {
+    if stored.status == PutStatus::Stored
+        && put.compare.is_none()
+        && put.expiry != Expiry::PAST_DATE
+    {
         counters.cmd_set.add(1);
         counters.classes[stored.class].cmd_set.add(1);
     } else {
@@ -698,7 +701,7 @@ fn log_put(ctx: &RequestContext<'_>, key: &[u8], put: &Put, stored: &PutReply) {
 #[inline(never)]
 fn count_put_result(ctx: &RequestContext<'_>, key: &[u8], put: &Put, stored: &PutReply) {
     let value_size = stored.value_size;
-    if stored.status == PutStatus::Stored && has_past_date(put) && value_size > 0 {
+    if stored.status == PutStatus::Stored && put.expiry == Expiry::PAST_DATE && value_size > 0 {
         ctx.counters()
             .sampler
             .note_expired_store(ctx.now().uptime_s);
@@ -749,12 +752,6 @@ fn outgrown_size(ctx: &RequestContext<'_>, key: &[u8], added_size: u32) -> Optio
     let size = store.peek(&store.key(key), ctx.now(), |item| Some(item?.value_size));
     let size = size?.saturating_add(added_size);
     (size > store.item_size_max().saturating_sub(OVERHEAD_MAX)).then_some(size)
-}
-
-/// True if the request gives a new item a Unix time in the past as its expiry.
-#[inline(always)]
-fn has_past_date(put: &Put) -> bool {
-    put.vivify.unwrap_or(put.expiry) == Expiry::PAST_DATE
 }
 
 /// True if the request is counted as a `cas`.
