@@ -196,7 +196,9 @@ def the_chart_has_latency_and_events(browser):
         assert " flush_all by 127.0.0.1:" in flush, flush
         assert start.endswith(" items") and " larderd " in start, start
         assert page.eval("document.querySelectorAll('#latency-plot line.event').length") == 3
-        # The cursor reads them, also by keyboard.
+        # The cursor reads them, also by keyboard. Its first step skips the newest point, so they must be older.
+        marks = "[...document.querySelectorAll('#latency-plot line.event')]"
+        page.await_true(f"{marks}.every(mark => mark.x1.baseVal.value < mark.closest('.plot').clientWidth - 1)")
         page.eval("document.getElementById('latency-plot').focus()")
         near = texts("#latency-chart li.event")
         for _ in range(900):
