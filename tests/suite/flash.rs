@@ -381,7 +381,48 @@ fn last_number(line: &str) -> u64 {
 }
 
 #[test]
-fn values_on_disk_are_encrypted_with_a_key() {
+fn keys_and_values_on_disk_are_readable_only_without_encryption() {
+    // These texts are long, because a short one occurs in ciphertext by chance.
+    const FLASH_KEY: &str = "key-of-a-large-item-";
+    const FLASH_TEXT: &str = "THIS.VALUE.IS.ON.FLASH.";
+    const MEMORY_KEY: &str = "small:enough:to:stay";
+    const MEMORY_VALUE: &str = "Always Kept In Memory";
+    larder_test_support::long_running!();
+    let key = text_file(&"k".repeat(32));
+    let encrypted = format!("{FLAGS},ext_key_file={}", path_text(key.path()));
+    // The run without a key proves that the search can find each text.
+    for (flags, is_readable) in [(FLAGS, true), (encrypted.as_str(), false)] {
+        let mut server = Server::start(&["--snapshot", "FOLDER/snapshot", "-o", flags]);
+        let mut client = server.connect();
+        let mut store = |key: &str, value: &str| {
+            client.ask(format!("ms {key} {}\r\n{value}\r\n", value.len()), "HD\r\n");
+        };
+        store(MEMORY_KEY, MEMORY_VALUE);
+        for number in 0..ITEM_COUNT {
+            let count = value(number).len() / FLASH_TEXT.len();
+            store(&format!("{FLASH_KEY}{number}"), &FLASH_TEXT.repeat(count));
+        }
+        client.ask("debugtime +2\r\n", "OK\r\n");
+        client.await_stat("extstore_objects_used", |count| count == ITEM_COUNT);
+        server.signal(Signal::TERM);
+        assert!(server.await_exit().success(), "{}", server.log());
+        for (name, texts) in [
+            ("flash", &[FLASH_KEY, FLASH_TEXT][..]),
+            ("snapshot", &[FLASH_KEY, MEMORY_KEY, MEMORY_VALUE]),
+        ] {
+            let bytes = fs::read(server.folder().join(name)).expect("a file");
+            for text in texts {
+                // A snapshot may compress the ends of a text together with the adjacent fields.
+                let middle = &text[4..text.len() - 4];
+                let at = memchr::memmem::find(&bytes, middle.as_bytes());
+                assert_eq!(at.is_some(), is_readable, "{middle} in {name} at {at:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn encrypted_files_open_only_with_their_key() {
     larder_test_support::long_running!();
     let folder = tempfile::tempdir().expect("a folder");
     let here = folder.path().to_str().expect("text");
@@ -398,15 +439,6 @@ fn values_on_disk_are_encrypted_with_a_key() {
     client.ask("set plain 0 0 5\r\nvalue\r\n", "STORED\r\n");
     server.signal(Signal::TERM);
     assert!(server.await_exit().success(), "{}", server.log());
-    for name in ["flash", "snapshot"] {
-        let bytes = fs::read(folder.path().join(name)).expect("a file");
-        for text in [&b"00001:00001"[..], b"key1", b"plain"] {
-            assert!(
-                !bytes.windows(text.len()).any(|part| part == text),
-                "{name}"
-            );
-        }
-    }
     for wrong in [
         &["--snapshot", &snapshot][..],
         &["--snapshot", &snapshot, "-o", &other],
