@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
+use std::time::Instant;
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -149,11 +150,15 @@ fn a_full_disk_works_like_a_full_file() {
     let flags = FLAGS.replace("FOLDER", here);
     // The system refuses to write beyond 10.5 MiB.
     let script = format!("truncate -s 32M {here}/flash && ulimit -f 21504");
+    let started = Instant::now();
     let server = Server::start_after(&script, &["-m", "8", "-o", &flags]);
     expect_newest_on_flash(&server);
     assert!(server.connect().stat("extstore_write_errors") > 0);
-    let count = |server: &Server| server.log().matches("cannot write to flash").count();
-    assert_eq!(count(&server), 1, "{}", server.log());
+    // The error is logged once a minute, and a busy host may need longer than that to get here.
+    let log = server.log();
+    let count = log.matches("cannot write to flash").count() as u64;
+    let minutes = started.elapsed().as_secs() / 60;
+    assert!((1..=1 + minutes).contains(&count), "{log}");
 
     let mount = format!("mount -t tmpfs -o size=11m larder {here}");
     let mut probe = Command::new("unshare");
