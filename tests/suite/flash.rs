@@ -406,16 +406,17 @@ fn keys_and_values_on_disk_are_readable_only_without_encryption() {
         client.await_stat("extstore_objects_used", |count| count == ITEM_COUNT);
         server.signal(Signal::TERM);
         assert!(server.await_exit().success(), "{}", server.log());
-        for (name, texts) in [
+        for (name, stored) in [
             ("flash", &[FLASH_KEY, FLASH_TEXT][..]),
             ("snapshot", &[FLASH_KEY, MEMORY_KEY, MEMORY_VALUE]),
         ] {
             let bytes = fs::read(server.folder().join(name)).expect("a file");
-            for text in texts {
+            for text in [FLASH_KEY, FLASH_TEXT, MEMORY_KEY, MEMORY_VALUE] {
                 // A snapshot may compress the ends of a text together with the adjacent fields.
                 let middle = &text[4..text.len() - 4];
                 let at = memchr::memmem::find(&bytes, middle.as_bytes());
-                assert_eq!(at.is_some(), is_readable, "{middle} in {name} at {at:?}");
+                let is_expected = is_readable && stored.contains(&text);
+                assert_eq!(at.is_some(), is_expected, "{middle} in {name} at {at:?}");
             }
         }
     }
