@@ -12,12 +12,15 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Longest pause that [`pause_and_receive`] does not cut short for a message.
 const UNINTERRUPTED_PAUSE_MAX: Duration = Duration::from_millis(10);
 
+/// Smaller than a huge page. Before Linux 6.7, a stack of the usual 2 MiB that happens to be aligned gets a whole one.
+const STACK_SIZE: usize = 1 << 20;
+
 pub(super) fn spawn(
     name: String,
     body: impl FnOnce() + Send + 'static,
 ) -> Result<JoinHandle<()>, StartError> {
-    let thread = thread::Builder::new().name(name).spawn(body);
-    thread.map_err(StartError::system)
+    let builder = thread::Builder::new().name(name).stack_size(STACK_SIZE);
+    builder.spawn(body).map_err(StartError::system)
 }
 
 /// Pauses between two steps of background work, and returns a message if one has arrived. The pause may be zero.

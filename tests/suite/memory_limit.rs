@@ -168,6 +168,19 @@ fn a_kernel_with_large_pages_keeps_items_and_limits() {
     ]);
 }
 
+/// Without room for its heap, a worker maps a page for each allocation, and the process soon aborts.
+#[test]
+fn a_limited_address_space_has_room_for_the_heap_and_for_a_higher_limit() {
+    let server = Server::start_after("ulimit -v 1048576", &["-m", "64", "-t", "2"]);
+    server.connect().ask("cache_memlimit 200\r\n", "OK\r\n");
+    // Each thread reserves its heap when it first runs.
+    settled_size(server.pid());
+    let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("a process");
+    let size = status.lines().find_map(|line| line.strip_prefix("VmSize:"));
+    let used_kib: u64 = size.unwrap().trim_end_matches("kB").trim().parse().unwrap();
+    assert!(used_kib < (1024 - 64) << 10, "no room for another heap");
+}
+
 #[test]
 fn huge_pages_are_used_only_where_they_are_small_beside_the_limit() {
     if !Path::new("/sys/kernel/mm/transparent_hugepage").exists() {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use crate::diagnosis::metrics::pressure::stalls::ThreadTime;
 use crate::server::WORKER;
+use crate::util::cgroup;
 use crate::util::host_memory::kib;
 
 pub(super) struct KernelFiles {
@@ -89,25 +90,14 @@ fn worker_schedstats(root: &Path) -> Vec<PathBuf> {
 }
 
 fn cpu_stats(root: &Path) -> Vec<PathBuf> {
-    let groups = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
-    let mut files = Vec::new();
-    // A line is `0::/GROUP`, or `3:cpu,cpuacct:/GROUP` in cgroup v1.
-    for line in groups.lines() {
-        let (_, line) = line.split_once(':').unwrap_or_default();
-        let (directory, group) = match line.split_once(":/") {
-            Some(("", group)) => ("sys/fs/cgroup", group),
-            Some((controllers, group)) if controllers.split(',').any(|name| name == "cpu") => {
-                ("sys/fs/cgroup/cpu", group)
-            }
-            _ => continue,
-        };
-        let groups = Path::new(group).ancestors();
-        files.extend(groups.map(|group| root.join(directory).join(group).join("cpu.stat")));
-    }
-    files.retain(|path| {
-        fs::read_to_string(path).is_ok_and(|stat| parse_throttled_us(&stat).is_some())
-    });
-    files
+    let groups = cgroup::directories(root, "self", "cpu");
+    groups
+        .iter()
+        .map(|(_, directory)| directory.join("cpu.stat"))
+        .filter(|path| {
+            fs::read_to_string(path).is_ok_and(|stat| parse_throttled_us(&stat).is_some())
+        })
+        .collect()
 }
 
 fn parse_schedstat(text: &str) -> Option<ThreadTime> {
