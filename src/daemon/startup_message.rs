@@ -5,6 +5,7 @@ use std::env;
 use crate::VERSION;
 use crate::config::Config;
 use crate::server::Server;
+use crate::util::host_memory::UsableMemory;
 
 pub(super) fn log(config: &Config, server: &Server) {
     let unix = config.unix_socket.as_ref();
@@ -25,6 +26,21 @@ pub(super) fn log(config: &Config, server: &Server) {
     // memcached logs every command at -vv, so users who expect that get a hint at the same verbosity.
     log::debug!(
         "commands are not logged at any verbosity; to see them, run `larder monitor` or send `watch fetchers mutations`"
+    );
+}
+
+/// Logs the result of `-m auto` at every verbosity, because no setting shows it.
+pub(super) fn log_auto_limit(limit: u64, container: UsableMemory) {
+    log::logger().log(
+        &log::Record::builder()
+            .level(log::Level::Info)
+            .target(module_path!())
+            .args(format_args!(
+                "-m auto: the memory limit is {} MiB, in a container or unit of {} MiB",
+                limit >> 20,
+                container.size >> 20
+            ))
+            .build(),
     );
 }
 

@@ -47,6 +47,39 @@ fn the_default_number_of_workers_follows_the_memory() {
 }
 
 #[test]
+fn a_cpu_quota_is_rounded_up_to_whole_workers() {
+    let Some(container) = Container::with_mib(4096) else {
+        return;
+    };
+    fs::create_dir(container.path("cgroup/cpu")).unwrap();
+    let write = |file, text: &str| fs::write(container.path(file), text).unwrap();
+    write("cgroup/cpu/cpu.cfs_period_us", "100000\n");
+    for (quota_us, workers) in [(50_000, 1), (190_000, 2), (300_000, 3), (9_050_000, 64)] {
+        write("cgroup/cpu.max", &format!("{quota_us} 100000\n"));
+        write("cgroup/cpu/cpu.cfs_quota_us", &format!("{quota_us}\n"));
+        let server = container.start(&["-m", "3000"]);
+        assert_eq!(server.connect().stat("threads"), workers, "{quota_us}");
+    }
+}
+
+#[test]
+fn a_limit_above_memory_high_causes_a_warning_and_is_kept() {
+    let Some(container) = Container::with_mib(4096) else {
+        return;
+    };
+    if !fs::read_to_string("/proc/self/cgroup").is_ok_and(|groups| groups.contains("0::/")) {
+        skip("this host has no cgroup v2");
+        return;
+    }
+    fs::write(container.path("cgroup/memory.high"), "268435456\n").unwrap();
+    let server = container.start(&["-m", "1024"]);
+    assert_eq!(limit_mib(&server), 1024);
+    let warning = "-m is 1024 MiB, and this host or container has 256 MiB";
+    assert!(wait_until(|| server.log().contains(warning)));
+    assert_eq!(limit_mib(&container.start(&["-m", "auto"])), 211);
+}
+
+#[test]
 fn a_reload_asks_for_a_restart_only_if_the_threads_option_changed() {
     let Some(container) = Container::with_mib(4096) else {
         return;

@@ -1,6 +1,7 @@
 //! Settings of memory, eviction and expiry.
 
 use super::{INT_MAX, ROW, Setting, SettingKind, stat, stat_as, stat_or};
+use crate::config::container::AUTO;
 use crate::config::value::{self, Result, expected, format_bool, seconds, show_bytes, show_option};
 use crate::config::{ITEM_SIZE_MAX_HIGH, ITEM_SIZE_MAX_LOW, SLAB_PAGE_SIZE};
 use crate::store::{LruPolicy, PrefixTimeError, PrefixTimes};
@@ -16,15 +17,22 @@ pub(super) const MEMORY: &[Setting] = &[
         name: "memory-limit",
         short: Some('m'),
         help: "Memory limit for items and index, in megabytes or with a unit (512m, 1.5g). Connection \
-               buffers are not included. If the limit does not fit into a container or systemd unit that cannot swap, \
-               larderd lowers it with a warning. \
-               A reload can normally double the limit that the server started with, or raise it to just below 4 GiB. \
-               If an increase needs a restart, the reload fails and logs the highest possible limit.",
+               buffers are not included. `auto` takes as much as the container or systemd unit can safely give, and \
+               needs one with a memory limit. If a size does not fit into a container or unit that cannot swap, \
+               larderd lowers it with a warning. A reload can change the limit. If an increase needs a restart, the \
+               reload fails and logs the highest possible limit, whereas `auto` stops there.",
+        kind: SettingKind::Value("MEGABYTES"),
+        apply: |config, text| {
+            config.is_memory_limit_auto = text == AUTO;
+            if !config.is_memory_limit_auto {
+                config.store.memory_limit = memory_limit(text)?;
+            }
+            Ok(())
+        },
+        show: |config| (config.store.memory_limit >> 20).to_string(),
         reload: true,
         stat: stat_raw!("maxbytes", store.memory_limit),
-        ..field! { "MEGABYTES", store.memory_limit,
-            |value| memory_limit(value)?, |limit| (limit >> 20).to_string()
-        }
+        ..ROW
     },
     Setting {
         name: "max-item-size",
@@ -391,7 +399,7 @@ fn show_times(times: &PrefixTimes) -> String {
 fn memory_limit(text: &str) -> Result<u64> {
     let limit = value::bytes(text, 1 << 20).filter(|n| n.is_multiple_of(1 << 20));
     let limit = limit.filter(|n| (1 << 20..=1 << 44).contains(n));
-    let what = "megabytes from 1 to 16777216, such as 512, 512m or 2g";
+    let what = "megabytes from 1 to 16777216, such as 512, 512m or 2g, or auto";
     value::or_expected(limit, what)
 }
 

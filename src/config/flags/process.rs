@@ -171,8 +171,9 @@ pub(super) const PROCESS: &[Setting] = &[
     Setting {
         name: "threads",
         short: Some('t'),
-        help: "Number of worker threads. The default is one per CPU core that is available to the process. Above four, \
-               it is at most one per 32 MiB of the memory limit at startup, and at most 64.",
+        help: "Number of worker threads. The default is one per CPU core that is available to the process, with a \
+               CPU quota rounded up. Above four, it is at most one per 32 MiB of the memory limit at startup, and at \
+               most 64.",
         default: Some("depends on cores and -m"),
         stat: stat("num_threads"),
         ..integer!("COUNT", store.workers, 1..=1024)

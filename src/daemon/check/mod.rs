@@ -147,6 +147,9 @@ fn check_limits(config: &Config, report: &mut CheckReport) {
     if let Err(error) = server::raise_descriptor_limit(config) {
         report.caveat("-c", error);
     }
+    if let Err(error) = config.check_auto_limit() {
+        report.caveat("-m", error);
+    }
     if let Some(lowered) = config.lowered_limit(config.store.memory_limit) {
         report.caveat("-m", lowered);
     }

@@ -1,0 +1,140 @@
+//! `-m auto`, in imitated containers. `make test-large-host` fills real ones.
+
+use std::fs;
+use std::process::Output;
+
+use rustix::process::Signal;
+
+use crate::support::process::wait_until;
+use crate::support::server::{larderd, remove_test_variables};
+use crate::support::{Container, Server};
+
+const NO_CONTAINER: &str = "-m auto needs a container or systemd unit with a memory limit";
+
+/// More than any host has, so it limits nothing.
+const UNLIMITED_MIB: u64 = 1 << 40;
+
+fn limit_mib(server: &Server) -> u64 {
+    server.connect().stat("limit_maxbytes") >> 20
+}
+
+fn run(container: &Container, flags: &[&str]) -> Output {
+    let mut command = container.command();
+    remove_test_variables(&mut command);
+    command.arg(larderd()).args(["-u", "root"]).args(flags);
+    command.output().expect("a shell")
+}
+
+#[test]
+fn the_limit_leaves_32_mib_of_spare_memory_and_less_in_a_tiny_container() {
+    let Some(container) = Container::with_mib(128) else {
+        return;
+    };
+    // By docs/memory.md, the process takes 8 MiB and 1/300 of the limit, and a worker 0.5 MiB.
+    for (container_mib, workers, expected_mib) in [(48, 4, 25), (128, 4, 85), (1024, 32, 964)] {
+        container.resize(container_mib);
+        let server = container.start(&["-m", "auto"]);
+        let mut client = server.connect();
+        assert_eq!(client.stat("threads"), workers);
+        assert_eq!(limit_mib(&server), expected_mib);
+        let setting = client.find_stat("stats settings", "maxbytes");
+        assert_eq!(setting, Some((expected_mib << 20).to_string()));
+        let result = format!("-m auto: the memory limit is {expected_mib} MiB");
+        assert!(wait_until(|| server.log().contains(&result)));
+        assert!(!server.log().contains(" warn "), "{}", server.log());
+    }
+}
+
+#[test]
+fn the_limit_is_the_highest_that_causes_no_warning_if_that_leaves_more() {
+    let Some(container) = Container::with_mib(2048) else {
+        return;
+    };
+    let server = container.start(&["-m", "auto"]);
+    let limit = limit_mib(&server);
+    for (mib, warns) in [(limit, false), (limit + 1, true)] {
+        let flags = ["-m", &mib.to_string(), "-t", "64", "--print-config"];
+        let text = String::from_utf8(run(&container, &flags).stdout).expect("text");
+        assert_eq!(text.contains("# warning: -m is"), warns, "{text}");
+    }
+}
+
+#[test]
+fn a_container_that_can_swap_gets_the_same_limit() {
+    let Some(container) = Container::with_mib(128) else {
+        return;
+    };
+    for file in ["memory.swap.max", "memory/memory.memsw.limit_in_bytes"] {
+        fs::remove_file(container.path(&format!("cgroup/{file}"))).expect("a file");
+    }
+    assert_eq!(limit_mib(&container.start(&["-m", "auto"])), 85);
+}
+
+#[test]
+fn without_a_container_it_refuses_to_start_but_passes_the_check() {
+    let Some(container) = Container::with_mib(UNLIMITED_MIB) else {
+        return;
+    };
+    let stderr = |output: &Output| String::from_utf8_lossy(&output.stderr).into_owned();
+    let start = run(&container, &["-m", "auto", "-p", "-1"]);
+    assert_eq!(start.status.code(), Some(64), "{start:?}");
+    assert!(stderr(&start).contains(NO_CONTAINER), "{start:?}");
+
+    // A package upgrade checks the settings from outside the unit.
+    let check = run(&container, &["-m", "auto", "-p", "-1", "--check-config"]);
+    assert!(check.status.success(), "{check:?}");
+    assert!(stderr(&check).contains(NO_CONTAINER), "{check:?}");
+    let printed = run(&container, &["-m", "auto", "--print-config"]).stdout;
+    assert!(String::from_utf8_lossy(&printed).contains("memory-limit auto "));
+}
+
+#[test]
+fn a_reload_follows_the_container_up_to_the_ceiling() {
+    let Some(container) = Container::with_mib(128) else {
+        return;
+    };
+    let server = container.start_with_file("-m 64\n");
+    let after_reload = |container_mib, settings| {
+        container.resize(container_mib);
+        container.reload(&server, settings);
+        limit_mib(&server)
+    };
+    assert_eq!(after_reload(128, "-m auto\n"), 85);
+    assert_eq!(after_reload(256, "-m auto\n"), 213);
+    assert_eq!(after_reload(96, "-m auto\n"), 57);
+    // The server keeps its four workers until it is restarted.
+    assert_eq!(after_reload(128, "-m auto\n-t 1\n"), 85);
+    assert_eq!(after_reload(128, "-m auto\n-c 20000\n"), 71);
+    let host = rustix::system::sysinfo();
+    if host.totalram * u64::from(host.mem_unit) > 4200 << 20 {
+        assert_eq!(after_reload(4200, "-m auto\n"), 4095);
+        assert!(server.log().contains("only with a restart"));
+    }
+    assert_eq!(after_reload(128, "-m 32\n"), 32);
+    assert!(!server.log().contains(" error "), "{}", server.log());
+
+    container.resize(UNLIMITED_MIB);
+    fs::write(container.path("larderd.conf"), "-m auto\n").unwrap();
+    server.signal(Signal::HUP);
+    assert!(wait_until(|| server.log().contains("reload failed")));
+    assert!(server.log().contains(NO_CONTAINER), "{}", server.log());
+    assert_eq!(limit_mib(&server), 32);
+}
+
+#[test]
+fn a_memory_file_opens_after_a_restart_also_if_a_reload_has_changed_the_limit() {
+    let Some(container) = Container::with_mib(128) else {
+        return;
+    };
+    let settings = format!("-m auto\n-e {}\n", container.path("memory"));
+    let mut server = container.start_with_file(&settings);
+    server.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
+    for container_mib in [128, 512] {
+        container.resize(container_mib);
+        container.reload(&server, &settings);
+        server.signal(Signal::TERM);
+        assert!(server.await_exit().success(), "{}", server.log());
+        server = container.start_with_file(&settings);
+        server.connect().ask("mg k v\r\n", "VA 1\r\nv\r\n");
+    }
+}
