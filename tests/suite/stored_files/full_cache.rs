@@ -15,7 +15,7 @@ struct Archive {
     large_value: fn(usize) -> String,
 }
 
-const ARCHIVES: [Archive; 6] = [
+const ARCHIVES: [Archive; 7] = [
     Archive {
         name: "full-compressed-0.5.0.tar.gz",
         small_count: 3500,
@@ -50,6 +50,12 @@ const ARCHIVES: [Archive; 6] = [
         name: "full-compressed-0.10.0.tar.gz",
         small_count: 500,
         large_count: 139,
+        large_value: table_row,
+    },
+    Archive {
+        name: "full-compressed-0.11.0.tar.gz",
+        small_count: 500,
+        large_count: 138,
         large_value: table_row,
     },
 ];

@@ -12,6 +12,7 @@ use std::path::Path;
 
 use larder::cluster::Node;
 use larder::cluster::placement::{Client as HashingScheme, Placement};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::unpacked;
 use crate::support::process::wait_until;
@@ -58,13 +59,16 @@ pub(super) fn values(node: (&str, &str)) -> Vec<Option<String>> {
     (0..KEY_COUNT).map(value).collect()
 }
 
-pub(super) fn reserve_addresses() -> TcpListener {
+pub(super) fn reserve_addresses() -> (TcpListener, MutexGuard<'static, ()>) {
+    // Tests of this process wait without a timeout, because another one can run for minutes under an emulator.
+    static IN_USE: Mutex<()> = Mutex::new(());
+    let guard = IN_USE.lock();
     let mut reservation = None;
     assert!(wait_until(|| {
         reservation = TcpListener::bind(RESERVATION).ok();
         reservation.is_some()
     }));
-    reservation.expect("a listener")
+    (reservation.expect("a listener"), guard)
 }
 
 /// The values after the 15 changes.
@@ -87,6 +91,7 @@ fn replicating_nodes_continue_with_their_items_node_list_and_dirty_set() {
     continue_from("replication-0.8.0.tar.gz", MEMORY_FILE);
     continue_from("replication-0.9.0.tar.gz", MEMORY_FILE);
     continue_from("replication-0.10.0.tar.gz", MEMORY_FILE);
+    continue_from("replication-0.11.0.tar.gz", MEMORY_FILE);
 }
 
 fn continue_from(archive: &str, persistence: Persistence) {
