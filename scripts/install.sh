@@ -122,6 +122,11 @@ for subject; do
             need ip iproute2
             need_if_fails 'ruby ruby-dalli' ruby -rdalli -e 0
             ;;
+        large-host-tests)
+            for program in openssl python3; do need "$program"; done
+            need cc gcc libc6-dev
+            need strip binutils
+            ;;
         podman) need_packages aardvark-dns iproute2 iptables netavark podman runc ;;
         virtual-machine)
             need linux.uml user-mode-linux

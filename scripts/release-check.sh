@@ -39,12 +39,16 @@ obstacles() {
         test-kubernetes)
             has micromamba || echo "needs micromamba"
             ;;
+        test-large-host)
+            [ "$(uname -m)" = x86_64 ] || echo "needs x86-64"
+            [ -x "${HELM:-}" ] || has micromamba || echo "needs micromamba or HELM"
+            ;;
         soak-pair | test-newest-haproxy)
             unshare --net --mount true 2> /dev/null || echo "needs root and network namespaces"
             ;;
     esac
     case $1 in
-        image-test | package-test* | test-frameworks | test-kubernetes | test-newest-haproxy)
+        image-test | package-test* | test-frameworks | test-kubernetes | test-large-host | test-newest-haproxy)
             has apt-get || echo "needs Debian's packages"
             [ "$(id -u)" = 0 ] || has sudo || echo "needs root or sudo"
             ;;
