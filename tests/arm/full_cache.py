@@ -19,6 +19,7 @@ client = Client(
     ("127.0.0.1", int(sys.argv[1])),
     default_noreply=False,
     allow_unicode_keys=True,
+    no_delay=True,
     timeout=int(os.environ["LARDER_TEST_TIMEOUT_S"]),
 )
 # The last value of each key, or None after a delete.

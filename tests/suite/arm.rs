@@ -19,7 +19,7 @@ fn the_daemon_runs_under_the_aarch64_emulator() {
 #[ignore = "make test-arm"]
 fn pymemcache_reads_only_right_values_from_a_full_cache() {
     needs!("pymemcache");
-    let server = Server::start(&["-m", "16", "-t", "2"]);
+    let server = Server::start(&["-m", "8", "-t", "2"]);
     let script = root().join("tests/arm/full_cache.py");
     let port = server.address().port().to_string();
     let (code, text) = run(python().arg(script).arg(port), "");
