@@ -179,7 +179,7 @@ static void read_slowly(int count) {
     for (int index = 0; index < count; index++) {
         sockets[index] = new_socket();
         /* With the defaults of loopback, the client's buffer would take the whole reply. */
-        set_option(sockets[index], SOL_SOCKET, SO_RCVBUF, 16 << 10);
+        set_option(sockets[index], SOL_SOCKET, SO_RCVBUF, 64 << 10);
         set_option(sockets[index], IPPROTO_TCP, TCP_MAXSEG, 1460);
         Connection reader = connect_socket(sockets[index]);
         for (int page = 0; page < PAGE_COUNT; page++) APPEND("get page:%d:%d\r\n", getpid(), page);
@@ -188,7 +188,7 @@ static void read_slowly(int count) {
     detach();
     for (;;) {
         sleep(1);
-        for (int index = 0; index < count; index++) recv(sockets[index], reply, 16 << 10, MSG_DONTWAIT);
+        for (int index = 0; index < count; index++) recv(sockets[index], reply, 8 << 10, MSG_DONTWAIT);
     }
 }
 

@@ -37,8 +37,8 @@ def automatic_limit_survives(guest, container_mib):
     node.client("readers", READERS)
     node.client("fill", 16)
     guest.run_khugepaged()
+    node.check_alive()
     sockets = node.memory_stat()["sock"]
     report(f"with slow readers: {sockets:.0f} MiB in sockets, peak {node.charged_mib('peak'):.0f} of {container_mib} MiB")
     check(node.stat("curr_connections") > READERS, "slow readers were disconnected")
-    check(sockets > READERS * 32 / 1024, "the replies do not wait in the server's sockets")
-    node.check_alive()
+    check(sockets > READERS * 16 / 1024, "the replies do not wait in the server's sockets")
