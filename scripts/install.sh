@@ -89,6 +89,7 @@ for subject; do
     case $subject in
         rust) install_rust ;;
         package-lists) run_apt update ;;
+        arm) need_packages binutils-aarch64-linux-gnu gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user ;;
         debootstrap | pkg-config | python3 | valgrind | zstd) need "$subject" ;;
         dpkg-dev) need dpkg-shlibdeps dpkg-dev ;;
         libssl-dev) need_if_fails 'pkg-config libssl-dev' pkg-config --exists openssl ;;

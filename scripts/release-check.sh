@@ -30,6 +30,10 @@ obstacles() {
         check-sharing)
             [ "$(uname -m)" = x86_64 ] || echo "needs x86-64"
             ;;
+        test-arm)
+            [ "$(uname -m)" = x86_64 ] || echo "needs x86-64"
+            has rustup || has micromamba || echo "needs rustup or micromamba"
+            ;;
         test-sanitizer)
             rustup run nightly rustc --version > /dev/null 2>&1 || echo "needs a nightly Rust from rustup"
             ;;
@@ -48,7 +52,7 @@ obstacles() {
             ;;
     esac
     case $1 in
-        image-test | package-test* | test-frameworks | test-kubernetes | test-large-host | test-newest-haproxy)
+        image-test | package-test* | test-arm | test-frameworks | test-kubernetes | test-large-host | test-newest-haproxy)
             has apt-get || echo "needs Debian's packages"
             [ "$(id -u)" = 0 ] || has sudo || echo "needs root or sudo"
             ;;
