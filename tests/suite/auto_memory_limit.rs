@@ -122,6 +122,21 @@ fn a_reload_follows_the_container_up_to_the_ceiling() {
 }
 
 #[test]
+fn a_refused_connection_limit_takes_no_memory_from_the_cache() {
+    let Some(container) = Container::with_mib(128) else {
+        return;
+    };
+    let server = container.start_with_file("-m auto\n");
+    // No process can have that many open files.
+    fs::write(container.path("larderd.conf"), "-m auto\n-c 2147483647\n").unwrap();
+    server.signal(Signal::HUP);
+    assert!(wait_until(|| server.log().contains("reload failed")));
+    let log = server.log();
+    assert!(log.contains("cannot apply the new connection"), "{log}");
+    assert_eq!(limit_mib(&server), 85);
+}
+
+#[test]
 fn a_memory_file_opens_after_a_restart_also_if_a_reload_has_changed_the_limit() {
     let Some(container) = Container::with_mib(128) else {
         return;
