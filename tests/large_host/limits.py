@@ -28,6 +28,20 @@ def lowered_limit_returns_memory(guest):
 def automatic_limit_survives(guest, container_mib):
     node = Node(guest, 0, container_mib, ["--memory-limit=auto"])
     node.wait_until_ready()
+    serve_slow_readers(guest, node, container_mib)
+
+
+def automatic_limit_is_not_throttled(guest, high_mib):
+    node = Node(guest, 0, 4 * high_mib, ["--memory-limit=auto", "--threads=4"])
+    node.wait_until_ready()
+    guest.write(f"{node.cgroup}/memory.high", f"{high_mib}M")
+    guest.run(f"kill -HUP {node.pid}")
+    guest.wait_for("the reload", lambda: node.limit_mib() < high_mib)
+    serve_slow_readers(guest, node, high_mib)
+    check(guest.counters(f"{node.cgroup}/memory.events")["high"] == 0, "the kernel has throttled the server")
+
+
+def serve_slow_readers(guest, node, container_mib):
     limit = node.limit_mib()
     check(container_mib / 2 <= limit < container_mib, f"the limit is {limit} MiB")
     node.fill_until_it_evicts()

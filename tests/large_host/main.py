@@ -32,6 +32,7 @@ def scenarios(helm):
     add("lowered-limit", limits.lowered_limit_returns_memory)
     for mib in 128, 1024:
         add(f"auto-{mib}", limits.automatic_limit_survives, container_mib=mib)
+    add("auto-memory-high", limits.automatic_limit_is_not_throttled, high_mib=128)
     # A small cache can be filled, and a large one has large tables.
     add("budget-pair", budget.pair, memory_limit=128)
     add("budget-copies", budget.copies, memory_limit=128)
