@@ -182,6 +182,14 @@ fn a_limited_address_space_has_room_for_the_heap_and_for_a_higher_limit() {
 }
 
 #[test]
+fn many_workers_on_few_cores_leave_address_space_for_a_higher_limit() {
+    let script =
+        r#"ulimit -v 4194304; set -- taskset -c "$(taskset -cp $$ | sed 's/.*[ ,-]//')" "$@""#;
+    let server = Server::start_after(script, &["-m", "64", "-t", "32"]);
+    server.connect().ask("cache_memlimit 3000\r\n", "OK\r\n");
+}
+
+#[test]
 fn huge_pages_are_used_only_where_they_are_small_beside_the_limit() {
     if !Path::new("/sys/kernel/mm/transparent_hugepage").exists() {
         skip("this kernel has no huge pages");

@@ -19,7 +19,8 @@ pub fn usable_cores() -> usize {
     }
 }
 
-fn allowed_cores() -> Option<usize> {
+/// The cores that the process may run on, whatever its quota.
+pub fn allowed_cores() -> Option<usize> {
     let cores = sched_getaffinity(Pid::from_raw(0)).ok()?;
     let allowed = (0..CpuSet::count()).filter(|core| cores.is_set(*core) == Ok(true));
     Some(allowed.count())
