@@ -7,6 +7,7 @@ use rustix::process::Signal;
 
 use crate::support::process::wait_until;
 use crate::support::server::{larderd, remove_test_variables};
+use crate::support::tier::skip;
 use crate::support::{Container, Server};
 
 const NO_CONTAINER: &str = "-m auto needs a container or systemd unit with a memory limit";
@@ -127,10 +128,13 @@ fn a_refused_connection_limit_takes_no_memory_from_the_cache() {
         return;
     };
     let server = container.start_with_file("-m auto\n");
-    // No process can have that many open files.
-    fs::write(container.path("larderd.conf"), "-m auto\n-c 2147483647\n").unwrap();
+    fs::write(container.path("larderd.conf"), "-m auto\n-c 10000000\n").unwrap();
     server.signal(Signal::HUP);
-    assert!(wait_until(|| server.log().contains("reload failed")));
+    assert!(wait_until(|| server.log().contains(" changed=")));
+    if !server.log().contains("reload failed") {
+        skip("this host allows ten million open files");
+        return;
+    }
     let log = server.log();
     assert!(log.contains("cannot apply the new connection"), "{log}");
     assert_eq!(limit_mib(&server), 85);

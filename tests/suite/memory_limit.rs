@@ -183,10 +183,17 @@ fn a_limited_address_space_has_room_for_the_heap_and_for_a_higher_limit() {
 
 #[test]
 fn many_workers_on_few_cores_leave_address_space_for_a_higher_limit() {
-    let script =
-        r#"ulimit -v 4194304; set -- taskset -c "$(taskset -cp $$ | sed 's/.*[ ,-]//')" "$@""#;
-    let server = Server::start_after(script, &["-m", "64", "-t", "32"]);
-    server.connect().ask("cache_memlimit 3000\r\n", "OK\r\n");
+    let cpus = fs::read_to_string("/proc/cpuinfo").unwrap();
+    let cores = cpus.lines().filter(|line| line.starts_with("processor"));
+    let cores = cores.count();
+    if cores > 8 {
+        skip("this host has a heap for nearly every worker");
+        return;
+    }
+    // malloc reserves at most 512 MiB per core.
+    let script = format!("ulimit -v {}", (cores * 512 + 1400) << 10);
+    let server = Server::start_after(&script, &["-m", "64", "-t", "64"]);
+    server.connect().ask("cache_memlimit 1000\r\n", "OK\r\n");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use nix::sched::{CpuSet, sched_getaffinity};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, SysconfVar, sysconf};
 
 use super::cgroup::{self, Version};
 
@@ -19,8 +19,13 @@ pub fn usable_cores() -> usize {
     }
 }
 
-/// The cores that the process may run on, whatever its quota.
-pub fn allowed_cores() -> Option<usize> {
+/// The cores of the host, whether or not this process may use them.
+pub fn online_cores() -> Option<u64> {
+    let count = sysconf(SysconfVar::_NPROCESSORS_ONLN).ok()??;
+    u64::try_from(count).ok()
+}
+
+fn allowed_cores() -> Option<usize> {
     let cores = sched_getaffinity(Pid::from_raw(0)).ok()?;
     let allowed = (0..CpuSet::count()).filter(|core| cores.is_set(*core) == Ok(true));
     Some(allowed.count())
