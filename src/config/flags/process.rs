@@ -173,7 +173,7 @@ pub(super) const PROCESS: &[Setting] = &[
         short: Some('t'),
         help: "Number of worker threads. The default is one per CPU core that is available to the process, with a \
                CPU quota rounded up. Above four, it is at most 64, and at most one per 32 MiB of the memory limit at \
-               startup. With -m auto, the container's size counts instead of that limit.",
+               startup. If -m is auto, the container's size counts instead of that limit.",
         default: Some("depends on cores and -m"),
         stat: stat("num_threads"),
         ..integer!("COUNT", store.workers, 1..=1024)
