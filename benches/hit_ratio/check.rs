@@ -12,6 +12,7 @@ mod mix_values;
 mod recorded;
 mod replay;
 mod size_mixes;
+mod turnover;
 mod web_workload;
 mod workload;
 

@@ -84,6 +84,12 @@ impl InProcess {
         }
     }
 
+    /// Moves the clock by a time without requests.
+    pub(crate) fn pause(&mut self, duration_s: u32) {
+        self.now.uptime_s += duration_s;
+        self.now.unix_s += i64::from(duration_s);
+    }
+
     /// Runs a limited number of maintenance steps.
     fn maintenance(&self, steps: usize) {
         for _ in 0..steps {
@@ -122,8 +128,7 @@ impl Cache for InProcess {
     }
 
     fn tick(&mut self) -> io::Result<()> {
-        self.now.uptime_s += 1;
-        self.now.unix_s += 1;
+        self.pause(1);
         self.maintenance(20);
         self.store.count_gets(self.gets, self.hits, 1.0);
         Ok(())

@@ -37,6 +37,7 @@ mod replay;
 mod size_mixes;
 mod trace;
 mod trace_table;
+mod turnover;
 mod web_workload;
 mod workload;
 

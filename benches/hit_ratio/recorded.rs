@@ -10,6 +10,7 @@ use std::{env, fs, thread};
 use crate::in_process::InProcess;
 use crate::mix_client::MixClient;
 use crate::size_mixes::{MIXES, SMALL_CACHE};
+use crate::turnover::{TURNOVER_LOADS, TURNOVERS_S};
 use crate::web_workload::WEB_LOADS;
 use crate::workload::{Load, RATE_DEFAULT, REQUESTS_DEFAULT};
 
@@ -46,6 +47,12 @@ fn rows() -> Vec<Row> {
             Ok(1.0 - client.views.misses as f64 / client.views.requests as f64)
         };
         rows.push((format!("page views: {}", mix.name), Box::new(run)));
+    }
+    for load in TURNOVER_LOADS {
+        for turnover_s in TURNOVERS_S {
+            let name = format!("turnover in {turnover_s} s: {}", load.name);
+            rows.push((name, Box::new(move || load.run(turnover_s))));
+        }
     }
     rows
 }

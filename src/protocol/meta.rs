@@ -415,7 +415,7 @@ pub(super) fn push_debug(out: &mut Vec<u8>, item: &ItemInfo<'_>, now: Now) {
         out.extend_from_slice(item.key);
     }
     field(out, "exp", item.expiry.ttl_s(now).map_or(-1, i64::from));
-    field(out, "la", now.uptime_s.saturating_sub(item.last_access_s));
+    field(out, "la", item.idle_s);
     field(out, "cas", item.cas);
     word(out, "fetch", if item.fetched { "yes" } else { "no" });
     field(out, "cls", item.class);

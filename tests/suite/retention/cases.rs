@@ -61,6 +61,25 @@ fn a_burst_of_small_values_displaces_large_ones() {
     );
 }
 
+/// Without ticks for reads, all items would look equally recent when the writes begin.
+#[test]
+fn reads_of_most_of_the_memory_within_a_second_keep_their_order() {
+    check(
+        ONE_SHARD,
+        &[
+            Group::new(Lookup, 3000, 0.45),
+            Group::new(Lookup, 20_000, 0.4),
+            Group::new(Stream, 1000, 0.0),
+        ],
+        &[
+            Phase::new(&[1.0, 1.0, 0.0], 4.0, 30),
+            Phase::new(&[1.0, 0.0, 0.0], 1.5, 0),
+            Phase::new(&[0.0, 1.0, 0.0], 1.5, 0),
+            Phase::new(&[0.0, 0.0, 1.0], 0.3, 0),
+        ],
+    );
+}
+
 #[test]
 fn a_burst_displaces_items_that_were_read() {
     check(

@@ -75,6 +75,17 @@ fn the_store_keeps_recent_items() {
 }
 
 #[test]
+fn the_store_keeps_recent_items_at_full_speed() {
+    larder_test_support::long_running!();
+    search(
+        everyday_or(3, 12),
+        Workload::at_full_speed,
+        &SMALL,
+        SimulatedStore::new,
+    );
+}
+
+#[test]
 fn the_store_keeps_recent_items_among_large_compressed_ones() {
     larder_test_support::long_running!();
     search(2, Workload::with_large_values, &SMALL, SimulatedStore::new);
@@ -137,6 +148,12 @@ fn the_daemon_keeps_recent_items() {
 #[ignore = "takes minutes; part of `make soak`"]
 fn the_daemon_keeps_recent_items_in_many_workloads() {
     search(scaled(1, 15, 300), Workload::random, &USUAL, Daemon::start);
+    search(
+        scaled(1, 5, 100),
+        Workload::at_full_speed,
+        &USUAL,
+        Daemon::start,
+    );
     search(
         scaled(1, 5, 100),
         Workload::with_large_values,

@@ -183,6 +183,16 @@ impl Workload {
         }
     }
 
+    /// Like [`Self::random`], but in each phase the cache turns over in a second, or while the clock stands still.
+    pub(super) fn at_full_speed(seed: u64, layouts: &[Layout]) -> Self {
+        let mut workload = Self::random(seed, layouts);
+        let random = &mut SeededRandom::from_seed(seed.rotate_left(16));
+        for phase in &mut workload.phases {
+            phase.pace_s = one_of(random, &[0, 1]);
+        }
+        workload
+    }
+
     /// Like [`Self::random`], but every other group has large compressible values, including the one that fills the
     /// cache.
     pub(super) fn with_large_values(seed: u64, layouts: &[Layout]) -> Self {
@@ -270,7 +280,7 @@ fn random_group(random: &mut SeededRandom) -> Group {
     }
 }
 
-/// Reads are ordered only to the second, so no phase is faster than ten seconds per memory limit.
+/// Files and peers get idle times in seconds, so this pace is slow enough for workloads that restore or move the cache.
 fn random_phase(random: &mut SeededRandom, group_count: usize) -> Phase {
     let certain = random.below(group_count);
     let weight = |group| match group == certain || random.below(2) == 0 {

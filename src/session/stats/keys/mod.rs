@@ -99,7 +99,7 @@ pub(crate) fn big_keys(largest: &Largest, now: Now, out: &mut StatsWriter<'_>) {
         let mut out = out.row("key", index + 1);
         out.add("key", StatValue::Key(&item.key));
         add_fields! { out, item; size value_size class }
-        out.add("idle_s", now.uptime_s.saturating_sub(item.last_access_s));
+        out.add("idle_s", item.idle_s);
         out.add("ttl_s", item.expiry.ttl_s(now).map_or(-1, i64::from));
         out.add("fetched", yes_no(item.fetched));
     }
