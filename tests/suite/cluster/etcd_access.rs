@@ -281,6 +281,9 @@ fn a_node_follows_the_list_while_its_lease_is_not_renewed_and_the_reverse() {
     fleet.await_list(&[0, 1, 2]);
     assert_eq!(fleet.hosts[1].log().matches("permission denied").count(), 1);
 
+    // On a busy host the lease has expired by now, and the node needs the list to get a new one.
+    proxy.refuse("");
+    proxy.await_requests(renewals, 3);
     proxy.refuse("/v3/kv/range");
     proxy.await_requests("/v3/kv/range", 3);
     proxy.await_requests(renewals, 3);
