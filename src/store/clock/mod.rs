@@ -64,6 +64,20 @@ struct Published {
     speed_shift: AtomicU32,
 }
 
+/// A tick, and the second of uptime in which the clock showed it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct DatedTick {
+    tick: Tick,
+    second: i64,
+}
+
+impl DatedTick {
+    #[inline]
+    pub(crate) fn seconds_until(self, now: Uptime) -> u32 {
+        u32::try_from(i64::from(now.seconds()) - self.second).unwrap_or(0)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct AccessClock {
     published: Published,
@@ -105,9 +119,9 @@ impl AccessClock {
         convert(&self.published.history.load(), added)
     }
 
-    fn seconds_since(&self, tick: Tick, now: Uptime) -> u32 {
+    fn date(&self, tick: Tick) -> DatedTick {
         let second = self.with_history(|history, added| history.second_of(tick, added));
-        u32::try_from(i64::from(now.seconds()) - second).unwrap_or(0)
+        DatedTick { tick, second }
     }
 
     /// The last tick of the second that was `duration_s` ago, which may be before the start of the process.
@@ -148,14 +162,30 @@ impl Items {
     /// The part of an age that traffic has added.
     pub(crate) fn traffic_age(&self, age: Age, now: Now) -> Age {
         let then = self.tick(now).minus(age);
-        let idle_s = self.common.clock.seconds_since(then, now.uptime());
+        let idle_s = self.common.clock.date(then).seconds_until(now.uptime());
         Age(age.0.saturating_sub(idle_s))
     }
 
     /// Seconds since the last access of an item.
     pub(crate) fn idle_s(&self, header: &ItemHeader, now: Uptime) -> u32 {
         let clock = &self.common.clock;
-        clock.seconds_since(header.last_use(clock.at(now)), now)
+        let last_use = header.last_use(clock.at(now));
+        clock.date(last_use).seconds_until(now)
+    }
+
+    /// Dates the last access of an item. Searches the history only if `known` has another tick.
+    #[inline]
+    pub(crate) fn date_last_use(
+        &self,
+        header: &ItemHeader,
+        known: DatedTick,
+        now: Now,
+    ) -> DatedTick {
+        let last_use = header.last_use(self.tick(now));
+        if last_use == known.tick {
+            return known;
+        }
+        self.common.clock.date(last_use)
     }
 
     /// Dates the last access to `idle_s` before `now`, which may be before the start of the process.

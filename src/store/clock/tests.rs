@@ -102,3 +102,20 @@ fn a_duration_has_more_ticks_only_while_the_clock_is_fast() {
     store.maintain(later(200));
     assert_eq!(clock.ticks_within(60), Age(60));
 }
+
+#[test]
+fn evictions_report_the_idle_time_of_the_last_victim_in_seconds() {
+    let store = store(&testing::config(8));
+    let mut keys = (0..).map(|number: u32| format!("{number:08}"));
+    let mut evicted_time_after = |count, now| {
+        for key in keys.by_ref().take(count) {
+            set(&store, key.as_bytes(), &[1; 2000], now);
+        }
+        store.totals().evicted_time_s
+    };
+    assert_eq!(evicted_time_after(5000, NOW), 0);
+    // These few victims have the tick of the previous ones.
+    assert_eq!(evicted_time_after(2, later(7)), 7);
+    assert_eq!(evicted_time_after(2000, later(30)), 30);
+    assert_eq!(evicted_time_after(2500, later(50)), 20);
+}
