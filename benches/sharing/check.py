@@ -13,8 +13,9 @@ import time
 from pathlib import Path
 
 REQUEST_COUNT = 2000
-# The lock of one of the 64 shards gets about 0.03.
-WRITES_PER_REQUEST_MAX = 0.1
+# A line that one request in ten writes changes hands in three of four such requests. The lock of one of the 64 shards
+# gets about 0.02.
+WRITES_PER_REQUEST_MAX = 0.075
 COMPILER = """cc -O2 -DVGA_amd64 -DVGO_linux -DVGP_amd64_linux -fno-stack-protector -fno-builtin -fno-pie -no-pie
     -static -nodefaultlibs -nostartfiles -u _start -Wl,--build-id=none -Wl,-Ttext-segment=0x58000000"""
 

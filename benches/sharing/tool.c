@@ -1,7 +1,7 @@
 /* A valgrind tool that prints the shared cache line that workers write most often. See check.py.
  *
- * A visit is what a worker does between two system calls. With many cores, each visit that writes a shared line takes
- * it from another core. */
+ * A write counts if it takes the line from another core, that is, if another worker has used the line since the writer
+ * last had it to itself. A visit, which is what a worker does between two system calls, counts at most once. */
 #include "pub_tool_basics.h"
 #include "pub_tool_debuginfo.h"
 #include "pub_tool_libcassert.h"
@@ -17,7 +17,7 @@ enum { LINE_SIZE = 64, TABLE_BITS = 21, TABLE_SIZE = 1 << TABLE_BITS, THREADS_MA
 /* The first such request starts the count, and the second prints it. */
 static const char MARK[] = "get sharing:mark";
 
-static struct line { Addr number, writer; UInt last_visit, writes; ULong threads; } lines[TABLE_SIZE];
+static struct line { Addr number, writer; UInt last_visit, writes; ULong holders; } lines[TABLE_SIZE];
 static UInt visits[THREADS_MAX], visit_count;
 static Bool is_worker[THREADS_MAX], is_counting;
 
@@ -31,8 +31,10 @@ static void record(Addr address, Addr writer) {
     while (lines[slot].number && lines[slot].number != number) slot = (slot + 1) % TABLE_SIZE;
     struct line *line = &lines[slot];
     line->number = number;
-    line->threads |= 1ULL << thread;
-    if (!writer || line->last_visit == visits[thread]) return;
+    line->holders |= 1ULL << thread;
+    if (!writer || line->holders == 1ULL << thread) return;
+    line->holders = 1ULL << thread;
+    if (line->last_visit == visits[thread]) return;
     line->last_visit = visits[thread];
     line->writer = writer;
     line->writes++;
@@ -40,10 +42,8 @@ static void record(Addr address, Addr writer) {
 
 static void report(void) {
     struct line busiest = {0};
-    for (struct line *line = lines; line < lines + TABLE_SIZE; line++) {
-        Bool is_shared = (line->threads & (line->threads - 1)) != 0;
-        if (is_shared && line->writes > busiest.writes) busiest = *line;
-    }
+    for (struct line *line = lines; line < lines + TABLE_SIZE; line++)
+        if (line->writes > busiest.writes) busiest = *line;
     VG_(printf)("BUSIEST %u %s\n", busiest.writes, VG_(describe_IP)(VG_(current_DiEpoch)(), busiest.writer, NULL));
 }
 
