@@ -7,13 +7,13 @@
 //! | Who | Compares |
 //! |---|---|
 //! | The horizon, the queues and replication's read reports | ticks, which order all uses |
-//! | Page balancing | the *traffic age*, which is the part of an age that traffic has added |
-//! | Clients, peers, files, the flash tier and grace periods | the rest of an age, which is the idle time in seconds |
+//! | Page balancing | the bytes that have been added since a tick (`evict/pressure.rs`) |
+//! | Clients, peers, files, the flash tier and grace periods | the seconds since a tick, which are the idle time |
 //!
 //! Expiry and flushes never use this clock.
 //!
 //! * `traffic.rs`: when traffic adds a tick.
-//! * `history.rs`: splits an age into seconds and traffic.
+//! * `history.rs`: converts between ticks and seconds.
 //! * `redating.rs`: keeps ages from wrapping.
 
 mod history;
@@ -157,13 +157,6 @@ impl Items {
     #[inline(always)]
     pub(crate) fn age(&self, header: &ItemHeader, now: Now) -> Age {
         header.age(self.tick(now))
-    }
-
-    /// The part of an age that traffic has added.
-    pub(crate) fn traffic_age(&self, age: Age, now: Now) -> Age {
-        let then = self.tick(now).minus(age);
-        let idle_s = self.common.clock.date(then).seconds_until(now.uptime());
-        Age(age.0.saturating_sub(idle_s))
     }
 
     /// Seconds since the last access of an item.

@@ -424,6 +424,82 @@ fn idle_small_sessions_stay_while_web_pages_of_many_sizes_are_read() {
     assert!(lost < 10, "{lost}");
 }
 
+/// Stores idle sessions and a slow stream of pages, which `interlude` interrupts. Returns how many sessions are lost.
+fn sessions_lost_around(interlude: impl Fn(&Store, Now) -> u32) -> usize {
+    let store = store(&testing::config(16));
+    for user in 0..2000 {
+        set(&store, format!("user {user}").as_bytes(), &noise(1000), NOW);
+    }
+    let mut second = 0;
+    for page in 0..2250 {
+        let now = later(second);
+        set(
+            &store,
+            format!("page {page}").as_bytes(),
+            &noise(20_000),
+            now,
+        );
+        if page % 5 == 0 {
+            run_maintenance(&store, now);
+            second += 1;
+        }
+        if page == 1000 {
+            second += interlude(&store, now);
+        }
+    }
+    let is_lost =
+        |user: &u32| value(&store, format!("user {user}").as_bytes(), later(second)).is_err();
+    (0..2000).filter(is_lost).count()
+}
+
+#[test]
+fn idle_sessions_do_not_go_stale_while_nothing_is_added() {
+    assert_eq!(sessions_lost_around(|_, _| 0), 0);
+    assert_eq!(sessions_lost_around(|_, _| 8 * 3600), 0, "a quiet night");
+    let overwrite = |store: &Store, now| {
+        for _ in 0..25_000 {
+            set(store, b"report", &[0; 20_000], now);
+        }
+        0
+    };
+    assert_eq!(sessions_lost_around(overwrite), 0, "overwrites");
+    let reread = |store: &Store, now: Now| {
+        for (count, page) in (800..1000).cycle().take(25_000).enumerate() {
+            let now = later(now.uptime_s - NOW.uptime_s + u32::try_from(count).unwrap() / 2500);
+            testing::fetch(store, format!("page {page}").as_bytes(), now, |_| ()).unwrap();
+        }
+        10
+    };
+    assert!(sessions_lost_around(reread) < 20, "reads");
+}
+
+/// The sessions' class gives up a page for which it has no use. It must then grow again, and not evict them.
+#[test]
+fn a_class_that_gives_up_free_chunks_has_no_cooldown() {
+    let store = store(&testing::config(8));
+    let key = |user: u32| format!("user {user:05}");
+    for user in 0..500 {
+        set(&store, key(user).as_bytes(), &noise(1000), NOW);
+    }
+    let mut pages = (0..).map(|page: u32| format!("page {page}"));
+    let mut store_pages = |count| {
+        for page in pages.by_ref().take(count) {
+            set(&store, page.as_bytes(), &noise(20_000), NOW);
+        }
+    };
+    store_pages(500);
+    // These make one free page, which is too little to count as spare.
+    for user in (0..500).step_by(25) {
+        store.delete(&store.key(key(user).as_bytes()), &Delete::default(), NOW);
+    }
+    store_pages(100);
+    for user in 500..540 {
+        set(&store, key(user).as_bytes(), &noise(1000), NOW);
+    }
+    let is_lost = |user: &u32| user % 25 != 0 && value(&store, key(*user).as_bytes(), NOW).is_err();
+    assert_eq!((0..540).filter(is_lost).count(), 0);
+}
+
 /// Returns a store in which only the age of items decides which class loses a page.
 fn store_without_size_bias() -> Store {
     let mut config = testing::config(8);
