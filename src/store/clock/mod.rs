@@ -7,7 +7,7 @@
 //! | Who | Compares |
 //! |---|---|
 //! | The horizon, the queues and replication's read reports | ticks, which order all uses |
-//! | Page balancing | the bytes that have been added since a tick (`evict/pressure.rs`) |
+//! | Page balancing | the pressure on the memory since a tick (`evict/pressure.rs`) |
 //! | Clients, peers, files, the flash tier and grace periods | the seconds since a tick, which are the idle time |
 //!
 //! Expiry and flushes never use this clock.

@@ -1,58 +1,80 @@
-//! The *pressure* that an item has survived: the bytes that clients have added to the store since the item's last use.
+//! The *pressure* that an item has survived since its last use, in bytes.
 //!
-//! Page balancing weighs this by the item's size. Ticks would not do, because they also pass while nothing competes for
-//! the memory. After a quiet night, or a job that rereads or overwrites items, all small items would look as stale as
-//! large ones.
+//! It is the memory of the items that have been used since then, plus what the store has evicted meanwhile.
 //!
-//! Writes need not count anything for this: whatever was added is in the store, or has been evicted or has expired.
+//! Page balancing weighs the pressure by the item's size. Ticks would not do, because they also pass while nothing
+//! competes for the memory. After a quiet night, or a job that rereads, overwrites or expires items, all small items
+//! would look as stale as large ones.
 
 use crate::item::tick::Tick;
 
-/// Thinning makes a pressure wrong by at most its own value divided by this. The log has fewer than 2,000 marks.
+/// Thinning makes the evictions since a tick wrong by at most their amount divided by this. There are fewer than 2,000
+/// marks.
 const PRECISION: u64 = 32;
 
-#[derive(Clone, Copy, Debug, Default)]
+/// The items are divided into this many equal parts by their last use.
+pub(super) const PART_COUNT: usize = 64;
+
+#[derive(Clone, Copy, Debug)]
 struct Mark {
     tick: Tick,
-    /// The bytes that had been added by then.
-    added: u64,
+    /// The bytes that had been evicted by then.
+    evicted: u64,
 }
 
-/// Has a mark for each measurement of the horizon. Marks are thinned out as they age, and items are taken to have
-/// arrived evenly between them.
+/// The pressures as of a measurement of the horizon.
 #[derive(Debug, Default)]
-pub(super) struct PressureLog(Vec<Mark>);
+pub(super) struct Pressures {
+    /// One for each measurement. They are thinned out as they age, and evictions are taken to be even between them.
+    marks: Vec<Mark>,
+    /// The latest use in each part of the items, from the most recent part.
+    part_starts: Vec<Tick>,
+    part_size: u64,
+}
 
-impl PressureLog {
-    /// This log with another mark. Deletions can lower `added`, which takes back no pressure.
-    pub(super) fn extended(&self, tick: Tick, added: u64) -> Self {
-        let added = added.max(self.added());
-        let mut marks: Vec<Mark> = Vec::with_capacity(self.0.len() + 1);
-        for mark in self.0.iter().copied().chain([Mark { tick, added }]) {
+impl Pressures {
+    /// The pressures in a later tick, by which the store has evicted this many bytes in all.
+    pub(super) fn renewed(
+        &self,
+        tick: Tick,
+        evicted: u64,
+        part_starts: Vec<Tick>,
+        part_size: u64,
+    ) -> Self {
+        let mut marks: Vec<Mark> = Vec::with_capacity(self.marks.len() + 1);
+        for mark in self.marks.iter().copied().chain([Mark { tick, evicted }]) {
             if let [.., kept, _] = marks[..]
-                && mark.added - kept.added <= (added - mark.added) / PRECISION
+                && mark.evicted - kept.evicted <= (evicted - mark.evicted) / PRECISION
             {
                 marks.pop();
             }
             marks.push(mark);
         }
-        Self(marks)
+        Self {
+            marks,
+            part_starts,
+            part_size,
+        }
     }
 
-    fn added(&self) -> u64 {
-        self.0.last().map_or(0, |mark| mark.added)
-    }
-
-    /// The pressure of an item that was last used in this tick.
+    /// The pressure of an item that was last used in this tick. It is never zero, which would cancel the weight of the
+    /// item's size.
     pub(super) fn since(&self, last_use: Tick) -> f64 {
-        let next = self.0.partition_point(|mark| mark.tick < last_use);
-        let (before, [to, ..]) = self.0.split_at(next) else {
+        let later_parts = self.part_starts.partition_point(|start| *start > last_use);
+        let used_later = (later_parts as u64 * self.part_size).max(1);
+        used_later as f64 + self.evicted_since(last_use)
+    }
+
+    fn evicted_since(&self, tick: Tick) -> f64 {
+        let next = self.marks.partition_point(|mark| mark.tick < tick);
+        let (before, after) = self.marks.split_at(next);
+        let (Some(to), Some(last)) = (after.first(), after.last()) else {
             return 0.0;
         };
-        let from = before.last().copied().unwrap_or_default();
+        let from = before.last().unwrap_or(to);
         let ticks = to.tick.since(from.tick).0.max(1);
-        let share = f64::from(to.tick.since(last_use).0.min(ticks)) / f64::from(ticks);
-        (self.added() - to.added) as f64 + share * (to.added - from.added) as f64
+        let share = f64::from(to.tick.since(tick).0) / f64::from(ticks);
+        (last.evicted - to.evicted) as f64 + share * (to.evicted - from.evicted) as f64
     }
 }
 
@@ -63,21 +85,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pressure_is_precise_however_unevenly_the_ticks_pass() {
-        let mut log = PressureLog::default();
+    fn evictions_are_precise_however_unevenly_the_ticks_pass() {
+        let mut pressures = Pressures::default();
         let mut random = Random::new(1);
         let mut seen = Vec::new();
-        let (mut tick, mut added) = (0, 0);
+        let (mut tick, mut evicted) = (0, 0);
         for _ in 0..20_000 {
             tick += if random.below(500) == 0 { 40_000 } else { 1 };
-            added += random.below(2) * 1000;
-            log = log.extended(Tick(tick), added);
-            seen.push((Tick(tick), added));
+            evicted += random.below(2) * 1000;
+            pressures = pressures.renewed(Tick(tick), evicted, Vec::new(), 0);
+            seen.push((Tick(tick), evicted));
         }
-        assert!(log.0.len() < 500);
-        for (tick, added_then) in seen {
-            let exact = (added - added_then) as f64;
-            assert!((log.since(tick) - exact).abs() <= exact / PRECISION as f64);
+        assert!(pressures.marks.len() < 500);
+        for (tick, evicted_then) in seen {
+            let exact = (evicted - evicted_then) as f64;
+            assert!((pressures.evicted_since(tick) - exact).abs() <= exact / PRECISION as f64);
         }
     }
 }

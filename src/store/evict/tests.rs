@@ -424,61 +424,86 @@ fn idle_small_sessions_stay_while_web_pages_of_many_sizes_are_read() {
     assert!(lost < 10, "{lost}");
 }
 
-/// Stores idle sessions and a slow stream of pages, which `interlude` interrupts. Returns how many sessions are lost.
-fn sessions_lost_around(interlude: impl Fn(&Store, Now) -> u32) -> usize {
+/// Stores idle sessions and a slow stream of pages. After `pages_before` of them comes `interlude`, which gets the time
+/// and returns the seconds that it has taken. Returns how many sessions are lost.
+fn sessions_lost_around(pages_before: u32, interlude: fn(&Store, u32) -> u32) -> usize {
     let store = store(&testing::config(16));
+    let key = |user| format!("user {user}").into_bytes();
     for user in 0..2000 {
-        set(&store, format!("user {user}").as_bytes(), &noise(1000), NOW);
+        set(&store, &key(user), &noise(1000), NOW);
     }
     let mut second = 0;
-    for page in 0..2250 {
-        let now = later(second);
-        set(
-            &store,
-            format!("page {page}").as_bytes(),
-            &noise(20_000),
-            now,
-        );
-        if page % 5 == 0 {
-            run_maintenance(&store, now);
+    for page in 0..pages_before + 2500 {
+        if page == pages_before {
+            second += interlude(&store, second);
+        }
+        let name = format!("page {page}");
+        set(&store, name.as_bytes(), &noise(10_000), later(second));
+        if page % 10 == 0 {
+            run_maintenance(&store, later(second));
             second += 1;
         }
-        if page == 1000 {
-            second += interlude(&store, now);
-        }
     }
-    let is_lost =
-        |user: &u32| value(&store, format!("user {user}").as_bytes(), later(second)).is_err();
+    let is_lost = |user: &u32| value(&store, &key(*user), later(second)).is_err();
     (0..2000).filter(is_lost).count()
 }
 
+fn overwrite_one_value(store: &Store, second: u32) -> u32 {
+    for _ in 0..25_000 {
+        set(store, b"report", &[0; 20_000], later(second));
+    }
+    0
+}
+
+fn reread_a_few_values(store: &Store, second: u32) -> u32 {
+    let keys = (0..200).map(|number| format!("report {number}"));
+    for key in keys.clone() {
+        set(store, key.as_bytes(), &noise(20_000), later(second));
+    }
+    for (key, count) in keys.cycle().zip(0..25_000) {
+        testing::fetch(store, key.as_bytes(), later(second + count / 2500), |_| ()).unwrap();
+    }
+    10
+}
+
+fn let_values_expire(store: &Store, second: u32) -> u32 {
+    for count in 0..25_000 {
+        let now = later(second + count / 25);
+        let put = Put {
+            expiry: Expiry::from_wire(1, now),
+            ..SET
+        };
+        let key = format!("lock {count}");
+        store.put(&store.key(key.as_bytes()), &put, &[0; 20_000], now);
+        if count % 25 == 0 {
+            run_maintenance(store, now);
+        }
+    }
+    1000
+}
+
 #[test]
-fn idle_sessions_do_not_go_stale_while_nothing_is_added() {
-    assert_eq!(sessions_lost_around(|_, _| 0), 0);
-    assert_eq!(sessions_lost_around(|_, _| 8 * 3600), 0, "a quiet night");
-    let overwrite = |store: &Store, now| {
-        for _ in 0..25_000 {
-            set(store, b"report", &[0; 20_000], now);
-        }
-        0
-    };
-    assert_eq!(sessions_lost_around(overwrite), 0, "overwrites");
-    let reread = |store: &Store, now: Now| {
-        for (count, page) in (800..1000).cycle().take(25_000).enumerate() {
-            let now = later(now.uptime_s - NOW.uptime_s + u32::try_from(count).unwrap() / 2500);
-            testing::fetch(store, format!("page {page}").as_bytes(), now, |_| ()).unwrap();
-        }
-        10
-    };
-    assert!(sessions_lost_around(reread) < 20, "reads");
+fn idle_sessions_do_not_go_stale_while_nothing_competes_for_the_memory() {
+    larder_test_support::long_running!();
+    for pages_before in [0, 2000] {
+        let lost = [
+            |_: &Store, _| 0,
+            |_: &Store, _| 8 * 3600,
+            overwrite_one_value,
+            reread_a_few_values,
+            let_values_expire,
+        ]
+        .map(|interlude| sessions_lost_around(pages_before, interlude));
+        assert_eq!(lost, [0; 5], "after {pages_before} pages");
+    }
 }
 
 /// The sessions' class gives up a page for which it has no use. It must then grow again, and not evict them.
 #[test]
-fn a_class_that_gives_up_free_chunks_has_no_cooldown() {
-    let store = store(&testing::config(8));
+fn a_few_sessions_have_no_cooldown() {
+    let store = store(&testing::config(40));
     let key = |user: u32| format!("user {user:05}");
-    for user in 0..500 {
+    for user in 0..400 {
         set(&store, key(user).as_bytes(), &noise(1000), NOW);
     }
     let mut pages = (0..).map(|page: u32| format!("page {page}"));
@@ -487,17 +512,17 @@ fn a_class_that_gives_up_free_chunks_has_no_cooldown() {
             set(&store, page.as_bytes(), &noise(20_000), NOW);
         }
     };
-    store_pages(500);
+    store_pages(2500);
     // These make one free page, which is too little to count as spare.
-    for user in (0..500).step_by(25) {
+    for user in (0..400).step_by(20) {
         store.delete(&store.key(key(user).as_bytes()), &Delete::default(), NOW);
     }
-    store_pages(100);
-    for user in 500..540 {
+    store_pages(200);
+    for user in 400..440 {
         set(&store, key(user).as_bytes(), &noise(1000), NOW);
     }
-    let is_lost = |user: &u32| user % 25 != 0 && value(&store, key(*user).as_bytes(), NOW).is_err();
-    assert_eq!((0..540).filter(is_lost).count(), 0);
+    let is_lost = |user: &u32| user % 20 != 0 && value(&store, key(*user).as_bytes(), NOW).is_err();
+    assert_eq!((0..440).filter(is_lost).count(), 0);
 }
 
 /// Returns a store in which only the age of items decides which class loses a page.
