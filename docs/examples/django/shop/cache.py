@@ -19,10 +19,14 @@ class RetryingCache(PyMemcacheCache):  # type: ignore[misc]
         try:
             return super().get(*args, **kwargs)
         except (OSError, MemcacheUnexpectedCloseError):
-            # The old client would report misses for a second, so let Django create a new one.
             self.close()
-            del self._cache
             return super().get(*args, **kwargs)
+
+    def close(self, **kwargs: Any) -> None:
+        """Django calls this after each page."""
+        super().close(**kwargs)
+        # After an error, the old client would report misses for a second, so let Django create a new one.
+        del self._cache
 
 
 class SocketsWithTimeout:
