@@ -9,7 +9,7 @@
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
-use std::{fmt, io};
+use std::{fmt, io, process};
 
 use base64ct::{Base64, Encoding};
 use serde_json::{Value, json};
@@ -21,6 +21,8 @@ use crate::net::outgoing;
 use crate::server::auth::credentials::CredentialFiles;
 use crate::server::certificate_renewal::CertificateRenewal;
 use crate::start_error::StartError;
+use crate::time::unix_us;
+use crate::util::random::Random;
 
 /// Timeout for one request to one member.
 const ETCD_REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -28,9 +30,17 @@ const ETCD_REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
 /// HTTP status codes.
 const OK: u16 = 200;
 const BAD_REQUEST: u16 = 400;
+const NOT_FOUND: u16 = 404;
 
-/// Retry delay after a wrong password. Checking one costs etcd 50 ms of CPU time.
+/// The time from a login, or a wrong password, to the next login. Checking a password costs etcd 50 ms of CPU time.
 const LOGIN_PAUSE: Duration = Duration::from_secs(5);
+
+/// After logins have timed out, the next ones wait for a random time, whose limit doubles from a second up to this.
+/// Otherwise the logins of many nodes keep a slow etcd too busy to answer any of them in time.
+const LOGIN_BACKOFF_MAX: Duration = Duration::from_secs(16);
+
+const NO_GATEWAY: &str =
+    "it has no JSON gateway; set `enable-grpc-gateway: true` in its configuration file";
 
 /// etcd's reply to an authentication request when authentication is disabled.
 const NO_AUTHENTICATION: &str = "etcdserver: authentication is not enabled";
@@ -99,8 +109,12 @@ pub(super) struct EtcdClient {
     current: usize,
     /// The authentication token. Empty if etcd has authentication disabled.
     token: Option<Zeroizing<String>>,
-    /// Time and error of the last failed authentication.
-    wrong_login: Option<(Instant, EtcdError)>,
+    /// Errors do not cause another login before this time.
+    token_kept_until: Instant,
+    /// Until when no login is tried, and the error of the last one.
+    login_pause: Option<(Instant, EtcdError)>,
+    /// The logins that have timed out since the last successful one.
+    slow_login_count: u32,
 }
 
 impl EtcdClient {
@@ -114,7 +128,9 @@ impl EtcdClient {
             config: config.clone(),
             current: 0,
             token: None,
-            wrong_login: None,
+            token_kept_until: Instant::now(),
+            login_pause: None,
+            slow_login_count: 0,
         };
         credentials(config).password()?;
         Ok(client)
@@ -123,7 +139,7 @@ impl EtcdClient {
     /// Reloads the certificates. The next request rereads the password file and authenticates again.
     pub(super) fn reload(&mut self) {
         self.token = None;
-        self.wrong_login = None;
+        self.login_pause = None;
         match http_client(&self.config) {
             Ok(http) => self.http = http,
             Err(error) => log::error!("cluster: keeping the old certificates for etcd: {error}"),
@@ -215,6 +231,7 @@ impl EtcdClient {
     fn request(&mut self, path: &str, body: &Value) -> Result<Value, EtcdError> {
         self.renew_certificate();
         let first = self.current;
+        let slow_login_count = self.slow_login_count;
         let mut errors = Vec::new();
         for _ in 0..=self.config.urls.len() {
             match self.request_once(path, body) {
@@ -222,7 +239,9 @@ impl EtcdClient {
                 Err(error) => errors.push(error),
             }
             // Authenticate again: after a restore from a backup, etcd does not answer requests with an old token.
-            self.token = None;
+            if Instant::now() >= self.token_kept_until {
+                self.token = None;
+            }
             self.current = (self.current + 1) % self.config.urls.len();
         }
         // Let the next request start at the same etcd member as this one. During an outage every request then reports
@@ -230,7 +249,14 @@ impl EtcdClient {
         self.current = first;
         let is_refused = |error: &EtcdError| matches!(error, EtcdError::Refused(_));
         let refused = errors.iter().position(is_refused);
-        Err(errors.swap_remove(refused.unwrap_or(0)))
+        let error = errors.swap_remove(refused.unwrap_or(0));
+        if self.slow_login_count > slow_login_count {
+            let limit = Duration::from_secs(2_u64.saturating_pow(self.slow_login_count));
+            let share = Random::new(unix_us() ^ u64::from(process::id())).fraction();
+            let pause = limit.min(LOGIN_BACKOFF_MAX).mul_f64(share);
+            self.login_pause = Some((Instant::now() + pause, error.clone()));
+        }
+        Err(error)
     }
 
     fn request_once(&mut self, path: &str, body: &Value) -> Result<Value, EtcdError> {
@@ -246,15 +272,20 @@ impl EtcdClient {
     }
 
     fn log_in(&mut self) -> Result<(), EtcdError> {
-        if let Some((time, error)) = &self.wrong_login
-            && time.elapsed() < LOGIN_PAUSE
+        if let Some((until, error)) = &self.login_pause
+            && Instant::now() < *until
         {
             return Err(error.clone());
         }
         let password = credentials(&self.config).password();
         let password = password.map_err(|error| EtcdError::Refused(error.to_string()))?;
         let request = json!({ "name": self.config.credentials.user, "password": *password });
-        let (status, answer) = self.post("/v3/auth/authenticate", &request)?;
+        let begun = Instant::now();
+        let answer = self.post("/v3/auth/authenticate", &request);
+        if answer.is_err() && begun.elapsed() >= ETCD_REQUEST_TIMEOUT / 2 {
+            self.slow_login_count = self.slow_login_count.saturating_add(1);
+        }
+        let (status, answer) = answer?;
         let token = match answer["token"].as_str() {
             Some(token) if status == OK => Some(token),
             // A user is configured, but etcd has authentication disabled: it has probably lost its data, including its
@@ -268,11 +299,13 @@ impl EtcdClient {
         let Some(token) = token else {
             let error = refusal(status, &answer);
             if status == BAD_REQUEST {
-                self.wrong_login = Some((Instant::now(), error.clone()));
+                self.login_pause = Some((Instant::now() + LOGIN_PAUSE, error.clone()));
             }
             return Err(error);
         };
         self.token = Some(Zeroizing::new(token.to_owned()));
+        self.token_kept_until = Instant::now() + LOGIN_PAUSE;
+        self.slow_login_count = 0;
         Ok(())
     }
 
@@ -291,6 +324,9 @@ impl EtcdClient {
         let text = String::from_utf8_lossy(&answer.body);
         match serde_json::from_str(&text) {
             Ok(answer) => Ok((status, answer)),
+            Err(_) if status == NOT_FOUND && text.starts_with("404 page not found") => {
+                Ok((status, json!({ "message": NO_GATEWAY })))
+            }
             Err(_) if status != OK => {
                 // etcd's gateway rejects some requests with a line of plain text. A proxy sends HTML, which is dropped.
                 let line = text.lines().next().filter(|line| !line.starts_with('<'));
@@ -357,4 +393,84 @@ fn decode(value: &Value) -> String {
 fn number(value: &Value) -> i64 {
     let text = value.as_str().unwrap_or_default();
     text.parse().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, Read, Write};
+    use std::net::{TcpListener, TcpStream};
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU64, Ordering};
+    use std::thread;
+
+    use tempfile::NamedTempFile;
+
+    use super::*;
+
+    /// Reads a request, and returns its first line.
+    fn read_request(stream: &mut BufReader<TcpStream>) -> Option<String> {
+        let lines = stream.by_ref().lines().map_while(Result::ok);
+        let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+        let size = |line: &String| {
+            let line = line.to_lowercase();
+            line.strip_prefix("content-length: ")?.parse().ok()
+        };
+        let mut body = vec![0; head.iter().find_map(size)?];
+        stream.read_exact(&mut body).ok()?;
+        head.into_iter().next()
+    }
+
+    /// A client of a gateway that accepts and counts logins, and gives this reply to all other requests.
+    fn client_of(
+        status: u16,
+        body: &'static str,
+        password: &NamedTempFile,
+    ) -> (EtcdClient, Arc<AtomicU64>) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut config = EtcdConfig {
+            urls: vec![format!("http://{}", listener.local_addr().unwrap())],
+            ..EtcdConfig::default()
+        };
+        std::fs::write(password, "secret").unwrap();
+        config.credentials.user = Some("larder".to_owned());
+        config.credentials.password_file = Some(password.path().to_owned());
+        let logins = Arc::<AtomicU64>::default();
+        let counted = Arc::clone(&logins);
+        thread::spawn(move || {
+            for mut stream in listener.incoming().flatten().map(BufReader::new) {
+                while let Some(line) = read_request(&mut stream) {
+                    let is_login = line.contains("authenticate");
+                    counted.fetch_add(is_login.into(), Ordering::Relaxed);
+                    let (status, body) = match is_login {
+                        true => (OK, r#"{"token": "t"}"#),
+                        false => (status, body),
+                    };
+                    let size = body.len();
+                    let reply =
+                        format!("HTTP/1.1 {status} x\r\nContent-Length: {size}\r\n\r\n{body}");
+                    let _ = stream.get_mut().write_all(reply.as_bytes());
+                }
+            }
+        });
+        (EtcdClient::new(&config).unwrap(), logins)
+    }
+
+    #[test]
+    fn refused_requests_cause_one_login_per_pause() {
+        let password = NamedTempFile::new().unwrap();
+        let (mut client, logins) = client_of(403, r#"{"message": "denied"}"#, &password);
+        let begun = Instant::now();
+        for _ in 0..10 {
+            assert_eq!(client.grant(10), Err(EtcdError::Refused("denied".into())));
+        }
+        let pauses = begun.elapsed().as_secs() / LOGIN_PAUSE.as_secs();
+        assert!((1..=1 + pauses).contains(&logins.load(Ordering::Relaxed)));
+    }
+
+    #[test]
+    fn a_missing_gateway_is_named() {
+        let password = NamedTempFile::new().unwrap();
+        let (mut client, _) = client_of(NOT_FOUND, "404 page not found\n", &password);
+        assert_eq!(client.grant(10), Err(EtcdError::Refused(NO_GATEWAY.into())));
+    }
 }
