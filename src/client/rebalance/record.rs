@@ -5,6 +5,7 @@
 //! `config set` entry, which cannot be evicted.
 
 use super::super::connection::text;
+use super::detect_placement::Certainty;
 use super::rules::cas_range::MigrationCasRange;
 use super::rules::channel::{NodeIndex, RequestChannel, StoreIf};
 use crate::cluster::own_keys::{NODE_CHANGE, NODE_CHANGE_RECORD};
@@ -53,6 +54,16 @@ impl RebalanceRecord {
             self.stage,
             RebalanceStage::Published | RebalanceStage::Cleaning
         )
+    }
+
+    /// The record after the operator has given up before the list was published. The next rebalance or cleanup then
+    /// deletes the migrated items. Without a known scheme, this record may have replaced one of earlier duplicates.
+    pub(super) fn abandoned(self, certainty: Certainty) -> Self {
+        let stage = match certainty {
+            Certainty::Unknown => RebalanceStage::OrphansLeft,
+            Certainty::Named | Certainty::Seen => RebalanceStage::Migrating,
+        };
+        Self { stage, ..self }
     }
 
     pub(super) fn start_cas(&self, node: NodeIndex) -> Option<u64> {

@@ -163,7 +163,8 @@ pub(crate) fn moved(
 pub(crate) fn stopped(listed: ClientResult<Vec<Node>>, old: &NodeList) -> String {
     let state = match listed {
         Ok(nodes) if nodes == old.nodes() => {
-            "the node list is unchanged, and clients notice nothing. Repeat the command to start again"
+            "the node list is unchanged, and clients notice nothing. Repeat the command to start again, or abandon \
+             the change with `larder cluster clean`"
         }
         Ok(_) => {
             "the new node list is published, but orphaned keys remain. Repeat the command to finish it"
@@ -173,4 +174,15 @@ pub(crate) fn stopped(listed: ClientResult<Vec<Node>>, old: &NodeList) -> String
         }
     };
     format!("stopped: {state}")
+}
+
+/// What a change of the node list does, such as `adds cache-4:11211`.
+pub(crate) fn change(old: &[Node], new: &[Node]) -> String {
+    let only_in = |one: &[Node], other: &[Node], verb: &str| {
+        let nodes = one.iter().filter(|node| !other.contains(node));
+        let words = nodes.map(|node| format!("{verb} {}:{}", node.name(), node.port()));
+        words.collect::<Vec<_>>()
+    };
+    let words = [only_in(old, new, "removes"), only_in(new, old, "adds")];
+    words.concat().join(" and ")
 }

@@ -14,7 +14,7 @@ use super::rebalance::{
     RunningChange, await_nodes, change, cluster, connect, count, fill, name, node, owner,
 };
 use super::sampling::{sampled, sampled_json, sampled_ok};
-use crate::support::cli::{larder_fails, larder_json, larder_ok, larder_with};
+use crate::support::cli::{larder, larder_fails, larder_json, larder_ok, larder_with};
 use crate::support::process::wait_until;
 use crate::support::random::SeededRandom;
 use crate::support::server::free_port;
@@ -254,6 +254,64 @@ fn with_a_nodes_file_the_command_waits_for_the_new_list() {
     // The node that leaves is asked.
     change(&["leave", &name(&servers[0])], 1, 3);
     assert_eq!(count(&servers[1], &keys), keys.len());
+}
+
+#[test]
+fn no_other_command_publishes_a_change_that_was_given_up() {
+    larder_test_support::long_running!();
+    let ports = [(); 4].map(|()| free_port());
+    let entry = |port| format!("127.0.0.1|127.0.0.1|{port}\n");
+    let entries: String = ports[..3].iter().map(entry).collect();
+    let file = text_file(&format!("version 1\n{entries}"));
+    let source = format!("--cluster-file={}", file.path().display());
+    let servers = ports.map(|port| {
+        let port = format!("-p{port}");
+        Server::start_bare(&["-l127.0.0.1", &port, "-U0", &source])
+    });
+    let listed = [&servers[0], &servers[1], &servers[2]];
+    let keys = fill(Rules::Ketama, &listed, "key", 300);
+    // Interrupts a command when it asks for the new list, and returns what it has printed until then.
+    let give_up = |words: &[&str]| {
+        let mut change = RunningChange::start(&servers[0], &[words, &QUICK[..]].concat());
+        let lines = BufReader::new(change.errors()).lines();
+        let mut printed = String::new();
+        for line in lines.map_while(Result::ok) {
+            printed += &line;
+            if line.contains("Now change the list") {
+                change.signal(Signal::KILL);
+            }
+        }
+        assert!(printed.contains("Now change the list"), "{printed}");
+        assert!(!change.end().status.success());
+        printed
+    };
+    let join = ["join", &node(&servers[3])];
+    give_up(&join);
+    assert!(give_up(&join).contains("finishing an interrupted rebalance"));
+
+    let printed = give_up(&["leave", &name(&servers[2])]);
+    let abandoned = format!(
+        "abandoning an unpublished change, which adds {}",
+        name(&servers[3])
+    );
+    assert!(printed.contains(&abandoned), "{printed}");
+
+    let clean = ["cluster", "clean", "--placement=ketama"];
+    let dry_run = larder(
+        &name(&servers[0]),
+        &[&clean[..], &["--dry-run"]].concat(),
+        b"",
+    );
+    let announced = String::from_utf8_lossy(&dry_run.stderr);
+    assert!(announced.contains("would first abandon"), "{announced}");
+    larder_ok(&name(&servers[0]), &clean);
+    let counts = listed.map(|server| count(server, &keys));
+    assert_eq!(counts.iter().sum::<usize>(), keys.len());
+    for server in listed {
+        let mut own = keys.clone();
+        own.retain(|key| owner(Rules::Ketama, &listed, key).address() == server.address());
+        assert_eq!(count(server, &own), own.len());
+    }
 }
 
 #[test]

@@ -108,6 +108,8 @@ pub(crate) enum ClusterCommand {
 Changing the node list without key migration leaves orphaned keys behind. After the next change, clients could read \
 them as stale values.
 
+An interrupted rebalance is finished if its list has been published, and is abandoned otherwise.
+
 The hashing scheme is detected from client requests or stored keys. If neither shows it, name it with --placement.
 
 Examples:
@@ -234,15 +236,18 @@ enum ListEdit {
     AlreadyApplied,
 }
 
-/// Finishes any interrupted rebalance, then lets `edit` modify the node list and rebalances to the result. Retries if
-/// another client changes the list first.
+/// Finishes or abandons any interrupted rebalance, then lets `edit` modify the node list and rebalances to the result.
+/// Retries if another client changes the list first.
 fn change(
     context: &CliContext,
     options: &RebalanceArgs,
     edit: impl Fn(&NodeList, &mut Vec<Node>, Resumed) -> ClientResult<ListEdit>,
 ) -> ClientResult<()> {
     let change = || {
-        let resumed = rebalance::resume(context, options)?;
+        let resumed = rebalance::resume(context, options, |listed| {
+            let mut nodes = listed.nodes().to_vec();
+            edit(listed, &mut nodes, Resumed::No).map(|_| nodes)
+        })?;
         let old = node_list(context)?;
         let mut nodes = old.nodes().to_vec();
         match edit(&old, &mut nodes, resumed)? {

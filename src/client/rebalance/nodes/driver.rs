@@ -235,6 +235,8 @@ pub(crate) enum Work {
     DryRun,
     Migrate,
     Resume(RebalanceRecord),
+    /// Stores this record in place of that of a change whose list was never published.
+    Abandon(RebalanceRecord),
     DryRunClean,
     Clean,
 }

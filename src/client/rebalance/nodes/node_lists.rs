@@ -152,9 +152,15 @@ pub(crate) fn is_served_by_all(context: &CliContext, node_list: &NodeList) -> Cl
     Ok(served.all(|served| served == *node_list))
 }
 
-/// Whether any reachable node serves a list of exactly these nodes, in which case clients may already be using it.
-pub(crate) fn is_served_by_any(context: &CliContext, nodes: &[Node]) -> bool {
-    let mut served = nodes.iter().map(|node| context.ask(&address(node), served));
+/// Whether the server takes its list from etcd, and cannot read it now.
+pub(crate) fn may_be_outdated(context: &CliContext) -> ClientResult<bool> {
+    let report = context.connect()?.stats(&[b"cluster"]).unwrap_or_default();
+    Ok(report.word("source") == "etcd" && report.get("source_error").is_some())
+}
+
+/// Whether an `asked` node serves a list of exactly these nodes, in which case clients may already be using it.
+pub(crate) fn is_served_by_any(context: &CliContext, asked: &[Node], nodes: &[Node]) -> bool {
+    let mut served = asked.iter().map(|node| context.ask(&address(node), served));
     served.any(|served| served.is_ok_and(|served| served.nodes() == nodes))
 }
 

@@ -13,7 +13,6 @@ use super::cluster::{
     Defect, LoggedChange, NODE_COUNT, REFRESH, SimulatedCluster, SimulatedItem, nodes,
 };
 use super::replication::replication_rules;
-use crate::client::ClientResult;
 use crate::client::rebalance::detect_placement::Certainty;
 use crate::client::rebalance::nodes::change_feed::{Changes, Effect};
 use crate::client::rebalance::rules::channel::{
@@ -24,6 +23,7 @@ use crate::client::rebalance::rules::lock::READ_AGE_MAX;
 use crate::client::rebalance::rules::node_memory::NodeMemory;
 use crate::client::rebalance::rules::phases::{Rebalance, RebalanceOptions};
 use crate::client::rebalance::rules::routes::{Failover, Routes};
+use crate::client::{ClientError, ClientResult};
 use crate::cluster::own_keys::is_own_key;
 use crate::cluster::placement::{Client, PlacementRules};
 use crate::cluster::replication::Safeguard;
@@ -154,12 +154,27 @@ impl SimulatedCoordinator {
         let unfinished = record.filter(RebalanceRecord::is_unfinished);
         let lists = unfinished.as_ref().map(|record| {
             let lists = String::from_utf8(record.lists.clone()).unwrap();
-            let (old, new) = lists.split_once('|').unwrap();
-            (parse(old), parse(new))
+            let [old, new, known] = lists.split('|').collect::<Vec<_>>()[..] else {
+                unreachable!("three parts");
+            };
+            (parse(old), parse(new), known == "true")
         });
-        let lists = lists.filter(|(old, new)| *old == listed || *new == listed);
-        let is_resumed = lists.is_some();
-        let (old, new) = lists.unwrap_or_else(|| (listed.clone(), target.to_vec()));
+        let mut abandoned = None;
+        let (old, new, is_resumed) = match lists {
+            Some((old, new, _)) if new == listed || old == listed && new == target => {
+                (old, new, true)
+            }
+            Some((old, _, is_known)) if old == listed => {
+                let certainty = match is_known {
+                    true => Certainty::Seen,
+                    false => Certainty::Unknown,
+                };
+                abandoned = unfinished.clone().map(|it| it.abandoned(certainty));
+                (listed.clone(), listed.clone(), false)
+            }
+            _ => (listed.clone(), target.to_vec(), false),
+        };
+        let is_known = certainty != Certainty::Unknown;
         let clients: &[Client] = match certainty {
             Certainty::Unknown => &[
                 Client::Gomemcache,
@@ -197,7 +212,7 @@ impl SimulatedCoordinator {
             refresh: REFRESH,
             rate: None,
             unix_us,
-            lists: format!("{}|{}", text(&old), text(&new)).into_bytes(),
+            lists: format!("{}|{}|{is_known}", text(&old), text(&new)).into_bytes(),
             reachable: initially_reachable.clone(),
             listed: listed
                 .iter()
@@ -211,8 +226,11 @@ impl SimulatedCoordinator {
         let own_channel = Rc::clone(&channel);
         let future = async move {
             let mut rebalance = Rebalance::new(&own_channel, routes, certainty, options);
-            let result = match unfinished {
-                Some(record) if is_resumed => rebalance.resume(&record, is_published).await,
+            let result = match (abandoned, unfinished) {
+                // The rest of the command is another coordinator.
+                (Some(record), _) => (rebalance.abandon(&record).await)
+                    .and(Err(ClientError::ConditionFailed("a change was abandoned"))),
+                (None, Some(record)) if is_resumed => rebalance.resume(&record, is_published).await,
                 _ => rebalance.run().await,
             };
             if result.is_err() {

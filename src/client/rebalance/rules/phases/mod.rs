@@ -251,6 +251,14 @@ impl<'p> Rebalance<'p> {
         self.finish().await
     }
 
+    /// Gives up a rebalance whose list was never published, by storing its [`RebalanceRecord::abandoned`] record.
+    pub(crate) async fn abandon(&mut self, record: &RebalanceRecord) -> ClientResult<()> {
+        self.lock().await?;
+        self.store_on_all(record).await?;
+        self.release().await;
+        Ok(())
+    }
+
     /// Deletes orphaned keys: items on nodes where no client looks for them.
     pub(crate) async fn clean(&mut self) -> ClientResult<()> {
         self.lock().await?;
@@ -293,6 +301,10 @@ impl<'p> Rebalance<'p> {
             start_cas_values: (0..count).map(start_cas).collect(),
             lists: self.options.lists.clone(),
         };
+        self.store_on_all(&record).await
+    }
+
+    async fn store_on_all(&mut self, record: &RebalanceRecord) -> ClientResult<()> {
         for node in self.reachable() {
             self.lock.check(node).await?;
             record.store(self.channel, node).await;
