@@ -97,6 +97,10 @@ fn flush(state: &AdminState, prefix: Option<&[u8]>) -> Result<(), (HttpStatus, &
     if !shared.start_config.flush_enabled {
         return Err((HttpStatus::Forbidden, "flush_all is disabled (-F)"));
     }
+    if shared.is_holding_deletes() {
+        let words = "this primary is waiting for its standby, which clients may still be using";
+        return Err((HttpStatus::Unavailable, words));
+    }
     let flush = FlushRequest {
         prefix,
         at_uptime_s: None,

@@ -52,6 +52,9 @@ impl Session {
             };
             return self.refuse(ctx, &refusal, kind, None);
         }
+        if matches!(request.command, OtherCommand::Flush { .. }) && ctx.await_standby() {
+            return self.hold_for_key(ctx.shared());
+        }
         let OtherRequest {
             format, head_size, ..
         } = *request;

@@ -257,7 +257,7 @@ impl PairState {
         let reports = self.reports.lock();
         PeerReports {
             is_up: reports.is_up(now),
-            is_down: reports.is_down(now),
+            is_down: reports.is_down(),
             is_missing: reports.is_missing(began, now),
             was_serving_alone: self.was_alone.load(Ordering::Relaxed),
         }

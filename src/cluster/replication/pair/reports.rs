@@ -132,12 +132,30 @@ impl Reports {
     }
 
     /// Whether all load balancers that reach this node say that the peer is down.
-    pub(super) fn is_down(&self, now: Duration) -> bool {
-        self.down_since.is_some_and(|time| now >= time + DOWN_TIME)
+    pub(super) fn is_down(&self) -> bool {
+        self.down_since
+            .is_some_and(|first| self.down_at >= Some(first + DOWN_TIME))
     }
 
     /// Whether nobody has seen the peer for a long time. This node has been listening since `began`.
     pub(super) fn is_missing(&self, began: Duration, now: Duration) -> bool {
         now >= self.up_at.unwrap_or_default().max(began) + PATIENCE
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_peer_is_down_only_after_two_seconds_of_reports() {
+        let mut reports = Reports::default();
+        for (time_ms, is_down) in [(5000, false), (6999, false), (7000, true)] {
+            reports.note(false, Duration::from_millis(time_ms));
+            assert_eq!(reports.is_down(), is_down, "{time_ms}");
+        }
+        reports.note(true, Duration::from_secs(8));
+        reports.note(false, Duration::from_secs(20));
+        assert!(!reports.is_down());
     }
 }

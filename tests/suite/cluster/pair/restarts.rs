@@ -1,7 +1,7 @@
 //! Restarts of both nodes, together or in turn. `make soak` runs the latter.
 
 use std::ops::Range;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
@@ -85,4 +85,26 @@ fn restarting_the_primary_first_loses_no_session() {
 #[ignore = "make soak"]
 fn restarting_the_standby_first_loses_no_session() {
     restart_in_turn([Role::Standby, Role::Primary]);
+}
+
+#[test]
+fn a_primary_that_waits_for_its_standby_holds_deletes_and_flushes() {
+    let mut pair = Pair::prepare(&[]);
+    pair.start_node(Role::Primary, &[]);
+    pair.await_stat(Role::Primary, "pair_state", "apart");
+    let exchanges = [
+        ("delete user:1\r\n", "NOT_FOUND\r\n"),
+        ("flush_prefix user:\r\n", "OK\r\n"),
+        ("flush_all\r\n", "OK\r\n"),
+    ];
+    let clients = exchanges.map(|(request, reply)| {
+        let mut client = pair.connect(Role::Primary);
+        client.send(request);
+        assert_eq!(client.drain(Duration::from_millis(100)), b"", "{request}");
+        (client, reply)
+    });
+    pair.start_node(Role::Standby, &[]);
+    for (mut client, reply) in clients {
+        client.expect(reply);
+    }
 }
