@@ -54,6 +54,11 @@ impl PairStats {
         self.0.word("pair_persistence") != "none"
     }
 
+    /// Whether the peer lacks more than the changes of the last moment.
+    pub(super) fn is_peer_behind(&self) -> bool {
+        self.0.word("pair_state") != "current" || self.0.word("pair_overflowed") == "yes"
+    }
+
     /// The error for a command that needs a node list.
     pub(super) fn no_node_list(&self) -> ClientError {
         ClientError::unsupported(format!(

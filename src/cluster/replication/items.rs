@@ -1,5 +1,6 @@
 //! The interface through which replication accesses the node's store and clocks.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +36,11 @@ pub struct Stamp {
     /// The item came from its primary, and may be dropped at any time.
     pub is_replica: bool,
 }
+
+/// A range of serial numbers.
+pub type Serials = RangeInclusive<u64>;
+
+pub(super) const ALL_SERIALS: Serials = 0..=u64::MAX;
 
 /// A flush that a client has scheduled.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -104,8 +110,16 @@ pub trait Items {
     fn delayed_flushes(&self, count_max: usize) -> Vec<DelayedFlush>;
     /// Whether the store keeps up with freeing the items of [`Self::flush_where`].
     fn has_room_for_flushes(&self) -> bool;
-    /// Visits the next few keys. A key that exists throughout a scan is visited at least once.
-    fn scan(&self, cursor: &mut Self::Cursor, visit: &mut dyn FnMut(&[u8])) -> ScanStep;
+    /// Visits the next few keys whose serial number is in a range. A key that exists with such a number throughout a
+    /// scan is visited at least once.
+    fn scan(
+        &self,
+        cursor: &mut Self::Cursor,
+        serials: &Serials,
+        visit: &mut dyn FnMut(&[u8]),
+    ) -> ScanStep;
+    /// Whether the store may have given up a client's item with a higher serial number before its expiry.
+    fn has_evicted_above(&self, serial: u64) -> bool;
     /// Whether `larder cluster` is migrating keys, or was interrupted while it did.
     fn is_rebalancing(&self) -> bool;
     /// Keeps a suspended `larder cluster` command from continuing, because replication is about to resume.

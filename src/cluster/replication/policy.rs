@@ -115,6 +115,14 @@ pub enum Safeguard {
     WeakInferred,
     /// A scan follows an overflow.
     Scan,
+    /// A resync takes the place of a catch-up if an unrecorded change has left no item, or its item may have expired.
+    CatchUpNeedsItems,
+    /// Likewise if the store has evicted an item that is newer than the overflow.
+    CatchUpNeedsNoEviction,
+    /// Likewise if the peer has sent changes meanwhile.
+    CatchUpNeedsQuietPeer,
+    /// A deletion, or a touch with an expiry in the past, is sent even if it finds no item.
+    TombstoneOnMiss,
     /// A replica node whose dirty set is full still records the changes that shorten the life of an item.
     Shortened,
     /// A touch on the replica node sends the value too, because the primary's item may have expired by then.

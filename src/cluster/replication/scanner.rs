@@ -1,10 +1,10 @@
-//! Scans the store for the keys of resyncs and recoveries, and for replicas that no link covers any more.
+//! Scans the store for the keys of resyncs, catch-ups and recoveries, and for replicas that no link covers any more.
 //!
 //! Each link has its own cursor, and links whose cursors are equal share the steps of the scan. Scans that start at
 //! about the same time therefore cost as much as one, and a slow link falls behind without holding the others back.
 
 use super::Replication;
-use super::items::{Items, ScanStep};
+use super::items::{ALL_SERIALS, Items, ScanStep, Serials};
 use super::link::outbox::Scan;
 use super::routing::{LinkId, Role};
 use super::status::count;
@@ -16,6 +16,7 @@ const STEP_COUNT: usize = 8;
 /// Scans that are at the same position.
 struct Group<C> {
     cursor: C,
+    serials: Serials,
     /// The links, each with the id of its scan.
     members: Vec<(LinkId, u64)>,
     is_due: bool,
@@ -41,7 +42,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
             return result;
         };
         for mut group in self.groups(links, items).into_iter().filter(|it| it.is_due) {
-            let (keys, step) = self.covered_keys(&mut group.cursor, items);
+            let (keys, step) = self.covered_keys_in(&mut group.cursor, &group.serials, items);
             let route = |key: Vec<u8>| Some((links.routing.link_of(&key)?, key));
             let mut keys: Vec<_> = keys.into_iter().filter_map(route).collect();
             for (link, id) in group.members {
@@ -71,20 +72,23 @@ impl<C: Clone + Default + Eq> Replication<C> {
                     let cursor = scan.cursor.clone().filter(|_| has_room)?;
                     Some((
                         cursor,
+                        scan.serials(),
                         scan.id,
                         now >= scan.created + self.limits.scan_delay,
                     ))
                 });
-                let Some((cursor, id, is_due)) = state.flatten() else {
+                let Some((cursor, serials, id, is_due)) = state.flatten() else {
                     continue;
                 };
-                if let Some(group) = groups.iter_mut().find(|group| group.cursor == cursor) {
+                let is_alike = |it: &&mut Group<C>| it.cursor == cursor && it.serials == serials;
+                if let Some(group) = groups.iter_mut().find(is_alike) {
                     group.members.push((link, id));
                     group.is_due |= is_due;
                 } else {
                     let members = vec![(link, id)];
                     groups.push(Group {
                         cursor,
+                        serials,
                         members,
                         is_due,
                     });
@@ -100,10 +104,19 @@ impl<C: Clone + Default + Eq> Replication<C> {
         cursor: &mut C,
         items: &dyn Items<Cursor = C>,
     ) -> (Vec<Vec<u8>>, ScanStep) {
+        self.covered_keys_in(cursor, &ALL_SERIALS, items)
+    }
+
+    fn covered_keys_in(
+        &self,
+        cursor: &mut C,
+        serials: &Serials,
+        items: &dyn Items<Cursor = C>,
+    ) -> (Vec<Vec<u8>>, ScanStep) {
         let mut keys = Vec::new();
         for _ in 0..STEP_COUNT {
             let mut visit = |key: &[u8]| keys.extend(self.covers(key).then(|| key.to_vec()));
-            if items.scan(cursor, &mut visit) == ScanStep::Done {
+            if items.scan(cursor, serials, &mut visit) == ScanStep::Done {
                 return (keys, ScanStep::Done);
             }
         }

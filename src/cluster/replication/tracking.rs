@@ -1,17 +1,52 @@
 //! Records what clients do on this node: changes, flushes and reads.
+//!
+//! A primary with a backlog leaves those changes to a scan that cost the least if they arrive late:
+//!
+//! | Change | Recorded up to this multiple of the set's capacity | Otherwise |
+//! |---|---|---|
+//! | A new key | 1, and a half after an overflow | A catch-up sends it. Until then, a failover causes a miss. |
+//! | An overwrite | 1 | A catch-up sends it. Until then, a failover brings back the previous value. |
+//! | A touch, or a write with a short life | 2, unless a resync is due anyway | A resync follows. |
+//! | A deletion | 4 | A resync follows. |
 
 use std::sync::atomic::Ordering;
 
 use super::Replication;
-use super::dirty::{Change, DirtySet, Stripe};
+use super::dirty::{Change, DirtySet, Overflow, Stripe};
 use super::items::Items;
 use super::policy::Safeguard;
 use super::routing::{Role, overlap};
 use super::status::count;
 
+/// A catch-up may come too late for an item that lives no longer than this.
+const SHORT_LIFE_S: u32 = 60;
+
 /// A time to live as a number, which is largest for an item that never expires.
 fn seconds(ttl_s: Option<u32>) -> u32 {
     ttl_s.unwrap_or(u32::MAX)
+}
+
+fn expires_at_s<C: Clone + Default + Eq>(ttl_s: u32, items: &dyn Items<Cursor = C>) -> u32 {
+    let now_s = u32::try_from(items.now().as_secs()).unwrap_or(u32::MAX);
+    now_s.saturating_add(ttl_s)
+}
+
+/// Marks a key dirty, regardless of the set's capacity.
+fn record<C: Clone + Default + Eq>(
+    set: &mut DirtySet,
+    key: &[u8],
+    change: Change,
+    items: &dyn Items<Cursor = C>,
+) {
+    if change != Change::Touched {
+        return set.insert(key, change);
+    }
+    // The write that an overflow has left unrecorded must not vanish with its item.
+    if set.inferred_above().is_some() && items.stamp(key).is_some_and(|it| set.infers_change(it)) {
+        return set.insert(key, Change::Stored);
+    }
+    let ttl_s = items.ttl_s(key).map_or(0, seconds);
+    set.insert_expiring(key, change, expires_at_s(ttl_s, items));
 }
 
 impl<C: Clone + Default + Eq> Replication<C> {
@@ -20,7 +55,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
     }
 
     /// Runs a client request that may change `key`, and marks the key dirty if it did. `intent` is the change that is
-    /// expected, and `run` returns the actual one with its result.
+    /// expected, and `run` returns the one that it has made to an item, with its result.
     pub fn change<R>(
         &self,
         key: &[u8],
@@ -37,41 +72,57 @@ impl<C: Clone + Default + Eq> Replication<C> {
             return run().0;
         };
         set.write_count += 1;
+        let is_primary = role == Some(Role::Primary);
+        // An import must not keep the updates of sessions out of the set.
+        let must_yield = is_primary
+            && intent == Change::Stored
+            && set.is_congested()
+            && !set.contains(key)
+            && items.stamp(key).is_none();
         let mut old_ttl_s = None;
-        if !set.has_room(key, intent) {
+        if must_yield || !set.has_room(key, intent) {
             // The serial number of an overflow must be lower than that of the item that causes it.
             self.overflow(set, items);
             if role == Some(Role::Replica) && self.policy.has(Safeguard::Shortened) {
                 old_ttl_s = items.ttl_s(key);
             }
         }
-        let (result, change) = run();
-        // The write that an overflow has left unrecorded must not vanish with its item.
-        let is_unrecorded = || {
-            set.inferred_above().is_some()
-                && items.stamp(key).is_some_and(|it| set.infers_change(it))
-        };
-        let change = match change {
-            Some(Change::Touched) if is_unrecorded() => Some(Change::Stored),
-            other => other,
-        };
-        let is_shortened = |old| items.ttl_s(key).map_or(0, seconds) < seconds(old);
-        let has_reserve = set.has_reserve() && old_ttl_s.is_some_and(is_shortened);
-        match change {
-            Some(Change::Touched) if has_reserve || set.has_room(key, Change::Touched) => {
-                let now_s = u32::try_from(items.now().as_secs()).unwrap_or(u32::MAX);
-                let expires_at_s = now_s.saturating_add(items.ttl_s(key).map_or(0, seconds));
-                set.insert_expiring(key, Change::Touched, expires_at_s);
+        let (result, made) = run();
+        let change = match made {
+            // An expiry in the past makes any change a deletion.
+            Some(_) if intent == Change::Deleted => intent,
+            // The peer may have an item that this node has evicted.
+            None if intent == Change::Deleted
+                && self.policy.has(Safeguard::TombstoneOnMiss)
+                && items.stamp(key).is_none() =>
+            {
+                intent
             }
-            Some(change) if has_reserve || set.has_room(key, change) => set.insert(key, change),
-            Some(change) => {
-                self.overflow(set, items);
-                // On a primary, the resync that follows an overflow removes the replica.
-                if change == Change::Deleted && role == Some(Role::Replica) {
-                    count(&self.counters.lost_tombstones, 1);
-                }
-            }
-            None => {}
+            Some(change) => change,
+            None => return result,
+        };
+        let ttl_s = || items.ttl_s(key).map_or(0, seconds);
+        let is_findable = || change == Change::Stored && ttl_s() > SHORT_LIFE_S;
+        let may_use_reserve = || match set.unrecorded() {
+            Some(overflow) if is_primary => overflow.findable_until_s > 0 && !is_findable(),
+            _ => old_ttl_s.is_some_and(|old| ttl_s() < seconds(old)),
+        };
+        let has_room = set.has_room(key, change) && !(must_yield && change == Change::Stored);
+        if has_room || set.has_reserve() && may_use_reserve() {
+            record(set, key, change, items);
+            return result;
+        }
+        self.overflow(set, items);
+        if change == Change::Deleted && role == Some(Role::Replica) {
+            count(&self.counters.lost_tombstones, 1);
+        }
+        if self.policy.has(Safeguard::CatchUpNeedsItems) {
+            let is_write = is_primary && change == Change::Stored;
+            let ttl_s = if is_write { ttl_s() } else { 0 };
+            set.limit_findable(match ttl_s {
+                ..=SHORT_LIFE_S => 0,
+                _ => expires_at_s(ttl_s, items),
+            });
         }
         result
     }
@@ -109,7 +160,10 @@ impl<C: Clone + Default + Eq> Replication<C> {
 
     fn overflow(&self, set: &mut DirtySet, items: &dyn Items<Cursor = C>) {
         if !set.needs_scan() && self.policy.has(Safeguard::Scan) {
-            set.overflow_at(items.serial());
+            set.add_overflow(Overflow {
+                serial: items.serial(),
+                findable_until_s: u32::MAX,
+            });
             count(&self.counters.overflows, 1);
         }
     }

@@ -152,8 +152,15 @@ fn report_lag(pair: &PairMetrics, out: &mut Diagnoses<'_>) {
     // If the contact is older than the lag, the nodes were in sync and have fallen behind since.
     let is_falling_behind = lag_s > BACKLOG_MAX_S && pair.contact_s > Some(lag_s + 1);
     if is_falling_behind || lag_s > RESTART_MAX_S && pair.contact_s > Some(RESYNC_MAX_S) {
-        report! { out, Warning; "replication lag is {time}, with {pending} changes pending on this node"; "a failover would cause misses or stale values";
-        "check the CPU load of both nodes and the network between them, and restart neither until `larder cluster nodes` shows the peer as current" }
+        let (overflow, slow_down) = match pair.is_overflowed {
+            true => (
+                ", and more that have overflowed its dirty set",
+                "lower the write rate or ",
+            ),
+            false => ("", ""),
+        };
+        report! { out, Warning; "replication lag is {time}, with {pending} changes pending on this node{overflow}"; "a failover would cause misses or stale values";
+        format!("{slow_down}check the CPU load of both nodes and the network between them, and restart neither until `larder cluster nodes` shows the peer as current") }
     } else {
         let state = match pair.primary_ready_s {
             Some(_) => "the standby is catching up",

@@ -17,6 +17,8 @@ stats_table! {
         state: Option<CopyState> = "pair_state",
         lag: Duration = "pair_lag_us",
         pending_changes: u64 = "pair_waiting",
+        /// Releases before 0.12.0 do not report it.
+        is_overflowed: bool = "pair_overflowed",
         serving: String = "pair_serving",
         error: Option<String> = "pair_error",
         is_peer_reported_up: bool = "pair_peer_reported_up",

@@ -265,6 +265,7 @@ fn the_fix_for_lag_depends_on_its_cause() {
         (&[lag, "pair_state other-settings"][..], "give both nodes"),
         (&[lag, "pair_state apart", tls], "correct the replication"),
         (&[lag, filling], "check the CPU load"),
+        (&[lag, filling, "pair_overflowed yes"], "lower the write"),
         // This node reaches the standby, but the standby does not reach this node.
         (&[lag, filling, "member:standby:"], "start the standby"),
     ] {

@@ -232,6 +232,7 @@ mod tests {
             },
             own: NODE,
             peer: Some(NODE),
+            is_overflowed: false,
             is_peer_reported_up: false,
             contact_for: None,
             primary_ready_for: None,

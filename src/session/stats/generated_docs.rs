@@ -317,6 +317,10 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
                 "pair_serving",
                 "the node with the latest client request for a key: `primary`, `standby` or `none`",
             ),
+            (
+                "pair_overflowed",
+                "whether this node's dirty set has overflowed, so that a scan has yet to send changes that `pair_waiting` does not count",
+            ),
             ("pair_error", "error of the last failed request to the peer"),
             (
                 "pair_peer_reported_up",

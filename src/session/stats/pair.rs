@@ -52,6 +52,7 @@ impl PairReport {
             state: Some(link.state),
             lag: link.behind,
             pending_changes: link.waiting_count as u64,
+            is_overflowed: status.is_overflowed,
             serving: status.serving().map_or("none", PairRole::name).to_owned(),
             error: self.error.clone(),
             is_peer_reported_up: status.is_peer_reported_up,

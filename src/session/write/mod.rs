@@ -340,13 +340,11 @@ fn replicate<R>(
         if effect == Effect::Declined && shared.stamp(key).is_none() {
             return (result, Some(Change::Deleted));
         }
-        let change = effect
-            .action(shared, key)
-            .map(|action| match (intent, action) {
-                (Change::Deleted, _) | (_, ItemAction::Deleted) => Change::Deleted,
-                (_, ItemAction::Stored) => Change::Stored,
-                (_, ItemAction::Touched) => Change::Touched,
-            });
+        let change = effect.action(shared, key).map(|action| match action {
+            ItemAction::Deleted => Change::Deleted,
+            ItemAction::Stored => Change::Stored,
+            ItemAction::Touched => Change::Touched,
+        });
         (result, change)
     })
 }

@@ -1,4 +1,6 @@
-//! A scan of all keys, for a resync. It reads only item headers and keys, and prefetches them in batches.
+//! A scan of all keys, for a resync or a catch-up. It reads only item headers and keys, and prefetches them in batches.
+
+use std::ops::RangeInclusive;
 
 use larder_base::time::Now;
 use parking_lot::MutexGuard;
@@ -54,12 +56,24 @@ impl Store {
         now: Now,
         visit: &mut dyn FnMut(&[u8], ItemStamp),
     ) -> bool {
+        self.scan_keys_in(cursor, &(0..=u64::MAX), now, visit)
+    }
+
+    /// Like [`Self::scan_keys`], for the items whose serial is in a range.
+    #[doc(hidden)]
+    pub fn scan_keys_in(
+        &self,
+        cursor: &mut ScanCursor,
+        serials: &RangeInclusive<u64>,
+        now: Now,
+        visit: &mut dyn FnMut(&[u8], ItemStamp),
+    ) -> bool {
         let Some(slot) = self.slots.get(cursor.shard()) else {
             return true;
         };
         let mut keys = KeyBuffer::default();
         let shard = slot.lock(now);
-        let stamps = shard.collect_keys(cursor, &mut keys, now);
+        let stamps = shard.collect_keys(cursor, serials, &mut keys, now);
         // The next step may lock the same shard again at once, so hand the lock to a waiting request first.
         MutexGuard::unlock_fair(shard);
         for (key, stamp) in keys.iter().zip(stamps) {
@@ -74,6 +88,7 @@ impl Shard {
     fn collect_keys(
         &self,
         cursor: &mut ScanCursor,
+        serials: &RangeInclusive<u64>,
         keys: &mut KeyBuffer,
         now: Now,
     ) -> Vec<ItemStamp> {
@@ -91,9 +106,10 @@ impl Shard {
         for handle in handles {
             let chunk = self.items.memory.at(handle);
             let header = ItemHeader::read(chunk);
-            if self.is_served(handle, &header, now) {
+            let stamp = self.items.stamp_of(&header);
+            if serials.contains(&stamp.serial) && self.is_served(handle, &header, now) {
                 keys.push(header.key(chunk));
-                stamps.push(self.items.stamp_of(&header));
+                stamps.push(stamp);
             }
         }
         stamps

@@ -68,6 +68,8 @@ pub(super) struct ReplicaCounts {
     /// Those of them that a full flush has invalidated.
     flushed: u64,
     evicted: u64,
+    /// The highest serial of an evicted item that was not a replica.
+    evicted_serial: u64,
 }
 
 impl ReplicaCounts {
@@ -97,8 +99,12 @@ impl ReplicaCounts {
     }
 
     #[inline]
-    pub(crate) fn count_evicted(&mut self, header: &ItemHeader) {
-        self.evicted += u64::from(header.is_replica());
+    pub(crate) fn count_evicted(&mut self, stamp: ItemStamp) {
+        if stamp.is_replica {
+            self.evicted += 1;
+        } else {
+            self.evicted_serial = self.evicted_serial.max(stamp.serial);
+        }
     }
 }
 
@@ -113,6 +119,14 @@ impl Store {
             shard.items.advance_sequence_to(serial);
         }
         serial
+    }
+
+    /// Whether a client's item that was stored after this result of [`Self::serial`] may have been evicted. That cannot
+    /// be ruled out with a flash tier, which drops values without looking at their items.
+    #[doc(hidden)]
+    pub fn has_evicted_above(&self, serial: u64) -> bool {
+        let mut shards = self.slots.iter().map(|slot| slot.inspect());
+        self.common.flash.get().is_some() || shards.any(|it| it.replicas.evicted_serial > serial)
     }
 
     /// Returns the stamp of a live item and its TTL in seconds, which is `None` if it never expires. Does not count as

@@ -28,6 +28,7 @@ use crate::client::connection::server_clock::ServerClock;
 use crate::client::connection::{error_text, text};
 use crate::client::key::{Key, shown};
 use crate::client::output::progress::TransferProgress;
+use crate::client::pair::PairStats;
 use crate::client::rebalance::replicas::HeldKeys;
 use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientResult, KeyRouter};
 use crate::cluster::own_keys::is_own_key;
@@ -285,6 +286,17 @@ pub(crate) fn run(context: &CliContext, options: &LoadArgs) -> ClientResult<()> 
         summary["servers"] = Value::Array(each.collect());
     }
     context.show((text, summary))?;
+    for batch in &mut loader.batches {
+        if let Ok(Some(pair)) = PairStats::read(&mut batch.connection)
+            && pair.is_peer_behind()
+        {
+            context.warn(&format!(
+                "{} does not have all of these items yet, so a failover would lose some. `larder cluster nodes` shows \
+                 when it is current",
+                pair.peer_address()
+            ));
+        }
+    }
     if counts.replicas > 0 {
         context.warn(&format!(
             "{} items were skipped, because replication (--copies) would overwrite them on their primary nodes. To \

@@ -15,8 +15,8 @@ use crate::cluster::own_keys::{
 use crate::cluster::placement::Client;
 use crate::cluster::replication::{
     Cause, Change, CopyRule, CopyState, DelayedFlush, Failure, FileKind, ItemFilter, Items, Limits,
-    LoadedFile, Mark, Mode, Pace, Replication, SaveKind, SavedState, ScanStep, Settings, Stamp,
-    Startup, Value,
+    LoadedFile, Mark, Mode, Pace, Replication, SaveKind, SavedState, ScanStep, Serials, Settings,
+    Stamp, Startup, Value,
 };
 
 const PREFIXES: [&str; 2] = ["session:", "c"];
@@ -130,13 +130,24 @@ impl Items for NodeAt<'_> {
         true
     }
 
-    fn scan(&self, last: &mut LastKey, visit: &mut dyn FnMut(&[u8])) -> ScanStep {
+    fn has_evicted_above(&self, _: u64) -> bool {
+        false
+    }
+
+    fn scan(
+        &self,
+        last: &mut LastKey,
+        serials: &Serials,
+        visit: &mut dyn FnMut(&[u8]),
+    ) -> ScanStep {
         let node = self.node.borrow();
         let after = (Bound::Excluded(&last[..]), Bound::Unbounded);
-        let Some((key, _)) = node.items.range::<[u8], _>(after).next() else {
+        let Some((key, item)) = node.items.range::<[u8], _>(after).next() else {
             return ScanStep::Done;
         };
-        visit(key);
+        if serials.contains(&item.stamp.serial) {
+            visit(key);
+        }
         last.clone_from(key);
         ScanStep::More
     }

@@ -31,13 +31,16 @@ use larder_base::limits::KEY_SIZE_MAX;
 use twox_hash::XxHash64;
 
 use super::Replication;
-use super::dirty::{Change, DirtySet, is_inferred, stripe_of};
+use super::dirty::{Change, DirtySet, Overflow, is_inferred, stripe_of};
 use super::items::{Items, Stamp, Value};
 use super::limits::QueueLimit;
 use super::message::{Batch, ChangeEvidence, Flush, LinkName};
 use super::policy::Safeguard;
 use super::routing::{LinkId, Role, Routing, overlap};
 use super::status::count;
+
+/// An item can expire this much sooner than its time to live says, because both clocks count whole seconds.
+const EXPIRY_MARGIN_S: u64 = 2;
 
 /// What the operations of a link need from their node.
 pub(super) struct Context<'a, C> {
@@ -90,6 +93,22 @@ impl<C: Clone + Default + Eq> Context<'_, C> {
 
     fn any_set(&self, test: impl Fn(&DirtySet) -> bool) -> bool {
         self.node.stripes.any_set(self.link, test)
+    }
+
+    /// The overflows of all stripes as one.
+    fn overflow(&self) -> Option<Overflow> {
+        let mut all = None;
+        self.for_each_set(|set| all = Overflow::merge(all, set.unrecorded()));
+        all
+    }
+
+    /// Whether each unrecorded change still has its item. Otherwise only the sweep of a resync removes the previous
+    /// value from the peer.
+    fn is_findable(&self, overflow: Overflow) -> bool {
+        let has_evicted = self.has(Safeguard::CatchUpNeedsNoEviction)
+            && self.items.has_evicted_above(overflow.serial);
+        !has_evicted
+            && self.items.now().as_secs() + EXPIRY_MARGIN_S < overflow.findable_until_s.into()
     }
 
     fn queue_limit(&self) -> QueueLimit {

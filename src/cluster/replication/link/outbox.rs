@@ -12,7 +12,7 @@ use super::flushes::Flushes;
 use super::history::History;
 use super::queue::KeyQueue;
 use crate::replication::dirty::{Change, DirtyKey, DirtySet, Stripes};
-use crate::replication::items::Stamp;
+use crate::replication::items::{ALL_SERIALS, Serials, Stamp};
 use crate::replication::limits::{QueueLimit, batch_size};
 use crate::replication::message::{Batch, ChangeEvidence, Content, Entry, Flush};
 use crate::replication::policy::Safeguard;
@@ -28,12 +28,18 @@ pub(crate) struct Scan<C> {
     pub(crate) created: Duration,
     /// If there are any, only keys with one of these prefixes are wanted.
     prefixes: Vec<Vec<u8>>,
+    /// A catch-up wants only the items with these serial numbers.
+    catch_up: Option<Serials>,
     found: KeyQueue,
     /// The last key that was taken from the history. `None` unless more of them are wanted.
     history_cursor: Option<Key>,
 }
 
 impl<C> Scan<C> {
+    pub(crate) fn serials(&self) -> Serials {
+        self.catch_up.clone().unwrap_or(ALL_SERIALS)
+    }
+
     pub(crate) fn has_room(&self, limit: QueueLimit) -> bool {
         self.found.has_room(limit)
     }
@@ -165,9 +171,23 @@ impl<C: Clone + Default + Eq> Outbox<C> {
             cursor: cx.has_keys().then(C::default),
             created: cx.now,
             prefixes,
+            catch_up: None,
             found: KeyQueue::default(),
             history_cursor: None,
         });
+    }
+
+    /// Starts a scan for only the items that an overflow has left unrecorded. Later writes are recorded, or belong to
+    /// the next overflow.
+    pub(super) fn begin_catch_up(&mut self, cx: &Context<'_, C>) {
+        self.begin_scan(Vec::new(), cx);
+        if let (Some(scan), Some(overflow)) = (&mut self.scan, cx.overflow()) {
+            scan.catch_up = Some(overflow.serial + 1..=cx.items.serial());
+        }
+    }
+
+    pub(super) fn is_catching_up(&self) -> bool {
+        self.scan.as_ref().is_some_and(|it| it.catch_up.is_some())
     }
 
     pub(super) fn finish_scan(&mut self, cx: &Context<'_, C>) {
@@ -224,7 +244,9 @@ impl<C: Clone + Default + Eq> Outbox<C> {
         offered.ends_scan = self.scan.as_ref().is_some_and(is_exhausted);
         builder.batch.ends_scan = self.scan.is_none() || offered.ends_scan;
         let is_refill = self.scan.as_ref().is_some_and(|it| !it.prefixes.is_empty());
+        // Whether a catch-up has found everything is known only after its last batch.
         builder.batch.has_all_changes = has_all_flushes
+            && !self.is_catching_up()
             && has_all_changes
             && (builder.batch.ends_scan || is_refill)
             && !cx.any_set(DirtySet::needs_scan);

@@ -1,4 +1,8 @@
 //! The primary's end of a link. It drives the exchange, and decides on the [`Phase`].
+//!
+//! An overflow of the dirty set is followed by a *catch-up*: the link keeps streaming, and a scan sends the items that
+//! were written since the overflow. That is enough only if each unrecorded change still has its item when the last one
+//! has been read. Otherwise a resync sends all items, and its sweep removes the other replicas.
 
 use std::time::Duration;
 
@@ -83,7 +87,7 @@ struct Session {
     acknowledged: u64,
     /// The peer's last batch left nothing to send.
     is_peer_drained: bool,
-    /// That has been the case at some point of the current resync.
+    /// That has been the case at some point of the current resync or catch-up.
     was_peer_drained: bool,
 }
 
@@ -245,7 +249,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
 
     pub(crate) fn is_streaming(&self) -> bool {
         let phase = self.session.as_ref().map(|session| session.phase);
-        phase == Some(Phase::Streaming) && !self.needs_resync
+        phase == Some(Phase::Streaming) && !self.needs_resync && !self.outbox.is_catching_up()
     }
 
     pub(crate) fn begin_shutdown(&mut self) {
@@ -327,7 +331,15 @@ impl<C: Clone + Default + Eq> Primary<C> {
         let session = self.session.as_ref()?;
         let unix_ms = cx.node.clock.unix_ms(cx.items);
         let fill = |key: &[u8], _| cx.items.read(key).map(Content::Fill);
-        let mut builder = self.outbox.offer(cx, fill, |_| None);
+        let is_catching_up = self.outbox.is_catching_up();
+        let unchanged = |key: &[u8], stamp| {
+            if is_catching_up {
+                None
+            } else {
+                fill(key, stamp)
+            }
+        };
+        let mut builder = self.outbox.offer(cx, unchanged, |_| None);
         while session.phase == Phase::Streaming
             && builder.room() > 0
             && let Some(key) = self.wanted.pop()
@@ -365,15 +377,24 @@ impl<C: Clone + Default + Eq> Primary<C> {
         self.synced_at.is_some_and(|time| cx.now < time + window)
     }
 
-    /// Starts the resync or the refill that is due.
+    /// Starts the resync, the catch-up or the refill that is due.
     fn advance_phase(&mut self, cx: &Context<'_, C>) {
         let Some(session) = &mut self.session else {
             return;
         };
         match session.phase {
-            Phase::Streaming if self.needs_resync || cx.any_set(DirtySet::needs_scan) => {
-                session.phase = Phase::Failback;
-                session.is_peer_drained = false;
+            Phase::Streaming if self.needs_resync || cx.overflow().is_some() => {
+                let may_begin = self.outbox.scan.is_none() && session.is_peer_drained;
+                let is_enough = !self.needs_resync
+                    && (may_begin || self.outbox.is_catching_up())
+                    && cx.overflow().is_some_and(|it| cx.is_findable(it));
+                if !is_enough {
+                    session.phase = Phase::Failback;
+                    session.is_peer_drained = false;
+                } else if may_begin {
+                    session.was_peer_drained = false;
+                    self.outbox.begin_catch_up(cx);
+                }
             }
             Phase::Streaming => {
                 let is_due = cx.now >= self.refill_at || cx.node.is_stopping();
@@ -547,7 +568,8 @@ impl<C: Clone + Default + Eq> Primary<C> {
         past_flushes: &[Flush],
         cx: &Context<'_, C>,
     ) -> Pace {
-        let has_payload = batch.has_payload() || turn.batch.has_payload();
+        let has_peer_changes = batch.has_payload();
+        let has_payload = has_peer_changes || turn.batch.has_payload();
         self.follow_backlog(turn, &batch, cx);
         // The flushes spare the writes in flight, so they apply before those are confirmed.
         self.take_flushes(&mut batch, cx);
@@ -565,6 +587,10 @@ impl<C: Clone + Default + Eq> Primary<C> {
         for entry in batch.entries.iter().filter(|entry| cx.carries(&entry.key)) {
             cx.with_key(&entry.key, |set| self.take_entry(set, entry, cx));
         }
+        // The peer's changes may have removed unrecorded items.
+        if has_peer_changes && cx.has(Safeguard::CatchUpNeedsQuietPeer) {
+            cx.for_each_set(|set| set.limit_findable(0));
+        }
         for key in batch.hints {
             if self.wanted.has_room(cx.queue_limit()) && cx.carries(&key) {
                 self.wanted.push(key);
@@ -580,7 +606,9 @@ impl<C: Clone + Default + Eq> Primary<C> {
         // Whatever the peer has written before the resync may be older than a change that this node did not record. An
         // overflow therefore ends only after all of that has arrived, and otherwise takes another resync.
         if delivered.ends_scan {
-            if !session.was_peer_drained {
+            let has_missed_items =
+                self.outbox.is_catching_up() && cx.overflow().is_some_and(|it| !cx.is_findable(it));
+            if !session.was_peer_drained || has_missed_items {
                 cx.for_each_set(DirtySet::abort_scan);
             }
             self.outbox.finish_scan(cx);

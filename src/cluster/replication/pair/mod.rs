@@ -121,6 +121,8 @@ pub struct MemberStatus {
 pub struct PairStatus {
     pub member: PairMember,
     pub link: CopyStatus,
+    /// The dirty set has overflowed, and no scan has made up for that yet.
+    pub is_overflowed: bool,
     pub own: MemberStatus,
     /// `None` unless the peer has sent a request recently.
     pub peer: Option<MemberStatus>,
@@ -381,6 +383,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         Some(PairStatus {
             member: pair.member.clone(),
             link: (self.peer_status(pair.member.peer(), now)).unwrap_or(starting),
+            is_overflowed: self.stripes.has_overflow(),
             own: pair.own_status(),
             peer: contact.map(|peer| aged(peer.status, now.saturating_sub(peer.heard_at))),
             is_peer_reported_up: pair.is_peer_reported_up(now),

@@ -24,6 +24,8 @@ pub(super) struct Chaos {
     failover_percent: u64,
     /// The share of events in which messages move.
     network_percent: u64,
+    /// The share of the other events that are requests, and not faults.
+    client_percent: u64,
 }
 
 impl Chaos {
@@ -35,6 +37,21 @@ impl Chaos {
 
     pub(super) fn of_pair(seed: u64) -> Self {
         Self::with_layout(Rc::new(Layout::pair(8)), Dice::new(seed), None)
+    }
+
+    /// A history in which clients mostly use the primaries and faults are rare, so that overflows end in catch-ups.
+    pub(super) fn with_overload(seed: u64, omitted: Option<Omission>) -> Self {
+        let mut dice = Dice::new(seed);
+        let layout = match dice.below(2) {
+            0 => random_layout(&mut dice),
+            _ => Rc::new(Layout::pair(8)),
+        };
+        let mut chaos = Self::with_layout(layout, dice, omitted);
+        chaos.failover_percent = chaos.dice.pick(&[0, 1, 5]);
+        chaos.network_percent = chaos.dice.pick(&[50, 75]);
+        chaos.client_percent = chaos.dice.pick(&[96, 100]);
+        chaos.cluster.converge();
+        chaos
     }
 
     fn with_layout(layout: Rc<Layout>, mut dice: Dice, omitted: Option<Omission>) -> Self {
@@ -55,6 +72,7 @@ impl Chaos {
             cluster: Cluster::new(layout, limits, omitted),
             failover_percent: dice.pick(&[5, 30, 60]),
             network_percent: dice.pick(&[30, 60]),
+            client_percent: 78,
             dice,
         }
     }
@@ -63,7 +81,7 @@ impl Chaos {
         for _ in 0..EVENT_COUNT {
             if self.dice.chance(self.network_percent) {
                 self.move_messages();
-            } else if self.dice.chance(78) {
+            } else if self.dice.chance(self.client_percent) {
                 for _ in 0..self.dice.pick(&[1, 1, 1, 1, 6]) {
                     self.serve_client();
                 }
@@ -107,7 +125,8 @@ impl Chaos {
         match self.dice.below(100) {
             0..50 => drop(cluster.set(node, key)),
             50..52 => cluster.set_large(node, key),
-            52..76 => cluster.delete(node, key),
+            52..72 => cluster.delete(node, key),
+            72..76 => cluster.expire(node, key),
             76..80 => drop(cluster.touch(node, key, LONG_TTL_S)),
             80..88 => drop(cluster.get(node, key)),
             88..96 => cluster.evict(node, key),

@@ -247,11 +247,23 @@ impl Cluster {
     pub(super) fn delete(&mut self, node: usize, key: usize) {
         self.begin(format_args!("delete {key} on node {node}"));
         let name = &self.layout.keys[key];
-        let reports_miss = self.omitted != Some(Omission::TombstoneOnMiss);
         self.nodes[node].change(name, Change::Deleted, |store| {
-            let is_reported = reports_miss || store.get(name).is_some();
+            let was_found = store.get(name).is_some();
             store.delete(name);
-            is_reported.then_some(Change::Deleted)
+            was_found.then_some(Change::Deleted)
+        });
+        self.nodes[node].baseline.remove(&key);
+        self.record_change(node, key);
+    }
+
+    /// A touch with an expiry in the past.
+    pub(super) fn expire(&mut self, node: usize, key: usize) {
+        self.begin(format_args!("expire {key} on node {node}"));
+        let name = &self.layout.keys[key];
+        self.nodes[node].change(name, Change::Deleted, |store| {
+            let was_found = store.get(name).is_some();
+            store.delete(name);
+            was_found.then_some(Change::Touched)
         });
         self.nodes[node].baseline.remove(&key);
         self.record_change(node, key);
@@ -315,7 +327,7 @@ impl Cluster {
 
     pub(super) fn evict(&mut self, node: usize, key: usize) {
         self.begin(format_args!("evict {key} on node {node}"));
-        self.nodes[node].store.delete(&self.layout.keys[key]);
+        self.nodes[node].store.evict(&self.layout.keys[key]);
         self.nodes[node].baseline.remove(&key);
     }
 

@@ -23,8 +23,6 @@ pub(super) enum Omission {
     DropAtStop,
     /// Snapshots contain the replicas.
     SnapshotWithoutReplicas,
-    /// Deleting an absent key is not reported as a change.
-    TombstoneOnMiss,
 }
 
 /// Where a starting node gets its items.

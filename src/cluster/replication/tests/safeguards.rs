@@ -26,7 +26,11 @@ pub(super) fn assert_needs(safeguard: Safeguard, history: impl Fn(&mut Cluster))
 }
 
 #[track_caller]
-fn assert_needs_with(limits: Limits, safeguard: Safeguard, history: impl Fn(&mut Cluster)) {
+pub(super) fn assert_needs_with(
+    limits: Limits,
+    safeguard: Safeguard,
+    history: impl Fn(&mut Cluster),
+) {
     let run = |omitted| {
         let mut cluster = Cluster::linked(2, 5, limits, omitted);
         history(&mut cluster);
@@ -42,7 +46,7 @@ fn overlapping_faults_expose_omitted_safeguards() {
     for omitted in [
         Omission::DropAtStop,
         Omission::SnapshotWithoutReplicas,
-        Omission::TombstoneOnMiss,
+        Omission::Engine(Safeguard::TombstoneOnMiss),
         Omission::Engine(Safeguard::SweepMarkedOnly),
         Omission::Engine(Safeguard::NeverMarkWrites),
         Omission::Engine(Safeguard::FillSpares),

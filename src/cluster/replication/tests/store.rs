@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::{Cause, DelayedFlush, ItemFilter, Items, Mark, ScanStep, Stamp, Value};
+use super::super::{Cause, DelayedFlush, ItemFilter, Items, Mark, ScanStep, Serials, Stamp, Value};
 
 /// The Unix time at which every simulation starts, in milliseconds.
 pub(super) const START_UNIX_MS: u64 = 1_800_000_000_000;
@@ -34,6 +34,8 @@ pub(super) type ItemMap = BTreeMap<Vec<u8>, StoredItem>;
 pub(super) struct MapStore {
     pub(super) items: RefCell<ItemMap>,
     pub(super) serial: Cell<u64>,
+    /// The highest serial number of an evicted item that a client had written.
+    pub(super) evicted_serial: Cell<u64>,
     pub(super) now_ms: Cell<u64>,
     /// How far the wall clock has been set back.
     pub(super) clock_step_ms: Cell<u64>,
@@ -73,6 +75,13 @@ impl MapStore {
         let mut items = self.items.borrow_mut();
         let item = items.get_mut(key).filter(|item| self.is_live(item));
         item.map(change).is_some()
+    }
+
+    pub(super) fn evict(&self, key: &[u8]) {
+        let evicted = self.items.borrow_mut().remove(key);
+        if let Some(item) = evicted.filter(|item| !item.stamp.is_replica) {
+            self.evicted_serial.update(|it| it.max(item.stamp.serial));
+        }
     }
 
     pub(super) fn flush(&self, prefix: &[u8]) {
@@ -169,14 +178,23 @@ impl Items for MapStore {
         !self.is_flush_table_full.get()
     }
 
-    fn scan(&self, cursor: &mut Vec<u8>, visit: &mut dyn FnMut(&[u8])) -> ScanStep {
+    fn has_evicted_above(&self, serial: u64) -> bool {
+        self.evicted_serial.get() > serial
+    }
+
+    fn scan(
+        &self,
+        cursor: &mut Vec<u8>,
+        serials: &Serials,
+        visit: &mut dyn FnMut(&[u8]),
+    ) -> ScanStep {
         if cursor.is_empty() {
             self.scan_count.set(self.scan_count.get() + 1);
         }
         let items = self.items.borrow();
         let mut rest = items.range::<[u8], _>((Bound::Excluded(&cursor[..]), Bound::Unbounded));
         if let Some((key, item)) = rest.next() {
-            if self.is_live(item) {
+            if self.is_live(item) && serials.contains(&item.stamp.serial) {
                 visit(key);
             }
             cursor.clone_from(key);

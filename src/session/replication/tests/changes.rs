@@ -74,6 +74,11 @@ fn a_conditional_write_that_finds_no_item_deletes_the_old_value_on_the_other_nod
         ("cas KEY 0 0 1 5\r\n2\r\n", "NOT_FOUND\r\n"),
         ("incr KEY 1\r\n", "NOT_FOUND\r\n"),
         ("ms KEY 1 MR\r\n2\r\n", "NS\r\n"),
+        ("touch KEY -1\r\n", "NOT_FOUND\r\n"),
+        ("gat -1 KEY\r\n", "END\r\n"),
+        ("gats -1 other KEY\r\n", "END\r\n"),
+        ("mg KEY T-1\r\n", "EN\r\n"),
+        ("ma KEY T-1\r\n", "NF\r\n"),
     ] {
         for server in &both.0 {
             set(&both.0[0], &key, "1");
@@ -92,6 +97,11 @@ fn a_conditional_write_that_finds_no_item_deletes_the_old_value_on_the_other_nod
     both.0[0].client(1).expect_reply(&add, "NOT_STORED\r\n");
     both.settle();
     assert_eq!(both.has(&key), [true; 2]);
+    both.0[0].shared.delete(key.as_bytes());
+    let touch = format!("touch {key} 60\r\n");
+    both.0[0].client(1).expect_reply(&touch, "NOT_FOUND\r\n");
+    both.settle();
+    assert_eq!(both.has(&key), [false, true]);
 }
 
 #[test]

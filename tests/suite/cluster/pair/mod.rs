@@ -14,6 +14,7 @@ mod lost_contact;
 mod network;
 mod nodes;
 mod option;
+mod overload;
 mod restarts;
 mod routing;
 mod status;

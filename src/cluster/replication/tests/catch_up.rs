@@ -1,0 +1,188 @@
+//! Overflows of a primary's dirty set, which has room for two writes unless a test says otherwise.
+
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+
+use super::super::dirty::ENTRY_OVERHEAD;
+use super::super::{CopyState, Items, Limits, Safeguard};
+use super::chaos::Chaos;
+use super::cluster::{Cluster, LONG_TTL_S, small_limits};
+use super::layout::Layout;
+use super::network::Fate;
+use super::node::Omission;
+use super::safeguards::{assert_needs, assert_needs_with};
+
+/// Limits without a reserve for any change.
+fn tight_limits() -> Limits {
+    Limits {
+        tombstone_factor: 1,
+        ..small_limits()
+    }
+}
+
+fn resync_count(cluster: &Cluster) -> u64 {
+    cluster.nodes[0].engine().counters().resyncs
+}
+
+fn sent_count(cluster: &Cluster) -> u64 {
+    cluster.nodes[0].engine().counters.rules[0]
+        .sent
+        .load(Ordering::Relaxed)
+}
+
+/// Replicates key 2, and then fills the dirty set with other keys.
+fn fill_dirty_set(cluster: &mut Cluster) {
+    cluster.set(0, 2);
+    cluster.converge();
+    cluster.set(0, 0);
+    cluster.set(0, 1);
+}
+
+/// A dirty set with room for 20 writes, and a primary with 200 keys.
+fn roomy_cluster() -> Cluster {
+    let limits = Limits {
+        link_dirty_size_min: 20 * ENTRY_OVERHEAD,
+        batch_count: 8,
+        ..small_limits()
+    };
+    Cluster::linked(2, 200, limits, None)
+}
+
+#[test]
+fn a_burst_sends_each_of_its_keys_once_and_no_others() {
+    let mut cluster = roomy_cluster();
+    let mut values: Vec<_> = (0..100).map(|key| cluster.set(0, key)).collect();
+    cluster.converge();
+    let (resyncs, sent) = (resync_count(&cluster), sent_count(&cluster));
+    values.extend((100..200).map(|key| cluster.set(0, key)));
+    // These would leave nothing for the scan to find, so they use the reserves.
+    cluster.touch(0, 0, LONG_TTL_S);
+    values[1] = cluster.set_expiring(0, 1, Some(30));
+    cluster.delete(0, 2);
+    cluster.round();
+    assert_eq!(cluster.state(0, 1), CopyState::Filling);
+    cluster.converge();
+    assert_eq!(resync_count(&cluster), resyncs);
+    // The scan cannot tell that the short-lived write was recorded.
+    assert_eq!(sent_count(&cluster) - sent, 104);
+    for (key, value) in values.into_iter().enumerate() {
+        cluster.expect_on_both(key, (key != 2).then_some(value));
+    }
+    cluster.verdict().unwrap();
+}
+
+#[test]
+fn an_import_leaves_room_for_the_updates_of_existing_keys() {
+    let mut cluster = roomy_cluster();
+    for key in 0..10 {
+        cluster.set(0, key);
+    }
+    cluster.converge();
+    let mut imported = 10..200;
+    for key in imported.by_ref().take(40) {
+        cluster.set(0, key);
+    }
+    for session in 0..10 {
+        while cluster.step(0, Fate::Delivered).is_none() {}
+        for key in imported.by_ref().take(15) {
+            cluster.set(0, key);
+        }
+        cluster.set(0, session);
+        assert!(cluster.nodes[0].is_dirty(&cluster.layout.keys[session]));
+    }
+}
+
+#[test]
+fn an_unrecorded_deletion_takes_a_resync() {
+    assert_needs_with(tight_limits(), Safeguard::CatchUpNeedsItems, |cluster| {
+        fill_dirty_set(cluster);
+        cluster.delete(0, 2);
+        cluster.converge();
+    });
+}
+
+#[test]
+fn an_unrecorded_touch_takes_a_resync() {
+    assert_needs_with(tight_limits(), Safeguard::CatchUpNeedsItems, |cluster| {
+        fill_dirty_set(cluster);
+        cluster.touch(0, 2, 5);
+        cluster.converge();
+        cluster.run(6000);
+        cluster.expect_on_both(2, None);
+    });
+}
+
+#[test]
+fn an_unrecorded_item_that_expires_before_the_scan_takes_a_resync() {
+    for ttl_s in [1, 70] {
+        assert_needs_with(tight_limits(), Safeguard::CatchUpNeedsItems, |cluster| {
+            fill_dirty_set(cluster);
+            cluster.set_expiring(0, 2, Some(ttl_s));
+            cluster.wait(u64::from(ttl_s + 1) * 1000);
+            cluster.converge();
+            cluster.expect_on_both(2, None);
+        });
+    }
+}
+
+#[test]
+fn an_unrecorded_item_that_is_evicted_before_it_is_read_takes_a_resync() {
+    // The eviction comes before the catch-up, or while it runs.
+    for step_count in [0, 1] {
+        assert_needs(Safeguard::CatchUpNeedsNoEviction, |cluster| {
+            fill_dirty_set(cluster);
+            cluster.set(0, 2);
+            for _ in 0..step_count {
+                cluster.step(0, Fate::Delivered);
+            }
+            cluster.evict(0, 2);
+            cluster.converge();
+        });
+    }
+}
+
+#[test]
+fn the_eviction_of_an_older_item_takes_no_resync() {
+    let mut cluster = Cluster::small_pair(None);
+    fill_dirty_set(&mut cluster);
+    let resyncs = resync_count(&cluster);
+    let value = cluster.set(0, 3);
+    cluster.evict(0, 2);
+    cluster.converge();
+    cluster.expect_on_both(3, Some(value));
+    assert_eq!(
+        (resync_count(&cluster), cluster.verdict()),
+        (resyncs, Ok(()))
+    );
+}
+
+/// The peer's change arrives as a deletion, so no newer item is left for the catch-up to replace it with.
+#[test]
+fn a_change_from_the_peer_takes_a_resync() {
+    let run = |omitted| {
+        let layout = Rc::new(Layout::pair(8));
+        let mut cluster = Cluster::new(layout, small_limits(), omitted);
+        cluster.converge();
+        cluster.set_large(1, 2);
+        for key in 0..3 {
+            cluster.set(0, key);
+        }
+        cluster.converge();
+        cluster.nodes[1].store.stamp(&cluster.layout.keys[2])
+    };
+    assert_eq!(run(None), None);
+    let omitted = Omission::Engine(Safeguard::CatchUpNeedsQuietPeer);
+    assert_ne!(run(Some(omitted)), None);
+}
+
+#[test]
+fn generated_overflows_expose_a_catch_up_that_misses_changes() {
+    for safeguard in [
+        Safeguard::CatchUpNeedsItems,
+        Safeguard::CatchUpNeedsNoEviction,
+    ] {
+        let omitted = Some(Omission::Engine(safeguard));
+        let fails = |seed| Chaos::with_overload(seed, omitted).run().is_err();
+        assert!((0..2000).any(fails), "{safeguard:?}");
+    }
+}
