@@ -38,6 +38,10 @@ impl HttpClient {
         }
     }
 
+    pub(crate) const fn set_request_timeout(&mut self, timeout: Duration) {
+        self.request_timeout = timeout;
+    }
+
     pub(crate) const fn tls(&self) -> &OutgoingTls {
         &self.tls
     }

@@ -35,9 +35,10 @@ const NOT_FOUND: u16 = 404;
 /// The time from a login, or a wrong password, to the next login. Checking a password costs etcd 50 ms of CPU time.
 const LOGIN_PAUSE: Duration = Duration::from_secs(5);
 
-/// After logins have timed out, the next ones wait for a random time, whose limit doubles from a second up to this.
-/// Otherwise the logins of many nodes keep a slow etcd too busy to answer any of them in time.
-const LOGIN_BACKOFF_MAX: Duration = Duration::from_secs(16);
+/// Each login that times out doubles the timeout of the next one, up to this. A request whose logins have timed out is
+/// also followed by a random part of that time without any. Otherwise the logins of many nodes keep a slow etcd too
+/// busy to answer any of them in time.
+const LOGIN_TIMEOUT_MAX: Duration = Duration::from_secs(6);
 
 const NO_GATEWAY: &str =
     "it has no JSON gateway; set `enable-grpc-gateway: true` in its configuration file";
@@ -251,9 +252,8 @@ impl EtcdClient {
         let refused = errors.iter().position(is_refused);
         let error = errors.swap_remove(refused.unwrap_or(0));
         if self.slow_login_count > slow_login_count {
-            let limit = Duration::from_secs(2_u64.saturating_pow(self.slow_login_count));
             let share = Random::new(unix_us() ^ u64::from(process::id())).fraction();
-            let pause = limit.min(LOGIN_BACKOFF_MAX).mul_f64(share);
+            let pause = self.login_timeout().mul_f64(share);
             self.login_pause = Some((Instant::now() + pause, error.clone()));
         }
         Err(error)
@@ -271,6 +271,11 @@ impl EtcdClient {
         Err(refusal(status, &answer))
     }
 
+    fn login_timeout(&self) -> Duration {
+        let factor = 2_u32.saturating_pow(self.slow_login_count);
+        (ETCD_REQUEST_TIMEOUT * factor).min(LOGIN_TIMEOUT_MAX)
+    }
+
     fn log_in(&mut self) -> Result<(), EtcdError> {
         if let Some((until, error)) = &self.login_pause
             && Instant::now() < *until
@@ -281,7 +286,9 @@ impl EtcdClient {
         let password = password.map_err(|error| EtcdError::Refused(error.to_string()))?;
         let request = json!({ "name": self.config.credentials.user, "password": *password });
         let begun = Instant::now();
+        self.http.set_request_timeout(self.login_timeout());
         let answer = self.post("/v3/auth/authenticate", &request);
+        self.http.set_request_timeout(ETCD_REQUEST_TIMEOUT);
         if answer.is_err() && begun.elapsed() >= ETCD_REQUEST_TIMEOUT / 2 {
             self.slow_login_count = self.slow_login_count.saturating_add(1);
         }
