@@ -57,7 +57,8 @@ impl RebalanceRecord {
     }
 
     /// The record after the operator has given up before the list was published. The next rebalance or cleanup then
-    /// deletes the migrated items. Without a known scheme, this record may have replaced one of earlier duplicates.
+    /// deletes the migrated items on its nodes. Without a known scheme, this record may have replaced one of earlier
+    /// duplicates.
     pub(super) fn abandoned(self, certainty: Certainty) -> Self {
         let stage = match certainty {
             Certainty::Unknown => RebalanceStage::OrphansLeft,

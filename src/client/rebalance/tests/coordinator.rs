@@ -136,6 +136,35 @@ fn failover(
     Failover { failed, rules }
 }
 
+/// What becomes of an unfinished rebalance.
+enum Sequel {
+    Resume { old: Vec<usize>, new: Vec<usize> },
+    Abandon(RebalanceRecord),
+    None,
+}
+
+/// Decides in the same way as the real coordinator.
+fn sequel(unfinished: Option<&RebalanceRecord>, listed: &[usize], target: &[usize]) -> Sequel {
+    let Some(record) = unfinished else {
+        return Sequel::None;
+    };
+    let lists = String::from_utf8(record.lists.clone()).unwrap();
+    let [old, new, is_known] = lists.split('|').collect::<Vec<_>>()[..] else {
+        unreachable!("three parts");
+    };
+    let (old, new) = (parse(old), parse(new));
+    if new == listed || old == listed && new == target {
+        return Sequel::Resume { old, new };
+    }
+    if old != listed {
+        return Sequel::None;
+    }
+    Sequel::Abandon(record.clone().abandoned(match is_known {
+        "true" => Certainty::Seen,
+        _ => Certainty::Unknown,
+    }))
+}
+
 impl SimulatedCoordinator {
     /// Starts a coordinator that changes the node list to `target`. Returns `None` if a node is restarting, unless
     /// the coordinator resumes an interrupted rebalance whose list is already published.
@@ -152,27 +181,10 @@ impl SimulatedCoordinator {
         let record = found.as_deref();
         let record = record.map(|bytes| RebalanceRecord::parse(bytes, unix_us));
         let unfinished = record.filter(RebalanceRecord::is_unfinished);
-        let lists = unfinished.as_ref().map(|record| {
-            let lists = String::from_utf8(record.lists.clone()).unwrap();
-            let [old, new, known] = lists.split('|').collect::<Vec<_>>()[..] else {
-                unreachable!("three parts");
-            };
-            (parse(old), parse(new), known == "true")
-        });
-        let mut abandoned = None;
-        let (old, new, is_resumed) = match lists {
-            Some((old, new, _)) if new == listed || old == listed && new == target => {
-                (old, new, true)
-            }
-            Some((old, _, is_known)) if old == listed => {
-                let certainty = match is_known {
-                    true => Certainty::Seen,
-                    false => Certainty::Unknown,
-                };
-                abandoned = unfinished.clone().map(|it| it.abandoned(certainty));
-                (listed.clone(), listed.clone(), false)
-            }
-            _ => (listed.clone(), target.to_vec(), false),
+        let (old, new, is_resumed, abandoned) = match sequel(unfinished.as_ref(), &listed, target) {
+            Sequel::Resume { old, new } => (old, new, true, None),
+            Sequel::Abandon(record) => (listed.clone(), listed.clone(), false, Some(record)),
+            Sequel::None => (listed.clone(), target.to_vec(), false, None),
         };
         let is_known = certainty != Certainty::Unknown;
         let clients: &[Client] = match certainty {
