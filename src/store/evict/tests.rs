@@ -521,7 +521,8 @@ fn a_few_sessions_have_no_cooldown() {
     for user in 400..440 {
         set(&store, key(user).as_bytes(), &noise(1000), NOW);
     }
-    let is_lost = |user: &u32| user % 20 != 0 && value(&store, key(*user).as_bytes(), NOW).is_err();
+    let is_lost =
+        |user: &u32| !user.is_multiple_of(20) && value(&store, key(*user).as_bytes(), NOW).is_err();
     assert_eq!((0..440).filter(is_lost).count(), 0);
 }
 
