@@ -4,7 +4,7 @@
 //!
 //! | Change | Recorded up to this multiple of the set's capacity | Otherwise |
 //! |---|---|---|
-//! | A new key | 1, and a half after an overflow | A catch-up sends it. Until then, a failover causes a miss. |
+//! | A new key | 1, and a half after an overflow | A catch-up sends it. Until then, a failover usually causes a miss. |
 //! | An overwrite | 1 | A catch-up sends it. Until then, a failover brings back the previous value. |
 //! | A touch, or a write with a short life | 2, unless a resync is due anyway | A resync follows. |
 //! | A deletion | 4 | A resync follows. |

@@ -19,6 +19,11 @@ use crate::replication::policy::Safeguard;
 use crate::replication::routing::LinkId;
 use crate::replication::status::count;
 
+/// This many catch-ups in a row skip the items that are written while they run, which would otherwise be sent twice.
+/// That halves the time to recover from a stall, which takes two. Under a lasting overload, however, a key that is
+/// rewritten all the time would miss every catch-up.
+const BOUNDED_CATCH_UPS: u32 = 2;
+
 /// A scan for the keys of one link. `scanner.rs` advances it.
 #[derive(Debug)]
 pub(crate) struct Scan<C> {
@@ -100,6 +105,8 @@ pub(crate) struct Outbox<C> {
     position: (usize, Key),
     /// The last batch that the peer has acknowledged left nothing to send.
     was_drained: bool,
+    /// The catch-ups since the last one that left no overflow.
+    catch_up_count: u32,
 }
 
 /// A batch that is being filled.
@@ -137,6 +144,7 @@ impl<C: Clone + Default + Eq> Outbox<C> {
             offered: None,
             position: (0, Key::EMPTY),
             was_drained: false,
+            catch_up_count: 0,
         }
     }
 
@@ -177,12 +185,16 @@ impl<C: Clone + Default + Eq> Outbox<C> {
         });
     }
 
-    /// Starts a scan for only the items that an overflow has left unrecorded. Later writes are recorded, or belong to
-    /// the next overflow.
+    /// Starts a scan for the items that have been written since the overflow.
     pub(super) fn begin_catch_up(&mut self, cx: &Context<'_, C>) {
         self.begin_scan(Vec::new(), cx);
+        self.catch_up_count = self.catch_up_count.saturating_add(1);
+        let serial_max = match self.catch_up_count {
+            ..=BOUNDED_CATCH_UPS => cx.items.serial(),
+            _ => u64::MAX,
+        };
         if let (Some(scan), Some(overflow)) = (&mut self.scan, cx.overflow()) {
-            scan.catch_up = Some(overflow.serial + 1..=cx.items.serial());
+            scan.catch_up = Some(overflow.serial + 1..=serial_max);
         }
     }
 
@@ -193,6 +205,9 @@ impl<C: Clone + Default + Eq> Outbox<C> {
     pub(super) fn finish_scan(&mut self, cx: &Context<'_, C>) {
         self.scan = None;
         cx.for_each_set(DirtySet::finish_scan);
+        if cx.overflow().is_none() {
+            self.catch_up_count = 0;
+        }
     }
 
     /// Forgets the scan and the batch in flight. Must be called when a session ends.

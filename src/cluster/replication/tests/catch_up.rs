@@ -186,3 +186,21 @@ fn generated_overflows_expose_a_catch_up_that_misses_changes() {
         assert!((0..2000).any(fails), "{safeguard:?}");
     }
 }
+
+#[test]
+fn a_key_that_is_rewritten_all_the_time_is_sent_during_a_lasting_overload() {
+    let mut cluster = roomy_cluster();
+    for key in 0..200 {
+        cluster.set(0, key);
+    }
+    cluster.converge();
+    let replicated = cluster.value(1, 199);
+    // The other writes fill the dirty set again before each one of the last key.
+    for _ in 0..300 {
+        for key in (0..40).chain([199]) {
+            cluster.set(0, key);
+        }
+        cluster.round();
+    }
+    assert!(cluster.value(1, 199) > replicated);
+}
