@@ -9,7 +9,7 @@
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
-use std::{fmt, io, process};
+use std::{fmt, io};
 
 use base64ct::{Base64, Encoding};
 use serde_json::{Value, json};
@@ -21,8 +21,6 @@ use crate::net::outgoing;
 use crate::server::auth::credentials::CredentialFiles;
 use crate::server::certificate_renewal::CertificateRenewal;
 use crate::start_error::StartError;
-use crate::time::unix_us;
-use crate::util::random::Random;
 
 /// Timeout for one request to one member.
 const ETCD_REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -30,15 +28,16 @@ const ETCD_REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
 /// HTTP status codes.
 const OK: u16 = 200;
 const BAD_REQUEST: u16 = 400;
+const UNAUTHORIZED: u16 = 401;
 const NOT_FOUND: u16 = 404;
 
-/// The time from a login, or a wrong password, to the next login. Checking a password costs etcd 50 ms of CPU time.
+/// The least time from a wrong password to the next login, and from a login to one that a mere error causes. Checking a
+/// password costs etcd 50 ms of CPU time.
 const LOGIN_PAUSE: Duration = Duration::from_secs(5);
 
-/// Each login that times out doubles the timeout of the next one, up to this. A request whose logins have timed out is
-/// also followed by a random part of that time without any. Otherwise the logins of many nodes keep a slow etcd too
-/// busy to answer any of them in time.
-const LOGIN_TIMEOUT_MAX: Duration = Duration::from_secs(6);
+/// The timeout of a login if the last one has timed out, although etcd answers other requests. Otherwise the logins of
+/// many nodes keep a slow etcd too busy to answer any of them in time.
+const SLOW_LOGIN_TIMEOUT: Duration = Duration::from_secs(8);
 
 const NO_GATEWAY: &str =
     "it has no JSON gateway; set `enable-grpc-gateway: true` in its configuration file";
@@ -110,12 +109,12 @@ pub(super) struct EtcdClient {
     current: usize,
     /// The authentication token. Empty if etcd has authentication disabled.
     token: Option<Zeroizing<String>>,
-    /// Errors do not cause another login before this time.
+    /// Before this time, only a rejected token causes another login.
     token_kept_until: Instant,
     /// Until when no login is tried, and the error of the last one.
     login_pause: Option<(Instant, EtcdError)>,
-    /// The logins that have timed out since the last successful one.
-    slow_login_count: u32,
+    /// The last login got no answer.
+    was_login_unanswered: bool,
 }
 
 impl EtcdClient {
@@ -131,7 +130,7 @@ impl EtcdClient {
             token: None,
             token_kept_until: Instant::now(),
             login_pause: None,
-            slow_login_count: 0,
+            was_login_unanswered: false,
         };
         credentials(config).password()?;
         Ok(client)
@@ -232,7 +231,6 @@ impl EtcdClient {
     fn request(&mut self, path: &str, body: &Value) -> Result<Value, EtcdError> {
         self.renew_certificate();
         let first = self.current;
-        let slow_login_count = self.slow_login_count;
         let mut errors = Vec::new();
         for _ in 0..=self.config.urls.len() {
             match self.request_once(path, body) {
@@ -250,13 +248,7 @@ impl EtcdClient {
         self.current = first;
         let is_refused = |error: &EtcdError| matches!(error, EtcdError::Refused(_));
         let refused = errors.iter().position(is_refused);
-        let error = errors.swap_remove(refused.unwrap_or(0));
-        if self.slow_login_count > slow_login_count {
-            let share = Random::new(unix_us() ^ u64::from(process::id())).fraction();
-            let pause = self.login_timeout().mul_f64(share);
-            self.login_pause = Some((Instant::now() + pause, error.clone()));
-        }
-        Err(error)
+        Err(errors.swap_remove(refused.unwrap_or(0)))
     }
 
     fn request_once(&mut self, path: &str, body: &Value) -> Result<Value, EtcdError> {
@@ -268,12 +260,11 @@ impl EtcdClient {
         if status == OK && answer["error"].is_null() {
             return Ok(answer);
         }
+        // A token that predates a change of the users or roles counts as a bad request.
+        if matches!(status, BAD_REQUEST | UNAUTHORIZED) {
+            self.token = None;
+        }
         Err(refusal(status, &answer))
-    }
-
-    fn login_timeout(&self) -> Duration {
-        let factor = 2_u32.saturating_pow(self.slow_login_count);
-        (ETCD_REQUEST_TIMEOUT * factor).min(LOGIN_TIMEOUT_MAX)
     }
 
     fn log_in(&mut self) -> Result<(), EtcdError> {
@@ -285,13 +276,17 @@ impl EtcdClient {
         let password = credentials(&self.config).password();
         let password = password.map_err(|error| EtcdError::Refused(error.to_string()))?;
         let request = json!({ "name": self.config.credentials.user, "password": *password });
-        let begun = Instant::now();
-        self.http.set_request_timeout(self.login_timeout());
+        if self.was_login_unanswered {
+            // Even a refusal shows that etcd has a quorum. A silent etcd must not delay a shutdown for longer.
+            self.post(
+                "/v3/kv/range",
+                &json!({ "key": encode(&self.config.prefix) }),
+            )?;
+            self.http.set_request_timeout(SLOW_LOGIN_TIMEOUT);
+        }
         let answer = self.post("/v3/auth/authenticate", &request);
         self.http.set_request_timeout(ETCD_REQUEST_TIMEOUT);
-        if answer.is_err() && begun.elapsed() >= ETCD_REQUEST_TIMEOUT / 2 {
-            self.slow_login_count = self.slow_login_count.saturating_add(1);
-        }
+        self.was_login_unanswered = answer.is_err();
         let (status, answer) = answer?;
         let token = match answer["token"].as_str() {
             Some(token) if status == OK => Some(token),
@@ -312,7 +307,6 @@ impl EtcdClient {
         };
         self.token = Some(Zeroizing::new(token.to_owned()));
         self.token_kept_until = Instant::now() + LOGIN_PAUSE;
-        self.slow_login_count = 0;
         Ok(())
     }
 
@@ -472,6 +466,14 @@ mod tests {
         }
         let pauses = begun.elapsed().as_secs() / LOGIN_PAUSE.as_secs();
         assert!((1..=1 + pauses).contains(&logins.load(Ordering::Relaxed)));
+    }
+
+    #[test]
+    fn a_rejected_token_is_replaced_at_once() {
+        let password = NamedTempFile::new().unwrap();
+        let (mut client, logins) = client_of(UNAUTHORIZED, r#"{"message": "old"}"#, &password);
+        client.grant(10).unwrap_err();
+        assert_eq!(logins.load(Ordering::Relaxed), 2);
     }
 
     #[test]
