@@ -11,8 +11,6 @@ const HEADER_COUNT_MAX: usize = 64;
 
 pub(crate) struct HttpClient {
     tls: OutgoingTls,
-    /// Timeout for a request, including its response.
-    request_timeout: Duration,
     response_size_max: usize,
     /// Base URL and connection of the last request.
     open: Option<(String, OutgoingStream)>,
@@ -25,36 +23,29 @@ pub(crate) struct HttpResponse {
 }
 
 impl HttpClient {
-    pub(crate) const fn new(
-        tls: OutgoingTls,
-        request_timeout: Duration,
-        response_size_max: usize,
-    ) -> Self {
+    pub(crate) const fn new(tls: OutgoingTls, response_size_max: usize) -> Self {
         Self {
             tls,
-            request_timeout,
             response_size_max,
             open: None,
         }
-    }
-
-    pub(crate) const fn set_request_timeout(&mut self, timeout: Duration) {
-        self.request_timeout = timeout;
     }
 
     pub(crate) const fn tls(&self) -> &OutgoingTls {
         &self.tls
     }
 
-    /// Posts JSON. `url` is `http://HOST:PORT` or `https://HOST:PORT`, with or without the port.
+    /// Posts JSON. `url` is `http://HOST:PORT` or `https://HOST:PORT`, with or without the port. The timeout covers
+    /// the request and its response.
     pub(crate) fn post(
         &mut self,
         url: &str,
         path: &str,
         authorization: Option<&str>,
         json: &str,
+        timeout: Duration,
     ) -> io::Result<HttpResponse> {
-        let until = Instant::now() + self.request_timeout;
+        let until = Instant::now() + timeout;
         let open = self.open.take();
         let open = open.filter(|(to, connection)| to == url && connection.is_idle());
         let mut connection = match open {
@@ -269,8 +260,10 @@ mod tests {
         url
     }
 
-    fn client(request_timeout: Duration) -> HttpClient {
-        HttpClient::new(tls_config(Vec::new(), None).unwrap(), request_timeout, 100)
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    fn client() -> HttpClient {
+        HttpClient::new(tls_config(Vec::new(), None).unwrap(), 100)
     }
 
     #[test]
@@ -283,9 +276,11 @@ mod tests {
         // The first three responses share a connection. The third has no length, so it ends by closing the connection,
         // and the fourth request must reconnect.
         let url = serve(vec![answers.to_vec(), vec![answers[0].clone()]]);
-        let mut client = client(Duration::from_secs(60));
+        let mut client = client();
         for _ in 0..4 {
-            let response = client.post(&url, "/", Some("token"), "{}").unwrap();
+            let response = client
+                .post(&url, "/", Some("token"), "{}", TIMEOUT)
+                .unwrap();
             assert_eq!(response.status, 200);
             assert_eq!(response.body, b"hello");
         }
@@ -303,16 +298,14 @@ mod tests {
             ),
         ] {
             let url = serve(vec![vec![answer]]);
-            let error = client(Duration::from_secs(60))
-                .post(&url, "/", None, "{}")
-                .unwrap_err();
+            let error = client().post(&url, "/", None, "{}", TIMEOUT).unwrap_err();
             assert_eq!(error.kind(), kind, "{error}");
         }
         // Accepts connections, and never answers.
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", silent.local_addr().unwrap());
-        let error = client(Duration::from_millis(50))
-            .post(&url, "/", None, "{}")
+        let error = client()
+            .post(&url, "/", None, "{}", Duration::from_millis(50))
             .unwrap_err();
         assert_eq!(error.kind(), ErrorKind::TimedOut);
     }

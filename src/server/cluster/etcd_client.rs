@@ -159,7 +159,7 @@ impl EtcdClient {
         };
         if let Some(tls) = self.certificate_renewal.poll(current, load) {
             files.check_modes("etcd");
-            self.http = HttpClient::new(tls, ETCD_REQUEST_TIMEOUT, ANSWER_SIZE_MAX);
+            self.http = HttpClient::new(tls, ANSWER_SIZE_MAX);
         }
     }
 
@@ -255,7 +255,7 @@ impl EtcdClient {
         if self.config.credentials.user.is_some() && self.token.is_none() {
             self.log_in()?;
         }
-        let (status, answer) = self.post(path, body)?;
+        let (status, answer) = self.post(path, body, ETCD_REQUEST_TIMEOUT)?;
         // Lease renewals are streamed, so they can fail even after a successful HTTP status.
         if status == OK && answer["error"].is_null() {
             return Ok(answer);
@@ -276,16 +276,15 @@ impl EtcdClient {
         let password = credentials(&self.config).password();
         let password = password.map_err(|error| EtcdError::Refused(error.to_string()))?;
         let request = json!({ "name": self.config.credentials.user, "password": *password });
-        if self.was_login_unanswered {
+        let timeout = if self.was_login_unanswered {
             // Even a refusal shows that etcd has a quorum. A silent etcd must not delay a shutdown for longer.
-            self.post(
-                "/v3/kv/range",
-                &json!({ "key": encode(&self.config.prefix) }),
-            )?;
-            self.http.set_request_timeout(SLOW_LOGIN_TIMEOUT);
-        }
-        let answer = self.post("/v3/auth/authenticate", &request);
-        self.http.set_request_timeout(ETCD_REQUEST_TIMEOUT);
+            let probe = json!({ "key": encode(&self.config.prefix) });
+            self.post("/v3/kv/range", &probe, ETCD_REQUEST_TIMEOUT)?;
+            SLOW_LOGIN_TIMEOUT
+        } else {
+            ETCD_REQUEST_TIMEOUT
+        };
+        let answer = self.post("/v3/auth/authenticate", &request, timeout);
         self.was_login_unanswered = answer.is_err();
         let (status, answer) = answer?;
         let token = match answer["token"].as_str() {
@@ -310,13 +309,18 @@ impl EtcdClient {
         Ok(())
     }
 
-    fn post(&mut self, path: &str, body: &Value) -> Result<(u16, Value), EtcdError> {
+    fn post(
+        &mut self,
+        path: &str,
+        body: &Value,
+        timeout: Duration,
+    ) -> Result<(u16, Value), EtcdError> {
         let url = &self.config.urls[self.current];
         let token = self.token.as_ref().filter(|token| !token.is_empty());
         let token = token.map(|token| token.as_str());
         let unreachable =
             |error: &dyn fmt::Display| EtcdError::Unreachable(format!("{url}: {error}"));
-        let answer = self.http.post(url, path, token, &body.to_string());
+        let answer = self.http.post(url, path, token, &body.to_string(), timeout);
         let answer = answer.map_err(|error| match self.certificate_hint(&error) {
             Some(hint) => unreachable(&hint),
             None => unreachable(&error),
@@ -365,7 +369,7 @@ fn http_client(config: &EtcdConfig) -> Result<HttpClient, StartError> {
     let files = credentials(config);
     let tls = files.tls()?;
     files.check_modes("etcd");
-    Ok(HttpClient::new(tls, ETCD_REQUEST_TIMEOUT, ANSWER_SIZE_MAX))
+    Ok(HttpClient::new(tls, ANSWER_SIZE_MAX))
 }
 
 fn refusal(status: u16, answer: &Value) -> EtcdError {
