@@ -246,24 +246,22 @@ impl Cluster {
 
     pub(super) fn delete(&mut self, node: usize, key: usize) {
         self.begin(format_args!("delete {key} on node {node}"));
-        let name = &self.layout.keys[key];
-        self.nodes[node].change(name, Change::Deleted, |store| {
-            let was_found = store.get(name).is_some();
-            store.delete(name);
-            was_found.then_some(Change::Deleted)
-        });
-        self.nodes[node].baseline.remove(&key);
-        self.record_change(node, key);
+        self.remove(node, key, Change::Deleted);
     }
 
     /// A touch with an expiry in the past.
     pub(super) fn expire(&mut self, node: usize, key: usize) {
         self.begin(format_args!("expire {key} on node {node}"));
+        self.remove(node, key, Change::Touched);
+    }
+
+    /// `on_hit` is what the store reports if it finds the item.
+    fn remove(&mut self, node: usize, key: usize, on_hit: Change) {
         let name = &self.layout.keys[key];
         self.nodes[node].change(name, Change::Deleted, |store| {
             let was_found = store.get(name).is_some();
             store.delete(name);
-            was_found.then_some(Change::Touched)
+            was_found.then_some(on_hit)
         });
         self.nodes[node].baseline.remove(&key);
         self.record_change(node, key);
